@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use crate::replay::{Replay, Told};
+use crate::replay::{Replay, TraceLine};
 
 /// Width of a lifeline's column, pixels.
 const COLUMN: usize = 190;
@@ -38,8 +38,8 @@ impl Replay {
     /// answers are left out unless `all` is wanted.
     pub fn chart(&self, from: f64, until: f64, all: bool) -> String {
         let within =
-            |told: &&Told| told.at.parse::<f64>().is_ok_and(|at| (from..=until).contains(&at));
-        let mut rows: Vec<&Told> =
+            |told: &&TraceLine| told.at.parse::<f64>().is_ok_and(|at| (from..=until).contains(&at));
+        let mut rows: Vec<&TraceLine> =
             self.lines.iter().filter(within).filter(|told| all || !is_idle(&told.what)).collect();
         let cut = rows.len().saturating_sub(ROWS_MAX);
         rows.truncate(ROWS_MAX);
@@ -110,7 +110,7 @@ fn column_of(party: &str, nodes: usize) -> Option<usize> {
     }
 }
 
-fn row(page: &mut String, told: &Told, y: usize, nodes: usize) {
+fn row(page: &mut String, told: &TraceLine, y: usize, nodes: usize) {
     let put = "a string takes everything";
     write!(page, "<text class=\"time\" x=\"4\" y=\"{y}\">{}</text>", escaped(&told.at)).expect(put);
     let words: Vec<&str> = told.what.splitn(4, ' ').collect();

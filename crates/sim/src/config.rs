@@ -7,7 +7,7 @@ use crate::family::{CALM, COPIES, LATE, LOST_SEED, ORDERLY, PLANNING};
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
 use crate::layout::META_VOTERS;
-use crate::scenario::Play;
+use crate::scenario::Scenario;
 
 /// Everything a run is a function of, besides its seed.
 #[derive(Clone, Debug)]
@@ -39,16 +39,16 @@ pub struct Config {
     /// The most by which a monotonic clock is too fast or too slow, parts per million.
     pub drift_ppm: u64,
     /// Out of 100 sends so many arrive in several pieces.
-    pub shred_percent: u64,
+    pub split_percent: u64,
     /// The last machine is switched on so much later than the others, microseconds.
-    pub latecomer: Micros,
+    pub last_boot_delay: Micros,
     /// Out of 100 machines so many begin with a program that does not know the latest feature
     /// level.
     pub old_percent: u64,
     /// This many further machines may join; with any, all machines are started by seeds.
     pub joiners: usize,
     /// The story that is played around the planner, if any.
-    pub play: Option<Play>,
+    pub scenario: Option<Scenario>,
     /// The numbers of replicas that an operator may set.
     pub replica_counts: &'static [u8],
     /// The clients.
@@ -58,7 +58,7 @@ pub struct Config {
     /// The machine that all of that is about, if there is one: the others have to go on.
     pub victim: Option<usize>,
     /// How long what goes wrong lasts at most, microseconds.
-    pub lasts_max: Micros,
+    pub fault_duration_max: Micros,
     /// When everything is repaired, since the beginning of the run.
     pub faults_until: Micros,
     /// What comes before that.
@@ -71,7 +71,7 @@ pub struct Config {
 
 impl Config {
     /// Whether machines may move, join or leave in this run.
-    pub(crate) fn changes_places(&self) -> bool {
+    pub(crate) fn changes_membership(&self) -> bool {
         matches!(self.family, "moving" | "elastic" | LATE | LOST_SEED | COPIES | PLANNING | ORDERLY)
     }
 
@@ -109,7 +109,7 @@ impl Config {
     /// behind.
     pub(crate) fn wall_error_ms(&self) -> u64 {
         let freezes = self.plan.iter().any(|planned| planned.fault == Fault::FrozenClock);
-        self.skew_ms + if freezes { self.lasts_max / 1_000 + 1 } else { 0 }
+        self.skew_ms + if freezes { self.fault_duration_max / 1_000 + 1 } else { 0 }
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) enum Event {
 #[derive(Debug)]
 pub(crate) enum ClusterEvent {
     /// A machine is switched on.
-    SwitchOn { at: usize },
+    PowerOn { at: usize },
     /// A deadline of a node may have come.
     Wake { at: usize, boot: u64, due: Micros },
     /// A frame may be on the disk.
@@ -52,7 +52,7 @@ pub(crate) enum ClusterEvent {
     /// A dial reaches its destination.
     Dialed { dial: Dial },
     /// An operator asks a node for the next feature level, and so many times more.
-    WishLevel { at: usize, times: u64 },
+    RaiseLevel { at: usize, times: u64 },
 }
 
 /// An event of a client.
@@ -61,21 +61,21 @@ pub(crate) enum ClientEvent {
     /// A client may go on.
     Step { client: usize },
     /// A client that waits for answers asks for more.
-    AskOn { client: usize, id: u64 },
+    SendMore { client: usize, id: u64 },
     /// A client may lose its patience.
-    Patience { client: usize, dials: u64, sent: Micros },
+    ClientTimeout { client: usize, dials: u64, sent: Micros },
     /// A worker may go on.
     Work { worker: usize },
     /// A worker may not want to wait any longer.
-    WalkAway { worker: usize, dials: u64, since: Micros },
+    WorkerTimeout { worker: usize, dials: u64, since: Micros },
     /// A session may go on.
     SessionStep { session: usize },
     /// The idle sessions of a machine send at once.
-    Hurry { at: usize },
+    WakeSessions { at: usize },
     /// A session closes this connection.
     HangUp { session: usize, id: u64 },
     /// A client that does not read asks for much.
-    Gulp { client: usize, id: u64 },
+    LargeRead { client: usize, id: u64 },
     /// A client reads on.
     ReadsAgain { id: u64 },
 }
@@ -98,9 +98,9 @@ pub(crate) enum FaultEvent {
     /// A node has memory again.
     MemoryReturns { at: usize },
     /// A wall clock goes on.
-    ClockGoesOn { at: usize },
+    ClockResumes { at: usize },
     /// A disk that lied about its syncs loses what was not synced.
-    LieComesOut { at: usize },
+    LoseUnsyncedWrites { at: usize },
     /// A disk loses what only it and a leader's have, once it is at rest; else this is tried again.
     Forget { at: usize, word: u64, tries: u32 },
     /// Disks that were away are there again.
@@ -110,7 +110,7 @@ pub(crate) enum FaultEvent {
     /// A process is told to stop, and ends once it may; at `until` in any case.
     Stop { at: usize, boot: u64, until: Micros },
     /// A machine loses its power, if that boot still runs.
-    PowerGoes { at: usize, boot: u64 },
+    PowerOff { at: usize, boot: u64 },
 }
 
 /// A connection in the making.

@@ -155,7 +155,7 @@ faults! {
 
 impl Fault {
     /// Whether only a family or a feature draws this fault.
-    pub(crate) fn needs_family(self) -> bool {
+    pub(crate) fn is_opt_in(self) -> bool {
         self >= Self::Upgrade
     }
 
@@ -204,7 +204,7 @@ pub struct Planned {
 
 /// What goes wrong, and how often.
 #[derive(Clone, Debug)]
-pub(crate) struct Mix {
+pub(crate) struct FaultMix {
     /// Faults begin after this time.
     pub(crate) from: Micros,
     /// The usual time between two faults, microseconds.
@@ -213,7 +213,7 @@ pub(crate) struct Mix {
     pub(crate) weights: Vec<(Fault, u64)>,
 }
 
-impl Mix {
+impl FaultMix {
     pub(crate) fn add(&mut self, weights: &[(Fault, u64)]) {
         self.weights.extend_from_slice(weights);
     }

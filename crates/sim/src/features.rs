@@ -7,7 +7,7 @@ use flotilla_node::{LinkSecrets, PasswordHash};
 
 use crate::clock::MILLI;
 use crate::config::Config;
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::random::Random;
 
 /// The password of the user `default`.
@@ -140,7 +140,7 @@ impl Features {
     }
 
     fn add_faults(self, config: &mut Config, random: &mut Random) {
-        let mut mix = Mix { from: 500 * MILLI, every: 400 * MILLI, weights: Vec::new() };
+        let mut mix = FaultMix { from: 500 * MILLI, every: 400 * MILLI, weights: Vec::new() };
         if self.has(Feature::Upgrades) && config.old_percent == 0 {
             config.old_percent = *random.pick(&[60, 100]);
             mix.every = 150 * MILLI;

@@ -8,7 +8,7 @@ use crate::layout::PLAIN_PORT;
 
 /// The addresses of the machines, and their numbers in the cluster.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct Hosts {
     /// By machine.
     pub(crate) addresses: Vec<String>,
     /// How many addresses were handed out.
@@ -28,7 +28,7 @@ pub(crate) struct Places {
     pub(crate) gave_up_a_copy: bool,
 }
 
-impl Places {
+impl Hosts {
     pub(crate) fn new(layout: &Layout, joiners: usize) -> Self {
         let (founders, all) = (layout.nodes.len(), layout.nodes.len() + joiners);
         Self {

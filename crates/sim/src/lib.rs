@@ -91,7 +91,7 @@ pub use marks::{Mark, Marks};
 pub use random::Random;
 pub use replay::{Replay, trace_of};
 pub use run::{Failure, Report, run, run_seed};
-pub use scenario::Play;
+pub use scenario::Scenario;
 pub use script::Script;
 pub use sectors::{Change, Healing, Scattered, Sector, sectors, try_scattered, try_sector};
 pub use shrink::shrink;

@@ -32,7 +32,7 @@ pub(crate) struct Machine {
     pub(crate) stale_at: Option<Micros>,
     pub(crate) process: Option<Process>,
     /// Connections whose other sides don't know yet that the process is gone.
-    pub(crate) ghosts: Vec<(u64, usize)>,
+    pub(crate) half_open: Vec<(u64, usize)>,
     /// By how much the disk is slower than usual.
     pub(crate) disk_slowness: u64,
     /// The disk completes nothing before this moment.
@@ -42,7 +42,7 @@ pub(crate) struct Machine {
     /// Shards whose last snapshot had no room, and that have had none since.
     pub(crate) without_room: BTreeSet<ShardId>,
     /// What the disk does to the next write or read.
-    pub(crate) disk_trouble: Option<DiskTrouble>,
+    pub(crate) disk_fault: Option<DiskFault>,
     /// A change of a file fails after so many others, if one is to fail.
     pub(crate) fails_change: Option<u64>,
     /// The power goes once more while the next process reads its log.
@@ -58,7 +58,7 @@ pub(crate) struct Machine {
     /// The machine's own disk, while it is not mounted.
     pub(crate) away: Option<Box<Unmounted>>,
     /// When the first frame was durable that an image lacks, or that is a lie.
-    pub(crate) untold_since: Option<Micros>,
+    pub(crate) unannounced_since: Option<Micros>,
     /// The process does nothing before this moment.
     pub(crate) paused_until: Micros,
     /// Every turn takes so long at most, microseconds.
@@ -66,7 +66,7 @@ pub(crate) struct Machine {
     /// Whether it was seen to belong to a founded cluster.
     pub(crate) founded: bool,
     /// Whether its disk was made to lose or change what had been acknowledged.
-    pub(crate) spoiled: bool,
+    pub(crate) damaged: bool,
     /// Whether its disk was blank when it was spoiled last: nothing there can be damaged.
     pub(crate) was_wiped: bool,
     /// Whether one frame of its log, and nothing else, was made unreadable since its last boot.
@@ -74,20 +74,20 @@ pub(crate) struct Machine {
     /// Whether a read failed when its log was read last.
     pub(crate) misread: bool,
     /// Whether its disk was ever spoiled: damage may be found much later.
-    pub(crate) ever_spoiled: bool,
+    pub(crate) ever_damaged: bool,
     /// Whether a read ever failed, which costs payloads at most.
     pub(crate) ever_misread: bool,
     /// Whether a replica that died there has no successor that is a member as it should be.
     pub(crate) unsettled: bool,
     /// For how long only a leader is to hear it once it asks for new replicas: what that one begins
     /// will not be committed.
-    pub(crate) asks_in_vain: Option<Micros>,
+    pub(crate) pair_off_for: Option<Micros>,
     /// Why the node will not run again: it has refused its disk, which had been spoiled.
     pub(crate) refused: Option<String>,
     /// Segment files that were ever begun.
     pub(crate) files: BTreeSet<Arc<str>>,
     /// Shards whose cores have asked for writes since the last boot, for the story.
-    pub(crate) told_cores: BTreeSet<ShardId>,
+    pub(crate) traced_cores: BTreeSet<ShardId>,
 }
 
 /// An unmounted disk, with the fields of its [`Machine`] that describe it.
@@ -100,7 +100,7 @@ pub(crate) struct Unmounted {
 
 /// What a disk does to the next operation of a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DiskTrouble {
+pub(crate) enum DiskFault {
     /// It makes the next write of the log twice.
     Repeats,
     /// It fails the next write of the log.
@@ -123,12 +123,12 @@ impl Machine {
             started: 0,
             unmet_by: BTreeSet::new(),
             process: None,
-            ghosts: Vec::new(),
+            half_open: Vec::new(),
             disk_slowness: 1,
             without_room: BTreeSet::new(),
             disk_stalled_until: 0,
             only_log_suffers: false,
-            disk_trouble: None,
+            disk_fault: None,
             fails_change: None,
             crashes_in_recovery: false,
             crashes_after: None,
@@ -136,22 +136,22 @@ impl Machine {
             recent: VecDeque::new(),
             away: None,
 
-            untold_since: None,
+            unannounced_since: None,
 
             paused_until: 0,
             turn_micros: 0,
             founded: false,
-            spoiled: false,
-            ever_spoiled: false,
+            damaged: false,
+            ever_damaged: false,
             ever_misread: false,
             was_wiped: false,
             lacks_frame: false,
             misread: false,
             unsettled: false,
-            asks_in_vain: None,
+            pair_off_for: None,
             refused: None,
             files: BTreeSet::new(),
-            told_cores: BTreeSet::new(),
+            traced_cores: BTreeSet::new(),
         }
     }
 
@@ -162,7 +162,7 @@ impl Machine {
 
     /// Whether something is wrong with it that others may notice. A process that writes its log
     /// itself stands still meanwhile, which is usual for a moment.
-    pub(crate) fn is_unwell(&self, now: Micros) -> bool {
+    pub(crate) fn is_unhealthy(&self, now: Micros) -> bool {
         !self.serves()
             || !self.founded
             || self.unsettled
@@ -171,7 +171,7 @@ impl Machine {
             || self.turn_micros > 0
             || self.disk_slowness > 1
             || self.disk_stalled_until > now
-            || self.disk_trouble.is_some()
+            || self.disk_fault.is_some()
             || self.disk.is_limited()
             || self.process.as_ref().is_some_and(Process::is_hurt)
     }
@@ -219,7 +219,7 @@ pub(crate) struct Process {
     /// Memory of outputs, for the next turn.
     pub(crate) outputs: Vec<Output>,
     /// Whether a turn is scheduled.
-    pub(crate) stirred: bool,
+    pub(crate) has_turn_scheduled: bool,
     /// When the node wanted to be woken after its last turn.
     pub(crate) deadline: Time,
     /// When a wake is scheduled, if one is.
@@ -232,11 +232,11 @@ pub(crate) struct Process {
     pub(crate) loading: BTreeSet<ShardId>,
     pub(crate) turns: u64,
     /// A word for all terms, roles and commit indexes, to see when one has changed.
-    pub(crate) posture: u64,
+    pub(crate) roles_hash: u64,
     /// The last write of each shard's core that was told, for the story.
-    pub(crate) told_writes: BTreeMap<ShardId, WriteSeq>,
+    pub(crate) traced_writes: BTreeMap<ShardId, WriteSeq>,
     /// The last write of each shard that was told to be on disk.
-    pub(crate) told_disk: BTreeMap<ShardId, WriteSeq>,
+    pub(crate) traced_durable: BTreeMap<ShardId, WriteSeq>,
     /// What was told of its replicas last, for the story.
     pub(crate) told: Vec<Inspection>,
 }
@@ -276,16 +276,16 @@ impl Process {
             lacks_room: false,
             space: None,
             outputs: Vec::new(),
-            stirred: false,
+            has_turn_scheduled: false,
             deadline: Time(0),
             wake_at: None,
             idle_turns: 0,
             behind: BTreeMap::new(),
             loading: BTreeSet::new(),
             turns: 0,
-            posture: 0,
-            told_writes: BTreeMap::new(),
-            told_disk: BTreeMap::new(),
+            roles_hash: 0,
+            traced_writes: BTreeMap::new(),
+            traced_durable: BTreeMap::new(),
             told: Vec::new(),
         }
     }

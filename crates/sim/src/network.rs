@@ -73,7 +73,7 @@ pub(crate) enum Piece {
 
 /// One direction of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Way {
+pub(crate) struct Direction {
     /// What is under way, with the moment it arrives.
     pieces: VecDeque<(Micros, Piece)>,
     /// The receiver does not read.
@@ -98,7 +98,7 @@ struct Held {
 
 /// What becomes of the next thing that one machine sends another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Spoil {
+pub(crate) enum WireFault {
     /// One of its bits is flipped.
     Flip,
     /// It arrives twice.
@@ -127,7 +127,7 @@ pub(crate) struct Connection {
     /// Whether that side knows that the other does not read.
     pub(crate) congested: bool,
     /// From the side of that number to the other.
-    ways: [Way; 2],
+    ways: [Direction; 2],
 }
 
 /// All connections, and what stands between the machines.
@@ -144,14 +144,15 @@ pub(crate) struct Network {
     /// Out of 100 messages so many are lost and sent again.
     pub(crate) lossy: BTreeMap<(usize, usize), u64>,
     /// What becomes of the next message.
-    pub(crate) spoils: BTreeMap<(usize, usize), Spoil>,
+    pub(crate) wire_faults: BTreeMap<(usize, usize), WireFault>,
 }
 
 impl Network {
     /// A connection begins; nothing arrives at the dialling side before `earliest`.
     pub(crate) fn connect(&mut self, from: Party, to: Party, earliest: Micros) -> u64 {
         self.last += 1;
-        let ways = [Way::default(), Way { opens: earliest, earliest, ..Way::default() }];
+        let ways =
+            [Direction::default(), Direction { opens: earliest, earliest, ..Direction::default() }];
         let (open, congested) = ([true; 2], false);
         let connection = Connection { parties: [from, to], open, congested, ways };
         self.connections.insert(self.last, connection);
@@ -185,7 +186,7 @@ impl Network {
     }
 
     /// The links of a machine, and its side of each.
-    pub(crate) fn ways_from(&self, at: usize) -> Vec<(u64, usize)> {
+    pub(crate) fn links_of(&self, at: usize) -> Vec<(u64, usize)> {
         let mut ways = Vec::new();
         for (&id, connection) in &self.connections {
             let machines = connection.parties.map(Party::machine);
@@ -204,11 +205,12 @@ impl Network {
 
     /// The pairs of machines between which something is wrong, in any direction, or was: what was
     /// sent then arrives only after `late`, and all that is sent now behind it.
-    pub(crate) fn troubled(&self, late: Micros) -> Vec<(usize, usize)> {
+    pub(crate) fn faulty_links(&self, late: Micros) -> Vec<(usize, usize)> {
         let pairs = self.cut.iter().chain(&self.clogged).chain(self.slow.keys());
-        let pairs = pairs.chain(self.lossy.keys()).chain(self.spoils.keys()).copied();
-        let is_late =
-            |way: &Way| way.earliest > late || way.pieces.back().is_some_and(|(at, _)| *at > late);
+        let pairs = pairs.chain(self.lossy.keys()).chain(self.wire_faults.keys()).copied();
+        let is_late = |way: &Direction| {
+            way.earliest > late || way.pieces.back().is_some_and(|(at, _)| *at > late)
+        };
         let sides = self.connections.iter().flat_map(|(id, connection)| {
             let sides = (0..2).filter(|&side| is_late(&connection.ways[side]));
             sides.map(|side| (*id, side))
@@ -240,28 +242,28 @@ impl Network {
 
     /// A node sends something on a link: what becomes of it, if anything. `packets` names what is
     /// in it.
-    pub(crate) fn spoil(
+    pub(crate) fn take_wire_fault(
         &mut self,
         id: u64,
         side: usize,
         packets: impl FnOnce() -> String,
-    ) -> Option<Spoil> {
+    ) -> Option<WireFault> {
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.ways[side].sends += 1;
         }
-        if self.spoils.is_empty() {
+        if self.wire_faults.is_empty() {
             return None;
         }
         let pair = self.machines(id, side)?;
-        let spoil = *self.spoils.get(&pair)?;
+        let fault = *self.wire_faults.get(&pair)?;
         let opening = self.connections[&id].ways[side].sends <= OPENING;
-        let fits = match spoil {
-            Spoil::Flip => true,
-            Spoil::Twice | Spoil::Overtaken => !opening,
-            Spoil::RequestsOvertaken => !opening && packets().contains(REQUESTS),
-            Spoil::Lost => packets().contains("Snapshot"),
+        let fits = match fault {
+            WireFault::Flip => true,
+            WireFault::Twice | WireFault::Overtaken => !opening,
+            WireFault::RequestsOvertaken => !opening && packets().contains(REQUESTS),
+            WireFault::Lost => packets().contains("Snapshot"),
         };
-        if fits { self.spoils.remove(&pair) } else { None }
+        if fits { self.wire_faults.remove(&pair) } else { None }
     }
 
     /// Holds something back until the next is sent, or the next that has requests in it.
@@ -301,7 +303,7 @@ impl Network {
     }
 
     /// The other side learns that a side which is gone is gone.
-    pub(crate) fn disown(&mut self, id: u64, side: usize, at: Micros) -> Option<Micros> {
+    pub(crate) fn send_reset(&mut self, id: u64, side: usize, at: Micros) -> Option<Micros> {
         self.push(id, side, Piece::End, at)
     }
 
@@ -469,7 +471,7 @@ mod tests {
         network.send(id, 0, Piece::Bytes(b"x".to_vec()), 1);
         assert_eq!(text(&mut network, id, 0, 5), "!");
         assert!(network.is_unaware(id, 0));
-        network.disown(id, 1, 6);
+        network.send_reset(id, 1, 6);
         assert!(!network.is_unaware(id, 0));
         assert_eq!(text(&mut network, id, 1, 6), ".");
     }

@@ -32,7 +32,7 @@ impl Random {
     }
 
     /// Another sequence. This one goes on as if nobody had asked.
-    pub fn apart(&self) -> Self {
+    pub fn fork(&self) -> Self {
         Self::new(self.state[0] ^ self.state[3])
     }
 

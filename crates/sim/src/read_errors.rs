@@ -3,13 +3,13 @@
 use flotilla_storage::{Disk, DiskError, ReadFilter};
 
 /// A disk whose reads fail after a number of them.
-pub(crate) struct TroubledDisk<'a> {
+pub(crate) struct ReadErrorDisk<'a> {
     pub(crate) disk: &'a mut dyn Disk,
     /// So many reads succeed, then one fails; all do if it is `None`.
     pub(crate) reads_left: Option<u64>,
 }
 
-impl ReadFilter for TroubledDisk<'_> {
+impl ReadFilter for ReadErrorDisk<'_> {
     fn beneath(&mut self) -> &mut dyn Disk {
         self.disk
     }

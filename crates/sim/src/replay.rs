@@ -31,7 +31,7 @@ pub fn trace_of(script: &Script) -> (String, Result<Report, Failure>) {
 
 /// One line of a story.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct TraceLine {
     /// Seconds and microseconds, as text.
     pub(crate) at: String,
     /// What happened.
@@ -43,7 +43,7 @@ pub(crate) struct Told {
 pub struct Replay {
     /// What was run.
     pub script: Script,
-    pub(crate) lines: Vec<Told>,
+    pub(crate) lines: Vec<TraceLine>,
     place: usize,
     shown: BTreeMap<String, String>,
 }
@@ -65,14 +65,14 @@ impl Replay {
             return Err(format!("a trace begins with '{HEAD}'"));
         }
         let mut script = String::new();
-        let mut told: Vec<Told> = Vec::new();
+        let mut told: Vec<TraceLine> = Vec::new();
         for line in lines {
             match line.strip_prefix("| ") {
                 Some(line) => {
                     script.push_str(line);
                     script.push('\n');
                 }
-                None => told.push(Told::of(line)),
+                None => told.push(TraceLine::of(line)),
             }
         }
         let script = Script::parse(&script)?;
@@ -101,13 +101,13 @@ impl Replay {
 
     fn next(&mut self, count: usize) -> String {
         let end = (self.place + count).min(self.lines.len());
-        let lines: Vec<String> = self.lines[self.place..end].iter().map(Told::line).collect();
+        let lines: Vec<String> = self.lines[self.place..end].iter().map(TraceLine::line).collect();
         self.place = end;
         if lines.is_empty() { "the end".to_string() } else { lines.join("\n") }
     }
 
     fn go_to(&mut self, seconds: f64) -> String {
-        let before = |told: &Told| told.at.parse::<f64>().is_ok_and(|at| at < seconds);
+        let before = |told: &TraceLine| told.at.parse::<f64>().is_ok_and(|at| at < seconds);
         self.place = self.lines.iter().position(|told| !before(told)).unwrap_or(self.lines.len());
         self.here()
     }
@@ -124,7 +124,7 @@ impl Replay {
     }
 
     fn here(&self) -> String {
-        self.lines.get(self.place).map_or_else(|| "the end".to_string(), Told::line)
+        self.lines.get(self.place).map_or_else(|| "the end".to_string(), TraceLine::line)
     }
 
     /// Every replica, as it was told last before this place.
@@ -161,7 +161,7 @@ impl Replay {
     }
 }
 
-impl Told {
+impl TraceLine {
     fn of(line: &str) -> Self {
         let (at, what) = line.trim_start().split_once(' ').unwrap_or((line, ""));
         Self { at: at.to_string(), what: what.to_string() }

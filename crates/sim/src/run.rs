@@ -76,8 +76,8 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
     let mut place = None;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let world = place.insert(World::new(seed, config, listener));
-        phases::live(world)?;
-        let counters = phases::judge(world)?;
+        phases::run_all(world)?;
+        let counters = phases::check_histories(world)?;
         let mut report = Report { seed, family, digest: world.digest(), counters };
         groups::run_beside(&mut report)?;
         Ok(report)

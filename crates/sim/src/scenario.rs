@@ -2,7 +2,7 @@
 
 /// A story of the family `planning`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Play {
+pub enum Scenario {
     /// A node is told to leave while the id of its first replica is on its way.
     LateAssignment,
     /// The word that a replica is gone arrives when its node has a new one.
@@ -53,7 +53,7 @@ pub enum Play {
     ReplacedReturnsFirst,
 }
 
-impl Play {
+impl Scenario {
     pub(crate) const ALL: [Self; 24] = [
         Self::LateAssignment,
         Self::LateRemoval,
@@ -83,6 +83,6 @@ impl Play {
 
     /// The first seed of the family `planning` that tells this story.
     pub fn first_seed(self) -> u64 {
-        Self::ALL.iter().take_while(|play| **play != self).count() as u64
+        Self::ALL.iter().take_while(|scenario| **scenario != self).count() as u64
     }
 }

@@ -34,7 +34,7 @@ const AT_REST_WITHIN: Micros = 5 * SECOND;
 /// All that was lost is there again within this time.
 const HEALED_WITHIN: Micros = 10 * SECOND;
 /// How often that is looked at.
-const LOOK_EVERY: Micros = SECOND / 20;
+const POLL_INTERVAL: Micros = SECOND / 20;
 
 pub use self::scattered::{Scattered, try_scattered};
 
@@ -93,15 +93,15 @@ pub fn sectors(seed: u64) -> Result<Vec<Sector>, String> {
 pub fn try_sector(seed: u64, sector: &Sector, change: Change) -> Result<Healing, String> {
     try_all(|| {
         let mut world = data_set(seed)?;
-        let mut healing = spoil_sector(&mut world, sector, change)?;
+        let mut healing = damage_sector(&mut world, sector, change)?;
         heal(&mut world, &mut healing)?;
-        phases::judge(&world)?;
+        phases::check_histories(&world)?;
         Ok(healing)
     })
     .map_err(|error| format!("seed {seed}, {sector:?}, {change:?}: {error}"))
 }
 
-fn spoil_sector(world: &mut World, sector: &Sector, change: Change) -> Result<Healing, String> {
+fn damage_sector(world: &mut World, sector: &Sector, change: Change) -> Result<Healing, String> {
     let Sector { machine, file, number } = sector;
     let (disk, offset) = (&mut world.cluster.machines[*machine].disk, number * SECTOR);
     let size = disk.size(file).map_err(|error| error.to_string())?;
@@ -125,8 +125,8 @@ fn spoil_sector(world: &mut World, sector: &Sector, change: Change) -> Result<He
     }
     disk.write_durable(file, offset, &after).map_err(|error| error.to_string())?;
     let changed = before != after;
-    world.cluster.machines[*machine].spoiled |= changed;
-    world.cluster.machines[*machine].ever_spoiled |= changed;
+    world.cluster.machines[*machine].damaged |= changed;
+    world.cluster.machines[*machine].ever_damaged |= changed;
     let mut healing = Healing { changed, ..Healing::default() };
     let disk = &mut world.cluster.machines[*machine].disk;
     if changed && let Ok(lane) = examine(disk) {
@@ -143,15 +143,15 @@ fn heal(world: &mut World, healing: &mut Healing) -> Result<(), String> {
     let cuts = world.cluster.counters.marks.count(Mark::CutTail);
     for at in 0..world.cluster.machines.len() {
         let delay = world.cluster.random.below(SECOND / 50);
-        world.cluster.after(delay, ClusterEvent::SwitchOn { at });
+        world.cluster.after(delay, ClusterEvent::PowerOn { at });
     }
-    world.cluster.troubled = false;
+    world.cluster.in_fault_phase = false;
     let until = world.now() + HEALED_WITHIN;
     while let Some(lacks) = lacking_replica(world) {
         if world.now() >= until {
             return Err(format!("not healed in time: {lacks}"));
         }
-        world.run_for(LOOK_EVERY)?;
+        world.run_for(POLL_INTERVAL)?;
     }
     healing.cut |= world.cluster.counters.marks.count(Mark::CutTail) > cuts;
     let before = liveness::reached(world.view());
@@ -160,9 +160,9 @@ fn heal(world: &mut World, healing: &mut Healing) -> Result<(), String> {
     read_every_key(world);
     await_answers(world, 0, until + HEALED_WITHIN)?;
     await_agreement(world, until + HEALED_WITHIN)?;
-    liveness::went_beyond(world.view(), &before)?;
+    liveness::check_progress(world.view(), &before)?;
     for at in 0..world.cluster.machines.len() {
-        world.cluster.power_goes(at);
+        world.cluster.power_off(at);
         let whole = check_disk(&mut world.cluster.machines[at].disk);
         whole.map_err(|error| format!("node {} at the end: {error}", at + 1))?;
     }
@@ -193,7 +193,7 @@ fn try_all<T>(trial: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
 fn data_set(seed: u64) -> Result<World, String> {
     let mut world = World::new(seed, family("sectors", seed), None);
     world.run_for(FILLED_WITHIN)?;
-    world.clients.basic.stop_improvising();
+    world.clients.basic.stop_random_commands();
     let until = world.now() + AT_REST_WITHIN;
     let machines = 0..world.cluster.machines.len();
     while !machines.clone().all(|at| world.cluster.is_at_rest(at))
@@ -202,10 +202,10 @@ fn data_set(seed: u64) -> Result<World, String> {
         if world.now() >= until {
             return Err("the cluster does not come to rest".into());
         }
-        world.run_for(LOOK_EVERY)?;
+        world.run_for(POLL_INTERVAL)?;
     }
     for at in machines {
-        world.cluster.power_goes(at);
+        world.cluster.power_off(at);
     }
     Ok(world)
 }

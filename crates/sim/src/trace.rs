@@ -29,14 +29,14 @@ impl Trace {
     }
 
     /// A line of the story; `line` is only asked for if somebody listens.
-    pub(crate) fn tell(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn trace_line(&mut self, line: impl FnOnce() -> String) {
         if let Some(listener) = &mut self.listener {
             listener(&line());
         }
     }
 
     /// Whether somebody listens.
-    pub(crate) fn is_told(&self) -> bool {
+    pub(crate) fn is_recording(&self) -> bool {
         self.listener.is_some()
     }
 

@@ -13,7 +13,7 @@ pub(crate) const STEP_POLL: Micros = 10 * MILLI;
 /// Each step of a play ends within this time.
 const STEP_WITHIN: Micros = 90 * SECOND;
 /// The world is looked at so often while something is awaited.
-const LOOK_EVERY: Micros = 50_000;
+const POLL_INTERVAL: Micros = 50_000;
 
 /// Lets time pass until a step of a play is done.
 pub(crate) fn await_step(
@@ -55,7 +55,7 @@ pub(crate) fn await_answers(world: &mut World, first: usize, until: Micros) -> R
         if world.now() >= until {
             return Err(world.clients.basic.describe_unanswered(at));
         }
-        world.run_for(LOOK_EVERY)?;
+        world.run_for(POLL_INTERVAL)?;
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ pub(crate) fn await_unlocked(world: &mut World, until: Micros) -> Result<(), Str
         if world.now() >= until {
             return Err(format!("a lock outlives its transaction: {locked}"));
         }
-        world.run_for(LOOK_EVERY)?;
+        world.run_for(POLL_INTERVAL)?;
     }
     Ok(())
 }
@@ -78,26 +78,26 @@ pub(crate) fn await_agreement(world: &mut World, until: Micros) -> Result<(), St
         if world.now() >= until {
             return Err(format!("the replicas do not come to one state: {differs}"));
         }
-        world.run_for(LOOK_EVERY)?;
+        world.run_for(POLL_INTERVAL)?;
     }
 }
 
 /// Lets time pass until every machine is a member and the planner has nothing left to do.
 pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
     let until = world.now() + AT_REST_WITHIN;
-    world.cluster.places.spare.clear();
+    world.cluster.hosts.spare.clear();
     let mut calm_since = world.now();
     loop {
         // No node can join a cluster at level 0.
         if world.cluster.level() == Some(0) {
-            world.cluster.wish_level(0, 0);
+            world.cluster.raise_level(0, 0);
         }
-        let mut unrest = balance::unrest(world.view());
+        let mut pending_work = balance::pending_work(world.view());
         for at in 0..world.cluster.machines.len() {
             let members = world.cluster.members_of(at);
             let me = world.cluster.status_of(at).map(|status| NodeId(status.me));
             match members.zip(me).map(|(members, me)| members.state_of(me)) {
-                Some(MemberState::Left) => drop(world.cluster.power_goes(at)),
+                Some(MemberState::Left) => drop(world.cluster.power_off(at)),
                 Some(MemberState::Leaving) if world.now() + AT_REST_WITHIN / 2 > until => {
                     // The operator gives up a leave that can't end any more.
                     world.cluster.request(&Request::Stay(me.into_iter().collect()));
@@ -105,11 +105,11 @@ pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
                 _ => {}
             }
             if world.cluster.machines[at].process.is_none() {
-                unrest = Some(format!("machine {} is off", at + 1));
-                world.cluster.switch_on(at);
+                pending_work = Some(format!("machine {} is off", at + 1));
+                world.cluster.power_on(at);
             }
         }
-        match unrest {
+        match pending_work {
             Some(why) if world.now() >= until => return Err(format!("no balance: {why}")),
             Some(_) => calm_since = world.now(),
             None if world.now() >= calm_since + 2_000_000 => return Ok(()),

@@ -63,7 +63,7 @@ impl World {
                 cluster.node_connected((at, boot, conn), id);
             }
             Event::Connected { party, dials, id } => {
-                clients.dial_answered(cluster, party, dials, id)
+                clients.dial_answered(cluster, party, dials, id);
             }
             Event::Cluster(event) => cluster.handle(event),
             Event::Client(event) => clients.handle(cluster, event),

@@ -1,10 +1,10 @@
 //! Changes of the membership that meet paused and dead nodes, lost disks and new addresses. Each
 //! play fixes the order of its events, whatever else its seed draws.
 
-use flotilla_sim::{Features, Play, family_with, run};
+use flotilla_sim::{Features, Scenario, family_with, run};
 
-fn plays(play: Play) {
-    let seed = play.first_seed();
+fn passes(scenario: Scenario) {
+    let seed = scenario.first_seed();
     if let Err(failure) = run(seed, family_with("planning", seed, Features::NONE), None) {
         panic!("{failure}");
     }
@@ -12,55 +12,55 @@ fn plays(play: Play) {
 
 #[test]
 fn a_woken_leader_lets_no_blank_disks_replace_a_majority() {
-    plays(Play::WokenLeader);
+    passes(Scenario::WokenLeader);
 }
 
 #[test]
 fn a_machine_whose_place_was_taken_joins_as_a_new_node() {
-    plays(Play::TakenPlace);
+    passes(Scenario::TakenPlace);
 }
 
 #[test]
 fn a_replaced_disk_loses_the_links_that_it_got_meanwhile() {
-    plays(Play::ReplacedReturnsFirst);
+    passes(Scenario::ReplacedReturnsFirst);
 }
 
 #[test]
 fn a_node_stays_if_it_returns_while_another_has_its_address() {
-    plays(Play::DisplacedReturns);
+    passes(Scenario::DisplacedReturns);
 }
 
 #[test]
 fn a_wiped_node_at_an_ip_address_is_a_member_once() {
-    plays(Play::WipedAtIpAddress);
+    passes(Scenario::WipedAtIpAddress);
 }
 
 #[test]
 fn five_replicas_become_three_without_two_nodes_that_just_died() {
-    plays(Play::ThreeAfterDeaths);
+    passes(Scenario::ThreeAfterDeaths);
 }
 
 #[test]
 fn a_node_that_just_died_does_not_become_the_only_voter() {
-    plays(Play::OneAfterDeath);
+    passes(Scenario::OneAfterDeath);
 }
 
 #[test]
 fn a_wiped_replica_does_not_become_the_only_voter() {
-    plays(Play::OneAfterWipe);
+    passes(Scenario::OneAfterWipe);
 }
 
 #[test]
 fn members_at_new_addresses_meet_through_a_blank_seed() {
-    plays(Play::BlankSeed);
+    passes(Scenario::BlankSeed);
 }
 
 #[test]
 fn an_id_counts_although_its_leader_was_deposed_in_the_same_turn() {
-    plays(Play::DeposedAssigner);
+    passes(Scenario::DeposedAssigner);
 }
 
 #[test]
 fn a_node_that_replays_many_jobs_gets_the_time_for_them() {
-    plays(Play::LongReplay);
+    passes(Scenario::LongReplay);
 }

@@ -6,7 +6,7 @@ use flotilla_shard::{META, NodeId};
 use super::View;
 
 /// The first thing that the planner has yet to do.
-pub(crate) fn unrest(view: View<'_>) -> Option<String> {
+pub(crate) fn pending_work(view: View<'_>) -> Option<String> {
     let Some(members) = view.members_of(0) else {
         return Some("machine 1 is no member".into());
     };

@@ -3,7 +3,7 @@
 //!
 //! | claim | of |
 //! |---|---|
-//! | while clients go on, everybody has what was committed a while ago | `keep_up` |
+//! | while clients go on, everybody has what was committed a while ago | `check_caught_up` |
 //! | who can't get another file keeps a reserve, or takes no writes (P15) | `check_reserve` |
 //! | a log above its snapshot is within a multiple of what makes snapshots due | `check_logs` |
 
@@ -27,7 +27,7 @@ const WITHOUT_ROOM_BYTES: u64 = 512 << 10;
 /// Every replica, but for those of the machines `out`, has applied what had been committed at
 /// that time. The error names one that has not, although nothing is wrong and its clients go on
 /// as before.
-pub(crate) fn keep_up(
+pub(crate) fn check_caught_up(
     view: View<'_>,
     reached: &BTreeMap<ShardId, u64>,
     out: &[usize],

@@ -2,20 +2,10 @@
 
 use super::linearizability::{Verdict, check};
 use super::{View, expiry, once, order, serializability};
-use crate::clock::Micros;
+use crate::clock::{Micros, SECOND};
 use crate::counters::Counters;
 use crate::fault::Fault;
 use crate::history::{Answer, History, KeyState, Operation, Outcome};
-use crate::phases::SECOND;
-
-/// What the last read saw, which came after everything else.
-pub(crate) fn last_state(operations: &[Operation]) -> KeyState {
-    let read = operations.iter().rev().find_map(|operation| match &operation.outcome {
-        Outcome::Known(Answer::Value(value)) if operation.call.is_read() => Some(value.clone()),
-        _ => None,
-    });
-    read.flatten()
-}
 
 /// A key with a time to live may be read so long after it, besides what clocks are wrong: a leader
 /// that has just been elected learns the time from a quorum first.
@@ -59,4 +49,13 @@ pub(crate) fn check_all(
     }
     counters.transactions_checked += serializability::check(&history.on_lists())?;
     Ok(())
+}
+
+/// What the last read saw, which came after everything else.
+pub(crate) fn last_state(operations: &[Operation]) -> KeyState {
+    let read = operations.iter().rev().find_map(|operation| match &operation.outcome {
+        Outcome::Known(Answer::Value(value)) if operation.call.is_read() => Some(value.clone()),
+        _ => None,
+    });
+    read.flatten()
 }

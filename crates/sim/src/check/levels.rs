@@ -48,7 +48,7 @@ pub(crate) fn check_disks(view: View<'_>, at: usize, level: u8) -> Result<(), St
     let Some(process) = &view.machines[at].process else { return Ok(()) };
     let takes_older = |(machine, number): (&Machine, u32)| {
         let is_as_it_was =
-            !machine.ever_spoiled && !machine.spoiled && !machine.lying && machine.away.is_none();
+            !machine.ever_damaged && !machine.damaged && !machine.lying && machine.away.is_none();
         let has_left = process.node.members().state_of(NodeId(number)) == MemberState::Left;
         level > 0 && is_as_it_was && !has_left && !refuses_older(&machine.disk, level)
     };

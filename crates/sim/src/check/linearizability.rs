@@ -245,7 +245,7 @@ impl<'a> Search<'a> {
             self.longest = self.path.iter().map(|(operation, _)| *operation).collect();
         }
         while let Some((operation, before)) = self.path.pop() {
-            self.put_back(operation);
+            self.restore_image(operation);
             let silent = self.operations[operation].outcome == Outcome::Known(Answer::Done);
             let changed = before.is_some();
             if let Some((state, word)) = before {
@@ -343,7 +343,7 @@ impl<'a> Search<'a> {
         false
     }
 
-    fn put_back(&mut self, at: usize) {
+    fn restore_image(&mut self, at: usize) {
         self.taken[at / 64] &= !(1 << (at % 64));
         if let Some(answer) = self.places[at].1 {
             self.link(answer);

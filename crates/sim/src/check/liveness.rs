@@ -35,7 +35,10 @@ pub(crate) fn reached(view: View<'_>) -> BTreeMap<ShardId, u64> {
 
 /// Whether every data shard has gone beyond that on every replica; the error names one that
 /// has not.
-pub(crate) fn went_beyond(view: View<'_>, reached: &BTreeMap<ShardId, u64>) -> Result<(), String> {
+pub(crate) fn check_progress(
+    view: View<'_>,
+    reached: &BTreeMap<ShardId, u64>,
+) -> Result<(), String> {
     for (at, machine) in view.machines.iter().enumerate() {
         let Some(process) = &machine.process else { continue };
         for replica in process.node.inspect() {

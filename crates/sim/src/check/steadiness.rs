@@ -24,10 +24,10 @@ use crate::config::{Config, Driver};
 use crate::counters::Counters;
 
 /// So often everything is looked at.
-const LOOK_EVERY: Micros = 50_000;
+const POLL_INTERVAL: Micros = 50_000;
 /// A machine is well after so many election timeouts without trouble, and some time in which links
 /// are made again.
-const WELL_AFTER: u64 = 6;
+const HEALTHY_AFTER: u64 = 6;
 const LINKED_AFTER: Micros = 1_000_000;
 /// Somebody who was asked to lead may hear of it so much later.
 const HEARD_WITHIN: Micros = 5_000_000;
@@ -55,8 +55,8 @@ pub(crate) struct Steadiness {
     /// An election timeout.
     timeout: Micros,
     /// When something was wrong with each machine last.
-    unwell_at: Vec<Micros>,
-    courses: BTreeMap<ShardId, Course>,
+    unhealthy_at: Vec<Micros>,
+    shards: BTreeMap<ShardId, ShardProgress>,
 }
 
 /// The oldest unanswered request of a client.
@@ -71,7 +71,7 @@ pub(crate) struct OpenRequest {
 
 /// How a shard goes on.
 #[derive(Debug, Default)]
-struct Course {
+struct ShardProgress {
     /// Who leads which term, since when, if that one and a quorum are well.
     lead: Option<(usize, Term, Micros)>,
     /// When the lead was last to be handed over, until that is judged.
@@ -97,8 +97,8 @@ impl Steadiness {
             && config.drift_ppm <= DRIFT_MAX
             && config.node.snapshot_bytes_per_second >= RATE_MIN;
         let due = if is_judged { 0 } else { Micros::MAX };
-        let unwell_at = vec![0; config.layout.nodes.len() + config.joiners];
-        Self { due, timeout, unwell_at, courses: BTreeMap::new() }
+        let unhealthy_at = vec![0; config.layout.nodes.len() + config.joiners];
+        Self { due, timeout, unhealthy_at, shards: BTreeMap::new() }
     }
 
     pub(crate) fn is_due(&self, now: Micros) -> bool {
@@ -106,58 +106,58 @@ impl Steadiness {
     }
 
     /// Something is wrong with a machine.
-    pub(crate) fn unwell(&mut self, at: usize, now: Micros) {
-        self.unwell_at[at] = self.unwell_at[at].max(now);
+    pub(crate) fn mark_unhealthy(&mut self, at: usize, now: Micros) {
+        self.unhealthy_at[at] = self.unhealthy_at[at].max(now);
     }
 
     /// A message about a snapshot is lost: its sender waits for long before it begins again.
     pub(crate) fn vanished(&mut self, (one, other): (usize, usize), now: Micros) {
         for at in [one, other] {
-            self.unwell(at, now + UNANSWERED_FOR * self.timeout);
+            self.mark_unhealthy(at, now + UNANSWERED_FOR * self.timeout);
         }
     }
 
     /// A connection between two machines breaks: it counts for the one that was well for less long.
     pub(crate) fn broken(&mut self, (one, other): (usize, usize), now: Micros) {
-        let first = self.unwell_at[one] >= self.unwell_at[other];
-        self.unwell(if first { one } else { other }, now);
+        let first = self.unhealthy_at[one] >= self.unhealthy_at[other];
+        self.mark_unhealthy(if first { one } else { other }, now);
     }
 
     /// A machine hands the lead of a shard over.
     pub(crate) fn handed_over(&mut self, shard: ShardId, now: Micros) {
-        let course = self.courses.entry(shard).or_default();
-        (course.handed_at, course.may_go_until) = (Some(now), now + HEARD_WITHIN);
+        let progress = self.shards.entry(shard).or_default();
+        (progress.handed_at, progress.may_go_until) = (Some(now), now + HEARD_WITHIN);
     }
 
     /// What was held back between machines arrives now. Among it may be the word of a voter that it
     /// would elect somebody, of a time when nobody led: that still counts, and costs an election.
     pub(crate) fn released(&mut self, now: Micros) {
-        for course in self.courses.values_mut() {
-            course.may_go_until = course.may_go_until.max(now + 2 * self.timeout);
+        for progress in self.shards.values_mut() {
+            progress.may_go_until = progress.may_go_until.max(now + 2 * self.timeout);
         }
     }
 
     /// Since when a machine is well.
-    fn well_since(&self, at: usize, now: Micros) -> Option<Micros> {
-        let since = self.unwell_at[at] + WELL_AFTER * self.timeout + LINKED_AFTER;
+    fn healthy_since(&self, at: usize, now: Micros) -> Option<Micros> {
+        let since = self.unhealthy_at[at] + HEALTHY_AFTER * self.timeout + LINKED_AFTER;
         (since <= now).then_some(since)
     }
 
     /// Takes note of who is not well. Of a link that is, the end with the most of them counts.
-    pub(crate) fn note_unwell(&mut self, view: View<'_>) {
+    pub(crate) fn note_unhealthy(&mut self, view: View<'_>) {
         let (now, late) = (view.now, view.now + self.timeout);
-        let mut links = view.network.troubled(late);
+        let mut links = view.network.faulty_links(late);
         let touches = |at: usize| move |link: &(usize, usize)| link.0 == at || link.1 == at;
-        for (at, _) in view.machines.iter().enumerate().filter(|(_, one)| one.is_unwell(now)) {
-            self.unwell(at, now);
+        for (at, _) in view.machines.iter().enumerate().filter(|(_, one)| one.is_unhealthy(now)) {
+            self.mark_unhealthy(at, now);
             links.retain(|link| !touches(at)(link));
         }
         while !links.is_empty() {
             let count = |at: usize| links.iter().filter(|link| touches(at)(link)).count();
             let worst = (0..view.machines.len())
-                .max_by_key(|&at| (count(at), self.unwell_at[at]))
+                .max_by_key(|&at| (count(at), self.unhealthy_at[at]))
                 .expect("there are machines");
-            self.unwell(worst, now);
+            self.mark_unhealthy(worst, now);
             links.retain(|link| !touches(worst)(link));
         }
     }
@@ -170,8 +170,8 @@ impl Steadiness {
         requests: &[OpenRequest],
         counters: &mut Counters,
     ) -> Result<(), String> {
-        self.due = view.now + LOOK_EVERY;
-        self.note_unwell(view);
+        self.due = view.now + POLL_INTERVAL;
+        self.note_unhealthy(view);
         let processes = view.machines.iter().enumerate();
         let processes = processes.filter_map(|(at, one)| Some((at, one.process.as_ref()?)));
         let replicas: Vec<(usize, Inspection)> = processes
@@ -182,7 +182,7 @@ impl Steadiness {
             let of_shard: Vec<&(usize, Inspection)> =
                 replicas.iter().filter(|(_, replica)| replica.shard == shard).collect();
             let since = self
-                .go_on(shard, voters, &of_shard, view.now)
+                .check_shard(shard, voters, &of_shard, view.now)
                 .map_err(|wrong| format!("shard {shard}: {wrong}"))?;
             counters.steady_looks += u64::from(since.is_some());
             all_since = all_since.zip(since).map(|(one, other)| one.max(other));
@@ -202,10 +202,10 @@ impl Steadiness {
         for &OpenRequest { client: number, connection: id, sent, .. } in requests {
             // One that was told to go elsewhere is still here until it has all its answers.
             let asked = view.network.connection(id).and_then(|it| it.parties[1].machine());
-            let Some(well_since) = asked.and_then(|at| self.well_since(at, view.now)) else {
+            let Some(healthy_since) = asked.and_then(|at| self.healthy_since(at, view.now)) else {
                 continue;
             };
-            let waits = view.now - sent.max(since).max(well_since);
+            let waits = view.now - sent.max(since).max(healthy_since);
             if waits > patience && view.network.is_reading(id, 0) {
                 return Err(format!("client {number} has no answer after {waits} µs"));
             }
@@ -214,30 +214,30 @@ impl Steadiness {
     }
 
     /// Judges a shard by its replicas. Gives since when its leader and a quorum are well, if so.
-    fn go_on(
+    fn check_shard(
         &mut self,
         shard: ShardId,
         voters: &[usize],
         replicas: &[&(usize, Inspection)],
         now: Micros,
     ) -> Result<Option<Micros>, String> {
-        let well: Vec<usize> =
-            voters.iter().copied().filter(|at| self.well_since(*at, now).is_some()).collect();
-        let has_quorum = well.len() > voters.len() / 2;
+        let healthy: Vec<usize> =
+            voters.iter().copied().filter(|at| self.healthy_since(*at, now).is_some()).collect();
+        let has_quorum = healthy.len() > voters.len() / 2;
         let timeout = self.timeout;
-        let home_since = voters.first().and_then(|at| self.well_since(*at, now));
-        let course = self.courses.entry(shard).or_default();
+        let home_since = voters.first().and_then(|at| self.healthy_since(*at, now));
+        let progress = self.shards.entry(shard).or_default();
         let leaders = replicas.iter().filter(|(_, replica)| replica.leads);
         let leader = leaders.max_by_key(|(_, replica)| replica.term);
-        let before = course.lead.take().filter(|(at, ..)| has_quorum && well.contains(at));
+        let before = progress.lead.take().filter(|(at, ..)| has_quorum && healthy.contains(at));
         if !has_quorum {
-            (course.alone_since, course.handed_at) = (None, None);
-            course.committed.clear();
+            (progress.alone_since, progress.handed_at) = (None, None);
+            progress.committed.clear();
             return Ok(None);
         }
-        let may_go = now <= course.may_go_until;
+        let may_go = now <= progress.may_go_until;
         let Some((at, replica)) = leader else {
-            let alone = now - *course.alone_since.get_or_insert(now);
+            let alone = now - *progress.alone_since.get_or_insert(now);
             return match before {
                 Some((at, term, _)) if !may_go => {
                     Err(format!("node {} leads term {term} no more, although it is well", at + 1))
@@ -246,7 +246,7 @@ impl Steadiness {
                 _ => Ok(None),
             };
         };
-        course.alone_since = None;
+        progress.alone_since = None;
         let same = before.filter(|(leader, term, _)| (*leader, *term) == (*at, replica.term));
         if let (None, Some((one, term, _)), false) = (same, before, may_go) {
             return Err(format!(
@@ -256,36 +256,36 @@ impl Steadiness {
                 one + 1
             ));
         }
-        if let Some(handed_at) = course.handed_at {
-            let late = now - handed_at > timeout + LOOK_EVERY;
-            let home_is_well = home_since.is_some_and(|since| since <= handed_at);
-            if late && home_is_well && same.is_some_and(|(_, _, since)| since <= handed_at) {
+        if let Some(handed_at) = progress.handed_at {
+            let late = now - handed_at > timeout + POLL_INTERVAL;
+            let home_is_healthy = home_since.is_some_and(|since| since <= handed_at);
+            if late && home_is_healthy && same.is_some_and(|(_, _, since)| since <= handed_at) {
                 return Err(format!("node {} does not get rid of its lead", at + 1));
             }
             if late || Some(at) == voters.first() {
-                course.handed_at = None;
+                progress.handed_at = None;
             }
         }
-        if !well.contains(at) {
-            course.committed.clear();
+        if !healthy.contains(at) {
+            progress.committed.clear();
             return Ok(None);
         }
         let since = same.map_or(now, |(.., since)| since);
-        course.lead = Some((*at, replica.term, since));
-        course.committed.push_back((now, replica.commit.0));
+        progress.lead = Some((*at, replica.term, since));
+        progress.committed.push_back((now, replica.commit.0));
         let long_ago = now.saturating_sub(LAG_MAX + timeout);
         let mut due = None;
-        while let Some((_, commit)) = course.committed.pop_front_if(|(at, _)| *at <= long_ago) {
+        while let Some((_, commit)) = progress.committed.pop_front_if(|(at, _)| *at <= long_ago) {
             due = Some(commit);
         }
         for (at, _) in replicas.iter().filter(|(_, replica)| replica.has_full_log) {
-            course.full_at.insert(*at, now);
+            progress.full_at.insert(*at, now);
         }
         // Who had no room for more is behind, and catches up.
         let had_room =
-            |at: &usize| course.full_at.get(at).is_none_or(|full_at| *full_at <= long_ago);
+            |at: &usize| progress.full_at.get(at).is_none_or(|full_at| *full_at <= long_ago);
         let late = |(at, replica): &&&(usize, Inspection)| {
-            well.contains(at) && had_room(at) && Some(replica.applied.0) < due
+            healthy.contains(at) && had_room(at) && Some(replica.applied.0) < due
         };
         if let Some((at, replica)) = replicas.iter().find(late) {
             let due = due.unwrap_or_default();

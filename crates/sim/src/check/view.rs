@@ -5,7 +5,7 @@ use flotilla_shard::Membership;
 
 use crate::clock::Micros;
 use crate::config::Config;
-use crate::hosts::Places;
+use crate::hosts::Hosts;
 use crate::machine::Machine;
 use crate::network::Network;
 
@@ -16,7 +16,7 @@ pub(crate) struct View<'a> {
     pub(crate) config: &'a Config,
     pub(crate) now: Micros,
     pub(crate) machines: &'a [Machine],
-    pub(crate) places: &'a Places,
+    pub(crate) hosts: &'a Hosts,
     pub(crate) network: &'a Network,
 }
 

@@ -23,7 +23,7 @@ use client::{Ask, Client, Pending};
 /// A client whose dial failed tries again after about this time.
 const REDIAL: Micros = 60_000;
 /// A client that is behind the pace of its run rests so many times less.
-const HURRY: Micros = 8;
+const CATCH_UP_FACTOR: Micros = 8;
 /// Clients that ask together do so within this time.
 const TOGETHER_WITHIN: Micros = 1_000;
 /// A client that only checks rests for about this time.
@@ -85,7 +85,7 @@ impl BasicClients {
     }
 
     /// Adds an auditor for one command that the history does not record.
-    pub(crate) fn ask_strictly(
+    pub(crate) fn add_single_auditor(
         &mut self,
         cluster: &mut Cluster,
         at: usize,
@@ -106,8 +106,8 @@ impl BasicClients {
     }
 
     /// Ends the random commands of all clients.
-    pub(crate) fn stop_improvising(&mut self) {
-        self.all.iter_mut().for_each(|client| client.improvises = false);
+    pub(crate) fn stop_random_commands(&mut self) {
+        self.all.iter_mut().for_each(|client| client.sends_random = false);
     }
 
     pub(crate) fn set_paused(&mut self, is_paused: bool) {
@@ -176,7 +176,7 @@ impl BasicClients {
         if client.is_done() || !client.waiting.is_empty() || client.half_closed {
             return;
         }
-        if client.improvises && client.script.is_empty() && self.is_paused {
+        if client.sends_random && client.script.is_empty() && self.is_paused {
             let rest = cluster.config.workload.rest;
             return cluster.after(rest, ClientEvent::Step { client: at });
         }
@@ -206,7 +206,7 @@ impl BasicClients {
         for _ in 0..count {
             let ask = match self.all[at].script.pop_front() {
                 Some(ask) => ask,
-                None if self.all[at].improvises => {
+                None if self.all[at].sends_random => {
                     Ask { command: self.commands.next(&mut cluster.random), again: None }
                 }
                 None => break,
@@ -225,21 +225,21 @@ impl BasicClients {
         } else if ends && cluster.random.chance(50) {
             cluster.send_piece(id, 0, Piece::Half);
             self.all[at].half_closed = true;
-        } else if eager > 0 && self.all[at].improvises && cluster.random.chance(eager) {
+        } else if eager > 0 && self.all[at].sends_random && cluster.random.chance(eager) {
             let delay = cluster.random.heavy_tailed(EAGER_WITHIN / 10).min(EAGER_WITHIN);
-            cluster.after(delay, ClientEvent::AskOn { client: at, id });
+            cluster.after(delay, ClientEvent::SendMore { client: at, id });
         } else if !self.all[at].strict && cluster.random.below(1_000) < impatient {
             let (dials, sent) = (self.all[at].dials, cluster.now);
             let delay = cluster.random.below(PATIENCE);
-            cluster.after(delay, ClientEvent::Patience { client: at, dials, sent });
+            cluster.after(delay, ClientEvent::ClientTimeout { client: at, dials, sent });
         }
     }
 
     /// A client asks for more before it has the answers to what it has asked.
-    pub(super) fn ask_on(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
+    pub(super) fn send_more(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         let client = &self.all[at];
         let waits = (1..EAGER_MAX).contains(&client.waiting.len());
-        let goes_on = client.improvises && !client.half_closed && !client.moves;
+        let goes_on = client.sends_random && !client.half_closed && !client.moves;
         if client.link == Link::Up(id) && waits && goes_on {
             self.ask(cluster, at, id);
         }
@@ -250,7 +250,7 @@ impl BasicClients {
         expiry::name_moment(cluster, &mut command);
         cluster.counters.commands += 1;
         let operations = again.unwrap_or_else(|| self.invoke(cluster, at, &command));
-        cluster.tell(|| format!("client {at} asks {}", words(&command)));
+        cluster.trace_line(|| format!("client {at} asks {}", words(&command)));
         if cluster.is_mutant(Mutant::LosesWrites)
             && command.shape == Shape::Ok
             && cluster.random.chance(3)
@@ -320,7 +320,7 @@ impl BasicClients {
         let behind = cluster.counters.completed * SECOND < pace * (cluster.now - BEGIN);
         match (self.all[at].strict, behind) {
             (true, _) => STRICT_REST,
-            (false, true) => rest / HURRY,
+            (false, true) => rest / CATCH_UP_FACTOR,
             (false, false) => rest,
         }
     }
@@ -360,7 +360,7 @@ impl BasicClients {
     /// The other side has closed the connection.
     pub(super) fn client_loses(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         if self.all[at].link == Link::Up(id) {
-            cluster.tell(|| format!("client {at} loses its connection"));
+            cluster.trace_line(|| format!("client {at} loses its connection"));
             let all_read = self.all[at].half_closed && self.all[at].waiting.is_empty();
             if all_read {
                 cluster.counters.marks.reach(Mark::HalfClosed);
@@ -377,7 +377,7 @@ impl BasicClients {
         let waits = client.waiting.front().is_some_and(|pending| pending.sent == sent);
         if client.dials == dials && waits {
             cluster.counters.walked_away += 1;
-            cluster.tell(|| format!("client {at} walks away"));
+            cluster.trace_line(|| format!("client {at} walks away"));
             self.hang_up(cluster, at);
         }
     }

@@ -33,7 +33,7 @@ impl Clients {
     pub(crate) fn start(cluster: &mut Cluster, seed: u64) -> Self {
         let basic = BasicClients::start(cluster);
         let mut workers = Workers::default();
-        workers.hire(cluster);
+        workers.start(cluster);
         let mut sessions = Sessions::new(seed, &cluster.config);
         sessions.open_sessions(cluster);
         Self { basic, workers, sessions, logins: Logins::default() }
@@ -43,17 +43,17 @@ impl Clients {
         let Self { basic, workers, sessions, .. } = self;
         match event {
             ClientEvent::Step { client } => basic.client_step(cluster, client),
-            ClientEvent::AskOn { client, id } => basic.ask_on(cluster, client, id),
-            ClientEvent::Patience { client, dials, sent } => {
-                basic.patience(cluster, client, dials, sent)
+            ClientEvent::SendMore { client, id } => basic.send_more(cluster, client, id),
+            ClientEvent::ClientTimeout { client, dials, sent } => {
+                basic.patience(cluster, client, dials, sent);
             }
-            ClientEvent::Gulp { client, id } => basic.gulp(cluster, client, id),
+            ClientEvent::LargeRead { client, id } => basic.large_read(cluster, client, id),
             ClientEvent::Work { worker } => workers.work(cluster, worker),
-            ClientEvent::WalkAway { worker, dials, since } => {
-                workers.walk_away(cluster, worker, dials, since)
+            ClientEvent::WorkerTimeout { worker, dials, since } => {
+                workers.walk_away(cluster, worker, dials, since);
             }
             ClientEvent::SessionStep { session } => sessions.session_step(cluster, session),
-            ClientEvent::Hurry { at } => sessions.hurry_sessions(cluster, at),
+            ClientEvent::WakeSessions { at } => sessions.wake_sessions(cluster, at),
             ClientEvent::HangUp { session, id } => sessions.hang_up_session(cluster, session, id),
             ClientEvent::ReadsAgain { id } => {
                 cluster.network.pause(id, 0, false);
@@ -82,9 +82,9 @@ impl Clients {
     }
 
     /// Ends the random commands of basic clients and sessions.
-    pub(crate) fn stop_improvising(&mut self) {
-        self.basic.stop_improvising();
-        self.sessions.stop_improvising();
+    pub(crate) fn stop_random_commands(&mut self) {
+        self.basic.stop_random_commands();
+        self.sessions.stop_random_commands();
     }
 
     fn receive(&mut self, cluster: &mut Cluster, party: Party, id: u64, piece: Piece) {
@@ -99,15 +99,15 @@ impl Clients {
             (Party::Node { .. }, _) => unreachable!("the cluster delivers to nodes"),
             (_, Piece::Half) => {}
             (Party::Client { at }, Piece::Bytes(bytes)) => {
-                basic.client_reads(cluster, at, id, &bytes)
+                basic.client_reads(cluster, at, id, &bytes);
             }
             (Party::Client { at }, Piece::End) => basic.client_loses(cluster, at, id),
             (Party::Worker { at }, Piece::Bytes(bytes)) => {
-                workers.worker_reads(cluster, at, id, &bytes)
+                workers.worker_reads(cluster, at, id, &bytes);
             }
             (Party::Worker { at }, Piece::End) => workers.worker_loses(cluster, at, id),
             (Party::Session { at }, Piece::Bytes(bytes)) => {
-                sessions.session_reads(cluster, at, id, &bytes)
+                sessions.session_reads(cluster, at, id, &bytes);
             }
             (Party::Session { at }, Piece::End) => sessions.session_loses(cluster, at, id),
         }

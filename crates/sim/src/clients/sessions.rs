@@ -112,13 +112,13 @@ impl Sessions {
 
 impl Sessions {
     /// Ends the random calls of all sessions.
-    pub(super) fn stop_improvising(&mut self) {
+    pub(super) fn stop_random_commands(&mut self) {
         self.is_ending = true;
     }
 
     /// Closes the connections to machines that will never run again.
-    pub(crate) fn leave_outcasts(&mut self, cluster: &mut Cluster) {
-        let out = cluster.outcasts();
+    pub(crate) fn leave_lost_machines(&mut self, cluster: &mut Cluster) {
+        let out = cluster.lost_machines();
         for at in 0..self.all.len() {
             let Session { link, ref connection, .. } = self.all[at];
             if let (Link::Up(id), true) = (link, out.contains(&connection.machine)) {
@@ -205,8 +205,8 @@ impl Sessions {
 
     fn session_dials(&mut self, cluster: &mut Cluster, at: usize) {
         let (role, audited) = (self.all[at].role, self.all[at].audited);
-        let out = if cluster.troubled { Vec::new() } else { cluster.outcasts() };
-        let is_there = |at: &usize| !out.contains(at) && !cluster.places.spare.contains(at);
+        let out = if cluster.in_fault_phase { Vec::new() } else { cluster.lost_machines() };
+        let is_there = |at: &usize| !out.contains(at) && !cluster.hosts.spare.contains(at);
         let machines: Vec<usize> = (0..cluster.machines.len()).filter(is_there).collect();
         let machine = *cluster.random.pick(&machines);
         let may_select =
@@ -274,7 +274,7 @@ impl Sessions {
     ) {
         self.last_call += 1;
         let (number, sent) = (self.last_call, cluster.now);
-        cluster.tell(|| format!("session {at} sends call {number}: {}", call.text()));
+        cluster.trace_line(|| format!("session {at} sends call {number}: {}", call.text()));
         cluster.counters.commands += 1;
         if let Call::Change(_, document, version) = call {
             self.documents.send(document, number, version, sent);
@@ -327,7 +327,7 @@ impl Sessions {
         id: u64,
         reply: Value,
     ) -> Result<(), String> {
-        cluster.tell(|| format!("session {at} reads {}", brief(&reply)));
+        cluster.trace_line(|| format!("session {at} reads {}", brief(&reply)));
         let session = &mut self.all[at];
         let role = session.role;
         if role == Role::Subscriber && self.messages.receive(id, &reply)? {
@@ -387,13 +387,13 @@ impl Sessions {
         for pending in std::mem::take(&mut session.connection.waiting) {
             self.record_unknown(cluster, at, id, &pending);
         }
-        cluster.tell(|| format!("session {at} has no connection"));
+        cluster.trace_line(|| format!("session {at} has no connection"));
         self.messages.unsubscribe(id);
         step_session_later(cluster, at, usual);
     }
 
     /// Lets the idle sessions of a machine send at once.
-    pub(super) fn hurry_sessions(&mut self, cluster: &mut Cluster, machine: usize) {
+    pub(super) fn wake_sessions(&mut self, cluster: &mut Cluster, machine: usize) {
         for at in 0..self.all.len() {
             let Session { link, connection, .. } = &self.all[at];
             if matches!(link, Link::Up(_)) && connection.machine == machine {
@@ -423,7 +423,7 @@ fn step_session_later(cluster: &mut Cluster, session: usize, usual: Micros) {
 /// Sessions work in bursts that begin together, so that few calls meet often.
 fn session_rest(cluster: &mut Cluster, role: Role) -> Micros {
     let usual = cluster.config.workload.session_rest;
-    let is_busy = cluster.troubled && role != Role::Administrator;
+    let is_busy = cluster.in_fault_phase && role != Role::Administrator;
     let period = if is_busy { usual } else { usual * LONG_REST.div_ceil(usual) };
     let until_burst = if is_busy && cluster.random.chance(BURST_PERCENT) {
         0

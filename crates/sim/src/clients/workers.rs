@@ -64,7 +64,7 @@ impl Role {
 }
 
 /// The workers of a run.
-const CREW: [Role; 11] = [
+const ROLES: [Role; 11] = [
     Role::Produces,
     Role::Produces,
     Role::Takes,
@@ -137,9 +137,9 @@ pub(crate) struct Workers {
 
 impl Workers {
     /// The workers of a run begin, if it has any.
-    pub(super) fn hire(&mut self, cluster: &mut Cluster) {
+    pub(super) fn start(&mut self, cluster: &mut Cluster) {
         if cluster.config.workload.has_workers {
-            for role in CREW {
+            for role in ROLES {
                 self.add_worker(cluster, role, VecDeque::new());
             }
         }
@@ -151,7 +151,7 @@ impl Workers {
         role: Role,
         script: VecDeque<Request>,
     ) -> usize {
-        let out = cluster.outcasts();
+        let out = cluster.lost_machines();
         let homes: Vec<usize> =
             (0..cluster.machines.len()).filter(|at| !out.contains(at)).collect();
         self.all.push(Worker {
@@ -196,7 +196,7 @@ impl Workers {
             self.all[at].done = true;
             return;
         };
-        cluster.tell(|| format!("worker {at} asks {}", request.0.join(" ")));
+        cluster.trace_line(|| format!("worker {at} asks {}", request.0.join(" ")));
         let words: Vec<&[u8]> = request.0.iter().map(String::as_bytes).collect();
         let mut bytes = Vec::new();
         encode_command(&words, &mut bytes);
@@ -207,7 +207,7 @@ impl Workers {
         cluster.send(id, 0, bytes);
         if !self.ends && cluster.random.chance(WALKS_PERCENT) {
             let delay = cluster.random.below(WALKS_WITHIN);
-            cluster.after(delay, ClientEvent::WalkAway { worker: at, dials, since });
+            cluster.after(delay, ClientEvent::WorkerTimeout { worker: at, dials, since });
         }
     }
 
@@ -290,7 +290,7 @@ impl Workers {
                 Ok(None) => break,
                 Ok(Some((reply, length))) => {
                     read += length;
-                    cluster.tell(|| format!("worker {at} reads {reply:?}"));
+                    cluster.trace_line(|| format!("worker {at} reads {reply:?}"));
                     if let Err(wrong) = self.worker_has(cluster, at, &reply) {
                         return cluster.fail(format!("worker {at}: {wrong}"));
                     }
@@ -449,7 +449,7 @@ impl Workers {
             && waits
             && !self.ends
         {
-            cluster.tell(|| format!("worker {at} walks away"));
+            cluster.trace_line(|| format!("worker {at} walks away"));
             cluster.send_piece(id, 0, Piece::Half);
             cluster.network.leave(id, 0);
             self.worker_leaves(cluster, at);

@@ -4,23 +4,23 @@ use flotilla_node::{Boot, BootError, Durability, Node, Options, Secrets, Serve};
 use flotilla_shard::{FEATURE_LEVEL, Layout, NodeId, Site};
 use flotilla_storage::{Disk as _, DyingDisk, FailingDisk, Log, MemoryDisk, RecoveredLane};
 
-use super::{Cluster, DARK_MIN, Loss};
+use super::{Cluster, DOWNTIME_MIN, Loss};
 use crate::clock::Micros;
 use crate::config::Mutant;
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::family::LOST_SEED;
 use crate::fault::Fault;
 use crate::layout::CLUSTER_PORT;
-use crate::machine::{DiskTrouble, Process};
+use crate::machine::{DiskFault, Process};
 use crate::marks::Mark;
 use crate::network::{Party, Piece};
-use crate::read_errors::TroubledDisk;
-use crate::scenario::Play;
+use crate::read_errors::ReadErrorDisk;
+use crate::scenario::Scenario;
 
 /// A recovery in which the power goes gets fewer operations of the disk done.
-const OPERATIONS_AMID: u64 = 100;
+const RECOVERY_OPERATIONS_MAX: u64 = 100;
 /// Who is early looks again after this time.
-const MET_SOON: Micros = 20_000;
+const RETRY_BOOT_AFTER: Micros = 20_000;
 /// So long after a program has refused its disk the later one is there.
 const INSTALLED_WITHIN: Micros = 50_000;
 /// Blank seeds wait for members of an earlier cluster this long, milliseconds.
@@ -38,28 +38,28 @@ impl Cluster {
     }
 
     /// Starts the process of a machine, if none runs.
-    pub(crate) fn switch_on(&mut self, at: usize) {
+    pub(crate) fn power_on(&mut self, at: usize) {
         let machine = &self.machines[at];
         let stays_off =
-            self.dead.contains(&at) || machine.refused.is_some() || self.places.spare.contains(&at);
+            self.dead.contains(&at) || machine.refused.is_some() || self.hosts.spare.contains(&at);
         if machine.process.is_some() || stays_off || self.failure.is_some() {
             return;
         }
         if self.is_early(at) {
-            return self.after(MET_SOON, ClusterEvent::SwitchOn { at });
+            return self.after(RETRY_BOOT_AFTER, ClusterEvent::PowerOn { at });
         }
         self.machines[at].boots += 1;
         self.machines[at].started = self.now;
         self.machines[at].paused_until = 0;
-        if self.machines[at].disk_trouble == Some(DiskTrouble::Hangs) {
-            self.machines[at].disk_trouble = None;
+        if self.machines[at].disk_fault == Some(DiskFault::Hangs) {
+            self.machines[at].disk_fault = None;
         }
         let Some((log, mut lane)) = self.recover(at) else { return };
         for damage in &lane.report.damage {
-            self.tell(|| format!("node {}: {damage}", at + 1));
+            self.trace_line(|| format!("node {}: {damage}", at + 1));
         }
         if let Some(cut) = &lane.report.cut {
-            self.tell(|| format!("node {} cuts its log: {cut:?}", at + 1));
+            self.trace_line(|| format!("node {} cuts its log: {cut:?}", at + 1));
         }
         if lane.report.cut.is_some() {
             self.counters.marks.reach(Mark::CutTail);
@@ -74,8 +74,8 @@ impl Cluster {
             self.counters.marks.reach(Mark::CameUpStateless);
         }
         self.checkers.on_stateless(at, lane.lost_snapshots.keys().copied());
-        self.spoil_memory(&mut lane);
-        self.tell_boot(at, &lane.shards);
+        self.apply_boot_mutant(&mut lane);
+        self.trace_boot(at, &lane.shards);
         let lacks_frame = std::mem::take(&mut self.machines[at].lacks_frame);
         let one_frame = lacks_frame && !self.machines[at].misread;
         if let Err(broken) = self.checkers.on_boot(at, &lane, one_frame, &mut self.counters) {
@@ -108,26 +108,26 @@ impl Cluster {
         let now = self.machines[at].clocks.read(self.now);
         let started = Node::new(boot, now);
         if matches!(started, Err(BootError::Left(_))) {
-            return self.begin_anew(at);
+            return self.wipe_after_leave(at);
         }
         match started.map_err(|error| error.to_string()) {
             Ok(node) => {
                 self.counters.boots += 1;
                 let boots = self.machines[at].boots;
-                self.tell(|| format!("node {} is up for the {boots}. time", at + 1));
+                self.trace_line(|| format!("node {} is up for the {boots}. time", at + 1));
                 self.machines[at].process = Some(Process::new(node, log));
-                self.reset_ghosts(at);
-                self.stir(at);
+                self.reset_half_open(at);
+                self.schedule_turn(at);
                 self.crash_again(at);
             }
             Err(reason) if self.is_of_later_level(at, &reason) => self.install_latest(at, &reason),
-            Err(reason) if self.machines[at].misread && self.troubled => {
+            Err(reason) if self.machines[at].misread && self.in_fault_phase => {
                 // The only replica of a shard has nobody to repair it: it is read again later.
-                self.tell(|| format!("node {} can't start: {reason}", at + 1));
-                let delay = self.lasting();
-                self.after(delay, ClusterEvent::SwitchOn { at });
+                self.trace_line(|| format!("node {} can't start: {reason}", at + 1));
+                let delay = self.fault_duration();
+                self.after(delay, ClusterEvent::PowerOn { at });
             }
-            Err(reason) if self.machines[at].spoiled => self.refuse(at, reason),
+            Err(reason) if self.machines[at].damaged => self.refuse(at, reason),
             Err(reason) => self.fail(format!("node {} does not start: {reason}", at + 1)),
         }
     }
@@ -135,19 +135,22 @@ impl Cluster {
     /// The list and the options that a machine is started with: those of `run`, or of `serve` where
     /// machines can join.
     fn command_line(&self, at: usize, options: Options) -> (Layout, NodeId, Options) {
-        let (founders, own) = (self.config.layout.nodes.len(), &self.places.addresses[at]);
-        let seeds = self.places.addresses[..founders].to_vec();
+        let (founders, own) = (self.config.layout.nodes.len(), &self.hosts.addresses[at]);
+        let seeds = self.hosts.addresses[..founders].to_vec();
         let layout = Layout { nodes: seeds.clone(), ..self.config.layout.clone() };
         if self.config.joiners == 0 {
             return (layout, NodeId::at(at), options);
         }
         let is_seed = at < founders;
-        let may_found = is_seed && !self.places.have_left.contains(&at);
+        let may_found = is_seed && !self.hosts.have_left.contains(&at);
         let is_lost = self.config.family == LOST_SEED;
         let founding_delay_ms = if is_lost { LONG_FOUNDING_DELAY_MS } else { FOUNDING_DELAY_MS };
         let serve = Serve { seeds, may_found, founding_delay_ms, replicas: Some(3) };
-        let process =
-            if self.config.play == Some(Play::SharedProcesses) { at % founders } else { at };
+        let process = if self.config.scenario == Some(Scenario::SharedProcesses) {
+            at % founders
+        } else {
+            at
+        };
         let site = Site { process: format!("machine {process}"), ..Site::default() };
         let options = Options { serve: Some(serve), accepts_remote_joins: true, site, ..options };
         let alone =
@@ -157,14 +160,14 @@ impl Cluster {
 
     /// A node refuses a disk that had been spoiled, as it must: it stays out (P4).
     pub(super) fn refuse(&mut self, at: usize, reason: String) {
-        self.tell(|| format!("node {} refuses its disk: {reason}", at + 1));
+        self.trace_line(|| format!("node {} refuses its disk: {reason}", at + 1));
         if self.machines[at].was_wiped {
             return self.fail(format!("node {} refuses a disk that was blank: {reason}", at + 1));
         }
         self.counters.disks_refused += 1;
         self.machines[at].refused = Some(reason);
         // Whoever still has a connection to it learns that it is gone.
-        self.reset_ghosts(at);
+        self.reset_half_open(at);
     }
 
     /// Whether a node does not start since its program is too old for its disk.
@@ -174,22 +177,22 @@ impl Cluster {
 
     /// The operator does what the program said.
     fn install_latest(&mut self, at: usize, reason: &str) {
-        self.tell(|| format!("node {} does not start: {reason}", at + 1));
+        self.trace_line(|| format!("node {} does not start: {reason}", at + 1));
         self.counters.marks.reach(Mark::RefusedLevel);
         self.machines[at].known_level = FEATURE_LEVEL;
-        self.after(INSTALLED_WITHIN, ClusterEvent::SwitchOn { at });
+        self.after(INSTALLED_WITHIN, ClusterEvent::PowerOn { at });
     }
 
     /// `serve` empties the directory of a node that has left.
-    fn begin_anew(&mut self, at: usize) {
-        self.tell(|| format!("machine {} has left, and begins anew", at + 1));
+    fn wipe_after_leave(&mut self, at: usize) {
+        self.trace_line(|| format!("machine {} has left, and begins anew", at + 1));
         let machine = &mut self.machines[at];
-        (machine.disk, machine.founded, machine.spoiled) = (MemoryDisk::new(), false, false);
+        (machine.disk, machine.founded, machine.damaged) = (MemoryDisk::new(), false, false);
         machine.files.clear();
         machine.recent.clear();
-        self.places.have_left.insert(at);
+        self.hosts.have_left.insert(at);
         self.checkers.forget_disk(at);
-        self.after(DARK_MIN, ClusterEvent::SwitchOn { at });
+        self.after(DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     }
 
     /// Reads the log; now and then the power goes amid that or at its end, and it is read again.
@@ -200,15 +203,15 @@ impl Cluster {
         let twice = std::mem::take(&mut machine.crashes_in_recovery);
         let amid = twice && crash % 2 == 0;
         if amid {
-            let mut dying = DyingDisk::new(&mut machine.disk, crash / 2 % OPERATIONS_AMID);
+            let mut dying = DyingDisk::new(&mut machine.disk, crash / 2 % RECOVERY_OPERATIONS_MAX);
             drop(Log::recover(&mut dying, options.clone(), second));
             machine.disk.crash(crash);
         }
         let mut beneath = FailingDisk::new(&mut machine.disk, &mut machine.fails_change);
-        let mut disk = TroubledDisk { disk: &mut beneath, reads_left: None };
-        if let Some(DiskTrouble::FailsRead(after)) = machine.disk_trouble {
+        let mut disk = ReadErrorDisk { disk: &mut beneath, reads_left: None };
+        if let Some(DiskFault::FailsRead(after)) = machine.disk_fault {
             disk.reads_left = Some(after);
-            machine.disk_trouble = None;
+            machine.disk_fault = None;
         }
         let mut recovered = Log::recover(&mut disk, options.clone(), first);
         let failed_read = disk.reads_left == Some(0);
@@ -243,7 +246,7 @@ impl Cluster {
             Ok((log, lane)) => {
                 let keeps_promises = lane.lost.is_empty() && !lane.incomplete;
                 if let Err(damage) = lane.check_whole()
-                    && !(machine.ever_spoiled || machine.ever_misread && keeps_promises)
+                    && !(machine.ever_damaged || machine.ever_misread && keeps_promises)
                 {
                     let node = at + 1;
                     self.fail(format!("node {node} came up with another log: damaged: {damage}"));
@@ -254,12 +257,12 @@ impl Cluster {
             Err(error) => error,
         };
         let transient = failed_read || failed_change || machine.disk.is_limited();
-        let spoiled = machine.spoiled;
-        if transient && self.troubled {
-            self.tell(|| format!("node {} can't start: {error}", at + 1));
-            let delay = self.lasting();
-            self.after(delay, ClusterEvent::SwitchOn { at });
-        } else if spoiled {
+        let damaged = machine.damaged;
+        if transient && self.in_fault_phase {
+            self.trace_line(|| format!("node {} can't start: {error}", at + 1));
+            let delay = self.fault_duration();
+            self.after(delay, ClusterEvent::PowerOn { at });
+        } else if damaged {
             self.counters.marks.reach(Mark::RefusedDisk);
             self.refuse(at, error);
         } else {
@@ -268,7 +271,7 @@ impl Cluster {
         None
     }
 
-    fn spoil_memory(&self, lane: &mut RecoveredLane) {
+    fn apply_boot_mutant(&self, lane: &mut RecoveredLane) {
         for recovered in lane.shards.values_mut() {
             if self.is_mutant(Mutant::ForgetsLog) {
                 recovered.entries.clear();
@@ -286,22 +289,22 @@ impl Cluster {
     fn crash_again(&mut self, at: usize) {
         let Some(soon) = self.machines[at].crashes_after.take() else { return };
         let boot = self.machines[at].boots;
-        self.after(soon, FaultEvent::PowerGoes { at, boot });
-        self.after(soon + DARK_MIN, ClusterEvent::SwitchOn { at });
+        self.after(soon, FaultEvent::PowerOff { at, boot });
+        self.after(soon + DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     }
 
     /// A machine loses its power: the process is gone, and of what was not synced, some is. True
     /// if it was on.
-    pub(crate) fn power_goes(&mut self, at: usize) -> bool {
+    pub(crate) fn power_off(&mut self, at: usize) -> bool {
         self.process_ends(at, Loss::Unsynced)
     }
 
     /// The process of a machine is gone, and so much of what it wrote. True if it ran.
     pub(crate) fn process_ends(&mut self, at: usize, loss: Loss) -> bool {
         // Only the lie that comes out loses what was said to be synced.
-        self.keep_the_word(at);
+        self.sync_lying_disk(at);
         let Some(mut process) = self.machines[at].process.take() else { return false };
-        self.checkers.steadiness.unwell(at, self.now);
+        self.checkers.steadiness.mark_unhealthy(at, self.now);
         let boot = self.machines[at].boots;
         let killed = loss == Loss::Nothing;
         self.counters.power_cuts += u64::from(!killed);
@@ -314,7 +317,7 @@ impl Cluster {
         let leads = process.node.inspect().any(|replica| replica.leads);
         self.counters.leaders_lost += u64::from(leads);
         let how = if killed { "is killed" } else { "loses its power" };
-        self.tell(|| format!("node {} {how}, leading: {leads}", at + 1));
+        self.trace_line(|| format!("node {} {how}, leading: {leads}", at + 1));
         self.checkers.on_end(at);
         self.tear_disk(at, &mut process, loss);
         // The system closes what a process has left open.
@@ -334,7 +337,7 @@ impl Cluster {
             self.network.lose(id, side, kept);
             if silent {
                 // Nobody tells the other side before the machine is there again.
-                self.machines[at].ghosts.push((id, side));
+                self.machines[at].half_open.push((id, side));
             } else {
                 self.send_piece(id, side, Piece::End);
             }
@@ -344,7 +347,7 @@ impl Cluster {
     }
 
     /// A disk that lied about its syncs makes them true.
-    pub(crate) fn keep_the_word(&mut self, at: usize) {
+    pub(crate) fn sync_lying_disk(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if std::mem::take(&mut machine.lying) {
             let disk = &mut machine.disk;
@@ -354,9 +357,9 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn reset_ghosts(&mut self, at: usize) {
-        for (id, side) in std::mem::take(&mut self.machines[at].ghosts) {
-            self.disown(id, side);
+    pub(crate) fn reset_half_open(&mut self, at: usize) {
+        for (id, side) in std::mem::take(&mut self.machines[at].half_open) {
+            self.send_reset(id, side);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! What only one order of events may lead to is in danger for a few milliseconds, and a crash at
 //! any other time is none of it. So a fault waits for such a moment, on whichever machine it comes.
 
-use super::{Cluster, DARK_MIN};
+use super::{Cluster, DOWNTIME_MIN};
 use crate::clock::Micros;
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
@@ -12,7 +12,7 @@ use crate::random::Random;
 
 /// What a crash waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum CrashPoint {
     /// A file was removed while frames of the log are under way.
     FileGone,
     /// A snapshot is durable, and no log begins at it yet.
@@ -25,7 +25,7 @@ pub(crate) enum Moment {
     SegmentBegun,
 }
 
-impl Moment {
+impl CrashPoint {
     const ALL: [Self; 5] = [
         Self::FileGone,
         Self::SnapshotStored,
@@ -36,49 +36,51 @@ impl Moment {
 }
 
 /// The crashes that wait, each for another kind of moment.
-pub(crate) type Ambushes = [Option<Ambush>; Moment::ALL.len()];
+pub(crate) type ArmedCrashes = [Option<ArmedCrash>; CrashPoint::ALL.len()];
 
 /// A crash that waits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ambush {
+pub(crate) struct ArmedCrash {
     /// So many of these moments pass before.
     skips: u64,
     /// The power goes so much later.
     delay: Micros,
     /// And comes back after so long.
-    dark: Micros,
+    downtime: Micros,
 }
 
 impl Cluster {
     /// From now on the next moment of a kind costs a machine its power.
-    pub(crate) fn lie_in_ambush(&mut self, random: &mut Random) -> bool {
-        let moment = *random.pick(&Moment::ALL);
+    pub(crate) fn arm_crash_point(&mut self, random: &mut Random) -> bool {
+        let point = *random.pick(&CrashPoint::ALL);
         let skips = *random.pick(&[0, 0, 1, 4]);
         let soon = self.config.disk_latency;
         let delay = if random.chance(50) { 0 } else { random.below(soon.max(1)) };
-        let dark = if random.chance(50) {
-            random.between(DARK_MIN, 8 * DARK_MIN)
+        let downtime = if random.chance(50) {
+            random.between(DOWNTIME_MIN, 8 * DOWNTIME_MIN)
         } else {
-            self.lasting_by(random)
+            self.fault_duration_from(random)
         };
-        self.ambushes[moment as usize] = Some(Ambush { skips, delay, dark });
+        self.armed_crashes[point as usize] = Some(ArmedCrash { skips, delay, downtime });
         false
     }
 
     /// A moment has come on a machine.
-    pub(super) fn moment(&mut self, at: usize, moment: Moment) {
-        let may = self.troubled && !self.is_calm();
-        let Some(ambush) = self.ambushes[moment as usize].as_mut().filter(|_| may) else { return };
-        if ambush.skips > 0 {
-            ambush.skips -= 1;
+    pub(super) fn reach_crash_point(&mut self, at: usize, point: CrashPoint) {
+        let may = self.in_fault_phase && !self.are_faults_suspended();
+        let Some(crash) = self.armed_crashes[point as usize].as_mut().filter(|_| may) else {
+            return;
+        };
+        if crash.skips > 0 {
+            crash.skips -= 1;
             return;
         }
-        let Ambush { delay, dark, .. } = *ambush;
-        self.ambushes[moment as usize] = None;
-        self.tell(|| format!("fault CrashAtMoment: {moment:?} on node {}", at + 1));
+        let ArmedCrash { delay, downtime, .. } = *crash;
+        self.armed_crashes[point as usize] = None;
+        self.trace_line(|| format!("fault CrashAtMoment: {point:?} on node {}", at + 1));
         self.counters.fired(Fault::CrashAtMoment);
         let boot = self.machines[at].boots;
-        self.after(delay, FaultEvent::PowerGoes { at, boot });
-        self.after(delay + dark, ClusterEvent::SwitchOn { at });
+        self.after(delay, FaultEvent::PowerOff { at, boot });
+        self.after(delay + downtime, ClusterEvent::PowerOn { at });
     }
 }

@@ -3,13 +3,13 @@
 use flotilla_node::WriteBatch;
 use flotilla_storage::{Disk as _, DiskError};
 
-use super::crash_points::Moment;
+use super::crash_points::CrashPoint;
 use super::{Cluster, Loss};
 use crate::check::levels;
 use crate::clock::Micros;
 use crate::config::{Driver, Mutant};
 use crate::event::ClusterEvent;
-use crate::machine::{DiskTrouble, Frame, Incoming, Process};
+use crate::machine::{DiskFault, Frame, Incoming, Process};
 use crate::marks::Mark;
 
 /// A log that was idle for so long attests its last frame (P3).
@@ -47,7 +47,7 @@ impl Cluster {
         let batch = (!early).then_some(batch.sequence);
         self.submit(at, Frame { write, batch, replaces, done: false, waits: false });
         if early {
-            self.stir(at);
+            self.schedule_turn(at);
         }
     }
 
@@ -72,7 +72,7 @@ impl Cluster {
             self.make_files(at, boot);
         }
         if begins {
-            self.moment(at, Moment::SegmentBegun);
+            self.reach_crash_point(at, CrashPoint::SegmentBegun);
         }
     }
 
@@ -90,7 +90,9 @@ impl Cluster {
                 Err(error) if error.is_no_room() => {
                     process.log.give_back();
                     self.counters.marks.reach(Mark::FrameWaits);
-                    self.tell(|| format!("node {} can't write frame {sequence}: {error}", at + 1));
+                    self.trace_line(|| {
+                        format!("node {} can't write frame {sequence}: {error}", at + 1)
+                    });
                     return self.after(FILE_RETRY, ClusterEvent::MakeFiles { at, boot });
                 }
                 Err(error) => {
@@ -111,7 +113,7 @@ impl Cluster {
         let slowness = if spared { 1 } else { self.machines[at].disk_slowness };
         let delay = self.delay(self.config.disk_latency * slowness).min(DISK_DELAY_MAX);
         let machine = &self.machines[at];
-        let hangs = machine.disk_trouble == Some(DiskTrouble::Hangs);
+        let hangs = machine.disk_fault == Some(DiskFault::Hangs);
         let stalled_until = if spared { 0 } else { machine.disk_stalled_until };
         (!hangs).then(|| (self.now + delay).max(stalled_until))
     }
@@ -137,11 +139,11 @@ impl Cluster {
         let Some(process) = machine.process.as_mut().filter(|_| current) else { return };
         let place = process.frames.iter().position(|one| one.write.sequence == frame);
         let Some(place) = place else { return };
-        let trouble = machine.disk_trouble;
-        if matches!(trouble, Some(DiskTrouble::FailsWrite | DiskTrouble::Repeats)) {
-            machine.disk_trouble = None;
+        let trouble = machine.disk_fault;
+        if matches!(trouble, Some(DiskFault::FailsWrite | DiskFault::Repeats)) {
+            machine.disk_fault = None;
         }
-        if trouble == Some(DiskTrouble::FailsWrite) {
+        if trouble == Some(DiskFault::FailsWrite) {
             let error = DiskError::Failed(format!(
                 "{}: input/output error",
                 process.frames[place].write.file
@@ -150,7 +152,7 @@ impl Cluster {
         }
         let Frame { write, done, replaces, .. } = &mut process.frames[place];
         let replaces = *replaces;
-        let times = 1 + usize::from(trouble == Some(DiskTrouble::Repeats));
+        let times = 1 + usize::from(trouble == Some(DiskFault::Repeats));
         for _ in 0..times {
             let result = if lying || machine.lying {
                 machine.disk.write(&write.file, write.offset, &write.data)
@@ -169,19 +171,19 @@ impl Cluster {
         machine.recent.push_back((write.file.clone(), write.offset, write.data.len()));
         process.log.written(frame);
         process.last_written = now;
-        machine.untold_since.get_or_insert(now);
+        machine.unannounced_since.get_or_insert(now);
         let durable = process.log.durable_through();
-        self.tell(|| format!("node {} has frame {frame} on disk, all to {durable}", at + 1));
+        self.trace_line(|| format!("node {} has frame {frame} on disk, all to {durable}", at + 1));
         if place > 0 {
             self.counters.frames_overtaken += 1;
             self.counters.marks.reach(Mark::FramesOutOfOrder);
         }
         self.checkers.on_durable(at, frame);
         if replaces {
-            self.moment(at, Moment::EntriesReplaced);
+            self.reach_crash_point(at, CrashPoint::EntriesReplaced);
         }
-        if self.trace.is_told() {
-            self.tell_disk(at, boot);
+        if self.trace.is_recording() {
+            self.trace_disk(at, boot);
         }
         self.report_frames(at, boot);
     }
@@ -193,7 +195,7 @@ impl Cluster {
             process.log.reuse(frame.write.data);
             let durable_through = process.log.durable_through();
             if let Some(sequence) = frame.batch {
-                self.tell_node(at, boot, Incoming::Written { sequence, durable_through });
+                self.notify_node(at, boot, Incoming::Written { sequence, durable_through });
             }
         }
         let Some(process) = self.machines[at].process_of(boot) else { return };
@@ -240,14 +242,14 @@ impl Cluster {
     /// A process ends, since its disk has failed: an error of a write or a sync is final. Somebody
     /// starts it again.
     pub(super) fn die_of_disk(&mut self, at: usize, error: &DiskError) {
-        self.tell(|| format!("node {} ends: {error}", at + 1));
-        if !self.troubled {
+        self.trace_line(|| format!("node {} ends: {error}", at + 1));
+        if !self.in_fault_phase {
             return self.fail(format!("node {}: {error}", at + 1));
         }
         self.counters.marks.reach(Mark::DiskDeath);
-        self.power_goes(at);
-        let delay = self.lasting();
-        self.after(delay, ClusterEvent::SwitchOn { at });
+        self.power_off(at);
+        let delay = self.fault_duration();
+        self.after(delay, ClusterEvent::PowerOn { at });
     }
 
     /// What a process leaves of a disk: of the frames and the file under way, any part.
@@ -262,7 +264,7 @@ impl Cluster {
                 self.counters.torn_frames += 1;
                 self.counters.marks.reach(Mark::TornFrame);
                 let (sequence, file) = (frame.write.sequence, &frame.write.file);
-                self.trace.tell(|| format!("  of frame {sequence} in {file} a part is kept"));
+                self.trace.trace_line(|| format!("  of frame {sequence} in {file} a part is kept"));
                 let write = &frame.write;
                 let kept = machine.disk.write(&write.file, write.offset, &write.data);
                 kept.expect("the file is as long as it will be");

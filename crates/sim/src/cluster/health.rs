@@ -15,15 +15,15 @@ const SETTLED_AFTER: Micros = 1_500 * MILLI;
 impl Cluster {
     /// Whether the cluster is founded, every disk is in its place, and all that was spoiled is
     /// whole again.
-    pub(crate) fn is_unhurt(&mut self) -> bool {
+    pub(crate) fn is_intact(&mut self) -> bool {
         for node in 0..self.machines.len() {
-            self.machines[node].spoiled &= !self.is_durably_whole(node);
+            self.machines[node].damaged &= !self.is_durably_whole(node);
         }
         let hurt = |machine: &Machine| {
-            machine.spoiled || machine.refused.is_some() || machine.away.is_some()
+            machine.damaged || machine.refused.is_some() || machine.away.is_some()
         };
         let mut machines = self.machines.iter().enumerate();
-        let founded = machines.all(|(at, it)| it.founded || self.places.spare.contains(&at));
+        let founded = machines.all(|(at, it)| it.founded || self.hosts.spare.contains(&at));
         founded && !self.machines.iter().any(hurt)
     }
 
@@ -79,17 +79,17 @@ impl Cluster {
     }
 
     /// The machines that will never run again, or must not.
-    pub(crate) fn outcasts(&self) -> Vec<usize> {
+    pub(crate) fn lost_machines(&self) -> Vec<usize> {
         let gone = |at: &usize| {
             let machine = &self.machines[*at];
-            machine.refused.is_some() || (machine.spoiled && !machine.serves())
+            machine.refused.is_some() || (machine.damaged && !machine.serves())
         };
         (0..self.machines.len()).filter(gone).collect()
     }
 
     /// Whether nothing may go wrong now.
-    pub(crate) fn is_calm(&self) -> bool {
-        self.now < self.calm_until
+    pub(crate) fn are_faults_suspended(&self) -> bool {
+        self.now < self.faults_suspended_until
     }
 
     /// Whether all that happens from this moment on is planned by an operator.

@@ -11,7 +11,7 @@ use crate::fault::Fault;
 use crate::layout::{CLUSTER_PORT, PLAIN_PORT, address};
 use crate::machine::Incoming;
 use crate::marks::Mark;
-use crate::network::{Party, Piece, Spoil};
+use crate::network::{Party, Piece, WireFault};
 
 /// A dial that nobody answers is repeated after this time.
 const REDIAL: Micros = 1_000_000;
@@ -30,24 +30,24 @@ impl Cluster {
     /// A node sends bytes; on a link something may become of them.
     pub(super) fn send_of_node(&mut self, id: u64, side: usize, mut bytes: Vec<u8>) {
         let held = self.network.take_held(id, side, || flotilla_node::describe_link(&bytes));
-        match self.network.spoil(id, side, || flotilla_node::describe_link(&bytes)) {
-            Some(Spoil::Flip) if !bytes.is_empty() => {
+        match self.network.take_wire_fault(id, side, || flotilla_node::describe_link(&bytes)) {
+            Some(WireFault::Flip) if !bytes.is_empty() => {
                 self.counters.fired(Fault::WireFlip);
                 let at = self.random.position(bytes.len());
                 bytes[at] ^= 1 << self.random.below(8);
             }
-            Some(Spoil::Twice) => {
+            Some(WireFault::Twice) => {
                 self.counters.fired(Fault::Duplicate);
                 self.send(id, side, bytes.clone());
             }
-            Some(spoil @ (Spoil::Overtaken | Spoil::RequestsOvertaken))
+            Some(spoil @ (WireFault::Overtaken | WireFault::RequestsOvertaken))
                 if held.is_none() && !self.network.holds(id, side) =>
             {
                 self.counters.fired(Fault::Overtake);
-                let for_requests = spoil == Spoil::RequestsOvertaken;
+                let for_requests = spoil == WireFault::RequestsOvertaken;
                 return self.network.hold(id, side, bytes, for_requests);
             }
-            Some(Spoil::Lost) => {
+            Some(WireFault::Lost) => {
                 self.counters.fired(Fault::Vanish);
                 if let Some(ends) = self.network.machines(id, side) {
                     self.checkers.steadiness.vanished(ends, self.now);
@@ -63,7 +63,7 @@ impl Cluster {
 
     /// Sends bytes from one side, in one piece or several.
     pub(crate) fn send(&mut self, id: u64, side: usize, mut bytes: Vec<u8>) {
-        let shred = self.config.shred_percent;
+        let shred = self.config.split_percent;
         if bytes.len() > 1 && self.random.chance(shred) {
             self.counters.shreds += 1;
             loop {
@@ -96,9 +96,9 @@ impl Cluster {
     }
 
     /// The other side will learn that this side is gone, whether it has left or not.
-    pub(crate) fn disown(&mut self, id: u64, side: usize) {
+    pub(crate) fn send_reset(&mut self, id: u64, side: usize) {
         let due = self.now + self.delay(self.config.latency);
-        if let Some(due) = self.network.disown(id, side, due) {
+        if let Some(due) = self.network.send_reset(id, side, due) {
             self.schedule(due, Event::Arrive { id, side });
         }
     }
@@ -115,27 +115,27 @@ impl Cluster {
         while let Some((party, piece)) = self.network.arrived(id, side, self.now) {
             let Some(party) = party else {
                 if let Some(parties) = parties.filter(|_| matches!(piece, Piece::Bytes(_))) {
-                    self.answer_for_nobody(id, side, parties[1 - side]);
+                    self.reset_closed_side(id, side, parties[1 - side]);
                 }
                 continue;
             };
             if let (Some(from), Piece::Bytes(bytes)) = (from, &piece) {
-                self.tell_message(from, party, bytes);
+                self.trace_message(from, party, bytes);
             }
             match (party, piece) {
                 (Party::Node { at, boot, conn }, Piece::Bytes(bytes)) => {
-                    self.tell_node(at, boot, Incoming::Received { conn, bytes });
+                    self.notify_node(at, boot, Incoming::Received { conn, bytes });
                 }
                 (Party::Node { at, boot, conn }, Piece::Half) => {
                     // It is a client, which may still listen.
-                    self.tell_node(at, boot, Incoming::Ended { conn });
+                    self.notify_node(at, boot, Incoming::Ended { conn });
                 }
                 (Party::Node { at, boot, conn }, Piece::End) => {
                     if let Some(process) = self.machines[at].process_of(boot)
                         && process.connections.remove(&conn).is_some()
                     {
-                        self.tell(|| format!("node {} loses {conn:?}", at + 1));
-                        self.tell_node(at, boot, Incoming::Closed { conn });
+                        self.trace_line(|| format!("node {} loses {conn:?}", at + 1));
+                        self.notify_node(at, boot, Incoming::Closed { conn });
                     }
                 }
                 (client, piece) => to_client(self, client, piece),
@@ -144,10 +144,10 @@ impl Cluster {
     }
 
     /// Bytes have come for a side that has left: its machine says so, if it is on.
-    fn answer_for_nobody(&mut self, id: u64, side: usize, gone: Party) {
+    fn reset_closed_side(&mut self, id: u64, side: usize, gone: Party) {
         let on = gone.machine().is_none_or(|at| self.machines[at].process.is_some());
         if on && self.network.is_unaware(id, side) {
-            self.disown(id, 1 - side);
+            self.send_reset(id, 1 - side);
         }
     }
 
@@ -168,7 +168,7 @@ impl Cluster {
         match target {
             Some((to, port_kind)) => self.dial(party, 0, to, port_kind),
             // A machine had this address once.
-            None if self.places.addresses != self.config.layout.nodes => {
+            None if self.hosts.addresses != self.config.layout.nodes => {
                 let delay = self.delay(self.config.latency);
                 self.after(delay, Event::Connected { party, dials: 0, id: None });
             }
@@ -203,7 +203,7 @@ impl Cluster {
         let delay = self.delay(self.config.latency);
         if let Party::Node { at, conn, .. } = party {
             let up = self.machines[to].process.is_some();
-            self.tell(|| {
+            self.trace_line(|| {
                 format!("node {} dials node {} by {conn:?}: lost {lost}, up {up}", at + 1, to + 1)
             });
         }
@@ -229,7 +229,7 @@ impl Cluster {
                 address(to).replace(&format!(":{PLAIN_PORT}"), &format!(":{CLUSTER_PORT}"))
             }
         };
-        self.tell_node(to, boot, Incoming::Accepted { conn, port_kind, remote, local });
+        self.notify_node(to, boot, Incoming::Accepted { conn, port_kind, remote, local });
         self.after(delay, Event::Connected { party, dials, id: Some(id) });
     }
 
@@ -253,7 +253,7 @@ impl Cluster {
             process.connections.insert(conn, (id, 0));
         }
         let connected = id.is_some();
-        self.tell_node(at, boot, Incoming::Dialed { conn, connected });
+        self.notify_node(at, boot, Incoming::Dialed { conn, connected });
     }
 
     pub(super) fn connection_of(
@@ -269,7 +269,7 @@ impl Cluster {
         let Some(process) = self.machines[at].process_of(boot) else { return };
         process.dialing.remove(&conn);
         if let Some((id, side)) = process.connections.remove(&conn) {
-            self.tell(|| format!("node {} closes {conn:?}", at + 1));
+            self.trace_line(|| format!("node {} closes {conn:?}", at + 1));
             self.send_piece(id, side, Piece::End);
             self.network.leave(id, side);
         }
@@ -285,13 +285,13 @@ impl Cluster {
     }
 
     /// A process has sent something: it is told if nobody reads it.
-    pub(super) fn tell_congestion(&mut self, id: u64, side: usize, (at, boot, conn): Place) {
+    pub(super) fn report_congestion(&mut self, id: u64, side: usize, (at, boot, conn): Place) {
         let unread = self.network.unread(id, side);
         let Some(connection) = self.network.connection_mut(id) else { return };
         if unread > CONGESTED_BYTES && !connection.congested {
             connection.congested = true;
             self.counters.marks.reach(Mark::Congested);
-            self.tell_node(at, boot, Incoming::Congested { conn, congested: true });
+            self.notify_node(at, boot, Incoming::Congested { conn, congested: true });
         }
     }
 
@@ -300,7 +300,7 @@ impl Cluster {
         let Some(connection) = self.network.connection_mut(id) else { return };
         let told = std::mem::take(&mut connection.congested);
         if let (true, Party::Node { at, boot, conn }) = (told, connection.parties[1]) {
-            self.tell_node(at, boot, Incoming::Congested { conn, congested: false });
+            self.notify_node(at, boot, Incoming::Congested { conn, congested: false });
         }
     }
 
@@ -308,8 +308,8 @@ impl Cluster {
     pub(crate) fn machine_at(&self, address: &str) -> Option<(usize, PortKind)> {
         let (ip, port) = address.rsplit_once(':')?;
         let same = |other: &String| other.rsplit_once(':').is_some_and(|(other, _)| other == ip);
-        let at = self.places.addresses.iter().position(same)?;
-        let plain = self.places.addresses[at] == address;
+        let at = self.hosts.addresses.iter().position(same)?;
+        let plain = self.hosts.addresses[at] == address;
         let cluster = port.parse() == Ok(CLUSTER_PORT);
         match (plain, cluster) {
             (true, _) => Some((at, PortKind::Plain)),
@@ -319,7 +319,7 @@ impl Cluster {
     }
 
     /// Cuts these groups off from each other and from the rest.
-    pub(crate) fn keep_together(&mut self, groups: &[&[usize]]) {
+    pub(crate) fn partition_into(&mut self, groups: &[&[usize]]) {
         let nodes = self.machines.len();
         let group = |at: usize| groups.iter().position(|group| group.contains(&at));
         self.network.cut.clear();
@@ -336,18 +336,18 @@ impl Cluster {
     /// Holds back all bytes between these machines, each pair from the first to the second.
     pub(crate) fn set_cut(&mut self, pairs: impl IntoIterator<Item = (usize, usize)>) {
         self.network.cut = pairs.into_iter().collect();
-        self.note_unwell();
+        self.note_unhealthy();
         self.release();
     }
 
     /// A node and the leader of meta, which has just heard it, are cut off from the rest.
     pub(super) fn pair_off(&mut self, at: usize, lasts: Micros) {
         let Some(leader) = self.leads(META, Term(0)).filter(|leader| *leader != at) else { return };
-        if !self.troubled || self.is_calm() {
+        if !self.in_fault_phase || self.are_faults_suspended() {
             return;
         }
-        self.tell(|| format!("only node {} hears node {}", leader + 1, at + 1));
-        self.keep_together(&[&[at, leader]]);
+        self.trace_line(|| format!("only node {} hears node {}", leader + 1, at + 1));
+        self.partition_into(&[&[at, leader]]);
         let partition = self.partition;
         self.after(lasts, FaultEvent::Heal { partition });
     }

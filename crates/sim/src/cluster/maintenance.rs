@@ -4,7 +4,7 @@ use flotilla_node::DiskSpace;
 use flotilla_storage::{Chore, Damage, FailingDisk};
 
 use super::Cluster;
-use super::crash_points::Moment;
+use super::crash_points::CrashPoint;
 use crate::check::bounds;
 use crate::clock::Micros;
 use crate::event::ClusterEvent;
@@ -29,7 +29,7 @@ impl Cluster {
         }
         process.chores_asked = now;
         let damage = process.log.take_damage();
-        self.tell_damage(at, boot, damage);
+        self.report_damage(at, boot, damage);
         self.write_waiting(at);
         let Some(process) = self.machines[at].process_of(boot) else { return };
         for chore in std::mem::take(&mut process.failed_chores) {
@@ -46,21 +46,21 @@ impl Cluster {
         let news = std::mem::replace(&mut process.lacks_room, is_full) != is_full;
         let reserve = bounds::check_reserve(process);
         for chore in chores {
-            self.help(at, Job::Chore(chore));
+            self.submit_job(at, Job::Chore(chore));
         }
         if let Err(broken) = reserve {
             self.fail(format!("node {}: {broken}", at + 1));
         }
         if news {
             self.counters.marks.reach(if is_full { Mark::LacksRoom } else { Mark::RoomAgain });
-            self.tell_node(at, boot, Incoming::DiskFull { is_full });
+            self.notify_node(at, boot, Incoming::DiskFull { is_full });
         }
-        self.tell_space(at, boot);
+        self.report_space(at, boot);
     }
 
     /// The node hears what there is of its disk, as long as that has a limit. Every other one does
     /// not: what a quota leaves the system does not say, and the log's reserve has to do.
-    fn tell_space(&mut self, at: usize, boot: u64) {
+    fn report_space(&mut self, at: usize, boot: u64) {
         if !at.is_multiple_of(2) {
             return;
         }
@@ -85,31 +85,31 @@ impl Cluster {
         };
         let told = (limited || is_full).then(|| disk.clone());
         if std::mem::replace(&mut process.space, told) != Some(disk.clone()) {
-            self.tell_node(at, boot, Incoming::Disk(disk));
+            self.notify_node(at, boot, Incoming::Disk(disk));
         }
     }
 
     /// The node hears of what was found damaged while it runs.
-    fn tell_damage(&mut self, at: usize, boot: u64, damage: Vec<Damage>) {
+    fn report_damage(&mut self, at: usize, boot: u64, damage: Vec<Damage>) {
         for damage in damage {
             self.counters.rot_found += 1;
-            self.tell(|| format!("node {}: {damage}", at + 1));
+            self.trace_line(|| format!("node {}: {damage}", at + 1));
             match damage {
                 Damage::Frame { entries, .. } => {
                     for (shard, indexes) in entries {
-                        self.tell_node(at, boot, Incoming::Damaged { shard, indexes });
+                        self.notify_node(at, boot, Incoming::Damaged { shard, indexes });
                     }
                 }
                 Damage::Snapshot { file, .. } => {
                     let (shard, index) = (file.shard, file.meta.index);
-                    self.tell_node(at, boot, Incoming::SnapshotDamaged { shard, index });
+                    self.notify_node(at, boot, Incoming::SnapshotDamaged { shard, index });
                 }
             }
         }
     }
 
     /// Gives the helper a job.
-    pub(super) fn help(&mut self, at: usize, job: Job) {
+    pub(super) fn submit_job(&mut self, at: usize, job: Job) {
         let Some(process) = &mut self.machines[at].process else { return };
         if matches!(&job, Job::Chore(Chore::Load(_))) {
             self.counters.marks.reach(Mark::EntriesCarried);
@@ -140,12 +140,12 @@ impl Cluster {
             };
         }
         let more = process.helper.is_busy();
-        let moment = match &done {
+        let point = match &done {
             Ok(Done::Chore(Chore::Remove { .. })) if !process.frames.is_empty() => {
-                Some(Moment::FileGone)
+                Some(CrashPoint::FileGone)
             }
-            Ok(Done::Stored(_)) => Some(Moment::SnapshotStored),
-            Ok(Done::Chunk { .. }) => Some(Moment::ChunkRead),
+            Ok(Done::Stored(_)) => Some(CrashPoint::SnapshotStored),
+            Ok(Done::Chunk { .. }) => Some(CrashPoint::ChunkRead),
             _ => None,
         };
         let mut arrived = Ok(());
@@ -206,11 +206,11 @@ impl Cluster {
         if more {
             self.begin_job(at);
         }
-        if let Some(moment) = moment {
-            self.moment(at, moment);
+        if let Some(point) = point {
+            self.reach_crash_point(at, point);
         }
         if let Some(incoming) = incoming {
-            self.tell_node(at, boot, incoming);
+            self.notify_node(at, boot, incoming);
         }
     }
 }

@@ -36,7 +36,7 @@ use crate::clock::{Clocks, Micros};
 use crate::config::{Config, Mutant};
 use crate::counters::Counters;
 use crate::event::{ClusterEvent, Event};
-use crate::hosts::Places;
+use crate::hosts::Hosts;
 use crate::machine::{Incoming, Machine};
 use crate::network::Network;
 use crate::queue::Queue;
@@ -56,12 +56,12 @@ pub(crate) enum Loss {
 }
 
 /// A machine that lost its power is switched on again after this time at least.
-pub(crate) const DARK_MIN: Micros = 5_000;
+pub(crate) const DOWNTIME_MIN: Micros = 5_000;
 
 /// The first moment: no clock shows 0.
 pub(crate) const BEGIN: Micros = 1_000_000;
 /// The nodes are switched on within this time.
-const SWITCHED_ON_WITHIN: Micros = 300_000;
+const POWERED_ON_WITHIN: Micros = 300_000;
 
 /// The simulated machines and their surroundings.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub(crate) struct Cluster {
     pub(crate) random: Random,
     pub(crate) trace: Trace,
     pub(crate) machines: Vec<Machine>,
-    pub(crate) places: Places,
+    pub(crate) hosts: Hosts,
     pub(crate) network: Network,
     pub(crate) checkers: Checkers,
     pub(crate) counters: Counters,
@@ -81,11 +81,11 @@ pub(crate) struct Cluster {
     /// Machines that are not switched on again.
     pub(crate) dead: BTreeSet<usize>,
     /// Whether the run is in its phase of faults.
-    pub(crate) troubled: bool,
+    pub(crate) in_fault_phase: bool,
     /// No new fault begins before this time.
-    pub(crate) calm_until: Micros,
+    pub(crate) faults_suspended_until: Micros,
     queue: Queue<Event>,
-    ambushes: crash_points::Ambushes,
+    armed_crashes: crash_points::ArmedCrashes,
     /// The highest feature level that a node has used.
     level: Option<u8>,
     /// Values whose time to live has ended in the current turn.
@@ -104,15 +104,15 @@ impl Cluster {
             queue: Queue::new(),
             trace: Trace::new(listener),
             machines,
-            places: Places::new(&config.layout, config.joiners),
+            hosts: Hosts::new(&config.layout, config.joiners),
             network: Network::default(),
             checkers: Checkers::new(&config),
             counters: Counters::default(),
             partition: 0,
-            ambushes: Default::default(),
+            armed_crashes: Default::default(),
             dead: BTreeSet::new(),
-            troubled: true,
-            calm_until: 0,
+            in_fault_phase: true,
+            faults_suspended_until: 0,
             level: None,
             expired: Vec::new(),
             failure: None,
@@ -121,11 +121,11 @@ impl Cluster {
         };
         cluster.install_programs(seed);
         for at in 0..nodes {
-            let mut delay = cluster.random.below(SWITCHED_ON_WITHIN);
+            let mut delay = cluster.random.below(POWERED_ON_WITHIN);
             if at + 1 == nodes {
-                delay += cluster.config.latecomer;
+                delay += cluster.config.last_boot_delay;
             }
-            cluster.after(delay, ClusterEvent::SwitchOn { at });
+            cluster.after(delay, ClusterEvent::PowerOn { at });
         }
         cluster
     }
@@ -155,15 +155,17 @@ impl Cluster {
 
     pub(crate) fn handle(&mut self, event: ClusterEvent) {
         match event {
-            ClusterEvent::SwitchOn { at } => self.switch_on(at),
+            ClusterEvent::PowerOn { at } => self.power_on(at),
             ClusterEvent::Wake { at, boot, due } => self.wake(at, boot, due),
             ClusterEvent::FrameDone { at, boot, frame } => self.frame_done(at, boot, frame),
             ClusterEvent::Seal { at, boot } => self.seal(at, boot),
             ClusterEvent::MakeFiles { at, boot } => self.make_files(at, boot),
             ClusterEvent::HelperDone { at, boot } => self.helper_done(at, boot),
-            ClusterEvent::JobDone { at, boot, job } => self.tell_node(at, boot, Incoming::Job(job)),
+            ClusterEvent::JobDone { at, boot, job } => {
+                self.notify_node(at, boot, Incoming::Job(job));
+            }
             ClusterEvent::Dialed { dial } => self.dialed(dial),
-            ClusterEvent::WishLevel { at, times } => self.wish_level(at, times),
+            ClusterEvent::RaiseLevel { at, times } => self.raise_level(at, times),
         }
     }
 
@@ -174,8 +176,8 @@ impl Cluster {
 
     /// The state that checkers may read.
     pub(crate) fn view(&self) -> View<'_> {
-        let Self { config, machines, places, network, .. } = self;
-        View { config, now: self.now, machines, places, network }
+        let Self { config, machines, hosts, network, .. } = self;
+        View { config, now: self.now, machines, hosts, network }
     }
 
     /// The highest feature level that a node has used.
@@ -194,7 +196,7 @@ impl Cluster {
 
     /// How long something takes that usually takes so long; after the repair there is no long tail.
     fn delay(&mut self, usual: Micros) -> Micros {
-        if self.troubled {
+        if self.in_fault_phase {
             self.random.heavy_tailed(usual)
         } else {
             self.random.between(usual / 2, usual * 3 / 2)
@@ -203,13 +205,13 @@ impl Cluster {
 
     /// The run has failed; the first reason counts.
     pub(crate) fn fail(&mut self, reason: String) {
-        self.tell(|| format!("FAILED: {reason}"));
+        self.trace_line(|| format!("FAILED: {reason}"));
         self.failure.get_or_insert(reason);
     }
 
-    pub(crate) fn tell(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn trace_line(&mut self, line: impl FnOnce() -> String) {
         let now = self.now;
-        self.trace.tell(|| {
+        self.trace.trace_line(|| {
             let (seconds, micros) = (now / 1_000_000, now % 1_000_000);
             format!("{seconds:>3}.{micros:06} {}", line())
         });
@@ -219,12 +221,12 @@ impl Cluster {
         self.config.mutant == Some(mutant)
     }
 
-    pub(crate) fn lasting_by(&self, random: &mut Random) -> Micros {
-        random.between(DARK_MIN, self.config.lasts_max.max(DARK_MIN))
+    pub(crate) fn fault_duration_from(&self, random: &mut Random) -> Micros {
+        random.between(DOWNTIME_MIN, self.config.fault_duration_max.max(DOWNTIME_MIN))
     }
 
-    pub(crate) fn lasting(&mut self) -> Micros {
-        self.random.between(DARK_MIN, self.config.lasts_max.max(DARK_MIN))
+    pub(crate) fn fault_duration(&mut self) -> Micros {
+        self.random.between(DOWNTIME_MIN, self.config.fault_duration_max.max(DOWNTIME_MIN))
     }
 
     /// Gives some machines a program that does not know the latest feature level.

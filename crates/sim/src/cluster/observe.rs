@@ -17,9 +17,9 @@ const INVARIANTS_EVERY: u64 = 64;
 
 impl Cluster {
     /// Tells the steadiness checker which machines have a fault now.
-    pub(crate) fn note_unwell(&mut self) {
+    pub(crate) fn note_unhealthy(&mut self) {
         let (view, checkers, _) = self.for_checkers();
-        checkers.steadiness.note_unwell(view);
+        checkers.steadiness.note_unhealthy(view);
     }
 
     /// Checks that the healthy part of the cluster makes progress.
@@ -32,8 +32,8 @@ impl Cluster {
 
     /// Splits the cluster into the state that checkers read and the state that they update.
     fn for_checkers(&mut self) -> (View<'_>, &mut Checkers, &mut Counters) {
-        let Self { config, now, machines, places, network, checkers, counters, .. } = self;
-        (View { config, now: *now, machines, places, network }, checkers, counters)
+        let Self { config, now, machines, hosts, network, checkers, counters, .. } = self;
+        (View { config, now: *now, machines, hosts, network }, checkers, counters)
     }
 
     /// The checkers look at all replicas of a node.
@@ -43,22 +43,22 @@ impl Cluster {
         let Some(process) = self.machines[at].process.as_mut().filter(|_| current) else { return };
         if let Some(settled) = process.node.has_all_memberships() {
             self.machines[at].unsettled = !settled;
-            if !settled && let Some(lasts) = self.machines[at].asks_in_vain.take() {
+            if !settled && let Some(lasts) = self.machines[at].pair_off_for.take() {
                 self.pair_off(at, lasts);
             }
         }
         let Some(process) = self.machines[at].process.as_mut() else { return };
-        let mut posture = 0;
+        let mut roles_hash = 0;
         let mut broken = None;
         let all_given = process.has_given_all();
-        let told = self.trace.is_told();
+        let told = self.trace.is_recording();
         let (mut news, mut clocks) = (Vec::new(), Vec::new());
         for (place, replica) in process.node.inspect().enumerate() {
             if self.checkers.shard_clocks.is_news(replica.shard, replica.clock_ms) {
                 clocks.push(replica);
             }
             let words = replica.term.0 * 2 + u64::from(replica.leads);
-            posture = mixed(posture ^ words);
+            roles_hash = mixed(roles_hash ^ words);
             if replica.readable || replica.is_offloaded {
                 process.loading.remove(&replica.shard);
             } else if process.loading.insert(replica.shard) && process.turns > 1 {
@@ -94,15 +94,15 @@ impl Cluster {
         if !news.is_empty() {
             process.told = process.node.inspect().collect();
         }
-        let changed = std::mem::replace(&mut process.posture, posture) != posture;
+        let changed = std::mem::replace(&mut process.roles_hash, roles_hash) != roles_hash;
         if changed || process.turns.is_multiple_of(INVARIANTS_EVERY) {
             process.node.check_invariants();
         }
         for replica in clocks {
-            self.see_clock(at, &replica);
+            self.observe_clock(at, &replica);
         }
         for replica in news {
-            self.tell(|| state_line(at, &replica));
+            self.trace_line(|| state_line(at, &replica));
         }
         if let Some(broken) = broken {
             self.fail(broken);
@@ -111,12 +111,12 @@ impl Cluster {
 
     /// The checkers learn who votes in the shards that a machine leads; a new voter must have been
     /// able to vote.
-    pub(super) fn see_voters(&mut self, at: usize) {
+    pub(super) fn observe_voters(&mut self, at: usize) {
         let Some(process) = &self.machines[at].process else { return };
-        let is_news = self.places.machines.get(&process.node.id()) != Some(&at);
+        let is_news = self.hosts.machines.get(&process.node.id()) != Some(&at);
         if is_news && process.node.has_all_memberships().is_some() {
             // A machine whose place another one has taken has announced that number at its start.
-            self.places.machines.insert(process.node.id(), at);
+            self.hosts.machines.insert(process.node.id(), at);
         }
         let misplaced =
             self.checkers.placements.observe((at, self.machines[at].boots), &process.node);
@@ -125,7 +125,7 @@ impl Cluster {
             if replica.leads && process.node.core(replica.shard).is_some() {
                 let nodes = process.node.voters(replica.shard);
                 let machines =
-                    nodes.iter().filter_map(|node| self.places.machines.get(node).copied());
+                    nodes.iter().filter_map(|node| self.hosts.machines.get(node).copied());
                 self.checkers.on_voters(replica.shard, machines.collect());
             }
         }
@@ -139,7 +139,7 @@ impl Cluster {
 
     /// Once the first node uses a feature level, no disk takes a program any more that does not
     /// know it.
-    pub(super) fn see_level(&mut self, at: usize, boot: u64) {
+    pub(super) fn observe_level(&mut self, at: usize, boot: u64) {
         let founded = self.machines[at].founded;
         let Some(process) = self.machines[at].process_of(boot).filter(|_| founded) else { return };
         let level = process.node.level();
@@ -169,7 +169,7 @@ impl Cluster {
     }
 
     /// A replica has applied a clock: what it ends may be gone from now on.
-    fn see_clock(&mut self, at: usize, replica: &Inspection) {
+    fn observe_clock(&mut self, at: usize, replica: &Inspection) {
         let Inspection { shard, clock_ms, .. } = *replica;
         let furthest =
             shard_clock::furthest_ms(self.view(), &self.checkers, &self.counters, replica);

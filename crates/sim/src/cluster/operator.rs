@@ -17,19 +17,19 @@ impl Cluster {
             let process = self.machines[at].process.as_mut();
             process.is_some_and(|it| it.node.request(request.clone(), now).is_ok())
         });
-        self.tell(|| format!("{request:?} is granted by machine {granted:?}, from 0"));
-        granted.inspect(|at| self.stir(*at)).is_some()
+        self.trace_line(|| format!("{request:?} is granted by machine {granted:?}, from 0"));
+        granted.inspect(|at| self.schedule_turn(*at)).is_some()
     }
 
     /// An operator asks a node for the next feature level, again and again.
-    pub(crate) fn wish_level(&mut self, at: usize, times: u64) {
+    pub(crate) fn raise_level(&mut self, at: usize, times: u64) {
         let now = self.machines[at].clocks.read(self.now);
         if let Some(process) = &mut self.machines[at].process {
             process.node.request_next_level(now);
-            self.stir(at);
+            self.schedule_turn(at);
         }
         if times > 0 {
-            self.after(ASK_EVERY, ClusterEvent::WishLevel { at, times: times - 1 });
+            self.after(ASK_EVERY, ClusterEvent::RaiseLevel { at, times: times - 1 });
         }
     }
 }

@@ -89,7 +89,7 @@ impl Cluster {
     /// Whether the node on one machine has the present address of another.
     pub(crate) fn knows_address(&self, at: usize, of: usize) -> bool {
         let mut nodes = self.status_of(at).into_iter().flat_map(|status| status.nodes);
-        nodes.any(|node| format!("{}:{}", node.ip, node.port) == self.places.addresses[of])
+        nodes.any(|node| format!("{}:{}", node.ip, node.port) == self.hosts.addresses[of])
     }
 
     /// Whether every node has all its links and replicas, and knows the present address of a
@@ -101,7 +101,7 @@ impl Cluster {
             self.status_of(one).is_some_and(is_linked)
                 && process.is_some_and(|it| it.node.has_all_memberships() == Some(true))
         };
-        let mut members = (0..self.machines.len()).filter(|at| !self.places.spare.contains(at));
+        let mut members = (0..self.machines.len()).filter(|at| !self.hosts.spare.contains(at));
         members.all(|one| is_calm(one) && self.knows_address(one, at))
     }
 

@@ -15,7 +15,7 @@ use crate::network::Party;
 impl Cluster {
     /// Tells what the cores of a node want written since the last turn, whether the node gives it
     /// out already or not.
-    pub(super) fn tell_writes(&mut self, at: usize, boot: u64, given: Option<&WriteBatch>) {
+    pub(super) fn trace_writes(&mut self, at: usize, boot: u64, given: Option<&WriteBatch>) {
         let machine = &mut self.machines[at];
         if machine.boots != boot {
             return;
@@ -25,29 +25,29 @@ impl Cluster {
         for (shard, write) in
             given.into_iter().flat_map(|batch| &batch.writes).chain(process.node.unwritten())
         {
-            let told = process.told_writes.get(shard).copied();
+            let told = process.traced_writes.get(shard).copied();
             if told.is_none()
                 && let Some(core) = process.node.core(*shard)
             {
                 let (id, voters) = (core.id(), ids(&core.configuration().voters));
                 lines.push(format!("group {} {shard} replica={id} voters={voters}", at + 1));
-                machine.told_cores.insert(*shard);
+                machine.traced_cores.insert(*shard);
             }
             if told < Some(write.seq) {
-                process.told_writes.insert(*shard, write.seq);
+                process.traced_writes.insert(*shard, write.seq);
                 lines.push(write_line(at, *shard, write));
             }
         }
         for line in lines {
-            self.tell(|| line);
+            self.trace_line(|| line);
         }
     }
 
     /// Tells what of that is on disk.
-    pub(super) fn tell_disk(&mut self, at: usize, boot: u64) {
+    pub(super) fn trace_disk(&mut self, at: usize, boot: u64) {
         let durable = self.checkers.logs[at].durable_through.clone();
         let Some(process) = self.machines[at].process_of(boot) else { return };
-        let told = std::mem::replace(&mut process.told_disk, durable.clone());
+        let told = std::mem::replace(&mut process.traced_durable, durable.clone());
         let logs = &self.checkers.logs[at].durable;
         let news = |(shard, seq): (ShardId, WriteSeq)| {
             let log = logs.get(&shard).filter(|_| told.get(&shard) != Some(&seq))?;
@@ -58,16 +58,16 @@ impl Cluster {
         };
         let lines: Vec<String> = durable.into_iter().filter_map(news).collect();
         for line in lines {
-            self.tell(|| line);
+            self.trace_line(|| line);
         }
     }
 
     /// Tells what a node comes up with. A core whose first write the crash has prevented comes to
     /// life later, with nothing: it is told of here all the same, or it would seem to forget.
-    pub(super) fn tell_boot(&mut self, at: usize, shards: &BTreeMap<ShardId, Recovered>) {
-        for shard in std::mem::take(&mut self.machines[at].told_cores) {
+    pub(super) fn trace_boot(&mut self, at: usize, shards: &BTreeMap<ShardId, Recovered>) {
+        for shard in std::mem::take(&mut self.machines[at].traced_cores) {
             if !shards.contains_key(&shard) {
-                self.tell(|| {
+                self.trace_line(|| {
                     let promise = promise(HardState::default());
                     format!("boot {} {shard} {promise} base=0 last=0 entries=", at + 1)
                 });
@@ -75,7 +75,7 @@ impl Cluster {
         }
         for (shard, recovered) in shards {
             let Recovered { hard_state, snapshot, entries, .. } = recovered;
-            self.tell(|| {
+            self.trace_line(|| {
                 let (base, last) = (snapshot.index, recovered.last().1);
                 let (promise, entries) = (promise(*hard_state), terms(entries));
                 let node = at + 1;
@@ -85,8 +85,8 @@ impl Cluster {
     }
 
     /// A line of the story for each message: who to whom, and what it says.
-    pub(super) fn tell_message(&mut self, from: Party, to: Party, bytes: &[u8]) {
-        self.tell(|| {
+    pub(super) fn trace_message(&mut self, from: Party, to: Party, bytes: &[u8]) {
+        self.trace_line(|| {
             let name = |party: Party| match party {
                 Party::Node { at, .. } => format!("node-{}", at + 1),
                 Party::Client { at } => format!("client-{at}"),

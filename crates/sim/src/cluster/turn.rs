@@ -19,22 +19,22 @@ const IDLE_TURNS_MAX: u32 = 5_000;
 
 impl Cluster {
     /// The process will look at what has happened.
-    pub(crate) fn stir(&mut self, at: usize) {
+    pub(crate) fn schedule_turn(&mut self, at: usize) {
         let delay = self.random.between(1, self.config.turn_delay);
         let machine = &mut self.machines[at];
         let (boot, paused_until) = (machine.boots, machine.paused_until);
         let Some(process) = &mut machine.process else { return };
-        if !process.stirred {
-            process.stirred = true;
+        if !process.has_turn_scheduled {
+            process.has_turn_scheduled = true;
             self.schedule(paused_until.max(self.now + delay), Event::Turn { at, boot });
         }
     }
 
     /// Something happens to a process.
-    pub(crate) fn tell_node(&mut self, at: usize, boot: u64, what: Incoming) {
+    pub(crate) fn notify_node(&mut self, at: usize, boot: u64, what: Incoming) {
         if let Some(process) = self.machines[at].process_of(boot) {
             process.inbox.push_back(what);
-            self.stir(at);
+            self.schedule_turn(at);
         }
     }
 
@@ -43,7 +43,7 @@ impl Cluster {
             && process.wake_at == Some(due)
         {
             process.wake_at = None;
-            self.stir(at);
+            self.schedule_turn(at);
         }
     }
 
@@ -58,7 +58,7 @@ impl Cluster {
             self.schedule(paused_until, Event::Turn { at, boot });
             return;
         }
-        process.stirred = false;
+        process.has_turn_scheduled = false;
         process.turns += 1;
         let read = clocks.read(now);
         let idle = process.inbox.is_empty();
@@ -79,8 +79,8 @@ impl Cluster {
         if process.node.users_freshness().0 != Freshness::Current {
             self.machines[at].stale_at = Some(now);
         }
-        if self.trace.is_told() {
-            self.tell_writes(at, boot, write.as_ref());
+        if self.trace.is_recording() {
+            self.trace_writes(at, boot, write.as_ref());
         }
         let Some(process) = self.machines[at].process_of(boot) else { return };
         process.idle_turns =
@@ -101,11 +101,11 @@ impl Cluster {
         if spins {
             self.fail(format!("node {} turns without end and nothing follows", at + 1));
         }
-        if self.machines[at].boots == boot && self.config.changes_places() {
-            self.see_voters(at);
+        if self.machines[at].boots == boot && self.config.changes_membership() {
+            self.observe_voters(at);
         }
         self.observe(at, boot);
-        self.see_level(at, boot);
+        self.observe_level(at, boot);
         inject(self);
         self.do_chores(at, boot);
         self.run_jobs(at, boot);
@@ -140,7 +140,7 @@ impl Cluster {
                 self.trace.mix_bytes(&bytes);
                 if let Some((id, side)) = self.connection_of(at, boot, conn) {
                     self.send_of_node(id, side, bytes);
-                    self.tell_congestion(id, side, (at, boot, conn));
+                    self.report_congestion(id, side, (at, boot, conn));
                 }
             }
             Output::Close { conn } | Output::Abort { conn } => self.close_of_node(at, boot, conn),
@@ -163,10 +163,10 @@ impl Cluster {
             }
             Output::SnapshotAppend { shard, chunk } => {
                 self.checkers.transfers.on_append(at, shard, &chunk);
-                self.help(at, Job::Append { shard, chunk });
+                self.submit_job(at, Job::Append { shard, chunk });
             }
-            Output::SnapshotFinish { shard } => self.help(at, Job::Finish { shard }),
-            Output::SnapshotAbort { shard } => self.help(at, Job::Abort { shard }),
+            Output::SnapshotFinish { shard } => self.submit_job(at, Job::Finish { shard }),
+            Output::SnapshotAbort { shard } => self.submit_job(at, Job::Abort { shard }),
             Output::SnapshotRead { shard, index, number } => {
                 self.read_snapshot(at, boot, shard, index, number);
             }
@@ -188,23 +188,23 @@ impl Cluster {
             BuildOn { index: meta.index, former, unchanged: slots }
         });
         let (writer, name) = process.log.snapshot_writer(shard, meta);
-        self.help(at, Job::Begin { shard, writer: Box::new(writer), name, upon });
+        self.submit_job(at, Job::Begin { shard, writer: Box::new(writer), name, upon });
     }
 
     fn read_snapshot(&mut self, at: usize, boot: u64, shard: ShardId, index: Index, number: u32) {
         let Some(process) = self.machines[at].process_of(boot) else { return };
         if let Some(file) = process.log.snapshot_at(shard, index).cloned() {
             process.log.hold_snapshot(&file.name);
-            self.help(at, Job::Read { file: Box::new(file), number });
+            self.submit_job(at, Job::Read { file: Box::new(file), number });
         } else {
             let reason = format!("there is no snapshot of shard {shard} at index {index} any more");
             let result = Err(reason);
-            self.tell_node(at, boot, Incoming::SnapshotChunk { shard, index, number, result });
+            self.notify_node(at, boot, Incoming::SnapshotChunk { shard, index, number, result });
         }
     }
 
     fn on_notice(&mut self, at: usize, notice: &Notice) {
-        self.tell(|| format!("node {} says {notice:?}", at + 1));
+        self.trace_line(|| format!("node {} says {notice:?}", at + 1));
         match notice {
             Notice::Link { node, up: true } => {
                 if let Some(met) = self.machines.get_mut(node.0 as usize - 1)
@@ -220,26 +220,26 @@ impl Cluster {
             Notice::Restart(_) => {
                 self.counters.disks_renewed += 1;
                 self.counters.marks.reach(Mark::DiskRenewed);
-                self.power_goes(at);
-                self.after(RESTART_DELAY, ClusterEvent::SwitchOn { at });
+                self.power_off(at);
+                self.after(RESTART_DELAY, ClusterEvent::PowerOn { at });
             }
-            Notice::Fatal(reason) if self.machines[at].spoiled => {
+            Notice::Fatal(reason) if self.machines[at].damaged => {
                 self.counters.marks.reach(Mark::RefusedNewborn);
-                self.power_goes(at);
+                self.power_off(at);
                 self.refuse(at, reason.clone());
             }
             Notice::Fatal(reason) => self.fail(format!("node {} gives up: {reason}", at + 1)),
             Notice::Halted { shard, index, reason } => self
                 .fail(format!("node {} shard {shard} halted at entry {index}: {reason}", at + 1)),
-            Notice::Link { node, up: false } => drop(self.places.links_lost.insert((at, *node))),
+            Notice::Link { node, up: false } => drop(self.hosts.links_lost.insert((at, *node))),
             Notice::Founded { cluster } => {
-                if self.places.cluster.get_or_insert_with(|| cluster.clone()) != cluster {
+                if self.hosts.cluster.get_or_insert_with(|| cluster.clone()) != cluster {
                     self.fail(format!("node {} is in a second cluster", at + 1));
                 }
                 self.machines[at].founded = true;
                 if let Some(process) = &self.machines[at].process {
                     let me = process.node.status(self.machines[at].clocks.read(self.now)).me;
-                    self.places.machines.insert(NodeId(me), at);
+                    self.hosts.machines.insert(NodeId(me), at);
                 }
                 self.learn_owners(at);
             }
@@ -249,7 +249,7 @@ impl Cluster {
             Notice::Warning(text)
                 if text.contains("does not catch up") || text.contains("has stalled") =>
             {
-                self.places.gave_up_a_copy = true;
+                self.hosts.gave_up_a_copy = true;
             }
             Notice::Warning(text) if text.contains("install a later one") => {
                 self.counters.marks.reach(Mark::RefusedLinkOfLevel);
@@ -275,7 +275,7 @@ impl Cluster {
         }
         let due = clocks.moment(deadline);
         if due <= now {
-            self.stir(at);
+            self.schedule_turn(at);
         } else if process.wake_at.is_none_or(|at| due < at) {
             process.wake_at = Some(due);
             self.schedule(due, ClusterEvent::Wake { at, boot, due });

@@ -2,18 +2,18 @@
 
 use crate::clock::{MILLI, SECOND};
 use crate::config::Config;
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::layout::{layout, local};
 use crate::random::Random;
 
-pub(super) fn founding(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn founding(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     mix.from = random.below(100) * MILLI;
     mix.every = random.between(20, 120) * MILLI;
-    config.lasts_max = random.between(20, 150) * MILLI;
+    config.fault_duration_max = random.between(20, 150) * MILLI;
     config.faults_until = random.between(2, 4) * SECOND;
     // Before all nodes were there, each may still come back with another disk.
     if random.chance(40) {
-        config.latecomer = random.between(200, 1_500) * MILLI;
+        config.last_boot_delay = random.between(200, 1_500) * MILLI;
         mix.add(&[(Fault::WipedDisk, 8)]);
     }
     mix.add(&[
@@ -28,11 +28,11 @@ pub(super) fn founding(config: &mut Config, mix: &mut Mix, random: &mut Random) 
 }
 
 /// Leaders crash again and again.
-pub(super) fn leaders_crash(_: &mut Config, mix: &mut Mix, _: &mut Random) {
+pub(super) fn leaders_crash(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
     mix.add(&[(Fault::CrashLeader, 8), (Fault::Crash, 2)]);
 }
 
-pub(super) fn power_loss(_: &mut Config, mix: &mut Mix, _: &mut Random) {
+pub(super) fn power_loss(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
     mix.add(&[
         (Fault::PowerLoss, 6),
         (Fault::Unmounted, 2),
@@ -43,7 +43,7 @@ pub(super) fn power_loss(_: &mut Config, mix: &mut Mix, _: &mut Random) {
     ]);
 }
 
-pub(super) fn partitions(_: &mut Config, mix: &mut Mix, _: &mut Random) {
+pub(super) fn partitions(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
     mix.add(&[
         (Fault::Halves, 4),
         (Fault::Isolate, 3),
@@ -57,10 +57,10 @@ pub(super) fn partitions(_: &mut Config, mix: &mut Mix, _: &mut Random) {
     ]);
 }
 
-pub(super) fn one_node(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn one_node(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.layout = local(1, random.between(1, 3) as usize, 1);
     mix.every = random.between(150, 600) * MILLI;
-    config.lasts_max = random.between(50, 400) * MILLI;
+    config.fault_duration_max = random.between(50, 400) * MILLI;
     config.node.snapshot_log_bytes = random.between(3, 24) << 10;
     config.workload.filler = 300;
     mix.add(&[
@@ -73,7 +73,7 @@ pub(super) fn one_node(config: &mut Config, mix: &mut Mix, random: &mut Random) 
     ]);
 }
 
-pub(super) fn slow(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn slow(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.latency = random.between(500, 8_000);
     config.disk_latency = random.between(500, 10_000);
     mix.add(&[
@@ -90,7 +90,7 @@ pub(super) fn slow(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// No promise may rest on clocks: here some run at twice the pace of others.
-pub(super) fn clocks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn clocks(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.skew_ms = random.between(200, 2_000);
     config.drift_ppm = *random.pick(&[200, 350_000, 350_000]);
     config.workload.expiring_percent = 20;
@@ -106,13 +106,13 @@ pub(super) fn clocks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// Elections in a row, on slow disks that lose what was promised.
-pub(super) fn votes(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn votes(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.latency = random.between(50, 500);
     config.disk_latency = random.between(2_000, 15_000);
     config.node.election_timeout_ms = random.between(100, 160);
     config.node.heartbeat_ms = 20;
     mix.every = random.between(40, 250) * MILLI;
-    config.lasts_max = random.between(50, 500) * MILLI;
+    config.fault_duration_max = random.between(50, 500) * MILLI;
     config.faults_until = random.between(4, 6) * SECOND;
     mix.add(&[
         (Fault::CrashWriter, 12),
@@ -126,7 +126,7 @@ pub(super) fn votes(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 
 /// Leaders that reach one other node only, die, and come back: entries of old terms come to stand
 /// on majorities without being committed, and are replaced [Raft §5.4.2, Figure 8].
-pub(super) fn figure_8(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn figure_8(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.layout = local(5, 1, 5);
     config.latency = random.between(300, 3_000);
     config.disk_latency = random.between(50, 2_000);
@@ -135,12 +135,12 @@ pub(super) fn figure_8(config: &mut Config, mix: &mut Mix, random: &mut Random) 
     // Old entries and those of the new term travel one by one: only so can the old ones come to
     // stand on a majority before the others do.
     config.node.max_append_bytes = 64;
-    config.shred_percent = 100;
+    config.split_percent = 100;
     config.workload.pipeline_max = 2;
     config.workload.rest = 12 * MILLI;
     config.node.snapshot_log_bytes = 1 << 20;
     mix.every = random.between(300, 900) * MILLI;
-    config.lasts_max = random.between(150, 600) * MILLI;
+    config.fault_duration_max = random.between(150, 600) * MILLI;
     config.faults_until = random.between(5, 11) * SECOND;
     mix.weights.clear();
     mix.add(&[
@@ -153,7 +153,7 @@ pub(super) fn figure_8(config: &mut Config, mix: &mut Mix, random: &mut Random) 
 
 /// One machine is in trouble all the time, and the others have to go on as if it were not there:
 /// nothing here takes so long by itself that it might cost an election.
-pub(super) fn one_victim(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn one_victim(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 3, 5]);
     config.layout = local(nodes, random.between(1, 2) as usize, nodes);
     config.victim = Some(random.position(nodes));
@@ -165,7 +165,7 @@ pub(super) fn one_victim(config: &mut Config, mix: &mut Mix, random: &mut Random
     config.node.request_timeout_ms = 3_000;
     config.node.snapshot_log_bytes = *random.pick(&[12 << 10, 64 << 10, 1 << 20]);
     config.workload.rest = 20 * MILLI;
-    config.lasts_max = random.between(100, 1_500) * MILLI;
+    config.fault_duration_max = random.between(100, 1_500) * MILLI;
     config.faults_until = random.between(8, 14) * SECOND;
     mix.every = random.between(300, 3_000) * MILLI;
     mix.weights.clear();
@@ -190,12 +190,12 @@ pub(super) fn one_victim(config: &mut Config, mix: &mut Mix, random: &mut Random
 
 /// Some machines have a program that does not know the latest feature level, or get it again, while
 /// an operator wants the cluster to use that level.
-pub(super) fn upgrades(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn upgrades(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.old_percent = *random.pick(&[30, 60, 100]);
     config.node.snapshot_log_bytes = random.between(6, 64) << 10;
     mix.from = random.between(50, 1_000) * MILLI;
     mix.every = random.between(60, 400) * MILLI;
-    config.lasts_max = random.between(100, 900) * MILLI;
+    config.fault_duration_max = random.between(100, 900) * MILLI;
     mix.add(&[
         (Fault::Upgrade, 24),
         (Fault::Downgrade, 8),
@@ -212,13 +212,13 @@ pub(super) fn upgrades(config: &mut Config, mix: &mut Mix, random: &mut Random) 
     ]);
 }
 
-pub(super) fn everything(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn everything(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 5, 5]);
     config.layout = layout(nodes, random);
     config.skew_ms = random.between(0, 1_000);
     config.workload.expiring_percent = 6;
     mix.every = random.between(150, 500) * MILLI;
-    let all = Fault::ALL.into_iter().filter(|fault| !fault.needs_family());
+    let all = Fault::ALL.into_iter().filter(|fault| !fault.is_opt_in());
     let weights: Vec<(Fault, u64)> = all.map(|fault| (fault, 2)).collect();
     mix.add(&weights);
 }

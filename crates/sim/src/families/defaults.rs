@@ -2,7 +2,7 @@
 
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::config::{Config, Driver, Ending, Workload};
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::features::Features;
 use crate::layout::layout;
 use crate::random::Random;
@@ -19,7 +19,7 @@ pub(super) const KEYS: usize = 3;
 pub(super) const LIVES_MAX_MS: u64 = 1_500;
 
 /// Draws a cluster, a workload, and a few common faults.
-pub(super) fn usual(random: &mut Random) -> (Config, Mix) {
+pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
     let nodes = *random.pick(&[3, 3, 3, 3, 3, 5]);
     let election_timeout_ms = random.between(150, 400);
     let mut node = flotilla_node::Options {
@@ -33,7 +33,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, Mix) {
         snapshot_part_bytes: 200,
         ..flotilla_node::Options::default()
     };
-    let mut apart = random.apart();
+    let mut apart = random.fork();
     // Tables are so small that they would be written before anything changes.
     node.snapshot_write_bytes_per_second = *apart.pick(&[48 << 20, 300_000, 60_000, 15_000]);
     let usual = node.max_write_bytes;
@@ -58,22 +58,22 @@ pub(super) fn usual(random: &mut Random) -> (Config, Mix) {
         turn_delay: TURN_DELAY,
         skew_ms: random.between(0, 50),
         drift_ppm: 200,
-        shred_percent: *random.pick(&[0, 2, 15]),
-        latecomer: 0,
+        split_percent: *random.pick(&[0, 2, 15]),
+        last_boot_delay: 0,
         old_percent: 0,
         joiners: 0,
-        play: None,
+        scenario: None,
         replica_counts: &[3],
         workload: workload(random),
         plan: Vec::new(),
         victim: None,
-        lasts_max: random.between(300, 1_800) * MILLI,
+        fault_duration_max: random.between(300, 1_800) * MILLI,
         faults_until: random.between(5, 11) * SECOND,
         ending: if random.chance(50) { Ending::Quorum(random.word()) } else { Ending::Whole },
         quiet_ending: false,
         mutant: None,
     };
-    let mix = Mix {
+    let mix = FaultMix {
         from: random.between(300, 1_500) * MILLI,
         every: random.between(250, 900) * MILLI,
         weights: vec![

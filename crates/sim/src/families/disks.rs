@@ -3,11 +3,11 @@
 use super::defaults::{KEYS, LIVES_MAX_MS, PACE, SESSION_REST};
 use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Workload};
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::layout::local;
 use crate::random::Random;
 
-pub(super) fn segments(config: &mut Config, mix: &mut Mix, _: &mut Random) {
+pub(super) fn segments(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
     config.storage.segment_bytes = 48 << 10;
     config.storage.max_segments = 3;
     config.storage.spare_segments = 1;
@@ -27,7 +27,7 @@ pub(super) fn segments(config: &mut Config, mix: &mut Mix, _: &mut Random) {
     ]);
 }
 
-pub(super) fn failing_disks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn failing_disks(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.node.snapshot_log_bytes = random.between(3, 24) << 10;
     config.storage.segment_bytes = random.between(48, 96) << 10;
     config.workload.filler = 500;
@@ -46,7 +46,7 @@ pub(super) fn failing_disks(config: &mut Config, mix: &mut Mix, random: &mut Ran
 
 /// Several disks are full at a time, and slow: leaders go, or their links do, while they hold
 /// writes that are answered to nobody, and whoever is asked again has no room for them.
-pub(super) fn full_disks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn full_disks(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.node.snapshot_log_bytes = random.between(3, 24) << 10;
     config.workload.filler = 500;
     config.storage.segment_bytes = 48 << 10;
@@ -55,7 +55,7 @@ pub(super) fn full_disks(config: &mut Config, mix: &mut Mix, random: &mut Random
     config.disk_latency = *random.pick(&[500, 3_000, 12_000]);
     config.workload.rest = 12 * MILLI;
     config.workload.eager_percent = random.between(20, 60);
-    config.lasts_max = random.between(500, 2_500) * MILLI;
+    config.fault_duration_max = random.between(500, 2_500) * MILLI;
     mix.every = random.between(80, 300) * MILLI;
     mix.weights.clear();
     mix.add(&[
@@ -70,7 +70,7 @@ pub(super) fn full_disks(config: &mut Config, mix: &mut Mix, random: &mut Random
 }
 
 /// Of what was acknowledged something is not there any more, or is something else.
-pub(super) fn damage(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn damage(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 5]);
     config.layout = local(nodes, 1, nodes);
     config.node.snapshot_log_bytes = random.between(3, 48) << 10;
@@ -96,7 +96,7 @@ pub(super) fn damage(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// Little data in many places, and nothing goes wrong.
-pub(super) fn sectors(config: &mut Config, mix: &mut Mix, _: &mut Random) {
+pub(super) fn sectors(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
     config.layout = local(3, 2, 3);
     config.node.election_timeout_ms = 200;
     config.node.heartbeat_ms = 30;

@@ -2,14 +2,14 @@
 
 use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Ending};
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::layout::local;
 use crate::random::Random;
-use crate::scenario::Play;
+use crate::scenario::Scenario;
 
 /// A cluster of `run` whose machines change and swap addresses, stop in good order, and lose their
 /// disks, with a budget for copies that clients can use up.
-pub(super) fn moving(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn moving(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 5]);
     config.layout = local(nodes, random.between(1, 3) as usize, 3);
     config.ending = Ending::Whole;
@@ -29,7 +29,7 @@ pub(super) fn moving(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// A cluster of `serve` that machines join and leave while others crash, move and are cut off.
-pub(super) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn elastic(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[1, 3, 3, 3]);
     config.layout = local(nodes, *random.pick(&[1, 1, 1, 2, 3, 5]), nodes);
     config.joiners = random.between(4, 7) as usize - nodes;
@@ -68,14 +68,14 @@ pub(super) fn elastic(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// A node is away while another one changes its address.
-pub(super) fn late(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn late(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     without_faults(config, mix);
     with_few_requests(config);
     config.layout = local(*random.pick(&[3, 5]), 1, 3);
 }
 
 /// A cluster has grown from a single seed, whose disk is lost.
-pub(super) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn lost_seed(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     without_faults(config, mix);
     with_few_requests(config);
     config.layout = local(1, random.between(1, 3) as usize, 1);
@@ -83,26 +83,28 @@ pub(super) fn lost_seed(config: &mut Config, mix: &mut Mix, random: &mut Random)
 }
 
 /// A cluster of `serve` grows from three nodes, and one story is played.
-pub(super) fn planning(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn planning(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     without_faults(config, mix);
-    let play = config.play.expect("the table of families lists the scenarios");
-    if play != Play::LongReplay {
+    let scenario = config.scenario.expect("the table of families lists the scenarios");
+    if scenario != Scenario::LongReplay {
         with_few_requests(config);
     }
     // Of three shards, a fifth node gets one replica.
-    let shards = if play == Play::TargetLeaves { 3 } else { random.between(3, 5) as usize };
+    let shards = if scenario == Scenario::TargetLeaves { 3 } else { random.between(3, 5) as usize };
     config.layout = local(3, shards, 3);
-    config.joiners = if play == Play::SharedProcesses { 3 } else { 2 };
+    config.joiners = if scenario == Scenario::SharedProcesses { 3 } else { 2 };
 
     config.node.election_timeout_ms = 200;
     config.node.heartbeat_ms = 50;
-    match play {
-        Play::WokenLeader => (config.layout, config.joiners) = (local(5, 1, 5), 0),
+    match scenario {
+        Scenario::WokenLeader => (config.layout, config.joiners) = (local(5, 1, 5), 0),
         // Of five shards with one replica, every node gets one.
-        Play::OneAfterDeath | Play::OneAfterWipe => config.layout = local(3, 5, 3),
-        Play::BlankSeed | Play::LeftSeed => (config.layout, config.joiners) = (local(1, 1, 1), 3),
-        Play::ThreeAfterDeaths | Play::DeposedAssigner => config.layout = local(3, 1, 3),
-        Play::LongReplay => {
+        Scenario::OneAfterDeath | Scenario::OneAfterWipe => config.layout = local(3, 5, 3),
+        Scenario::BlankSeed | Scenario::LeftSeed => {
+            (config.layout, config.joiners) = (local(1, 1, 1), 3);
+        }
+        Scenario::ThreeAfterDeaths | Scenario::DeposedAssigner => config.layout = local(3, 1, 3),
+        Scenario::LongReplay => {
             (config.layout, config.joiners) = (local(3, 1, 3), 0);
             (config.node.max_inline_elements, config.node.snapshot_log_bytes) = (0, 64 << 20);
             config.node.request_timeout_ms = 3_000;
@@ -112,7 +114,7 @@ pub(super) fn planning(config: &mut Config, mix: &mut Mix, random: &mut Random) 
 }
 
 /// A wiped node is copied to while clients write enough to use the budget for copies.
-pub(super) fn copies(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn copies(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     without_faults(config, mix);
     config.layout = local(3, random.between(1, 4) as usize, 3);
     config.node.election_timeout_ms = 150;
@@ -133,7 +135,7 @@ fn with_few_requests(config: &mut Config) {
 }
 
 /// Turns random faults off, for a family whose events are scripted.
-pub(super) fn without_faults(config: &mut Config, mix: &mut Mix) {
+pub(super) fn without_faults(config: &mut Config, mix: &mut FaultMix) {
     mix.weights.clear();
     config.faults_until = SECOND;
     config.ending = Ending::Whole;

@@ -16,10 +16,10 @@ use crate::family::{
     CALM, COPIES, GROUPS, HURT_GROUPS, LANES, LATE, LOCKS, LOST_SEED, ORDERLY, PACKETS, PLANNING,
     RESTARTS,
 };
-use crate::fault::Mix;
+use crate::fault::FaultMix;
 use crate::features::{Feature, Features};
 use crate::random::Random;
-use crate::scenario::Play;
+use crate::scenario::Scenario;
 
 /// Seeds go to the families in cycles of this length: a prime, so that the seeds of a family have
 /// all remainders.
@@ -45,12 +45,12 @@ pub(crate) const FAMILIES: [Family; 47] = [
     Family::new("damage", 11, disks::damage),
     Family::new("wires", 1, requests::wires),
     Family::new("everything", 1, consensus::everything),
-    Family::new("streams", 4, requests::streams),
+    Family::new("request queues", 4, requests::request_queues),
     Family::new("catching up", 1, snapshots::catching_up),
     Family::new("expiring parts", 1, snapshots::expiring_parts),
     Family::new("full disks", 1, disks::full_disks),
     Family::new("crowded wires", 1, requests::crowded_wires),
-    Family::new("crowded streams", 2, requests::crowded_streams),
+    Family::new("crowded request queues", 2, requests::crowded_request_queues),
     Family::new("stragglers", 1, snapshots::stragglers),
     Family::new("torn transfers", 1, snapshots::torn_transfers),
     Family::new(LANES, 2, own_world).limit(no_features),
@@ -64,7 +64,10 @@ pub(crate) const FAMILIES: [Family; 47] = [
     Family::new(LATE, 5, membership::late).limit(undisturbed).plain(85),
     Family::new(LOST_SEED, 2, membership::lost_seed).limit(undisturbed).plain(85),
     Family::new(COPIES, 2, membership::copies).limit(undisturbed_keys),
-    Family::new(PLANNING, 0, membership::planning).limit(undisturbed).plain(85).staging(&Play::ALL),
+    Family::new(PLANNING, 0, membership::planning)
+        .limit(undisturbed)
+        .plain(85)
+        .staging(&Scenario::ALL),
     Family::new("collections", 1, snapshots::collections).limit(latest_level),
     Family::new("consumers", 1, snapshots::consumers).limit(latest_level),
     Family::new("transactions", 1, transactions::transactions),
@@ -79,7 +82,7 @@ pub(crate) const FAMILIES: [Family; 47] = [
     Family::new("sectors", 0, disks::sectors).limit(no_features),
 ];
 
-type Configure = fn(&mut Config, &mut Mix, &mut Random);
+type Configure = fn(&mut Config, &mut FaultMix, &mut Random);
 
 /// A kind of run.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +97,7 @@ pub(crate) struct Family {
     /// The chance that a seed draws no feature, percent.
     plain_percent: u64,
     /// The scenarios, of which each seed runs one.
-    scenarios: &'static [Play],
+    scenarios: &'static [Scenario],
 }
 
 impl Family {
@@ -110,7 +113,7 @@ impl Family {
         Self { plain_percent, ..self }
     }
 
-    const fn staging(self, scenarios: &'static [Play]) -> Self {
+    const fn staging(self, scenarios: &'static [Scenario]) -> Self {
         Self { scenarios, ..self }
     }
 
@@ -124,7 +127,7 @@ impl Family {
         let random = &mut Random::new(seed ^ 0x5ce0_a810);
         let (mut config, mut mix) = defaults::usual(random);
         config.family = self.name;
-        config.play =
+        config.scenario =
             (seed as usize).checked_rem(self.scenarios.len()).map(|at| self.scenarios[at]);
         (self.configure)(&mut config, &mut mix, random);
         config.plan = mix.plan(config.faults_until, random);
@@ -164,7 +167,7 @@ pub fn family_with(name: &str, seed: u64, features: Features) -> Config {
 }
 
 /// Configures a family that runs a world of its own, and so uses no [`Config`].
-fn own_world(_: &mut Config, mix: &mut Mix, _: &mut Random) {
+fn own_world(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
     mix.weights.clear();
 }
 
@@ -192,9 +195,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_consecutive_seeds_have_every_play() {
-        let plays: Vec<_> = (1_000..1_120).filter_map(|seed| config_of(seed).play).collect();
-        assert!(Play::ALL.iter().all(|play| plays.contains(play)), "{plays:?}");
+    fn a_few_consecutive_seeds_have_every_scenario() {
+        let scenarios: Vec<_> =
+            (1_000..1_120).filter_map(|seed| config_of(seed).scenario).collect();
+        assert!(Scenario::ALL.iter().all(|scenario| scenarios.contains(scenario)), "{scenarios:?}");
     }
 
     #[test]

@@ -2,12 +2,12 @@
 
 use crate::clock::MILLI;
 use crate::config::Config;
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::layout::local;
 use crate::random::Random;
 
 /// Links that do what TCP should not let through.
-pub(super) fn wires(_: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn wires(_: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     mix.every = random.between(30, 200) * MILLI;
     mix.add(&[
         (Fault::WireFlip, 8),
@@ -21,7 +21,7 @@ pub(super) fn wires(_: &mut Config, mix: &mut Mix, random: &mut Random) {
 
 /// Nodes ask for much at once of shards that they have no replica of, and leaders go, forget and
 /// refuse while it is under way.
-pub(super) fn streams(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn request_queues(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let (nodes, shards) = (*random.pick(&[4, 5]), random.between(1, 3) as usize);
     config.layout = local(nodes, shards, 3);
     // Much is asked before what was asked first is durable.
@@ -35,7 +35,7 @@ pub(super) fn streams(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.workload.read_percent = *random.pick(&[20, 40]);
     config.workload.expiring_percent = *random.pick(&[0, 20, 30]);
     mix.every = random.between(100, 500) * MILLI;
-    config.lasts_max = random.between(100, 900) * MILLI;
+    config.fault_duration_max = random.between(100, 900) * MILLI;
     mix.add(&[
         (Fault::CrashLeader, 6),
         (Fault::IsolateLeader, 4),
@@ -51,7 +51,7 @@ pub(super) fn streams(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 }
 
 /// What one message has of a connection's requests is overtaken by the next, which has more.
-pub(super) fn crowded_wires(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn crowded_wires(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     wires(config, mix, random);
     crowd(config, random);
     mix.add(&[(Fault::Overtake, 16)]);
@@ -59,8 +59,8 @@ pub(super) fn crowded_wires(config: &mut Config, mix: &mut Mix, random: &mut Ran
 
 /// Reads that wait for an expiry, or for their leader, meet others of the same connection that do
 /// not.
-pub(super) fn crowded_streams(config: &mut Config, mix: &mut Mix, random: &mut Random) {
-    streams(config, mix, random);
+pub(super) fn crowded_request_queues(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
+    request_queues(config, mix, random);
     crowd(config, random);
     config.workload.expiring_percent = 30;
     config.workload.lives_max_ms = random.between(100, 400);

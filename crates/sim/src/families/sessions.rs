@@ -2,11 +2,11 @@
 
 use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Ending};
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::layout::local;
 use crate::random::Random;
 
-pub(super) fn calm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn calm(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[1, 3, 3, 3, 4]);
     config.layout = local(nodes, *random.pick(&[1, 1, 2, 3, 4]), nodes.min(3));
     config.latency = random.between(100, 400);
@@ -19,12 +19,12 @@ pub(super) fn calm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     config.workload.expiring_percent = 0;
     config.workload.session_rest = *random.pick(&[20, 40, 70]) * MILLI;
     config.faults_until = random.between(3, 4) * SECOND;
-    config.lasts_max = 500 * MILLI;
+    config.fault_duration_max = 500 * MILLI;
     config.ending = Ending::Whole;
     mix.weights.clear();
 }
 
-pub(super) fn orderly(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn orderly(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     calm(config, mix, random);
     config.layout = local(3, *random.pick(&[1, 1, 2, 3]), 3);
     config.joiners = random.position(3);
@@ -39,14 +39,14 @@ pub(super) fn orderly(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     }
 }
 
-pub(super) fn restarts(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn restarts(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.layout = local(*random.pick(&[3, 3, 3, 4]), *random.pick(&[1, 1, 2, 3]), 3);
     config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 12 << 10, 48 << 10]);
     config.workload.plain_clients = 1;
     config.workload.cluster_clients = 0;
     config.workload.session_rest = *random.pick(&[40, 70]) * MILLI;
     config.faults_until = random.between(4, 7) * SECOND;
-    config.lasts_max = random.between(100, 900) * MILLI;
+    config.fault_duration_max = random.between(100, 900) * MILLI;
     config.ending = Ending::Whole;
     mix.every = random.between(150, 600) * MILLI;
     mix.add(&[

@@ -2,15 +2,15 @@
 
 use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Ending};
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::layout::local;
 use crate::random::Random;
 
-pub(super) fn snapshots(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn snapshots(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.node.snapshot_log_bytes = random.between(2, 12) << 10;
     config.workload.filler = 600;
     config.workload.rest = 10 * MILLI;
-    config.lasts_max = random.between(1_000, 2_500) * MILLI;
+    config.fault_duration_max = random.between(1_000, 2_500) * MILLI;
     mix.add(&[
         (Fault::Crash, 4),
         (Fault::CrashLeader, 3),
@@ -26,20 +26,20 @@ pub(super) fn snapshots(config: &mut Config, mix: &mut Mix, random: &mut Random)
 }
 
 /// Snapshots of lists, hashes, sets and sorted sets.
-pub(super) fn collections(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn collections(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     snapshots(config, mix, random);
     config.workload.collections_percent = 80;
 }
 
 /// Snapshots of streams and their consumer groups.
-pub(super) fn consumers(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn consumers(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     snapshots(config, mix, random);
     config.workload.streams_percent = 80;
 }
 
 /// Snapshots take longer to arrive than the log takes to grow by what makes the next one due, and
 /// connections break while they are on their way.
-pub(super) fn catching_up(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn catching_up(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     snapshots(config, mix, random);
     config.layout = local(3, 1, 3);
     config.node.snapshot_bytes_per_second = random.between(96, 256) << 10;
@@ -51,7 +51,7 @@ pub(super) fn catching_up(config: &mut Config, mix: &mut Mix, random: &mut Rando
 
 /// Two of five nodes lag, and whoever has caught up may have to send to the other what it has just
 /// received: snapshots are rare, so that no newer one soon takes the place of one that travels.
-pub(super) fn stragglers(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn stragglers(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     catching_up(config, mix, random);
     config.layout = local(5, 1, 5);
     config.node.snapshot_log_bytes = random.between(12, 96) << 10;
@@ -62,7 +62,7 @@ pub(super) fn stragglers(config: &mut Config, mix: &mut Mix, random: &mut Random
 
 /// Who lags gets a snapshot that is torn on its way: it goes on where it was, or comes from another
 /// leader. Nodes make snapshots at the same places, of other parts, and nothing newer comes soon.
-pub(super) fn torn_transfers(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn torn_transfers(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 4, 5]);
     config.layout = local(nodes, 1, nodes);
     config.node.snapshot_log_bytes = random.between(6, 24) << 10;
@@ -94,7 +94,7 @@ pub(super) fn torn_transfers(config: &mut Config, mix: &mut Mix, random: &mut Ra
 }
 
 /// Snapshots keep parts of those before, while keys go by themselves.
-pub(super) fn expiring_parts(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn expiring_parts(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     snapshots(config, mix, random);
     config.workload.expiring_percent = 40;
     config.workload.filler = random.between(0, 300) as usize;

@@ -3,7 +3,7 @@
 
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::config::Config;
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::layout::local;
 use crate::random::Random;
 
@@ -18,21 +18,21 @@ const LATER: [Fault; 4] =
     [Fault::CrashAtMoment, Fault::TornTransfer, Fault::ClocksAhead, Fault::SyncError];
 
 /// Makes a run its very own.
-pub(super) fn swarm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn swarm(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = weighted(&NODES, random);
     let shards = weighted(&SHARDS, random);
     let replicas = random.between((nodes as u64).min(3), nodes as u64) as usize;
     config.layout = local(nodes, shards, replicas);
     let percent = *random.pick(&[10, 25, 50, 90]);
     mix.weights.clear();
-    let is_early = |fault: &Fault| !LATER.contains(fault) && !fault.needs_family();
+    let is_early = |fault: &Fault| !LATER.contains(fault) && !fault.is_opt_in();
     for fault in Fault::ALL.into_iter().filter(is_early) {
         if random.chance(percent) {
             mix.weights.push((fault, 1 << random.below(4)));
         }
     }
     mix.every = *random.pick(&[60, 200, 500, 1_500, 4_000]) * MILLI;
-    config.lasts_max = *random.pick(&[100, 400, 1_000, 2_500]) * MILLI;
+    config.fault_duration_max = *random.pick(&[100, 400, 1_000, 2_500]) * MILLI;
     config.faults_until = random.between(5, 26) * SECOND;
     times(config, random);
     sizes(config, random);
@@ -46,10 +46,10 @@ pub(super) fn swarm(config: &mut Config, mix: &mut Mix, random: &mut Random) {
     }
     config.node.reserve_micros = *random.pick(&[0, 2_000, 10_000, 10_000]);
     config.node.preferred_leader_delay_ms = *random.pick(&[300, 2_000, 10_000]);
-    config.node.idle_entry_ms = *random.apart().pick(&[500, 1_000, 3_000]);
+    config.node.idle_entry_ms = *random.fork().pick(&[500, 1_000, 3_000]);
     config.turn_delay = *random.pick(&[60, 60, 1_000, 3_000]);
     config.workload.together = random.chance(50);
-    let mut apart = random.apart();
+    let mut apart = random.fork();
     if apart.chance(percent) {
         mix.weights.push((Fault::ClocksAhead, 2));
     }
@@ -98,7 +98,7 @@ fn weighted(items: &[(usize, u64)], random: &mut Random) -> usize {
 
 /// What speed is measured with: three nodes with one shard, and all else as the swarm draws it; its
 /// clients ask little more than what makes a run a busy one.
-pub(super) fn speed(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn speed(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     swarm(config, mix, random);
     config.layout = local(3, 1, 3);
     let clients = config.workload.plain_clients + config.workload.cluster_clients;

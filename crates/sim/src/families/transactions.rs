@@ -3,12 +3,12 @@
 use super::membership::without_faults;
 use crate::clock::MILLI;
 use crate::config::Config;
-use crate::fault::{Fault, Mix};
+use crate::fault::{Fault, FaultMix};
 use crate::layout::{layout, local};
 use crate::random::Random;
 
 /// Links between nodes break and nodes are lost while transactions over several shards go on.
-pub(super) fn transactions(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn transactions(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.layout = layout(*random.pick(&[3, 5]), random);
     config.workload.groups_percent = 80;
     mix.every = random.between(20, 150) * MILLI;
@@ -24,7 +24,7 @@ pub(super) fn transactions(config: &mut Config, mix: &mut Mix, random: &mut Rand
 }
 
 /// The same, with workers that block on queues and listen to channels.
-pub(super) fn queues(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn queues(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     transactions(config, mix, random);
     config.workload.has_workers = true;
     config.workload.collections_percent = 50;
@@ -32,17 +32,17 @@ pub(super) fn queues(config: &mut Config, mix: &mut Mix, random: &mut Random) {
 
 /// Transactions contend for a few lists in several shards, while their coordinators restart and
 /// replicas load snapshots.
-pub(super) fn appends(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn appends(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     transactions(config, mix, random);
     contention(config, random);
     config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 16 << 10, 1 << 20]);
-    config.lasts_max = random.between(20, 600) * MILLI;
+    config.fault_duration_max = random.between(20, 600) * MILLI;
     mix.every = random.between(100, 600) * MILLI;
     mix.add(&[(Fault::Kill, 8), (Fault::Crash, 4)]);
 }
 
 /// The same load without faults, for the stories about locks.
-pub(super) fn locks(config: &mut Config, mix: &mut Mix, random: &mut Random) {
+pub(super) fn locks(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     without_faults(config, mix);
     contention(config, random);
     config.node.request_timeout_ms = 3_000;

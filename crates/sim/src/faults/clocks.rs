@@ -8,18 +8,13 @@ use crate::random::Random;
 const HOUR_MS: u64 = 3_600_000;
 const YEAR_MS: u64 = 365 * 24 * HOUR_MS;
 
-pub(super) fn trouble_clock(
-    cluster: &mut Cluster,
-    fault: Fault,
-    at: usize,
-    random: &mut Random,
-) -> bool {
+pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mut Random) -> bool {
     let skew = cluster.config.skew_ms;
-    let (now, lasts) = (cluster.now, cluster.lasting_by(random));
+    let (now, lasts) = (cluster.now, cluster.fault_duration_from(random));
     let clocks = &mut cluster.machines[at].clocks;
     if fault == Fault::FrozenClock {
         clocks.frozen_at = Some(now);
-        cluster.after(lasts, FaultEvent::ClockGoesOn { at });
+        cluster.after(lasts, FaultEvent::ClockResumes { at });
     } else {
         clocks.set_wall(random.between(0, 2 * skew) as i64 - skew as i64);
         return skew > 0;
@@ -32,7 +27,7 @@ pub(super) fn trouble_clock(
 pub(super) fn put_clocks_ahead(cluster: &mut Cluster, first: usize, random: &mut Random) -> bool {
     let (seconds, hours) = (random.between(1_000, 20_000), random.between(1, 9) * HOUR_MS);
     let by_ms = *random.pick(&[seconds, hours, YEAR_MS]);
-    let lasts = cluster.lasting_by(random);
+    let lasts = cluster.fault_duration_from(random);
     let machines = cluster.machines.len();
     let led_astray = if random.chance(50) { machines } else { machines / 2 + 1 };
     let apart = if random.chance(50) { 0 } else { lasts / 4 };
@@ -41,6 +36,6 @@ pub(super) fn put_clocks_ahead(cluster: &mut Cluster, first: usize, random: &mut
         let clocks = &mut cluster.machines[(first + number) % machines].clocks;
         clocks.lead_astray(by_ms as i64, until);
     }
-    cluster.tell(|| format!("{led_astray} wall clocks go ahead by {by_ms} ms"));
+    cluster.trace_line(|| format!("{led_astray} wall clocks go ahead by {by_ms} ms"));
     true
 }

@@ -17,7 +17,7 @@ use crate::random::Random;
 /// The grain of writes of the log.
 const BLOCK: usize = 4_096;
 
-pub(crate) fn spoil_disk(
+pub(crate) fn damage_disk(
     cluster: &mut Cluster,
     fault: Fault,
     at: usize,
@@ -30,12 +30,12 @@ pub(crate) fn spoil_disk(
     } else {
         at
     };
-    let changes = cluster.config.changes_places();
+    let changes = cluster.config.changes_membership();
     if changes && !cluster.is_known_everywhere(at) {
         return false;
     }
-    let newborn = fault == Fault::WipedDisk && !changes && is_unborn(cluster);
-    if !(newborn || may_lose(cluster, at)) || !cluster.is_at_rest(at) {
+    let is_unfounded = fault == Fault::WipedDisk && !changes && has_unstarted_machine(cluster);
+    if !(is_unfounded || may_lose(cluster, at)) || !cluster.is_at_rest(at) {
         return false;
     }
     // Rot does not wait until a machine is off.
@@ -43,7 +43,7 @@ pub(crate) fn spoil_disk(
         return rot_alive(cluster, at, random);
     }
     processes::crash(cluster, at, random);
-    let spoiled = match fault {
+    let damaged = match fault {
         Fault::Rot => rot(cluster, at, random).is_some(),
         Fault::LostWrite => lose_writes(cluster, at, random),
         Fault::MisdirectedWrite => misdirect_write(cluster, at, random),
@@ -54,34 +54,35 @@ pub(crate) fn spoil_disk(
             true
         }
     };
-    if spoiled {
+    if damaged {
         cluster.machines[at].was_wiped = fault == Fault::WipedDisk;
     }
     // What it does in order to come back is interrupted.
-    if spoiled && random.chance(35) {
+    if damaged && random.chance(35) {
         let steps = *random.pick(&[2, 6, 20]);
         let while_busy = steps * (cluster.config.disk_latency + cluster.config.latency);
         cluster.machines[at].crashes_after = Some(random.below(while_busy.max(1)));
     }
     // With as many nodes some members do not vote: nobody waits for one of those.
-    if spoiled && !newborn && cluster.machines.len() > META_VOTERS && random.chance(60) {
+    if damaged && !is_unfounded && cluster.machines.len() > META_VOTERS && random.chance(60) {
         let timeout = cluster.config.node.election_timeout_ms * 1_000;
-        cluster.machines[at].asks_in_vain = Some(cluster.lasting_by(random).max(4 * timeout));
+        cluster.machines[at].pair_off_for =
+            Some(cluster.fault_duration_from(random).max(4 * timeout));
     }
-    if newborn && spoiled {
+    if is_unfounded && damaged {
         let there = (0..cluster.machines.len()).filter(|&other| cluster.machines[other].boots > 0);
         cluster.machines[at].unmet_by = there.filter(|&other| other != at).collect();
     }
     // A newborn that comes back as another one has lost nothing that anybody was promised.
-    let spoils = spoiled && !newborn;
+    let loses_data = damaged && !is_unfounded;
     let machine = &mut cluster.machines[at];
-    machine.spoiled |= spoils;
-    machine.ever_spoiled |= spoils;
-    if spoiled && machine.was_wiped {
+    machine.damaged |= loses_data;
+    machine.ever_damaged |= loses_data;
+    if damaged && machine.was_wiped {
         // There is nothing on it that could be damaged.
-        (machine.ever_spoiled, machine.ever_misread) = (false, false);
+        (machine.ever_damaged, machine.ever_misread) = (false, false);
     }
-    spoiled
+    damaged
 }
 
 /// Something rots under a process that runs. The scrubber finds it, unless it is in the segment
@@ -89,7 +90,7 @@ pub(crate) fn spoil_disk(
 fn rot_alive(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     let Some(file) = rot(cluster, at, random) else { return false };
     cluster.machines[at].was_wiped = false;
-    (cluster.machines[at].spoiled, cluster.machines[at].ever_spoiled) = (true, true);
+    (cluster.machines[at].damaged, cluster.machines[at].ever_damaged) = (true, true);
     let active = cluster.machines[at].recent.back().is_none_or(|(active, ..)| **active == *file);
     match cluster.machines[at].process.as_mut() {
         Some(process) if !active => {
@@ -105,7 +106,7 @@ fn rot_alive(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
 }
 
 /// Whether a node was never there yet, so that none can have proposed anything (P1).
-fn is_unborn(cluster: &Cluster) -> bool {
+fn has_unstarted_machine(cluster: &Cluster) -> bool {
     cluster.machines.iter().any(|machine| machine.boots == 0)
 }
 
@@ -113,7 +114,7 @@ fn is_unborn(cluster: &Cluster) -> bool {
 /// again. Before the founding nothing can be told from a newborn.
 pub(super) fn may_lose(cluster: &mut Cluster, at: usize) -> bool {
     // A cluster that has grown from one seed has three replicas, unlike its layout.
-    cluster.is_unhurt()
+    cluster.is_intact()
         && (cluster.config.family == LOST_SEED || cluster.has_quorums(|node| node != at))
 }
 
@@ -140,7 +141,7 @@ fn rot(cluster: &mut Cluster, at: usize, random: &mut Random) -> Option<String> 
     for bit in 0..random.between(1, 24) {
         flipped |= cluster.machines[at].disk.flip(&name, offset + bit / 8, (bit % 8) as u8);
     }
-    cluster.tell(|| format!("node {} has rot in {name} at {offset}", at + 1));
+    cluster.trace_line(|| format!("node {} has rot in {name} at {offset}", at + 1));
     flipped.then_some(name)
 }
 
@@ -177,15 +178,16 @@ fn lose_writes(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     let lost = older_writes(cluster, at, count, random);
     // The first write of a segment is more than one frame.
     let one_frame = lost.len() == 1 && lost[0].1 > 0;
-    cluster.machines[at].lacks_frame = one_frame && !cluster.machines[at].ever_spoiled;
-    let mut spoiled = false;
+    cluster.machines[at].lacks_frame = one_frame && !cluster.machines[at].ever_damaged;
+    let mut damaged = false;
     for (file, offset, length) in lost {
-        cluster.tell(|| format!("node {} has lost what it wrote to {file} at {offset}", at + 1));
+        cluster
+            .trace_line(|| format!("node {} has lost what it wrote to {file} at {offset}", at + 1));
         // Its file may be gone, and there may be no room for another.
         let disk = &mut cluster.machines[at].disk;
-        spoiled |= disk.write_durable(&file, offset, &vec![0; length]).is_ok();
+        damaged |= disk.write_durable(&file, offset, &vec![0; length]).is_ok();
     }
-    spoiled
+    damaged
 }
 
 fn misdirect_write(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
@@ -199,6 +201,6 @@ fn misdirect_write(cluster: &mut Cluster, at: usize, random: &mut Random) -> boo
     let lost = disk.write_durable(&from.0, from.1, &vec![0; length]).is_ok();
     // Where the other file is gone and there is no room for it, it went nowhere: it is lost.
     let went = lost && disk.write_durable(&to.0, to.1, &bytes).is_ok();
-    cluster.tell(|| format!("node {}: a write went to {} at {}: {went}", at + 1, to.0, to.1));
+    cluster.trace_line(|| format!("node {}: a write went to {} at {}: {went}", at + 1, to.0, to.1));
     lost
 }

@@ -1,21 +1,16 @@
 //! Disks that are slow, hang, fail or fill up. `damage.rs` has the faults that lose data.
 
 use super::processes;
-use crate::cluster::{Cluster, DARK_MIN};
+use crate::cluster::{Cluster, DOWNTIME_MIN};
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
-use crate::machine::DiskTrouble;
+use crate::machine::DiskFault;
 use crate::random::Random;
 
 /// A change of a file that is to fail is one of the next so many.
 const CHANGES: u64 = 12;
 
-pub(super) fn trouble_disk(
-    cluster: &mut Cluster,
-    fault: Fault,
-    at: usize,
-    random: &mut Random,
-) -> bool {
+pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mut Random) -> bool {
     let timeout = cluster.config.node.election_timeout_ms * 1_000;
     let on = cluster.machines[at].process.is_some();
     let machine = &mut cluster.machines[at];
@@ -25,7 +20,7 @@ pub(super) fn trouble_disk(
     match fault {
         Fault::SlowDisk => {
             machine.disk_slowness = random.between(5, 60);
-            let lasts = cluster.lasting_by(random);
+            let lasts = cluster.fault_duration_from(random);
             cluster.after(lasts, FaultEvent::DiskRecovers { at });
             true
         }
@@ -34,19 +29,19 @@ pub(super) fn trouble_disk(
             on
         }
         Fault::DiskHang => {
-            machine.disk_trouble = Some(DiskTrouble::Hangs);
-            let dark = cluster.lasting_by(random).max(2 * timeout);
+            machine.disk_fault = Some(DiskFault::Hangs);
+            let downtime = cluster.fault_duration_from(random).max(2 * timeout);
             let boot = cluster.machines[at].boots;
-            cluster.after(dark, FaultEvent::PowerGoes { at, boot });
-            cluster.after(dark + DARK_MIN, ClusterEvent::SwitchOn { at });
+            cluster.after(downtime, FaultEvent::PowerOff { at, boot });
+            cluster.after(downtime + DOWNTIME_MIN, ClusterEvent::PowerOn { at });
             on
         }
         Fault::RepeatedWrite => {
-            machine.disk_trouble.get_or_insert(DiskTrouble::Repeats);
+            machine.disk_fault.get_or_insert(DiskFault::Repeats);
             on
         }
         Fault::WriteError => {
-            machine.disk_trouble.get_or_insert(DiskTrouble::FailsWrite);
+            machine.disk_fault.get_or_insert(DiskFault::FailsWrite);
             on
         }
         Fault::SyncError => {
@@ -57,14 +52,14 @@ pub(super) fn trouble_disk(
         Fault::ReadError => {
             processes::crash(cluster, at, random);
             let after = random.below(30);
-            cluster.machines[at].disk_trouble = Some(DiskTrouble::FailsRead(after));
+            cluster.machines[at].disk_fault = Some(DiskFault::FailsRead(after));
             // It counts once a read has failed.
             false
         }
         _ => {
             let used = machine.disk.used_bytes();
             machine.disk.set_capacity(Some(used + random.below(64 << 10)));
-            let lasts = cluster.lasting_by(random);
+            let lasts = cluster.fault_duration_from(random);
             cluster.after(lasts, FaultEvent::SpaceReturns { at });
             on
         }

@@ -64,22 +64,22 @@ impl Faults {
         let committed = cluster.checkers.last_committed(shard);
         self.figure_8 =
             Some(Figure8 { shard, step: Step::Apart, since: cluster.now, pair, committed });
-        cluster.keep_together(&[&pair]);
+        cluster.partition_into(&[&pair]);
         false
     }
 
     /// Looks whether the next step has come.
-    pub(super) fn direct_figure_8(&mut self, cluster: &mut Cluster) {
-        let Some(play) = self.figure_8 else { return };
-        if !cluster.troubled || cluster.now > play.since + STEP_MAX {
+    pub(super) fn advance_figure_8(&mut self, cluster: &mut Cluster) {
+        let Some(state) = self.figure_8 else { return };
+        if !cluster.in_fault_phase || cluster.now > state.since + STEP_MAX {
             return self.end_figure_8(cluster);
         }
-        let next = match play.step {
-            Step::Apart => self.after_apart(cluster, play),
-            Step::Elected { rival, term } => self.after_elected(cluster, play, rival, term),
-            Step::Muted { rival, until } => after_muted(cluster, play, rival, until),
+        let next = match state.step {
+            Step::Apart => self.after_apart(cluster, state),
+            Step::Elected { rival, term } => self.after_elected(cluster, state, rival, term),
+            Step::Muted { rival, until } => after_muted(cluster, state, rival, until),
             Step::Replaced { rival, term } => {
-                if cluster.leads(play.shard, term) == Some(rival) {
+                if cluster.leads(state.shard, term) == Some(rival) {
                     cluster.counters.fired(Fault::Figure8);
                     return self.end_figure_8(cluster);
                 }
@@ -87,25 +87,25 @@ impl Faults {
             }
         };
         if let Some(step) = next {
-            cluster.tell(|| format!("fault Figure8: {step:?}"));
-            self.figure_8 = Some(Figure8 { step, since: cluster.now, ..play });
+            cluster.trace_line(|| format!("fault Figure8: {step:?}"));
+            self.figure_8 = Some(Figure8 { step, since: cluster.now, ..state });
         }
     }
 
-    fn after_apart(&mut self, cluster: &mut Cluster, play: Figure8) -> Option<Step> {
-        let term = cluster.replica(play.pair[0], play.shard)?.term;
-        let rival = cluster.leads(play.shard, term.next())?;
-        if play.pair.contains(&rival) {
+    fn after_apart(&mut self, cluster: &mut Cluster, state: Figure8) -> Option<Step> {
+        let term = cluster.replica(state.pair[0], state.shard)?.term;
+        let rival = cluster.leads(state.shard, term.next())?;
+        if state.pair.contains(&rival) {
             return None;
         }
-        let alone = |at: &usize| cluster.checkers.durable_last(*at, play.shard) > play.committed;
-        if !play.pair.iter().all(alone) {
+        let alone = |at: &usize| cluster.checkers.durable_last(*at, state.shard) > state.committed;
+        if !state.pair.iter().all(alone) {
             // The pair has appended nothing meanwhile.
             self.end_figure_8(cluster);
             return None;
         }
-        let term = cluster.replica(rival, play.shard)?.term;
-        cluster.keep_together(&[&[rival]]);
+        let term = cluster.replica(rival, state.shard)?.term;
+        cluster.partition_into(&[&[rival]]);
         network::silence(cluster, rival);
         Some(Step::Elected { rival, term })
     }
@@ -113,20 +113,20 @@ impl Faults {
     fn after_elected(
         &mut self,
         cluster: &mut Cluster,
-        play: Figure8,
+        state: Figure8,
         rival: usize,
         term: Term,
     ) -> Option<Step> {
-        let leader = cluster.leads(play.shard, term.next())?;
-        let first = play.committed + 1;
-        let own = cluster.replica(leader, play.shard)?.term;
-        let old = cluster.checkers.given_term(leader, play.shard, first)?;
-        let voters = cluster.checkers.voters[&play.shard].clone();
+        let leader = cluster.leads(state.shard, term.next())?;
+        let first = state.committed + 1;
+        let own = cluster.replica(leader, state.shard)?.term;
+        let old = cluster.checkers.given_term(leader, state.shard, first)?;
+        let voters = cluster.checkers.voters[&state.shard].clone();
         let third = voters.into_iter().find(|at| {
-            let within = !play.pair.contains(at) && *at != rival;
-            within && cluster.checkers.given_term(*at, play.shard, first) == Some(old)
+            let within = !state.pair.contains(at) && *at != rival;
+            within && cluster.checkers.given_term(*at, state.shard, first) == Some(old)
         })?;
-        if cluster.checkers.given_last_term(third, play.shard) == Some(own.0) {
+        if cluster.checkers.given_last_term(third, state.shard) == Some(own.0) {
             // It has taken all at once, or too quickly.
             self.end_figure_8(cluster);
             return None;
@@ -142,17 +142,17 @@ impl Faults {
 
     fn end_figure_8(&mut self, cluster: &mut Cluster) {
         self.figure_8 = None;
-        cluster.keep_together(&[]);
+        cluster.partition_into(&[]);
     }
 }
 
-fn after_muted(cluster: &mut Cluster, play: Figure8, rival: usize, until: Micros) -> Option<Step> {
+fn after_muted(cluster: &mut Cluster, state: Figure8, rival: usize, until: Micros) -> Option<Step> {
     if cluster.now < until {
         return None;
     }
-    let term = cluster.replica(play.pair[0], play.shard)?.term;
-    let [one, other] = play.pair;
-    cluster.keep_together(&[&[one], &[other]]);
+    let term = cluster.replica(state.pair[0], state.shard)?.term;
+    let [one, other] = state.pair;
+    cluster.partition_into(&[&[one], &[other]]);
     network::silence(cluster, one);
     network::silence(cluster, other);
     Some(Step::Replaced { rival, term })

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::fault::Fault;
 use crate::random::Random;
 
-pub(super) fn change_places(
+pub(super) fn change_membership(
     cluster: &mut Cluster,
     fault: Fault,
     at: usize,
@@ -16,8 +16,8 @@ pub(super) fn change_places(
     match fault {
         Fault::NewAddress => readdress(cluster, at, random),
         Fault::Stop => stops::stop_some(cluster, at, random),
-        Fault::Join => cluster.places.spare.pop_first().is_some_and(|at| {
-            cluster.switch_on(at);
+        Fault::Join => cluster.hosts.spare.pop_first().is_some_and(|at| {
+            cluster.power_on(at);
             true
         }),
         _ => {
@@ -37,13 +37,13 @@ pub(super) fn change_places(
 
 /// One machine gets a new address, two swap theirs, or all get new ones.
 fn readdress(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
-    if !cluster.is_unhurt() {
+    if !cluster.is_intact() {
         return false;
     }
     let (all, other) = (cluster.machines.len(), random.position(cluster.machines.len()));
     let moved: Vec<usize> = match random.below(3) {
         0 if other != at => {
-            cluster.places.addresses.swap(at, other);
+            cluster.hosts.addresses.swap(at, other);
             processes::crash(cluster, at, random);
             processes::crash(cluster, other, random);
             return true;
@@ -52,9 +52,9 @@ fn readdress(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
         _ => vec![at],
     };
     for at in moved {
-        cluster.places.rename(at);
+        cluster.hosts.rename(at);
         processes::crash(cluster, at, random);
     }
-    cluster.tell(|| "machines have new addresses".to_owned());
+    cluster.trace_line(|| "machines have new addresses".to_owned());
     true
 }

@@ -12,7 +12,7 @@ const MAX_BYTES: u64 = 1 << 30;
 
 /// A node's memory is full for a while. Returns whether the node runs.
 pub(super) fn fill_memory(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
-    let lasts = cluster.lasting_by(random) / 2;
+    let lasts = cluster.fault_duration_from(random) / 2;
     cluster.after(lasts, FaultEvent::MemoryReturns { at });
     measure_memory(cluster, at, true)
 }
@@ -26,6 +26,6 @@ pub(super) fn measure_memory(cluster: &mut Cluster, at: usize, is_full: bool) ->
     };
     process.memory_full_since = is_full.then_some(now);
     let used_bytes = if is_full { MAX_BYTES } else { 0 };
-    cluster.tell_node(at, boot, Incoming::Memory(MemoryUse { used_bytes, max_bytes: MAX_BYTES }));
+    cluster.notify_node(at, boot, Incoming::Memory(MemoryUse { used_bytes, max_bytes: MAX_BYTES }));
     true
 }

@@ -25,7 +25,7 @@ use crate::clients::Clients;
 use crate::cluster::{BEGIN, Cluster};
 use crate::event::FaultEvent;
 use crate::fault::{Fault, Planned};
-use crate::network::Spoil;
+use crate::network::WireFault;
 use crate::random::Random;
 use figure_8::Figure8;
 use rollbacks::Rollback;
@@ -59,18 +59,18 @@ impl Faults {
             FaultEvent::NodeRecovers { at } => cluster.machines[at].turn_micros = 0,
             FaultEvent::SpaceReturns { at } => cluster.machines[at].disk.set_capacity(None),
             FaultEvent::MemoryReturns { at } => drop(memory::measure_memory(cluster, at, false)),
-            FaultEvent::ClockGoesOn { at } => cluster.machines[at].clocks.frozen_at = None,
-            FaultEvent::LieComesOut { at } => self.lie_comes_out(cluster, at),
+            FaultEvent::ClockResumes { at } => cluster.machines[at].clocks.frozen_at = None,
+            FaultEvent::LoseUnsyncedWrites { at } => self.lose_unsynced_writes(cluster, at),
             FaultEvent::Forget { at, word, tries } => lost_commit::forget(cluster, at, word, tries),
             FaultEvent::Mounted => mounts::mount(cluster),
             FaultEvent::Stop { at, boot, until } => {
-                self.go_on_stopping(cluster, clients, (at, boot), until)
+                self.continue_stop(cluster, clients, (at, boot), until);
             }
             FaultEvent::DiskRecovers { at } => cluster.machines[at].disk_slowness = 1,
-            FaultEvent::PowerGoes { at, boot } => {
-                let may = cluster.troubled && !cluster.is_calm();
+            FaultEvent::PowerOff { at, boot } => {
+                let may = cluster.in_fault_phase && !cluster.are_faults_suspended();
                 if may && cluster.machines[at].process_of(boot).is_some() {
-                    cluster.power_goes(at);
+                    cluster.power_off(at);
                 }
             }
         }
@@ -78,15 +78,15 @@ impl Faults {
 
     /// Advances the staged faults after a node's turn.
     pub(crate) fn after_turn(&mut self, cluster: &mut Cluster) {
-        self.direct_figure_8(cluster);
-        self.direct_torn_transfer(cluster);
+        self.advance_figure_8(cluster);
+        self.advance_torn_transfer(cluster);
     }
 
     /// The next fault of the plan.
     fn fault(&mut self, cluster: &mut Cluster, clients: &Clients, number: usize) {
         let planned = cluster.config.plan[number];
         schedule_fault(cluster, number + 1);
-        if cluster.troubled && !cluster.is_calm() {
+        if cluster.in_fault_phase && !cluster.are_faults_suspended() {
             self.cause(cluster, clients, planned);
         }
     }
@@ -97,7 +97,7 @@ impl Faults {
         cluster.trace.mix(fault as u64);
         let any = random.position(cluster.machines.len());
         let any = cluster.config.victim.unwrap_or(any);
-        cluster.tell(|| format!("fault {fault}"));
+        cluster.trace_line(|| format!("fault {fault}"));
         let random = &mut random;
         let fired = match fault {
             Fault::Crash
@@ -110,7 +110,7 @@ impl Faults {
             | Fault::Kill
             | Fault::Pause
             | Fault::LongPause
-            | Fault::SlowNode => processes::trouble_process(cluster, fault, any, random),
+            | Fault::SlowNode => processes::inject(cluster, fault, any, random),
             Fault::Halves
             | Fault::Isolate
             | Fault::IsolateLeader
@@ -118,22 +118,22 @@ impl Faults {
             | Fault::Bridge
             | Fault::Ring
             | Fault::OneWay
-            | Fault::Flapping => network::trouble_cluster(cluster, fault, any, random),
+            | Fault::Flapping => network::inject_partition(cluster, fault, any, random),
             Fault::Figure8 => self.begin_figure_8(cluster, random),
             Fault::TornTransfer => self.begin_torn_transfer(cluster, random),
             Fault::Reset => network::reset(cluster, true, random),
             Fault::ClientReset => network::reset(cluster, false, random),
             Fault::SlowReader => clients.basic.slow_reader(cluster, random),
             Fault::Clog | Fault::SlowLink | Fault::PacketLoss => {
-                network::trouble_link(cluster, fault, any, random)
+                network::inject_link_fault(cluster, fault, any, random)
             }
-            Fault::WireFlip => network::spoil_next(cluster, any, Spoil::Flip, random),
-            Fault::Duplicate => network::spoil_next(cluster, any, Spoil::Twice, random),
+            Fault::WireFlip => network::arm_wire_fault(cluster, any, WireFault::Flip, random),
+            Fault::Duplicate => network::arm_wire_fault(cluster, any, WireFault::Twice, random),
             Fault::Overtake => {
-                let spoil = *random.pick(&[Spoil::Overtaken, Spoil::RequestsOvertaken]);
-                network::spoil_next(cluster, any, spoil, random)
+                let spoil = *random.pick(&[WireFault::Overtaken, WireFault::RequestsOvertaken]);
+                network::arm_wire_fault(cluster, any, spoil, random)
             }
-            Fault::Vanish => network::spoil_next(cluster, any, Spoil::Lost, random),
+            Fault::Vanish => network::arm_wire_fault(cluster, any, WireFault::Lost, random),
             Fault::SlowDisk
             | Fault::DiskStall
             | Fault::DiskHang
@@ -141,32 +141,30 @@ impl Faults {
             | Fault::NoSpace
             | Fault::WriteError
             | Fault::SyncError
-            | Fault::ReadError => disks::trouble_disk(cluster, fault, any, random),
+            | Fault::ReadError => disks::inject(cluster, fault, any, random),
             Fault::LostWrite if cluster.machines.len() == 3 && random.chance(60) => {
-                lost_commit::begin_to_forget(cluster, any, random)
+                lost_commit::begin(cluster, any, random)
             }
             Fault::Rot | Fault::LostWrite | Fault::MisdirectedWrite | Fault::WipedDisk => {
-                damage::spoil_disk(cluster, fault, any, random)
+                damage::damage_disk(cluster, fault, any, random)
             }
-            Fault::OlderDisk => self.put_back(cluster, any, random),
+            Fault::OlderDisk => self.restore_image(cluster, any, random),
             Fault::LyingSync => self.begin_to_lie(cluster, any, random),
             Fault::MemoryFull => memory::fill_memory(cluster, any, random),
             Fault::Unmounted => mounts::unmount(cluster, random),
-            Fault::ClockJump | Fault::FrozenClock => {
-                clocks::trouble_clock(cluster, fault, any, random)
-            }
+            Fault::ClockJump | Fault::FrozenClock => clocks::inject(cluster, fault, any, random),
             Fault::ClocksAhead => clocks::put_clocks_ahead(cluster, any, random),
             Fault::Upgrade | Fault::Downgrade | Fault::FinishUpgrade => {
-                upgrades::trouble_programs(cluster, fault, any, random)
+                upgrades::inject(cluster, fault, any, random)
             }
             Fault::NewAddress | Fault::Stop | Fault::Join | Fault::Leave | Fault::ChangeSetting => {
-                membership::change_places(cluster, fault, any, random)
+                membership::change_membership(cluster, fault, any, random)
             }
         };
         if fired {
             cluster.counters.fired(fault);
         }
-        cluster.note_unwell();
+        cluster.note_unhealthy();
     }
 }
 

@@ -8,7 +8,7 @@ use flotilla_storage::MemoryDisk;
 
 use super::processes;
 use crate::clock::Micros;
-use crate::cluster::{Cluster, DARK_MIN};
+use crate::cluster::{Cluster, DOWNTIME_MIN};
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::layout::META_VOTERS;
 use crate::machine::Unmounted;
@@ -22,7 +22,7 @@ const AWAY_MAX: Micros = 4_000_000;
 pub(super) fn unmount(cluster: &mut Cluster, random: &mut Random) -> bool {
     let nodes = cluster.machines.len();
     let all_vote = (2..=META_VOTERS).contains(&nodes);
-    if !all_vote || !cluster.is_unhurt() || cluster.machines.iter().any(|it| it.process.is_none()) {
+    if !all_vote || !cluster.is_intact() || cluster.machines.iter().any(|it| it.process.is_none()) {
         return false;
     }
     let away = random.between((nodes - nodes / 2) as u64, nodes as u64 - 1) as usize;
@@ -33,22 +33,22 @@ pub(super) fn unmount(cluster: &mut Cluster, random: &mut Random) -> bool {
     for _ in 0..away {
         let at = mounted.swap_remove(random.position(mounted.len()));
         take_disk_away(cluster, at);
-        let dark = if soon { DARK_MIN } else { cluster.lasting_by(random) };
-        cluster.after(dark, ClusterEvent::SwitchOn { at });
+        let downtime = if soon { DOWNTIME_MIN } else { cluster.fault_duration_from(random) };
+        cluster.after(downtime, ClusterEvent::PowerOn { at });
     }
     if random.chance(50) {
         for at in mounted.into_iter().chain(leader) {
             processes::crash(cluster, at, random);
         }
     }
-    let lasts = cluster.lasting_by(random).max(random.below(AWAY_MAX));
+    let lasts = cluster.fault_duration_from(random).max(random.below(AWAY_MAX));
     cluster.after(lasts, FaultEvent::Mounted);
     true
 }
 
 /// A machine loses its power, and has a blank directory in place of its disk.
 pub(crate) fn take_disk_away(cluster: &mut Cluster, at: usize) {
-    cluster.power_goes(at);
+    cluster.power_off(at);
     let machine = &mut cluster.machines[at];
     machine.away = Some(Box::new(Unmounted {
         disk: std::mem::replace(&mut machine.disk, MemoryDisk::new()),
@@ -56,21 +56,21 @@ pub(crate) fn take_disk_away(cluster: &mut Cluster, at: usize) {
         files: std::mem::take(&mut machine.files),
     }));
     cluster.checkers.take_disk(at);
-    cluster.tell(|| format!("the disk of node {} is not mounted", at + 1));
+    cluster.trace_line(|| format!("the disk of node {} is not mounted", at + 1));
 }
 
 /// The disks that were away are there again, each when its machine starts next.
 pub(crate) fn mount(cluster: &mut Cluster) {
     for at in 0..cluster.machines.len() {
         let Some(away) = cluster.machines[at].away.take() else { continue };
-        cluster.power_goes(at);
+        cluster.power_off(at);
         let Unmounted { disk, recent, files } = *away;
         let machine = &mut cluster.machines[at];
         (machine.disk, machine.recent, machine.files) = (disk, recent, files);
         machine.disk.set_capacity(None);
         cluster.checkers.put_disk(at);
-        cluster.tell(|| format!("the disk of node {} is mounted again", at + 1));
-        let dark = cluster.lasting();
-        cluster.after(dark, ClusterEvent::SwitchOn { at });
+        cluster.trace_line(|| format!("the disk of node {} is mounted again", at + 1));
+        let downtime = cluster.fault_duration();
+        cluster.after(downtime, ClusterEvent::PowerOn { at });
     }
 }

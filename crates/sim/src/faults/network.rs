@@ -1,12 +1,12 @@
 //! Network faults: partitions of every shape, and faults of single links.
 
-use crate::cluster::{Cluster, DARK_MIN};
+use crate::cluster::{Cluster, DOWNTIME_MIN};
 use crate::event::FaultEvent;
 use crate::fault::Fault;
-use crate::network::{Connection, Party, Spoil};
+use crate::network::{Connection, Party, WireFault};
 use crate::random::Random;
 
-pub(super) fn trouble_cluster(
+pub(super) fn inject_partition(
     cluster: &mut Cluster,
     fault: Fault,
     any: usize,
@@ -67,7 +67,7 @@ fn isolate(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
 
 /// A node is cut off for a moment and comes back, and again.
 pub(super) fn flap(cluster: &mut Cluster, at: usize, times: u64, every: u64) {
-    if times == 0 || !cluster.troubled || cluster.is_calm() {
+    if times == 0 || !cluster.in_fault_phase || cluster.are_faults_suspended() {
         return;
     }
     let nodes = cluster.machines.len();
@@ -77,7 +77,7 @@ pub(super) fn flap(cluster: &mut Cluster, at: usize, times: u64, every: u64) {
         cluster.network.cut.insert((at, other));
         cluster.network.cut.insert((other, at));
     }
-    cluster.note_unwell();
+    cluster.note_unhealthy();
     cluster.partition += 1;
     let partition = cluster.partition;
     cluster.after(every, FaultEvent::Heal { partition });
@@ -99,7 +99,7 @@ fn partition(
         }
     }
     let cuts = cluster.network.cut.clone();
-    cluster.tell(|| format!("cut: {cuts:?}"));
+    cluster.trace_line(|| format!("cut: {cuts:?}"));
     if random.chance(30) {
         let crossing = cluster.network.select(|connection| {
             machines_of(connection)
@@ -111,7 +111,7 @@ fn partition(
     }
     cluster.partition += 1;
     let partition = cluster.partition;
-    let lasts = cluster.lasting_by(random);
+    let lasts = cluster.fault_duration_from(random);
     cluster.after(lasts, FaultEvent::Heal { partition });
     cluster.release();
     !cuts.is_empty()
@@ -119,7 +119,7 @@ fn partition(
 
 pub(super) fn heal_partition(cluster: &mut Cluster, partition: u64) {
     if cluster.partition == partition {
-        cluster.tell(|| "the partition is over".to_string());
+        cluster.trace_line(|| "the partition is over".to_string());
         cluster.network.cut.clear();
         cluster.release();
     }
@@ -149,11 +149,11 @@ fn break_connection(cluster: &mut Cluster, id: u64, random: &mut Random) {
         let under_way = cluster.network.under_way(id, side) as u64;
         let kept = random.between(0, under_way) as usize;
         cluster.network.lose(id, side, kept);
-        cluster.disown(id, side);
+        cluster.send_reset(id, side);
     }
 }
 
-pub(super) fn trouble_link(
+pub(super) fn inject_link_fault(
     cluster: &mut Cluster,
     fault: Fault,
     at: usize,
@@ -164,7 +164,7 @@ pub(super) fn trouble_link(
         return false;
     }
     let other = (at + 1 + random.position(nodes - 1)) % nodes;
-    let lasts = cluster.lasting_by(random).max(DARK_MIN);
+    let lasts = cluster.fault_duration_from(random).max(DOWNTIME_MIN);
     let both = random.chance(60);
     let (slow, loss) = (random.between(10, 200), random.between(5, 40));
     for (from, to) in [(at, other), (other, at)].into_iter().take(1 + usize::from(both)) {
@@ -195,35 +195,35 @@ pub(super) fn link_recovers(cluster: &mut Cluster, from: usize, to: usize) {
 }
 
 /// Something becomes of the next message on a link; it counts then.
-pub(super) fn spoil_next(
+pub(super) fn arm_wire_fault(
     cluster: &mut Cluster,
     at: usize,
-    spoil: Spoil,
+    spoil: WireFault,
     random: &mut Random,
 ) -> bool {
     let nodes = cluster.machines.len();
     if nodes > 1 {
         let other = (at + 1 + random.position(nodes - 1)) % nodes;
-        cluster.network.spoils.insert((at, other), spoil);
+        cluster.network.wire_faults.insert((at, other), spoil);
     }
     false
 }
 
 /// Nothing of what a node has under way to others arrives.
 pub(super) fn drop_from(cluster: &mut Cluster, at: usize) {
-    let ways = cluster.network.ways_from(at);
+    let ways = cluster.network.links_of(at);
     for (id, side) in ways {
         cluster.network.lose(id, side, 0);
-        cluster.disown(id, side);
+        cluster.send_reset(id, side);
     }
 }
 
 /// A node's links break, with everything that is under way.
 pub(super) fn silence(cluster: &mut Cluster, at: usize) {
-    for (id, side) in cluster.network.ways_from(at) {
+    for (id, side) in cluster.network.links_of(at) {
         for side in [side, 1 - side] {
             cluster.network.lose(id, side, 0);
-            cluster.disown(id, side);
+            cluster.send_reset(id, side);
         }
     }
 }

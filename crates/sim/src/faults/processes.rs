@@ -1,17 +1,12 @@
 //! Faults of processes: crashes, kills, power loss and pauses.
 
 use crate::clock::Micros;
-use crate::cluster::{Cluster, DARK_MIN, Loss};
+use crate::cluster::{Cluster, DOWNTIME_MIN, Loss};
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
 use crate::random::Random;
 
-pub(super) fn trouble_process(
-    cluster: &mut Cluster,
-    fault: Fault,
-    any: usize,
-    random: &mut Random,
-) -> bool {
+pub(super) fn inject(cluster: &mut Cluster, fault: Fault, any: usize, random: &mut Random) -> bool {
     let timeout = cluster.config.node.election_timeout_ms * 1_000;
     match fault {
         Fault::CrashLeader => match cluster.leader(random) {
@@ -19,7 +14,7 @@ pub(super) fn trouble_process(
             None => false,
         },
         Fault::CrashWriter => crash_writer(cluster, random),
-        Fault::CrashAtMoment => cluster.lie_in_ambush(random),
+        Fault::CrashAtMoment => cluster.arm_crash_point(random),
         Fault::CrashLoop => crash_loop(cluster, any, random),
         Fault::CrashInRecovery => {
             let fired = crash(cluster, any, random);
@@ -32,7 +27,7 @@ pub(super) fn trouble_process(
             crashed > 0
         }
         Fault::Kill => kill(cluster, any, random),
-        Fault::Pause => pause_process(cluster, any, random.between(DARK_MIN, timeout)),
+        Fault::Pause => pause_process(cluster, any, random.between(DOWNTIME_MIN, timeout)),
         Fault::LongPause => {
             let leader = cluster.leader(random).filter(|_| random.chance(60));
             let pause = random.between(2 * timeout, 5 * timeout);
@@ -40,7 +35,7 @@ pub(super) fn trouble_process(
         }
         Fault::SlowNode => {
             cluster.machines[any].turn_micros = random.between(1_000, 20_000);
-            let lasts = cluster.lasting_by(random);
+            let lasts = cluster.fault_duration_from(random);
             cluster.after(lasts, FaultEvent::NodeRecovers { at: any });
             true
         }
@@ -56,18 +51,18 @@ fn pause_process(cluster: &mut Cluster, at: usize, pause: Micros) -> bool {
 }
 
 pub(super) fn crash(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
-    let fired = cluster.power_goes(at);
-    let dark = cluster.lasting_by(random);
-    cluster.after(dark, ClusterEvent::SwitchOn { at });
+    let fired = cluster.power_off(at);
+    let downtime = cluster.fault_duration_from(random);
+    cluster.after(downtime, ClusterEvent::PowerOn { at });
     fired
 }
 
 /// Of what such a node has promised, most is not on its disk.
 fn crash_writer(cluster: &mut Cluster, random: &mut Random) -> bool {
     let Some(at) = writer(cluster, random) else { return false };
-    let fired = cluster.power_goes(at);
-    let dark = random.between(DARK_MIN, 8 * DARK_MIN);
-    cluster.after(dark, ClusterEvent::SwitchOn { at });
+    let fired = cluster.power_off(at);
+    let downtime = random.between(DOWNTIME_MIN, 8 * DOWNTIME_MIN);
+    cluster.after(downtime, ClusterEvent::PowerOn { at });
     fired
 }
 
@@ -85,29 +80,29 @@ fn writer(cluster: &Cluster, random: &mut Random) -> Option<usize> {
 fn kill(cluster: &mut Cluster, any: usize, random: &mut Random) -> bool {
     let at = writer(cluster, random).unwrap_or(any);
     let fired = cluster.process_ends(at, Loss::Nothing);
-    let mut dark = random.between(DARK_MIN, 8 * DARK_MIN);
-    cluster.after(dark, ClusterEvent::SwitchOn { at });
+    let mut downtime = random.between(DOWNTIME_MIN, 8 * DOWNTIME_MIN);
+    cluster.after(downtime, ClusterEvent::PowerOn { at });
     if random.chance(60) {
         let boot = cluster.machines[at].boots + 1;
-        dark += random.between(1_000, 100_000);
-        cluster.after(dark, FaultEvent::PowerGoes { at, boot });
-        cluster.after(dark + DARK_MIN, ClusterEvent::SwitchOn { at });
+        downtime += random.between(1_000, 100_000);
+        cluster.after(downtime, FaultEvent::PowerOff { at, boot });
+        cluster.after(downtime + DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     }
     fired
 }
 
 /// The power comes and goes while a machine starts.
 fn crash_loop(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
-    let fired = cluster.power_goes(at);
+    let fired = cluster.power_off(at);
     let mut delay = 0;
     let next = cluster.machines[at].boots + 1;
     let rounds = random.between(2, 4);
     for round in 0..rounds {
         delay += random.between(1_000, 30_000);
-        cluster.after(delay, ClusterEvent::SwitchOn { at });
+        cluster.after(delay, ClusterEvent::PowerOn { at });
         delay += random.between(100, 20_000);
-        cluster.after(delay, FaultEvent::PowerGoes { at, boot: next + round });
+        cluster.after(delay, FaultEvent::PowerOff { at, boot: next + round });
     }
-    cluster.after(delay + DARK_MIN, ClusterEvent::SwitchOn { at });
+    cluster.after(delay + DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     fired
 }

@@ -6,7 +6,7 @@ use super::{Faults, memory, mounts};
 use crate::cluster::Cluster;
 use crate::event::ClusterEvent;
 use crate::layout::position;
-use crate::machine::DiskTrouble;
+use crate::machine::DiskFault;
 use crate::marks::Mark;
 use crate::random::Random;
 
@@ -15,20 +15,20 @@ const BRIDGED_ONE_OF: u64 = 4;
 
 impl Faults {
     /// Everything is repaired and stays well.
-    pub(crate) fn end_troubles(&mut self, cluster: &mut Cluster) {
+    pub(crate) fn repair_all(&mut self, cluster: &mut Cluster) {
         mounts::mount(cluster);
-        cluster.tell(|| "all is repaired".to_string());
+        cluster.trace_line(|| "all is repaired".to_string());
         cluster.dead.clear();
         self.repair(cluster);
-        for at in cluster.outcasts() {
-            cluster.reset_ghosts(at);
+        for at in cluster.lost_machines() {
+            cluster.reset_half_open(at);
         }
     }
 
     /// A random quorum of every shard is repaired, whose members together hold every committed
     /// payload; the rest is dead, or can't hear, or can't speak, from now on. Or only a link stays
     /// cut. Gives who need not serve; nobody if no quorum can do without anybody.
-    pub(crate) fn leave_out(&mut self, cluster: &mut Cluster, word: u64) -> Vec<usize> {
+    pub(crate) fn repair_quorum(&mut self, cluster: &mut Cluster, word: u64) -> Vec<usize> {
         mounts::mount(cluster);
         let mut random = Random::new(word);
         if word.is_multiple_of(BRIDGED_ONE_OF) && can_be_bridged(cluster) {
@@ -36,7 +36,7 @@ impl Faults {
         }
         let founded = cluster.machines.iter().all(|machine| machine.founded);
         let mut candidates: Vec<usize> = (0..cluster.machines.len()).collect();
-        let mut out: Vec<usize> = cluster.outcasts();
+        let mut out: Vec<usize> = cluster.lost_machines();
         let leader = cluster.leader(&mut random).filter(|_| random.chance(60));
         let mut left_out = Vec::new();
         while !candidates.is_empty() && founded {
@@ -60,7 +60,7 @@ impl Faults {
         cut_off(cluster, &left_out, how);
         cluster.counters.quorums_alone += 1;
         let names: Vec<usize> = left_out.iter().map(|at| at + 1).collect();
-        cluster.tell(|| format!("all but nodes {names:?} is repaired, way {how}"));
+        cluster.trace_line(|| format!("all but nodes {names:?} is repaired, way {how}"));
         left_out
     }
 
@@ -79,8 +79,9 @@ impl Faults {
         }
         cluster.counters.marks.reach(Mark::BridgeAlone);
         let cut = cluster.network.cut.clone();
-        cluster
-            .tell(|| format!("only node {} reaches all others; cut, from 0: {cut:?}", bridge + 1));
+        cluster.trace_line(|| {
+            format!("only node {} reaches all others; cut, from 0: {cut:?}", bridge + 1)
+        });
         vec![one, other]
     }
 
@@ -94,7 +95,7 @@ impl Faults {
         cluster.network.clogged.clear();
         cluster.network.slow.clear();
         cluster.network.lossy.clear();
-        cluster.network.spoils.clear();
+        cluster.network.wire_faults.clear();
         for (id, side, bytes) in cluster.network.take_all_held() {
             cluster.send(id, side, bytes);
         }
@@ -103,18 +104,18 @@ impl Faults {
     }
 
     fn repair(&mut self, cluster: &mut Cluster) {
-        cluster.troubled = false;
+        cluster.in_fault_phase = false;
         self.clear_network(cluster);
         for at in 0..cluster.machines.len() {
             let machine = &mut cluster.machines[at];
             let is_old = std::mem::replace(&mut machine.known_level, FEATURE_LEVEL) < FEATURE_LEVEL;
-            if is_old || machine.disk_trouble == Some(DiskTrouble::Hangs) {
+            if is_old || machine.disk_fault == Some(DiskFault::Hangs) {
                 // What hangs is switched off and on.
-                cluster.power_goes(at);
+                cluster.power_off(at);
             }
             memory::measure_memory(cluster, at, false);
             let machine = &mut cluster.machines[at];
-            machine.disk_trouble = None;
+            machine.disk_fault = None;
             machine.fails_change = None;
             machine.disk_slowness = 1;
             machine.disk_stalled_until = 0;
@@ -124,7 +125,7 @@ impl Faults {
             machine.clocks.frozen_at = None;
             machine.clocks.set_wall(0);
             let delay = cluster.random.below(50_000);
-            cluster.after(delay, ClusterEvent::SwitchOn { at });
+            cluster.after(delay, ClusterEvent::PowerOn { at });
         }
     }
 }
@@ -141,7 +142,7 @@ fn can_do_without(cluster: &Cluster, out: &[usize]) -> bool {
     // Who was spoiled counts for nothing before it is whole again.
     let hurt = |node: usize| {
         let machine = &cluster.machines[node];
-        machine.unsettled || (machine.spoiled && !cluster.is_whole(node))
+        machine.unsettled || (machine.damaged && !cluster.is_whole(node))
     };
     let stays = |node: usize| !out.contains(&node) && !hurt(node);
     let layout = &cluster.config.layout;
@@ -159,7 +160,7 @@ fn cut_off(cluster: &mut Cluster, out: &[usize], how: u64) {
     for &at in out {
         if how == 0 {
             cluster.dead.insert(at);
-            cluster.power_goes(at);
+            cluster.power_off(at);
         }
         for other in (0..nodes).filter(|other| *other != at) {
             if how == 1 || how == 2 {

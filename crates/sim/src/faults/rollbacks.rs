@@ -7,16 +7,16 @@ use flotilla_storage::MemoryDisk;
 
 use super::{Faults, damage};
 use crate::clock::Micros;
-use crate::cluster::{Cluster, DARK_MIN};
+use crate::cluster::{Cluster, DOWNTIME_MIN};
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
-use crate::machine::{DiskTrouble, Machine};
+use crate::machine::{DiskFault, Machine};
 use crate::random::Random;
 
 /// For so long and three election timeouts nothing else goes wrong.
 const CALM: Micros = 500_000;
 /// What is sent has arrived by then.
-const TOLD_WITHIN: Micros = 50_000;
+const DELIVERED_WITHIN: Micros = 50_000;
 
 /// The state of one disk's rollback faults.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(super) struct Rollback {
 
 impl Faults {
     /// Takes an image of a disk; the next time puts it back.
-    pub(super) fn put_back(
+    pub(super) fn restore_image(
         &mut self,
         cluster: &mut Cluster,
         at: usize,
@@ -48,22 +48,22 @@ impl Faults {
             if cluster.machines.iter().all(|machine| machine.founded) {
                 let image = Box::new(cluster.machines[at].disk.clone());
                 self.rollbacks[at].image = Some((image, boots(cluster)));
-                cluster.machines[at].untold_since = None;
+                cluster.machines[at].unannounced_since = None;
             }
             return false;
         };
-        if !was_told(cluster, at) || !damage::may_lose(cluster, at) {
+        if !is_announced(cluster, at) || !damage::may_lose(cluster, at) {
             self.rollbacks[at].image = Some((image, boots));
             return false;
         }
-        self.make_calm(cluster, at);
-        cluster.power_goes(at);
-        let dark = random.between(DARK_MIN, 2 * DARK_MIN);
-        cluster.after(dark, ClusterEvent::SwitchOn { at });
-        cluster.tell(|| format!("node {} gets an older disk", at + 1));
+        self.suspend_faults(cluster, at);
+        cluster.power_off(at);
+        let downtime = random.between(DOWNTIME_MIN, 2 * DOWNTIME_MIN);
+        cluster.after(downtime, ClusterEvent::PowerOn { at });
+        cluster.trace_line(|| format!("node {} gets an older disk", at + 1));
         cluster.machines[at].disk = *image;
         cluster.machines[at].was_wiped = false;
-        (cluster.machines[at].spoiled, cluster.machines[at].ever_spoiled) = (true, true);
+        (cluster.machines[at].damaged, cluster.machines[at].ever_damaged) = (true, true);
         cluster.checkers.trust_disk(at);
         true
     }
@@ -72,12 +72,12 @@ impl Faults {
     ///
     /// Only the latest of it may go, which nobody was told of. So the machine hears nobody before
     /// that for as long as it takes to tell: what comes then is its own, and nobody relies on it.
-    pub(super) fn lie_comes_out(&mut self, cluster: &mut Cluster, at: usize) {
-        if !cluster.machines[at].lying || !cluster.troubled {
+    pub(super) fn lose_unsynced_writes(&mut self, cluster: &mut Cluster, at: usize) {
+        if !cluster.machines[at].lying || !cluster.in_fault_phase {
             return;
         }
-        if cluster.is_calm() {
-            return cluster.after(CALM, FaultEvent::LieComesOut { at });
+        if cluster.are_faults_suspended() {
+            return cluster.after(CALM, FaultEvent::LoseUnsyncedWrites { at });
         }
         let others = (0..cluster.machines.len()).filter(|other| *other != at);
         let ways: Vec<(usize, usize)> = others.map(|other| (other, at)).collect();
@@ -91,28 +91,29 @@ impl Faults {
         let on = cluster.machines[at].process.is_some() && cluster.machines[at].boots == since[at];
         if !on
             || !have_run_since(cluster, at, &since)
-            || !was_told(cluster, at)
+            || !is_announced(cluster, at)
             || !damage::may_lose(cluster, at)
         {
-            return cluster.keep_the_word(at);
+            return cluster.sync_lying_disk(at);
         }
         if !was_deaf {
             self.rollbacks[at].is_deaf = true;
             cluster.network.cut.extend(ways);
-            return cluster.after(telling_takes(cluster), FaultEvent::LieComesOut { at });
+            return cluster
+                .after(announcement_delay(cluster), FaultEvent::LoseUnsyncedWrites { at });
         }
         if !heard_nobody {
-            return cluster.keep_the_word(at);
+            return cluster.sync_lying_disk(at);
         }
-        self.make_calm(cluster, at);
+        self.suspend_faults(cluster, at);
         // From here on it is no lie any more: what is not synced now is lost.
         (cluster.machines[at].lying, cluster.machines[at].was_wiped) = (false, false);
-        cluster.tell(|| format!("node {} loses what its disk had said to be synced", at + 1));
-        cluster.power_goes(at);
-        (cluster.machines[at].spoiled, cluster.machines[at].ever_spoiled) = (true, true);
+        cluster.trace_line(|| format!("node {} loses what its disk had said to be synced", at + 1));
+        cluster.power_off(at);
+        (cluster.machines[at].damaged, cluster.machines[at].ever_damaged) = (true, true);
         cluster.checkers.trust_disk(at);
         cluster.counters.fired(Fault::LyingSync);
-        cluster.after(DARK_MIN, ClusterEvent::SwitchOn { at });
+        cluster.after(DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     }
 
     /// Makes a disk skip its syncs from now on. The fault counts only when data is lost.
@@ -127,19 +128,19 @@ impl Faults {
         }
         (cluster.machines[at].lying, self.rollbacks[at].is_deaf) = (true, false);
         self.rollbacks[at].lying_since = boots(cluster);
-        cluster.machines[at].untold_since = None;
-        let lasts = cluster.lasting_by(random);
-        cluster.after(lasts, FaultEvent::LieComesOut { at });
+        cluster.machines[at].unannounced_since = None;
+        let lasts = cluster.fault_duration_from(random);
+        cluster.after(lasts, FaultEvent::LoseUnsyncedWrites { at });
         false
     }
 
     /// For a while nothing goes wrong but what is about to happen to `at`.
-    fn make_calm(&mut self, cluster: &mut Cluster, at: usize) {
+    fn suspend_faults(&mut self, cluster: &mut Cluster, at: usize) {
         let timeout = cluster.config.node.election_timeout_ms * 1_000;
-        cluster.calm_until = cluster.now + 3 * timeout + CALM;
+        cluster.faults_suspended_until = cluster.now + 3 * timeout + CALM;
         self.clear_network(cluster);
         for machine in &mut cluster.machines {
-            machine.disk_trouble = None;
+            machine.disk_fault = None;
             machine.fails_change = None;
             machine.disk_slowness = 1;
             machine.disk_stalled_until = 0;
@@ -147,12 +148,12 @@ impl Faults {
             machine.paused_until = 0;
             if let Some(process) = &mut machine.process {
                 // Its next turn may stand at the end of a pause that is over now.
-                process.stirred = false;
+                process.has_turn_scheduled = false;
             }
             machine.disk.set_capacity(None);
         }
         for other in (0..cluster.machines.len()).filter(|other| *other != at) {
-            cluster.stir(other);
+            cluster.schedule_turn(other);
         }
         cluster.counters.calms += 1;
     }
@@ -167,7 +168,7 @@ fn boots(cluster: &Cluster) -> Vec<u64> {
 fn have_run_since(cluster: &Cluster, at: usize, boots: &[u64]) -> bool {
     let runs = |(number, machine): (usize, &Machine)| {
         let on = machine.process.is_some() && machine.boots == boots[number];
-        (on || number == at) && machine.disk_trouble != Some(DiskTrouble::Hangs)
+        (on || number == at) && machine.disk_fault != Some(DiskFault::Hangs)
     };
     cluster.machines.iter().enumerate().all(runs)
 }
@@ -175,11 +176,11 @@ fn have_run_since(cluster: &Cluster, at: usize, boots: &[u64]) -> bool {
 /// Whether peers know of a frame that a disk is about to lack, if there is one: they hear how
 /// far a log is durable with whatever is sent to them, which is a heartbeat later at last. Who
 /// counts itself for a commit and answers a client of its own in between has told nobody else.
-fn was_told(cluster: &Cluster, at: usize) -> bool {
-    let told = |since: Micros| cluster.now >= since + telling_takes(cluster);
-    cluster.machines[at].untold_since.is_none_or(told)
+fn is_announced(cluster: &Cluster, at: usize) -> bool {
+    let told = |since: Micros| cluster.now >= since + announcement_delay(cluster);
+    cluster.machines[at].unannounced_since.is_none_or(told)
 }
 
-fn telling_takes(cluster: &Cluster) -> Micros {
-    3 * cluster.config.node.heartbeat_ms * 1_000 + TOLD_WITHIN
+fn announcement_delay(cluster: &Cluster) -> Micros {
+    3 * cluster.config.node.heartbeat_ms * 1_000 + DELIVERED_WITHIN
 }

@@ -12,13 +12,13 @@ use crate::event::{ClientEvent, ClusterEvent, FaultEvent};
 use crate::random::Random;
 
 /// A machine that stops is looked at this often.
-const STOP_LOOK: Micros = 5_000;
+const STOP_POLL: Micros = 5_000;
 /// It waits this long for a permission.
 const STOP_WAIT: Micros = 1_500_000;
 
 impl Faults {
     /// A machine that stops goes if it may, or has waited long enough.
-    pub(super) fn go_on_stopping(
+    pub(super) fn continue_stop(
         &mut self,
         cluster: &mut Cluster,
         clients: &Clients,
@@ -34,24 +34,24 @@ impl Faults {
         let may_go = process.node.stop_blocker().is_none() && !process.node.is_transferring();
         self.stopping.insert(at);
         if !may_go && now < until {
-            cluster.stir(at);
+            cluster.schedule_turn(at);
             // Calls should be under way when the node stops.
             cluster.after(
-                STOP_LOOK.saturating_sub(2 * cluster.config.latency),
-                ClientEvent::Hurry { at },
+                STOP_POLL.saturating_sub(2 * cluster.config.latency),
+                ClientEvent::WakeSessions { at },
             );
-            return cluster.after(STOP_LOOK, FaultEvent::Stop { at, boot, until });
+            return cluster.after(STOP_POLL, FaultEvent::Stop { at, boot, until });
         }
         if may_go && let Some(shard) = stops::loses_majority(cluster.view(), at, &self.stopping) {
             cluster.fail(format!("node {} may stop although shard {shard} needs it", at + 1));
         }
         if drain(cluster, clients, at, until + STOP_WAIT) {
-            return cluster.after(STOP_LOOK, FaultEvent::Stop { at, boot, until });
+            return cluster.after(STOP_POLL, FaultEvent::Stop { at, boot, until });
         }
         cluster.process_ends(at, Loss::Nothing);
         self.stopping.remove(&at);
-        let dark = cluster.lasting();
-        cluster.after(dark, ClusterEvent::SwitchOn { at });
+        let downtime = cluster.fault_duration();
+        cluster.after(downtime, ClusterEvent::PowerOn { at });
     }
 }
 
@@ -76,10 +76,10 @@ fn drain(cluster: &mut Cluster, clients: &Clients, at: usize, until: Micros) -> 
 
 /// One or two machines are told to stop while nothing else goes wrong.
 pub(super) fn stop_some(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
-    if !cluster.network.cut.is_empty() || !cluster.is_unhurt() || !cluster.is_known_everywhere(at) {
+    if !cluster.network.cut.is_empty() || !cluster.is_intact() || !cluster.is_known_everywhere(at) {
         return false;
     }
-    cluster.calm_until = cluster.now + 2 * STOP_WAIT;
+    cluster.faults_suspended_until = cluster.now + 2 * STOP_WAIT;
     let other = random.position(cluster.machines.len());
     for at in BTreeSet::from([at, other]) {
         let (boot, delay) = (cluster.machines[at].boots, random.below(2 * cluster.config.latency));

@@ -15,7 +15,7 @@ use crate::fault::Fault;
 use crate::random::Random;
 
 /// A play that takes longer will come to nothing.
-const PLAY_MAX: Micros = 6_000_000;
+const DURATION_MAX: Micros = 6_000_000;
 /// A transfer is torn after at most so many more of its chunks.
 const MORE_MAX: u64 = 12;
 
@@ -71,31 +71,34 @@ impl Faults {
             apart_until: None,
             random: Random::new(random.word()),
         });
-        cluster.keep_together(&[&[straggler]]);
+        cluster.partition_into(&[&[straggler]]);
         false
     }
 
     /// Whether clients keep quiet, since a snapshot is to arrive.
     pub(crate) fn waits_for_transfer(&self) -> bool {
-        self.torn_transfer.as_ref().is_some_and(|play| play.quiet && !play.lags)
+        self.torn_transfer.as_ref().is_some_and(|state| state.quiet && !state.lags)
     }
 
     /// Looks whether something is to be done.
-    pub(super) fn direct_torn_transfer(&mut self, cluster: &mut Cluster) {
-        let Some(mut play) = self.torn_transfer.take() else { return };
-        if !cluster.troubled || cluster.is_calm() || cluster.now > play.since + PLAY_MAX {
-            return cluster.keep_together(&[]);
+    pub(super) fn advance_torn_transfer(&mut self, cluster: &mut Cluster) {
+        let Some(mut state) = self.torn_transfer.take() else { return };
+        if !cluster.in_fault_phase
+            || cluster.are_faults_suspended()
+            || cluster.now > state.since + DURATION_MAX
+        {
+            return cluster.partition_into(&[]);
         }
-        if play.apart_until.is_some_and(|until| cluster.now >= until) {
-            play.apart_until = None;
-            cluster.keep_together(&[]);
+        if state.apart_until.is_some_and(|until| cluster.now >= until) {
+            state.apart_until = None;
+            cluster.partition_into(&[]);
         }
         let goes_on =
-            if play.lags { let_lag(cluster, &mut play) } else { tear(cluster, &mut play) };
+            if state.lags { let_lag(cluster, &mut state) } else { tear(cluster, &mut state) };
         if goes_on {
-            self.torn_transfer = Some(play);
+            self.torn_transfer = Some(state);
         } else {
-            cluster.keep_together(&[]);
+            cluster.partition_into(&[]);
         }
     }
 }
@@ -107,46 +110,47 @@ fn snapshot_of(cluster: &Cluster, at: usize, shard: ShardId) -> Option<u64> {
 }
 
 /// The straggler comes back once a leader has a snapshot of what it lacks.
-fn let_lag(cluster: &mut Cluster, play: &mut TornTransfer) -> bool {
-    let Some(leader) = cluster.leads(play.shard, Term(0)) else { return true };
-    let last = cluster.replica(play.straggler, play.shard).map(|replica| replica.last.0);
-    let begins = snapshot_of(cluster, leader, play.shard);
-    if leader != play.straggler && begins.zip(last).is_some_and(|(begins, last)| begins > last) {
+fn let_lag(cluster: &mut Cluster, state: &mut TornTransfer) -> bool {
+    let Some(leader) = cluster.leads(state.shard, Term(0)) else { return true };
+    let last = cluster.replica(state.straggler, state.shard).map(|replica| replica.last.0);
+    let begins = snapshot_of(cluster, leader, state.shard);
+    if leader != state.straggler && begins.zip(last).is_some_and(|(begins, last)| begins > last) {
         // Entries that are still in transit would make the snapshot unnecessary.
-        network::silence(cluster, play.straggler);
-        cluster.keep_together(&[]);
-        play.lags = false;
-        play.torn_at = cluster.checkers.transfers.stored(play.straggler, play.shard);
-        play.more = play.random.between(1, MORE_MAX) as usize;
+        network::silence(cluster, state.straggler);
+        cluster.partition_into(&[]);
+        state.lags = false;
+        state.torn_at = cluster.checkers.transfers.stored(state.straggler, state.shard);
+        state.more = state.random.between(1, MORE_MAX) as usize;
     }
     true
 }
 
 /// Tears the transfer once enough more of it has come; false if there is nothing to be torn.
-fn tear(cluster: &mut Cluster, play: &mut TornTransfer) -> bool {
-    let Some(replica) = cluster.replica(play.straggler, play.shard) else { return true };
-    let Some(leader) = cluster.leads(play.shard, Term(0)) else { return true };
-    if snapshot_of(cluster, leader, play.shard).is_some_and(|index| replica.applied.0 >= index) {
+fn tear(cluster: &mut Cluster, state: &mut TornTransfer) -> bool {
+    let Some(replica) = cluster.replica(state.straggler, state.shard) else { return true };
+    let Some(leader) = cluster.leads(state.shard, Term(0)) else { return true };
+    if snapshot_of(cluster, leader, state.shard).is_some_and(|index| replica.applied.0 >= index) {
         return false;
     }
-    let stored = cluster.checkers.transfers.stored(play.straggler, play.shard);
+    let stored = cluster.checkers.transfers.stored(state.straggler, state.shard);
     // Another file may have been begun since.
-    let came = if stored < play.torn_at { stored } else { stored - play.torn_at };
-    if play.tears == 0 || came < play.more || leader == play.straggler {
+    let came = if stored < state.torn_at { stored } else { stored - state.torn_at };
+    if state.tears == 0 || came < state.more || leader == state.straggler {
         return true;
     }
-    play.tears -= 1;
-    (play.torn_at, play.more) = (stored, play.random.between(1, MORE_MAX) as usize);
+    state.tears -= 1;
+    (state.torn_at, state.more) = (stored, state.random.between(1, MORE_MAX) as usize);
     cluster.counters.fired(Fault::TornTransfer);
-    let straggler = play.straggler;
-    cluster.tell(|| format!("fault TornTransfer: node {} has {stored} chunks", straggler + 1));
-    if play.random.chance(50) {
+    let straggler = state.straggler;
+    cluster
+        .trace_line(|| format!("fault TornTransfer: node {} has {stored} chunks", straggler + 1));
+    if state.random.chance(50) {
         network::silence(cluster, straggler);
     } else {
-        cluster.keep_together(&[&[leader]]);
+        cluster.partition_into(&[&[leader]]);
         network::silence(cluster, leader);
         let timeout = cluster.config.node.election_timeout_ms * 1_000;
-        play.apart_until = Some(cluster.now + play.random.between(timeout, 6 * timeout));
+        state.apart_until = Some(cluster.now + state.random.between(timeout, 6 * timeout));
     }
     true
 }

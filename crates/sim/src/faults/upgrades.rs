@@ -12,19 +12,14 @@ use crate::random::Random;
 pub(crate) fn upgrade_all_programs(cluster: &mut Cluster) {
     for at in 0..cluster.machines.len() {
         if std::mem::replace(&mut cluster.machines[at].known_level, FEATURE_LEVEL) < FEATURE_LEVEL {
-            cluster.power_goes(at);
+            cluster.power_off(at);
         }
     }
 }
 
-pub(super) fn trouble_programs(
-    cluster: &mut Cluster,
-    fault: Fault,
-    at: usize,
-    random: &mut Random,
-) -> bool {
+pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mut Random) -> bool {
     if fault == Fault::FinishUpgrade {
-        cluster.wish_level(at, random.between(1, 12));
+        cluster.raise_level(at, random.between(1, 12));
         let process = cluster.machines[at].process.as_ref();
         return process.is_some_and(|process| process.node.level() < FEATURE_LEVEL);
     }
@@ -35,7 +30,7 @@ pub(super) fn trouble_programs(
     };
     let changes = std::mem::replace(&mut cluster.machines[at].known_level, known) != known;
     if changes {
-        cluster.tell(|| format!("node {} gets a program that knows level {known}", at + 1));
+        cluster.trace_line(|| format!("node {} gets a program that knows level {known}", at + 1));
         processes::crash(cluster, at, random);
     }
     changes

@@ -31,10 +31,10 @@ pub(crate) fn run(seed: u64, listener: Option<Listener>) -> Result<Report, Failu
         let world_seed = mixed(seed.wrapping_mul(WORLDS).wrapping_add(number));
         let mut trace = Trace::new(listener.as_ref().map(|listener| {
             let listener = Arc::clone(listener);
-            let tell = move |line: &str| listener.lock().expect("no listener panics")(line);
-            Box::new(tell) as Listener
+            let trace_line = move |line: &str| listener.lock().expect("no listener panics")(line);
+            Box::new(trace_line) as Listener
         }));
-        trace.tell(|| format!("small world {number}"));
+        trace.trace_line(|| format!("small world {number}"));
         let outcome = catch_unwind(AssertUnwindSafe(|| {
             schedule::run(World::new(world_seed, CLIENTS, trace))
         }));

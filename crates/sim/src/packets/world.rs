@@ -194,7 +194,7 @@ impl World {
         let Client { at, conn, .. } = self.clients[client];
         let mut bytes = Vec::new();
         for call in calls {
-            self.tell(|| format!("client {client} at node {} asks {call:?}", at + 1));
+            self.trace_line(|| format!("client {client} at node {} asks {call:?}", at + 1));
             encode(&call, &mut bytes);
             self.moment += 1;
             self.clients[client].waiting.push_back(self.operations.len());
@@ -270,7 +270,7 @@ impl World {
                 }
             }
         }
-        self.tell(|| format!("nodes {} and {} lose their link", one + 1, other + 1));
+        self.trace_line(|| format!("nodes {} and {} lose their link", one + 1, other + 1));
     }
 
     /// Dials that wait are answered: everybody can be reached. Says whether there was any.
@@ -366,7 +366,9 @@ impl World {
                 }
             }
             Output::Dial { conn, address } => self.dials.push_back((at, conn, address)),
-            Output::Notice(notice) => self.tell(|| format!("node {} says {notice:?}", at + 1)),
+            Output::Notice(notice) => {
+                self.trace_line(|| format!("node {} says {notice:?}", at + 1));
+            }
             Output::Pause { .. } | Output::Resume { .. } => {}
             other => panic!("so short a run asks for nothing else: {other:?}"),
         }
@@ -413,19 +415,19 @@ impl World {
             let number = waiting.expect("a node answers what was asked, once");
             self.moment += 1;
             let ending = ending(&self.operations[number].call, &reply);
-            self.tell(|| format!("client {client} reads {reply:?}"));
+            self.trace_line(|| format!("client {client} reads {reply:?}"));
             self.operations[number].answered = Some(self.moment);
             self.operations[number].ending = ending;
         }
     }
 
-    pub(super) fn tell(&mut self, line: impl FnOnce() -> String) {
+    pub(super) fn trace_line(&mut self, line: impl FnOnce() -> String) {
         let moment = self.moment;
-        self.trace.tell(|| format!("{moment:>6} {}", line()));
+        self.trace.trace_line(|| format!("{moment:>6} {}", line()));
     }
 
     fn tell_packet(&mut self, from: usize, to: usize, bytes: &[u8]) {
-        self.tell(|| {
+        self.trace_line(|| {
             let what = flotilla_node::describe_link(bytes);
             format!("message node-{} node-{} {what}", from + 1, to + 1)
         });

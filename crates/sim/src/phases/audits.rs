@@ -61,7 +61,7 @@ pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), St
 /// Every key once more, through some node.
 pub(crate) fn read_every_key(world: &mut World) {
     let keys: Vec<String> = world.history().keys().map(|(key, _)| key.to_string()).collect();
-    let out = world.cluster.outcasts();
+    let out = world.cluster.lost_machines();
     let nodes: Vec<usize> =
         (0..world.cluster.machines.len()).filter(|at| !out.contains(at)).collect();
     for (place, &at) in nodes.iter().enumerate() {
@@ -75,17 +75,27 @@ pub(super) fn list_and_remove_keys(world: &mut World, until: Micros) -> Result<(
     let there = world.history().keys().filter(|(_, operations)| last_state(operations).is_some());
     let keys = there.flat_map(|(name, _)| keys_of(name)).collect();
     world.clients.basic.expect_listing(keys);
-    let out = world.cluster.outcasts();
+    let out = world.cluster.lost_machines();
     let nodes: Vec<usize> =
         (0..world.cluster.machines.len()).filter(|at| !out.contains(at)).collect();
     for removes in [true, false] {
         for &at in &nodes {
-            world.clients.basic.ask_strictly(&mut world.cluster, at, &[b"KEYS", b"*"], Shape::Keys);
+            world.clients.basic.add_single_auditor(
+                &mut world.cluster,
+                at,
+                &[b"KEYS", b"*"],
+                Shape::Keys,
+            );
         }
         await_answers(world, 0, until)?;
         if removes {
             let at = nodes[world.cluster.random.position(nodes.len())];
-            world.clients.basic.ask_strictly(&mut world.cluster, at, &[b"FLUSHALL"], Shape::Ok);
+            world.clients.basic.add_single_auditor(
+                &mut world.cluster,
+                at,
+                &[b"FLUSHALL"],
+                Shape::Ok,
+            );
             await_answers(world, 0, until)?;
             world.clients.basic.expect_listing(BTreeSet::new());
         }

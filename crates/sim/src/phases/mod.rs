@@ -19,18 +19,17 @@ use std::collections::BTreeMap;
 use flotilla_shard::ShardId;
 
 use crate::check::{bounds, histories, liveness};
-use crate::clock::{MILLI, Micros};
+use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
 use crate::config::Ending;
 use crate::counters::Counters;
 use crate::faults::upgrades;
 use crate::marks::Mark;
-use crate::scenarios::play;
+use crate::scenarios::run_scenario;
 use crate::wait::{await_agreement, await_answers, await_balance, await_unlocked};
 use crate::world::World;
 use audits::{ask_every_shard, check_times, list_and_remove_keys, read_every_key};
 
-pub(crate) const SECOND: Micros = 1_000_000;
 /// What was committed so long ago is applied everywhere, once nothing goes wrong.
 const KEPT_UP_WITHIN: Micros = SECOND;
 /// After this, elections and founding are over and no request may fail.
@@ -40,7 +39,7 @@ const SILENT_FOR: Micros = 12;
 /// The sender of a snapshot of which a message was lost begins again after ten election timeouts.
 const UNANSWERED_FOR: Micros = 12;
 /// What peers have comes back within this time, once all agree.
-const MENDED_WITHIN: Micros = 10 * SECOND;
+const REPAIRED_WITHIN: Micros = 10 * SECOND;
 /// Every request is answered within this time after the repair.
 const ANSWERED_WITHIN: Micros = 10 * SECOND;
 /// All locks are released within this time after the last transaction.
@@ -56,8 +55,8 @@ const BUSY: u64 = 50;
 const SESSION_POLL: Micros = 60 * MILLI;
 
 /// The run itself, up to the point where nothing moves any more.
-pub(crate) fn live(world: &mut World) -> Result<(), String> {
-    play(world)?;
+pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
+    run_scenario(world)?;
     world.run_for(world.cluster.config.faults_until)?;
     if world.cluster.config.joiners > 0 {
         // A machine with an old program can't join a cluster that was upgraded.
@@ -65,9 +64,9 @@ pub(crate) fn live(world: &mut World) -> Result<(), String> {
         await_balance(world)?;
     }
     if let Ending::Quorum(word) = world.cluster.config.ending {
-        let mut out = world.faults.leave_out(&mut world.cluster, word);
+        let mut out = world.faults.repair_quorum(&mut world.cluster, word);
         if !out.is_empty() {
-            out.extend(world.cluster.outcasts());
+            out.extend(world.cluster.lost_machines());
             let (repair, reached) = (world.now(), liveness::reached(world.view()));
             world.run_until(repair + GRACE)?;
             wait_for_stragglers(world, &reached, &out)?;
@@ -79,10 +78,10 @@ pub(crate) fn live(world: &mut World) -> Result<(), String> {
         }
     }
     let repair = world.now();
-    world.faults.end_troubles(&mut world.cluster);
+    world.faults.repair_all(&mut world.cluster);
     if world.cluster.config.quiet_ending {
         // What only goes on because something new comes must not look well.
-        world.clients.stop_improvising();
+        world.clients.stop_random_commands();
     }
     // Clients go on nearly to the end: after elections and founding nothing may fail.
     world.run_until(repair + GRACE - KEPT_UP_WITHIN)?;
@@ -91,10 +90,10 @@ pub(crate) fn live(world: &mut World) -> Result<(), String> {
     await_members(world)?;
     await_followers(world, &reached)?;
     await_latest_level(world)?;
-    world.clients.stop_improvising();
+    world.clients.stop_random_commands();
     let ended = world.now();
     let before = liveness::reached(world.view());
-    let out = world.cluster.outcasts();
+    let out = world.cluster.lost_machines();
     ask_every_shard(world, &out)?;
     await_answers(world, 0, world.now() + ANSWERED_WITHIN - GRACE)?;
     check_times(world, &out)?;
@@ -115,10 +114,10 @@ pub(crate) fn live(world: &mut World) -> Result<(), String> {
     await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
     list_and_remove_keys(world, world.now() + ANSWERED_WITHIN)?;
     await_agreement(world, world.now() + CONVERGED_WITHIN)?;
-    await_repair(world, world.now() + MENDED_WITHIN)?;
-    liveness::went_beyond(world.view(), &before)?;
+    await_repair(world, world.now() + REPAIRED_WITHIN)?;
+    liveness::check_progress(world.view(), &before)?;
     bounds::check_logs(world.view())?;
-    judge_damage(world);
+    count_harmless_damage(world);
     Ok(())
 }
 
@@ -145,7 +144,7 @@ fn wait_for_stragglers(
     out: &[usize],
 ) -> Result<(), String> {
     let until = world.now() + lag_max(world);
-    while world.now() < until && bounds::keep_up(world.view(), reached, out).is_err() {
+    while world.now() < until && bounds::check_caught_up(world.view(), reached, out).is_err() {
         world.run_for(SECOND / 10)?;
     }
     Ok(())
@@ -153,10 +152,10 @@ fn wait_for_stragglers(
 
 /// An operator ends the upgrade, for which all nodes are there.
 fn await_latest_level(world: &mut World) -> Result<(), String> {
-    if world.cluster.is_upgraded() || !world.cluster.outcasts().is_empty() {
+    if world.cluster.is_upgraded() || !world.cluster.lost_machines().is_empty() {
         return Ok(());
     }
-    world.cluster.wish_level(0, lag_max(world) / (SECOND / 10));
+    world.cluster.raise_level(0, lag_max(world) / (SECOND / 10));
     await_all(world, |it| {
         let told = "all nodes are there, and the feature level does not rise".to_string();
         if it.is_upgraded() { Ok(()) } else { Err(told) }
@@ -165,9 +164,10 @@ fn await_latest_level(world: &mut World) -> Result<(), String> {
 
 /// Lets time pass until everybody has what was committed before, and serves it.
 fn await_followers(world: &mut World, reached: &BTreeMap<ShardId, u64>) -> Result<(), String> {
-    let out = world.cluster.outcasts();
+    let out = world.cluster.lost_machines();
     await_all(world, |it| {
-        bounds::keep_up(it.view(), reached, &[]).and_then(|()| liveness::are_ready(it.view(), &out))
+        bounds::check_caught_up(it.view(), reached, &[])
+            .and_then(|()| liveness::are_ready(it.view(), &out))
     })
 }
 
@@ -211,9 +211,9 @@ fn await_repair(world: &mut World, until: Micros) -> Result<(), String> {
 
 /// At the end of a run: a wiped node must have refused to go on; of any other spoiled disk
 /// what was not refused did no harm.
-fn judge_damage(world: &mut World) {
+fn count_harmless_damage(world: &mut World) {
     for machine in &world.cluster.machines {
-        if machine.spoiled && machine.refused.is_none() {
+        if machine.damaged && machine.refused.is_none() {
             world.cluster.counters.marks.reach(Mark::HarmlessDamage);
         }
     }
@@ -221,7 +221,7 @@ fn judge_damage(world: &mut World) {
 
 /// Waits for the replies of all sessions, and then reads every key of every generation.
 fn close_sessions(world: &mut World) -> Result<(), String> {
-    world.clients.sessions.leave_outcasts(&mut world.cluster);
+    world.clients.sessions.leave_lost_machines(&mut world.cluster);
     await_sessions(world)?;
     world.clients.sessions.begin_audit(&mut world.cluster);
     await_sessions(world)
@@ -239,7 +239,7 @@ fn await_sessions(world: &mut World) -> Result<(), String> {
 }
 
 /// Checks the histories of all clients. Returns the final counters.
-pub(crate) fn judge(world: &World) -> Result<Counters, String> {
+pub(crate) fn check_histories(world: &World) -> Result<Counters, String> {
     let mut counters = world.counters();
     histories::check_all(world.view(), world.history(), &mut counters)?;
     world.clients.sessions.judge_sessions(&world.cluster, &mut counters)?;

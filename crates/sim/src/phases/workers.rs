@@ -9,10 +9,10 @@ const WITHIN: Micros = 10 * SECOND;
 /// What was done is known everywhere after this time.
 const KNOWN_WITHIN: Micros = SECOND;
 /// The world is looked at so often while something is awaited.
-const LOOK_EVERY: Micros = 20 * MILLI;
+const POLL_INTERVAL: Micros = 20 * MILLI;
 /// So many clients block one after the other, with so much time between them.
 const IN_LINE: usize = 4;
-const APART: Micros = 100 * MILLI;
+const BLOCK_GAP: Micros = 100 * MILLI;
 
 /// Lets the workers of a run finish, and checks their jobs and messages.
 pub(super) fn finish_work(world: &mut World) -> Result<(), String> {
@@ -38,7 +38,7 @@ fn await_workers(
         if world.now() >= until {
             return Err(late);
         }
-        world.run_for(LOOK_EVERY)?;
+        world.run_for(POLL_INTERVAL)?;
     }
     Ok(())
 }
@@ -58,8 +58,8 @@ fn publish_last(world: &mut World) -> Result<(), String> {
 /// Ends the workers that wait for ever. That may take rounds: a worker can take several jobs.
 fn release_waiters(world: &mut World) -> Result<(), String> {
     for _ in 0..Workers::COUNT {
-        await_workers_but_sleepers(world)?;
-        let queues: Vec<&str> = world.clients.workers.sleepers().collect();
+        await_empty_queues(world)?;
+        let queues: Vec<&str> = world.clients.workers.blocked_forever().collect();
         if queues.is_empty() {
             return Ok(());
         }
@@ -73,20 +73,20 @@ fn release_waiters(world: &mut World) -> Result<(), String> {
 }
 
 /// Waits until every worker that still wants a job is blocked without a timeout.
-fn await_workers_but_sleepers(world: &mut World) -> Result<(), String> {
+fn await_empty_queues(world: &mut World) -> Result<(), String> {
     let (mut until, mut taken) = (world.now() + WITHIN, world.cluster.counters.jobs_taken);
     loop {
         if taken != world.cluster.counters.jobs_taken {
             // The workers are still emptying the queues.
             (until, taken) = (world.now() + WITHIN, world.cluster.counters.jobs_taken);
         }
-        if world.clients.workers.has_only_sleepers() {
+        if world.clients.workers.are_all_blocked_forever() {
             return Ok(());
         }
         if world.now() >= until {
             return Err("a client waits for a job beyond its time".to_owned());
         }
-        world.run_for(LOOK_EVERY)?;
+        world.run_for(POLL_INTERVAL)?;
     }
 }
 
@@ -97,9 +97,9 @@ fn serve_in_order(world: &mut World) -> Result<(), String> {
         let worker = world.clients.workers.block_for(&mut world.cluster, element);
         let until = world.now() + WITHIN;
         while !world.clients.workers.has_asked(worker) && world.now() < until {
-            world.run_for(LOOK_EVERY)?;
+            world.run_for(POLL_INTERVAL)?;
         }
-        world.run_for(APART)?;
+        world.run_for(BLOCK_GAP)?;
     }
     world.clients.workers.push_elements(&mut world.cluster, &elements);
     await_auditors(world)

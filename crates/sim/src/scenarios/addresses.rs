@@ -15,19 +15,19 @@ use crate::world::World;
 pub(super) fn come_back_late(world: &mut World) -> Result<(), String> {
     let first = world.cluster.random.position(world.cluster.machines.len());
     let [mover, late, witness] = [0, 1, 2].map(|at| (first + at) % world.cluster.machines.len());
-    await_step(world, "the cluster is founded", Cluster::is_unhurt)?;
+    await_step(world, "the cluster is founded", Cluster::is_intact)?;
     restart_elsewhere(world, mover);
     await_step(world, "all know the new address", |it| it.is_known_everywhere(mover))?;
     world.run_for(SECOND)?;
-    world.cluster.power_goes(late);
+    world.cluster.power_off(late);
     restart_elsewhere(world, mover);
     await_step(world, "the next address is known", |it| it.knows_address(witness, mover))?;
     world.run_for(2 * SECOND)?;
     let is_off =
         world.cluster.random.chance(50) && world.cluster.process_ends(mover, Loss::Nothing);
     world.run_for(SECOND)?;
-    world.cluster.places.links_lost.clear();
-    world.cluster.switch_on(late);
+    world.cluster.hosts.links_lost.clear();
+    world.cluster.power_on(late);
     let until = world.now() + 3 * SECOND;
     while world.now() < until {
         world.run_for(STEP_POLL)?;
@@ -35,20 +35,20 @@ pub(super) fn come_back_late(world: &mut World) -> Result<(), String> {
             return Err(format!("node {} went back to an outdated address", witness + 1));
         }
     }
-    if !is_off && world.cluster.places.links_lost.contains(&(witness, NodeId::at(mover))) {
+    if !is_off && world.cluster.hosts.links_lost.contains(&(witness, NodeId::at(mover))) {
         return Err(format!("node {} closed a working link", witness + 1));
     }
     if !world.cluster.knows_address(late, mover) {
         return Err(format!("node {} keeps an outdated address", late + 1));
     }
-    world.cluster.switch_on(mover);
+    world.cluster.power_on(mover);
     Ok(())
 }
 
 fn restart_elsewhere(world: &mut World, at: usize) {
     world.cluster.process_ends(at, Loss::Nothing);
-    world.cluster.places.rename(at);
-    world.cluster.switch_on(at);
+    world.cluster.hosts.rename(at);
+    world.cluster.power_on(at);
 }
 
 /// The check that all nodes name one cluster is part of every run.

@@ -27,7 +27,7 @@ pub(super) fn copy_to_slow_disk(world: &mut World) -> Result<(), String> {
                 let copy = (shard, core.term(), one.id);
                 if one.state != FollowerState::Snapshot && one.matched.0 > 0 {
                     installed.insert(copy);
-                } else if installed.contains(&copy) && !it.places.gave_up_a_copy {
+                } else if installed.contains(&copy) && !it.hosts.gave_up_a_copy {
                     repeated = Some(shard);
                 }
             }

@@ -20,8 +20,8 @@ const WRITES: usize = 1_000;
 /// A read of a busy key is answered, and full disks are unlocked, within this time.
 const WITHIN: Micros = 2 * SECOND;
 
-pub(super) fn play_with_locks(world: &mut World) -> Result<(), String> {
-    await_step(world, "the cluster is founded", Cluster::is_unhurt)?;
+pub(super) fn run_locks(world: &mut World) -> Result<(), String> {
+    await_step(world, "the cluster is founded", Cluster::is_intact)?;
     world.run_for(SECOND)?;
     match world.cluster.random.below(4) {
         0 => read_busy_keys(world)?,
@@ -33,7 +33,7 @@ pub(super) fn play_with_locks(world: &mut World) -> Result<(), String> {
 }
 
 fn await_reply(world: &mut World, at: usize, words: &[&[u8]], shape: Shape) -> Result<(), String> {
-    let client = world.clients.basic.ask_strictly(&mut world.cluster, at, words, shape);
+    let client = world.clients.basic.add_single_auditor(&mut world.cluster, at, words, shape);
     await_answers(world, client, world.now() + WITHIN)
 }
 
@@ -49,7 +49,7 @@ fn read_busy_keys(world: &mut World) -> Result<(), String> {
     world.run_for(SECOND / 4)?;
     let readers = world.clients.basic.len();
     for (number, key) in KEYS.into_iter().enumerate() {
-        world.clients.basic.ask_strictly(
+        world.clients.basic.add_single_auditor(
             &mut world.cluster,
             number % nodes,
             &[b"GET", key],
@@ -76,7 +76,7 @@ fn lose_a_shard(world: &mut World) -> Result<(), String> {
     };
     let (near_key, far_key) = (key_of(ShardId(1)), key_of(ShardId(2)));
     world.cluster.set_cut([(near, far), (far, near)]);
-    let write = world.clients.basic.ask_strictly(
+    let write = world.clients.basic.add_single_auditor(
         &mut world.cluster,
         near,
         &[b"SET", far_key, b"x"],
@@ -85,7 +85,7 @@ fn lose_a_shard(world: &mut World) -> Result<(), String> {
     world.clients.basic.allow_errors(write);
     // Transactions that began before the node noticed the cut end at their timeout.
     world.run_for(WITHIN + world.cluster.config.node.request_timeout_ms * 1_000)?;
-    let both = world.clients.basic.ask_strictly(
+    let both = world.clients.basic.add_single_auditor(
         &mut world.cluster,
         near,
         &[b"MSET", near_key, b"x", far_key, b"x"],
@@ -116,17 +116,17 @@ fn borrow_with_a_wrong_clock(world: &mut World) -> Result<(), String> {
 /// All logs come down to their reserves at a moment when a transaction holds locks.
 fn fill_disks_under_locks(world: &mut World) -> Result<(), String> {
     await_step(world, "a key is locked", |world| locks::locked(world.view()).is_some())?;
-    tell_of_room(world, true);
+    report_disk_full(world, true);
     world.run_for(SECOND / 4)?;
     await_unlocked(world, world.now() + WITHIN)?;
-    tell_of_room(world, false);
+    report_disk_full(world, false);
     // Nodes try a full leader again only after a pause.
     world.run_for(SECOND / 2)
 }
 
-fn tell_of_room(world: &mut World, is_full: bool) {
+fn report_disk_full(world: &mut World, is_full: bool) {
     for at in 0..world.cluster.machines.len() {
-        world.cluster.tell_node(
+        world.cluster.notify_node(
             at,
             world.cluster.machines[at].boots,
             Incoming::DiskFull { is_full },

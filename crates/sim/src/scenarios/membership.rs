@@ -34,7 +34,7 @@ pub(super) fn unmount_under_a_paused_leader(world: &mut World) -> Result<(), Str
     world.run_for(10 * MILLI)?;
     for &at in &others[..3] {
         mounts::take_disk_away(&mut world.cluster, at);
-        world.cluster.switch_on(at);
+        world.cluster.power_on(at);
     }
     world.run_for(2 * LONG_PAUSE)?;
     let is_replaced = others[..3].iter().any(|at| world.cluster.members_of(*at).is_some());
@@ -51,7 +51,7 @@ pub(super) fn take_the_address_of_a_down_node(world: &mut World) -> Result<(), S
     await_step(world, "the blank machine is the node", |it| {
         it.id_of(blank) == node && it.is_whole(blank)
     })?;
-    world.cluster.switch_on(down);
+    world.cluster.power_on(down);
     await_balance(world)
 }
 
@@ -63,7 +63,7 @@ pub(super) fn return_before_the_replacement_connects(world: &mut World) -> Resul
     world.cluster.set_cut(
         world.cluster.all_but(blank).into_iter().flat_map(|at| [(at, blank), (blank, at)]),
     );
-    world.cluster.switch_on(down);
+    world.cluster.power_on(down);
     world.run_for(LONG_PAUSE)?;
     world.cluster.set_cut([]);
     await_balance(world)
@@ -84,7 +84,7 @@ pub(super) fn return_while_displaced(world: &mut World) -> Result<(), String> {
     })?;
     world.cluster.machines[blank].disk_stalled_until = world.now() + LONG_PAUSE;
     world.cluster.machines[blank].disk_slowness = 1;
-    world.cluster.switch_on(down);
+    world.cluster.power_on(down);
     await_balance(world)?;
     forbid(world, world.cluster.id_of(down) != node, "a node that has returned in time leaves")
 }
@@ -127,7 +127,7 @@ pub(super) fn shrink_right_after_a_wipe(world: &mut World) -> Result<(), String>
     let planner = await_leader(world, META)?;
     wipe(world, world.cluster.all_but(planner)[0])?;
     resize(world, 1)?;
-    await_step(world, "the wiped node is whole", Cluster::is_unhurt)
+    await_step(world, "the wiped node is whole", Cluster::is_intact)
 }
 
 /// The only seed leaves, and then all members get new addresses. The seed is blank by then, or
@@ -142,16 +142,16 @@ pub(super) fn move_after_the_seed_left(world: &mut World, is_blank: bool) -> Res
     let moved = usize::from(!is_blank)..world.cluster.machines.len();
     for at in moved.clone() {
         world.cluster.process_ends(at, Loss::Nothing);
-        world.cluster.places.rename(at);
+        world.cluster.hosts.rename(at);
     }
-    moved.for_each(|at| world.cluster.switch_on(at));
+    moved.for_each(|at| world.cluster.power_on(at));
     await_step(world, "the members have found each other", |it| it.leader_of(META).is_some())
 }
 
 /// A paused leader wakes, assigns a replica id, and learns in the same turn that it is deposed.
 pub(super) fn assign_an_id_when_deposed(world: &mut World) -> Result<(), String> {
     // A request that gets no reply would end the link that holds the node's request.
-    world.clients.basic.stop_improvising();
+    world.clients.basic.stop_random_commands();
     world.run_for(SECOND)?;
     let (shard, planner) = (ShardId(1), await_leader(world, META)?);
     let leader = await_leader(world, shard)?;
@@ -197,20 +197,20 @@ fn grow_by_one(world: &mut World) -> Result<usize, String> {
 
 /// Switches a machine off, and starts a blank one with its address.
 fn start_spare_in_place_of(world: &mut World, down: usize) -> usize {
-    let blank = world.cluster.places.spare.pop_first().expect("the family has two joiners");
+    let blank = world.cluster.hosts.spare.pop_first().expect("the family has two joiners");
     world.cluster.process_ends(down, Loss::Nothing);
-    world.cluster.places.addresses.swap(down, blank);
-    world.cluster.switch_on(blank);
+    world.cluster.hosts.addresses.swap(down, blank);
+    world.cluster.power_on(blank);
     blank
 }
 
 fn give_joiners_ip_addresses(world: &mut World) {
-    for at in world.cluster.places.spare.clone() {
-        world.cluster.places.addresses[at] = format!("10.0.1.{at}:{PLAIN_PORT}");
+    for at in world.cluster.hosts.spare.clone() {
+        world.cluster.hosts.addresses[at] = format!("10.0.1.{at}:{PLAIN_PORT}");
     }
 }
 
 fn pause_for(world: &mut World, at: usize, span: Micros) {
     world.cluster.machines[at].paused_until = world.now() + span;
-    world.cluster.note_unwell();
+    world.cluster.note_unhealthy();
 }

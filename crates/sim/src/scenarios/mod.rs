@@ -12,17 +12,17 @@ use crate::family::{COPIES, LATE, LOCKS, LOST_SEED};
 use crate::world::World;
 use addresses::{come_back_late, lose_the_seed};
 use copies::{copy_to_slow_disk, copy_to_stalled_disk};
-use locks::play_with_locks;
-use planning::play_with_planner;
+use locks::run_locks;
+use planning::run_planning;
 
 /// Plays the story of the run's family, if it has one.
-pub(crate) fn play(world: &mut World) -> Result<(), String> {
+pub(crate) fn run_scenario(world: &mut World) -> Result<(), String> {
     match world.cluster.config.family {
         LATE => come_back_late(world),
         LOST_SEED => lose_the_seed(world),
         COPIES if world.cluster.config.node.catch_up_bytes < 1 << 20 => copy_to_slow_disk(world),
         COPIES => copy_to_stalled_disk(world),
-        LOCKS => play_with_locks(world),
-        _ => world.cluster.config.play.map_or(Ok(()), |play| play_with_planner(world, play)),
+        LOCKS => run_locks(world),
+        _ => world.cluster.config.scenario.map_or(Ok(()), |scenario| run_planning(world, scenario)),
     }
 }

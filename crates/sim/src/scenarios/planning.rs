@@ -14,7 +14,7 @@ use super::membership::{
 use super::steps::{forbid, join_one, operate, resize, try_to_leave, watch, wipe};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, Loss};
-use crate::scenario::Play;
+use crate::scenario::Scenario;
 use crate::wait::{await_balance, await_leader, await_step, poll};
 use crate::world::World;
 
@@ -22,35 +22,35 @@ use crate::world::World;
 const SURVEYED_AFTER: Micros = 7 * SECOND;
 
 /// Plays the run's story.
-pub(super) fn play_with_planner(world: &mut World, play: Play) -> Result<(), String> {
-    match play {
-        Play::LateAssignment => delay_an_assignment(world),
-        Play::UnknownMember => meet_an_unknown_member(world),
-        Play::TargetLeaves => let_a_target_leave(world),
-        Play::SharedProcesses => await_balance(world),
-        Play::LateRemoval => delay_a_removal(balanced(world)?),
-        Play::Outage => lose_two_nodes(balanced(world)?),
-        Play::NewPlanner => lose_the_planner(balanced(world)?),
-        Play::DeadSurplus => shrink_with_a_dead_node(balanced(world)?),
-        Play::LeavingPlanner => let_the_planner_leave(balanced(world)?),
-        Play::TargetStops => stop_a_target(balanced(world)?),
-        Play::OutdatedGoal => outdate_a_goal(balanced(world)?),
-        Play::WipedJoiner => wipe_a_joiner(balanced(world)?),
-        Play::WokenLeader => unmount_under_a_paused_leader(world),
-        Play::TakenPlace => take_the_address_of_a_down_node(world),
-        Play::DisplacedReturns => return_while_displaced(world),
-        Play::WipedAtIpAddress => wipe_a_joiner_at_an_ip_address(world),
-        Play::ThreeAfterDeaths => shrink_right_after_deaths(balanced(world)?, (5, 3)),
-        Play::OneAfterDeath => shrink_right_after_deaths(balanced(world)?, (3, 1)),
-        Play::OneAfterWipe => shrink_right_after_a_wipe(balanced(world)?),
-        Play::BlankSeed => move_after_the_seed_left(balanced(world)?, true),
-        Play::LeftSeed => move_after_the_seed_left(balanced(world)?, false),
-        Play::DeposedAssigner => assign_an_id_when_deposed(balanced(world)?),
-        Play::ReplacedReturnsFirst => return_before_the_replacement_connects(world),
-        Play::LongReplay => replay_a_log_of_jobs(world),
+pub(super) fn run_planning(world: &mut World, scenario: Scenario) -> Result<(), String> {
+    match scenario {
+        Scenario::LateAssignment => delay_an_assignment(world),
+        Scenario::UnknownMember => meet_an_unknown_member(world),
+        Scenario::TargetLeaves => let_a_target_leave(world),
+        Scenario::SharedProcesses => await_balance(world),
+        Scenario::LateRemoval => delay_a_removal(balanced(world)?),
+        Scenario::Outage => lose_two_nodes(balanced(world)?),
+        Scenario::NewPlanner => lose_the_planner(balanced(world)?),
+        Scenario::DeadSurplus => shrink_with_a_dead_node(balanced(world)?),
+        Scenario::LeavingPlanner => let_the_planner_leave(balanced(world)?),
+        Scenario::TargetStops => stop_a_target(balanced(world)?),
+        Scenario::OutdatedGoal => outdate_a_goal(balanced(world)?),
+        Scenario::WipedJoiner => wipe_a_joiner(balanced(world)?),
+        Scenario::WokenLeader => unmount_under_a_paused_leader(world),
+        Scenario::TakenPlace => take_the_address_of_a_down_node(world),
+        Scenario::DisplacedReturns => return_while_displaced(world),
+        Scenario::WipedAtIpAddress => wipe_a_joiner_at_an_ip_address(world),
+        Scenario::ThreeAfterDeaths => shrink_right_after_deaths(balanced(world)?, (5, 3)),
+        Scenario::OneAfterDeath => shrink_right_after_deaths(balanced(world)?, (3, 1)),
+        Scenario::OneAfterWipe => shrink_right_after_a_wipe(balanced(world)?),
+        Scenario::BlankSeed => move_after_the_seed_left(balanced(world)?, true),
+        Scenario::LeftSeed => move_after_the_seed_left(balanced(world)?, false),
+        Scenario::DeposedAssigner => assign_an_id_when_deposed(balanced(world)?),
+        Scenario::ReplacedReturnsFirst => return_before_the_replacement_connects(world),
+        Scenario::LongReplay => replay_a_log_of_jobs(world),
     }?;
     world.cluster.set_cut([]);
-    (0..world.cluster.machines.len()).for_each(|at| world.cluster.switch_on(at));
+    (0..world.cluster.machines.len()).for_each(|at| world.cluster.power_on(at));
     Ok(())
 }
 
@@ -84,12 +84,12 @@ fn delay_an_assignment(world: &mut World) -> Result<(), String> {
 
 /// A node returns and reaches only a node that has joined meanwhile.
 fn meet_an_unknown_member(world: &mut World) -> Result<(), String> {
-    await_step(world, "the cluster is founded", |it| it.members_of(2).is_some() && it.is_unhurt())?;
+    await_step(world, "the cluster is founded", |it| it.members_of(2).is_some() && it.is_intact())?;
     world.run_for(SECOND)?;
-    world.cluster.power_goes(2);
+    world.cluster.power_off(2);
     join_one(world)?;
     world.cluster.set_cut([(0, 2), (1, 2), (2, 0), (2, 1)]);
-    world.cluster.switch_on(2);
+    world.cluster.power_on(2);
     let knows_all = |it: &mut Cluster| it.members_of(2).is_some_and(|it| it.nodes.len() == 4);
     await_step(world, "the returned node knows the new one", knows_all)?;
     world.cluster.set_cut([]);
@@ -100,7 +100,7 @@ fn meet_an_unknown_member(world: &mut World) -> Result<(), String> {
 fn delay_a_removal(world: &mut World) -> Result<(), String> {
     resize(world, 5)?;
     // A request that gets no reply would end the link that holds the message.
-    world.clients.basic.stop_improvising();
+    world.clients.basic.stop_random_commands();
     world.run_for(SECOND)?;
     let (shard, planner) = (ShardId(1), await_leader(world, META)?);
     let (leader, all) = (await_leader(world, shard)?, 0..world.cluster.machines.len());
@@ -136,8 +136,8 @@ fn lose_two_nodes(world: &mut World) -> Result<(), String> {
     operate(world, &Request::Set(Setting::ReplaceAfter(3_000)))?;
     world.run_for(SECOND)?;
     let first = world.cluster.random.position(4);
-    world.cluster.power_goes(first);
-    world.cluster.power_goes(first + 1);
+    world.cluster.power_off(first);
+    world.cluster.power_off(first + 1);
     watch(world, SURVEYED_AFTER + 3 * SECOND, replaces_a_node, "an outage starts copies")
 }
 
@@ -148,7 +148,7 @@ fn lose_the_planner(world: &mut World) -> Result<(), String> {
     world.run_for(PATIENCE)?;
     let planner = await_leader(world, META)?;
     let dead = world.cluster.id_of(planner);
-    world.cluster.power_goes(planner);
+    world.cluster.power_off(planner);
     watch(world, SURVEYED_AFTER, replaces_a_node, "a node is replaced before its time")?;
     await_step(world, "the dead node is replaced", |it| !it.has_data(dead))
 }
@@ -158,7 +158,7 @@ fn shrink_with_a_dead_node(world: &mut World) -> Result<(), String> {
     resize(world, 5)?;
     let at = world.cluster.random.position(world.cluster.machines.len());
     let dead = world.cluster.id_of(at);
-    world.cluster.power_goes(at);
+    world.cluster.power_off(at);
     world.run_for(SURVEYED_AFTER)?;
     resize(world, 3)?;
     forbid(world, world.cluster.has_data(dead), "a dead voter is kept, and a live one dropped")
@@ -225,18 +225,18 @@ fn outdate_a_goal(world: &mut World) -> Result<(), String> {
 fn wipe_a_joiner(world: &mut World) -> Result<(), String> {
     let at = world.cluster.machines.len() - 1;
     wipe(world, at)?;
-    await_step(world, "the wiped node is a member again", Cluster::is_unhurt)
+    await_step(world, "the wiped node is a member again", Cluster::is_intact)
 }
 
 /// A new voter, unknown to the planner, is told to stop while another voter is down.
 fn stop_a_target(world: &mut World) -> Result<(), String> {
     let Some((shard, target)) = move_unreported(world)? else { return Ok(()) };
-    let (at, leader) = (world.cluster.places.machines[&target], await_leader(world, shard)?);
+    let (at, leader) = (world.cluster.hosts.machines[&target], await_leader(world, shard)?);
     let voters = world
         .cluster
         .voters_at_leader(shard)
         .into_iter()
-        .map(|it| world.cluster.places.machines[&it]);
+        .map(|it| world.cluster.hosts.machines[&it]);
     let Some(third) = voters.into_iter().find(|it| ![at, leader].contains(it)) else {
         return Ok(());
     };
@@ -245,7 +245,7 @@ fn stop_a_target(world: &mut World) -> Result<(), String> {
     world.run_for(20 * MILLI)?;
     let now = world.cluster.machines[at].clocks.read(world.now());
     world.cluster.machines[at].process.iter_mut().for_each(|it| it.node.begin_stop(now));
-    world.cluster.stir(at);
+    world.cluster.schedule_turn(at);
     world.run_for(20 * MILLI)?;
     let may_stop = world.cluster.node_at(at).is_some_and(|it| it.stop_blocker().is_none());
     world.cluster.process_ends(at, Loss::Nothing);

@@ -10,8 +10,8 @@ use crate::world::World;
 
 /// Starts a spare machine, and waits until its node is a member.
 pub(super) fn join_one(world: &mut World) -> Result<usize, String> {
-    let at = world.cluster.places.spare.pop_first().expect("the family has joiners");
-    world.cluster.switch_on(at);
+    let at = world.cluster.hosts.spare.pop_first().expect("the family has joiners");
+    world.cluster.power_on(at);
     await_step(world, "the new node is a member", |it| it.has_replica(at, META))?;
     Ok(at)
 }
@@ -43,9 +43,9 @@ pub(super) fn resize(world: &mut World, count: u8) -> Result<(), String> {
 }
 
 pub(super) fn wipe(world: &mut World, at: usize) -> Result<(), String> {
-    let mut random = world.cluster.random.apart();
+    let mut random = world.cluster.random.fork();
     await_step(world, "a disk can be wiped", |it| {
-        damage::spoil_disk(it, Fault::WipedDisk, at, &mut random)
+        damage::damage_disk(it, Fault::WipedDisk, at, &mut random)
     })?;
     world.cluster.machines[at].crashes_after = None;
     Ok(())

@@ -8,7 +8,7 @@ use flotilla_shard::ShardId;
 use flotilla_storage::{Disk as _, MemoryDisk, examine};
 
 use super::heal;
-use super::{Change, Healing, SECTOR, Sector, data_set, spoil_sector, try_all};
+use super::{Change, Healing, SECTOR, Sector, damage_sector, data_set, try_all};
 use crate::phases;
 use crate::random::Random;
 use crate::world::World;
@@ -66,7 +66,7 @@ pub fn try_scattered(seed: u64, word: u64) -> Result<Scattered, String> {
         let mut world = data_set(seed)?;
         let seen = scatter(&mut world, &mut Random::new(word))?;
         heal(&mut world, &mut Healing::default())?;
-        phases::judge(&world)?;
+        phases::check_histories(&world)?;
         Ok(seen)
     })
     .map_err(|error| format!("seed {seed}, places of {word}: {error}"))
@@ -79,7 +79,7 @@ fn scatter(world: &mut World, random: &mut Random) -> Result<Scattered, String> 
         lacks.push(Lacks::of(&mut machine.disk).ok_or("a log is damaged at the outset")?);
     }
     for at in (0..machines).cycle().take(machines * PLACES) {
-        spoil_one_more(world, at, &mut lacks, random)?;
+        damage_one_more(world, at, &mut lacks, random)?;
     }
     let damaged: BTreeSet<_> = lacks.iter().flat_map(|lacks| &lacks.damaged).collect();
     let whole_once =
@@ -92,7 +92,7 @@ fn scatter(world: &mut World, random: &mut Random) -> Result<Scattered, String> 
 }
 
 /// Spoils another record at `at` that is whole elsewhere, if one is found.
-fn spoil_one_more(
+fn damage_one_more(
     world: &mut World,
     at: usize,
     lacks: &mut [Lacks],
@@ -105,7 +105,7 @@ fn spoil_one_more(
         let size = world.cluster.machines[at].disk.size(&file).expect("it was listed");
         let sector = Sector { machine: at, file, number: random.below(size / SECTOR) };
         let before = world.cluster.machines[at].disk.clone();
-        spoil_sector(world, &sector, Change::Noise(random.word()))?;
+        damage_sector(world, &sector, Change::Noise(random.word()))?;
         let now = Lacks::of(&mut world.cluster.machines[at].disk);
         let grown = now.filter(|now| now.damaged.len() > lacks[at].damaged.len());
         let former = grown.map(|now| std::mem::replace(&mut lacks[at], now));

@@ -88,8 +88,8 @@ impl Commands {
         }
         let consumer = random.pick(&[b"c", b"d"]).as_slice();
         let take = [&b"XREADGROUP"[..], b"GROUP", b"g", consumer, b"COUNT", b"1", b"STREAMS", key];
-        let tell: [&[u8]; 5] = [b">", NEXT, b"XINFO", b"GROUPS", key];
-        let words = [&take[..], &tell].concat();
+        let trace_line: [&[u8]; 5] = [b">", NEXT, b"XINFO", b"GROUPS", key];
+        let words = [&take[..], &trace_line].concat();
         let command = Command::new(&words, &offset, Call::Incr, Shape::Taken);
         Command { transaction: joined, ..command }
     }

@@ -3,7 +3,7 @@
 use flotilla_storage::{Disk as _, MemoryDisk};
 
 use super::World;
-use crate::clock::{Micros, SECOND};
+use crate::clock::SECOND;
 use crate::config::Config;
 use crate::families::family_with;
 use crate::features::Features;
@@ -22,17 +22,17 @@ fn well() -> World {
 
 /// Takes a node down, lets its disk suffer, starts it again; it must come back whole.
 fn suffer(world: &mut World, at: usize, suffering: impl FnOnce(&mut MemoryDisk)) {
-    world.cluster.power_goes(at);
+    world.cluster.power_off(at);
     suffering(&mut world.cluster.machines[at].disk);
-    world.cluster.machines[at].ever_spoiled = true;
+    world.cluster.machines[at].ever_damaged = true;
     world.cluster.checkers.trust_disk(at);
-    world.cluster.switch_on(at);
+    world.cluster.power_on(at);
     world.run_until(6 * SECOND).expect("it comes back by itself");
-    see_whole(world, at);
+    await_whole(world, at);
 }
 
 /// A node has all that it should have. A frame that carries old entries may be due at any moment.
-fn see_whole(world: &mut World, at: usize) {
+fn await_whole(world: &mut World, at: usize) {
     let until = world.now() + SECOND;
     while !world.cluster.is_whole(at) && world.now() < until {
         let next = world.now() + SECOND / 100;
@@ -53,23 +53,23 @@ fn a_wiped_disk_comes_back_as_another_one() {
 fn disks_that_were_only_away_are_needed_and_taken_back() {
     let mut world = well();
     let away = [1, 2].map(|at| {
-        world.cluster.power_goes(at);
+        world.cluster.power_off(at);
         std::mem::replace(&mut world.cluster.machines[at].disk, MemoryDisk::new())
     });
     let start = |world: &mut World, at: usize| {
-        world.cluster.machines[at].ever_spoiled = true;
+        world.cluster.machines[at].ever_damaged = true;
         world.cluster.checkers.trust_disk(at);
-        world.cluster.switch_on(at);
+        world.cluster.power_on(at);
     };
     (1..3).for_each(|at| start(&mut world, at));
     world.run_until(5 * SECOND).expect("they wait");
     for (at, disk) in (1..3).zip(away) {
-        world.cluster.power_goes(at);
+        world.cluster.power_off(at);
         world.cluster.machines[at].disk = disk;
         start(&mut world, at);
     }
     world.run_until(9 * SECOND).expect("they come back by themselves");
-    (0..3).for_each(|at| see_whole(&mut world, at));
+    (0..3).for_each(|at| await_whole(&mut world, at));
     assert_eq!(world.counters().disks_renewed, 0);
 }
 
@@ -99,7 +99,7 @@ fn rot_all_over_the_log_is_survived() {
 #[test]
 fn a_cluster_goes_on_without_a_minority() {
     let mut world = well();
-    world.cluster.power_goes(0);
+    world.cluster.power_off(0);
     let before = world.counters().completed;
     world.run_until(6 * SECOND).expect("two of three go on");
     assert!(world.counters().completed > before + 50);

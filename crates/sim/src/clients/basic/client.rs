@@ -26,9 +26,9 @@ pub(crate) struct Client {
     pub(crate) half_closed: bool,
     /// Requests without a reply, oldest first.
     pub(crate) waiting: VecDeque<Pending>,
-    /// What it is to ask; when that is done it makes up more if [`Client::improvises`].
+    /// What it is to ask; when that is done it makes up more if [`Client::sends_random`].
     pub(crate) script: VecDeque<Ask>,
-    pub(crate) improvises: bool,
+    pub(crate) sends_random: bool,
     /// Whether any error is a failure of the run.
     pub(crate) strict: bool,
     /// What it read last of each key, for a mutant.
@@ -66,7 +66,7 @@ impl Client {
             half_closed: false,
             waiting: VecDeque::new(),
             script: VecDeque::new(),
-            improvises: true,
+            sends_random: true,
             strict: false,
             seen: BTreeMap::new(),
         }
@@ -75,11 +75,11 @@ impl Client {
     /// A client that asks a machine what its script says, and nothing else; any error is a failure
     /// of the run.
     pub(crate) fn auditor(home: usize) -> Self {
-        Self { improvises: false, strict: true, ..Self::new(PortKind::Plain, home) }
+        Self { sends_random: false, strict: true, ..Self::new(PortKind::Plain, home) }
     }
 
     /// Whether there is nothing that it waits for or is to ask.
     pub(crate) fn is_done(&self) -> bool {
-        self.waiting.is_empty() && self.script.is_empty() && !self.improvises
+        self.waiting.is_empty() && self.script.is_empty() && !self.sends_random
     }
 }

@@ -38,7 +38,7 @@ impl BasicClients {
                 }
                 Ok(Some((reply, length))) => {
                     read += length;
-                    let reply = self.spoiled_reply(cluster, at, reply);
+                    let reply = self.apply_reply_mutant(cluster, at, reply);
                     self.on_reply(cluster, at, &reply);
                 }
                 Err(error) => {
@@ -49,7 +49,7 @@ impl BasicClients {
     }
 
     /// What some mutants make of a reply.
-    fn spoiled_reply(&mut self, cluster: &mut Cluster, at: usize, mut reply: Value) -> Value {
+    fn apply_reply_mutant(&mut self, cluster: &mut Cluster, at: usize, mut reply: Value) -> Value {
         let waiting = &mut self.all[at].waiting;
         match cluster.config.mutant {
             Some(Mutant::SwapsReplies) if waiting.len() > 1 && cluster.random.chance(5) => {
@@ -73,7 +73,7 @@ impl BasicClients {
     }
 
     fn on_reply(&mut self, cluster: &mut Cluster, at: usize, reply: &Value) {
-        cluster.tell(|| format!("client {at} reads {reply:?}"));
+        cluster.trace_line(|| format!("client {at} reads {reply:?}"));
         if let Some(pending) = self.all[at].waiting.front_mut()
             && pending.before > 0
         {

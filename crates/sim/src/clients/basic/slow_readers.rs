@@ -9,13 +9,13 @@ use crate::random::Random;
 use crate::workload::Command;
 
 /// A client that does not read asks so many times for much at once.
-const GULPS: u64 = 4;
+const LARGE_READS: u64 = 4;
 
 impl BasicClients {
     /// A client asks for much and reads nothing for a while.
     pub(crate) fn slow_reader(&self, cluster: &mut Cluster, random: &mut Random) -> bool {
         let able = |client: &Client| {
-            let free = client.improvises && !client.half_closed && client.waiting.is_empty();
+            let free = client.sends_random && !client.half_closed && client.waiting.is_empty();
             matches!(client.link, Link::Up(_)) && free
         };
         let able: Vec<usize> = (0..self.all.len()).filter(|&at| able(&self.all[at])).collect();
@@ -25,16 +25,19 @@ impl BasicClients {
         let at = *random.pick(&able);
         let Link::Up(id) = self.all[at].link else { return false };
         cluster.network.pause(id, 0, true);
-        let lasts = cluster.lasting_by(random);
-        for gulp in 0..GULPS {
-            cluster.after(1 + lasts * gulp / GULPS, ClientEvent::Gulp { client: at, id });
+        let lasts = cluster.fault_duration_from(random);
+        for large_read in 0..LARGE_READS {
+            cluster.after(
+                1 + lasts * large_read / LARGE_READS,
+                ClientEvent::LargeRead { client: at, id },
+            );
         }
         cluster.after(lasts, ClientEvent::ReadsAgain { id });
         true
     }
 
     /// A client that does not read asks for more.
-    pub(crate) fn gulp(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
+    pub(crate) fn large_read(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         if self.all[at].link != Link::Up(id) || self.all[at].half_closed {
             return;
         }

@@ -243,7 +243,7 @@ impl<'a> Judge<'a> {
             return Ok(());
         };
         let grows = step.spec.has_flag("denyoom") && reply.as_error().is_none();
-        let is_full = !self.cluster.config.changes_places()
+        let is_full = !self.cluster.config.changes_membership()
             && self.cluster.lacks_memory_since(self.machine, self.pending.sent);
         if grows && is_full { Err("data grows above the memory limit".to_owned()) } else { Ok(()) }
     }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::{
-    Asked, CHANNELS, CREW, FEEDS, MOVED, QUEUES, RANKED, Request, Role, Worker, Workers,
+    Asked, CHANNELS, FEEDS, MOVED, QUEUES, RANKED, ROLES, Request, Role, Worker, Workers,
     create_groups, publication, request,
 };
 use crate::check::channels::message;
@@ -20,7 +20,7 @@ pub(crate) struct LastMessage {
 
 impl Workers {
     /// The number of workers that a run starts with, if it has any.
-    pub(crate) const COUNT: usize = CREW.len();
+    pub(crate) const COUNT: usize = ROLES.len();
 
     /// Stops the producers and publishers.
     pub(crate) fn stop_producing(&mut self) {
@@ -141,13 +141,13 @@ impl Workers {
     }
 
     /// Whether every worker that still wants a job is blocked without a timeout.
-    pub(crate) fn has_only_sleepers(&self) -> bool {
+    pub(crate) fn are_all_blocked_forever(&self) -> bool {
         let busy = self.all.iter().filter(|worker| worker.role.waits_for_jobs() && !worker.done);
-        busy.count() == self.sleepers().count()
+        busy.count() == self.blocked_forever().count()
     }
 
     /// Queues for which a worker waits for ever.
-    pub(crate) fn sleepers(&self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn blocked_forever(&self) -> impl Iterator<Item = &'static str> {
         self.all.iter().filter(|worker| !worker.done).filter_map(|worker| {
             match (worker.link, &worker.asked) {
                 (Link::Up(_), Some((_, Asked::Take { from, forever: true, .. }))) => Some(*from),
