@@ -1,5 +1,5 @@
-//! A story as a message sequence chart: one page of HTML that needs nothing else. Its symbols are
-//! explained on the page, and in `docs/internals/sim.md`.
+//! Draws a trace as a message sequence chart on one self-contained HTML page. The page and
+//! `docs/internals/sim.md` explain the symbols.
 
 use std::fmt::Write as _;
 
@@ -7,11 +7,11 @@ use crate::replay::{Replay, TraceLine};
 
 /// Width of a lifeline's column, pixels.
 const COLUMN: usize = 190;
-/// Left of the first lifeline stand the times.
+/// Width of the column of times, pixels.
 const LEFT: usize = 110;
 /// Height of a row, pixels.
 const ROW: usize = 18;
-/// More rows than this are cut off, with a word about it.
+/// A chart is cut off after this many rows, with a note.
 const ROWS_MAX: usize = 6_000;
 
 const STYLE: &str = "\
@@ -34,8 +34,8 @@ lifeline are what a node does or comes to be: ▲ it is up, ▼ it is gone, ★ 
 after a change. <span style=\"color:#b00020\">✖ red words</span> are faults, ✔ repairs.</p>";
 
 impl Replay {
-    /// The chart of what happened from one moment to another, in seconds. Heartbeats and their
-    /// answers are left out unless `all` is wanted.
+    /// Draws the events between two times, in seconds. Heartbeats and their replies are omitted
+    /// unless `all` is set.
     pub fn chart(&self, from: f64, until: f64, all: bool) -> String {
         let within =
             |told: &&TraceLine| told.at.parse::<f64>().is_ok_and(|at| (from..=until).contains(&at));
@@ -84,7 +84,7 @@ impl Replay {
     }
 }
 
-/// Whether a line is of the kind that there is most of and that says least.
+/// Whether a line is routine traffic, such as a heartbeat.
 fn is_idle(what: &str) -> bool {
     let Some(message) = what.strip_prefix("message node-") else {
         return what.contains("on disk, all to");

@@ -10,11 +10,11 @@ pub type Micros = u64;
 pub(crate) const MILLI: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000_000;
 
-/// What a right wall clock shows at virtual time 0, milliseconds since 1970.
+/// The time that a correct wall clock shows at simulated time 0, milliseconds since 1970.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 const MILLION: u64 = 1_000_000;
 
-/// What a right wall clock shows at a moment, milliseconds since 1970.
+/// The time that a correct wall clock shows at `at`, milliseconds since 1970.
 pub(crate) const fn right_ms(at: Micros) -> u64 {
     EPOCH_MS + at / 1_000
 }
@@ -24,37 +24,37 @@ pub(crate) const fn right_ms(at: Micros) -> u64 {
 pub(crate) struct Clocks {
     /// Parts per million by which the monotonic clock is too fast.
     drift_ppm: i64,
-    /// By how much the wall clock is ahead, milliseconds.
+    /// The wall clock's offset, milliseconds.
     wall_offset_ms: i64,
-    /// By how much it has ever been ahead: what others heard of it then, they may still go by.
+    /// The largest offset so far. Other nodes may still use a reading from that time.
     most_ahead_ms: i64,
-    /// When the wall clock stopped, if it stands still.
+    /// The time at which the wall clock froze, if it is frozen.
     pub(crate) frozen_at: Option<Micros>,
-    /// By how much more it is ahead, milliseconds, and until when.
+    /// A temporary extra offset in milliseconds, and the time at which it ends.
     astray: (i64, Micros),
 }
 
 impl Clocks {
-    /// Clocks with these errors.
+    /// Creates clocks with these errors.
     pub(crate) fn new(drift_ppm: i64, wall_offset_ms: i64) -> Self {
         let (most_ahead_ms, astray) = (wall_offset_ms, (0, 0));
         Self { drift_ppm, wall_offset_ms, most_ahead_ms, frozen_at: None, astray }
     }
 
-    /// The wall clock is set: it is ahead by so much from now on.
+    /// Sets the wall clock's offset.
     pub(crate) fn set_wall(&mut self, ahead_ms: i64) {
         self.wall_offset_ms = ahead_ms;
         self.astray = (0, 0);
         self.most_ahead_ms = self.most_ahead_ms.max(ahead_ms);
     }
 
-    /// The wall clock goes ahead by so much, and back by as much at that moment.
+    /// Adds an offset to the wall clock until the given time.
     pub(crate) fn lead_astray(&mut self, by_ms: i64, until: Micros) {
         self.astray = (by_ms, until);
         self.most_ahead_ms = self.most_ahead_ms.max(self.wall_offset_ms + by_ms);
     }
 
-    /// What the machine reads at a moment.
+    /// Reads both clocks.
     pub(crate) fn read(&self, at: Micros) -> Now {
         let shown = self.frozen_at.map_or(at, |frozen| frozen.min(at));
         let (by_ms, until) = self.astray;
@@ -63,12 +63,12 @@ impl Clocks {
         Now { time: Time(self.local(at)), wall_ms: wall_ms as u64 }
     }
 
-    /// What this wall clock can show at a moment, as others reckon it from what they ever heard of
-    /// it, milliseconds: they go on from there by clocks that are too fast by `drift_ppm` at most.
+    /// The latest time that other nodes can estimate for this wall clock, milliseconds. They
+    /// extrapolate earlier readings with clocks that are at most `drift_ppm` too fast.
     pub(crate) fn furthest_ms(&self, at: Micros, drift_ppm: u64) -> u64 {
         let ahead = (EPOCH_MS + at / 1_000).saturating_add_signed(self.most_ahead_ms);
         let drifted = scaled(at, drift_ppm, MILLION) / 1_000;
-        // Each of two readings of a clock leaves out a part of a millisecond.
+        // Each of two readings is rounded down to a millisecond.
         ahead + drifted + 2
     }
 
@@ -85,7 +85,7 @@ impl Clocks {
         scaled(at, self.rate(), MILLION)
     }
 
-    /// What the monotonic clock counts while a million microseconds pass.
+    /// The monotonic clock's ticks per million microseconds.
     fn rate(&self) -> u64 {
         MILLION.strict_add_signed(self.drift_ppm)
     }

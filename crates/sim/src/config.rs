@@ -1,4 +1,4 @@
-//! What a run is made of: the cluster, its limits, its clients and what goes wrong.
+//! The configuration of a run: the cluster, its limits, its clients and its faults.
 
 use flotilla_shard::Layout;
 
@@ -9,10 +9,10 @@ use crate::features::{Feature, Features};
 use crate::layout::META_VOTERS;
 use crate::scenario::Scenario;
 
-/// Everything a run is a function of, besides its seed.
+/// A run is a function of its seed and this configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The name of the family of scenarios.
+    /// The name of the family.
     pub family: &'static str,
     /// The features that were added to the family.
     pub features: Features,
@@ -20,52 +20,52 @@ pub struct Config {
     pub layout: Layout,
     /// Limits and times of the nodes.
     pub node: flotilla_node::Options,
-    /// How the logs use their disks.
+    /// The options of the logs.
     pub storage: flotilla_storage::Options,
-    /// A node is told that its log takes one byte on disk for so many: a frame takes whole blocks,
-    /// and those of a run hold little.
+    /// The divisor of the log size that a node is told: a frame takes whole blocks, and simulated
+    /// frames hold little.
     pub padding: u64,
-    /// How frames of the log are written.
+    /// The driver that writes log frames.
     pub driver: Driver,
-    /// A byte usually takes so long between two nodes, microseconds.
+    /// The usual latency between two nodes, microseconds.
     pub latency: Micros,
-    /// A durable write usually takes so long, microseconds.
+    /// The usual latency of a durable write, microseconds.
     pub disk_latency: Micros,
-    /// A node takes its turn so long at most after something has come, microseconds: a lane may be
-    /// busy with other shards, and finds several things at once then.
+    /// The maximum time from an input to the node's turn, microseconds. A busy event loop finds
+    /// several inputs at once.
     pub turn_delay: Micros,
-    /// The most by which a wall clock is wrong, milliseconds.
+    /// The maximum error of a wall clock, milliseconds.
     pub skew_ms: u64,
-    /// The most by which a monotonic clock is too fast or too slow, parts per million.
+    /// The maximum drift of a monotonic clock, parts per million.
     pub drift_ppm: u64,
-    /// Out of 100 sends so many arrive in several pieces.
+    /// The share of sends that arrive in several pieces, percent.
     pub split_percent: u64,
-    /// The last machine is switched on so much later than the others, microseconds.
+    /// The extra delay of the last machine's first boot, microseconds.
     pub last_boot_delay: Micros,
-    /// Out of 100 machines so many begin with a program that does not know the latest feature
-    /// level.
+    /// The share of machines that start with a program of an earlier feature level, percent.
     pub old_percent: u64,
-    /// This many further machines may join; with any, all machines are started by seeds.
+    /// The number of further machines that may join. If there are any, all machines start as
+    /// `serve` does, from a list of seeds.
     pub joiners: usize,
-    /// The story that is played around the planner, if any.
+    /// The scenario of the family `planning`, if the run has one.
     pub scenario: Option<Scenario>,
     /// The numbers of replicas that an operator may set.
     pub replica_counts: &'static [u8],
     /// The clients.
     pub workload: Workload,
-    /// What goes wrong, by time.
+    /// The faults, ordered by time.
     pub plan: Vec<Planned>,
-    /// The machine that all of that is about, if there is one: the others have to go on.
+    /// The machine that all faults hit, if there is one. The other machines must make progress.
     pub victim: Option<usize>,
-    /// How long what goes wrong lasts at most, microseconds.
+    /// The maximum duration of a fault, microseconds.
     pub fault_duration_max: Micros,
-    /// When everything is repaired, since the beginning of the run.
+    /// The length of the phase of faults, microseconds.
     pub faults_until: Micros,
-    /// What comes before that.
+    /// The way in which the faults are repaired.
     pub ending: Ending,
-    /// Whether clients ask for nothing new from then on.
+    /// Whether clients stop sending random commands at the repair.
     pub quiet_ending: bool,
-    /// What is made wrong on purpose.
+    /// A deliberate bug that the checkers must catch.
     pub mutant: Option<Mutant>,
 }
 
@@ -105,15 +105,14 @@ impl Config {
         self.old_percent == 0 && self.drift_ppm < 90_000 && (has_same_voters || self.is_orderly())
     }
 
-    /// The most by which a wall clock is ever wrong, milliseconds: one that stands still falls
-    /// behind.
+    /// The maximum error of a wall clock, milliseconds, including the lag of a frozen clock.
     pub(crate) fn wall_error_ms(&self) -> u64 {
         let freezes = self.plan.iter().any(|planned| planned.fault == Fault::FrozenClock);
         self.skew_ms + if freezes { self.fault_duration_max / 1_000 + 1 } else { 0 }
     }
 }
 
-/// How frames of the log get to the disk.
+/// The way in which log frames are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Driver {
     /// The node's own thread writes, and does nothing else meanwhile.
@@ -125,10 +124,10 @@ pub enum Driver {
 }
 
 impl Driver {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 3] = [Self::Inline, Self::Threaded, Self::Asynchronous];
 
-    /// Its name in scripts.
+    /// The driver's name in scripts.
     pub fn name(self) -> &'static str {
         match self {
             Self::Inline => "inline",
@@ -138,99 +137,97 @@ impl Driver {
     }
 }
 
-/// What happens when the time of faults is over.
+/// The way in which the phase of faults ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// Everything is repaired.
     Whole,
-    /// First a quorum of every shard is repaired, and the rest is gone for ever: every shard must
-    /// make progress. Then the rest comes back all the same. The word says who and how.
+    /// First only a quorum of every shard is repaired, and every shard must make progress. Then the
+    /// rest is repaired too. The number seeds the choice of the quorum.
     Quorum(u64),
 }
 
-/// What clients do.
+/// The clients of a run and their commands.
 #[derive(Clone, Debug)]
 pub struct Workload {
     /// Clients of plain ports.
     pub plain_clients: usize,
     /// Clients of cluster ports.
     pub cluster_clients: usize,
-    /// The most requests sent before an answer is awaited.
+    /// The maximum depth of a pipeline.
     pub pipeline_max: u64,
-    /// A client usually rests so long between its requests, microseconds.
+    /// A client's usual pause between requests, microseconds.
     pub rest: Micros,
-    /// A session usually rests so long between its pipelines, microseconds.
+    /// A session's usual pause between pipelines, microseconds.
     pub session_rest: Micros,
-    /// Whether clients rest until the same moment, rather than each for itself: so their requests
-    /// meet.
+    /// Whether all clients pause until the same moment, so that their requests contend.
     pub together: bool,
-    /// While fewer operations per second than this were answered since the beginning, clients rest
-    /// less: what a fault has cost is caught up with.
+    /// The target rate, operations per second. Clients shorten their pauses while the run is below
+    /// this rate.
     pub pace: u64,
-    /// Out of 100 commands so many are about keys with a time to live.
+    /// The share of commands on keys with a time to live, percent.
     pub expiring_percent: u64,
-    /// The longest of those times, milliseconds.
+    /// The longest time to live, milliseconds.
     pub lives_max_ms: u64,
     /// Keys of each kind that are in use at a time.
     pub keys: usize,
-    /// Out of 100 commands so many are about collections.
+    /// The share of commands on collections, percent.
     pub collections_percent: u64,
-    /// Out of 100 commands so many are about streams and their groups.
+    /// The share of commands on streams and consumer groups, percent.
     pub streams_percent: u64,
-    /// Out of 100 commands so many are transactions that append to lists and read lists.
+    /// The share of transactions that append to and read lists, percent.
     pub appends_percent: u64,
-    /// Out of 100 commands so many more are about keys that are written together.
+    /// The extra share of commands on keys that are written together, percent.
     pub groups_percent: u64,
-    /// Out of 100 commands so many are those of a script.
+    /// The share of commands that run in a script, percent.
     pub scripts_percent: u64,
-    /// Out of 100 commands so many are reads.
+    /// The share of reads, percent.
     pub read_percent: u64,
     /// Bytes added to some values, so that logs and snapshots grow.
     pub filler: usize,
     /// Keys that are written at the beginning and never again.
     pub ballast: u64,
-    /// Out of 1000 batches of requests, so many are not waited for.
+    /// The share of pipelines whose client disconnects before the replies, per mille.
     pub impatient_permille: u64,
-    /// Out of 100 batches of requests, so many are followed by another one on the same connection
-    /// before they are answered.
+    /// The share of pipelines that are followed by another one before the replies, percent.
     pub eager_percent: u64,
     /// Whether there are clients of queues and channels too.
     pub has_workers: bool,
 }
 
-/// A known mistake, made by the world around the nodes, which the checkers must notice.
+/// A deliberate bug in the simulated drivers or clients, which the checkers must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// A write is reported durable before it is on the disk.
     ReportsBeforeSync,
     /// A sync does nothing.
     LyingSync,
-    /// A node comes up without the entries of its log, but with its votes and its name.
+    /// A node boots without its log entries, but with its votes and its identity.
     ForgetsLog,
-    /// A node comes up without its last votes.
+    /// A node boots without its last votes.
     ForgetsVotes,
-    /// A node comes up without the last entry of its log.
+    /// A node boots without its last log entry.
     ForgetsLastEntry,
-    /// What was not answered is sent once more, as if it were new.
+    /// An unanswered request is sent again, as if it were new.
     RepeatsRequests,
-    /// A read is answered with what was read before.
+    /// A read returns the result of an earlier read.
     StaleReads,
-    /// What a client wrote is answered although it was not sent.
+    /// A write is acknowledged although it was not sent.
     LosesWrites,
     /// Two answers to one client are swapped.
     SwapsReplies,
-    /// A key with a time to live is answered with its value long after.
+    /// An expired key is still read with its value.
     UndeadKeys,
-    /// A key with a time to live gets half of it.
+    /// A key gets half of its time to live.
     HastyExpiry,
-    /// All wall clocks are far ahead of what they may be in this run.
+    /// All wall clocks are far ahead of the run's bound.
     HastyClocks,
-    /// Of a write to several keys of one slot, a read sees only a part.
+    /// A read sees only a part of a write to several keys of one slot.
     TornWrites,
 }
 
 impl Mutant {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 13] = [
         Self::ReportsBeforeSync,
         Self::LyingSync,

@@ -1,11 +1,11 @@
-//! What a run has seen: evidence that the faults happened and the work was done.
+//! The counters of a run: evidence that faults fired and checks ran.
 
 use crate::fault::Fault;
 use crate::marks::Marks;
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])* $name:ident,)+) => {
-        /// How often each thing happened.
+        /// The counters of one run, or the sum of several.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub struct Counters {
             $($(#[doc = $doc])* pub $name: u64,)+
@@ -22,7 +22,7 @@ macro_rules! counters {
         }
 
         impl Counters {
-            /// Every counter but those of faults and marks with its name, in a fixed order.
+            /// All counters with their names, in a fixed order, except those of faults and marks.
             pub fn named(&self) -> Vec<(&'static str, u64)> {
                 vec![$((stringify!($name), self.$name)),+]
             }
@@ -36,7 +36,7 @@ macro_rules! counters {
                 self.marks.add(&other.marks);
             }
 
-            /// Sets a counter by its name; false if there is none.
+            /// Sets a counter by its name. Returns false if there is no such counter.
             pub fn set(&mut self, name: &str, value: u64) -> bool {
                 match name {
                     $(stringify!($name) => self.$name = value,)+
@@ -51,19 +51,19 @@ macro_rules! counters {
 counters! {
     /// Turns of nodes.
     turns,
-    /// Things that happened.
+    /// Events handled.
     events,
-    /// Virtual microseconds.
+    /// Simulated microseconds.
     micros,
-    /// Virtual microseconds of runs with at least 50 completed operations per second.
+    /// Simulated microseconds of runs with at least 50 completed operations per second.
     busy_micros,
-    /// Boots that came up.
+    /// Successful boots.
     boots,
     /// Machines that lost their power, by any fault.
     power_cuts,
     /// Power cuts of a machine that led a shard.
     leaders_lost,
-    /// Crashes with a frame of the log under way.
+    /// Crashes with a log frame in flight.
     torn_frames,
     /// Crashes within the helper's work on a file.
     torn_files,
@@ -81,9 +81,9 @@ counters! {
     dials_refused,
     /// Frames that were done before an older one.
     frames_overtaken,
-    /// Disks that were refused after they had been spoiled.
+    /// Damaged disks that a node refused.
     disks_refused,
-    /// Runs in which a quorum had to go on without the rest.
+    /// Runs in which a quorum had to make progress without the rest.
     quorums_alone,
     /// Runs with clocks that drift by more than a tenth.
     drifting_runs,
@@ -99,7 +99,7 @@ counters! {
     elections,
     /// Elections in a shard that had had a leader before.
     leader_changes,
-    /// Looks at shards whose leader and a quorum were well, and had to go on as before.
+    /// Steadiness checks of shards whose leader and a quorum were healthy.
     steady_looks,
     /// Snapshots that a node made of its own table.
     snapshots_made,
@@ -107,13 +107,13 @@ counters! {
     snapshots_installed,
     /// Payloads that were damaged and came back from a peer.
     entries_repaired,
-    /// Disks that rotted under a node that ran on.
+    /// Disks that rotted under a running node.
     rot_alive,
     /// Frames and snapshots that a node found damaged while it ran.
     rot_found,
-    /// Times that nothing else was let go wrong, so that peers notice what a disk does not show.
+    /// Times that all other faults were suspended, so that peers could notice a rollback.
     calms,
-    /// Disks that became other disks, since they had forgotten something.
+    /// Disks that got a new identity because they had lost data.
     disks_renewed,
     /// Log segments that were begun.
     segments,
@@ -125,15 +125,15 @@ counters! {
     completed,
     /// Reads among them.
     reads,
-    /// Operations whose outcome nobody knows.
+    /// Operations with an unknown outcome.
     unknown,
-    /// Operations that were refused and so never happened.
+    /// Operations that were refused, and so had no effect.
     refused,
-    /// Answers `UNCERTAIN`.
+    /// `UNCERTAIN` replies.
     uncertain,
-    /// Answers `MOVED`.
+    /// `MOVED` replies.
     moved,
-    /// Clients that did not wait for their answer.
+    /// Clients that disconnected before their reply.
     walked_away,
     /// Keys whose history was checked.
     histories,
@@ -157,9 +157,9 @@ counters! {
     maps_checked,
     /// Jobs that clients took out of queues, or moved.
     jobs_taken,
-    /// Jobs whose whereabouts were checked in the end.
+    /// Jobs that the final audit accounted for.
     jobs_checked,
-    /// Messages that came by channels.
+    /// Pub/sub messages received.
     messages_heard,
     /// Orders of one connection's writes that were checked.
     orders_checked,
@@ -173,7 +173,7 @@ counters! {
     watches_checked,
     /// Acknowledged changes of users, functions and loaded scripts.
     documents_changed,
-    /// Groups of cores alone that were run.
+    /// Runs of consensus groups alone.
     groups,
     /// Entries that they committed.
     group_entries,
@@ -181,25 +181,25 @@ counters! {
     group_reads,
     /// Changes of membership that they made.
     group_changes,
-    /// Leaderships that they handed over.
+    /// Leadership transfers that they completed.
     group_transfers,
-    /// Small worlds of packets that were run.
+    /// Runs of the family `packets`.
     packet_runs,
-    /// Times that the lead moved in them.
+    /// Leader changes in them.
     packet_flips,
-    /// What their clients asked.
+    /// Operations of their clients.
     packet_operations,
-    /// Operations among these whose moment in the log was found.
+    /// Operations among these whose position in the log was found.
     packet_moments,
-    /// Payloads that were lost there and came back.
+    /// Payloads that consensus groups lost and repaired.
     group_repairs,
-    /// States that were lost there.
+    /// States that consensus groups lost.
     group_states_lost,
-    /// Logs of lanes alone that were run.
+    /// Runs of a log alone.
     lanes,
-    /// Their recoveries that were compared with what must be there.
+    /// Their recoveries that were compared with the model.
     lane_recoveries,
-    /// Frames of theirs that went bad.
+    /// Their damaged frames.
     lane_damages,
     /// Payloads that these recoveries named as lost.
     lane_holes,

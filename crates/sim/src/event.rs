@@ -11,17 +11,17 @@ use crate::network::Party;
 /// An entry of the event queue. The first three concern several parts of the world.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A process looks at what has happened.
+    /// A node runs one turn.
     Turn {
         at: usize,
         boot: u64,
     },
-    /// Something may have arrived from that side.
+    /// Bytes from one side of a connection may have arrived.
     Arrive {
         id: u64,
         side: usize,
     },
-    /// The answer to a dial is back.
+    /// The result of a dial reaches the party that dialled.
     Connected {
         party: Party,
         dials: u64,
@@ -35,48 +35,48 @@ pub(crate) enum Event {
 /// An event of the machines and their network.
 #[derive(Debug)]
 pub(crate) enum ClusterEvent {
-    /// A machine is switched on.
+    /// A machine boots.
     PowerOn { at: usize },
     /// A deadline of a node may have come.
     Wake { at: usize, boot: u64, due: Micros },
-    /// A frame may be on the disk.
+    /// The write of a frame completes.
     FrameDone { at: usize, boot: u64, frame: u64 },
     /// The log may have been idle for long enough.
     Seal { at: usize, boot: u64 },
-    /// Frames wait for a file for which there was no room.
+    /// The creation of a segment file on a full disk is retried.
     MakeFiles { at: usize, boot: u64 },
-    /// A job of the helper is done.
+    /// A job of the helper thread completes.
     HelperDone { at: usize, boot: u64 },
     /// A job of the node has run.
     JobDone { at: usize, boot: u64, job: flotilla_node::Job },
     /// A dial reaches its destination.
     Dialed { dial: Dial },
-    /// An operator asks a node for the next feature level, and so many times more.
+    /// An operator asks a node for the next feature level, now and `times` more times.
     RaiseLevel { at: usize, times: u64 },
 }
 
 /// An event of a client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ClientEvent {
-    /// A client may go on.
+    /// A basic client dials or sends.
     Step { client: usize },
-    /// A client that waits for answers asks for more.
+    /// A basic client sends more requests before it has its replies.
     SendMore { client: usize, id: u64 },
-    /// A client may lose its patience.
+    /// A basic client disconnects if this request is still unanswered.
     ClientTimeout { client: usize, dials: u64, sent: Micros },
-    /// A worker may go on.
+    /// A worker dials or sends.
     Work { worker: usize },
-    /// A worker may not want to wait any longer.
+    /// A worker disconnects if this request is still unanswered.
     WorkerTimeout { worker: usize, dials: u64, since: Micros },
-    /// A session may go on.
+    /// A session dials or sends.
     SessionStep { session: usize },
     /// The idle sessions of a machine send at once.
     WakeSessions { at: usize },
     /// A session closes this connection.
     HangUp { session: usize, id: u64 },
-    /// A client that does not read asks for much.
+    /// A client that does not read asks for large replies.
     LargeRead { client: usize, id: u64 },
-    /// A client reads on.
+    /// That client reads again.
     ReadsAgain { id: u64 },
 }
 
@@ -85,35 +85,36 @@ pub(crate) enum ClientEvent {
 pub(crate) enum FaultEvent {
     /// A planned fault.
     Fault { number: usize },
-    /// A partition is over.
+    /// A partition heals.
     Heal { partition: u64 },
-    /// A node that comes and goes does so again.
+    /// A flapping node is cut off or reconnected.
     Flap { at: usize, times: u64, every: Micros },
-    /// What troubles a link is over.
+    /// The faults of a link end.
     LinkRecovers { from: usize, to: usize },
-    /// A machine is as quick as usual.
+    /// A slow machine returns to its usual speed.
     NodeRecovers { at: usize },
     /// A disk has room again.
     SpaceReturns { at: usize },
     /// A node has memory again.
     MemoryReturns { at: usize },
-    /// A wall clock goes on.
+    /// A frozen wall clock resumes.
     ClockResumes { at: usize },
-    /// A disk that lied about its syncs loses what was not synced.
+    /// A disk that has skipped syncs loses the unsynced writes.
     LoseUnsyncedWrites { at: usize },
-    /// A disk loses what only it and a leader's have, once it is at rest; else this is tried again.
+    /// A disk loses writes that only one other disk has. The event repeats until the log is sealed.
     Forget { at: usize, word: u64, tries: u32 },
-    /// Disks that were away are there again.
+    /// The unmounted disks are mounted again.
     Mounted,
-    /// A disk is as quick as usual.
+    /// A slow disk returns to its usual speed.
     DiskRecovers { at: usize },
-    /// A process is told to stop, and ends once it may; at `until` in any case.
+    /// A process is asked to stop. The process ends once it may, and stops waiting for permission
+    /// at `until`.
     Stop { at: usize, boot: u64, until: Micros },
     /// A machine loses its power, if that boot still runs.
     PowerOff { at: usize, boot: u64 },
 }
 
-/// A connection in the making.
+/// A connection attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Dial {
     pub(crate) party: Party,

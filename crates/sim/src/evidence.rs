@@ -1,15 +1,13 @@
-//! Evidence gates: a run of many seeds that injects nothing, or checks nothing, proves nothing.
+//! Evidence floors: a batch of seeds that injects nothing, or checks nothing, proves nothing.
 //!
-//! Two well-known suites once ran green for weeks while injecting nothing. So a run fails if a
-//! class of faults, the work of a checker, leader changes, answered operations or reads are below a
-//! floor, however well everything went.
+//! So a batch fails if the count of a class of faults, a checker's work, leader changes, answered
+//! operations or reads is below its floor, even if every run has passed.
 
 use crate::counters::Counters;
 use crate::fault::Fault;
 
-/// Every class of faults that is not switched off fires so often in a thousand seeds, at least: a
-/// third of what the rarest class usually does, so that a hundred seeds do not fall below by
-/// chance.
+/// The floor of every enabled class of faults per thousand seeds: a third of the rarest class's
+/// usual count, so that a hundred seeds do not fall below it by chance.
 const FAULTS_FLOOR: u64 = 15;
 /// The floors of faults that few families have.
 const STAGED: [(Fault, u64); 11] = [
@@ -26,10 +24,10 @@ const STAGED: [(Fault, u64); 11] = [
     (Fault::ChangeSetting, 1),
 ];
 
-/// The search for an order of calls may give up on one call in so many.
+/// The search for an order may give up on at most one in this many calls.
 const UNDECIDED_ONE_OF: u64 = 10;
 
-/// Floors of counters in a thousand seeds: a third of what is usual, rounded down.
+/// The floors of counters per thousand seeds: a third of the usual count, rounded down.
 const FLOORS: [(&str, u64); 60] = [
     ("turns", 5_000_000),
     ("events", 15_000_000),
@@ -93,8 +91,8 @@ const FLOORS: [(&str, u64); 60] = [
     ("messages_heard", 3_000),
 ];
 
-/// What the counters of so many seeds together lack, a line each. Of fewer than a hundred seeds a
-/// tenth of that is wanted, and of fewer than twenty that there was any work at all.
+/// Returns a line for each counter of a batch that is below its floor. Below a hundred seeds a
+/// tenth of the floor suffices, and below twenty seeds any work at all.
 pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
     let mut lines = Vec::new();
     let mut judge = |name: &str, value: u64, floor: u64| {

@@ -1,5 +1,4 @@
-//! What can go wrong: every class of fault by name, and the one list of those that the product
-//! can't live through yet.
+//! The classes of faults, and the plans that schedule them.
 
 use std::fmt;
 
@@ -15,10 +14,10 @@ macro_rules! faults {
         }
 
         impl Fault {
-            /// All of them, in the order of [`Fault::number`].
+            /// All classes, in the order of [`Fault::number`].
             pub const ALL: [Self; [$(stringify!($name)),+].len()] = [$(Self::$name),+];
 
-            /// Its name as in this file.
+            /// The variant's name.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => stringify!($name),)+
@@ -35,8 +34,8 @@ faults! {
     CrashLeader,
     /// A node whose log is being written to loses its power, and is soon back.
     CrashWriter,
-    /// A node loses its power at the next moment of a kind: a file goes, entries are replaced, a
-    /// snapshot is read or complete, a segment begins.
+    /// A node loses its power at a crash point: a file is removed, entries are replaced, a snapshot
+    /// is read or stored, or a segment begins.
     CrashAtMoment,
     /// A node loses its power several times while it starts.
     CrashLoop,
@@ -44,16 +43,16 @@ faults! {
     CrashInRecovery,
     /// All nodes lose their power.
     PowerLoss,
-    /// A process that writes its log is killed: what it wrote can be read, synced or not, and goes
-    /// if the power does, soon after it is back.
+    /// A process is killed while it writes its log. Its unsynced writes stay readable, and are lost
+    /// if the power fails soon after the restart.
     Kill,
-    /// A process stands still for less than an election timeout.
+    /// A process pauses for less than an election timeout.
     Pause,
-    /// A process stands still for longer than an election timeout, and wakes up late.
+    /// A process pauses for longer than an election timeout.
     LongPause,
     /// Every turn of a process takes long.
     SlowNode,
-    /// The network falls into two parts.
+    /// The network splits into two parts.
     Halves,
     /// A node is cut off.
     Isolate,
@@ -61,7 +60,7 @@ faults! {
     IsolateLeader,
     /// A node that leads a shard is cut off together with one other.
     PairOff,
-    /// Two parts that only one node reaches both of.
+    /// The network splits into two parts, and one node reaches both.
     Bridge,
     /// Every node reaches its two neighbours only.
     Ring,
@@ -69,69 +68,67 @@ faults! {
     OneWay,
     /// A node is cut off and comes back, many times in a row.
     Flapping,
-    /// Entries of an old term come to stand on a majority, and are replaced [Raft, Figure 8].
+    /// Entries of an old term reach a majority, and are replaced [Raft, Figure 8].
     Figure8,
-    /// The snapshot that a node needs does not arrive at once: its connection breaks, or its sender
-    /// is cut off.
+    /// A snapshot transfer is interrupted: its connection breaks, or its sender is cut off.
     TornTransfer,
     /// A connection between nodes breaks.
     Reset,
     /// A client's connection breaks.
     ClientReset,
-    /// A client asks for much at once and reads nothing for a while.
+    /// A client asks for large replies and reads nothing for a while.
     SlowReader,
-    /// Nothing leaves one node for another for a while; then everything comes at once.
+    /// A link holds all bytes for a while, and then delivers them at once.
     Clog,
     /// Messages between two nodes take long.
     SlowLink,
-    /// Packets between two nodes are lost, which TCP makes up for after its timeout.
+    /// Packets between two nodes are lost, and TCP retransmits them after its timeout.
     PacketLoss,
-    /// A bit of what one node sends another is flipped on its way.
+    /// A bit of a message between two nodes is flipped.
     WireFlip,
-    /// What one node sends another arrives twice.
+    /// A message between two nodes arrives twice.
     Duplicate,
-    /// What one node sends another is overtaken by what it sends next.
+    /// A message between two nodes is overtaken by the next one.
     Overtake,
-    /// A chunk of a snapshot, or an answer to one, is lost, and its connection lives on.
+    /// A snapshot chunk or its acknowledgement is lost, and the connection stays open.
     Vanish,
     /// A disk becomes slow.
     SlowDisk,
     /// A disk does not answer for a while.
     DiskStall,
-    /// A disk answers no more, until the machine is switched off and on.
+    /// A disk hangs until its machine is restarted.
     DiskHang,
     /// A write of the log is made twice.
     RepeatedWrite,
     /// The disk has no room for another file.
     NoSpace,
-    /// A write of the log fails, and the process with it.
+    /// A write of the log fails, which ends the process.
     WriteError,
-    /// A sync, or another change of a file, fails while a node runs or starts, and the process with
-    /// it; what was to be synced is lost.
+    /// A sync or another change of a file fails, which ends the process. The unsynced data is lost.
     SyncError,
     /// A file can't be read when a node starts; the next attempt succeeds.
     ReadError,
-    /// Bits of what is on a disk change while the machine is off.
+    /// Bits on a disk flip.
     Rot,
-    /// Of an acknowledged write, the disk has nothing when the machine is on again.
+    /// An acknowledged write is missing after a restart.
     LostWrite,
-    /// An acknowledged write stands elsewhere on the disk, over something else.
+    /// An acknowledged write lands at a wrong offset, over other data.
     MisdirectedWrite,
     /// A machine comes back with a blank disk.
     WipedDisk,
-    /// So many machines come back without their disks that the others are no majority; later the
-    /// disks are there again.
+    /// So many machines restart without their disks that the others are no majority. The disks
+    /// return later.
     Unmounted,
-    /// A machine comes back with the disk as it was some time ago.
+    /// A machine restarts with an older image of its disk.
     OlderDisk,
-    /// Syncs report success without having done anything; then the power goes.
+    /// Syncs report success without effect, and then the power fails.
     LyingSync,
     /// A wall clock jumps.
     ClockJump,
-    /// A wall clock stands still for a while.
+    /// A wall clock freezes for a while.
     FrozenClock,
-    /// The wall clocks of a majority, or of all machines, go ahead by seconds, hours or a year, and
-    /// are put right again.
+    /// The wall clocks of a majority, or of all machines, jump ahead by seconds, hours or a year,
+    /// and are corrected later.
     ClocksAhead,
     /// A node is replaced by a program that knows the latest feature level.
     Upgrade,
@@ -141,11 +138,11 @@ faults! {
     FinishUpgrade,
     /// A machine comes back at another address, two swap theirs, or all get new ones.
     NewAddress,
-    /// One or two machines are told to stop, and go when they may.
+    /// One or two machines are asked to stop, and stop when they may.
     Stop,
     /// A further machine is started with the seeds.
     Join,
-    /// An operator lets a node leave, or stay after all.
+    /// An operator removes a node, or cancels the removal.
     Leave,
     /// An operator changes the number of replicas, or the time after which a node is replaced.
     ChangeSetting,
@@ -159,7 +156,7 @@ impl Fault {
         self >= Self::Upgrade
     }
 
-    /// Its place in [`Fault::ALL`].
+    /// The index in [`Fault::ALL`].
     pub fn number(self) -> usize {
         self as usize
     }
@@ -169,7 +166,7 @@ impl Fault {
         Self::ALL.into_iter().find(|fault| fault.name() == name)
     }
 
-    /// Why it is switched off, if it is.
+    /// The reason why the fault is disabled, if it is.
     pub fn obstacle(self) -> Option<&'static str> {
         NOT_SURVIVED_YET.iter().find(|(fault, _)| *fault == self).map(|(_, why)| *why)
     }
@@ -181,35 +178,35 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The one list of what is switched off, since the product can't live through it: each with the
-/// reason. No scenario draws these; a script can still ask for them, and `tests/off.rs` proves that
-/// each does harm, so that whoever ends the harm has to take it off the list.
+/// The faults that are disabled because the product cannot survive them, each with the reason. No
+/// family draws these faults, but a script can. `tests/off.rs` proves that each one does harm, so a
+/// fix of the product must remove the fault from the list.
 ///
-/// It is empty. [`Fault::OlderDisk`] and [`Fault::LyingSync`] leave no trace on the node itself, so
-/// they happen only while every other node runs, and has run since, and can be reached: then they
-/// are noticed (P4). Rot of the very last frame within 12 ms of its write is not drawn (P3).
+/// The list is empty. [`Fault::OlderDisk`] and [`Fault::LyingSync`] leave no trace on the node
+/// itself, so they are injected only if all other nodes are reachable and have not restarted; then
+/// the peers notice them (P4). Rot of the last frame within 12 ms of its write is not drawn (P3).
 pub const NOT_SURVIVED_YET: [(Fault, &str); 0] = [];
 
-/// A fault at its moment.
+/// A fault with its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Planned {
-    /// When, since the beginning of the run.
+    /// The time since the start of the run.
     pub at: Micros,
-    /// What.
+    /// The class.
     pub fault: Fault,
-    /// Where, how long and how: the seed of all of its details, so that leaving out another fault
-    /// changes nothing about this one.
+    /// The seed of the fault's details, such as its target and duration. Removing another fault
+    /// from the plan does not change them.
     pub word: u64,
 }
 
-/// What goes wrong, and how often.
+/// The classes of faults that a run draws, and their rate.
 #[derive(Clone, Debug)]
 pub(crate) struct FaultMix {
     /// Faults begin after this time.
     pub(crate) from: Micros,
     /// The usual time between two faults, microseconds.
     pub(crate) every: Micros,
-    /// Which faults, with their weights.
+    /// The classes, with their weights.
     pub(crate) weights: Vec<(Fault, u64)>,
 }
 
@@ -218,7 +215,7 @@ impl FaultMix {
         self.weights.extend_from_slice(weights);
     }
 
-    /// Draws when each fault happens, and its word.
+    /// Draws the time, class and seed of each fault.
     pub(crate) fn plan(&self, until: Micros, random: &mut Random) -> Vec<Planned> {
         let allowed = self.weights.iter().filter(|(fault, _)| fault.obstacle().is_none());
         let weights: Vec<(Fault, u64)> = allowed.copied().collect();

@@ -87,7 +87,7 @@ impl Features {
     /// and keep shards idle. A share of 0 asks for sessions and for many features.
     pub(crate) fn draw(seed: u64, plain_percent: u64) -> Self {
         let is_rich = plain_percent == 0;
-        // Another sequence than the family's and the world's.
+        // A generator apart from the family's and the cluster's.
         let mut random = Random::new(seed ^ 0xfea7_u64 << 40);
         if !is_rich && random.chance(plain_percent) {
             return Self::NONE;

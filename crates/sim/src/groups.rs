@@ -1,9 +1,9 @@
-//! Groups of cores alone: what no node asks of its cores yet, or seldom. Members come and go, the
-//! leadership is handed over, leases are set, entries leave memory and are loaded again, payloads
-//! rot, all but one are lost; and each core is looked at within its steps.
+//! Consensus groups without nodes, for behaviour that nodes seldom exercise: membership changes,
+//! leadership transfers, leases, entries that are evicted and reloaded, and payloads that are lost
+//! on all replicas but one. Each core is also checked within its steps.
 //!
-//! The world is the one that the consensus crate's own random test runs; a seed here stands for
-//! several of its seeds, and every other run of whole nodes has one of them beside it.
+//! The harness is the random test of `flotilla-raft`. A seed here stands for several of its seeds,
+//! and every second run of whole nodes also runs one group.
 
 #[path = "../../raft/tests/cluster/mod.rs"]
 mod cluster;
@@ -19,15 +19,15 @@ use crate::features::Features;
 use crate::run::{Failure, Report, panic_text};
 use crate::trace::mixed;
 
-/// A seed stands for so many groups, which take about as long as a run of whole nodes.
+/// The groups per seed, which take about as long as a run of whole nodes.
 const GROUPS: u64 = 12;
-/// Of so many runs of whole nodes one has a group beside it, which takes a tenth of its time.
+/// One in this many runs of whole nodes also runs a group, which adds a tenth to its time.
 const BESIDE: u64 = 2;
 
 /// Runs the groups of a seed of one of these families.
 pub(crate) fn run(family: &'static str, seed: u64) -> Result<Report, Failure> {
     let (mut counters, mut digest, mut micros) = (Counters::default(), 0, 0);
-    // The seeds of a family have much in common, and the kind of a group follows from its number.
+    // A family's seeds are regular, and a group's kind follows from its number: so hash the seed.
     let first = mixed(seed);
     for number in first..first.saturating_add(GROUPS) {
         let group = if family == HURT_GROUPS { runs::hurt(number) } else { number };
@@ -43,7 +43,7 @@ pub(crate) fn run(family: &'static str, seed: u64) -> Result<Report, Failure> {
     Ok(Report { seed, family, digest, counters })
 }
 
-/// Runs the group that a run of whole nodes has beside it, if it has one.
+/// Runs the extra group of a run of whole nodes, if it has one.
 pub(crate) fn run_beside(report: &mut Report) -> Result<(), String> {
     if !report.seed.is_multiple_of(BESIDE) || report.family == "speed" {
         return Ok(());
@@ -51,7 +51,7 @@ pub(crate) fn run_beside(report: &mut Report) -> Result<(), String> {
     run_group(mixed(report.seed), &mut report.counters, &mut report.digest).map(|_| ())
 }
 
-/// Runs one group; gives its time.
+/// Runs one group. Returns its simulated time.
 fn run_group(group: u64, counters: &mut Counters, digest: &mut u64) -> Result<Micros, String> {
     let world = catch_unwind(AssertUnwindSafe(|| runs::run(group)));
     let world = world.map_err(|panic| {

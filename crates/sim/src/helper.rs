@@ -1,4 +1,4 @@
-//! The simulated helper of a node: one job on files after the other, as the real one's thread does.
+//! The simulated helper thread of a node, which runs file jobs one after the other.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,33 +7,33 @@ use flotilla_raft::Index;
 use flotilla_shard::{ShardId, Slot};
 use flotilla_storage::{Chore, Disk, DiskError, SnapshotReader, SnapshotWriter, StoredSnapshot};
 
-/// What it is to do.
+/// A job for the helper.
 pub(crate) type Job = flotilla_storage::Job<SnapshotChunk>;
 
-/// What has become of a job.
+/// The result of a job.
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// Nothing that anybody waits for.
+    /// The job has no result that the node awaits.
     Nothing,
     /// The chore is done.
     Chore(Chore),
-    /// The chore could not be done, but nothing is lost by that.
+    /// The chore has failed, and can be retried.
     ChoreFailed(Chore),
-    /// What is kept of the snapshot before: slots, as ranges.
+    /// A snapshot has begun, and reuses these slot ranges of the previous one.
     Begun { shard: ShardId, index: Index, kept: Vec<(Slot, Slot)> },
     /// The chunk is in the file.
     Appended(ShardId),
     /// The file is complete, durable and has its final name.
     Stored(StoredSnapshot),
-    /// Instead of either: there was no room, and nothing is left of the file.
+    /// The disk is full, and the unfinished file is removed.
     NoRoom(ShardId),
-    /// A chunk, `None` after the last, or what is wrong.
+    /// A chunk was read, or the read has failed.
     Chunk {
-        /// Of which shard.
+        /// The shard.
         shard: ShardId,
-        /// Of the snapshot at this index.
+        /// The snapshot's index.
         index: Index,
-        /// Which chunk.
+        /// The chunk's number.
         number: u32,
         /// The file.
         name: String,
@@ -60,7 +60,7 @@ struct Unfinished {
 }
 
 impl Helper {
-    /// Gives it a job. True if it had none.
+    /// Queues a job. Returns whether the helper was idle.
     pub(crate) fn give(&mut self, job: Job) -> bool {
         self.jobs.push_back(job);
         self.jobs.len() == 1
@@ -77,7 +77,7 @@ impl Helper {
         match job {
             Job::Chore(mut chore) => match chore.run(disk) {
                 Ok(()) => Ok(Done::Chore(chore)),
-                // As in the server: there may be room later, and what stays harms nobody.
+                // As in the server: there may be room later, and a leftover file does no harm.
                 Err(error) if error.is_no_room() || matches!(chore, Chore::Remove { .. }) => {
                     Ok(Done::ChoreFailed(chore))
                 }
@@ -138,8 +138,8 @@ impl Helper {
         }
     }
 
-    /// The power goes in the middle of the oldest job: only its first `steps` steps are done. True
-    /// if there was something to be torn.
+    /// Runs only the first `steps` steps of the oldest job, as before a power loss. Returns whether
+    /// there was a job to tear.
     pub(crate) fn tear(&mut self, disk: &mut dyn Disk, steps: usize) -> bool {
         let torn = match self.jobs.pop_front() {
             Some(Job::Finish { shard }) => {
@@ -153,7 +153,7 @@ impl Helper {
                     disk.write(&unfinished.name, unfinished.length, &bytes[..part]).is_ok()
                 })
             }
-            // A file in the making may be there without its length.
+            // A new file may exist without its full length.
             Some(Job::Chore(Chore::Prepare { name, bytes })) if steps == 1 => {
                 disk.create(&name, bytes / 2).is_ok()
             }

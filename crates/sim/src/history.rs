@@ -1,4 +1,4 @@
-//! What the clients did and saw, and what one key is by the rules of Redis.
+//! The history of the basic clients' operations, and the model of one Redis key.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::clock::Micros;
 /// The value of a key; `None` if it does not exist.
 pub type KeyState = Option<Vec<u8>>;
 
-/// What is asked of one key.
+/// An operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
     /// `GET`
@@ -26,14 +26,14 @@ pub enum Call {
     Incr,
     /// `APPEND key token`
     Append(Vec<u8>),
-    /// The key's time may be up, if it still has this value. Asked by nobody.
+    /// The key may expire, if it still has this value. No client sends this operation.
     Expire(Vec<u8>),
 }
 
-/// What the answer said.
+/// The part of a reply that concerns one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It says nothing about this key.
+    /// The reply says nothing about this key.
     Done,
     /// The value.
     Value(KeyState),
@@ -41,34 +41,34 @@ pub enum Answer {
     Number(i64),
 }
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It took effect, and this was the answer.
+    /// The operation took effect, with this reply.
     Known(Answer),
-    /// It took effect once, or will, or never does.
+    /// The operation takes effect at most once, at any time after its request.
     Unknown,
-    /// It has no effect.
+    /// The operation had no effect.
     Refused,
 }
 
 /// One operation on one key.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// What was asked.
+    /// The request.
     pub call: Call,
-    /// When it was sent.
+    /// The time of the request.
     pub invoked: Micros,
-    /// When its answer was there; the end of time if there is none.
+    /// The time of the reply; `Micros::MAX` if there is none.
     pub returned: Micros,
-    /// How it ended.
+    /// The outcome.
     pub outcome: Outcome,
-    /// The connection it was sent on.
+    /// The connection of the request.
     pub connection: u64,
 }
 
 impl Call {
-    /// The answer in a state, and the state after it.
+    /// Applies the call to a state. Returns the reply and the next state.
     pub fn apply(&self, state: &KeyState) -> (KeyState, Answer) {
         match self {
             Self::Get => (state.clone(), Answer::Value(state.clone())),
@@ -97,19 +97,19 @@ impl Call {
         }
     }
 
-    /// Whether it never changes anything.
+    /// Whether the call never changes the key.
     pub fn is_read(&self) -> bool {
         matches!(self, Self::Get)
     }
 }
 
-/// The number a counter stands at; what is no number counts as 0.
+/// A counter's value; any other state counts as 0.
 pub(crate) fn number_of(state: &KeyState) -> i64 {
     let digits = state.as_deref().and_then(|value| std::str::from_utf8(value).ok());
     digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
-/// The name of one operation.
+/// Identifies an operation in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OperationId {
     key: usize,
@@ -121,14 +121,14 @@ pub struct OperationId {
 pub struct History {
     keys: Vec<(String, Vec<Operation>)>,
     places: BTreeMap<String, usize>,
-    /// Of values with a time to live, by value, which no two writes share: how long.
+    /// The time to live of each value that has one. No two writes share a value.
     lives: BTreeMap<Vec<u8>, Micros>,
     /// The operations of each command or transaction on lists.
     on_lists: Vec<Vec<OperationId>>,
 }
 
 impl History {
-    /// An operation was sent; until more is known its outcome is unknown.
+    /// Records a request, whose outcome is unknown until it is settled.
     pub fn invoke(&mut self, key: &str, call: Call, at: Micros, connection: u64) -> OperationId {
         let known = self.places.get(key).copied();
         let place = known.unwrap_or_else(|| {
@@ -158,17 +158,17 @@ impl History {
         self.on_lists.iter().map(|ids| ids.iter().map(step).collect()).collect()
     }
 
-    /// That value lives for so long.
+    /// Records a value's time to live.
     pub(crate) fn mortal(&mut self, value: &[u8], lives: Micros) {
         self.lives.insert(value.to_vec(), lives);
     }
 
-    /// How long a value lives, if not for ever.
+    /// A value's time to live, if it has one.
     pub fn life_of(&self, value: &[u8]) -> Option<Micros> {
         self.lives.get(value).copied()
     }
 
-    /// Its answer has come. An unknown outcome leaves the end open.
+    /// Records an operation's outcome. An unknown outcome leaves the operation open.
     pub fn settle(&mut self, id: OperationId, outcome: Outcome, at: Micros) {
         let operation = &mut self.keys[id.key].1[id.number];
         if outcome != Outcome::Unknown {
@@ -182,7 +182,7 @@ impl History {
         &self.keys[id.key].1[id.number]
     }
 
-    /// The key it is about.
+    /// An operation's key.
     pub(crate) fn key(&self, id: OperationId) -> &str {
         &self.keys[id.key].0
     }

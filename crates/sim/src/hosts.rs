@@ -6,14 +6,14 @@ use flotilla_shard::{Layout, NodeId};
 
 use crate::layout::PLAIN_PORT;
 
-/// The addresses of the machines, and their numbers in the cluster.
+/// The addresses of the machines, and their node ids.
 #[derive(Debug)]
 pub(crate) struct Hosts {
     /// By machine.
     pub(crate) addresses: Vec<String>,
     /// How many addresses were handed out.
     given: usize,
-    /// The machine that has or had each number.
+    /// The machine that has or had each node id.
     pub(crate) machines: BTreeMap<NodeId, usize>,
     /// The machines that are not started before they join.
     pub(crate) spare: BTreeSet<usize>,

@@ -1,7 +1,6 @@
-//! A lane's log alone, on a disk that tears, rots and forgets, against a twin that knows what must
-//! be there.
+//! A node's log alone, on a disk that tears, rots and loses writes, checked against a model.
 //!
-//! The world is the one that the log's own random test runs; a seed here stands for several of its
+//! The harness is the random test of `flotilla-storage`. A seed here stands for several of its
 //! seeds.
 
 #[path = "../../storage/tests/log/support.rs"]
@@ -18,7 +17,7 @@ use crate::run::{Failure, Report, panic_text};
 use crate::trace::mixed;
 use world::Seen;
 
-/// A seed stands for so many lanes, which take about as long as a run of whole nodes.
+/// The logs per seed, which take about as long as a run of whole nodes.
 const LANES: u64 = 24;
 
 /// Runs the lanes of a seed.

@@ -8,7 +8,7 @@ use flotilla_shard::{META, NodeId, ShardId};
 use crate::config::Config;
 use crate::random::Random;
 
-/// Of meta's replicas so many vote.
+/// The maximum number of voters of shard 0.
 pub(crate) const META_VOTERS: usize = 5;
 
 /// The plain port of every machine.
@@ -52,7 +52,7 @@ pub(crate) fn layout(nodes: usize, random: &mut Random) -> Layout {
     local(nodes, shards, replicas)
 }
 
-/// So many nodes, shards, and replicas of each shard.
+/// A local layout with these numbers of nodes, shards and replicas per shard.
 pub(crate) fn local(nodes: usize, shards: usize, replicas: usize) -> Layout {
     let addresses: Vec<String> = (0..nodes).map(address).collect();
     Layout::local(&addresses, shards, replicas).expect("the numbers fit")

@@ -1,12 +1,10 @@
-//! The deterministic world in which whole nodes are tested: clock, network, disks, faults,
-//! checkers.
+//! A deterministic simulator for whole clusters: clock, network, disks, clients, faults, checkers.
 //!
 //! A run is a cluster of real nodes ([`flotilla_node::Node`]) with their real logs
-//! ([`flotilla_storage::Log`]) in one thread, its clients, and everything that goes wrong, all of
-//! it a function of a seed. Only what the server's drivers are is replaced: sockets by
-//! connections that delay, cut and break ([`flotilla_node::Output::Send`] and so on), files by a
-//! disk whose crashes lose and tear what was not synced, the clock by one that jumps to the next
-//! happening, threads by a queue.
+//! ([`flotilla_storage::Log`]) in one thread, and is a function of its seed. The simulator replaces
+//! only the server's drivers: sockets by connections that delay, cut and break, files by a disk
+//! that loses and tears unsynced writes, threads by an event queue, and the clock by one that jumps
+//! to the next event. `docs/internals/sim.md` describes the layers of this crate.
 //!
 //! ```
 //! let report = flotilla_sim::run_seed(6).expect("the run went well");
@@ -14,26 +12,24 @@
 //! assert_eq!(flotilla_sim::run_seed(6), Ok(report));
 //! ```
 //!
-//! # What is checked
-//! - At every turn, from outside of all nodes: what Raft promises ([`check`], one file per claim).
-//! - Every key's history is linearizable ([`check::linearizability`]), every write took effect
-//!   exactly once ([`check::once`]), and keys with a time to live are gone in the end.
+//! # Checks
+//! - After every turn of a node: Raft's safety properties ([`check`], one file per property).
+//! - Every key's history is linearizable ([`check::linearizability`]), every write takes effect
+//!   exactly once ([`check::once`]), and keys with a time to live expire.
 //! - Any command of the command table, alone or in a transaction or a script, gets the reply of a
-//!   sequential model, and an acknowledged change of users or functions counts on every node.
-//! - No client whose node lived gets another error than the documentation allows.
-//! - A quorum makes progress without the rest. After the repair of everything: all requests are
-//!   answered, every shard takes fresh writes through every node without an error, and all
-//!   replicas come to the same state.
-//! - No node panics, gives up, halts a shard, or finds damage on a disk that was not damaged; and
-//!   none goes on with a disk that was.
+//!   sequential model, and an acknowledged change of users or functions holds on every node.
+//! - Clients get only the errors that the documentation allows.
+//! - A quorum makes progress without the rest. After the full repair, all requests are answered,
+//!   every shard accepts writes through every node, and all replicas converge.
+//! - No node panics, exits, halts a shard, reports false damage, or ignores real damage.
 //!
 //! # Invariants
-//! The world draws all chance from generators seeded by the run, in the order of happenings; no
-//! collection it iterates over has an order of its own; so equal seeds give equal runs, in debug
-//! and release builds alike.
+//! All random numbers come from generators that the run's seed determines, and are drawn in the
+//! order of events. No hash table is iterated. So equal seeds give equal runs, in debug and release
+//! builds alike.
 //!
 //! # Left out
-//! What the product can't live through yet: [`NOT_SURVIVED_YET`].
+//! The faults that the product cannot survive yet: [`NOT_SURVIVED_YET`].
 #![forbid(unsafe_code)]
 
 mod chart;

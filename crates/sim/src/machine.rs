@@ -1,5 +1,5 @@
-//! One machine of the world: a disk and clocks that outlive the process on it, and the process:
-//! the very node and log that the server runs, with what the server keeps for them.
+//! A simulated machine: a disk and clocks that outlive restarts, and a process with the real node
+//! and log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use flotilla_storage::{Chore, FrameWrite, Log, MemoryDisk};
 use crate::clock::{Clocks, Micros};
 use crate::helper::Helper;
 
-/// A process that stands still for no longer than this is as well as others.
+/// A process that pauses for no longer than this counts as healthy.
 const USUAL_PAUSE: Micros = 20_000;
 
 /// A machine.
@@ -22,34 +22,34 @@ const USUAL_PAUSE: Micros = 20_000;
 pub(crate) struct Machine {
     pub(crate) disk: MemoryDisk,
     pub(crate) clocks: Clocks,
-    /// The highest feature level that the program knows which is installed there.
+    /// The highest feature level that the installed program knows.
     pub(crate) known_level: u8,
     /// Counts the processes that ran here.
     pub(crate) boots: u64,
-    /// When the last process began.
+    /// The start time of the last process.
     pub(crate) started: Micros,
     /// The last turn in which the node knew that it may lack a change of users (P19).
     pub(crate) stale_at: Option<Micros>,
     pub(crate) process: Option<Process>,
-    /// Connections whose other sides don't know yet that the process is gone.
+    /// Connections whose peers have not noticed that the process is gone.
     pub(crate) half_open: Vec<(u64, usize)>,
-    /// By how much the disk is slower than usual.
+    /// The factor by which the disk is slower than usual.
     pub(crate) disk_slowness: u64,
     /// The disk completes nothing before this moment.
     pub(crate) disk_stalled_until: Micros,
-    /// Whether only the log suffers from both: other files are on another queue of it.
+    /// Whether slowness and stalls affect only the log, as if other files had their own queue.
     pub(crate) only_log_suffers: bool,
-    /// Shards whose last snapshot had no room, and that have had none since.
+    /// Shards whose last snapshot failed on a full disk.
     pub(crate) without_room: BTreeSet<ShardId>,
-    /// What the disk does to the next write or read.
+    /// The fault of the next write or read.
     pub(crate) disk_fault: Option<DiskFault>,
-    /// A change of a file fails after so many others, if one is to fail.
+    /// The number of file changes that succeed before one fails, if a failure is armed.
     pub(crate) fails_change: Option<u64>,
-    /// The power goes once more while the next process reads its log.
+    /// Whether the power fails again during the next recovery.
     pub(crate) crashes_in_recovery: bool,
-    /// The power goes once more so long after the next process has begun.
+    /// The time after the next start at which the power fails again.
     pub(crate) crashes_after: Option<Micros>,
-    /// The disk pretends to sync.
+    /// Whether the disk skips syncs.
     pub(crate) lying: bool,
     /// Writes of the log that were acknowledged, newest last: file, offset and length.
     pub(crate) recent: VecDeque<(Arc<str>, u64, usize)>,
@@ -57,36 +57,36 @@ pub(crate) struct Machine {
     pub(crate) unmet_by: BTreeSet<usize>,
     /// The machine's own disk, while it is not mounted.
     pub(crate) away: Option<Box<Unmounted>>,
-    /// When the first frame was durable that an image lacks, or that is a lie.
+    /// When the first frame became durable that a rollback of the disk would lose.
     pub(crate) unannounced_since: Option<Micros>,
     /// The process does nothing before this moment.
     pub(crate) paused_until: Micros,
-    /// Every turn takes so long at most, microseconds.
+    /// The maximum duration of a turn, microseconds.
     pub(crate) turn_micros: Micros,
-    /// Whether it was seen to belong to a founded cluster.
+    /// Whether the node has joined a founded cluster.
     pub(crate) founded: bool,
-    /// Whether its disk was made to lose or change what had been acknowledged.
+    /// Whether a fault has lost or changed acknowledged data, and the repair is not complete.
     pub(crate) damaged: bool,
-    /// Whether its disk was blank when it was spoiled last: nothing there can be damaged.
+    /// Whether the last damage was a wipe, which leaves nothing that could be corrupt.
     pub(crate) was_wiped: bool,
-    /// Whether one frame of its log, and nothing else, was made unreadable since its last boot.
+    /// Whether exactly one log frame was made unreadable since the last boot.
     pub(crate) lacks_frame: bool,
-    /// Whether a read failed when its log was read last.
+    /// Whether a read failed during the last recovery.
     pub(crate) misread: bool,
-    /// Whether its disk was ever spoiled: damage may be found much later.
+    /// Whether the disk was ever damaged. The node may find the damage much later.
     pub(crate) ever_damaged: bool,
     /// Whether a read ever failed, which costs payloads at most.
     pub(crate) ever_misread: bool,
-    /// Whether a replica that died there has no successor that is a member as it should be.
+    /// Whether a lost replica of this machine has no successor that is a full member yet.
     pub(crate) unsettled: bool,
-    /// For how long only a leader is to hear it once it asks for new replicas: what that one begins
-    /// will not be committed.
+    /// For how long the node is partitioned together with a leader once it asks for new replicas,
+    /// so that the leader cannot commit the change.
     pub(crate) pair_off_for: Option<Micros>,
-    /// Why the node will not run again: it has refused its disk, which had been spoiled.
+    /// The error with which the node has refused its damaged disk. Such a node never runs again.
     pub(crate) refused: Option<String>,
     /// Segment files that were ever begun.
     pub(crate) files: BTreeSet<Arc<str>>,
-    /// Shards whose cores have asked for writes since the last boot, for the story.
+    /// Shards whose cores have requested writes since the last boot, for the trace.
     pub(crate) traced_cores: BTreeSet<ShardId>,
 }
 
@@ -98,21 +98,21 @@ pub(crate) struct Unmounted {
     pub(crate) files: BTreeSet<Arc<str>>,
 }
 
-/// What a disk does to the next operation of a kind.
+/// A fault of a disk's next operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskFault {
-    /// It makes the next write of the log twice.
+    /// The next write of the log is made twice.
     Repeats,
-    /// It fails the next write of the log.
+    /// The next write of the log fails.
     FailsWrite,
-    /// It fails a read at the next start, after so many that succeed.
+    /// A read fails at the next start, after this many successful reads.
     FailsRead(u64),
-    /// It answers no more.
+    /// The disk completes no more operations.
     Hangs,
 }
 
 impl Machine {
-    /// A machine that was never switched on.
+    /// Creates a machine that has never booted.
     pub(crate) fn new(clocks: Clocks) -> Self {
         Self {
             disk: MemoryDisk::new(),
@@ -155,13 +155,13 @@ impl Machine {
         }
     }
 
-    /// Whether it runs as a member of the founded cluster.
+    /// Whether the machine runs a member of the founded cluster.
     pub(crate) fn serves(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.node.inspect().next().is_some())
     }
 
-    /// Whether something is wrong with it that others may notice. A process that writes its log
-    /// itself stands still meanwhile, which is usual for a moment.
+    /// Whether the machine has a fault that others may notice. A short pause is normal, since the
+    /// inline driver blocks the process during a write.
     pub(crate) fn is_unhealthy(&self, now: Micros) -> bool {
         !self.serves()
             || !self.founded
@@ -176,7 +176,7 @@ impl Machine {
             || self.process.as_ref().is_some_and(Process::is_hurt)
     }
 
-    /// The running process, if it is that boot's.
+    /// The running process, if it belongs to this boot.
     pub(crate) fn process_of(&mut self, boot: u64) -> Option<&mut Process> {
         let current = self.boots == boot;
         self.process.as_mut().filter(|_| current)
@@ -190,11 +190,11 @@ pub(crate) struct Process {
     pub(crate) log: Log,
     /// Since when the node is at its memory limit.
     pub(crate) memory_full_since: Option<Micros>,
-    /// What has happened since the last turn.
+    /// The inputs since the last turn.
     pub(crate) inbox: VecDeque<Incoming>,
-    /// The network's name of each connection, and this side of it.
+    /// The network's id of each connection, and this process's side of it.
     pub(crate) connections: BTreeMap<ConnId, (u64, usize)>,
-    /// Dials not answered.
+    /// Dials without a result.
     pub(crate) dialing: BTreeSet<ConnId>,
     pub(crate) last_accepted: u64,
     /// Frames given to the disk, oldest first. The first is being written, or all are.
@@ -202,48 +202,48 @@ pub(crate) struct Process {
     pub(crate) last_written: Micros,
     pub(crate) helper: Helper,
     pub(crate) chores_asked: Micros,
-    /// When a part of what is cold was read last.
+    /// The time of the scrubber's last read.
     pub(crate) scrubbed: Micros,
-    /// What rots while the process runs was looked at when the scrubber has made so many rounds.
+    /// The number of scrub rounds after which the scrubber has seen all injected rot.
     pub(crate) sound_after: u64,
-    /// Chores that failed, to be told to the log later.
+    /// Failed chores that are not reported to the log yet.
     pub(crate) failed_chores: Vec<Chore>,
-    /// When all that was damaged had come back, the log's last frame then: with it all is durable.
+    /// The log's last frame when the repair was complete. The repair is durable with that frame.
     pub(crate) whole_with: Option<u64>,
     /// Whether the last file that the log wanted could not be made.
     pub(crate) lacks_files: bool,
     /// Whether the node was told that the log takes no more writes of clients.
     pub(crate) lacks_room: bool,
-    /// What the node was told of its disk last; nothing while that had no limit.
+    /// The last report of disk space to the node; `None` while the disk has no limit.
     pub(crate) space: Option<DiskSpace>,
-    /// Memory of outputs, for the next turn.
+    /// The buffer for outputs, reused across turns.
     pub(crate) outputs: Vec<Output>,
     /// Whether a turn is scheduled.
     pub(crate) has_turn_scheduled: bool,
-    /// When the node wanted to be woken after its last turn.
+    /// The node's deadline after its last turn.
     pub(crate) deadline: Time,
     /// When a wake is scheduled, if one is.
     pub(crate) wake_at: Option<Micros>,
-    /// Turns in a row for which nothing had happened and from which nothing followed.
+    /// Consecutive turns without input or output.
     pub(crate) idle_turns: u32,
-    /// What was committed and not in the table after the last turn, by shard.
+    /// By shard: the commit index after the last turn, if entries remained to be applied.
     pub(crate) behind: BTreeMap<ShardId, u64>,
     /// Snapshots being loaded, by shard.
     pub(crate) loading: BTreeSet<ShardId>,
     pub(crate) turns: u64,
-    /// A word for all terms, roles and commit indexes, to see when one has changed.
+    /// A hash of all terms and roles, to detect a change.
     pub(crate) roles_hash: u64,
-    /// The last write of each shard's core that was told, for the story.
+    /// The last traced write of each shard's core.
     pub(crate) traced_writes: BTreeMap<ShardId, WriteSeq>,
-    /// The last write of each shard that was told to be on disk.
+    /// The last write of each shard that was traced as durable.
     pub(crate) traced_durable: BTreeMap<ShardId, WriteSeq>,
-    /// What was told of its replicas last, for the story.
+    /// The last traced state of the replicas.
     pub(crate) told: Vec<Inspection>,
 }
 
 impl Process {
-    /// Whether the node has given out all it wants to be written: what comes while a batch is open,
-    /// and what one does not take, waits for the next.
+    /// Whether the node has submitted all its writes. A write that arrives while a batch is open,
+    /// or does not fit, waits for the next batch.
     pub(crate) fn has_given_all(&self) -> bool {
         self.node.unwritten().is_empty()
     }
@@ -254,7 +254,7 @@ impl Process {
         cores.any(|core| core.damaged() > 0 || core.lacks_state())
     }
 
-    /// A process that has just begun.
+    /// Creates a process that has just started.
     pub(crate) fn new(node: Node, log: Log) -> Self {
         Self {
             node,
@@ -297,15 +297,15 @@ pub(crate) struct Frame {
     pub(crate) write: FrameWrite,
     /// The node's batch in it, to be reported.
     pub(crate) batch: Option<u64>,
-    /// Whether it puts other entries in the place of durable ones.
+    /// Whether the frame overwrites durable entries.
     pub(crate) replaces: bool,
-    /// Whether it is on the disk, and waits for those before it.
+    /// Whether the frame is durable and waits for earlier frames.
     pub(crate) done: bool,
-    /// Whether there is no room yet for its file, or for that of a frame before it.
+    /// Whether the frame, or an earlier one, waits for room for its file.
     pub(crate) waits: bool,
 }
 
-/// An event that waits for the next turn.
+/// An input that waits for the node's next turn.
 #[derive(Debug)]
 pub(crate) enum Incoming {
     Accepted { conn: ConnId, port_kind: PortKind, remote: String, local: String },
@@ -329,7 +329,7 @@ pub(crate) enum Incoming {
 }
 
 impl Incoming {
-    /// Hands the event to the node. Gives back the bytes that came with it.
+    /// Passes the input to the node. Returns the input's buffer for reuse.
     pub(crate) fn deliver(self, node: &mut Node, now: Now) -> Vec<u8> {
         let mut take = |event| node.handle(now, event);
         match self {

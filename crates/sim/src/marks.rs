@@ -1,19 +1,19 @@
-//! Rare branches by name: a run of many seeds lists those that were never reached, so that a
-//! change of the simulator that makes it tame does not go unnoticed.
+//! Coverage marks: named rare branches. A batch of seeds lists the marks that it never reached,
+//! which shows when a change has made the simulator too tame.
 
 macro_rules! marks {
     ($($(#[doc = $doc:literal])* $name:ident,)+) => {
-        /// Something that happens rarely and must happen now and then.
+        /// A rare event that some runs must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Mark {
             $($(#[doc = $doc])* $name,)+
         }
 
         impl Mark {
-            /// All of them.
+            /// All marks.
             pub const ALL: [Self; [$(stringify!($name)),+].len()] = [$(Self::$name),+];
 
-            /// Its name as in this file.
+            /// The variant's name.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => stringify!($name),)+
@@ -28,9 +28,9 @@ marks! {
     CrashBeforeFounding,
     /// A blocking command of a session timed out.
     BlockedInVain,
-    /// A command was refused for want of memory.
+    /// A command was refused at the memory limit.
     NoMemory,
-    /// A command was refused for want of permission.
+    /// A command was denied by the ACL.
     Denied,
     /// A client without the password was refused.
     StrangerRefused,
@@ -40,11 +40,11 @@ marks! {
     TornFrame,
     /// A crash came in the middle of the work on a file.
     TornFile,
-    /// A crash lost a new name, a rename or a removal for want of a sync of the directory.
+    /// A crash lost a creation, rename or removal of a file, because the directory was not synced.
     LostName,
     /// Recovery cut a tail that was never acknowledged.
     CutTail,
-    /// Recovery found more than was known to be durable: a frame under way had made it.
+    /// Recovery found a frame that was still in flight at the crash.
     UnreportedFrame,
     /// The cluster has reached a feature level that it was not founded with.
     LevelRaised,
@@ -52,23 +52,23 @@ marks! {
     RefusedLevel,
     /// A node refused a link with a program that does not know the cluster's feature level.
     RefusedLinkOfLevel,
-    /// Recovery refused a disk that had been spoiled.
+    /// Recovery refused a damaged disk.
     RefusedDisk,
     /// A node gave up, since its disk had been wiped.
     RefusedNewborn,
     /// A replica came up with entries whose payloads could not be read.
     CameUpDamaged,
-    /// A replica came up that may have forgotten a promise.
+    /// A replica booted that may have lost a vote or an acknowledged entry.
     CameUpLost,
     /// A replica came up with a snapshot that could not be read.
     CameUpStateless,
     /// Payloads that were damaged came back from a peer.
     EntriesRepaired,
-    /// A disk that had forgotten something became another one.
+    /// A disk that had lost data got a new identity.
     DiskRenewed,
-    /// A blank disk did not take the place of one that was only not mounted.
+    /// A blank disk was not allowed to replace an unmounted one.
     KeptOut,
-    /// A disk was spoiled where it did not matter.
+    /// A disk was damaged without harm.
     HarmlessDamage,
     /// A frame of the log waited for a file, since the disk was full.
     FrameWaits,
@@ -94,44 +94,43 @@ marks! {
     CrashWhileLoading,
     /// A segment file was used again.
     SegmentRecycled,
-    /// Old entries were read to be carried.
+    /// Old entries were read for relocation.
     EntriesCarried,
     /// A durable entry was replaced by one of another term.
     EntryReplaced,
-    /// An entry that stood on a majority of disks was replaced: it had not been committed
-    /// [Raft §5.4.2, Figure 8].
+    /// An uncommitted entry on a majority of disks was replaced [Raft §5.4.2, Figure 8].
     MajorityReplaced,
     /// Two nodes led the same shard at one moment, in different terms.
     TwoLeaders,
-    /// A leader asked the node that its shard prefers to lead again.
+    /// A leader began a transfer to its shard's preferred leader.
     LeadGoesHome,
     /// A leader began with entries of older terms that were not committed.
     LeaderWithOldEntries,
     /// A frame was done before an older one.
     FramesOutOfOrder,
-    /// A sealing frame was under way together with another frame.
+    /// A sealing frame was in flight together with another frame.
     SealUnderWay,
-    /// A node closed a link whose bytes made no sense.
+    /// A node closed a link that delivered corrupt bytes.
     LinkRefused,
-    /// A node closed a link on which a frame was lost, came twice or changed places with another.
+    /// A node closed a link on which a frame was lost, duplicated or reordered.
     FrameOutOfTurn,
-    /// A node stopped reading from somebody.
+    /// A node stopped reading from a connection.
     ReaderPaused,
     /// Replies piled up that a client did not read.
     Congested,
-    /// A client that sent no more got all its replies.
+    /// A client that had half-closed its connection got all its replies.
     HalfClosed,
     /// A process ended by itself, since its disk failed.
     DiskDeath,
     /// A request was held until its node gave up: `UNCERTAIN`.
     Uncertain,
-    /// A request was refused for want of a leader: `CLUSTERDOWN`.
+    /// A request was refused without a leader: `CLUSTERDOWN`.
     ClusterDown,
     /// A request was refused while a node started: `LOADING`.
     Loading,
     /// A client followed `MOVED`.
     Moved,
-    /// A key's time was up between two reads.
+    /// A key expired between two reads.
     Expired,
     /// A quorum made progress without the rest.
     QuorumAlone,
@@ -159,29 +158,29 @@ impl Default for Marks {
 }
 
 impl Marks {
-    /// It was reached.
+    /// Counts a mark once.
     pub(crate) fn reach(&mut self, mark: Mark) {
         self.0[mark as usize] += 1;
     }
 
-    /// It was reached so often besides.
+    /// Adds to a mark's count.
     pub fn add_to(&mut self, mark: Mark, count: u64) {
         self.0[mark as usize] += count;
     }
 
-    /// How often it was reached.
+    /// A mark's count.
     pub fn count(&self, mark: Mark) -> u64 {
         self.0[mark as usize]
     }
 
-    /// Adds another run's.
+    /// Adds another run's counts.
     pub fn add(&mut self, other: &Self) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine += theirs;
         }
     }
 
-    /// Those never reached.
+    /// The marks that were never reached.
     pub fn unreached(&self) -> impl Iterator<Item = Mark> {
         Mark::ALL.into_iter().filter(|mark| self.count(*mark) == 0)
     }

@@ -1,8 +1,8 @@
-//! Connections as streams of bytes: never reordered within one direction, delayed, cut and broken
-//! in every way TCP allows.
+//! Connections as byte streams that can be delayed, cut and broken in every way that TCP allows.
 //!
-//! Invariants: what one side sends arrives in order and at most once; after the end of a direction
-//! nothing arrives; bytes that a partition holds arrive when it is over, if the connection lives.
+//! Invariants: the bytes of one direction arrive in order and at most once; nothing arrives after
+//! the end of a direction; bytes that a partition holds arrive after the heal, if the connection
+//! survives.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,26 +15,26 @@ use crate::clock::Micros;
 pub(crate) enum Party {
     /// A process.
     Node {
-        /// The machine's position.
+        /// The machine's index.
         at: usize,
-        /// Which of its processes.
+        /// The machine's boot count.
         boot: u64,
-        /// Its name for the connection.
+        /// The node's id of the connection.
         conn: ConnId,
     },
-    /// A client.
+    /// A basic client.
     Client {
-        /// Its position.
+        /// The client's index.
         at: usize,
     },
     /// A client of queues and channels.
     Worker {
-        /// Its position.
+        /// The client's index.
         at: usize,
     },
     /// A client of the mixed workload.
     Session {
-        /// Its position.
+        /// The client's index.
         at: usize,
     },
 }
@@ -49,42 +49,42 @@ impl Party {
     }
 }
 
-/// Where a client's connection is.
+/// The state of a client's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
-    /// Nowhere.
+    /// The client has no connection.
     None,
-    /// Asked for.
+    /// A dial is in flight.
     Dialing,
-    /// The network's name for it.
+    /// The client has the connection with this id.
     Up(u64),
 }
 
-/// What travels.
+/// The unit of delivery on a connection.
 #[derive(Debug)]
 pub(crate) enum Piece {
-    /// Bytes.
+    /// Data.
     Bytes(Vec<u8>),
-    /// Nothing follows, but the sender may still listen.
+    /// A half-close: no more data follows, but the sender may still read.
     Half,
-    /// Nothing follows, and nobody listens.
+    /// A close: no more data follows, and the sender reads nothing.
     End,
 }
 
 /// One direction of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Direction {
-    /// What is under way, with the moment it arrives.
+    /// The pieces in flight, with their arrival times.
     pieces: VecDeque<(Micros, Piece)>,
     /// The receiver does not read.
     paused: bool,
-    /// The receiver does not know of the connection before this.
+    /// The receiver does not know of the connection before this time.
     opens: Micros,
-    /// Nothing arrives before this.
+    /// Nothing arrives before this time.
     earliest: Micros,
-    /// How often something was sent.
+    /// The number of sends.
     sends: u64,
-    /// What is to be overtaken by what is sent next.
+    /// A message that the next one will overtake.
     held: Option<Held>,
 }
 
@@ -96,59 +96,59 @@ struct Held {
     for_requests: bool,
 }
 
-/// What becomes of the next thing that one machine sends another.
+/// A fault of the next message from one machine to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WireFault {
-    /// One of its bits is flipped.
+    /// One bit is flipped.
     Flip,
-    /// It arrives twice.
+    /// The message arrives twice.
     Twice,
-    /// What is sent next overtakes it.
+    /// The next message overtakes this one.
     Overtaken,
-    /// The same, if clients' requests are in it, by the next that has some too; others pass.
+    /// The same, but only among messages with clients' requests; other messages pass.
     RequestsOvertaken,
-    /// It is lost, if it is about a snapshot; until then others pass.
+    /// The next message about a snapshot is lost; other messages pass.
     Lost,
 }
 
-/// So a message with clients' requests is named.
+/// The description of a message with clients' requests contains this text.
 const REQUESTS: &str = "Requests(";
 
-/// The first messages of a connection open it; they are not repeated, nor overtaken.
+/// The number of handshake messages, which are never duplicated or reordered.
 const OPENING: u64 = 4;
 
 /// A connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// Who dialled, and who was dialled.
+    /// The party that dialled, and the party that accepted.
     pub(crate) parties: [Party; 2],
-    /// Whether each side still has it.
+    /// Whether each side is still open.
     pub(crate) open: [bool; 2],
-    /// Whether that side knows that the other does not read.
+    /// Whether the sending node was told that its peer does not read.
     pub(crate) congested: bool,
-    /// From the side of that number to the other.
+    /// The two directions, by sending side.
     ways: [Direction; 2],
 }
 
-/// All connections, and what stands between the machines.
+/// All connections, and the faults of links. A pair is a link from one machine to another.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     connections: BTreeMap<u64, Connection>,
     last: u64,
-    /// From whom to whom no byte passes.
+    /// The links that a partition cuts.
     pub(crate) cut: BTreeSet<(usize, usize)>,
-    /// From whom to whom nothing passes for a while, without a partition.
+    /// The links that hold all bytes for a while.
     pub(crate) clogged: BTreeSet<(usize, usize)>,
-    /// By how much messages are slower.
+    /// The factor by which a link is slower than usual.
     pub(crate) slow: BTreeMap<(usize, usize), u64>,
-    /// Out of 100 messages so many are lost and sent again.
+    /// The share of a link's packets that are lost and retransmitted, percent.
     pub(crate) lossy: BTreeMap<(usize, usize), u64>,
-    /// What becomes of the next message.
+    /// The fault of a link's next message.
     pub(crate) wire_faults: BTreeMap<(usize, usize), WireFault>,
 }
 
 impl Network {
-    /// A connection begins; nothing arrives at the dialling side before `earliest`.
+    /// Opens a connection. Nothing arrives at the dialling side before `earliest`.
     pub(crate) fn connect(&mut self, from: Party, to: Party, earliest: Micros) -> u64 {
         self.last += 1;
         let ways =
@@ -159,12 +159,12 @@ impl Network {
         self.last
     }
 
-    /// A connection, while any side has it.
+    /// The connection with this id, while either side is open.
     pub(crate) fn connection(&self, id: u64) -> Option<&Connection> {
         self.connections.get(&id)
     }
 
-    /// A connection, while any side has it.
+    /// The connection with this id, while either side is open.
     pub(crate) fn connection_mut(&mut self, id: u64) -> Option<&mut Connection> {
         self.connections.get_mut(&id)
     }
@@ -180,7 +180,7 @@ impl Network {
         if way.paused { way.pieces.iter().map(length).sum() } else { 0 }
     }
 
-    /// The names of all connections that `wanted` chooses.
+    /// The ids of all connections that `wanted` accepts.
     pub(crate) fn select(&self, wanted: impl Fn(&Connection) -> bool) -> Vec<u64> {
         self.connections.iter().filter(|(_, one)| wanted(one)).map(|(&id, _)| id).collect()
     }
@@ -203,8 +203,8 @@ impl Network {
         self.cut.contains(&(from, to))
     }
 
-    /// The pairs of machines between which something is wrong, in any direction, or was: what was
-    /// sent then arrives only after `late`, and all that is sent now behind it.
+    /// The links that have a fault, or still hold bytes that arrive after `late` and delay all
+    /// later ones.
     pub(crate) fn faulty_links(&self, late: Micros) -> Vec<(usize, usize)> {
         let pairs = self.cut.iter().chain(&self.clogged).chain(self.slow.keys());
         let pairs = pairs.chain(self.lossy.keys()).chain(self.wire_faults.keys()).copied();
@@ -218,19 +218,19 @@ impl Network {
         pairs.chain(sides.filter_map(|(id, side)| self.machines(id, side))).collect()
     }
 
-    /// Whether a side reads what the other sends.
+    /// Whether a side reads from the connection.
     pub(crate) fn is_reading(&self, id: u64, side: usize) -> bool {
         self.connections.get(&id).is_some_and(|connection| !connection.ways[1 - side].paused)
     }
 
-    /// From which machine to which this way of a connection leads, if it is a link.
+    /// The sending and the receiving machine of a direction, if both parties are nodes.
     pub(crate) fn machines(&self, id: u64, side: usize) -> Option<(usize, usize)> {
         let connection = self.connections.get(&id)?;
         let [from, to] = [connection.parties[side], connection.parties[1 - side]];
         from.machine().zip(to.machine())
     }
 
-    /// How much slower this way is than usual, and how many messages out of 100 it loses.
+    /// A direction's factor of slowness, and its packet loss in percent.
     pub(crate) fn quality(&self, id: u64, side: usize) -> (u64, u64) {
         if self.slow.is_empty() && self.lossy.is_empty() {
             return (1, 0);
@@ -240,8 +240,8 @@ impl Network {
         (slow, self.lossy.get(&pair).copied().unwrap_or(0))
     }
 
-    /// A node sends something on a link: what becomes of it, if anything. `packets` names what is
-    /// in it.
+    /// Removes and returns the fault of a node's next message, if one applies. `packets` describes
+    /// the message.
     pub(crate) fn take_wire_fault(
         &mut self,
         id: u64,
@@ -266,19 +266,19 @@ impl Network {
         if fits { self.wire_faults.remove(&pair) } else { None }
     }
 
-    /// Holds something back until the next is sent, or the next that has requests in it.
+    /// Holds a message back until the next one is sent, or the next one with requests.
     pub(crate) fn hold(&mut self, id: u64, side: usize, bytes: Vec<u8>, for_requests: bool) {
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.ways[side].held = Some(Held { bytes, for_requests });
         }
     }
 
-    /// Whether something is held back.
+    /// Whether a message is held back.
     pub(crate) fn holds(&self, id: u64, side: usize) -> bool {
         self.connections.get(&id).is_some_and(|connection| connection.ways[side].held.is_some())
     }
 
-    /// What was held back, if it is overtaken by what is sent now; `packets` names what is in that.
+    /// Removes and returns the held message, if the message that `packets` describes overtakes it.
     pub(crate) fn take_held(
         &mut self,
         id: u64,
@@ -290,7 +290,7 @@ impl Network {
         Some(held.bytes)
     }
 
-    /// Sends from a side. Gives the moment it arrives; nothing is sent on what is closed.
+    /// Sends a piece from an open side. Returns its arrival time.
     pub(crate) fn send(
         &mut self,
         id: u64,
@@ -302,7 +302,7 @@ impl Network {
         if open { self.push(id, side, piece, at) } else { None }
     }
 
-    /// The other side learns that a side which is gone is gone.
+    /// Sends a reset from a side, even if that side is closed.
     pub(crate) fn send_reset(&mut self, id: u64, side: usize, at: Micros) -> Option<Micros> {
         self.push(id, side, Piece::End, at)
     }
@@ -315,7 +315,7 @@ impl Network {
         Some(due)
     }
 
-    /// A side has no more to do with the connection.
+    /// Closes one side of a connection.
     pub(crate) fn leave(&mut self, id: u64, side: usize) {
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.open[side] = false;
@@ -325,27 +325,27 @@ impl Network {
         }
     }
 
-    /// Loses what is under way from a side, but for the first `keep` pieces.
+    /// Drops the pieces in flight from a side, except the first `keep`.
     pub(crate) fn lose(&mut self, id: u64, side: usize, keep: usize) {
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.ways[side].pieces.truncate(keep);
         }
     }
 
-    /// How many pieces are under way from a side.
+    /// The number of pieces in flight from a side.
     pub(crate) fn under_way(&self, id: u64, side: usize) -> usize {
         self.connections.get(&id).map_or(0, |connection| connection.ways[side].pieces.len())
     }
 
-    /// The side reads no more, or again.
+    /// Stops or resumes a side's reading.
     pub(crate) fn pause(&mut self, id: u64, side: usize, paused: bool) {
         if let Some(connection) = self.connections.get_mut(&id) {
             connection.ways[1 - side].paused = paused;
         }
     }
 
-    /// The next piece that has arrived from that side, and for whom; nobody if the other side has
-    /// left.
+    /// Removes the next piece that has arrived from a side. Returns the piece with its receiver,
+    /// which is `None` if the other side is closed.
     pub(crate) fn arrived(
         &mut self,
         id: u64,
@@ -372,7 +372,7 @@ impl Network {
         Some((there.then_some(to), piece))
     }
 
-    /// Whether a side still has the connection and nothing under way will end it.
+    /// Whether a side is open, and no close is in flight to it.
     pub(crate) fn is_unaware(&self, id: u64, side: usize) -> bool {
         self.connections.get(&id).is_some_and(|connection| {
             let mut pieces = connection.ways[1 - side].pieces.iter();
@@ -380,7 +380,7 @@ impl Network {
         })
     }
 
-    /// Nothing is under way for longer than until `at`.
+    /// Lets all pieces in flight arrive by `at`.
     pub(crate) fn hurry(&mut self, at: Micros) {
         for way in self.connections.values_mut().flat_map(|connection| &mut connection.ways) {
             let at = at.max(way.opens);
@@ -391,7 +391,7 @@ impl Network {
         }
     }
 
-    /// What waits to be overtaken and never was.
+    /// Removes and returns the held messages that were never overtaken.
     pub(crate) fn take_all_held(&mut self) -> Vec<(u64, usize, Vec<u8>)> {
         let mut held = Vec::new();
         for (&id, connection) in &mut self.connections {
@@ -402,7 +402,7 @@ impl Network {
         held
     }
 
-    /// Every direction with something under way and the moment to look at it.
+    /// Every direction with pieces in flight, and the time of its next arrival.
     pub(crate) fn waiting(&self) -> Vec<(u64, usize, Micros)> {
         let mut waiting = Vec::new();
         for (&id, connection) in &self.connections {

@@ -1,13 +1,13 @@
-//! What is going to happen, ordered by time, and among equals by the order of scheduling.
+//! The event queue: ordered by time, and among equal times by the order of scheduling.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
 use crate::clock::Micros;
 
-/// A queue of things to come.
+/// A queue of future events.
 ///
-/// The heap moves small handles only; what they stand for lies still in a slab.
+/// The heap moves only small handles; the events stay in a slab.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     heap: BinaryHeap<Scheduled>,
@@ -24,12 +24,12 @@ struct Scheduled {
 }
 
 impl<T> Queue<T> {
-    /// Nothing to come.
+    /// Creates an empty queue.
     pub(crate) fn new() -> Self {
         Self { heap: BinaryHeap::new(), slab: Vec::new(), free: Vec::new(), sequence: 0 }
     }
 
-    /// Lets something happen at a time.
+    /// Schedules an event.
     pub(crate) fn push(&mut self, at: Micros, what: T) {
         self.sequence += 1;
         let place = self.free.pop().unwrap_or_else(|| {
@@ -40,7 +40,7 @@ impl<T> Queue<T> {
         self.heap.push(Scheduled { at, sequence: self.sequence, place });
     }
 
-    /// The next thing and its time, if it is not after `until`.
+    /// Removes the next event and returns it with its time, unless it is later than `until`.
     pub(crate) fn pop_until(&mut self, until: Micros) -> Option<(Micros, T)> {
         if self.heap.peek()?.at > until {
             return None;
@@ -54,7 +54,7 @@ impl<T> Queue<T> {
 
 impl Ord for Scheduled {
     fn cmp(&self, other: &Self) -> Ordering {
-        // The heap gives out its greatest first.
+        // The heap pops its greatest element first.
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
 }

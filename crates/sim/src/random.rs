@@ -1,17 +1,17 @@
-//! The one source of chance of a run: xoshiro256** seeded by splitmix64 [Blackman and Vigna, 2018].
+//! The random generator: xoshiro256** seeded by splitmix64 [Blackman and Vigna, 2018].
 //!
 //! Recorded seeds and golden scripts depend on this exact sequence.
 
 use flotilla_raft::SplitMix64;
 
-/// Numbers that look random; the sequence of them is a function of the seed.
+/// A pseudo-random generator whose sequence is a function of its seed.
 #[derive(Clone, Debug)]
 pub struct Random {
     state: [u64; 4],
 }
 
 impl Random {
-    /// The sequence of `seed`.
+    /// Creates the generator for a seed.
     pub fn new(seed: u64) -> Self {
         let mut seeder = SplitMix64::new(seed);
         Self { state: std::array::from_fn(|_| seeder.draw()) }
@@ -31,12 +31,12 @@ impl Random {
         result
     }
 
-    /// Another sequence. This one goes on as if nobody had asked.
+    /// Derives another generator without advancing this one.
     pub fn fork(&self) -> Self {
         Self::new(self.state[0] ^ self.state[3])
     }
 
-    /// Uniform in `0..bound`, near enough. Panics for a bound of 0.
+    /// Nearly uniform in `0..bound`. Panics for a bound of 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "there is no number below 0");
         self.word() % bound
@@ -53,7 +53,7 @@ impl Random {
         self.below(100) < percent
     }
 
-    /// A position in something of that length. Panics if it is empty.
+    /// An index in `0..len`. Panics for a length of 0.
     pub fn position(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).expect("it is below a usize")
     }
@@ -63,8 +63,8 @@ impl Random {
         &items[self.position(items.len())]
     }
 
-    /// A time that is mostly near `usual` and now and then many times as long: the tail of a real
-    /// network or disk.
+    /// A duration that is mostly near `usual` and sometimes many times as long, like the latency of
+    /// a real network or disk.
     pub fn heavy_tailed(&mut self, usual: u64) -> u64 {
         let usual = usual.max(1);
         let factor = match self.below(1_000) {

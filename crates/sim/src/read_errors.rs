@@ -1,11 +1,11 @@
-//! A disk that fails one read: what a node meets when it starts on a medium that is going bad.
+//! A disk that fails one read, as a failing medium does when a node starts.
 
 use flotilla_storage::{Disk, DiskError, ReadFilter};
 
 /// A disk whose reads fail after a number of them.
 pub(crate) struct ReadErrorDisk<'a> {
     pub(crate) disk: &'a mut dyn Disk,
-    /// So many reads succeed, then one fails; all do if it is `None`.
+    /// The number of reads that succeed before one fails; `None` if all succeed.
     pub(crate) reads_left: Option<u64>,
 }
 

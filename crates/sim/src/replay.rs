@@ -1,6 +1,5 @@
-//! A run's story as a file: a script, and after it everything that happened, a line each. What is
-//! here reads it again: from line to line, to a moment, to a word, with the state of all replicas
-//! at each place and the difference between two places.
+//! Traces: a file with a run's script and then one line per event. [`Replay`] steps through a trace
+//! by line, time or text, and shows the states of all replicas and their changes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,7 +10,7 @@ use crate::script::Script;
 /// The first line of a trace.
 const HEAD: &str = "flotilla-sim trace 1";
 
-/// Runs a script and gives its trace, whatever comes of it.
+/// Runs a script. Returns its trace and its result.
 pub fn trace_of(script: &Script) -> (String, Result<Report, Failure>) {
     let lines = std::sync::Arc::new(std::sync::Mutex::new(String::new()));
     let sink = std::sync::Arc::clone(&lines);
@@ -29,26 +28,26 @@ pub fn trace_of(script: &Script) -> (String, Result<Report, Failure>) {
     (text, outcome)
 }
 
-/// One line of a story.
+/// One line of a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TraceLine {
     /// Seconds and microseconds, as text.
     pub(crate) at: String,
-    /// What happened.
+    /// The event.
     pub(crate) what: String,
 }
 
-/// A trace, and a place in it.
+/// A trace with a cursor.
 #[derive(Clone, Debug)]
 pub struct Replay {
-    /// What was run.
+    /// The script of the run.
     pub script: Script,
     pub(crate) lines: Vec<TraceLine>,
     place: usize,
     shown: BTreeMap<String, String>,
 }
 
-/// What [`Replay::command`] understands.
+/// The commands of [`Replay::command`].
 const HELP: &str = "\
   n [COUNT]    the next lines
   t SECONDS    go to that moment
@@ -58,7 +57,7 @@ const HELP: &str = "\
   q            the end";
 
 impl Replay {
-    /// Reads a trace. The error says what is wrong with it.
+    /// Parses a trace.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut lines = text.lines();
         if lines.next() != Some(HEAD) {
@@ -79,7 +78,7 @@ impl Replay {
         Ok(Self { script, lines: told, place: 0, shown: BTreeMap::new() })
     }
 
-    /// Does what a line of a person says, and gives the answer; `None` at the end.
+    /// Executes one command line and returns its output; `None` to quit.
     pub fn command(&mut self, line: &str) -> Option<String> {
         let (verb, rest) = line.trim().split_once(' ').unwrap_or((line.trim(), ""));
         Some(match verb {
@@ -127,7 +126,7 @@ impl Replay {
         self.lines.get(self.place).map_or_else(|| "the end".to_string(), TraceLine::line)
     }
 
-    /// Every replica, as it was told last before this place.
+    /// The last traced state of every replica before the cursor.
     fn states(&self) -> BTreeMap<String, String> {
         let mut states = BTreeMap::new();
         for told in &self.lines[..self.place] {

@@ -17,31 +17,31 @@ use crate::phases;
 use crate::trace::Listener;
 use crate::world::World;
 
-/// What a run that went well has seen.
+/// The result of a run that has passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Its seed.
+    /// The run's seed.
     pub seed: u64,
-    /// Its family of scenarios.
+    /// The run's family.
     pub family: &'static str,
-    /// Equal for equal runs.
+    /// A hash of the run; equal runs have equal digests.
     pub digest: u64,
-    /// How often each thing happened.
+    /// The run's counters.
     pub counters: Counters,
 }
 
-/// A run that went wrong.
+/// The result of a run that has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Its seed.
+    /// The run's seed.
     pub seed: u64,
-    /// Its family of scenarios.
+    /// The run's family.
     pub family: &'static str,
-    /// Its features.
+    /// The run's features.
     pub features: Features,
-    /// How far it came, virtual time.
+    /// The simulated time of the failure.
     pub micros: Micros,
-    /// What is wrong, and where.
+    /// The failure message.
     pub reason: String,
 }
 
@@ -58,13 +58,13 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Runs what a seed stands for.
+/// Runs the configuration that a seed stands for.
 pub fn run_seed(seed: u64) -> Result<Report, Failure> {
     run(seed, config_of(seed), None)
 }
 
-/// Runs a configuration with a seed, and tells its story to `listener`. A panic of the code under
-/// test is a failure of the run.
+/// Runs a configuration with a seed, and sends its trace to `listener`. A panic of the code under
+/// test fails the run.
 pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Report, Failure> {
     let (family, features) = (config.family, config.features);
     match family {

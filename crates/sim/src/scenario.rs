@@ -1,11 +1,11 @@
 //! The scenarios of the family `planning`. `scenarios/` has their steps.
 
-/// A story of the family `planning`.
+/// A scenario of the family `planning`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
     /// A node is told to leave while the id of its first replica is on its way.
     LateAssignment,
-    /// The word that a replica is gone arrives when its node has a new one.
+    /// The removal of a replica arrives when its node already has a new one.
     LateRemoval,
     /// A node returns, and reaches only a node that has joined meanwhile.
     UnknownMember,
@@ -81,7 +81,7 @@ impl Scenario {
         Self::ReplacedReturnsFirst,
     ];
 
-    /// The first seed of the family `planning` that tells this story.
+    /// The first seed of the family `planning` that runs this scenario.
     pub fn first_seed(self) -> u64 {
         Self::ALL.iter().take_while(|scenario| **scenario != self).count() as u64
     }

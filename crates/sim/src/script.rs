@@ -1,21 +1,21 @@
-//! A run as a text: a seed, its family, and what is different from what they stand for. What a
-//! failure shrinks to is such a script, and so is what a trace begins with.
+//! A run as text: a seed, its family, and overrides of their configuration. A failure is shrunk to
+//! a script, and every trace starts with one.
 //!
-//! | line | says |
+//! | line | sets |
 //! |---|---|
-//! | `seed N` | the seed, first |
-//! | `family NAME` | the family of scenarios that the seed is taken of |
-//! | `features NAME,…` or `features none` | other [features](crate::Feature) |
-//! | `layout NODES SHARDS REPLICAS` | another cluster |
-//! | `driver inline`, `threaded` or `asynchronous` | another driver |
-//! | `clients PLAIN CLUSTER` | other numbers of clients |
-//! | `pipeline N` | another bound of requests sent at once |
-//! | `until MICROS` | another end of the faults |
-//! | `ending whole` or `ending quorum WORD` | another ending |
-//! | `mutant NAME` | a known mistake |
-//! | `plan` | the faults that follow are all there are |
-//! | `fault MICROS NAME WORD` | one of them |
-//! | `# …` | nothing |
+//! | `seed N` | the seed; must come first |
+//! | `family NAME` | the family |
+//! | `features NAME,…` or `features none` | the [features](crate::Feature) |
+//! | `layout NODES SHARDS REPLICAS` | the cluster |
+//! | `driver inline`, `threaded` or `asynchronous` | the log's driver |
+//! | `clients PLAIN CLUSTER` | the numbers of clients |
+//! | `pipeline N` | the maximum depth of a pipeline |
+//! | `until MICROS` | the end of the faults |
+//! | `ending whole` or `ending quorum WORD` | the way of the repair |
+//! | `mutant NAME` | a deliberate bug |
+//! | `plan` | replaces the seed's faults with those that follow |
+//! | `fault MICROS NAME WORD` | one fault |
+//! | `# …` | a comment |
 
 use std::fmt;
 
@@ -26,35 +26,35 @@ use crate::fault::{Fault, Planned};
 use crate::features::Features;
 use crate::layout::local;
 
-/// A run, and in what it differs from its seed's.
+/// A seed and a family, with optional overrides of their configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
-    /// Its seed.
+    /// The seed.
     pub seed: u64,
-    /// Its family.
+    /// The family.
     pub family: String,
-    /// Its features.
+    /// The features.
     pub features: Option<Features>,
     /// Nodes, shards, and replicas of each.
     pub layout: Option<[usize; 3]>,
-    /// How frames are written.
+    /// The log's driver.
     pub driver: Option<Driver>,
     /// Clients of plain and of cluster ports.
     pub clients: Option<[usize; 2]>,
-    /// The most requests sent at once.
+    /// The maximum depth of a pipeline.
     pub pipeline: Option<u64>,
-    /// When everything is repaired.
+    /// The end of the faults.
     pub until: Option<Micros>,
-    /// What comes before that.
+    /// The way of the repair.
     pub ending: Option<Ending>,
-    /// A known mistake.
+    /// A deliberate bug.
     pub mutant: Option<Mutant>,
     /// All faults.
     pub plan: Option<Vec<Planned>>,
 }
 
 impl Script {
-    /// Nothing but a seed of a family. Panics if there is no such family.
+    /// Creates a script without overrides. Panics if there is no such family.
     pub fn of(family: &str, seed: u64) -> Self {
         assert!(is_family(family), "there is no family {family}");
         Self {
@@ -126,7 +126,7 @@ impl Script {
         Some(())
     }
 
-    /// What it stands for.
+    /// The configuration that the script stands for.
     pub fn config(&self) -> Config {
         let mut config = match self.features {
             Some(features) => family_with(&self.family, self.seed, features),
@@ -150,7 +150,7 @@ impl Script {
         config
     }
 
-    /// All of it spelled out, so that nothing depends any more on how families draw.
+    /// Fills in all overrides, so that they no longer depend on the family's draws.
     pub fn explicit(mut self) -> Self {
         let config = self.config();
         let Config { workload, driver, faults_until, ending, plan, features, .. } = config;

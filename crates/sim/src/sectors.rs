@@ -1,11 +1,9 @@
-//! Every single sector of a small cluster's disks, spoiled at rest: whatever it held, nothing that
-//! was acknowledged is lost, and every shard serves on every node again, without an operator.
+//! Damages each sector of a small cluster's disks in turn. No acknowledged write may be lost, and
+//! every node must serve every shard again without an operator.
 //!
-//! A *trial* makes a data set from a seed (always the same one), switches all machines off at rest,
-//! spoils one sector of one file of one of them, and switches them on again. Then every replica has
-//! to be readable with no payload missing, every shard takes a write through every node, every key
-//! is read, all replicas come to the same state, the histories are checked as in any run, and what
-//! is on the disks then is whole.
+//! A *trial* builds a seed's data set, powers all machines off at rest, damages one sector, and
+//! powers them on. Then every replica must be complete, every shard must accept a write through
+//! every node, all replicas must converge, the histories must pass, and the disks must be intact.
 
 mod scattered;
 
@@ -29,11 +27,11 @@ use crate::world::World;
 const SECTOR: u64 = 512;
 /// The cluster is founded and filled within this time.
 const FILLED_WITHIN: Micros = 2 * SECOND;
-/// What clients and helpers have begun by then is over within this time.
+/// Clients and helpers finish their work within this time after that.
 const AT_REST_WITHIN: Micros = 5 * SECOND;
-/// All that was lost is there again within this time.
+/// All damage is repaired within this time.
 const HEALED_WITHIN: Micros = 10 * SECOND;
-/// How often that is looked at.
+/// A wait checks its condition this often.
 const POLL_INTERVAL: Micros = SECOND / 20;
 
 pub use self::scattered::{Scattered, try_scattered};
@@ -45,22 +43,22 @@ pub struct Sector {
     pub machine: usize,
     /// The file.
     pub file: String,
-    /// Which sector of it.
+    /// The sector's number in the file.
     pub number: u64,
 }
 
-/// What is made of a sector.
+/// The damage to a sector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// One bit is another, by its number in the sector.
+    /// The bit with this number is flipped.
     Flip(u16),
-    /// It holds nothing but zeros.
+    /// The sector is zeroed.
     Zeros,
-    /// It holds something random, by this seed.
+    /// The sector is overwritten with random bytes from this seed.
     Noise(u64),
 }
 
-/// What a trial has seen.
+/// The observations of a trial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Healing {
     /// Whether the sector's content changed at all.
@@ -69,7 +67,7 @@ pub struct Healing {
     pub payloads: bool,
     /// Whether a node came up without a state, and fetched another.
     pub state: bool,
-    /// Whether a node found that it may have forgotten a promise.
+    /// Whether a node found that it may have lost a vote or an acknowledged entry.
     pub lost: bool,
     /// Whether the unfinished end of a log was cut.
     pub cut: bool,
@@ -89,7 +87,7 @@ pub fn sectors(seed: u64) -> Result<Vec<Sector>, String> {
     Ok(sectors)
 }
 
-/// Spoils one sector of the data set of a seed; the error says what did not heal.
+/// Damages one sector of a seed's data set. The error names what was not repaired.
 pub fn try_sector(seed: u64, sector: &Sector, change: Change) -> Result<Healing, String> {
     try_all(|| {
         let mut world = data_set(seed)?;
@@ -138,7 +136,7 @@ fn damage_sector(world: &mut World, sector: &Sector, change: Change) -> Result<H
     Ok(healing)
 }
 
-/// Switches all machines on, and sees that all is well and was well.
+/// Powers all machines on, waits for the repair, and runs the final audits.
 fn heal(world: &mut World, healing: &mut Healing) -> Result<(), String> {
     let cuts = world.cluster.counters.marks.count(Mark::CutTail);
     for at in 0..world.cluster.machines.len() {
@@ -169,7 +167,7 @@ fn heal(world: &mut World, healing: &mut Healing) -> Result<(), String> {
     Ok(())
 }
 
-/// What some node still lacks.
+/// Describes a node that is not ready or not whole yet.
 fn lacking_replica(world: &World) -> Option<String> {
     world.cluster.machines.iter().enumerate().find_map(|(at, machine)| {
         let Some(process) = &machine.process else {
@@ -183,7 +181,7 @@ fn lacking_replica(world: &World) -> Option<String> {
     })
 }
 
-/// A trial; a panic is an error too.
+/// Runs a trial, and turns a panic into an error.
 fn try_all<T>(trial: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(trial))
         .unwrap_or_else(|panic: Box<dyn Any + Send>| Err(panic_text(&*panic)))

@@ -1,22 +1,22 @@
-//! A failure made smaller: fewer faults and features, a shorter time, fewer clients, a smaller
-//! cluster, as long as it fails in the same way [Zeller and Hildebrandt, 2002].
+//! Shrinks a failure: fewer faults and features, a shorter time, fewer clients and a smaller
+//! cluster, as long as the run fails in the same way [Zeller and Hildebrandt, 2002].
 
 use crate::config::Ending;
 use crate::run::{Failure, run};
 use crate::script::Script;
 
-/// A run with this script fails like the original; or it does not, which is `None`.
+/// Runs a script, and returns its failure if that is of the given kind.
 fn fails_alike(script: &Script, kind: &str) -> Option<Failure> {
     let failure = run(script.seed, script.config(), None).err()?;
     (kind_of(&failure.reason) == kind).then_some(failure)
 }
 
-/// What kind of failure it is: the reason without what names one run's nodes, keys and numbers.
+/// The kind of a failure: its reason without the nodes, keys and numbers of one run.
 fn kind_of(reason: &str) -> String {
     let line = reason.lines().next().unwrap_or_default();
     let letters = line.chars().filter(|letter| letter.is_alphabetic() || *letter == ' ');
     let words: String = letters.take(400).collect();
-    // What precedes the first of these names the place.
+    // The text before the first of these phrases only names the place.
     for mark in ["is not linearizable", "panic", "has no answer yet", "is not ready again"] {
         if words.contains(mark) {
             return mark.to_string();
@@ -26,8 +26,8 @@ fn kind_of(reason: &str) -> String {
     words.into_iter().take(6).collect::<Vec<_>>().join(" ")
 }
 
-/// Makes a failing script smaller, in at most `runs` runs. Gives the smallest that fails alike and
-/// how it fails; `None` if the script does not fail at all.
+/// Shrinks a failing script in at most `runs` runs. Returns the smallest script that fails alike,
+/// with its failure; `None` if the script does not fail.
 pub fn shrink(script: Script, runs: usize) -> Option<(Script, Failure)> {
     let mut best = script.explicit();
     let mut failure = run(best.seed, best.config(), None).err()?;
@@ -68,7 +68,7 @@ pub fn shrink(script: Script, runs: usize) -> Option<(Script, Failure)> {
     }
 }
 
-/// What may be simpler about a script besides its faults.
+/// Simpler variants of a script with the same faults.
 fn simpler(script: &Script) -> Vec<Script> {
     let mut candidates = Vec::new();
     let mut with = |change: &dyn Fn(&mut Script)| {

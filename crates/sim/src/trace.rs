@@ -1,11 +1,11 @@
-//! The digest of a run, and its story for those who ask.
+//! The digest of a run, and its trace for a listener.
 
 use std::fmt;
 
-/// Receives the lines of a story as they happen.
+/// Receives the lines of a trace as they are written.
 pub type Listener = Box<dyn FnMut(&str) + Send>;
 
-/// Everything that happened, as a number; equal for equal runs.
+/// Hashes a run's events into a digest, and passes trace lines to a listener.
 #[derive(Default)]
 pub(crate) struct Trace {
     digest: u64,
@@ -13,29 +13,29 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Tells the story to `listener` too.
+    /// Creates an empty trace.
     pub(crate) fn new(listener: Option<Listener>) -> Self {
         Self { digest: 0, listener }
     }
 
-    /// Something happened.
+    /// Adds a number to the digest.
     pub(crate) fn mix(&mut self, word: u64) {
         self.digest = mixed(self.digest ^ word);
     }
 
-    /// Bytes were seen.
+    /// Adds bytes to the digest.
     pub(crate) fn mix_bytes(&mut self, bytes: &[u8]) {
         self.mix(digest_of(bytes));
     }
 
-    /// A line of the story; `line` is only asked for if somebody listens.
+    /// Writes a trace line. `line` is called only if there is a listener.
     pub(crate) fn trace_line(&mut self, line: impl FnOnce() -> String) {
         if let Some(listener) = &mut self.listener {
             listener(&line());
         }
     }
 
-    /// Whether somebody listens.
+    /// Whether there is a listener.
     pub(crate) fn is_recording(&self) -> bool {
         self.listener.is_some()
     }
@@ -52,7 +52,7 @@ impl fmt::Debug for Trace {
     }
 }
 
-/// A word that stands for some bytes.
+/// Hashes bytes.
 pub(crate) fn digest_of(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks();
     let mix = |digest, word: &[u8; 8]| mixed(digest ^ u64::from_le_bytes(*word));
@@ -65,7 +65,7 @@ pub(crate) fn digest_of(bytes: &[u8]) -> u64 {
     mix(digest, &last)
 }
 
-/// Spreads every bit of a word over all of it [Steele et al., 2014].
+/// Spreads every bit of a number over all 64 bits [Steele et al., 2014].
 pub(crate) fn mixed(word: u64) -> u64 {
     let mut z = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

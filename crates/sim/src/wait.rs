@@ -10,12 +10,12 @@ use crate::world::World;
 /// The planner has this long to come to rest.
 const AT_REST_WITHIN: Micros = 90_000_000;
 pub(crate) const STEP_POLL: Micros = 10 * MILLI;
-/// Each step of a play ends within this time.
+/// Each step of a scenario ends within this time.
 const STEP_WITHIN: Micros = 90 * SECOND;
-/// The world is looked at so often while something is awaited.
+/// A wait checks its condition this often.
 const POLL_INTERVAL: Micros = 50_000;
 
-/// Lets time pass until a step of a play is done.
+/// Waits until a step of a scenario is done.
 pub(crate) fn await_step(
     world: &mut World,
     step: &str,
@@ -31,7 +31,7 @@ pub(crate) fn await_step(
     Ok(())
 }
 
-/// Lets time pass in small steps until something is found, for `span` at most.
+/// Polls every millisecond until `find` returns a value, for `span` at most.
 pub(crate) fn poll<T>(
     world: &mut World,
     span: Micros,
@@ -49,7 +49,7 @@ pub(crate) fn await_leader(world: &mut World, shard: ShardId) -> Result<usize, S
     Ok(world.cluster.leader_of(shard).expect("the step is done"))
 }
 
-/// Waits for the clients from `first` on.
+/// Waits until the basic clients from index `first` on have all their replies.
 pub(crate) fn await_answers(world: &mut World, first: usize, until: Micros) -> Result<(), String> {
     while let Some(at) = world.clients.basic.first_unanswered(first) {
         if world.now() >= until {
@@ -60,7 +60,7 @@ pub(crate) fn await_answers(world: &mut World, first: usize, until: Micros) -> R
     Ok(())
 }
 
-/// Lets time pass until no replica has a lock.
+/// Waits until no replica holds a lock.
 pub(crate) fn await_unlocked(world: &mut World, until: Micros) -> Result<(), String> {
     while let Some(locked) = locks::locked(world.view()) {
         if world.now() >= until {
@@ -71,7 +71,7 @@ pub(crate) fn await_unlocked(world: &mut World, until: Micros) -> Result<(), Str
     Ok(())
 }
 
-/// All replicas of a shard come to the same state.
+/// Waits until all replicas of each shard have the same state.
 pub(crate) fn await_agreement(world: &mut World, until: Micros) -> Result<(), String> {
     loop {
         let Some(differs) = convergence::disagreement(world.view()) else { return Ok(()) };
@@ -82,7 +82,8 @@ pub(crate) fn await_agreement(world: &mut World, until: Micros) -> Result<(), St
     }
 }
 
-/// Lets time pass until every machine is a member and the planner has nothing left to do.
+/// Waits until every machine is a member and the planner has nothing left to do. Starts the
+/// machines that never joined or have left.
 pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
     let until = world.now() + AT_REST_WITHIN;
     world.cluster.hosts.spare.clear();
@@ -99,7 +100,7 @@ pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
             match members.zip(me).map(|(members, me)| members.state_of(me)) {
                 Some(MemberState::Left) => drop(world.cluster.power_off(at)),
                 Some(MemberState::Leaving) if world.now() + AT_REST_WITHIN / 2 > until => {
-                    // The operator gives up a leave that can't end any more.
+                    // The operator cancels a removal that cannot complete.
                     world.cluster.request(&Request::Stay(me.into_iter().collect()));
                 }
                 _ => {}

@@ -1,5 +1,5 @@
-//! What clients ask: commands over keys that live for a short while, so that every key's history
-//! can be checked.
+//! The commands of the basic clients. Each key is used only briefly, so that its history stays
+//! short enough to be checked.
 
 mod appends;
 mod collections;
@@ -16,14 +16,13 @@ pub(crate) use collections::is_list;
 use streams::Taken;
 pub(crate) use streams::has_nothing;
 
-/// A key is given up after so many operations.
+/// A key is retired after this many operations.
 const OPERATIONS_MAX: u64 = 130;
-/// A key with a time to live is given up after so many, so that it expires unless it was written
-/// again soon.
+/// A key with a time to live is retired after this many, so that it gets to expire.
 const MORTAL_OPERATIONS_MAX: u64 = 16;
-/// A key is given up after so many operations without a known outcome.
+/// A key is retired after this many operations with an unknown outcome.
 const UNKNOWN_MAX: u64 = 8;
-/// Nobody uses a key with so many operations without an answer.
+/// No client uses a key that has this many unanswered operations.
 const OPEN_MAX: u64 = 6;
 /// Keys of a group: they are written together. Those of one kind share a slot, those of the other,
 /// a *wide* one, are in any shards.
@@ -43,9 +42,9 @@ pub(crate) struct Command {
     /// The keys in the order of the reply.
     pub(crate) parts: Vec<(String, Call)>,
     pub(crate) shape: Shape,
-    /// What is to be expected later: a key with a time to live, milliseconds.
+    /// The key's time to live, milliseconds, if the command sets one.
     pub(crate) lives_ms: Option<u64>,
-    /// How its keys are asked for in a transaction, a command each, if they are.
+    /// The transaction that carries the command as one command per key, if any.
     pub(crate) transaction: Option<Transaction>,
     /// The script that executes it, if one does.
     pub(crate) script: Option<Script>,
@@ -65,15 +64,15 @@ pub(crate) enum Transaction {
 /// How a script executes a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Script {
-    /// It names all keys, and does nothing else.
+    /// The script declares all keys, and does nothing else.
     Plain,
-    /// It names one key, of several.
+    /// The script declares one of several keys.
     HidesKeys,
-    /// It also looks at a key that it does not name, once the command is done.
+    /// The script also reads an undeclared key after the command.
     LooksElsewhere,
 }
 
-/// What a reply looks like.
+/// The expected shape of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     /// `OK`
@@ -104,13 +103,13 @@ pub(crate) enum Shape {
     Entries,
     /// The id of an entry that was added, and whether a group was.
     Added,
-    /// An entry that a group has read, and what is known of that group.
+    /// An entry that a group has read, and that group's `XINFO`.
     Taken,
-    /// What is known of the groups of a stream.
+    /// The `XINFO GROUPS` of a stream.
     Offset,
     /// A pending entry, or none if it was acknowledged.
     Acknowledged,
-    /// What was asked, again.
+    /// The request's argument.
     Echo,
     /// All keys.
     Keys,
@@ -137,12 +136,12 @@ impl Command {
         Self { lives_ms: Some(lives_ms), ..command }
     }
 
-    /// Has its key expire at a time of day, milliseconds, rather than so long from now.
+    /// Makes the key expire at an absolute time, milliseconds.
     pub(crate) fn set_moment(&mut self, at_ms: u64) {
         self.words.splice(3.., [b"PXAT".to_vec(), at_ms.to_string().into_bytes()]);
     }
 
-    /// Whether its key expires at a time of day.
+    /// Whether the key expires at an absolute time.
     pub(crate) fn names_moment(&self) -> bool {
         self.words.get(3).is_some_and(|word| word == b"PXAT")
     }
@@ -194,7 +193,7 @@ impl Command {
         Self { parts: Vec::new(), ..Self::new(words, "", Call::Get, shape) }
     }
 
-    /// Its bytes on the wire.
+    /// Appends the command's RESP encoding.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
         if let Some(script) = self.script {
@@ -242,7 +241,7 @@ impl Command {
         encode_command(&whole, out);
     }
 
-    /// Whether its keys are in several slots, as far as chance wants it.
+    /// Whether the command's keys may be in several slots.
     pub(crate) fn has_several_slots(&self) -> bool {
         self.parts.len() > 1 || self.parts.iter().any(|(name, _)| is_wide(name))
     }
@@ -257,7 +256,7 @@ impl Command {
         }
     }
 
-    /// What the reply to a transaction would have been to the one command.
+    /// Converts a transaction's reply into the reply of the equivalent single command.
     pub(crate) fn unfolded(&self, reply: &Value) -> Option<Value> {
         let Value::Array(replies) = reply else { return None };
         let is_ok = |reply: &Value| *reply == Value::Simple("OK".to_owned());
@@ -280,7 +279,7 @@ fn is_group(name: &str) -> bool {
     name.starts_with('g') || is_wide(name)
 }
 
-/// Whether it stands for keys in any shards.
+/// Whether a name stands for keys in any shards.
 fn is_wide(name: &str) -> bool {
     name.starts_with('w')
 }
@@ -292,7 +291,7 @@ fn group_keys(name: &str) -> impl Iterator<Item = Vec<u8>> {
 }
 
 impl Shape {
-    /// What a reply that is no error says about each key; the error says what is wrong with it.
+    /// Splits a successful reply into the answer for each key.
     pub(crate) fn answers(self, reply: &Value, command: &Command) -> Result<Vec<Answer>, String> {
         let keys = command.parts.len();
         let value = |reply: &Value| match reply {
@@ -369,7 +368,7 @@ struct Key {
     open: u64,
 }
 
-/// Chooses what clients ask next.
+/// Generates the basic clients' commands.
 #[derive(Debug)]
 pub(crate) struct Commands {
     options: Workload,
@@ -381,7 +380,7 @@ pub(crate) struct Commands {
 }
 
 impl Commands {
-    /// Commands as the options want them.
+    /// Creates a generator for a workload.
     pub(crate) fn new(options: Workload) -> Self {
         Self { options, keys: Default::default(), last_key: 0, last_value: 0, taken: Vec::new() }
     }
@@ -455,7 +454,7 @@ impl Commands {
 
     /// Keys that are only ever written and read together.
     fn group(&mut self, random: &mut Random) -> Command {
-        // Only where there are collections: the runs of other seeds stay as they are.
+        // Draw only if there are collections, so that other seeds keep their sequence.
         let has_all = self.options.collections_percent > 0;
         let kind = if has_all && random.chance(50) { Kind::Wide } else { Kind::Group };
         let name = self.key(kind, random);
@@ -561,7 +560,7 @@ impl Commands {
         let mut value = format!("v{};", self.last_value).into_bytes();
         if self.options.filler > 0 && random.chance(40) {
             let filler = random.position(self.options.filler);
-            // What looks random does not shrink in a snapshot.
+            // Random bytes do not compress in a snapshot.
             value.extend((0..filler).map(|_| b'a' + (random.word() % 26) as u8));
         }
         value

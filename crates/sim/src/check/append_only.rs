@@ -1,15 +1,14 @@
 //! Leader append-only: a leader never overwrites or deletes entries in its log; it only appends new
-//! ones [Raft §5.3, Figure 3]. What it had given up before it was elected, since its content was
-//! lost and no quorum can have it, is not its own any more (P3).
+//! ones [Raft §5.3, Figure 3]. Exempt are entries that it gave up before its election, because
+//! their payloads were lost and no quorum can have them (P3).
 
 use flotilla_raft::Term;
 use flotilla_shard::ShardId;
 
 use super::shadow::{Shadow, ShadowWrite};
 
-/// Judges a write that a node gives out; `before` is its log without it, `leads` the term that it
-/// leads in that shard, if it does. The log of a leader may be cut at its beginning, where a
-/// snapshot stands for it.
+/// Checks a node's write. `before` is its log without the write, and `leads` the term that it leads
+/// in that shard. A leader may compact the prefix that a snapshot covers.
 pub(crate) fn check(
     leads: Option<Term>,
     before: &Shadow,

@@ -6,7 +6,7 @@
 
 use crate::history::{Answer, KeyState};
 
-/// What a read of a whole group saw, as the value of the group.
+/// Returns the single value that a read of a whole group saw.
 pub fn check(values: &[Answer]) -> Result<KeyState, String> {
     let mut states = values.iter().map(|value| match value {
         Answer::Value(state) => state.clone(),

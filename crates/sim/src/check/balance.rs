@@ -5,7 +5,7 @@ use flotilla_shard::{META, NodeId};
 
 use super::View;
 
-/// The first thing that the planner has yet to do.
+/// Describes the first thing that the planner has yet to do.
 pub(crate) fn pending_work(view: View<'_>) -> Option<String> {
     let Some(members) = view.members_of(0) else {
         return Some("machine 1 is no member".into());

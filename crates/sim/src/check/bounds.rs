@@ -1,11 +1,11 @@
-//! Bounds: when nothing goes wrong any more, no log goes on growing, and nobody falls behind for
-//! ever. A trigger that is lost once, or a transfer that never gets there, hurts nobody at first.
+//! Bounds: without faults, no log grows for ever and no replica lags for ever. A lost trigger or a
+//! stuck transfer breaks no other property at first.
 //!
-//! | claim | of |
+//! | property | checked by |
 //! |---|---|
-//! | while clients go on, everybody has what was committed a while ago | `check_caught_up` |
-//! | who can't get another file keeps a reserve, or takes no writes (P15) | `check_reserve` |
-//! | a log above its snapshot is within a multiple of what makes snapshots due | `check_logs` |
+//! | under load, every replica applies the committed entries | `check_caught_up` |
+//! | a log that cannot get another file keeps a reserve, or takes no writes (P15) | `check_reserve` |
+//! | the log above a snapshot stays within a multiple of the snapshot threshold | `check_logs` |
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,15 @@ use super::View;
 use crate::clock::Micros;
 use crate::machine::Process;
 
-/// A log in memory may be so many times what makes snapshots due: snapshots take their turns, and
-/// the log grows meanwhile.
+/// A log in memory may reach this multiple of the snapshot threshold: shards take their snapshots
+/// in turn, and the log grows meanwhile.
 const SNAPSHOTS_LATE: u64 = 8;
-/// And so many bytes more, which come while one is written.
+/// The extra bytes that may arrive while a snapshot is written.
 const WRITTEN_BYTES: u64 = 96 << 10;
-/// Or so many, where the disk had no room for one: another is begun five seconds later.
+/// The extra bytes if a snapshot has failed on a full disk; the retry comes five seconds later.
 const WITHOUT_ROOM_BYTES: u64 = 512 << 10;
 
-/// Every replica, but for those of the machines `out`, has applied what had been committed at
-/// that time. The error names one that has not, although nothing is wrong and its clients go on
-/// as before.
+/// Checks that every replica, except on the machines `out`, has applied the entries in `reached`.
 pub(crate) fn check_caught_up(
     view: View<'_>,
     reached: &BTreeMap<ShardId, u64>,
@@ -62,7 +60,7 @@ pub(crate) fn time_for_jobs(view: View<'_>) -> Micros {
     entries.unwrap_or(0) * view.config.latency * 3 / 2
 }
 
-/// No log is larger than it may be.
+/// Checks that no log exceeds its bound.
 pub(crate) fn check_logs(view: View<'_>) -> Result<(), String> {
     for (at, machine) in view.machines.iter().enumerate() {
         let Some(process) = &machine.process else { continue };
@@ -89,8 +87,8 @@ fn check_log(view: View<'_>, process: &Process, now: Now, more: u64) -> Result<(
     Ok(())
 }
 
-/// A log that could not get another file keeps a reserve: for what can't be refused, and for the
-/// next start.
+/// Checks that a log which cannot get another file keeps a reserve: for writes that cannot be
+/// refused, and for the next start.
 pub(crate) fn check_reserve(process: &Process) -> Result<(), String> {
     let ready = process.log.ready_bytes();
     if process.lacks_files && !process.lacks_room && ready < process.log.reserve_bytes() {

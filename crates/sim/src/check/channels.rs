@@ -1,12 +1,12 @@
-//! What subscribers hear (P18): messages of one publisher in their order, each once at most; and
-//! once all is well, every message, of which the publisher is told how many have heard it.
+//! Pub/sub delivery (P18): a subscriber gets one publisher's messages in order and at most once.
+//! Without faults it gets every message, and `PUBLISH` returns the number of receivers.
 
 use std::collections::BTreeMap;
 
-/// Who publishes: a client, and which of its connections.
+/// A publishing client, and the number of its connection.
 pub(crate) type Publisher = (usize, u64);
 
-/// What one connection has heard.
+/// The messages that one connection has received.
 #[derive(Debug, Default)]
 pub(crate) struct Heard {
     latest: BTreeMap<(Publisher, Vec<u8>), u64>,
@@ -18,7 +18,7 @@ pub(crate) fn message((client, dials): Publisher, number: u64) -> String {
 }
 
 impl Heard {
-    /// A message has come by a channel.
+    /// Records and checks a message on a channel.
     pub(crate) fn hear(&mut self, channel: &[u8], text: &[u8]) -> Result<(), String> {
         let words = str::from_utf8(text).unwrap_or_default().split(' ');
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
@@ -34,7 +34,7 @@ impl Heard {
         }
     }
 
-    /// Whether a message was the latest that came by a channel from its publisher.
+    /// Whether this is the publisher's latest message on the channel.
     pub(crate) fn has(&self, publisher: Publisher, channel: &[u8], number: u64) -> bool {
         self.latest.get(&(publisher, channel.to_vec())) == Some(&number)
     }

@@ -8,7 +8,7 @@ use flotilla_shard::ShardId;
 
 use super::View;
 
-/// Applied index, commit index, and a word for the state.
+/// Applied index, commit index, and a hash of the state.
 type State = (Index, Index, Option<u64>);
 
 /// Two replicas that differ, or one that can't be read or lags behind; `None` if all agree.

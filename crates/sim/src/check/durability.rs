@@ -1,9 +1,9 @@
-//! Durability: what is committed is on the disks of a majority of the voters from that moment on,
-//! so that every acknowledged write survives whatever happens to any minority (P5) [Raft §5.3].
+//! Durability: from its commit on, an entry is on the disks of a majority of the voters, so every
+//! acknowledged write survives the loss of any minority (P5) [Raft §5.3].
 //!
-//! A disk that was wiped, put back as it had been before, or has lost a shard's log counts with
-//! what was durable on it then: its node has vouched for that while it was true, and its word may
-//! arrive after that is gone. It does not count with what was on its way.
+//! A disk that was wiped, rolled back, or has lost a shard's log still counts with the entries that
+//! were durable on it: its node acknowledged them truthfully, and the acknowledgement may arrive
+//! after the loss. Writes that were only in flight do not count.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use flotilla_shard::ShardId;
 
 use super::shadow::{Identity, NodeLogs, Shadow};
 
-/// An entry is committed for the first time: looks at the disks of the `voters`.
+/// Checks the disks of the `voters` when an entry is first seen committed.
 pub(crate) fn check(
     logs: &[NodeLogs],
     voters: &[usize],

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use flotilla_raft::Term;
 use flotilla_shard::ShardId;
 
-/// Who led which term of which shard, over all of the run.
+/// The leader of each term of each shard.
 #[derive(Debug, Default)]
 pub(crate) struct ElectionSafety {
     leaders: BTreeMap<(ShardId, Term), usize>,
 }
 
-/// What a leader is to this checker.
+/// Whether a leader is new to this checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leader {
-    /// It was seen to lead this term before.
+    /// The node was already seen to lead this term.
     Known,
     /// The first leader of the shard.
     First,
@@ -23,7 +23,7 @@ pub(crate) enum Leader {
 }
 
 impl ElectionSafety {
-    /// A node leads a term.
+    /// Records and checks that a node leads a term.
     pub(crate) fn on_leader(
         &mut self,
         shard: ShardId,

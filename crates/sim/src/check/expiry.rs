@@ -1,19 +1,17 @@
-//! Expiry agreement: a key expires by its shard's replicated clock alone (P9). Seen by clients:
-//! its value is there before its time, and gone after it, as far as clocks may be wrong.
+//! Expiry: a key expires only by its shard's replicated clock (P9). Clients see the value before
+//! its time, and not after it, within the error of the clocks.
 //!
-//! That it is there *before* its time is part of the history's order: its expiry is an operation
-//! that may happen once the shard's clock says so (`shard_clock.rs`). That all replicas agree is
-//! part of the hash of their states. What is left is that it does not stay.
-//!
-//! And once all clocks are right again, times are right within a second, however wrong clocks have
-//! been: those that count from now and those of the day.
+//! This file checks that a value does not outlive its time. Linearizability checks that it does not
+//! go early: its expiry is an operation that may happen once the shard's clock allows
+//! (`shard_clock.rs`). The state hash checks that replicas agree. `phases/audits.rs` checks that
+//! expiry is accurate again after the clocks are corrected.
 
 use crate::clock::Micros;
 use crate::history::{Answer, Call, Operation, Outcome};
 
-/// Checks one key: no read that was sent more than `slack` after a value's time was up may see it,
-/// if that value was set for certain; `life_of` gives the time of a value that has one. Gives how
-/// many values had a time.
+/// Checks one key: a read that was sent more than `slack` after an acknowledged value's expiry must
+/// not see the value. `life_of` returns a value's time to live. Returns the number of values that
+/// had one.
 pub fn check(
     operations: &[Operation],
     life_of: impl Fn(&[u8]) -> Option<Micros>,
@@ -24,7 +22,7 @@ pub fn check(
         let Call::Set(value) = &set.call else { continue };
         let Some(life) = life_of(value) else { continue };
         judged += 1;
-        // Nobody knows when a write without an answer takes effect, and so from when it lives.
+        // An unanswered write takes effect at an unknown time, so its expiry is unknown.
         if !matches!(set.outcome, Outcome::Known(_)) {
             continue;
         }

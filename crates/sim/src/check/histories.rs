@@ -7,8 +7,8 @@ use crate::counters::Counters;
 use crate::fault::Fault;
 use crate::history::{Answer, History, KeyState, Operation, Outcome};
 
-/// A key with a time to live may be read so long after it, besides what clocks are wrong: a leader
-/// that has just been elected learns the time from a quorum first.
+/// A key may outlive its time by this much, plus the error of the clocks: a new leader first learns
+/// the time from a quorum.
 const EXPIRY_SLACK: Micros = 3 * SECOND;
 
 /// Checks the history of every key, and the transactions over lists.
@@ -19,8 +19,8 @@ pub(crate) fn check_all(
 ) -> Result<(), String> {
     let mut slack = 2 * view.config.wall_error_ms() * 1_000 + EXPIRY_SLACK;
     if counters.fault(Fault::ClocksAhead) > 0 {
-        // Where clocks are set while a shard has no leader, keys live longer by that time.
-        // Whether times are right afterwards is looked at by `check_times`.
+        // If clocks are set while a shard has no leader, keys live longer by that time.
+        // `check_times` checks that expiry is accurate afterwards.
         slack += view.now;
     }
     for (key, operations) in history.keys() {
@@ -51,7 +51,7 @@ pub(crate) fn check_all(
     Ok(())
 }
 
-/// What the last read saw, which came after everything else.
+/// The value that the final read of a key saw.
 pub(crate) fn last_state(operations: &[Operation]) -> KeyState {
     let read = operations.iter().rev().find_map(|operation| match &operation.outcome {
         Outcome::Known(Answer::Value(value)) if operation.call.is_read() => Some(value.clone()),

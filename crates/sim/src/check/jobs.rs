@@ -1,17 +1,16 @@
-//! What becomes of jobs in queues (P17): nobody gets one twice, and none is lost but by a pop whose
-//! client never had its answer. One that is moved to another list is never lost, and jobs of one
-//! producer keep their order.
+//! Jobs in queues (P17): no job is delivered twice, and only an unanswered pop may lose one. A job
+//! that is moved to another list is never lost, and one producer's jobs keep their order.
 
 use std::collections::BTreeMap;
 
-/// What is known about a job's way into its queue.
+/// The outcome of a job's push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pushed {
-    /// It was sent, and nobody knows more.
+    /// The push was sent, and its outcome is unknown.
     Perhaps,
-    /// It was acknowledged.
+    /// The push was acknowledged.
     Yes,
-    /// The answer was that nothing was done.
+    /// The push was refused.
     No,
 }
 
@@ -30,28 +29,28 @@ struct Job {
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     jobs: Vec<Job>,
-    /// So many may have been taken out by pops without an answer.
+    /// The number of jobs that unanswered pops may have taken.
     perhaps_taken: usize,
 }
 
 impl Jobs {
-    /// A new job; gives its number.
+    /// Records a new job. Returns its number.
     pub(crate) fn add(&mut self, producer: usize, moves: bool) -> usize {
         self.jobs.push(Job { producer, moves, pushed: Pushed::Perhaps, taken: 0, left: 0 });
         self.jobs.len() - 1
     }
 
-    /// The answer to a push.
+    /// Records the outcome of a push.
     pub(crate) fn pushed(&mut self, number: usize, pushed: Pushed) {
         self.jobs[number].pushed = pushed;
     }
 
-    /// A pop that may have taken so many jobs has no answer.
+    /// Records an unanswered pop that may have taken this many jobs.
     pub(crate) fn perhaps_taken(&mut self, count: usize) {
         self.perhaps_taken += count;
     }
 
-    /// A client was given a job.
+    /// Records that a client got a job.
     pub(crate) fn taken(&mut self, text: &[u8]) -> Result<(), String> {
         let (number, job) = self.named(text)?;
         job.taken += 1;
@@ -64,15 +63,15 @@ impl Jobs {
         }
     }
 
-    /// What is in a list at the end, or in two of which jobs are moved from the second to the
-    /// first.
+    /// Records the jobs that are left at the end: in one list, or in the destination and then the
+    /// source of moves.
     pub(crate) fn left<'a>(&mut self, texts: impl Iterator<Item = &'a [u8]>) -> Result<(), String> {
         let mut latest = BTreeMap::new();
         for text in texts {
             let (number, job) = self.named(text)?;
             job.left += 1;
             if job.pushed != Pushed::Yes {
-                // A push that was given up may be done later.
+                // An unanswered push may be applied later.
                 continue;
             }
             let before = latest.insert(job.producer, number);
@@ -89,7 +88,7 @@ impl Jobs {
         job.ok_or_else(|| format!("there was never a job {}", text.escape_ascii()))
     }
 
-    /// What is true at the end; gives how many jobs were looked at.
+    /// Checks all jobs at the end of a run. Returns the number of jobs checked.
     pub(crate) fn check(&self) -> Result<u64, String> {
         let mut lost = Vec::new();
         for (number, job) in self.jobs.iter().enumerate() {

@@ -1,16 +1,17 @@
-//! A table that can be read has what is committed: a turn applies what its core hands out, up to a
-//! limit, and the next one goes on at once. Else reads wait at a replica that says that it serves.
+//! A readable replica applies committed entries without delay: each turn applies entries up to a
+//! limit, and the next turn follows at once. Otherwise reads would wait at a replica that claims to
+//! serve.
 
 use flotilla_node::{Inspection, Node, Now};
 
-/// A turn applies more than this, bytes of entries.
+/// A turn applies more than this many bytes of entries.
 const ONE_TURN_BYTES: u64 = 256 << 10;
 
-/// A follower may collect costly entries for so long, microseconds.
+/// A follower may defer costly entries for this long, microseconds.
 const DEFERRED_MAX: u64 = 100_000;
 
-/// Judges a replica after a turn, given what was committed and not applied after the turn before.
-/// Gives the same for the next one.
+/// Checks a replica after a turn, given the commit index that was not applied after the previous
+/// turn. Returns that index for the next turn.
 pub(crate) fn check(
     node: &Node,
     replica: &Inspection,

@@ -3,8 +3,7 @@
 
 use super::shadow::{Identity, Shadow};
 
-/// Judges a new leader: its log reaches to `last`; `committed` is the last entry known to be
-/// committed.
+/// Checks that a new leader's log, which ends at `last`, reaches the last committed entry.
 pub(crate) fn check_length(last: u64, committed: Option<(u64, Identity)>) -> Result<(), String> {
     match committed {
         Some((index, _)) if last < index => {
@@ -14,7 +13,8 @@ pub(crate) fn check_length(last: u64, committed: Option<(u64, Identity)>) -> Res
     }
 }
 
-/// Judges a leader whose log in memory, up to `last`, is what it has `given` out to be written.
+/// Checks a leader whose log in memory, up to `last`, equals the log that it has `given` to its
+/// disk.
 pub(crate) fn check(
     last: u64,
     given: &Shadow,
@@ -23,7 +23,7 @@ pub(crate) fn check(
     check_length(last, committed)?;
     let Some((index, entry)) = committed else { return Ok(()) };
     match given.at(index) {
-        // With log matching, what is the same at its end is the same everywhere.
+        // By log matching, logs that agree in one entry agree in all earlier ones.
         Some(mine) if !given.has(index, entry) => Err(format!(
             "leads with entry {index} of term {}, but that of term {} is committed",
             mine.term, entry.term

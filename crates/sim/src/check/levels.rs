@@ -12,7 +12,7 @@ use flotilla_storage::{MemoryDisk, examine};
 use super::View;
 use crate::machine::Machine;
 
-/// Looks at all entries that a node writes, whose program knows this level and the one below.
+/// Checks all entries that a node writes. Its program knows this level and the one below.
 pub(crate) fn check(batch: &WriteBatch, known: u8) -> Result<(), String> {
     let entries = batch.writes.iter().flat_map(|(_, write)| &write.entries);
     for entry in entries.filter(|entry| entry.kind == EntryKind::Normal) {
@@ -33,8 +33,8 @@ pub(crate) fn check(batch: &WriteBatch, known: u8) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a program that does not know `level` would refuse what a disk has now, should the power
-/// go. A blank disk says nothing: whoever has it is refused by all others.
+/// Whether a program that lacks `level` would refuse this disk after a power loss. A blank disk
+/// passes, since all peers refuse its node.
 pub(crate) fn refuses_older(disk: &MemoryDisk, level: u8) -> bool {
     let mut disk = disk.clone();
     disk.crash(0);

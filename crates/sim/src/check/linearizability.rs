@@ -1,21 +1,20 @@
-//! Whether the operations on one key could have happened one after the other, each at some moment
-//! between its request and its answer.
+//! Linearizability of one key: the operations have a sequential order in which each takes effect
+//! between its request and its reply.
 //!
-//! The search goes through the operations in the order of requests, takes the next that may come
-//! first, and goes back where none can; what was tried before (a set of operations and a state) is
-//! not tried again. Operations of one connection keep their order (P8). An operation without a
-//! known outcome may take effect at any moment after its request, or never.
+//! The search tries operations in the order of their requests, backtracks where none fits, and
+//! never revisits a pair of (placed operations, state). Operations of one connection keep their
+//! order (P8). An operation with an unknown outcome may take effect at any time after its request,
+//! or never.
 //!
-//! Four things keep it from going astray, and none of them gives up an order that could be right:
+//! Four rules prune the search without losing a valid order:
 //!
-//! - What fits and changes nothing is taken at once, and nothing else is tried in its place, if its
-//!   answer says that it changed nothing: in any order that has it later it can as well come now.
-//! - An operation with a known outcome is tried before those without: these explain what nothing
-//!   else does.
-//! - Of equal operations without an outcome the one that was asked first is taken: whatever order
-//!   has another first, the two can change places.
-//! - A key that is only appended to has at all times a beginning of the longest value that was
-//!   read, or goes on from it.
+//! - An operation that fits, and whose reply shows that it changed nothing, is placed at once with
+//!   no alternative: any order that has it later can also have it now.
+//! - Operations with known outcomes are tried first; the others only explain what nothing else
+//!   does.
+//! - Of equal operations with unknown outcomes, the earliest is placed first, since they are
+//!   interchangeable.
+//! - The value of an append-only key is always a prefix or an extension of the longest value read.
 //!
 //! Sources: [Wing and Gong, 1993], [Lowe, 2017].
 
@@ -30,15 +29,15 @@ use crate::trace::digest_of;
 
 /// The most operations on one key.
 const OPERATIONS_MAX: usize = 512;
-/// After so many steps the search gives up.
+/// The search gives up after this many steps.
 const STEPS_MAX: u64 = 4_000_000;
 
-/// What came of a check.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// There is an order that explains everything.
     Linearizable,
-    /// There is none. How far the best order came, in words.
+    /// There is no such order. The text describes the longest partial order.
     Violation(String),
     /// The search was given up, which is no verdict.
     Unknown,
@@ -56,7 +55,7 @@ pub fn check(operations: &[Operation]) -> Verdict {
     Search::new(&operations).run()
 }
 
-/// Whether an operation can matter: it may have had an effect, or somebody saw something.
+/// Whether an operation can matter: it may have had an effect, or has returned a value.
 fn counts(operation: &Operation) -> bool {
     match operation.outcome {
         Outcome::Known(_) => true,
@@ -65,7 +64,7 @@ fn counts(operation: &Operation) -> bool {
     }
 }
 
-/// Whether `next` explains what `operation` was answered.
+/// Whether `answer` fits the recorded reply of `operation`.
 pub(crate) fn explains(operation: &Operation, answer: &Answer) -> bool {
     match &operation.outcome {
         Outcome::Known(seen) => *seen == Answer::Done || seen == answer,
@@ -87,14 +86,14 @@ pub(crate) fn predecessors(operations: &[&Operation]) -> Vec<Option<usize>> {
     predecessors
 }
 
-/// Which operations are tried, in this order.
+/// The classes of operations, in the order in which they are tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
     /// Reads that were answered.
     Reads,
-    /// All else that was answered.
+    /// All other answered operations.
     Answered,
-    /// What has no known outcome.
+    /// Operations with unknown outcomes.
     Unanswered,
 }
 
@@ -116,17 +115,17 @@ impl Pass {
     }
 }
 
-/// What an operation does where it is tried.
+/// The effect of an operation at the point where it is tried.
 enum Next {
-    /// Its answer is another one than it was.
+    /// The reply would differ from the recorded one.
     Wrong,
-    /// It fits and changes nothing.
+    /// The operation fits and changes nothing.
     Same,
-    /// It fits, and this is the state after it.
+    /// The operation fits and leads to this state.
     State(KeyState),
 }
 
-/// A place in the list of requests and answers that are still to be explained.
+/// An entry in the list of requests and replies that are not placed yet.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     operation: usize,
@@ -151,13 +150,13 @@ struct Search<'a> {
     places: Vec<(usize, Option<usize>)>,
     open: usize,
     state: KeyState,
-    /// A word for the state.
+    /// A hash of the state.
     word: u64,
     taken: Bits,
     expiries: Bits,
-    /// Only asked whether it has something: the order of a hash table shows nowhere.
+    /// Used only for lookups, so the hash table's order has no effect.
     tried: HashSet<(Bits, u64), FixedState>,
-    /// What was taken, each with the state before it if that was another.
+    /// The placed operations, each with the previous state if it changed the state.
     path: Vec<(usize, Option<(KeyState, u64)>)>,
     longest: Vec<usize>,
 }
@@ -171,7 +170,7 @@ impl<'a> Search<'a> {
                 events.push((operation.returned, true, at));
             }
         }
-        // At one moment requests come before answers: then neither is known to be first.
+        // At equal times requests sort before replies, so that the operations count as concurrent.
         events.sort_unstable();
         let mut entries = vec![Entry { operation: END, is_call: false, before: END, after: END }];
         let mut places = vec![(END, None); operations.len()];
@@ -228,7 +227,7 @@ impl<'a> Search<'a> {
             } else if let Some(later) = pass.next() {
                 (pass, at) = (later, self.entries[HEAD].after);
             } else if let Some(operation) = self.go_back() {
-                // Everything that could come first was tried in vain.
+                // Every operation that could come next has failed.
                 (pass, at) = (self.passes[operation], self.entries[self.places[operation].0].after);
             } else {
                 return Verdict::Violation(self.explanation());
@@ -237,9 +236,9 @@ impl<'a> Search<'a> {
         Verdict::Unknown
     }
 
-    /// Undoes the last step that has an alternative, and all after it. None has what changed
-    /// nothing and was answered so; but what said nothing may have changed something at a later
-    /// place. Gives that step's operation.
+    /// Undoes the last step that has an alternative, and all later steps. Returns that step's
+    /// operation. A step whose reply shows no change has no alternative; a step with a silent reply
+    /// has one, since it might change something later.
     fn go_back(&mut self) -> Option<usize> {
         if self.path.len() > self.longest.len() {
             self.longest = self.path.iter().map(|(operation, _)| *operation).collect();
@@ -258,7 +257,7 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// Lets an operation be the next; false if it can't be, or was tried.
+    /// Places an operation next. Returns false if it does not fit, or the result was tried before.
     fn take(&mut self, at: usize) -> bool {
         if self.predecessors[at].is_some_and(|before| !self.is_taken(before)) {
             return false;
@@ -276,8 +275,8 @@ impl<'a> Search<'a> {
         let word = next.as_ref().map_or(self.word, word_of);
         let mut taken = self.taken;
         taken[at / 64] |= 1 << (at % 64);
-        // A value is written once, so whether its expiry may come shows in the state: what was
-        // tried is the same with and without the expiries of the past.
+        // A value is written once, so the state shows whether it may expire: past expiries need not
+        // be part of the visited set.
         let mut tried = taken;
         for (bits, expiries) in tried.iter_mut().zip(self.expiries) {
             *bits &= !expiries;
@@ -297,8 +296,8 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// What an operation would do now. States are copied for those that change something only,
-    /// since copies would be most of the search's time.
+    /// The effect that an operation would have now. Only a change copies the state, since copies
+    /// would dominate the search's time.
     fn state_after(&self, operation: &Operation) -> Next {
         if let (Call::Get, Outcome::Known(Answer::Value(seen))) =
             (&operation.call, &operation.outcome)
@@ -372,7 +371,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The last steps of the longest order found, and what could not follow.
+    /// The last steps of the longest order found, and the operation that could not follow.
     fn explanation(&self) -> String {
         let taken: BTreeSet<usize> = self.longest.iter().copied().collect();
         let mut lines = vec![format!("{} operations in order, then none fits:", taken.len())];
@@ -400,7 +399,7 @@ fn whole_value<'a>(operations: &[&'a Operation]) -> Option<&'a [u8]> {
     operations.iter().filter_map(read).max_by_key(|value| value.len())
 }
 
-/// A word for a state.
+/// A hash of a state.
 fn word_of(state: &KeyState) -> u64 {
     state.as_ref().map_or(0, |value| digest_of(value))
 }

@@ -1,5 +1,5 @@
-//! Commands about all keys: `KEYS` lists what is there, through every node, and after `FLUSHALL`
-//! nothing is.
+//! Commands on all keys: `KEYS` lists exactly the existing keys through every node, and none after
+//! `FLUSHALL`.
 
 use flotilla_resp::Value;
 

@@ -1,9 +1,9 @@
 //! Liveness, in two forms. A quorum of every shard whose members together hold every payload makes
-//! progress within a bound, whatever has become of the rest [Raft §5.4.1, §5.6; Thesis §6.2]. And
-//! when everybody is well again, every shard commits a fresh write on *every* replica.
+//! progress within a bound, whatever the other nodes do [Raft §5.4.1, §5.6; Thesis §6.2]. And after
+//! the full repair, every shard commits a fresh write on *every* replica.
 //!
-//! Uniform faults hide livelocks: that is why the rest of a quorum stays out for good, dead or deaf
-//! or dumb, and does not come and go.
+//! Faults that come and go hide livelocks, so the nodes outside the quorum stay dead or cut off
+//! until the check ends. `phases/` drives both checks.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use flotilla_shard::ShardId;
 
 use super::View;
 
-/// Every node but some serves all that it should.
+/// Checks that every running node, except those in `but`, is ready.
 pub(crate) fn are_ready(view: View<'_>, but: &[usize]) -> Result<(), String> {
     for (at, machine) in view.machines.iter().enumerate().filter(|(at, _)| !but.contains(at)) {
         let Some(process) = &machine.process else { continue };
@@ -21,7 +21,7 @@ pub(crate) fn are_ready(view: View<'_>, but: &[usize]) -> Result<(), String> {
     Ok(())
 }
 
-/// How far each shard had got, anywhere.
+/// The highest commit index of each shard on any node.
 pub(crate) fn reached(view: View<'_>) -> BTreeMap<ShardId, u64> {
     let mut reached = BTreeMap::new();
     for process in view.machines.iter().filter_map(|machine| machine.process.as_ref()) {
@@ -33,8 +33,7 @@ pub(crate) fn reached(view: View<'_>) -> BTreeMap<ShardId, u64> {
     reached
 }
 
-/// Whether every data shard has gone beyond that on every replica; the error names one that
-/// has not.
+/// Checks that every replica of every data shard has applied entries beyond `reached`.
 pub(crate) fn check_progress(
     view: View<'_>,
     reached: &BTreeMap<ShardId, u64>,

@@ -1,9 +1,9 @@
 //! Log matching: if two logs contain an entry with the same index and term, then the logs are
 //! identical in all entries up through the given index [Raft §5.3, Figure 3].
 //!
-//! Each entry's word covers everything before it, so that comparing one word per entry compares
-//! whole logs. A log that begins at a snapshot takes the word of the entry that it ends with from
-//! whoever had that.
+//! Each entry's hash covers all earlier entries, so comparing one hash compares whole logs. A log
+//! that starts at a snapshot takes the hash of the snapshot's last entry from a log that had the
+//! entry.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +11,18 @@ use flotilla_shard::ShardId;
 
 use super::shadow::{Shadow, ShadowWrite};
 
-/// The words of all entries ever written, of all logs at once.
+/// The hashes of all entries that any log has written.
 #[derive(Debug, Default)]
 pub(crate) struct LogMatching {
     shards: BTreeMap<ShardId, Vec<Words>>,
 }
 
-/// At one index, the terms seen and the word of each.
+/// The terms seen at one index, each with its hash.
 type Words = Vec<(u64, u64)>;
 
 impl LogMatching {
-    /// Entries are given out to be written; `before` is the log that they come after. Gives how
-    /// many of them were known from another log.
+    /// Checks a write that follows the log `before`. Returns the number of its entries that were
+    /// known from another log.
     pub(crate) fn on_write(&mut self, before: &Shadow, write: &ShadowWrite) -> Result<u64, String> {
         let Some(first) = write.first() else { return Ok(0) };
         let shard = write.shard;
@@ -32,7 +32,7 @@ impl LogMatching {
             _ => before.term_at(first - 1),
         };
         let Some(term) = base else {
-            // It begins below a snapshot, which stands for what is before.
+            // The write starts below a snapshot, which covers the earlier entries.
             return Ok(0);
         };
         let mut word = if first == 1 { Some(0) } else { at(words, first - 1, term) };

@@ -1,45 +1,44 @@
-//! The checkers: each looks from outside at what a run did, and says in words what is wrong. One
-//! file each, headed by its source.
+//! The checkers, one file per property. A checker reads a history or a view of the cluster, and
+//! returns an error that describes the violation; it cannot change the run.
 //!
-//! | claim | file |
+//! | property | file |
 //! |---|---|
-//! | one leader a term | `election_safety.rs` |
-//! | one vote a term, for ever | `votes.rs` |
+//! | at most one leader per term | `election_safety.rs` |
+//! | one vote per term, never changed | `votes.rs` |
 //! | a leader only appends | `append_only.rs` |
 //! | equal entries have equal logs before them | `log_matching.rs` |
-//! | a leader has all that is committed | `leader_completeness.rs` |
-//! | the same entries and states everywhere | `state_machine.rs` |
-//! | nothing goes back | `monotonic.rs` |
-//! | what is committed is on a majority's disks | `durability.rs` |
-//! | a node comes up with all it promised | `recovery.rs` |
-//! | every key's history has an order | `linearizability.rs` |
-//! | a write to several keys is seen whole | `atomicity.rs` |
-//! | transactions over lists have one order | `serializability.rs` |
+//! | a leader has all committed entries | `leader_completeness.rs` |
+//! | all replicas apply the same entries and reach the same states | `state_machine.rs` |
+//! | term, commit index and applied index never decrease | `monotonic.rs` |
+//! | a committed entry is on a majority's disks | `durability.rs` |
+//! | a node recovers all its durable writes | `recovery.rs` |
+//! | every key's history is linearizable | `linearizability.rs` |
+//! | a write to several keys is atomic | `atomicity.rs` |
+//! | transactions over lists are strictly serializable | `serializability.rs` |
 //! | all commands, transactions and scripts fit a sequential model | `sequential.rs` |
-//! | a change of users or functions counts on every node | `documents.rs` |
+//! | a change of users or functions holds on every node | `documents.rs` |
 //! | no lock outlives its transaction | `locks.rs` |
-//! | what is there is listed, and can be removed at once | `listing.rs` |
+//! | `KEYS` lists exactly the existing keys | `listing.rs` |
 //! | one connection's commands keep their order | `order.rs` |
-//! | every write takes effect once | `once.rs` |
+//! | every write takes effect exactly once | `once.rs` |
 //! | every slot has one owner | `slots.rs` |
 //! | replicas are placed by committed, sound goals | `placements.rs` |
 //! | a learner votes only after it has caught up | `promotions.rs` |
 //! | the planner spreads the replicas and comes to rest | `balance.rs` |
 //! | a planned stop costs no shard its majority | `stops.rs` |
-//! | what expires is gone, in time | `expiry.rs` |
-//! | and not before the shard's clock says so | `shard_clock.rs` |
-//! | all replicas come to one state | `convergence.rs` |
-//! | a quorum, and then everybody, makes progress | `liveness.rs` |
-//! | what a fault does not concern goes on meanwhile | `steadiness.rs` |
-//! | a table has what is committed | `lag.rs` |
-//! | nobody falls behind, and no log grows, for ever | `bounds.rs` |
-//! | a snapshot that arrives is one file | `transfers.rs` |
-//! | a job is given out once, and not lost | `jobs.rs` |
-//! | messages come in order | `channels.rs` |
-//! | no node meets what its program does not know | `levels.rs` |
+//! | a key does not outlive its time to live | `expiry.rs` |
+//! | a key does not expire before the shard's clock says so | `shard_clock.rs` |
+//! | all replicas converge | `convergence.rs` |
+//! | a quorum, and later every node, makes progress | `liveness.rs` |
+//! | a fault stalls only the work that depends on it | `steadiness.rs` |
+//! | a replica applies committed entries without delay | `lag.rs` |
+//! | no replica lags, and no log grows, for ever | `bounds.rs` |
+//! | a received snapshot equals one sent file | `transfers.rs` |
+//! | a job is delivered once, and is not lost | `jobs.rs` |
+//! | pub/sub messages arrive in order | `channels.rs` |
+//! | no node gets data of a feature level that it lacks | `levels.rs` |
 //!
-//! Small worlds of packets have one of their own, `packets/judge.rs`: what clients saw, of all keys
-//! together, fits the committed log.
+//! The family `packets` has its own checker, `packets/judge.rs`.
 
 mod append_only;
 pub mod atomicity;
@@ -108,7 +107,7 @@ pub(crate) use view::View;
 /// A commit may rest on this many sets of voters before the present one.
 const FORMER_VOTERS: usize = 2;
 
-/// Watches all nodes, at every turn.
+/// The checkers that keep state during a run.
 #[derive(Debug)]
 pub(crate) struct Checkers {
     /// The positions of the nodes with a vote.
@@ -131,21 +130,21 @@ pub(crate) struct Checkers {
     nodes: Vec<BTreeMap<ShardId, Seen>>,
 }
 
-/// What was seen of one replica in this boot.
+/// The observations of one replica in the current boot.
 #[derive(Clone, Debug, Default)]
 struct Seen {
     progress: Monotonic,
     /// The index of the last state that was compared.
     applied: Option<u64>,
-    /// Up to here its log was compared with what is committed.
+    /// The log was compared with the committed entries up to this index.
     checked: u64,
-    /// The term that it leads.
+    /// The term that the replica leads.
     leads: Option<Term>,
-    /// What it must have as a new leader, if its log is still to be judged by that.
+    /// The committed entry that a new leader must have, until its log is checked.
     unjudged: Option<(u64, Identity)>,
 }
 
-/// A replica in words.
+/// A replica's name in messages.
 #[derive(Clone, Copy, Debug)]
 struct Name(usize, ShardId);
 
@@ -155,13 +154,13 @@ impl fmt::Display for Name {
     }
 }
 
-/// A replica and what it may be asked.
+/// An observation of a replica after a turn.
 pub(crate) struct Look<'a, H> {
     /// The replica.
     pub(crate) replica: &'a Inspection,
-    /// A word for its state, which costs something to compute.
+    /// Computes the hash of the replica's state, which is costly.
     pub(crate) state_hash: H,
-    /// Whether what the node holds in memory is what it has given out to be written.
+    /// Whether the node has submitted all writes of its log in memory.
     pub(crate) all_given: bool,
 }
 
@@ -186,7 +185,8 @@ impl Checkers {
         }
     }
 
-    /// A node comes up with what its disk had, of which perhaps `one_frame` was made unreadable.
+    /// Checks the log that a node has recovered. `one_frame` says that exactly one frame was made
+    /// unreadable.
     pub(crate) fn on_boot(
         &mut self,
         node: usize,
@@ -218,7 +218,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// A node wants a batch on its disk, as that frame.
+    /// Checks and records a batch that a node writes as this frame.
     pub(crate) fn on_write(
         &mut self,
         node: usize,
@@ -280,17 +280,17 @@ impl Checkers {
         }
     }
 
-    /// A frame without any write goes to a disk; those after it count only with it.
+    /// Records a frame without writes. Later frames are durable only together with it.
     pub(crate) fn on_seal(&mut self, node: usize, frame: u64) {
         self.logs[node].submit(frame, Vec::new());
     }
 
-    /// A frame is on a disk.
+    /// Records that a frame is durable.
     pub(crate) fn on_durable(&mut self, node: usize, frame: u64) {
         self.logs[node].done(frame);
     }
 
-    /// A replica after a turn. The error names the promise that is broken.
+    /// Checks a replica after a turn. The error names the violated property.
     pub(crate) fn observe(
         &mut self,
         node: usize,
@@ -330,7 +330,7 @@ impl Checkers {
         if all_given { self.judge_log(node, replica, counters) } else { Ok(()) }
     }
 
-    /// What the node holds in memory is known: a new leader's log is judged, and what is committed.
+    /// Checks a new leader's log and the committed entries, once the log in memory is known.
     fn judge_log(
         &mut self,
         node: usize,
@@ -411,7 +411,7 @@ impl Checkers {
         self.former_voters.get(&shard).into_iter().flatten().chain([&self.voters[&shard]])
     }
 
-    /// A leader of a shard counts on the voters on these machines.
+    /// Records the machines of the voters in a leader's configuration.
     pub(crate) fn on_voters(&mut self, shard: ShardId, mut voters: Vec<usize>) {
         voters.sort_unstable();
         let known = self.voters.entry(shard).or_default();
@@ -423,28 +423,29 @@ impl Checkers {
         }
     }
 
-    /// A process is gone.
+    /// Records that a process has ended.
     pub(crate) fn on_end(&mut self, node: usize) {
         self.nodes[node].clear();
     }
 
-    /// A node's disk is blank.
+    /// Records that a node's disk was wiped.
     pub(crate) fn forget_disk(&mut self, node: usize) {
         self.logs[node].forget();
     }
 
-    /// A node's disk is away, and a blank one in its place.
+    /// Records that a node's disk is unmounted, and a blank one is in its place.
     pub(crate) fn take_disk(&mut self, node: usize) {
         self.unmounted.insert(node, self.logs[node].clone());
         self.logs[node].forget();
     }
 
-    /// It is there again.
+    /// Records that the disk is mounted again.
     pub(crate) fn put_disk(&mut self, node: usize) {
         self.logs[node] = self.unmounted.remove(&node).expect("the disk was unmounted");
     }
 
-    /// A node's disk was changed in a way that nothing on it shows: it is taken as it is, once.
+    /// Accepts the next recovered log of a node unchecked, since its disk was changed without a
+    /// trace.
     pub(crate) fn trust_disk(&mut self, node: usize) {
         self.logs[node].trust();
     }
@@ -470,12 +471,12 @@ impl Checkers {
         log.term_at(log.last())
     }
 
-    /// A node comes up with snapshots of these shards that can't be read.
+    /// Records the shards whose snapshots a booting node cannot read.
     pub(crate) fn on_stateless(&mut self, node: usize, shards: impl Iterator<Item = ShardId>) {
         self.logs[node].stateless = shards.collect();
     }
 
-    /// Payloads that were damaged on a node's disk are to be written again.
+    /// Records that damaged payloads on a node's disk are written again.
     pub(crate) fn on_repair(&mut self, node: usize, shard: ShardId, entries: &[Entry]) {
         let logs = &mut self.logs[node];
         for log in [&mut logs.given, &mut logs.durable] {
@@ -487,8 +488,8 @@ impl Checkers {
         }
     }
 
-    /// Whether these nodes together hold all of a shard that is committed: one of them the last
-    /// entry, another one each payload that one of them lacks, and one of them a state.
+    /// Whether these nodes together hold all committed data of a shard: one has the last entry,
+    /// every damaged payload is intact on one of them, and none has lost its snapshot.
     pub(crate) fn hold_all(&self, shard: ShardId, nodes: &[usize]) -> bool {
         let Some((last, entry)) = self.states.last_committed(shard) else { return true };
         let logs = || nodes.iter().filter_map(|&node| self.logs[node].durable.get(&shard));

@@ -1,10 +1,10 @@
-//! Within a boot, a term, a commit index and an applied index never go back [Raft §5.1, §5.3;
+//! Within a boot, the term, the commit index and the applied index never decrease [Raft §5.1, §5.3;
 //! Figure 2: `currentTerm`, `commitIndex` and `lastApplied` increase monotonically].
 
 use flotilla_node::Inspection;
 use flotilla_raft::{Index, Term};
 
-/// What one replica had reached.
+/// The highest values seen of one replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Monotonic {
     term: Term,
@@ -13,7 +13,7 @@ pub(crate) struct Monotonic {
 }
 
 impl Monotonic {
-    /// Looks at the replica once more.
+    /// Checks and records the replica's current values.
     pub(crate) fn check(&mut self, replica: &Inspection) -> Result<(), String> {
         if replica.term < self.term {
             return Err(format!("its term went from {} to {}", self.term, replica.term));

@@ -1,12 +1,11 @@
-//! Whether every write took effect exactly once, seen from the last state of a key (P7).
+//! Exactly-once writes, checked by the final value of a key (P7).
 //!
-//! Linearizability says it too, but not as plainly: here a counter is off by so many, a token is
-//! there twice.
+//! Linearizability implies this property, but the errors here are plainer: a counter is off by some
+//! amount, or a token occurs twice.
 
 use crate::history::{Call, KeyState, Operation, Outcome, number_of};
 
-/// Checks a counter or a list of tokens by its last state; a key that was also written otherwise
-/// has nothing to be checked. The error says what is wrong.
+/// Checks a counter or a list of tokens by its final value. Keys with other writes are skipped.
 pub fn check(operations: &[Operation], last: &KeyState) -> Result<(), String> {
     let writes: Vec<&Operation> = operations.iter().filter(|o| !o.call.is_read()).collect();
     if writes.iter().all(|write| write.call == Call::Incr) {

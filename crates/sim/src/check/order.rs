@@ -1,16 +1,15 @@
 //! Order per connection: the commands of one connection take effect in the order sent, per shard,
 //! through forwarding and retries (P8).
 //!
-//! Linearizability says it too, but for writes of which nobody knows whether they took effect. Here
-//! it is seen without any search, and of those as well: tokens that one connection has appended to
-//! a key stand in its last value in the order in which they were sent, and the lengths that it was
-//! told grow.
+//! Linearizability covers only writes with known outcomes. This check needs no search and covers
+//! all writes: the tokens that one connection has appended to a key are in the final value in the
+//! order sent, and the returned lengths grow.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Answer, Call, KeyState, Operation, Outcome};
 
-/// Checks one key by its last state. Gives how many pairs of writes were compared.
+/// Checks one key by its final value. Returns the number of pairs of writes compared.
 pub fn check(operations: &[Operation], last: &KeyState) -> Result<u64, String> {
     let value = last.as_deref().unwrap_or_default();
     let mut compared = 0;

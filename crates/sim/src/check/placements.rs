@@ -9,7 +9,7 @@ use flotilla_shard::{MemberState, Membership, NodeId, Placement, ShardId};
 
 use crate::trace::mixed;
 
-/// What the nodes have shown of maps and replicas so far.
+/// The maps and replicas that the nodes have shown so far.
 #[derive(Debug, Default)]
 pub(crate) struct Placements {
     /// The highest version of the map that a replica of meta has applied.
@@ -27,7 +27,7 @@ pub(crate) struct Placements {
 }
 
 impl Placements {
-    /// Judges a node after a turn.
+    /// Checks a node after a turn.
     pub(crate) fn observe(&mut self, (at, boot): (usize, u64), node: &Node) -> Result<(), String> {
         let (me, (known, applied)) = (node.id(), node.map_versions());
         self.committed = self.committed.max(applied).max(1);

@@ -1,11 +1,11 @@
-//! Recovery: a node comes up with exactly what it had been promised to be durable, votes and terms
-//! included, and perhaps with some of the frames after that, in their order and whole (P3).
+//! Recovery: a node boots with exactly the writes that were reported durable, including votes and
+//! terms, and perhaps with some later frames, whole and in order (P3).
 //!
-//! What it says it has lost is excused: there its replica is dead (P4). But the damage of one frame
-//! may cost payloads only, since the next frame repeats its table (P2).
+//! A shard that the node reports as lost is exempt, since its replica is dead (P4). But damage to
+//! one frame may cost only payloads, since the next frame repeats its table (P2).
 //!
-//! This is stronger than durability on a majority: no node may lose anything, so that no promise
-//! rests on another node's luck.
+//! This property is stronger than durability on a majority: no node may lose anything, so no
+//! guarantee depends on another node's luck.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use flotilla_storage::RecoveredLane;
 
 use super::shadow::NodeLogs;
 
-/// A node comes up. Gives how many frames more than known to be durable it has.
+/// Checks a recovered log. Returns the number of its frames beyond those known to be durable.
 pub(crate) fn check(
     logs: &mut NodeLogs,
     found: &BTreeMap<ShardId, Recovered>,
@@ -24,7 +24,7 @@ pub(crate) fn check(
     logs.on_boot(found, lost).map_err(|wrong| format!("came up with another log: {wrong}"))
 }
 
-/// A node comes up after one frame of a log that was whole was made unreadable.
+/// Checks that a node loses no shard when one frame of an intact log was made unreadable.
 pub(crate) fn forgets_nothing(lane: &RecoveredLane) -> Result<(), String> {
     if lane.lost.is_empty() && !lane.incomplete {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Every log as seen from outside: what each node has given out to be written, and what of it is
-//! known to be on its disk. The checkers of logs look here; this file judges nothing.
+//! Shadow logs: the entries that each node has submitted to its disk, and those known to be
+//! durable. The checkers of logs read these; this file checks nothing.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -10,12 +10,12 @@ use flotilla_shard::ShardId;
 
 use crate::trace::{digest_of, mixed};
 
-/// What tells an entry from all others at its index.
+/// Distinguishes an entry from all others at its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// Its term.
+    /// The entry's term.
     pub(crate) term: u64,
-    /// A word for its content.
+    /// A hash of the entry's content.
     pub(crate) digest: u64,
 }
 
@@ -24,21 +24,21 @@ impl Identity {
         Self { term: entry.term.0, digest: digest_of(entry.payload.bytes()) }
     }
 
-    /// A word for a log that ends with this entry, where `before` stands for what precedes it.
+    /// The hash of a log that ends with this entry, given the hash of the entries before it.
     pub(crate) fn chain(self, before: u64) -> u64 {
         mixed(mixed(before ^ self.term) ^ self.digest)
     }
 }
 
-/// A log in identities, and the promises beside it.
+/// A log of entry identities, with its term and vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shadow {
-    /// The index of the snapshot that it begins at.
+    /// The index of the snapshot at which the log starts.
     pub(crate) base: u64,
-    /// The term of that.
+    /// The snapshot's term.
     pub(crate) base_term: u64,
     entries: VecDeque<Identity>,
-    /// Those of them whose content can't be read.
+    /// The entries whose payloads cannot be read.
     holes: BTreeSet<u64>,
     /// Term and vote.
     pub(crate) hard_state: HardState,
@@ -55,7 +55,7 @@ impl Shadow {
         }
     }
 
-    /// Whether it is the log `expected`, as far as it can be read.
+    /// Whether the log equals `expected`, as far as it can be read.
     fn is(&self, expected: &Self) -> bool {
         let places = (self.base, self.base_term, self.entries.len(), self.hard_state);
         let same = |index: u64, one: &Identity, other: &Identity| {
@@ -68,7 +68,7 @@ impl Shadow {
         same_places && (self.base + 1..).zip(pairs).all(|(at, (one, other))| same(at, one, other))
     }
 
-    /// What can't be read is what it was.
+    /// Takes the identities of unreadable entries from the expected log.
     fn learn(&mut self, expected: &Self) {
         for index in &self.holes {
             let position = (index - self.base - 1) as usize;
@@ -85,7 +85,7 @@ impl Shadow {
         &self.holes
     }
 
-    /// The content of an entry is there again.
+    /// Records that an entry's payload is repaired.
     pub(crate) fn fill(&mut self, entry: &Entry) {
         let index = entry.index.0;
         if self.holes.remove(&index) {
@@ -93,7 +93,7 @@ impl Shadow {
         }
     }
 
-    /// Whether it has that entry, perhaps without its content.
+    /// Whether the log has this entry, perhaps without its payload.
     pub(crate) fn has(&self, index: u64, entry: Identity) -> bool {
         let same = |own: Identity| own.term == entry.term && self.holes.contains(&index);
         self.at(index).is_some_and(|own| own == entry || same(own))
@@ -131,7 +131,7 @@ impl Shadow {
             self.holes = self.holes.split_off(&(index + 1));
         }
         if let Some(first) = write.first() {
-            // What lies at or below the snapshot is covered by it.
+            // The snapshot covers the entries up to its index.
             let skipped = (self.base + 1).saturating_sub(first);
             let keep = (first + skipped).saturating_sub(self.base + 1);
             self.entries.truncate(keep as usize);
@@ -154,7 +154,7 @@ impl fmt::Display for Shadow {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ShadowWrite {
     pub(crate) shard: ShardId,
-    /// Its number in this boot.
+    /// The write's sequence number in this boot.
     seq: WriteSeq,
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: Option<(u64, u64)>,
@@ -191,19 +191,19 @@ impl ShadowWrite {
 /// The logs of one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeLogs {
-    /// As the node has given them out to be written.
+    /// The logs as the node has submitted them.
     pub(crate) given: BTreeMap<ShardId, Shadow>,
-    /// As they are known to be on the disk.
+    /// The logs as they are known to be on disk.
     pub(crate) durable: BTreeMap<ShardId, Shadow>,
     /// The last write of each shard that is known to be on the disk.
     pub(crate) durable_through: BTreeMap<ShardId, WriteSeq>,
-    /// As they were on disks of this node that were wiped or lost them since, each at that moment.
+    /// The durable logs of this node at each wipe or loss.
     pub(crate) wiped: Vec<BTreeMap<ShardId, Shadow>>,
-    /// Frames given to the disk and not known to be there, oldest first.
+    /// The submitted frames that are not known to be durable, oldest first.
     pending: VecDeque<Pending>,
-    /// The shards whose snapshot could not be read when it came up.
+    /// The shards whose snapshots could not be read at the last boot.
     pub(crate) stateless: BTreeSet<ShardId>,
-    /// Whether the next log found is taken as it is.
+    /// Whether the next recovered log is accepted unchecked.
     trusted: bool,
 }
 
@@ -216,12 +216,12 @@ struct Pending {
 }
 
 impl NodeLogs {
-    /// A node wants a batch in its log.
+    /// The writes of a node's batch.
     pub(crate) fn on_write(batch: &WriteBatch) -> Vec<ShadowWrite> {
         batch.writes.iter().map(|(shard, write)| ShadowWrite::of(*shard, write)).collect()
     }
 
-    /// It goes to the disk as that frame; the caller has added it to `given`.
+    /// Records a submitted frame. The caller has added its writes to `given`.
     pub(crate) fn submit(&mut self, frame: u64, writes: Vec<ShadowWrite>) {
         self.pending.push_back(Pending { frame, removed: Vec::new(), writes, done: false });
     }
@@ -231,7 +231,7 @@ impl NodeLogs {
         self.pending.back_mut().expect("a frame was submitted").removed = shards.to_vec();
     }
 
-    /// That frame is on the disk. It counts once all before it are.
+    /// Records a completed frame, which is durable once all earlier frames are.
     pub(crate) fn done(&mut self, frame: u64) {
         if let Some(pending) = self.pending.iter_mut().find(|pending| pending.frame == frame) {
             pending.done = true;
@@ -248,8 +248,8 @@ impl NodeLogs {
         }
     }
 
-    /// A node comes up with what its disk had. Gives how many frames more than those known to be
-    /// durable it found; the error says in what it differs from all that it may be.
+    /// Checks a recovered log. Returns the number of its frames beyond those known to be durable;
+    /// the error names a difference from every allowed log.
     pub(crate) fn on_boot(
         &mut self,
         found: &BTreeMap<ShardId, Recovered>,
@@ -258,7 +258,7 @@ impl NodeLogs {
         let mut found: BTreeMap<ShardId, Shadow> =
             found.iter().map(|(shard, log)| (*shard, Shadow::recovered(log))).collect();
         let mut expected = std::mem::take(&mut self.durable);
-        // Of what is lost anything may be missing, and what is left is another replica's.
+        // A lost shard may lack anything, and its remains belong to another replica.
         expected.retain(|shard, _| !lost.contains_key(shard));
         for pending in &mut self.pending {
             pending.writes.retain(|write| !lost.contains_key(&write.shard));
@@ -294,7 +294,7 @@ impl NodeLogs {
         more.ok_or_else(|| wrong.expect("something differs"))
     }
 
-    /// What is left of a lost shard is of a new replica, which promised nothing.
+    /// The remains of a lost shard become a new replica, which has acknowledged nothing.
     pub(crate) fn renew(&mut self, shard: ShardId) {
         for logs in [&mut self.given, &mut self.durable] {
             if let Some(log) = logs.get_mut(&shard) {
@@ -304,19 +304,19 @@ impl NodeLogs {
         }
     }
 
-    /// What was durable of these shards counts on, though this disk has lost it.
+    /// Keeps counting the durable entries of these shards, although the disk has lost them.
     pub(crate) fn remember<V>(&mut self, lost: &BTreeMap<ShardId, V>) {
         let had = self.durable.iter().filter(|(shard, _)| lost.contains_key(shard));
         self.wiped.push(had.map(|(shard, log)| (*shard, log.clone())).collect());
     }
 
-    /// The next log found is taken as it is.
+    /// Accepts the next recovered log unchecked.
     pub(crate) fn trust(&mut self) {
         self.wiped.push(self.durable.clone());
         self.trusted = true;
     }
 
-    /// Its disk is blank from now on.
+    /// Records that the disk was wiped.
     pub(crate) fn forget(&mut self) {
         let mut wiped = std::mem::take(&mut self.wiped);
         wiped.push(std::mem::take(&mut self.durable));

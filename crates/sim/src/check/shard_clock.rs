@@ -1,13 +1,12 @@
-//! The clock of a shard, which its log carries: by it alone keys expire (P9).
+//! The shard clock, which a shard's log replicates and which alone expires keys (P9).
 //!
-//! Seen from outside in three ways. Less what it says to be ahead, it is never further than a clock
-//! can be that is as wrong as clocks are made in this run. Nor is it further than what so many of
-//! the voters' clocks have shown that one of them is the median: a few that are wrong don't move
-//! it. And a value with a time to live goes no sooner than this clock says: the stamp of a write is
-//! not below any clock that was applied before the write was asked for, and nobody is told that a
-//! value is gone before the clock that ends it is applied somewhere. So the moment from which it
-//! may be gone is known without any allowance for clocks that are wrong, or for how late nodes hear
-//! of each other's.
+//! - Minus the lead that it reports, the clock never exceeds the run's bound on wall clock errors.
+//! - The clock never exceeds the median of the voters' wall clocks, so a minority of wrong clocks
+//!   cannot move it.
+//! - A value never expires before this clock says so. A write's timestamp is at least every clock
+//!   that was applied before the write was sent, and no client sees the value gone before some
+//!   replica has applied the clock that ends it. So the earliest time of an expiry is known
+//!   exactly, without an allowance for wrong clocks or delays.
 
 use std::collections::BTreeMap;
 
@@ -29,31 +28,31 @@ pub(crate) type Owners = Vec<(u16, u16, ShardId)>;
 /// A value with a time to live.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Mortal {
-    /// Its key.
+    /// The value's key.
     pub(crate) key: String,
     /// The value, which no other write has.
     pub(crate) value: Vec<u8>,
-    /// How long it lives, milliseconds.
+    /// The time to live, milliseconds.
     pub(crate) lives_ms: u64,
 }
 
-/// The clocks of all shards, and whoever waits for them.
+/// The clocks of all shards, and the values that wait for their expiry.
 #[derive(Debug, Default)]
 pub(crate) struct ShardClocks {
     owners: Owners,
     /// The shards among the owners.
     shards: Vec<ShardId>,
     applied: BTreeMap<ShardId, u64>,
-    /// By the slot of their key: asked for before the owners of slots were known.
+    /// Values sent before the owners of slots were known, with their slots.
     early: Vec<(u16, Mortal)>,
-    /// Asked for before their shard had a clock.
+    /// Values sent before their shard had a clock.
     unborn: BTreeMap<ShardId, Vec<Mortal>>,
-    /// By the clock that ends each.
+    /// Values by the shard clock at which they expire.
     waiting: BTreeMap<ShardId, BTreeMap<u64, Vec<Mortal>>>,
 }
 
 impl ShardClocks {
-    /// The cluster is founded: who owns the slots. What is told later is the same.
+    /// Records the owners of the slots. Only the first call counts.
     pub(crate) fn own(&mut self, owners: impl FnOnce() -> Owners) {
         if self.owners.is_empty() {
             self.owners = owners();
@@ -79,7 +78,7 @@ impl ShardClocks {
         (clocks().min().unwrap_or(0), clocks().max().unwrap_or(0))
     }
 
-    /// A value is about to be written to a key of that slot.
+    /// Records that a value is about to be written to a key of this slot.
     pub(crate) fn expect(&mut self, slot: u16, mortal: Mortal) {
         let owner = self.owners.iter().find(|(first, last, _)| (*first..=*last).contains(&slot));
         match owner.map(|(_, _, shard)| (*shard, self.applied.get(shard))) {
@@ -92,13 +91,13 @@ impl ShardClocks {
         }
     }
 
-    /// Whether that clock is further than any that was applied in that shard before.
+    /// Whether this clock exceeds all that the shard has applied before.
     pub(crate) fn is_news(&self, shard: ShardId, clock_ms: u64) -> bool {
         clock_ms > self.applied.get(&shard).copied().unwrap_or(0)
     }
 
-    /// A replica has applied that clock; no clock can be beyond `furthest_ms`. Gives the values
-    /// that may be gone from now on; the error says what is wrong.
+    /// Checks that an applied clock does not exceed `furthest_ms`. Returns the values that may be
+    /// gone from now on.
     pub(crate) fn on_clock(
         &mut self,
         shard: ShardId,
@@ -113,8 +112,8 @@ impl ShardClocks {
             let ahead = clock_ms - furthest_ms;
             return Err(format!("its clock is {ahead} ms ahead of every clock there can be"));
         }
-        // What was stamped before the first clock that is seen may be gone by that one: several
-        // entries can be applied before anybody looks.
+        // A value from before the first observed clock may already be gone by that clock, since one
+        // turn can apply several entries.
         let unborn = self.unborn.remove(&shard).unwrap_or_default();
         let waiting = self.waiting.entry(shard).or_default();
         let later = waiting.split_off(&(clock_ms + 1));
@@ -123,8 +122,8 @@ impl ShardClocks {
     }
 }
 
-/// The furthest that the lower median of at least a quorum of clocks can be, if each voter's is no
-/// further than given here: half of a quorum and one more must show as much.
+/// The highest possible lower median of at least a quorum of clocks, given an upper bound of each
+/// voter's clock: more than half of a quorum must reach it.
 pub(crate) fn furthest_median_ms(mut voters: Vec<u64>) -> u64 {
     voters.sort_unstable_by(|one, other| other.cmp(one));
     let quorum = voters.len() / 2 + 1;

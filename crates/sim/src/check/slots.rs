@@ -8,7 +8,7 @@ use flotilla_node::{ShardStatus, Status};
 /// The number of slots.
 const SLOTS: u32 = 16_384;
 
-/// Who owns what, by epoch of the map.
+/// The owners of the slots, by epoch of the map.
 #[derive(Debug, Default)]
 pub(crate) struct SlotOwnership {
     maps: BTreeMap<u64, Vec<(u32, Ranges)>>,
@@ -18,7 +18,7 @@ pub(crate) struct SlotOwnership {
 type Ranges = Vec<(u16, u16)>;
 
 impl SlotOwnership {
-    /// What a node says about the cluster. True if there was a map to be judged.
+    /// Checks a node's slot map. Returns whether the node has one.
     pub(crate) fn check(&mut self, node: usize, status: &Status) -> Result<bool, String> {
         if status.shards.iter().all(|shard| shard.ranges.is_empty()) {
             return Ok(false);

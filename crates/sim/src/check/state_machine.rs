@@ -1,9 +1,9 @@
-//! State machine safety: if a server has applied a log entry at a given index to its state
-//! machine, no other server will ever apply a different log entry for the same index
-//! [Raft §5.4.3, Figure 3].
+//! State machine safety: if a server has applied a log entry at a given index to its state machine,
+//! no other server will ever apply a different log entry for the same index [Raft §5.4.3, Figure
+//! 3].
 //!
-//! Seen twice: what is committed is the same entry everywhere, and the state after each index is
-//! the same everywhere: keys, values, expiries, clock, sessions and owned slots in one word (P12).
+//! Two checks: the committed entry at an index is the same everywhere, and so is the hash of the
+//! state after it, which covers keys, values, expiries, clock, sessions and owned slots (P12).
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use flotilla_shard::ShardId;
 
 use super::shadow::Identity;
 
-/// What is committed, and what the state was after it.
+/// The committed entries, and the state after each.
 #[derive(Debug, Default)]
 pub(crate) struct StateMachineSafety {
     /// By shard and term: the last entry first seen to be committed by a node in that term.
@@ -21,7 +21,7 @@ pub(crate) struct StateMachineSafety {
 }
 
 impl StateMachineSafety {
-    /// An entry is committed on some node, which is in `term`. True if that was not known before.
+    /// Checks an entry that a node in `term` has committed. Returns whether the commit is new.
     pub(crate) fn on_commit(
         &mut self,
         shard: ShardId,
@@ -51,15 +51,16 @@ impl StateMachineSafety {
         committed[last].map(|entry| (last as u64, entry))
     }
 
-    /// The last entry known to have been committed in a term below that one: what its leader must
-    /// have. A leader that learns late that it was elected may lack what later ones committed.
+    /// The last entry known to have been committed in an earlier term, which this term's leader
+    /// must have. A leader that learns late of its election may lack the commits of later terms.
     pub(crate) fn committed_before(&self, shard: ShardId, term: u64) -> Option<(u64, Identity)> {
         let last = self.terms.get(&shard)?.range(..term).map(|(_, index)| *index).max()?;
         let committed = self.committed.get(&shard)?;
         committed[usize::try_from(last).ok()?].map(|entry| (last, entry))
     }
 
-    /// A node's state after an index. True if another node's could be compared.
+    /// Checks a node's state after an index. Returns whether there was another node's state to
+    /// compare.
     pub(crate) fn on_state(
         &mut self,
         shard: ShardId,

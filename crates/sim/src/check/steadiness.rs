@@ -1,16 +1,16 @@
-//! Liveness while there is load and things go wrong, not only once all is over: a fault costs what
-//! depends on it, and nothing else [Thesis §3.10, §4.2.3, §6.2, §9.6].
+//! Steadiness: liveness under load and during faults. A fault may stall only the work that depends
+//! on it [Thesis §3.10, §4.2.3, §6.2, §9.6].
 //!
-//! A machine is *well* once nothing was wrong with it, or with a link between it and others that
-//! are well, for some election timeouts. While the leader of a shard and a quorum are well:
+//! A machine is *healthy* after some election timeouts without a fault of its own or of its links
+//! to other healthy machines. While a shard's leader and a quorum are healthy:
 //!
-//! - it goes on leading its term, unless it hands over;
-//! - a lead that it hands over to a machine that is well gets there;
-//! - every machine that is well has what was committed a moment ago;
-//! - clients of such machines are answered.
+//! - the leader keeps its term, unless it transfers the leadership;
+//! - a transfer to a healthy machine completes;
+//! - every healthy machine applies committed entries promptly;
+//! - the clients of healthy machines are answered.
 //!
-//! This is judged where all faults hit one machine, so that it is known what depends on them. Where
-//! messages may by themselves take as long as an election timeout, nothing is judged.
+//! The check runs only if all faults hit one machine, so that their reach is known, and only if no
+//! ordinary delay can reach an election timeout.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,38 +23,39 @@ use crate::clock::Micros;
 use crate::config::{Config, Driver};
 use crate::counters::Counters;
 
-/// So often everything is looked at.
+/// The time between two checks.
 const POLL_INTERVAL: Micros = 50_000;
-/// A machine is well after so many election timeouts without trouble, and some time in which links
-/// are made again.
+/// A machine is healthy after this many election timeouts without a fault, plus the time to
+/// reconnect its links.
 const HEALTHY_AFTER: u64 = 6;
 const LINKED_AFTER: Micros = 1_000_000;
-/// Somebody who was asked to lead may hear of it so much later.
+/// The target of a leadership transfer may get the request this much later.
 const HEARD_WITHIN: Micros = 5_000_000;
-/// The sender of a snapshot waits for an answer for so many election timeouts, and some more.
+/// The sender of a snapshot waits for a reply for fewer election timeouts than this.
 const UNANSWERED_FOR: u64 = 12;
-/// Where snapshots travel more slowly than this, bytes a second, nobody is judged by what it lacks.
+/// The check is off if snapshots travel more slowly than this, bytes per second.
 const RATE_MIN: u64 = 1 << 20;
-/// The longest delay is so many times the usual one.
+/// The longest delay, as a multiple of the usual one.
 const TAIL: u64 = 90;
-/// Clocks that differ by more, parts per million, make timeouts of different length.
+/// The check is off if clocks drift by more than this, parts per million, since timeouts then
+/// differ.
 const DRIFT_MAX: u64 = 1_000;
-/// Who is well has what was committed so long ago, besides an election timeout.
+/// A healthy machine applies a committed entry within this time plus an election timeout.
 const LAG_MAX: Micros = 300_000;
-/// A client is answered within this time, besides an election timeout.
+/// A client is answered within this time plus an election timeout.
 const ANSWERED_WITHIN: Micros = 500_000;
 /// A coordinator that still sends but hears nothing holds its locks this much longer: other nodes
 /// end its transactions only when it has been silent for an election timeout (P16).
 const UNLOCKED_WITHIN: Micros = 2_000_000;
 
-/// What goes on, as of the last look.
+/// The health of the machines and the progress of the shards, as of the last check.
 #[derive(Debug, Default)]
 pub(crate) struct Steadiness {
-    /// When to look again.
+    /// The time of the next check.
     due: Micros,
     /// An election timeout.
     timeout: Micros,
-    /// When something was wrong with each machine last.
+    /// By machine: the last time at which it had a fault.
     unhealthy_at: Vec<Micros>,
     shards: BTreeMap<ShardId, ShardProgress>,
 }
@@ -69,20 +70,20 @@ pub(crate) struct OpenRequest {
     pub(crate) has_several_slots: bool,
 }
 
-/// How a shard goes on.
+/// The progress of one shard.
 #[derive(Debug, Default)]
 struct ShardProgress {
-    /// Who leads which term, since when, if that one and a quorum are well.
+    /// The leader, its term and since when it leads, if the leader and a quorum are healthy.
     lead: Option<(usize, Term, Micros)>,
-    /// When the lead was last to be handed over, until that is judged.
+    /// The start of the last leadership transfer, until its result is checked.
     handed_at: Option<Micros>,
-    /// Until then the lead may go because of that.
+    /// The leader may change until this time.
     may_go_until: Micros,
-    /// Since when a quorum is well and nobody leads.
+    /// Since when a healthy quorum has had no leader.
     alone_since: Option<Micros>,
-    /// What was committed at the last looks.
+    /// The commit index at the last checks.
     committed: VecDeque<(Micros, u64)>,
-    /// When a machine had no room for more entries last.
+    /// By machine: the last time at which its log was full.
     full_at: BTreeMap<usize, Micros>,
 }
 
@@ -105,45 +106,47 @@ impl Steadiness {
         self.due <= now
     }
 
-    /// Something is wrong with a machine.
+    /// Records that a machine has a fault.
     pub(crate) fn mark_unhealthy(&mut self, at: usize, now: Micros) {
         self.unhealthy_at[at] = self.unhealthy_at[at].max(now);
     }
 
-    /// A message about a snapshot is lost: its sender waits for long before it begins again.
+    /// Records the loss of a snapshot message, after which the sender waits long before it
+    /// restarts.
     pub(crate) fn vanished(&mut self, (one, other): (usize, usize), now: Micros) {
         for at in [one, other] {
             self.mark_unhealthy(at, now + UNANSWERED_FOR * self.timeout);
         }
     }
 
-    /// A connection between two machines breaks: it counts for the one that was well for less long.
+    /// Records a broken connection as a fault of the end that has been healthy for less long.
     pub(crate) fn broken(&mut self, (one, other): (usize, usize), now: Micros) {
         let first = self.unhealthy_at[one] >= self.unhealthy_at[other];
         self.mark_unhealthy(if first { one } else { other }, now);
     }
 
-    /// A machine hands the lead of a shard over.
+    /// Records the start of a leadership transfer.
     pub(crate) fn handed_over(&mut self, shard: ShardId, now: Micros) {
         let progress = self.shards.entry(shard).or_default();
         (progress.handed_at, progress.may_go_until) = (Some(now), now + HEARD_WITHIN);
     }
 
-    /// What was held back between machines arrives now. Among it may be the word of a voter that it
-    /// would elect somebody, of a time when nobody led: that still counts, and costs an election.
+    /// Records that held messages arrive now. An old pre-vote among them still counts, and may
+    /// cause an election.
     pub(crate) fn released(&mut self, now: Micros) {
         for progress in self.shards.values_mut() {
             progress.may_go_until = progress.may_go_until.max(now + 2 * self.timeout);
         }
     }
 
-    /// Since when a machine is well.
+    /// The time since which a machine is healthy.
     fn healthy_since(&self, at: usize, now: Micros) -> Option<Micros> {
         let since = self.unhealthy_at[at] + HEALTHY_AFTER * self.timeout + LINKED_AFTER;
         (since <= now).then_some(since)
     }
 
-    /// Takes note of who is not well. Of a link that is, the end with the most of them counts.
+    /// Records the machines that have a fault now. A faulty link counts against the end with the
+    /// most faulty links.
     pub(crate) fn note_unhealthy(&mut self, view: View<'_>) {
         let (now, late) = (view.now, view.now + self.timeout);
         let mut links = view.network.faulty_links(late);
@@ -190,7 +193,7 @@ impl Steadiness {
         all_since.map_or(Ok(()), |since| self.judge_clients(view, requests, since))
     }
 
-    /// Every shard is well since then: nobody waits long for an answer.
+    /// Checks that no client waits too long, given that all shards are healthy since `since`.
     fn judge_clients(
         &self,
         view: View<'_>,
@@ -200,7 +203,7 @@ impl Steadiness {
         let locked = if has_deaf_coordinator(view, requests) { UNLOCKED_WITHIN } else { 0 };
         let patience = ANSWERED_WITHIN + self.timeout + locked;
         for &OpenRequest { client: number, connection: id, sent, .. } in requests {
-            // One that was told to go elsewhere is still here until it has all its answers.
+            // A client that got `MOVED` stays connected here until it has all its replies.
             let asked = view.network.connection(id).and_then(|it| it.parties[1].machine());
             let Some(healthy_since) = asked.and_then(|at| self.healthy_since(at, view.now)) else {
                 continue;
@@ -213,7 +216,8 @@ impl Steadiness {
         Ok(())
     }
 
-    /// Judges a shard by its replicas. Gives since when its leader and a quorum are well, if so.
+    /// Checks a shard's replicas. Returns since when its leader and a quorum are healthy, if they
+    /// are.
     fn check_shard(
         &mut self,
         shard: ShardId,
@@ -281,7 +285,7 @@ impl Steadiness {
         for (at, _) in replicas.iter().filter(|(_, replica)| replica.has_full_log) {
             progress.full_at.insert(*at, now);
         }
-        // Who had no room for more is behind, and catches up.
+        // A replica whose log was full may lag while it catches up.
         let had_room =
             |at: &usize| progress.full_at.get(at).is_none_or(|full_at| *full_at <= long_ago);
         let late = |(at, replica): &&&(usize, Inspection)| {

@@ -1,7 +1,6 @@
-//! A snapshot that arrives is one file (P11): each of its chunks is what was read as that chunk of
-//! one and the same file somewhere, in their order, all of them and nothing else. Of two files of
-//! one index the parts may differ, so that what is put together of both has keys twice, or lacks
-//! some.
+//! A received snapshot equals one file (P11): its chunks are all the chunks of one file that some
+//! node has read, in order. Two snapshots of one index may have different parts, so a mix of both
+//! would duplicate or lose keys.
 
 use std::collections::BTreeMap;
 
@@ -11,25 +10,25 @@ use flotilla_shard::ShardId;
 
 use crate::trace::{digest_of, mixed};
 
-/// What was read of one file.
+/// The chunks that were read of one file.
 #[derive(Debug, Default)]
 struct File {
-    /// How many chunks it has.
+    /// The number of the file's chunks.
     chunks: u32,
-    /// What each of them is, in a word.
+    /// The hash of each chunk that was read.
     read: BTreeMap<u32, u64>,
 }
 
-/// What was read and received of all snapshots.
+/// The chunks of all snapshots that were read and received.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    /// Files by what they stand for, and by their digests, which are each file's own.
+    /// Files by shard and index, and then by their unique digests.
     files: BTreeMap<(ShardId, Index), BTreeMap<u64, File>>,
-    /// What each node has been given to store since it began a file of that shard.
+    /// By node and shard: the chunks stored since the node began its current file.
     stored: BTreeMap<(usize, ShardId), Vec<u64>>,
 }
 
-/// A word that stands for a chunk.
+/// A hash of a chunk.
 fn word_of(chunk: &SnapshotChunk) -> u64 {
     let slots =
         chunk.slots.map_or(u64::MAX, |(first, last)| u64::from(first.0) << 16 | u64::from(last.0));
@@ -37,7 +36,7 @@ fn word_of(chunk: &SnapshotChunk) -> u64 {
 }
 
 impl Transfers {
-    /// A chunk of a file was read, perhaps to be sent.
+    /// Records that a chunk was read, perhaps to be sent.
     pub(crate) fn on_read(&mut self, shard: ShardId, index: Index, number: u32, read: &ReadChunk) {
         let files = self.files.entry((shard, index)).or_default();
         let file = files.entry(read.digest).or_default();
@@ -47,22 +46,22 @@ impl Transfers {
         }
     }
 
-    /// A node begins a file, made there or received.
+    /// Records that a node begins a snapshot file, its own or a received one.
     pub(crate) fn on_begin(&mut self, at: usize, shard: ShardId) {
         self.stored.insert((at, shard), Vec::new());
     }
 
-    /// A node stores a chunk of it.
+    /// Records that a node stores a chunk.
     pub(crate) fn on_append(&mut self, at: usize, shard: ShardId, chunk: &SnapshotChunk) {
         self.stored.entry((at, shard)).or_default().push(word_of(chunk));
     }
 
-    /// How many chunks of its file a node has been given to store.
+    /// The number of chunks of a node's current file.
     pub(crate) fn stored(&self, at: usize, shard: ShardId) -> usize {
         self.stored.get(&(at, shard)).map_or(0, Vec::len)
     }
 
-    /// A file is complete that was received.
+    /// Checks a received file that is complete.
     pub(crate) fn check(&self, at: usize, shard: ShardId, index: Index) -> Result<(), String> {
         let stored = self.stored.get(&(at, shard)).map_or(&[][..], Vec::as_slice);
         let is_it = |file: &File| {

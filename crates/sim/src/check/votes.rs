@@ -3,7 +3,7 @@
 
 use super::shadow::{Shadow, ShadowWrite};
 
-/// Judges a write that a node gives out; `before` is what it has given out until then.
+/// Checks a node's write against the log `before` it.
 pub(crate) fn check(before: &Shadow, write: &ShadowWrite) -> Result<(), String> {
     let (old, new) = (before.hard_state, write.hard_state);
     let shard = write.shard;

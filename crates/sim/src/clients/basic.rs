@@ -22,17 +22,17 @@ use client::{Ask, Client, Pending};
 
 /// A client whose dial failed tries again after about this time.
 const REDIAL: Micros = 60_000;
-/// A client that is behind the pace of its run rests so many times less.
+/// A client that is behind the run's target rate divides its pauses by this factor.
 const CATCH_UP_FACTOR: Micros = 8;
-/// Clients that ask together do so within this time.
+/// Clients that send together do so within this time.
 const TOGETHER_WITHIN: Micros = 1_000;
-/// A client that only checks rests for about this time.
+/// An auditor's usual pause.
 const STRICT_REST: Micros = 2_000;
-/// A client that does not wait for answers asks for more after this time at most.
+/// A client that does not wait for its replies sends more within this time.
 const EAGER_WITHIN: Micros = 10_000;
-/// And has no more than so many requests without an answer.
+/// Such a client has at most this many unanswered requests.
 const EAGER_MAX: usize = 40;
-/// An impatient client waits this long.
+/// An impatient client disconnects within this time.
 const PATIENCE: Micros = 300_000;
 
 /// All basic clients, and their history.
@@ -161,7 +161,7 @@ impl BasicClients {
         self.all.iter().enumerate().filter_map(oldest).collect()
     }
 
-    /// A client begins; gives its position.
+    /// Starts a client. Returns its index.
     fn add_client(&mut self, cluster: &mut Cluster, client: Client) -> usize {
         self.all.push(client);
         let client = self.all.len() - 1;
@@ -170,7 +170,7 @@ impl BasicClients {
         client
     }
 
-    /// A client goes on: it dials, or asks.
+    /// Dials if the client has no connection, and otherwise sends.
     pub(super) fn client_step(&mut self, cluster: &mut Cluster, at: usize) {
         let client = &mut self.all[at];
         if client.is_done() || !client.waiting.is_empty() || client.half_closed {
@@ -217,7 +217,7 @@ impl BasicClients {
             cluster.trace.mix_bytes(&bytes);
             cluster.send(id, 0, bytes);
         }
-        // Who has nothing more to ask may say so, and listens on.
+        // A client with nothing more to send may half-close its connection.
         let last = self.all[at].strict && self.all[at].script.is_empty();
         let ends = last || cluster.random.below(1_000) < impatient / 2;
         if self.all[at].waiting.is_empty() {
@@ -235,7 +235,7 @@ impl BasicClients {
         }
     }
 
-    /// A client asks for more before it has the answers to what it has asked.
+    /// Sends more requests before the client has its replies.
     pub(super) fn send_more(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         let client = &self.all[at];
         let waits = (1..EAGER_MAX).contains(&client.waiting.len());
@@ -274,7 +274,7 @@ impl BasicClients {
         self.all[at].waiting.push_back(Pending { command, operations, before, sent });
     }
 
-    /// Notes down that a command is sent. One connection's operations share a number.
+    /// Records a command's operations in the history, with an id of their connection.
     fn invoke(&mut self, cluster: &mut Cluster, at: usize, command: &Command) -> Vec<OperationId> {
         let connection = (at as u64) << 32 | self.all[at].dials;
         let mut ids = Vec::new();
@@ -304,7 +304,7 @@ impl BasicClients {
         self.history.settle(id, outcome, cluster.now);
     }
 
-    /// How long a client rests now.
+    /// Draws a client's next pause.
     fn rest(&mut self, cluster: &mut Cluster, at: usize) -> Micros {
         let usual = self.usual_rest(cluster, at).max(1);
         if cluster.config.workload.together && !self.all[at].strict {
@@ -314,7 +314,7 @@ impl BasicClients {
         }
     }
 
-    /// How long a client usually rests, at this moment of the run.
+    /// A client's usual pause at this point of the run.
     fn usual_rest(&self, cluster: &Cluster, at: usize) -> Micros {
         let Workload { rest, pace, .. } = cluster.config.workload;
         let behind = cluster.counters.completed * SECOND < pace * (cluster.now - BEGIN);
@@ -333,7 +333,7 @@ impl BasicClients {
         }
     }
 
-    /// The answer to a client's dial.
+    /// Handles the result of a client's dial.
     pub(super) fn client_connected(
         &mut self,
         cluster: &mut Cluster,
@@ -357,7 +357,7 @@ impl BasicClients {
         }
     }
 
-    /// The other side has closed the connection.
+    /// Handles a connection that the node has closed.
     pub(super) fn client_loses(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         if self.all[at].link == Link::Up(id) {
             cluster.trace_line(|| format!("client {at} loses its connection"));
@@ -382,10 +382,10 @@ impl BasicClients {
         }
     }
 
-    /// A client closes its connection and will dial again.
+    /// Closes a client's connection. The client dials again soon.
     fn hang_up(&mut self, cluster: &mut Cluster, at: usize) {
         if let Link::Up(id) = self.all[at].link {
-            // The end of what it sends is all that the other side sees, until it answers.
+            // The node sees only a half-close until it sends something.
             cluster.send_piece(id, 0, Piece::Half);
             cluster.network.leave(id, 0);
         }
@@ -415,7 +415,7 @@ impl BasicClients {
     fn try_elsewhere(&mut self, cluster: &mut Cluster, at: usize) {
         self.all[at].link = Link::None;
         let elsewhere = cluster.random.position(cluster.machines.len());
-        // Who is there to ask a certain node asks that one.
+        // An auditor keeps to its node.
         if !self.all[at].strict {
             self.all[at].home = elsewhere;
         }

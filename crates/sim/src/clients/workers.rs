@@ -1,6 +1,6 @@
-//! Workers: clients of queues and channels, which wait for what others put there. Each has one
-//! connection at a time and one request on it; it loses its connection, or its patience, and dials
-//! another node.
+//! Workers: clients that produce and consume jobs with blocking commands, and publish or subscribe
+//! to channels. A worker has one connection and one request at a time, and dials another node after
+//! a disconnect or its own timeout.
 
 mod audit;
 
@@ -16,36 +16,36 @@ use crate::cluster::Cluster;
 use crate::event::ClientEvent;
 use crate::network::{Link, Party, Piece};
 
-/// Queues whose jobs are taken out, each in any shard.
+/// Lists whose jobs are popped. Each list may be in any shard.
 const QUEUES: [&str; 2] = ["jobs:0", "jobs:1"];
-/// The same as sorted sets.
+/// Sorted sets whose jobs are popped.
 const RANKED: [&str; 2] = ["ranked:0", "ranked:1"];
 /// Streams whose jobs a consumer group reads. No job is acknowledged, so all stay pending.
 const FEEDS: [&str; 2] = ["feed:0", "feed:1"];
-/// Queues whose jobs are moved to the list behind them, which may be in another shard.
+/// Lists whose jobs are moved to the second list of the pair, which may be in another shard.
 const MOVED: [(&str, &str); 2] = [("orders:0", "done:0"), ("orders:1", "done:1")];
 const CHANNELS: [&str; 2] = ["news:0", "news:1"];
-/// So long a client waits for a job, seconds; 0 stands for ever.
+/// The timeouts of blocking commands, seconds; 0 means none.
 const TIMEOUTS: [&str; 4] = ["0", "0.02", "0.4", "2"];
-/// And when the run comes to its end.
+/// The timeout at the end of a run.
 const LAST_TIMEOUT: &str = "0.05";
-/// A worker usually rests so long between its requests.
+/// A worker's usual pause between requests.
 const REST: Micros = 30 * MILLI;
-/// And after an error, or without a connection.
+/// A worker's pause after an error or a disconnect.
 const ERROR_REST: Micros = 60 * MILLI;
-/// Out of 100 requests so many are walked away from.
+/// The share of requests after which a worker may disconnect without its reply, percent.
 const WALKS_PERCENT: u64 = 5;
-/// After this time at most.
+/// Such a worker disconnects within this time.
 const WALKS_WITHIN: Micros = SECOND;
 
-/// What a worker does.
+/// A worker's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     /// Puts jobs into queues.
     Produces,
     /// Takes jobs out of queues.
     Takes,
-    /// Moves jobs to the lists of what is done.
+    /// Moves jobs to the lists of finished jobs.
     Moves,
     /// Reads jobs of streams as a consumer of their group.
     Consumes,
@@ -53,7 +53,7 @@ enum Role {
     Publishes,
     /// Listens to channels.
     Listens,
-    /// Asks what its script says; any error is a failure of the run.
+    /// Sends only its script; any error fails the run.
     Audits,
 }
 
@@ -78,25 +78,25 @@ const ROLES: [Role; 11] = [
     Role::Listens,
 ];
 
-/// What an answer is awaited to.
+/// The kind of a request, which decides how its reply is checked.
 #[derive(Clone, Debug)]
 enum Asked {
-    /// A job was put into a queue.
+    /// Pushes the job with this number.
     Push(usize),
-    /// Jobs are wanted from this queue or its twin, perhaps for ever. So many may be lost with the
-    /// connection.
+    /// Takes jobs from this queue or its twin, perhaps without a timeout. Up to `may_lose` jobs are
+    /// lost if the connection breaks.
     Take { from: &'static str, may_lose: usize, forever: bool },
-    /// This element of a list is wanted, and no other.
+    /// Pops a list, and must get this element.
     Element(String),
-    /// A consumer group is to exist.
+    /// Creates a consumer group.
     Group,
-    /// A message was published.
+    /// Publishes a message.
     Publish,
-    /// All that comes by channels is wanted.
+    /// Subscribes to all channels.
     Listen,
-    /// What a list has is wanted.
+    /// Reads the jobs of a queue.
     List,
-    /// Keys are changed, and any number is the right reply.
+    /// Changes keys; any integer is a correct reply.
     Change,
 }
 
@@ -109,34 +109,34 @@ struct Worker {
     link: Link,
     dials: u64,
     unread: Vec<u8>,
-    /// What it is to ask, if it does not make that up.
+    /// The requests to send before any random ones.
     script: VecDeque<Request>,
     asked: Option<Request>,
-    /// When it asked.
+    /// The time of the last request.
     since: Micros,
-    /// What has come by channels on this connection.
+    /// The messages received on this connection.
     heard: Heard,
-    /// Whether it hears all that is published from now on.
+    /// Whether all subscriptions are acknowledged.
     listens: bool,
     done: bool,
 }
 
-/// All workers, and what they have seen.
+/// All workers, and the record of their jobs and messages.
 #[derive(Debug, Default)]
 pub(crate) struct Workers {
     all: Vec<Worker>,
     jobs: Jobs,
     messages: u64,
-    /// What the lists had that were asked for.
+    /// The replies to the auditors' reads of queues.
     lists: Vec<Vec<Vec<u8>>>,
-    /// How many have heard what was published last.
+    /// The replies to `PUBLISH`: the numbers of receivers.
     listeners: Vec<i64>,
-    /// Whether the run comes to its end: nothing new is put anywhere.
+    /// Whether the run is ending, so that no new jobs or messages are produced.
     ends: bool,
 }
 
 impl Workers {
-    /// The workers of a run begin, if it has any.
+    /// Starts the run's workers, if it has any.
     pub(super) fn start(&mut self, cluster: &mut Cluster) {
         if cluster.config.workload.has_workers {
             for role in ROLES {
@@ -173,7 +173,7 @@ impl Workers {
         worker
     }
 
-    /// A worker goes on: it dials, or asks.
+    /// Dials if the worker has no connection, and otherwise sends.
     pub(super) fn work(&mut self, cluster: &mut Cluster, at: usize) {
         let worker = &mut self.all[at];
         if worker.done || worker.asked.is_some() {
@@ -211,7 +211,7 @@ impl Workers {
         }
     }
 
-    /// What a worker asks next; nothing if it has done its work.
+    /// A worker's next request; `None` if the worker is done.
     fn next_request(&mut self, cluster: &mut Cluster, at: usize) -> Option<Request> {
         if let Some(request) = self.all[at].script.pop_front() {
             return Some(request);
@@ -265,7 +265,7 @@ impl Workers {
         })
     }
 
-    /// Puts a new job into a queue.
+    /// Creates a job, and returns the request that pushes it.
     fn push(&mut self, at: usize, queue: &str) -> Request {
         let is_popped = QUEUES.contains(&queue) || RANKED.contains(&queue);
         let number = self.jobs.add(at, !is_popped);
@@ -277,7 +277,7 @@ impl Workers {
         request(&line, Asked::Push(number))
     }
 
-    /// Bytes of replies and messages.
+    /// Parses and handles the replies and messages in these bytes.
     pub(super) fn worker_reads(&mut self, cluster: &mut Cluster, at: usize, id: u64, bytes: &[u8]) {
         if self.all[at].link != Link::Up(id) {
             return;
@@ -304,7 +304,7 @@ impl Workers {
         self.all[at].unread = unread;
     }
 
-    /// An answer or a message; the error says what is wrong with it.
+    /// Checks and records a reply or a message.
     fn worker_has(
         &mut self,
         cluster: &mut Cluster,
@@ -350,7 +350,7 @@ impl Workers {
         Ok(())
     }
 
-    /// An error says that nothing was done, or that nobody knows.
+    /// Handles an error reply, which must mean no effect or an unknown outcome.
     fn worker_is_refused(
         &mut self,
         cluster: &mut Cluster,
@@ -360,7 +360,7 @@ impl Workers {
     ) -> Result<(), String> {
         let code = error.split(' ').next().unwrap_or_default();
         match code {
-            // Attempts to take something have no deadline, so what became of them is known.
+            // A blocking pop has no deadline, so its outcome is never uncertain.
             "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group) => {}
             "OOM" if !cluster.has_lacked_memory() => return Err(format!("{error} has no cause")),
             "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" | "OOM" => {
@@ -376,7 +376,7 @@ impl Workers {
         Ok(())
     }
 
-    /// There will be no answer.
+    /// Records a request that will get no reply.
     fn perhaps_done(&mut self, asked: &Asked) {
         if let Asked::Take { may_lose, .. } = asked {
             self.jobs.perhaps_taken(*may_lose);
@@ -404,7 +404,7 @@ impl Workers {
         Ok(())
     }
 
-    /// The answer to a worker's dial.
+    /// Handles the result of a worker's dial.
     pub(super) fn worker_connected(
         &mut self,
         cluster: &mut Cluster,
@@ -428,14 +428,14 @@ impl Workers {
         }
     }
 
-    /// The other side has closed the connection.
+    /// Handles a connection that the node has closed.
     pub(super) fn worker_loses(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         if self.all[at].link == Link::Up(id) {
             self.worker_leaves(cluster, at);
         }
     }
 
-    /// A worker has waited for long enough, and dials another node.
+    /// Disconnects a worker that still awaits this reply.
     pub(super) fn walk_away(
         &mut self,
         cluster: &mut Cluster,
@@ -456,7 +456,7 @@ impl Workers {
         }
     }
 
-    /// A worker has no connection any more.
+    /// Resets a worker that has lost its connection. The worker dials a random node soon.
     fn worker_leaves(&mut self, cluster: &mut Cluster, at: usize) {
         let home = cluster.random.position(cluster.machines.len());
         let worker = &mut self.all[at];
@@ -471,7 +471,7 @@ impl Workers {
     }
 }
 
-/// A request about queues, in words without spaces.
+/// Builds a request from words that are separated by spaces.
 fn request(line: &str, asked: Asked) -> Request {
     (line.split(' ').map(str::to_owned).collect(), asked)
 }

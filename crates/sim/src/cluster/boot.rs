@@ -17,21 +17,21 @@ use crate::network::{Party, Piece};
 use crate::read_errors::ReadErrorDisk;
 use crate::scenario::Scenario;
 
-/// A recovery in which the power goes gets fewer operations of the disk done.
+/// A recovery that loses power completes fewer disk operations than this.
 const RECOVERY_OPERATIONS_MAX: u64 = 100;
-/// Who is early looks again after this time.
+/// A machine that must not boot yet tries again after this time.
 const RETRY_BOOT_AFTER: Micros = 20_000;
-/// So long after a program has refused its disk the later one is there.
+/// The operator installs the latest program this long after an old one has refused the disk.
 const INSTALLED_WITHIN: Micros = 50_000;
 /// Blank seeds wait for members of an earlier cluster this long, milliseconds.
 const FOUNDING_DELAY_MS: u64 = 100;
-/// And this long where they could found a second one: members call every second.
+/// The same where a blank seed could found a second cluster: members call every second.
 const LONG_FOUNDING_DELAY_MS: u64 = 2_500;
 
 impl Cluster {
-    /// Whether a machine that was never there had better stay off, since some other has not met the
-    /// disk that took the place of a newborn's: it would agree to a record with the former one,
-    /// which only an operator could mend (P1).
+    /// Whether a machine's first boot must wait. Before the founding a disk may be replaced; until
+    /// all running nodes have met the new disk, the late machine could agree to a founding record
+    /// with the old one, and only an operator could repair that (P1).
     fn is_early(&self, at: usize) -> bool {
         self.machines[at].boots == 0
             && self.machines.iter().any(|machine| !machine.unmet_by.is_empty())
@@ -122,7 +122,7 @@ impl Cluster {
             }
             Err(reason) if self.is_of_later_level(at, &reason) => self.install_latest(at, &reason),
             Err(reason) if self.machines[at].misread && self.in_fault_phase => {
-                // The only replica of a shard has nobody to repair it: it is read again later.
+                // No peer can repair the only replica of a shard, so the node retries later.
                 self.trace_line(|| format!("node {} can't start: {reason}", at + 1));
                 let delay = self.fault_duration();
                 self.after(delay, ClusterEvent::PowerOn { at });
@@ -132,8 +132,8 @@ impl Cluster {
         }
     }
 
-    /// The list and the options that a machine is started with: those of `run`, or of `serve` where
-    /// machines can join.
+    /// The layout, id and options of a machine's process: those of `run`, or of `serve` if machines
+    /// can join.
     fn command_line(&self, at: usize, options: Options) -> (Layout, NodeId, Options) {
         let (founders, own) = (self.config.layout.nodes.len(), &self.hosts.addresses[at]);
         let seeds = self.hosts.addresses[..founders].to_vec();
@@ -158,7 +158,7 @@ impl Cluster {
         if is_seed { (layout, NodeId::at(at), options) } else { (alone(), NodeId(1), options) }
     }
 
-    /// A node refuses a disk that had been spoiled, as it must: it stays out (P4).
+    /// Handles a node that refuses its damaged disk, as it must. The node stays down (P4).
     pub(super) fn refuse(&mut self, at: usize, reason: String) {
         self.trace_line(|| format!("node {} refuses its disk: {reason}", at + 1));
         if self.machines[at].was_wiped {
@@ -166,16 +166,16 @@ impl Cluster {
         }
         self.counters.disks_refused += 1;
         self.machines[at].refused = Some(reason);
-        // Whoever still has a connection to it learns that it is gone.
+        // Peers with a half-open connection learn that the node is gone.
         self.reset_half_open(at);
     }
 
-    /// Whether a node does not start since its program is too old for its disk.
+    /// Whether a node fails to start because its program is too old for its disk.
     fn is_of_later_level(&self, at: usize, reason: &str) -> bool {
         self.machines[at].known_level < FEATURE_LEVEL && reason.contains("install a later one")
     }
 
-    /// The operator does what the program said.
+    /// Installs the latest program, as the node's error message asks.
     fn install_latest(&mut self, at: usize, reason: &str) {
         self.trace_line(|| format!("node {} does not start: {reason}", at + 1));
         self.counters.marks.reach(Mark::RefusedLevel);
@@ -195,7 +195,8 @@ impl Cluster {
         self.after(DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     }
 
-    /// Reads the log; now and then the power goes amid that or at its end, and it is read again.
+    /// Recovers the log. If the fault `CrashInRecovery` is armed, the power fails during or after
+    /// the recovery, and the recovery runs again.
     fn recover(&mut self, at: usize) -> Option<(Log, RecoveredLane)> {
         let options = self.config.storage.clone();
         let (first, second, crash) = (self.random.word(), self.random.word(), self.random.word());
@@ -218,7 +219,7 @@ impl Cluster {
         let failed_change = beneath.has_failed();
         if failed_change {
             self.counters.fired(Fault::SyncError);
-            // Nobody knows what the medium has: a start reads that, and not what is cached.
+            // After a failed sync the cache may differ from the medium; a restart reads the medium.
             machine.disk.crash(crash);
             if recovered.is_ok() {
                 self.fail(format!("node {} starts although a change of a file failed", at + 1));
@@ -285,7 +286,7 @@ impl Cluster {
         }
     }
 
-    /// A process that has just begun is interrupted soon, if that was planned.
+    /// Schedules another crash for a process that has just started, if one is armed.
     fn crash_again(&mut self, at: usize) {
         let Some(soon) = self.machines[at].crashes_after.take() else { return };
         let boot = self.machines[at].boots;
@@ -293,15 +294,16 @@ impl Cluster {
         self.after(soon + DOWNTIME_MIN, ClusterEvent::PowerOn { at });
     }
 
-    /// A machine loses its power: the process is gone, and of what was not synced, some is. True
-    /// if it was on.
+    /// Cuts a machine's power: the process ends, and any part of its unsynced writes is lost.
+    /// Returns whether the process was running.
     pub(crate) fn power_off(&mut self, at: usize) -> bool {
         self.process_ends(at, Loss::Unsynced)
     }
 
-    /// The process of a machine is gone, and so much of what it wrote. True if it ran.
+    /// Ends a machine's process, with the given loss of writes. Returns whether the process was
+    /// running.
     pub(crate) fn process_ends(&mut self, at: usize, loss: Loss) -> bool {
-        // Only the lie that comes out loses what was said to be synced.
+        // A disk that skips syncs loses data only in `lose_unsynced_writes`.
         self.sync_lying_disk(at);
         let Some(mut process) = self.machines[at].process.take() else { return false };
         self.checkers.steadiness.mark_unhealthy(at, self.now);
@@ -320,7 +322,7 @@ impl Cluster {
         self.trace_line(|| format!("node {} {how}, leading: {leads}", at + 1));
         self.checkers.on_end(at);
         self.tear_disk(at, &mut process, loss);
-        // The system closes what a process has left open.
+        // The kernel closes the connections of a killed process.
         let silent = !killed && self.random.chance(50);
         let mine = |party: Party| match party {
             Party::Node { at: a, boot: b, .. } => (a, b) == (at, boot),
@@ -336,7 +338,7 @@ impl Cluster {
             let kept = self.random.between(0, under_way) as usize;
             self.network.lose(id, side, kept);
             if silent {
-                // Nobody tells the other side before the machine is there again.
+                // The peer notices only when the machine is back.
                 self.machines[at].half_open.push((id, side));
             } else {
                 self.send_piece(id, side, Piece::End);
@@ -346,7 +348,7 @@ impl Cluster {
         true
     }
 
-    /// A disk that lied about its syncs makes them true.
+    /// Carries out the syncs that a lying disk has skipped.
     pub(crate) fn sync_lying_disk(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if std::mem::take(&mut machine.lying) {

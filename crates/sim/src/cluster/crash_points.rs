@@ -1,8 +1,9 @@
-//! Crashes that wait for their moment: the power goes just as a file goes, as a log is cut back, or
-//! as a snapshot is read or begins to count.
+//! Crash points: the power fails just when a file is removed, a log is truncated, or a snapshot is
+//! read or stored.
 //!
-//! What only one order of events may lead to is in danger for a few milliseconds, and a crash at
-//! any other time is none of it. So a fault waits for such a moment, on whichever machine it comes.
+//! Some orders of writes are vulnerable for only a few milliseconds, which a crash at a random time
+//! rarely hits. So the fault arms a crash point, and the next machine that reaches the point
+//! crashes.
 
 use super::{Cluster, DOWNTIME_MIN};
 use crate::clock::Micros;
@@ -10,18 +11,18 @@ use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
 use crate::random::Random;
 
-/// What a crash waits for.
+/// A step of the storage at which a crash can be armed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CrashPoint {
-    /// A file was removed while frames of the log are under way.
+    /// A file was removed while log frames are in flight.
     FileGone,
-    /// A snapshot is durable, and no log begins at it yet.
+    /// A snapshot is durable, and no log starts at it yet.
     SnapshotStored,
     /// A chunk of a snapshot was read, to be sent or to be loaded.
     ChunkRead,
-    /// The log has other entries on its disk now in the place of durable ones.
+    /// Durable entries were overwritten on disk.
     EntriesReplaced,
-    /// The first frame of a segment is under way.
+    /// The first frame of a segment is in flight.
     SegmentBegun,
 }
 
@@ -35,22 +36,22 @@ impl CrashPoint {
     ];
 }
 
-/// The crashes that wait, each for another kind of moment.
+/// The armed crashes, by crash point.
 pub(crate) type ArmedCrashes = [Option<ArmedCrash>; CrashPoint::ALL.len()];
 
-/// A crash that waits.
+/// A crash that waits for its crash point.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ArmedCrash {
-    /// So many of these moments pass before.
+    /// The number of times that the point is passed without a crash.
     skips: u64,
-    /// The power goes so much later.
+    /// The time from the crash point to the power loss.
     delay: Micros,
-    /// And comes back after so long.
+    /// The time until the power returns.
     downtime: Micros,
 }
 
 impl Cluster {
-    /// From now on the next moment of a kind costs a machine its power.
+    /// Arms a random crash point. Returns false: the fault counts only when the crash happens.
     pub(crate) fn arm_crash_point(&mut self, random: &mut Random) -> bool {
         let point = *random.pick(&CrashPoint::ALL);
         let skips = *random.pick(&[0, 0, 1, 4]);
@@ -65,7 +66,7 @@ impl Cluster {
         false
     }
 
-    /// A moment has come on a machine.
+    /// Schedules the crash of a machine that has reached an armed crash point.
     pub(super) fn reach_crash_point(&mut self, at: usize, point: CrashPoint) {
         let may = self.in_fault_phase && !self.are_faults_suspended();
         let Some(crash) = self.armed_crashes[point as usize].as_mut().filter(|_| may) else {

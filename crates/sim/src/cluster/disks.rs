@@ -12,17 +12,17 @@ use crate::event::ClusterEvent;
 use crate::machine::{DiskFault, Frame, Incoming, Process};
 use crate::marks::Mark;
 
-/// A log that was idle for so long attests its last frame (P3).
+/// A log seals its last frame after this idle time (P3).
 const SEAL_AFTER: Micros = 12_000;
-/// A file for which there was no room is tried again so much later.
+/// The creation of a file on a full disk is retried after this time.
 const FILE_RETRY: Micros = 100_000;
-/// The longest that a disk takes, unless it stalls or hangs.
+/// The maximum latency of a disk that neither stalls nor hangs.
 const DISK_DELAY_MAX: Micros = 1_000_000;
-/// So many of the latest writes are remembered, for faults that concern one of them.
+/// The number of recent writes that are recorded as targets for faults.
 const RECENT: usize = 32;
 
 impl Cluster {
-    /// A node wants a batch in its log.
+    /// Appends a node's batch to its log.
     pub(super) fn write(&mut self, at: usize, batch: &WriteBatch) {
         let Some(process) = &mut self.machines[at].process else { return };
         if !process.has_given_all() {
@@ -76,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// The frames that wait are begun, each in its file, as far as there is room for that.
+    /// Starts the waiting frames, as far as the disk has room for their files.
     pub(super) fn make_files(&mut self, at: usize, boot: u64) {
         loop {
             let machine = &mut self.machines[at];
@@ -96,7 +96,7 @@ impl Cluster {
                     return self.after(FILE_RETRY, ClusterEvent::MakeFiles { at, boot });
                 }
                 Err(error) => {
-                    // What has no file is not written, nor torn.
+                    // A frame without a file is neither written nor torn.
                     return self.die_of_disk(at, &error);
                 }
             }
@@ -106,8 +106,7 @@ impl Cluster {
         }
     }
 
-    /// The moment at which the disk is done with something begun now, a write of the log or not;
-    /// `None` if never.
+    /// The time at which the disk completes an operation that starts now; `None` if the disk hangs.
     pub(super) fn disk_done(&mut self, at: usize, of_log: bool) -> Option<Micros> {
         let spared = !of_log && self.machines[at].only_log_suffers;
         let slowness = if spared { 1 } else { self.machines[at].disk_slowness };
@@ -123,7 +122,7 @@ impl Cluster {
         let inline = self.config.driver == Driver::Inline;
         let machine = &mut self.machines[at];
         if inline {
-            // Whoever writes inline does nothing else meanwhile, for ever if need be.
+            // The inline driver blocks the node until the write completes, perhaps for ever.
             machine.paused_until = machine.paused_until.max(done.unwrap_or(Micros::MAX));
         }
         let boot = machine.boots;
@@ -160,7 +159,7 @@ impl Cluster {
                 machine.disk.write_durable(&write.file, write.offset, &write.data)
             };
             if let Err(error) = result {
-                // What disks do wrong was done above: this is a file that is not as the log has it.
+                // Injected errors were handled above; this file differs from the log's record.
                 return self.fail(format!("node {}: a frame has no place: {error}", at + 1));
             }
         }
@@ -188,7 +187,7 @@ impl Cluster {
         self.report_frames(at, boot);
     }
 
-    /// Tells the node of every batch that is durable, and all before it; then the next may begin.
+    /// Reports the durable prefix of the batches to the node, and starts the next frame.
     fn report_frames(&mut self, at: usize, boot: u64) {
         while let Some(process) = self.machines[at].process_of(boot) {
             let Some(frame) = process.frames.pop_front_if(|frame| frame.done) else { break };
@@ -226,7 +225,7 @@ impl Cluster {
         }
     }
 
-    /// What waits for a frame although no turn asks for one: what is carried or repaired.
+    /// Writes a frame for relocated or repaired entries, which no turn has asked for.
     pub(super) fn write_waiting(&mut self, at: usize) {
         let Some(process) = &mut self.machines[at].process else { return };
         if process.frames.is_empty() && process.log.needs_frame() {
@@ -239,8 +238,7 @@ impl Cluster {
         }
     }
 
-    /// A process ends, since its disk has failed: an error of a write or a sync is final. Somebody
-    /// starts it again.
+    /// Ends a process whose write or sync has failed, and schedules its restart.
     pub(super) fn die_of_disk(&mut self, at: usize, error: &DiskError) {
         self.trace_line(|| format!("node {} ends: {error}", at + 1));
         if !self.in_fault_phase {
@@ -252,12 +250,13 @@ impl Cluster {
         self.after(delay, ClusterEvent::PowerOn { at });
     }
 
-    /// What a process leaves of a disk: of the frames and the file under way, any part.
+    /// Tears the writes of an ending process: any part of the frames and files in flight may
+    /// persist.
     pub(super) fn tear_disk(&mut self, at: usize, process: &mut Process, loss: Loss) {
         let all = self.config.driver == Driver::Asynchronous;
         let machine = &mut self.machines[at];
         let count = if all { process.frames.len() } else { process.frames.len().min(1) };
-        // What has no file is not torn either.
+        // A frame without a file cannot be torn.
         let under_way = |frame: &&Frame| !frame.done && !frame.waits;
         for frame in process.frames.iter().take(count).filter(under_way) {
             if self.random.chance(75) {

@@ -13,8 +13,7 @@ use crate::machine::Machine;
 const SETTLED_AFTER: Micros = 1_500 * MILLI;
 
 impl Cluster {
-    /// Whether the cluster is founded, every disk is in its place, and all that was spoiled is
-    /// whole again.
+    /// Whether the cluster is founded, every disk is mounted, and all damage is repaired.
     pub(crate) fn is_intact(&mut self) -> bool {
         for node in 0..self.machines.len() {
             self.machines[node].damaged &= !self.is_durably_whole(node);
@@ -27,7 +26,7 @@ impl Cluster {
         founded && !self.machines.iter().any(hurt)
     }
 
-    /// Whether the log of a node that runs lacks payloads, or a replica there its state.
+    /// Whether a running node lacks payloads in its log, or the state of a replica.
     pub(crate) fn lacks_payloads(&self, at: usize) -> bool {
         let shards = std::iter::once(META).chain(self.config.layout.shard_ids());
         self.machines[at].process.as_ref().is_some_and(|process| {
@@ -36,7 +35,7 @@ impl Cluster {
         })
     }
 
-    /// Whether a node has all that it should, in memory and on its disk.
+    /// Whether a node has all its data, in memory and on disk.
     pub(crate) fn is_whole(&self, at: usize) -> bool {
         let repaired = !self.lacks_payloads(at);
         self.machines[at].process.as_ref().is_some_and(|process| {
@@ -45,7 +44,7 @@ impl Cluster {
         })
     }
 
-    /// The same, and a crash now would cost none of it.
+    /// Whether a node is whole, and would still be after a crash now.
     fn is_durably_whole(&mut self, at: usize) -> bool {
         let whole = self.is_whole(at);
         let Some(process) = self.machines[at].process.as_mut() else { return false };
@@ -57,8 +56,8 @@ impl Cluster {
         process.log.durable_through() >= sequence
     }
 
-    /// Whether a node runs and everything in its log is attested: damage of what is not looks like
-    /// a torn write, which is said in the documentation (P3).
+    /// Whether a node runs and its whole log is sealed. Damage to an unsealed frame looks like a
+    /// torn write, which is a documented limit (P3).
     pub(crate) fn is_at_rest(&self, at: usize) -> bool {
         let process = self.machines[at].process.as_ref();
         process.is_some_and(|process| {
@@ -66,7 +65,7 @@ impl Cluster {
         })
     }
 
-    /// Whether the nodes that `counts` chooses are a quorum of every shard, meta too.
+    /// Whether the nodes that `counts` accepts form a quorum of every shard, including shard 0.
     pub(crate) fn has_quorums(&self, counts: impl Fn(usize) -> bool) -> bool {
         let layout = &self.config.layout;
         let data = layout.shard_ids().all(|shard| {
@@ -78,7 +77,7 @@ impl Cluster {
         data && (0..voters).filter(|&node| counts(node)).count() > voters / 2
     }
 
-    /// The machines that will never run again, or must not.
+    /// The machines that have refused their disks, or are damaged and do not serve.
     pub(crate) fn lost_machines(&self) -> Vec<usize> {
         let gone = |at: &usize| {
             let machine = &self.machines[*at];
@@ -87,12 +86,12 @@ impl Cluster {
         (0..self.machines.len()).filter(gone).collect()
     }
 
-    /// Whether nothing may go wrong now.
+    /// Whether new faults are suspended.
     pub(crate) fn are_faults_suspended(&self) -> bool {
         self.now < self.faults_suspended_until
     }
 
-    /// Whether all that happens from this moment on is planned by an operator.
+    /// Whether only an operator's actions, and no failures, happen from this time on.
     pub(crate) fn is_orderly_at(&self, moment: Micros) -> bool {
         self.config.is_orderly() && moment > BEGIN + SETTLED_AFTER
     }
@@ -102,7 +101,7 @@ impl Cluster {
         self.config.family == CALM && self.is_orderly_at(moment)
     }
 
-    /// Whether a call of that moment has by now waited for about the request timeout.
+    /// Whether a call sent at this time has waited for about the request timeout.
     pub(crate) fn has_waited_for_timeout(&self, sent: Micros) -> bool {
         self.now - sent >= self.config.node.request_timeout_ms * MILLI * 7 / 8
     }

@@ -13,21 +13,21 @@ use crate::machine::Incoming;
 use crate::marks::Mark;
 use crate::network::{Party, Piece, WireFault};
 
-/// A dial that nobody answers is repeated after this time.
+/// An unanswered dial is retried after this time.
 const REDIAL: Micros = 1_000_000;
-/// And given up after so many attempts.
+/// A dial fails after this many attempts.
 const DIALS_MAX: u32 = 3;
-/// A lost packet is sent again after this time, then twice as long, and so on.
+/// A lost packet is retransmitted after this time, which doubles with each loss.
 const RETRANSMITTED_AFTER: Micros = 200_000;
-/// More than this that a client does not read is congestion, bytes. The server has another number;
-/// here clients ask for less.
+/// A connection with more unread bytes is congested. The server's limit is higher; simulated
+/// clients ask for less.
 const CONGESTED_BYTES: usize = 32 << 10;
 
-/// A connection as a process knows it: machine, boot, name.
+/// A process's end of a connection: machine, boot and connection id.
 type Place = (usize, u64, ConnId);
 
 impl Cluster {
-    /// A node sends bytes; on a link something may become of them.
+    /// Sends a node's bytes, and applies the wire fault that is armed for the link.
     pub(super) fn send_of_node(&mut self, id: u64, side: usize, mut bytes: Vec<u8>) {
         let held = self.network.take_held(id, side, || flotilla_node::describe_link(&bytes));
         match self.network.take_wire_fault(id, side, || flotilla_node::describe_link(&bytes)) {
@@ -95,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// The other side will learn that this side is gone, whether it has left or not.
+    /// Sends a reset to the other side, whether or not this side has closed the connection.
     pub(crate) fn send_reset(&mut self, id: u64, side: usize) {
         let due = self.now + self.delay(self.config.latency);
         if let Some(due) = self.network.send_reset(id, side, due) {
@@ -127,7 +127,7 @@ impl Cluster {
                     self.notify_node(at, boot, Incoming::Received { conn, bytes });
                 }
                 (Party::Node { at, boot, conn }, Piece::Half) => {
-                    // It is a client, which may still listen.
+                    // A client has half-closed its connection, and may still read.
                     self.notify_node(at, boot, Incoming::Ended { conn });
                 }
                 (Party::Node { at, boot, conn }, Piece::End) => {
@@ -143,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// Bytes have come for a side that has left: its machine says so, if it is on.
+    /// Answers bytes for a closed side with a reset, if that side's machine is on.
     fn reset_closed_side(&mut self, id: u64, side: usize, gone: Party) {
         let on = gone.machine().is_none_or(|at| self.machines[at].process.is_some());
         if on && self.network.is_unaware(id, side) {
@@ -151,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// Looks again at everything under way: something that held it is over.
+    /// Reschedules all bytes in flight, after a partition or a clog has changed.
     pub(crate) fn release(&mut self) {
         self.checkers.steadiness.released(self.now);
         for (id, side, due) in self.network.waiting() {
@@ -182,7 +182,7 @@ impl Cluster {
         self.after(delay, ClusterEvent::Dialed { dial });
     }
 
-    /// A dial reaches its destination, or nothing.
+    /// Handles a dial that reaches its destination or is lost.
     pub(super) fn dialed(&mut self, dial: Dial) {
         let Dial { party, dials, to, port_kind, attempts } = dial;
         let lost = match party {
@@ -233,7 +233,7 @@ impl Cluster {
         self.after(delay, Event::Connected { party, dials, id: Some(id) });
     }
 
-    /// A node's dial has succeeded, or has failed.
+    /// Tells a node the result of its dial.
     pub(crate) fn node_connected(
         &mut self,
         (at, boot, conn): (usize, u64, ConnId),
@@ -242,7 +242,7 @@ impl Cluster {
         let mut process = self.machines[at].process_of(boot);
         let wanted = process.as_mut().is_some_and(|one| one.dialing.remove(&conn));
         let Some(process) = process.filter(|_| wanted) else {
-            // Whoever dialled is gone, or does not want it any more.
+            // The process has ended, or has cancelled the dial.
             if let Some(id) = id {
                 self.send_piece(id, 0, Piece::End);
                 self.network.leave(id, 0);
@@ -284,7 +284,7 @@ impl Cluster {
         }
     }
 
-    /// A process has sent something: it is told if nobody reads it.
+    /// Tells a process if its peer does not read the bytes just sent.
     pub(super) fn report_congestion(&mut self, id: u64, side: usize, (at, boot, conn): Place) {
         let unread = self.network.unread(id, side);
         let Some(connection) = self.network.connection_mut(id) else { return };
@@ -328,19 +328,19 @@ impl Cluster {
                 self.network.cut.insert((from, to));
             }
         }
-        // What would end an earlier partition does not end this one.
+        // The scheduled heal of an earlier partition must not end this one.
         self.partition += 1;
         self.release();
     }
 
-    /// Holds back all bytes between these machines, each pair from the first to the second.
+    /// Cuts exactly these links, each from the first machine to the second.
     pub(crate) fn set_cut(&mut self, pairs: impl IntoIterator<Item = (usize, usize)>) {
         self.network.cut = pairs.into_iter().collect();
         self.note_unhealthy();
         self.release();
     }
 
-    /// A node and the leader of meta, which has just heard it, are cut off from the rest.
+    /// Partitions a node and the leader of shard 0, which has just heard the node, from the rest.
     pub(super) fn pair_off(&mut self, at: usize, lasts: Micros) {
         let Some(leader) = self.leads(META, Term(0)).filter(|leader| *leader != at) else { return };
         if !self.in_fault_phase || self.are_faults_suspended() {

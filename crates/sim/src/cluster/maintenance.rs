@@ -13,11 +13,11 @@ use crate::helper::{Done, Job};
 use crate::machine::Incoming;
 use crate::marks::Mark;
 
-/// The log is asked for chores no more often than this.
+/// The minimum time between two rounds of log maintenance.
 const CHORES_EVERY: Micros = 10_000;
-/// So often a part of what is cold is read, to see whether it still can be.
+/// The scrubber reads a part of the cold data this often.
 const SCRUB_EVERY: Micros = 200_000;
-/// About so much of it, bytes.
+/// The approximate size of that part, bytes.
 const SCRUB_BYTES: u64 = 32 << 10;
 
 impl Cluster {
@@ -58,8 +58,9 @@ impl Cluster {
         self.report_space(at, boot);
     }
 
-    /// The node hears what there is of its disk, as long as that has a limit. Every other one does
-    /// not: what a quota leaves the system does not say, and the log's reserve has to do.
+    /// Reports the disk's space to the node while the disk has a limit. Every second machine gets
+    /// no report, as under a quota that the kernel does not show; there the log's reserve must
+    /// suffice.
     fn report_space(&mut self, at: usize, boot: u64) {
         if !at.is_multiple_of(2) {
             return;
@@ -89,7 +90,7 @@ impl Cluster {
         }
     }
 
-    /// The node hears of what was found damaged while it runs.
+    /// Reports damage that was found while the node runs.
     fn report_damage(&mut self, at: usize, boot: u64, damage: Vec<Damage>) {
         for damage in damage {
             self.counters.rot_found += 1;
@@ -108,7 +109,7 @@ impl Cluster {
         }
     }
 
-    /// Gives the helper a job.
+    /// Queues a job for the helper thread.
     pub(super) fn submit_job(&mut self, at: usize, job: Job) {
         let Some(process) = &mut self.machines[at].process else { return };
         if matches!(&job, Job::Chore(Chore::Load(_))) {
@@ -150,7 +151,7 @@ impl Cluster {
         };
         let mut arrived = Ok(());
         let incoming = match done {
-            // No fault does this to it: a file is not where it should be.
+            // No injected fault causes this error: a file is missing.
             Err(error) => return self.fail(format!("node {}: its helper: {error}", at + 1)),
             Ok(Done::Nothing) => None,
             Ok(Done::Chore(chore)) => {
@@ -177,7 +178,7 @@ impl Cluster {
             Ok(Done::Appended(shard)) => Some(Incoming::SnapshotAppended { shard }),
             Ok(Done::Stored(stored)) => {
                 let (shard, index) = (stored.file.shard, stored.file.meta.index);
-                // Who has not applied as much has not made it itself.
+                // A node that has applied less has received the snapshot from a leader.
                 let mut replicas = process.node.inspect().filter(|it| it.shard == shard);
                 if replicas.any(|it| it.applied < index) {
                     self.counters.transfers_checked += 1;

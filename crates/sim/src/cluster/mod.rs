@@ -43,24 +43,24 @@ use crate::queue::Queue;
 use crate::random::Random;
 use crate::trace::{Listener, Trace};
 
-/// By so much the clocks of a mutant are ahead, milliseconds.
+/// The mutant `HastyClocks` sets all wall clocks ahead by this many milliseconds.
 const HASTE_MS: i64 = 60_000;
 
-/// What of all that was written goes when a process ends.
+/// The writes that are lost when a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// Any part of what was not synced: the power is gone.
+    /// Any part of the unsynced writes: the power has failed.
     Unsynced,
-    /// Nothing yet: the machine goes on.
+    /// None yet: the machine keeps running.
     Nothing,
 }
 
-/// A machine that lost its power is switched on again after this time at least.
+/// The minimum time for which a machine stays off.
 pub(crate) const DOWNTIME_MIN: Micros = 5_000;
 
-/// The first moment: no clock shows 0.
+/// The start of simulated time, chosen so that no clock shows 0.
 pub(crate) const BEGIN: Micros = 1_000_000;
-/// The nodes are switched on within this time.
+/// All machines are powered on within this time.
 const POWERED_ON_WITHIN: Micros = 300_000;
 
 /// The simulated machines and their surroundings.
@@ -78,7 +78,7 @@ pub(crate) struct Cluster {
     pub(crate) counters: Counters,
     /// Numbers the partitions, so that a scheduled heal ends only its own.
     pub(crate) partition: u64,
-    /// Machines that are not switched on again.
+    /// Machines that stay off.
     pub(crate) dead: BTreeSet<usize>,
     /// Whether the run is in its phase of faults.
     pub(crate) in_fault_phase: bool,
@@ -194,7 +194,7 @@ impl Cluster {
         self.schedule(self.now + delay, event);
     }
 
-    /// How long something takes that usually takes so long; after the repair there is no long tail.
+    /// Draws a delay around `usual`. The distribution has a long tail only in the phase of faults.
     fn delay(&mut self, usual: Micros) -> Micros {
         if self.in_fault_phase {
             self.random.heavy_tailed(usual)
@@ -203,7 +203,7 @@ impl Cluster {
         }
     }
 
-    /// The run has failed; the first reason counts.
+    /// Fails the run. The first reason is kept.
     pub(crate) fn fail(&mut self, reason: String) {
         self.trace_line(|| format!("FAILED: {reason}"));
         self.failure.get_or_insert(reason);
@@ -231,7 +231,7 @@ impl Cluster {
 
     /// Gives some machines a program that does not know the latest feature level.
     fn install_programs(&mut self, seed: u64) {
-        // Another sequence than the world's own.
+        // A generator apart from the cluster's.
         let mut random = Random::new(seed ^ 0x01d_1e7e1);
         let old_level = random.below(FEATURE_LEVEL.into()) as u8;
         for machine in &mut self.machines {

@@ -12,7 +12,7 @@ use crate::counters::Counters;
 use crate::marks::Mark;
 use crate::trace::mixed;
 
-/// All of Raft's invariants are checked at changes, and at every such turn.
+/// Raft's invariants are checked when a term or role changes, and once in this many turns.
 const INVARIANTS_EVERY: u64 = 64;
 
 impl Cluster {
@@ -36,7 +36,7 @@ impl Cluster {
         (View { config, now: *now, machines, hosts, network }, checkers, counters)
     }
 
-    /// The checkers look at all replicas of a node.
+    /// Shows all replicas of a node to the checkers.
     pub(super) fn observe(&mut self, at: usize, boot: u64) {
         let current = self.machines[at].boots == boot;
         let read = self.machines[at].clocks.read(self.now);
@@ -109,13 +109,12 @@ impl Cluster {
         }
     }
 
-    /// The checkers learn who votes in the shards that a machine leads; a new voter must have been
-    /// able to vote.
+    /// Reports the voters of the shards that a machine leads, and checks promotions and placements.
     pub(super) fn observe_voters(&mut self, at: usize) {
         let Some(process) = &self.machines[at].process else { return };
         let is_news = self.hosts.machines.get(&process.node.id()) != Some(&at);
         if is_news && process.node.has_all_memberships().is_some() {
-            // A machine whose place another one has taken has announced that number at its start.
+            // A machine that was replaced has announced the same node id at its start.
             self.hosts.machines.insert(process.node.id(), at);
         }
         let misplaced =
@@ -137,8 +136,7 @@ impl Cluster {
         }
     }
 
-    /// Once the first node uses a feature level, no disk takes a program any more that does not
-    /// know it.
+    /// Records a new highest feature level; from then on every disk must refuse older programs.
     pub(super) fn observe_level(&mut self, at: usize, boot: u64) {
         let founded = self.machines[at].founded;
         let Some(process) = self.machines[at].process_of(boot).filter(|_| founded) else { return };
@@ -154,7 +152,7 @@ impl Cluster {
         }
     }
 
-    /// A node has been founded: from now on it is known who owns which slots.
+    /// Records the owners of the slots when the first node is founded.
     pub(super) fn learn_owners(&mut self, at: usize) {
         let now = self.machines[at].clocks.read(self.now);
         let Some(process) = &self.machines[at].process else { return };
@@ -168,7 +166,7 @@ impl Cluster {
         });
     }
 
-    /// A replica has applied a clock: what it ends may be gone from now on.
+    /// Checks a replica's new shard clock, and collects the values that have expired by it.
     fn observe_clock(&mut self, at: usize, replica: &Inspection) {
         let Inspection { shard, clock_ms, .. } = *replica;
         let furthest =

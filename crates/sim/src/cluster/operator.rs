@@ -6,11 +6,12 @@ use super::Cluster;
 use crate::clock::Micros;
 use crate::event::ClusterEvent;
 
-/// `flotilla upgrade --finish` asks so often.
+/// `flotilla upgrade --finish` repeats its request this often.
 const ASK_EVERY: Micros = 100_000;
 
 impl Cluster {
-    /// Asks all nodes, of which meta's leader answers. Returns whether the request is granted.
+    /// Sends a request to all nodes, of which the leader of shard 0 answers. Returns whether the
+    /// request is granted.
     pub(crate) fn request(&mut self, request: &Request) -> bool {
         let granted = (0..self.machines.len()).find(|&at| {
             let now = self.machines[at].clocks.read(self.now);
@@ -21,7 +22,7 @@ impl Cluster {
         granted.inspect(|at| self.schedule_turn(*at)).is_some()
     }
 
-    /// An operator asks a node for the next feature level, again and again.
+    /// Asks a node for the next feature level, now and `times` more times.
     pub(crate) fn raise_level(&mut self, at: usize, times: u64) {
         let now = self.machines[at].clocks.read(self.now);
         if let Some(process) = &mut self.machines[at].process {

@@ -48,7 +48,7 @@ impl Cluster {
         self.newest_members().is_some_and(|it| it.votes_of(node).any(|shard| shard != META))
     }
 
-    /// Who leads a shard in that term or a later one.
+    /// The machine that leads a shard in this term or a later one.
     pub(crate) fn leads(&self, shard: ShardId, term: Term) -> Option<usize> {
         let nodes = 0..self.machines.len();
         let leads = nodes.filter_map(|at| Some((self.replica(at, shard)?, at)));
@@ -60,7 +60,7 @@ impl Cluster {
         self.leads(shard, Term(0))
     }
 
-    /// A machine that leads a shard; the one that all faults are about, if there is one.
+    /// A random machine that leads a shard; the run's victim, if there is one.
     pub(crate) fn leader(&self, random: &mut Random) -> Option<usize> {
         if self.config.victim.is_some() {
             return self.config.victim;

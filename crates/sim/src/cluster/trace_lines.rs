@@ -1,6 +1,6 @@
-//! What the consensus cores do, as lines of the story that leave nothing out: every write when its
-//! core asks for it, what of them is on disk, and what a node comes up with. From these lines, and
-//! those of states, `cargo xtask spec --traces` makes traces that the specification must allow.
+//! Trace lines that describe the consensus cores completely: every requested write, the durable
+//! writes, and the state at boot. `cargo xtask spec --traces` checks these lines and the `state`
+//! lines against the specification.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,8 +13,8 @@ use super::Cluster;
 use crate::network::Party;
 
 impl Cluster {
-    /// Tells what the cores of a node want written since the last turn, whether the node gives it
-    /// out already or not.
+    /// Traces the writes that a node's cores have requested since the last turn, including those
+    /// that the node has not submitted yet.
     pub(super) fn trace_writes(&mut self, at: usize, boot: u64, given: Option<&WriteBatch>) {
         let machine = &mut self.machines[at];
         if machine.boots != boot {
@@ -43,7 +43,7 @@ impl Cluster {
         }
     }
 
-    /// Tells what of that is on disk.
+    /// Traces the writes that have become durable.
     pub(super) fn trace_disk(&mut self, at: usize, boot: u64) {
         let durable = self.checkers.logs[at].durable_through.clone();
         let Some(process) = self.machines[at].process_of(boot) else { return };
@@ -62,8 +62,9 @@ impl Cluster {
         }
     }
 
-    /// Tells what a node comes up with. A core whose first write the crash has prevented comes to
-    /// life later, with nothing: it is told of here all the same, or it would seem to forget.
+    /// Traces the state that a node boots with. A core whose first write was lost in the crash
+    /// starts later with an empty state; that state is traced too, or the core would seem to
+    /// forget.
     pub(super) fn trace_boot(&mut self, at: usize, shards: &BTreeMap<ShardId, Recovered>) {
         for shard in std::mem::take(&mut self.machines[at].traced_cores) {
             if !shards.contains_key(&shard) {
@@ -84,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// A line of the story for each message: who to whom, and what it says.
+    /// Traces a message with its sender and receiver.
     pub(super) fn trace_message(&mut self, from: Party, to: Party, bytes: &[u8]) {
         self.trace_line(|| {
             let name = |party: Party| match party {
@@ -104,7 +105,7 @@ impl Cluster {
     }
 }
 
-/// A replica after a change, as a line of the story.
+/// The trace line for a replica whose state has changed.
 pub(super) fn state_line(at: usize, replica: &Inspection) -> String {
     let Inspection { shard, term, leads, commit, last, applied, readable, halted, .. } = replica;
     let role = match (leads, halted, readable) {

@@ -12,13 +12,13 @@ use crate::helper::Job;
 use crate::machine::Incoming;
 use crate::marks::Mark;
 
-/// A process that ends to begin anew is back after this time.
+/// A process that restarts itself is back after this time.
 const RESTART_DELAY: Micros = 10_000;
-/// So many turns in a row without anything that happened or followed are a loop without end.
+/// This many consecutive turns without input or output count as an endless loop.
 const IDLE_TURNS_MAX: u32 = 5_000;
 
 impl Cluster {
-    /// The process will look at what has happened.
+    /// Schedules a turn of a process, unless one is scheduled.
     pub(crate) fn schedule_turn(&mut self, at: usize) {
         let delay = self.random.between(1, self.config.turn_delay);
         let machine = &mut self.machines[at];
@@ -30,7 +30,7 @@ impl Cluster {
         }
     }
 
-    /// Something happens to a process.
+    /// Queues an input for a process, if that boot still runs.
     pub(crate) fn notify_node(&mut self, at: usize, boot: u64, what: Incoming) {
         if let Some(process) = self.machines[at].process_of(boot) {
             process.inbox.push_back(what);
@@ -65,7 +65,7 @@ impl Cluster {
         let due = process.deadline <= read.time;
         let mut inbox = std::mem::take(&mut process.inbox);
         for incoming in inbox.drain(..) {
-            // As from a server, the node gets memory that others have used.
+            // As in the server, the node gets used buffers to fill.
             let bytes = incoming.deliver(&mut process.node, read);
             process.node.reuse(bytes);
         }
@@ -124,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// A slow machine is busy with its turn for a while.
+    /// Keeps a slow machine busy for a while after its turn.
     fn take_time(&mut self, at: usize) {
         let most = self.machines[at].turn_micros;
         if most > 0 {

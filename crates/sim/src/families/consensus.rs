@@ -11,7 +11,7 @@ pub(super) fn founding(config: &mut Config, mix: &mut FaultMix, random: &mut Ran
     mix.every = random.between(20, 120) * MILLI;
     config.fault_duration_max = random.between(20, 150) * MILLI;
     config.faults_until = random.between(2, 4) * SECOND;
-    // Before all nodes were there, each may still come back with another disk.
+    // Until all nodes have booted once, any node may still restart with a blank disk.
     if random.chance(40) {
         config.last_boot_delay = random.between(200, 1_500) * MILLI;
         mix.add(&[(Fault::WipedDisk, 8)]);
@@ -89,7 +89,7 @@ pub(super) fn slow(config: &mut Config, mix: &mut FaultMix, random: &mut Random)
     ]);
 }
 
-/// No promise may rest on clocks: here some run at twice the pace of others.
+/// Safety must not depend on clocks: some run at twice the rate of others.
 pub(super) fn clocks(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.skew_ms = random.between(200, 2_000);
     config.drift_ppm = *random.pick(&[200, 350_000, 350_000]);
@@ -105,7 +105,7 @@ pub(super) fn clocks(config: &mut Config, mix: &mut FaultMix, random: &mut Rando
     ]);
 }
 
-/// Elections in a row, on slow disks that lose what was promised.
+/// Rapid elections, with slow disks that lose unsynced votes.
 pub(super) fn votes(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.latency = random.between(50, 500);
     config.disk_latency = random.between(2_000, 15_000);
@@ -124,16 +124,16 @@ pub(super) fn votes(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     ]);
 }
 
-/// Leaders that reach one other node only, die, and come back: entries of old terms come to stand
-/// on majorities without being committed, and are replaced [Raft §5.4.2, Figure 8].
+/// Leaders reach only one other node, crash and return: entries of old terms reach a majority
+/// without being committed, and are replaced [Raft §5.4.2, Figure 8].
 pub(super) fn figure_8(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.layout = local(5, 1, 5);
     config.latency = random.between(300, 3_000);
     config.disk_latency = random.between(50, 2_000);
     config.node.election_timeout_ms = random.between(100, 200);
     config.node.heartbeat_ms = 20;
-    // Old entries and those of the new term travel one by one: only so can the old ones come to
-    // stand on a majority before the others do.
+    // Entries travel one by one, so that old entries can reach a majority before those of the new
+    // term.
     config.node.max_append_bytes = 64;
     config.split_percent = 100;
     config.workload.pipeline_max = 2;
@@ -151,8 +151,8 @@ pub(super) fn figure_8(config: &mut Config, mix: &mut FaultMix, random: &mut Ran
     ]);
 }
 
-/// One machine is in trouble all the time, and the others have to go on as if it were not there:
-/// nothing here takes so long by itself that it might cost an election.
+/// All faults hit one machine, and the others must make steady progress. No latency here is long
+/// enough to cause an election.
 pub(super) fn one_victim(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 3, 5]);
     config.layout = local(nodes, random.between(1, 2) as usize, nodes);
@@ -188,8 +188,7 @@ pub(super) fn one_victim(config: &mut Config, mix: &mut FaultMix, random: &mut R
     ]);
 }
 
-/// Some machines have a program that does not know the latest feature level, or get it again, while
-/// an operator wants the cluster to use that level.
+/// Machines are upgraded and downgraded while an operator tries to raise the feature level.
 pub(super) fn upgrades(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.old_percent = *random.pick(&[30, 60, 100]);
     config.node.snapshot_log_bytes = random.between(6, 64) << 10;

@@ -7,13 +7,13 @@ use crate::features::Features;
 use crate::layout::layout;
 use crate::random::Random;
 
-/// A busy run has 50 operations per second; clients aim higher, since there are quiet times too.
+/// A busy run has 50 operations per second; clients aim higher, since a run has idle phases.
 pub(super) const PACE: u64 = 60;
 /// A node that has little to do takes its turn within this time.
 const TURN_DELAY: Micros = 60;
-/// Sessions rest so long, unless their family is about them.
+/// The sessions' usual pause, outside the families of the mixed workload.
 pub(super) const SESSION_REST: Micros = 250 * MILLI;
-/// Keys of each kind that clients use at a time, unless they are to meet more often.
+/// The default number of keys of each kind in use at a time.
 pub(super) const KEYS: usize = 3;
 /// The longest time to live of a key, milliseconds.
 pub(super) const LIVES_MAX_MS: u64 = 1_500;
@@ -29,12 +29,12 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         idle_entry_ms: 1_000,
         max_unread_bytes: 64 << 10,
         snapshot_log_bytes: if random.chance(40) { random.between(16, 128) << 10 } else { 1 << 20 },
-        // With few keys, parts of a few slots, so that some are kept.
+        // Small parts, so that a snapshot of few keys can reuse some.
         snapshot_part_bytes: 200,
         ..flotilla_node::Options::default()
     };
     let mut apart = random.fork();
-    // Tables are so small that they would be written before anything changes.
+    // At full speed, these small tables would be written before any key changes.
     node.snapshot_write_bytes_per_second = *apart.pick(&[48 << 20, 300_000, 60_000, 15_000]);
     let usual = node.max_write_bytes;
     node.max_write_bytes = *apart.pick(&[usual, usual, usual, 300]);

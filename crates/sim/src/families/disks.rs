@@ -44,8 +44,8 @@ pub(super) fn failing_disks(config: &mut Config, mix: &mut FaultMix, random: &mu
     ]);
 }
 
-/// Several disks are full at a time, and slow: leaders go, or their links do, while they hold
-/// writes that are answered to nobody, and whoever is asked again has no room for them.
+/// Several slow disks are full at once. Leaders or their links fail with unanswered writes, and the
+/// next leader has no room for the retries.
 pub(super) fn full_disks(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     config.node.snapshot_log_bytes = random.between(3, 24) << 10;
     config.workload.filler = 500;
@@ -69,7 +69,7 @@ pub(super) fn full_disks(config: &mut Config, mix: &mut FaultMix, random: &mut R
     ]);
 }
 
-/// Of what was acknowledged something is not there any more, or is something else.
+/// Disks lose or change acknowledged data.
 pub(super) fn damage(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 5]);
     config.layout = local(nodes, 1, nodes);
@@ -88,14 +88,14 @@ pub(super) fn damage(config: &mut Config, mix: &mut FaultMix, random: &mut Rando
         (Fault::Crash, 2),
         (Fault::CrashLeader, 2),
     ]);
-    // Some nodes only learn what the cluster is: they are members, and no voters.
+    // With six or seven nodes, some are learners of shard 0.
     if random.chance(25) {
         config.layout = local(*random.pick(&[6, 7]), 1, 3);
         mix.add(&[(Fault::WipedDisk, 20)]);
     }
 }
 
-/// Little data in many places, and nothing goes wrong.
+/// A small data set in many files, without faults, for `sectors.rs`.
 pub(super) fn sectors(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
     config.layout = local(3, 2, 3);
     config.node.election_timeout_ms = 200;

@@ -7,8 +7,8 @@ use crate::layout::local;
 use crate::random::Random;
 use crate::scenario::Scenario;
 
-/// A cluster of `run` whose machines change and swap addresses, stop in good order, and lose their
-/// disks, with a budget for copies that clients can use up.
+/// A cluster of `run` whose machines change and swap addresses, stop cleanly, and lose their disks.
+/// Clients can use up the budget for copies.
 pub(super) fn moving(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 5]);
     config.layout = local(nodes, random.between(1, 3) as usize, 3);
@@ -82,7 +82,7 @@ pub(super) fn lost_seed(config: &mut Config, mix: &mut FaultMix, random: &mut Ra
     config.joiners = random.between(2, 3) as usize;
 }
 
-/// A cluster of `serve` grows from three nodes, and one story is played.
+/// A cluster of `serve` grows from three nodes, and runs one scenario.
 pub(super) fn planning(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     without_faults(config, mix);
     let scenario = config.scenario.expect("the table of families lists the scenarios");
@@ -127,7 +127,7 @@ pub(super) fn copies(config: &mut Config, mix: &mut FaultMix, random: &mut Rando
     config.workload.ballast = random.between(20, 120);
 }
 
-/// Slows the clients down, whose requests would take most of a play's time.
+/// Slows the clients down, whose requests would take most of a scenario's CPU time.
 fn with_few_requests(config: &mut Config) {
     let workload = &mut config.workload;
     (workload.plain_clients, workload.pipeline_max) = (3, 2);

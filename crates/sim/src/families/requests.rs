@@ -6,7 +6,7 @@ use crate::fault::{Fault, FaultMix};
 use crate::layout::local;
 use crate::random::Random;
 
-/// Links that do what TCP should not let through.
+/// Links corrupt, duplicate and reorder messages, which TCP should prevent.
 pub(super) fn wires(_: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     mix.every = random.between(30, 200) * MILLI;
     mix.add(&[
@@ -19,12 +19,12 @@ pub(super) fn wires(_: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     ]);
 }
 
-/// Nodes ask for much at once of shards that they have no replica of, and leaders go, forget and
-/// refuse while it is under way.
+/// Nodes forward long pipelines to shards of which they have no replica, while leaders fail, forget
+/// and refuse the requests.
 pub(super) fn request_queues(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let (nodes, shards) = (*random.pick(&[4, 5]), random.between(1, 3) as usize);
     config.layout = local(nodes, shards, 3);
-    // Much is asked before what was asked first is durable.
+    // Many requests are forwarded before the first one is durable.
     config.latency = *random.pick(&[100, 500, 2_000]);
     config.disk_latency = *random.pick(&[500, 3_000, 12_000]);
     config.node.request_timeout_ms = random.between(250, 900);
@@ -50,15 +50,14 @@ pub(super) fn request_queues(config: &mut Config, mix: &mut FaultMix, random: &m
     ]);
 }
 
-/// What one message has of a connection's requests is overtaken by the next, which has more.
+/// A message with a connection's requests is overtaken by the next one, which has later requests.
 pub(super) fn crowded_wires(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     wires(config, mix, random);
     crowd(config, random);
     mix.add(&[(Fault::Overtake, 16)]);
 }
 
-/// Reads that wait for an expiry, or for their leader, meet others of the same connection that do
-/// not.
+/// Reads that wait for an expiry or a leader are pipelined with reads that do not wait.
 pub(super) fn crowded_request_queues(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     request_queues(config, mix, random);
     crowd(config, random);
@@ -66,8 +65,8 @@ pub(super) fn crowded_request_queues(config: &mut Config, mix: &mut FaultMix, ra
     config.workload.lives_max_ms = random.between(100, 400);
 }
 
-/// Clients ask for more of the few keys that all of them use before they are answered, so that what
-/// one connection has asked for one key is under way in several messages.
+/// Clients send eagerly to a few shared keys, so that one connection's requests for one key travel
+/// in several messages.
 fn crowd(config: &mut Config, random: &mut Random) {
     config.workload.keys = *random.pick(&[1, 1, 2]);
     config.workload.eager_percent = random.between(40, 90);

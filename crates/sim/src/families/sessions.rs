@@ -1,4 +1,4 @@
-//! The families of runs that are about the mixed workload: short, with busy sessions.
+//! The families of the mixed workload: short runs with busy sessions.
 
 use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Ending};

@@ -37,8 +37,7 @@ pub(super) fn consumers(config: &mut Config, mix: &mut FaultMix, random: &mut Ra
     config.workload.streams_percent = 80;
 }
 
-/// Snapshots take longer to arrive than the log takes to grow by what makes the next one due, and
-/// connections break while they are on their way.
+/// The next snapshot is due before a transfer ends, and connections break during transfers.
 pub(super) fn catching_up(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     snapshots(config, mix, random);
     config.layout = local(3, 1, 3);
@@ -49,8 +48,8 @@ pub(super) fn catching_up(config: &mut Config, mix: &mut FaultMix, random: &mut 
     mix.add(&[(Fault::Reset, 8), (Fault::IsolateLeader, 3), (Fault::Flapping, 2)]);
 }
 
-/// Two of five nodes lag, and whoever has caught up may have to send to the other what it has just
-/// received: snapshots are rare, so that no newer one soon takes the place of one that travels.
+/// Two of five nodes lag, and the first to catch up may have to send the snapshot that it has just
+/// received. Snapshots are rare, so that no newer one replaces the one in transit.
 pub(super) fn stragglers(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     catching_up(config, mix, random);
     config.layout = local(5, 1, 5);
@@ -60,8 +59,8 @@ pub(super) fn stragglers(config: &mut Config, mix: &mut FaultMix, random: &mut R
     mix.add(&[(Fault::Halves, 8), (Fault::PairOff, 4)]);
 }
 
-/// Who lags gets a snapshot that is torn on its way: it goes on where it was, or comes from another
-/// leader. Nodes make snapshots at the same places, of other parts, and nothing newer comes soon.
+/// A snapshot transfer is interrupted, and then resumes or restarts from another leader. Nodes take
+/// snapshots at the same indexes but with different parts, and no newer snapshot follows soon.
 pub(super) fn torn_transfers(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = *random.pick(&[3, 3, 4, 5]);
     config.layout = local(nodes, 1, nodes);
@@ -74,7 +73,7 @@ pub(super) fn torn_transfers(config: &mut Config, mix: &mut FaultMix, random: &m
     config.workload.pipeline_max = 2;
     config.workload.eager_percent = 0;
     config.workload.rest = random.between(4, 15) * MILLI;
-    // Several keys to a part, so that which ones are together depends on what was there before.
+    // Several keys per part, so that the grouping depends on the previous snapshot.
     config.node.snapshot_part_bytes = *random.pick(&[200, 500, 1_500]);
     config.workload.filler = random.between(100, 600) as usize;
     config.workload.ballast = random.between(40, 120);
@@ -93,11 +92,11 @@ pub(super) fn torn_transfers(config: &mut Config, mix: &mut FaultMix, random: &m
     ]);
 }
 
-/// Snapshots keep parts of those before, while keys go by themselves.
+/// Snapshots reuse parts of earlier ones while keys expire.
 pub(super) fn expiring_parts(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     snapshots(config, mix, random);
     config.workload.expiring_percent = 40;
     config.workload.filler = random.between(0, 300) as usize;
-    // A snapshot is built on the one before if most of that is as it was.
+    // A snapshot builds on the previous one only if most of that is unchanged.
     config.workload.ballast = random.between(50, 150);
 }

@@ -1,5 +1,5 @@
-//! Swarm testing: each seed leaves out most kinds of faults and takes extreme values of the rest,
-//! since what is mixed evenly every time never gets far in any direction [Groce et al., 2012].
+//! Swarm testing: each seed omits most classes of faults and takes extreme values for the rest,
+//! since an even mix never gets far in any direction [Groce et al., 2012].
 
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::config::Config;
@@ -13,11 +13,11 @@ const NODES: [(usize, u64); 7] = [(1, 3), (2, 3), (3, 75), (4, 4), (5, 10), (6, 
 const SHARDS: [(usize, u64); 8] =
     [(1, 75), (2, 10), (3, 5), (4, 3), (5, 2), (6, 2), (7, 1), (8, 2)];
 
-/// What is drawn behind all else, so that a seed goes on standing for its faults and sizes.
+/// Faults that are drawn after everything else, so that they do not shift a seed's other draws.
 const LATER: [Fault; 4] =
     [Fault::CrashAtMoment, Fault::TornTransfer, Fault::ClocksAhead, Fault::SyncError];
 
-/// Makes a run its very own.
+/// Draws a run's topology, faults, times and sizes.
 pub(super) fn swarm(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     let nodes = weighted(&NODES, random);
     let shards = weighted(&SHARDS, random);
@@ -36,7 +36,7 @@ pub(super) fn swarm(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.faults_until = random.between(5, 26) * SECOND;
     times(config, random);
     sizes(config, random);
-    // What came later is drawn behind all else, so that a seed goes on standing for its sizes.
+    // Add new draws at the end, so that a seed keeps its other values.
     if random.chance(percent) {
         mix.weights.push((Fault::CrashAtMoment, 1 << random.below(4)));
     }
@@ -78,8 +78,8 @@ fn sizes(config: &mut Config, random: &mut Random) {
     config.workload.read_percent = *random.pick(&[5, 40, 90]);
     config.workload.eager_percent = *random.pick(&[0, 0, 0, 30]);
     config.workload.pipeline_max = *random.pick(&[2, 4, 8]);
-    // Most have little more than the 50 operations a second that a run needs to count: what goes
-    // wrong takes faults, and a second full of operations costs as much as four others.
+    // Most runs have little more than the 50 operations per second that make a run busy: bugs need
+    // faults, and a second at full load costs as much CPU as four others.
     let clients = config.workload.plain_clients + config.workload.cluster_clients;
     config.workload.rest = clients as Micros * *random.pick(&[20, 40, 40, 40]) * MILLI;
 }
@@ -96,8 +96,8 @@ fn weighted(items: &[(usize, u64)], random: &mut Random) -> usize {
     items[0].0
 }
 
-/// What speed is measured with: three nodes with one shard, and all else as the swarm draws it; its
-/// clients ask little more than what makes a run a busy one.
+/// The benchmark of the simulator: a swarm run with three nodes, one shard, and just enough load to
+/// count as busy.
 pub(super) fn speed(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     swarm(config, mix, random);
     config.layout = local(3, 1, 3);

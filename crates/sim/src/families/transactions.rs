@@ -1,4 +1,4 @@
-//! The families of runs that are about transactions over several shards.
+//! Families that test transactions over several shards.
 
 use super::membership::without_faults;
 use crate::clock::MILLI;
@@ -41,7 +41,7 @@ pub(super) fn appends(config: &mut Config, mix: &mut FaultMix, random: &mut Rand
     mix.add(&[(Fault::Kill, 8), (Fault::Crash, 4)]);
 }
 
-/// The same load without faults, for the stories about locks.
+/// The same load without faults, for the scenarios about locks.
 pub(super) fn locks(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     without_faults(config, mix);
     contention(config, random);

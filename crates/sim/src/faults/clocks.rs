@@ -22,8 +22,8 @@ pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mu
     true
 }
 
-/// The wall clocks of all machines, which may be one host, or of a majority go ahead, and come
-/// back together or one by one.
+/// Sets the wall clocks of all machines, as on one host, or of a majority ahead. The clocks return
+/// together or one by one.
 pub(super) fn put_clocks_ahead(cluster: &mut Cluster, first: usize, random: &mut Random) -> bool {
     let (seconds, hours) = (random.between(1_000, 20_000), random.between(1, 9) * HOUR_MS);
     let by_ms = *random.pick(&[seconds, hours, YEAR_MS]);

@@ -14,7 +14,7 @@ use crate::fault::Fault;
 use crate::layout::META_VOTERS;
 use crate::random::Random;
 
-/// The grain of writes of the log.
+/// The unit of the log's writes.
 const BLOCK: usize = 4_096;
 
 pub(crate) fn damage_disk(
@@ -23,7 +23,7 @@ pub(crate) fn damage_disk(
     at: usize,
     random: &mut Random,
 ) -> bool {
-    // Where some members do not vote, it is mostly one of those that loses its disk.
+    // If shard 0 has learners, the wipe mostly hits one of them.
     let (nodes, learns) = (cluster.machines.len(), fault == Fault::WipedDisk);
     let at = if learns && cluster.config.layout.nodes.len() > META_VOTERS && random.chance(70) {
         META_VOTERS + random.position(nodes - META_VOTERS)
@@ -38,7 +38,7 @@ pub(crate) fn damage_disk(
     if !(is_unfounded || may_lose(cluster, at)) || !cluster.is_at_rest(at) {
         return false;
     }
-    // Rot does not wait until a machine is off.
+    // Rot also hits a running machine.
     if fault == Fault::Rot && random.chance(30) {
         return rot_alive(cluster, at, random);
     }
@@ -57,13 +57,13 @@ pub(crate) fn damage_disk(
     if damaged {
         cluster.machines[at].was_wiped = fault == Fault::WipedDisk;
     }
-    // What it does in order to come back is interrupted.
+    // Another crash interrupts the repair.
     if damaged && random.chance(35) {
         let steps = *random.pick(&[2, 6, 20]);
         let while_busy = steps * (cluster.config.disk_latency + cluster.config.latency);
         cluster.machines[at].crashes_after = Some(random.below(while_busy.max(1)));
     }
-    // With as many nodes some members do not vote: nobody waits for one of those.
+    // With this many nodes shard 0 has learners, for which no commit waits.
     if damaged && !is_unfounded && cluster.machines.len() > META_VOTERS && random.chance(60) {
         let timeout = cluster.config.node.election_timeout_ms * 1_000;
         cluster.machines[at].pair_off_for =
@@ -73,20 +73,20 @@ pub(crate) fn damage_disk(
         let there = (0..cluster.machines.len()).filter(|&other| cluster.machines[other].boots > 0);
         cluster.machines[at].unmet_by = there.filter(|&other| other != at).collect();
     }
-    // A newborn that comes back as another one has lost nothing that anybody was promised.
+    // A wipe before the founding loses nothing that was acknowledged.
     let loses_data = damaged && !is_unfounded;
     let machine = &mut cluster.machines[at];
     machine.damaged |= loses_data;
     machine.ever_damaged |= loses_data;
     if damaged && machine.was_wiped {
-        // There is nothing on it that could be damaged.
+        // A blank disk has no earlier damage.
         (machine.ever_damaged, machine.ever_misread) = (false, false);
     }
     damaged
 }
 
-/// Something rots under a process that runs. The scrubber finds it, unless it is in the segment
-/// that is written to, which is looked at later: then the machine is switched off and on.
+/// Flips bits under a running process. The scrubber finds the rot, except in the active segment; in
+/// that case the machine is restarted.
 fn rot_alive(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     let Some(file) = rot(cluster, at, random) else { return false };
     cluster.machines[at].was_wiped = false;
@@ -94,7 +94,7 @@ fn rot_alive(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     let active = cluster.machines[at].recent.back().is_none_or(|(active, ..)| **active == *file);
     match cluster.machines[at].process.as_mut() {
         Some(process) if !active => {
-            // The round that is under way may be past it.
+            // The current round may have passed the place.
             process.sound_after = process.log.scrub_rounds() + 2;
             cluster.counters.rot_alive += 1;
         }
@@ -105,26 +105,26 @@ fn rot_alive(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     true
 }
 
-/// Whether a node was never there yet, so that none can have proposed anything (P1).
+/// Whether some machine has never booted, so that no node can have proposed the founding (P1).
 fn has_unstarted_machine(cluster: &Cluster) -> bool {
     cluster.machines.iter().any(|machine| machine.boots == 0)
 }
 
-/// Whether every shard has a quorum without this node, and all that was spoiled before is whole
-/// again. Before the founding nothing can be told from a newborn.
+/// Whether every shard has a quorum without this node, and all earlier damage is repaired. Before
+/// the founding, a damaged node looks like a new one.
 pub(super) fn may_lose(cluster: &mut Cluster, at: usize) -> bool {
     // A cluster that has grown from one seed has three replicas, unlike its layout.
     cluster.is_intact()
         && (cluster.config.family == LOST_SEED || cluster.has_quorums(|node| node != at))
 }
 
-/// Gives back the file.
+/// Flips bits in a random file. Returns the file's name.
 fn rot(cluster: &mut Cluster, at: usize, random: &mut Random) -> Option<String> {
     let disk = &mut cluster.machines[at].disk;
     let names = disk.list().expect("a disk in memory lists");
     let name = random.pick(&names).clone();
     let size = disk.size(&name).expect("it was listed").max(1);
-    // Written places are where something can rot.
+    // Prefer recently written ranges, where rot hits data.
     let recent: Vec<(u64, usize)> = cluster.machines[at]
         .recent
         .iter()
@@ -145,7 +145,7 @@ fn rot(cluster: &mut Cluster, at: usize, random: &mut Random) -> Option<String> 
     flipped.then_some(name)
 }
 
-/// Some writes in a row that are followed by others; the newest may look like torn ones.
+/// Picks consecutive writes that are not among the newest, whose loss would look like a torn write.
 fn older_writes(
     cluster: &Cluster,
     at: usize,
@@ -158,7 +158,7 @@ fn older_writes(
         return Vec::new();
     }
     let chosen = random.position(older);
-    // A file that is used again has another write there by now, perhaps the newest.
+    // A recycled file may have a later write in the same range.
     let is_there = |place: &usize| {
         let (file, offset, length) = &recent[*place];
         let end = offset + *length as u64;
@@ -171,8 +171,8 @@ fn older_writes(
     places.filter(is_there).map(|place| recent[place].clone()).collect()
 }
 
-/// Mostly several writes in a row are lost: the table of the first of them, which the
-/// next frame repeats, is lost with that.
+/// Zeroes recent writes, mostly several in a row: then the first frame's table is lost together
+/// with its copy in the next frame.
 fn lose_writes(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     let count = if random.chance(35) { 1 } else { random.between(2, 6) as usize };
     let lost = older_writes(cluster, at, count, random);
@@ -183,7 +183,7 @@ fn lose_writes(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     for (file, offset, length) in lost {
         cluster
             .trace_line(|| format!("node {} has lost what it wrote to {file} at {offset}", at + 1));
-        // Its file may be gone, and there may be no room for another.
+        // The file may be gone, and the disk may have no room to create it again.
         let disk = &mut cluster.machines[at].disk;
         damaged |= disk.write_durable(&file, offset, &vec![0; length]).is_ok();
     }
@@ -199,7 +199,7 @@ fn misdirect_write(cluster: &mut Cluster, at: usize, random: &mut Random) -> boo
     let length = from.2.min(to.2).min(BLOCK);
     let Ok(bytes) = disk.read(&from.0, from.1, length) else { return false };
     let lost = disk.write_durable(&from.0, from.1, &vec![0; length]).is_ok();
-    // Where the other file is gone and there is no room for it, it went nowhere: it is lost.
+    // If the other file is gone and the disk has no room for it, the write is only lost.
     let went = lost && disk.write_durable(&to.0, to.1, &bytes).is_ok();
     cluster.trace_line(|| format!("node {}: a write went to {} at {}: {went}", at + 1, to.0, to.1));
     lost

@@ -7,7 +7,7 @@ use crate::fault::Fault;
 use crate::machine::DiskFault;
 use crate::random::Random;
 
-/// A change of a file that is to fail is one of the next so many.
+/// The failing change of a file is among this many next ones.
 const CHANGES: u64 = 12;
 
 pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mut Random) -> bool {
@@ -46,14 +46,14 @@ pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mu
         }
         Fault::SyncError => {
             machine.fails_change = Some(random.below(CHANGES));
-            // It counts when the change has failed.
+            // The fault counts when the change has failed.
             false
         }
         Fault::ReadError => {
             processes::crash(cluster, at, random);
             let after = random.below(30);
             cluster.machines[at].disk_fault = Some(DiskFault::FailsRead(after));
-            // It counts once a read has failed.
+            // The fault counts when a read has failed.
             false
         }
         _ => {

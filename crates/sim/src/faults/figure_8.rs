@@ -1,16 +1,15 @@
-//! The schedule of Figure 8 [Raft §5.4.2], directed: an entry of an old term comes to stand on a
-//! majority of disks without being committed, its leader is cut off at that moment, and another
-//! leader replaces it. Whoever commits by counting replicas of old terms loses what it has
-//! acknowledged.
+//! Stages Figure 8 [Raft §5.4.2]: an entry of an old term reaches a majority of disks without being
+//! committed, its leader is cut off, and another leader replaces the entry. A leader that commits
+//! by counting replicas of old terms loses an acknowledged write.
 //!
-//! Chance alone hardly ever gets there, since every step has to come within a few milliseconds:
+//! Random faults hardly ever get there, since each step has a window of a few milliseconds:
 //!
-//! 1. A leader is cut off together with one follower, and goes on appending.
-//! 2. Another node is elected by the rest, and cut off before anybody has its first entry.
-//! 3. It stays away; the old pair comes back, and one of the two is elected again. As soon as a
-//!    third node has old entries of the pair, but nothing of the new term, the leader is muted.
-//! 4. The pair is cut off. The other leader of step 2 comes back, with the later term in its log;
-//!    it is elected, and what it has replaces what stood on three of five disks.
+//! 1. A leader is cut off together with one follower, and keeps appending.
+//! 2. The rest elects a rival, which is cut off before any node has its first entry.
+//! 3. The old pair returns, and one of the two is elected again. As soon as a third node has the
+//!    pair's old entries, but none of the new term, the leader is muted.
+//! 4. The pair is cut off. The rival returns with the later term in its log, is elected, and
+//!    replaces entries that were on three of five disks.
 
 use flotilla_raft::Term;
 use flotilla_shard::ShardId;
@@ -21,29 +20,29 @@ use crate::cluster::Cluster;
 use crate::fault::Fault;
 use crate::random::Random;
 
-/// A step that takes longer will not come any more.
+/// The schedule is abandoned if a step takes longer.
 const STEP_MAX: Micros = 3_000_000;
 
-/// How far the schedule is.
+/// The progress of the schedule.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Figure8 {
     shard: ShardId,
     step: Step,
     /// When the step began.
     since: Micros,
-    /// The first leader, and who is cut off with it.
+    /// The first leader, and the follower that is cut off with it.
     pair: [usize; 2],
-    /// Where the log was cut off from the rest.
+    /// The commit index when the pair was cut off.
     committed: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// The pair is alone; the rest elects somebody.
+    /// The pair is cut off, and the rest holds an election.
     Apart,
-    /// Who was elected is alone, and has written its first entry of that term, or will.
+    /// The rival is cut off, with the first entry of its term.
     Elected { rival: usize, term: Term },
-    /// One of the pair leads again, and nothing that it says arrives any more.
+    /// One of the pair leads again, and its messages no longer arrive.
     Muted { rival: usize, until: Micros },
     /// The rival is with the two that may elect it.
     Replaced { rival: usize, term: Term },
@@ -68,7 +67,7 @@ impl Faults {
         false
     }
 
-    /// Looks whether the next step has come.
+    /// Takes the next step if its condition holds.
     pub(super) fn advance_figure_8(&mut self, cluster: &mut Cluster) {
         let Some(state) = self.figure_8 else { return };
         if !cluster.in_fault_phase || cluster.now > state.since + STEP_MAX {
@@ -127,7 +126,7 @@ impl Faults {
             within && cluster.checkers.given_term(*at, state.shard, first) == Some(old)
         })?;
         if cluster.checkers.given_last_term(third, state.shard) == Some(own.0) {
-            // It has taken all at once, or too quickly.
+            // The third node already has an entry of the new term.
             self.end_figure_8(cluster);
             return None;
         }

@@ -1,11 +1,11 @@
-//! A disk loses what only it and a leader's disk have, and then the leader is gone.
+//! A disk loses entries that only it and the leader have, and then the leader is cut off.
 //!
-//! Chance rarely brings this about, and it is what a replica that has forgotten something must not
-//! vote for: the two that are left could elect one that lacks what was acknowledged (P4).
+//! A replica that has lost data must not vote, or the two remaining nodes could elect a leader that
+//! lacks acknowledged writes (P4). Random faults rarely get there.
 //!
-//! 1. Of three nodes one is cut off, and clients write on.
-//! 2. Of the others the one that does not lead loses its power and some writes of its log.
-//! 3. Now the leader is cut off, and the first one is back.
+//! 1. One of three nodes is cut off, and clients keep writing.
+//! 2. The remaining follower loses its power and some writes of its log.
+//! 3. The leader is cut off, and the first node returns.
 
 use super::damage;
 use crate::clock::Micros;
@@ -14,15 +14,15 @@ use crate::event::FaultEvent;
 use crate::fault::Fault;
 use crate::random::Random;
 
-/// So long clients write to two nodes only.
+/// The range of the time for which clients write to only two nodes.
 const ALONE: (Micros, Micros) = (200_000, 800_000);
-/// A log is at rest now and then: it is looked at so often.
+/// The fault polls this often for a sealed log.
 const RETRY_AFTER: Micros = 2_000;
 const TRIES: u32 = 100;
-/// So many election timeouts the other two have for an election.
+/// The range of the time that the other two nodes get for an election, in election timeouts.
 const TIMEOUTS: (u64, u64) = (4, 12);
 
-/// Leaves one of three nodes behind, before `at` loses what that one lacks.
+/// Cuts off the third node, so that it lacks the writes which `at` will lose.
 pub(super) fn begin(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     if let Some(leader) = cluster.leader(random).filter(|leader| *leader != at) {
         cluster.partition_into(&[&[at, leader]]);
@@ -30,11 +30,11 @@ pub(super) fn begin(cluster: &mut Cluster, at: usize, random: &mut Random) -> bo
         let alone = random.between(ALONE.0, ALONE.1);
         cluster.after(alone, FaultEvent::Forget { at, word, tries: TRIES });
     }
-    // It counts when it has happened.
+    // The fault counts when the writes are lost.
     false
 }
 
-/// Spoils the disk once its log is at rest, and leaves the other two to each other.
+/// Damages the disk once its log is sealed, and cuts the leader off.
 pub(super) fn forget(cluster: &mut Cluster, at: usize, word: u64, tries: u32) {
     if !cluster.in_fault_phase || cluster.are_faults_suspended() {
         return;

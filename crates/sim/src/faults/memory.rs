@@ -17,7 +17,7 @@ pub(super) fn fill_memory(cluster: &mut Cluster, at: usize, random: &mut Random)
     measure_memory(cluster, at, true)
 }
 
-/// Tells a node that its memory is full, or no longer is. Returns whether that is news.
+/// Tells a node that its memory is full, or no longer is. Returns whether that is a change.
 pub(super) fn measure_memory(cluster: &mut Cluster, at: usize, is_full: bool) -> bool {
     let (now, boot) = (cluster.now, cluster.machines[at].boots);
     let process = cluster.machines[at].process.as_mut();

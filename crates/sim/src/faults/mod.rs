@@ -82,7 +82,7 @@ impl Faults {
         self.advance_torn_transfer(cluster);
     }
 
-    /// The next fault of the plan.
+    /// Injects a fault of the plan, and schedules the next one.
     fn fault(&mut self, cluster: &mut Cluster, clients: &Clients, number: usize) {
         let planned = cluster.config.plan[number];
         schedule_fault(cluster, number + 1);
@@ -168,7 +168,7 @@ impl Faults {
     }
 }
 
-/// Lets a fault of the plan happen at its moment.
+/// Schedules the plan's fault with this number, if there is one.
 fn schedule_fault(cluster: &mut Cluster, number: usize) {
     if let Some(planned) = cluster.config.plan.get(number) {
         let at = BEGIN + planned.at;

@@ -1,8 +1,8 @@
-//! Disks that are not mounted when their machines start, and are later.
+//! Disks that are not mounted when their machines start, and are mounted later.
 //!
-//! Nothing is wrong with them, and a blank directory stands in their place. While so many are away
-//! that meta has no majority, no blank one may take the place of the one before it: the cluster
-//! would never come back (P4).
+//! The disks are intact, and each node finds a blank directory. While shard 0 has no majority
+//! without them, no blank directory may replace its predecessor, or the cluster would never recover
+//! (P4).
 
 use flotilla_storage::MemoryDisk;
 
@@ -14,11 +14,10 @@ use crate::layout::META_VOTERS;
 use crate::machine::Unmounted;
 use crate::random::Random;
 
-/// Who waits for others says so every two seconds.
+/// A waiting node warns every two seconds, and disks stay away long enough for that.
 const AWAY_MAX: Micros = 4_000_000;
 
-/// The power goes on so many machines at once that the others are no majority, and they come
-/// back without their disks, for a while.
+/// Restarts so many machines without their disks that the others are no majority.
 pub(super) fn unmount(cluster: &mut Cluster, random: &mut Random) -> bool {
     let nodes = cluster.machines.len();
     let all_vote = (2..=META_VOTERS).contains(&nodes);
@@ -26,7 +25,7 @@ pub(super) fn unmount(cluster: &mut Cluster, random: &mut Random) -> bool {
         return false;
     }
     let away = random.between((nodes - nodes / 2) as u64, nodes as u64 - 1) as usize;
-    // A leader that is left alone does not know it yet, and may be asked at once.
+    // A leader that is left alone has not noticed yet, and may be asked at once.
     let leader = cluster.leader(random).filter(|_| random.chance(60));
     let soon = random.chance(50);
     let mut mounted: Vec<usize> = (0..nodes).filter(|at| Some(*at) != leader).collect();
@@ -46,7 +45,7 @@ pub(super) fn unmount(cluster: &mut Cluster, random: &mut Random) -> bool {
     true
 }
 
-/// A machine loses its power, and has a blank directory in place of its disk.
+/// Powers a machine off, and replaces its disk with a blank directory.
 pub(crate) fn take_disk_away(cluster: &mut Cluster, at: usize) {
     cluster.power_off(at);
     let machine = &mut cluster.machines[at];
@@ -59,7 +58,7 @@ pub(crate) fn take_disk_away(cluster: &mut Cluster, at: usize) {
     cluster.trace_line(|| format!("the disk of node {} is not mounted", at + 1));
 }
 
-/// The disks that were away are there again, each when its machine starts next.
+/// Restarts the machines whose disks are unmounted, with their disks.
 pub(crate) fn mount(cluster: &mut Cluster) {
     for at in 0..cluster.machines.len() {
         let Some(away) = cluster.machines[at].away.take() else { continue };

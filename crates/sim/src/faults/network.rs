@@ -60,12 +60,12 @@ pub(super) fn inject_partition(
     }
 }
 
-/// A node is cut off from all others.
+/// Cuts a node off from all others.
 fn isolate(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     partition(cluster, random, |from, to| from == at || to == at)
 }
 
-/// A node is cut off for a moment and comes back, and again.
+/// Cuts a node off or reconnects it, and schedules the next change.
 pub(super) fn flap(cluster: &mut Cluster, at: usize, times: u64, every: u64) {
     if times == 0 || !cluster.in_fault_phase || cluster.are_faults_suspended() {
         return;
@@ -85,7 +85,7 @@ pub(super) fn flap(cluster: &mut Cluster, at: usize, times: u64, every: u64) {
     cluster.release();
 }
 
-/// No byte passes where `cut` says so, until it is over; now and then what is open breaks.
+/// Cuts the links that `cut` accepts for a while, and sometimes breaks their connections.
 fn partition(
     cluster: &mut Cluster,
     random: &mut Random,
@@ -140,7 +140,7 @@ pub(super) fn reset(cluster: &mut Cluster, between_nodes: bool, random: &mut Ran
     true
 }
 
-/// Both sides learn that a connection is broken; what was under way is lost from some point on.
+/// Resets a connection on both sides. A suffix of the bytes in flight is lost.
 fn break_connection(cluster: &mut Cluster, id: u64, random: &mut Random) {
     if let Some(ends) = cluster.network.machines(id, 0) {
         cluster.checkers.steadiness.broken(ends, cluster.now);
@@ -181,11 +181,11 @@ pub(super) fn inject_link_fault(
         }
         cluster.after(lasts, FaultEvent::LinkRecovers { from, to });
     }
-    // A lost packet counts when it is lost.
+    // Packet loss counts when a packet is lost.
     fault != Fault::PacketLoss
 }
 
-/// A link is as good as usual.
+/// Ends the faults of a link.
 pub(super) fn link_recovers(cluster: &mut Cluster, from: usize, to: usize) {
     cluster.network.slow.remove(&(from, to));
     cluster.network.lossy.remove(&(from, to));
@@ -194,7 +194,7 @@ pub(super) fn link_recovers(cluster: &mut Cluster, from: usize, to: usize) {
     }
 }
 
-/// Something becomes of the next message on a link; it counts then.
+/// Arms a fault for the next message on a link. The fault counts when it hits a message.
 pub(super) fn arm_wire_fault(
     cluster: &mut Cluster,
     at: usize,
@@ -209,7 +209,7 @@ pub(super) fn arm_wire_fault(
     false
 }
 
-/// Nothing of what a node has under way to others arrives.
+/// Drops all bytes in flight from a node to others.
 pub(super) fn drop_from(cluster: &mut Cluster, at: usize) {
     let ways = cluster.network.links_of(at);
     for (id, side) in ways {
@@ -218,7 +218,7 @@ pub(super) fn drop_from(cluster: &mut Cluster, at: usize) {
     }
 }
 
-/// A node's links break, with everything that is under way.
+/// Breaks all links of a node, and drops their bytes in flight.
 pub(super) fn silence(cluster: &mut Cluster, at: usize) {
     for (id, side) in cluster.network.links_of(at) {
         for side in [side, 1 - side] {

@@ -57,7 +57,7 @@ pub(super) fn crash(cluster: &mut Cluster, at: usize, random: &mut Random) -> bo
     fired
 }
 
-/// Of what such a node has promised, most is not on its disk.
+/// Crashes a node during a write of its log, when the most is not durable yet.
 fn crash_writer(cluster: &mut Cluster, random: &mut Random) -> bool {
     let Some(at) = writer(cluster, random) else { return false };
     let fired = cluster.power_off(at);
@@ -76,7 +76,7 @@ fn writer(cluster: &Cluster, random: &mut Random) -> Option<usize> {
     (!writers.is_empty()).then(|| *random.pick(&writers))
 }
 
-/// What such a process reads when it is back, its machine may lose yet.
+/// Kills a process. The next process reads unsynced writes, which a power loss may still remove.
 fn kill(cluster: &mut Cluster, any: usize, random: &mut Random) -> bool {
     let at = writer(cluster, random).unwrap_or(any);
     let fired = cluster.process_ends(at, Loss::Nothing);
@@ -91,7 +91,7 @@ fn kill(cluster: &mut Cluster, any: usize, random: &mut Random) -> bool {
     fired
 }
 
-/// The power comes and goes while a machine starts.
+/// Cuts the power several times while a machine starts.
 fn crash_loop(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     let fired = cluster.power_off(at);
     let mut delay = 0;

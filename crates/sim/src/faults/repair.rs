@@ -1,4 +1,4 @@
-//! The end of troubles: of all of them, or first of those of a quorum.
+//! Ends the faults: of all machines, or first only of a quorum.
 
 use flotilla_shard::FEATURE_LEVEL;
 
@@ -10,11 +10,11 @@ use crate::machine::DiskFault;
 use crate::marks::Mark;
 use crate::random::Random;
 
-/// Of so many runs in which a part would be left out, one at most leaves out nothing but a link.
+/// At most one in this many partial repairs leaves only a link cut.
 const BRIDGED_ONE_OF: u64 = 4;
 
 impl Faults {
-    /// Everything is repaired and stays well.
+    /// Repairs everything; no fault follows.
     pub(crate) fn repair_all(&mut self, cluster: &mut Cluster) {
         mounts::mount(cluster);
         cluster.trace_line(|| "all is repaired".to_string());
@@ -25,9 +25,9 @@ impl Faults {
         }
     }
 
-    /// A random quorum of every shard is repaired, whose members together hold every committed
-    /// payload; the rest is dead, or can't hear, or can't speak, from now on. Or only a link stays
-    /// cut. Gives who need not serve; nobody if no quorum can do without anybody.
+    /// Repairs a random quorum of every shard whose members together hold every committed payload.
+    /// The rest stays dead, or cut off in one or both directions; or only one link stays cut.
+    /// Returns the machines that need not serve, which is none if every machine is needed.
     pub(crate) fn repair_quorum(&mut self, cluster: &mut Cluster, word: u64) -> Vec<usize> {
         mounts::mount(cluster);
         let mut random = Random::new(word);
@@ -64,8 +64,8 @@ impl Faults {
         left_out
     }
 
-    /// All is repaired but the link between two of three machines, or one way of it. The third
-    /// reaches everybody, whoever leads: it must serve everything. Gives the two.
+    /// Repairs everything except the link between two of three machines, in one or both directions.
+    /// The third machine reaches every leader, and must serve all requests. Returns the two.
     fn leave_bridge(&mut self, cluster: &mut Cluster, random: &mut Random) -> Vec<usize> {
         self.repair(cluster);
         let bridge = random.position(3);
@@ -85,9 +85,9 @@ impl Faults {
         vec![one, other]
     }
 
-    /// Everything passes between all nodes, and as quickly as usual.
+    /// Ends all network faults.
     pub(super) fn clear_network(&mut self, cluster: &mut Cluster) {
-        // What would end an earlier partition ends nothing any more.
+        // Scheduled heals of earlier partitions become void.
         cluster.partition += 1;
         self.figure_8 = None;
         self.torn_transfer = None;
@@ -110,7 +110,7 @@ impl Faults {
             let machine = &mut cluster.machines[at];
             let is_old = std::mem::replace(&mut machine.known_level, FEATURE_LEVEL) < FEATURE_LEVEL;
             if is_old || machine.disk_fault == Some(DiskFault::Hangs) {
-                // What hangs is switched off and on.
+                // A machine with a hung disk or an old program is restarted.
                 cluster.power_off(at);
             }
             memory::measure_memory(cluster, at, false);
@@ -130,16 +130,16 @@ impl Faults {
     }
 }
 
-/// Whether any two of the machines are a quorum of everything and hold what is committed.
+/// Whether any two of three machines are a quorum of every shard and hold all committed entries.
 fn can_be_bridged(cluster: &Cluster) -> bool {
     cluster.machines.len() == 3
         && cluster.machines.iter().all(|machine| machine.founded)
         && (0..3).all(|at| can_do_without(cluster, &[at]))
 }
 
-/// Whether the rest is a quorum of every shard and holds all that is committed.
+/// Whether the other machines are a quorum of every shard and hold all committed entries.
 fn can_do_without(cluster: &Cluster, out: &[usize]) -> bool {
-    // Who was spoiled counts for nothing before it is whole again.
+    // A damaged node does not count until it is repaired.
     let hurt = |node: usize| {
         let machine = &cluster.machines[node];
         machine.unsettled || (machine.damaged && !cluster.is_whole(node))

@@ -13,9 +13,9 @@ use crate::fault::Fault;
 use crate::machine::{DiskFault, Machine};
 use crate::random::Random;
 
-/// For so long and three election timeouts nothing else goes wrong.
+/// Other faults are suspended for this time plus three election timeouts.
 const CALM: Micros = 500_000;
-/// What is sent has arrived by then.
+/// A message is delivered within this time.
 const DELIVERED_WITHIN: Micros = 50_000;
 
 /// The state of one disk's rollback faults.
@@ -30,7 +30,7 @@ pub(super) struct Rollback {
 }
 
 impl Faults {
-    /// Takes an image of a disk; the next time puts it back.
+    /// Takes an image of a disk, or restores the image that an earlier fault took.
     pub(super) fn restore_image(
         &mut self,
         cluster: &mut Cluster,
@@ -68,10 +68,12 @@ impl Faults {
         true
     }
 
-    /// What was never synced goes with the power; if nobody could notice, the lie is no lie.
+    /// Cuts the power of a machine whose disk has skipped syncs. If no peer could notice the loss,
+    /// the disk syncs after all.
     ///
-    /// Only the latest of it may go, which nobody was told of. So the machine hears nobody before
-    /// that for as long as it takes to tell: what comes then is its own, and nobody relies on it.
+    /// The crash may lose only the latest writes, which no peer knows of. So the machine first
+    /// receives nothing for as long as an announcement takes; no other node relies on the writes of
+    /// that time.
     pub(super) fn lose_unsynced_writes(&mut self, cluster: &mut Cluster, at: usize) {
         if !cluster.machines[at].lying || !cluster.in_fault_phase {
             return;
@@ -106,7 +108,7 @@ impl Faults {
             return cluster.sync_lying_disk(at);
         }
         self.suspend_faults(cluster, at);
-        // From here on it is no lie any more: what is not synced now is lost.
+        // From here on the disk is honest: the crash loses its unsynced writes.
         (cluster.machines[at].lying, cluster.machines[at].was_wiped) = (false, false);
         cluster.trace_line(|| format!("node {} loses what its disk had said to be synced", at + 1));
         cluster.power_off(at);
@@ -134,7 +136,7 @@ impl Faults {
         false
     }
 
-    /// For a while nothing goes wrong but what is about to happen to `at`.
+    /// Ends and suspends all faults for a while, before the rollback of `at`.
     fn suspend_faults(&mut self, cluster: &mut Cluster, at: usize) {
         let timeout = cluster.config.node.election_timeout_ms * 1_000;
         cluster.faults_suspended_until = cluster.now + 3 * timeout + CALM;
@@ -147,7 +149,7 @@ impl Faults {
             machine.turn_micros = 0;
             machine.paused_until = 0;
             if let Some(process) = &mut machine.process {
-                // Its next turn may stand at the end of a pause that is over now.
+                // The scheduled turn may be at the end of a pause that was just cancelled.
                 process.has_turn_scheduled = false;
             }
             machine.disk.set_capacity(None);
@@ -159,12 +161,12 @@ impl Faults {
     }
 }
 
-/// How often each machine was started.
+/// The boot count of each machine.
 fn boots(cluster: &Cluster) -> Vec<u64> {
     cluster.machines.iter().map(|machine| machine.boots).collect()
 }
 
-/// Whether all but `at` run, and have run since those boots; of all, no disk hangs.
+/// Whether all machines except `at` have been running since these boots, and no disk hangs.
 fn have_run_since(cluster: &Cluster, at: usize, boots: &[u64]) -> bool {
     let runs = |(number, machine): (usize, &Machine)| {
         let on = machine.process.is_some() && machine.boots == boots[number];
@@ -173,9 +175,9 @@ fn have_run_since(cluster: &Cluster, at: usize, boots: &[u64]) -> bool {
     cluster.machines.iter().enumerate().all(runs)
 }
 
-/// Whether peers know of a frame that a disk is about to lack, if there is one: they hear how
-/// far a log is durable with whatever is sent to them, which is a heartbeat later at last. Who
-/// counts itself for a commit and answers a client of its own in between has told nobody else.
+/// Whether peers know of a frame that the disk is about to lose, if there is one. A node announces
+/// its durable frames with every message, so within a heartbeat. Until then it may have counted
+/// itself for a commit and answered a client without any peer's knowledge.
 fn is_announced(cluster: &Cluster, at: usize) -> bool {
     let told = |since: Micros| cluster.now >= since + announcement_delay(cluster);
     cluster.machines[at].unannounced_since.is_none_or(told)

@@ -11,13 +11,13 @@ use crate::cluster::{Cluster, Loss};
 use crate::event::{ClientEvent, ClusterEvent, FaultEvent};
 use crate::random::Random;
 
-/// A machine that stops is looked at this often.
+/// A stopping machine is polled this often.
 const STOP_POLL: Micros = 5_000;
-/// It waits this long for a permission.
+/// A stopping machine waits this long for permission.
 const STOP_WAIT: Micros = 1_500_000;
 
 impl Faults {
-    /// A machine that stops goes if it may, or has waited long enough.
+    /// Polls a stopping machine, and ends its process if it may stop or has waited long enough.
     pub(super) fn continue_stop(
         &mut self,
         cluster: &mut Cluster,
@@ -35,7 +35,7 @@ impl Faults {
         self.stopping.insert(at);
         if !may_go && now < until {
             cluster.schedule_turn(at);
-            // Calls should be under way when the node stops.
+            // Calls should be in flight when the node stops.
             cluster.after(
                 STOP_POLL.saturating_sub(2 * cluster.config.latency),
                 ClientEvent::WakeSessions { at },
@@ -74,7 +74,7 @@ fn drain(cluster: &mut Cluster, clients: &Clients, at: usize, until: Micros) -> 
     false
 }
 
-/// One or two machines are told to stop while nothing else goes wrong.
+/// Asks one or two machines to stop, and suspends all other faults meanwhile.
 pub(super) fn stop_some(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     if !cluster.network.cut.is_empty() || !cluster.is_intact() || !cluster.is_known_everywhere(at) {
         return false;

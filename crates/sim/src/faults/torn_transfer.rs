@@ -1,9 +1,9 @@
-//! Snapshots that are torn on their way, directed: somebody lags until it needs one, and while that
-//! arrives its connections break, or its sender is cut off and another one leads, again and again.
+//! Stages interrupted snapshot transfers: a node lags until it needs a snapshot, and during the
+//! transfer its connections break, or the sender is cut off, several times.
 //!
-//! Chance alone seldom gets there: a transfer takes a fraction of a second, and then a newer one
-//! soon takes its place. So in most of these plays clients keep quiet until it has arrived, or the
-//! play is over: who has begun it in a wrong way is saved by nothing new.
+//! Random faults seldom get there: a transfer takes a fraction of a second, and a newer snapshot
+//! soon replaces it. So clients mostly pause until the transfer ends, and no new snapshot can hide
+//! a wrongly resumed one.
 
 use flotilla_raft::Term;
 use flotilla_shard::ShardId;
@@ -14,34 +14,35 @@ use crate::cluster::Cluster;
 use crate::fault::Fault;
 use crate::random::Random;
 
-/// A play that takes longer will come to nothing.
+/// The fault is abandoned after this time.
 const DURATION_MAX: Micros = 6_000_000;
-/// A transfer is torn after at most so many more of its chunks.
+/// At most this many chunks arrive between two interruptions.
 const MORE_MAX: u64 = 12;
 
-/// How far a play is.
+/// The progress of the fault.
 #[derive(Clone, Debug)]
 pub(crate) struct TornTransfer {
     shard: ShardId,
     straggler: usize,
-    /// When it began.
+    /// The fault's start time.
     since: Micros,
     /// Whether the straggler is still cut off.
     lags: bool,
-    /// Whether clients wait meanwhile.
+    /// Whether clients pause during the transfer.
     quiet: bool,
-    /// How often it is to be torn yet.
+    /// The number of interruptions left.
     tears: u64,
-    /// How many chunks had been stored when it was torn last, and how many more are to come first.
+    /// The chunks stored at the last interruption, and the number of chunks until the next one.
     torn_at: usize,
     more: usize,
-    /// Until when a leader is cut off.
+    /// The time until which a leader is cut off.
     apart_until: Option<Micros>,
     random: Random,
 }
 
 impl Faults {
-    /// Cuts somebody off who will need a snapshot, if some data shard has a leader and others.
+    /// Cuts off a follower so that it will need a snapshot, if a data shard has a leader and two
+    /// followers.
     pub(super) fn begin_torn_transfer(
         &mut self,
         cluster: &mut Cluster,
@@ -75,12 +76,12 @@ impl Faults {
         false
     }
 
-    /// Whether clients keep quiet, since a snapshot is to arrive.
+    /// Whether clients must pause for a snapshot transfer.
     pub(crate) fn waits_for_transfer(&self) -> bool {
         self.torn_transfer.as_ref().is_some_and(|state| state.quiet && !state.lags)
     }
 
-    /// Looks whether something is to be done.
+    /// Takes the next step if its condition holds.
     pub(super) fn advance_torn_transfer(&mut self, cluster: &mut Cluster) {
         let Some(mut state) = self.torn_transfer.take() else { return };
         if !cluster.in_fault_phase
@@ -103,13 +104,13 @@ impl Faults {
     }
 }
 
-/// Where a leader's log on disk begins.
+/// The index of a replica's snapshot.
 fn snapshot_of(cluster: &Cluster, at: usize, shard: ShardId) -> Option<u64> {
     let core = cluster.machines[at].process.as_ref()?.node.core(shard)?;
     Some(core.status().snapshot_index.0)
 }
 
-/// The straggler comes back once a leader has a snapshot of what it lacks.
+/// Reconnects the straggler once the leader has compacted the entries that it lacks.
 fn let_lag(cluster: &mut Cluster, state: &mut TornTransfer) -> bool {
     let Some(leader) = cluster.leads(state.shard, Term(0)) else { return true };
     let last = cluster.replica(state.straggler, state.shard).map(|replica| replica.last.0);
@@ -125,7 +126,7 @@ fn let_lag(cluster: &mut Cluster, state: &mut TornTransfer) -> bool {
     true
 }
 
-/// Tears the transfer once enough more of it has come; false if there is nothing to be torn.
+/// Interrupts the transfer once enough chunks have arrived. Returns false if the transfer is over.
 fn tear(cluster: &mut Cluster, state: &mut TornTransfer) -> bool {
     let Some(replica) = cluster.replica(state.straggler, state.shard) else { return true };
     let Some(leader) = cluster.leads(state.shard, Term(0)) else { return true };

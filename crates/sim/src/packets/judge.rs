@@ -1,18 +1,19 @@
-//! What clients saw, held against the log of their shard (P7, P8).
+//! Checks the clients' operations against their shard's committed log (P7, P8).
 //!
-//! Every write has a value of its own, so the committed log tells when each took effect: at the
-//! first place at which it was executed. From that follows what every key was after every entry,
-//! and what each read can have been answered at. So no order is searched for. The checks are:
+//! Every write has a unique value, so the log shows where it took effect: at its first execution.
+//! That gives each key's value after every entry, and the positions at which each read can have
+//! been served. No search is needed. The checks are:
 //!
-//! - what was acknowledged was executed, and what was refused was not;
-//! - nothing was executed twice: after every entry each key is what the executed writes make of it;
-//! - what one command writes stands in one entry, all of it or nothing;
-//! - every operation took effect after all that was answered before it was asked, and after what
-//!   the same connection had asked before it. Unlike the histories of single keys this also shows
-//!   two reads of different keys that changed places.
+//! - an acknowledged write was executed, and a refused one was not;
+//! - no write was executed twice: after every entry, each key equals the result of the executed
+//!   writes;
+//! - all writes of one command are in one entry, or none is;
+//! - every operation took effect after all operations that were answered before its request, and
+//!   after the earlier requests of its connection. Unlike per-key histories, this check also finds
+//!   reordered reads of different keys.
 //!
-//! Each operation is given the first moment that is possible, in the order in which they were
-//! asked. If that fails, no other choice would do: a later moment only leaves less to the others.
+//! Operations get their earliest possible positions, in the order of their requests. If that fails,
+//! every other choice fails too, since a later position leaves the others fewer options.
 
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -22,27 +23,27 @@ use flotilla_shard::{SLOTS, Slot, slot_of};
 
 use crate::history::KeyState;
 
-/// What a client asked.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     /// The value of each key.
     Read(Vec<String>),
-    /// A value for each key; with one key perhaps for so many milliseconds.
+    /// A value for each key; a single key may have a time to live, milliseconds.
     Write { parts: Vec<(String, Vec<u8>)>, lives_ms: Option<u64> },
     /// A token at the end of a key.
     Append { key: String, token: Vec<u8> },
 }
 
-/// How it ended.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     /// The write was acknowledged.
     Done,
-    /// What was read.
+    /// The values read.
     Values(Vec<KeyState>),
-    /// It was not executed.
+    /// The request was not executed.
     Refused,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -50,18 +51,18 @@ pub(super) enum Ending {
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) connection: usize,
-    /// When it was asked; later ones were asked later.
+    /// The logical time of the request.
     pub(super) asked: u64,
-    /// When it was answered, if it was.
+    /// The logical time of the reply, if there is one.
     pub(super) answered: Option<u64>,
     pub(super) call: Call,
     pub(super) ending: Ending,
 }
 
-/// A moment of the log: an entry, and after how many of its commands.
+/// A position in the log: an entry, and the number of its commands executed.
 type Moment = (u64, u32);
 
-/// What a key is from a moment on.
+/// A key's value from a position on.
 #[derive(Clone, Debug)]
 struct Version {
     from: Moment,
@@ -69,7 +70,7 @@ struct Version {
     ends_ms: Option<u64>,
 }
 
-/// The keys, as the writes that were executed make them.
+/// The versions of all keys, by the executed writes.
 #[derive(Debug, Default)]
 struct Keys(BTreeMap<String, Vec<Version>>);
 
@@ -83,7 +84,7 @@ impl Keys {
         self.versions(key).last().expect("a key has been nothing at least")
     }
 
-    /// The clock stands at `clock_ms` from the entry on: gives the keys that are gone.
+    /// Advances the shard clock to `clock_ms` at an entry. Returns the keys that expire.
     fn expire(&mut self, index: u64, clock_ms: u64) -> Vec<String> {
         let mut gone = Vec::new();
         for (key, versions) in &mut self.0 {
@@ -99,8 +100,8 @@ impl Keys {
         self.versions(key).push(Version { from, value: Some(value), ends_ms });
     }
 
-    /// The first moment from `bound` on at which a key was this. It may be within an entry: reads
-    /// between the writes of a connection take their places there.
+    /// The first position from `bound` on at which a key had this value. The position may be within
+    /// an entry, for a read between two writes of its connection.
     fn first_seen(&mut self, key: &str, value: &KeyState, bound: Moment) -> Option<Moment> {
         let versions = self.versions(key);
         for (at, version) in versions.iter().enumerate() {
@@ -137,7 +138,7 @@ impl<'a> Executed<'a> {
         Self { operations, of_value, at }
     }
 
-    /// A command was executed, or answered from its record; gives the key that it has changed.
+    /// Records a command that was executed or deduplicated. Returns the key that it has changed.
     fn on_command(
         &mut self,
         words: &[&[u8]],
@@ -172,8 +173,8 @@ impl<'a> Executed<'a> {
         touched
     }
 
-    /// The moment of an operation that may have been executed, which must be the same entry for all
-    /// of its parts.
+    /// The position of an operation that may have been executed. All its parts must be in one
+    /// entry.
     fn whole(&self, number: usize) -> Result<Option<(Moment, Moment)>, String> {
         let parts = &self.at[number];
         let known: Vec<Moment> = parts.iter().copied().flatten().collect();
@@ -189,14 +190,14 @@ impl<'a> Executed<'a> {
     }
 }
 
-/// Checks the operations, in the order in which they were asked, against the committed entries from
-/// index 1 on (nothing where the core has one of its own). Gives how many were given a moment.
+/// Checks the operations, in the order of their requests, against the committed entries from index
+/// 1 on; the core's own entries are empty. Returns the number of operations that got a position.
 pub(super) fn judge(operations: &[Operation], log: &[Vec<u8>]) -> Result<u64, String> {
     let mut executed = Executed::new(operations);
     let mut keys = replay(&mut executed, log)?;
     let (mut placed, mut answered) = (0, (0, 0));
     let mut of_connection: BTreeMap<usize, Moment> = BTreeMap::new();
-    // By when they were answered, the earliest first.
+    // Ordered by the time of the reply, earliest first.
     let mut open: BinaryHeap<(std::cmp::Reverse<u64>, Moment)> = BinaryHeap::new();
     for (number, operation) in operations.iter().enumerate() {
         while open.peek().is_some_and(|(at, _)| at.0 < operation.asked) {
@@ -214,8 +215,8 @@ pub(super) fn judge(operations: &[Operation], log: &[Vec<u8>]) -> Result<u64, St
     Ok(placed)
 }
 
-/// The first moment that an operation can have taken effect, and everything after it has to come
-/// after that; nothing if nobody was told that it did.
+/// The earliest position at which an operation can have taken effect, which bounds all later
+/// operations; `None` if no reply says that it did.
 fn place(
     operation: &Operation,
     executed: Option<(Moment, Moment)>,
@@ -251,7 +252,7 @@ fn place(
     }
 }
 
-/// Applies the log to a machine and to what the writes make of the keys, and compares the two.
+/// Applies the log to a state machine and to the model of the keys, and compares the two.
 fn replay(executed: &mut Executed<'_>, log: &[Vec<u8>]) -> Result<Keys, String> {
     let mut machine = Machine::new(0, &[(Slot(0), Slot(SLOTS - 1))]);
     let (mut keys, mut answers) = (Keys::default(), Answers::default());
@@ -269,7 +270,7 @@ fn replay(executed: &mut Executed<'_>, log: &[Vec<u8>]) -> Result<Keys, String> 
                 let words: Vec<&[u8]> = command.args.iter().collect();
                 let changed = executed.on_command(&words, (index, nth), view.stamp_ms, &mut keys);
                 touched.extend(changed);
-                // A record may answer it too: then the key must be what it was.
+                // A deduplicated command must leave the key unchanged.
                 touched.extend(words.get(1).map(|key| String::from_utf8_lossy(key).into_owned()));
             }
         }
@@ -289,7 +290,7 @@ fn replay(executed: &mut Executed<'_>, log: &[Vec<u8>]) -> Result<Keys, String> 
     Ok(keys)
 }
 
-/// What a machine has under a key.
+/// A key's value in a state machine.
 fn value_in(machine: &Machine, key: &str) -> KeyState {
     let args = ArgsBuf::from_slices(&[b"GET", key.as_bytes()]);
     let mut reply = Vec::new();
@@ -396,7 +397,7 @@ mod tests {
         };
         let command: &[&str] = &["APPEND", "t", "x;"];
         let once = vec![entry(1, 10, &[(1, command)])];
-        // Under another number nothing tells that it is the same.
+        // Under another number, the retry cannot be recognized.
         let twice = vec![once[0].clone(), entry(2, 11, &[(2, command)])];
         assert_eq!(judge(&append(Ending::Done), &once), Ok(1));
         assert_eq!(judge(&append(Ending::Unknown), &once), Ok(0));

@@ -1,8 +1,8 @@
-//! Packets: three whole nodes, and a schedule that says which packet arrives when, whose write is
-//! durable and for whom time passes ([`schedule`]). There are no disks and no latencies, and what
-//! clients saw is held against the committed log ([`judge`]) instead of being searched for an
-//! order, so a run takes milliseconds. It is made for what lies between clients and the table:
-//! streams, their epochs, sessions, the order of reads and writes, under leaders that come back.
+//! The family `packets`: three whole nodes, and a [`schedule`] that decides when each packet
+//! arrives, each write is durable and each clock advances. There are no disks and no latencies, and
+//! [`judge`] checks the operations against the committed log without a search, so a run takes
+//! milliseconds. The family tests the path from a client to the state machine under returning
+//! leaders: request queues and their epochs, sessions, and the order of reads and writes.
 
 mod judge;
 mod schedule;
@@ -18,12 +18,12 @@ use crate::run::{Failure, Report, panic_text};
 use crate::trace::{Listener, Trace, mixed};
 use world::World;
 
-/// A seed stands for so many small worlds, which take about as long as a run of whole machines.
+/// The small worlds per seed, which take about as long as a run of whole machines.
 const WORLDS: u64 = 16;
 /// Clients of each node.
 const CLIENTS: usize = 2;
 
-/// Runs the small worlds of a seed, and tells their stories to `listener`.
+/// Runs the small worlds of a seed, and sends their traces to `listener`.
 pub(crate) fn run(seed: u64, listener: Option<Listener>) -> Result<Report, Failure> {
     let (mut counters, mut digest) = (Counters::default(), 0);
     let listener = listener.map(|listener| Arc::new(Mutex::new(listener)));

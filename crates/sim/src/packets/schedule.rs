@@ -1,35 +1,34 @@
-//! Who moves when: calm times, and between them plots, in which the packets of one node arrive one
-//! by one while the other two hand the lead to and fro.
+//! The schedule: calm phases, and between them *plots*, in which one node's packets arrive one by
+//! one while the other two nodes lead in turn.
 //!
-//! What only one order of packets leads to is met by chance once in many thousand seconds of a
-//! whole cluster: a first packet that meets a follower and a second one that meets a leader; an
-//! answer that is lost with its link while a later one is not given yet. Here nothing is left to
-//! the times that packets and elections take: whose turn it is, is drawn, so each order is about
-//! as likely as any other.
+//! A whole cluster reaches a particular order of packets once in many thousand seconds: for
+//! example, a first packet that meets a follower and a second one that meets a leader. Here
+//! latencies and elections decide nothing: the schedule draws the next step, so all orders are
+//! about equally likely.
 
 use super::judge::{Call, judge};
 use super::world::{NODES, World};
 use crate::clock::Micros;
 
 const MILLI: Micros = 1_000;
-/// A lead ends, and another begins, once nobody was heard for so long.
+/// This much silence ends a leadership and starts an election.
 const ELECTION: Micros = 310 * MILLI;
-/// Who has lost a link dials again after this time, or a few times it.
+/// A node that has lost a link redials after this time, or a small multiple.
 const REDIAL: Micros = 25 * MILLI;
-/// The times that a calm step takes.
+/// The maximum duration of a calm step.
 const STEP_MAX: Micros = 2 * MILLI;
-/// All is answered in so many steps after the last trouble, or never will be.
+/// All requests must be answered within this many steps after the last fault.
 const STEPS_TO_CALM: usize = 20_000;
-/// A new leader is there after so many tries, or the next plot goes on with the former one.
+/// The attempts to elect a new leader, after which the plot continues with the old one.
 const TRIES: usize = 6;
-/// A client has no more than so many requests without an answer.
+/// The maximum number of a client's unanswered requests.
 const WAITS_MAX: usize = 12;
 /// Plots of a run.
 const PLOTS: usize = 10;
 /// Commands of a run, at most: fewer entries than the machine's first checkpoint.
 const COMMANDS_MAX: usize = 400;
 
-/// What a run that went well has seen.
+/// The counts of a run that has passed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Seen {
     pub(super) operations: u64,
@@ -38,7 +37,7 @@ pub(super) struct Seen {
     pub(super) digest: u64,
 }
 
-/// A run, from the founding to its verdict; panics if something is wrong.
+/// Runs a small world from its founding to its checks. Panics if a node misbehaves.
 pub(super) fn run(mut world: World) -> Result<Seen, String> {
     let mut seen = Seen::default();
     calm_down(&mut world, |world| world.leader().is_some())?;
@@ -74,10 +73,10 @@ pub(super) fn run(mut world: World) -> Result<Seen, String> {
     Ok(seen)
 }
 
-/// The keys, of different slots: so few that what is asked of one meets what is asked of another.
+/// The keys: in different slots, and so few that requests contend.
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// Lets everything arrive and time pass, until all is as wanted.
+/// Takes calm steps until `wanted` holds.
 fn calm_down(world: &mut World, wanted: impl Fn(&World) -> bool) -> Result<(), String> {
     for _ in 0..STEPS_TO_CALM {
         if wanted(world) {
@@ -92,7 +91,7 @@ fn calm_down(world: &mut World, wanted: impl Fn(&World) -> bool) -> Result<(), S
     ))
 }
 
-/// Every request is answered, and all replicas are at one point.
+/// Whether every request is answered and all replicas are at the same index.
 fn is_quiet(world: &World) -> bool {
     let state = |at| world.replica(at).map(|seen| (seen.applied, seen.last, seen.term));
     let same = (0..NODES).all(|at| state(at) == state(0));
@@ -100,7 +99,7 @@ fn is_quiet(world: &World) -> bool {
     same && done && (0..world.clients()).all(|client| world.waits(client) == 0)
 }
 
-/// Everything that is under way and not held arrives, and some time passes for all.
+/// Delivers all packets that are not held, and advances all clocks a little.
 fn calm_step(world: &mut World) {
     world.answer_dials();
     for (from, to) in pairs() {
@@ -118,8 +117,8 @@ fn pairs() -> impl Iterator<Item = (usize, usize)> {
     all.filter(|(from, to)| from != to)
 }
 
-/// One node's packets are held back; the other two lead in turn, while these arrive one by one.
-/// Gives how often another one came to lead.
+/// Holds one node's packets, and delivers them one by one while the other two nodes lead in turn.
+/// Returns the number of leader changes.
 fn plot(world: &mut World) -> u64 {
     let calm = world.random.below(8);
     for _ in 0..calm {
@@ -174,8 +173,8 @@ fn plot(world: &mut World) -> u64 {
     flips
 }
 
-/// The leader and one follower are alone, and their link breaks again and again while requests,
-/// rounds and answers are on it: some are answered on the former link, some on the next one.
+/// Isolates the leader with one follower, and breaks their link repeatedly while requests and
+/// replies are in flight. Some requests are answered on the old link, and some on the next.
 fn breaks(world: &mut World) {
     let Some(leader) = world.leader() else { return };
     let others: Vec<usize> = (0..NODES).filter(|at| *at != leader).collect();
@@ -218,8 +217,8 @@ fn breaks(world: &mut World) {
     }
 }
 
-/// What one node has sent the leader arrives only when that one leads again. Meanwhile it was sent
-/// to another leader too, and answered. Gives how often another one came to lead.
+/// Delivers one node's requests to a leader only when that leader is elected again, after another
+/// leader has answered their retries. Returns the number of leader changes.
 fn late_packets(world: &mut World) -> u64 {
     let Some(leader) = world.leader() else { return 0 };
     let others: Vec<usize> = (0..NODES).filter(|at| *at != leader).collect();
@@ -252,8 +251,8 @@ fn late_packets(world: &mut World) -> u64 {
     flips
 }
 
-/// All disks stall again and again, and everything else goes on: reads wait for writes that wait
-/// for a disk, until values have outlived their time, and all of it is served at once.
+/// Stalls all disks repeatedly. Reads wait for writes that wait for a disk until values have
+/// expired, and then all are served at once.
 fn stalls(world: &mut World) {
     let origin = world.random.position(NODES);
     let stalls = 3 + world.random.below(5);
@@ -290,8 +289,7 @@ fn relink(world: &mut World, one: usize, other: usize) {
     }
 }
 
-/// Some of what one node has sent the others arrives, although it is held, and some of what they
-/// have sent it.
+/// Delivers some of the held packets from and to one node.
 fn trickle(world: &mut World, third: usize) {
     for other in (0..NODES).filter(|at| *at != third) {
         for (from, to, chance) in [(third, other, 60), (other, third, 25)] {
@@ -306,7 +304,7 @@ fn trickle(world: &mut World, third: usize) {
     }
 }
 
-/// Anything: something arrives, some time passes, a write becomes durable.
+/// Takes a random step: delivers a packet, advances a clock, or completes a write.
 fn any_step(world: &mut World) {
     match world.random.below(10) {
         0..=6 => {
@@ -331,13 +329,13 @@ fn any_step(world: &mut World) {
     world.answer_dials();
 }
 
-/// Of two nodes the one that leads is silent, gives up, and the other one asks for votes; or the
-/// same one again. Says whether the lead has moved.
+/// Lets the leader among two nodes step down, and one of the two campaign. Returns whether the
+/// leader has changed.
 fn flip(world: &mut World, two: &[usize]) -> bool {
     let before = world.leader();
     let from = *two.iter().find(|at| Some(**at) == before).unwrap_or(&two[0]);
     let to = two.iter().copied().find(|at| *at != from).unwrap_or(from);
-    // It has not heard a quorum for long: it leads no more.
+    // The leader steps down, since it has not heard a quorum.
     world.pass(from, ELECTION);
     let to = if world.random.chance(85) { to } else { from };
     let voter = two.iter().copied().find(|at| *at != to).unwrap_or(to);
@@ -348,7 +346,7 @@ fn flip(world: &mut World, two: &[usize]) -> bool {
         }
         world.pass(to, ELECTION);
     }
-    // The first entry of its term is to be committed, or nothing of it, or all.
+    // Vary how much of the new term gets committed.
     let more = world.random.below(4);
     for _ in 0..more {
         both_ways(world, voter, to);
@@ -356,7 +354,7 @@ fn flip(world: &mut World, two: &[usize]) -> bool {
     world.leader() != before
 }
 
-/// What two nodes have for each other arrives.
+/// Delivers all packets between two nodes.
 fn both_ways(world: &mut World, one: usize, other: usize) {
     for _ in 0..4 {
         let count = world.under_way(one, other);
@@ -372,7 +370,7 @@ fn both_ways(world: &mut World, one: usize, other: usize) {
     }
 }
 
-/// A client asks for something, or for several things at once: any one, or one of that node.
+/// Lets a random client, or a client of node `at`, send one request or a pipeline.
 fn some_ask(world: &mut World, at: Option<usize>) {
     let able: Vec<usize> = (0..world.clients())
         .filter(|client| at.is_none_or(|at| world.home(*client) == at))
@@ -387,7 +385,7 @@ fn some_ask(world: &mut World, at: Option<usize>) {
     world.ask(client, calls);
 }
 
-/// What a client may ask, as the `nth` of what it asks at once.
+/// Draws the `nth` request of a pipeline.
 fn call(world: &mut World, nth: u64) -> Call {
     // No two writes have the same value.
     let number = world.operations.len() as u64 * 4 + nth;

@@ -1,4 +1,4 @@
-//! Three nodes, the packets between them, and their clients. Nothing moves unless it is told to.
+//! Three nodes, the packets between them, and their clients. Only the schedule moves them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,21 +16,21 @@ use crate::layout::local;
 use crate::random::Random;
 use crate::trace::Trace;
 
-/// So many nodes, each with a replica of the one shard of data.
+/// The number of nodes. Each has a replica of the only data shard.
 pub(super) const NODES: usize = 3;
 /// That shard.
 pub(super) const SHARD: ShardId = ShardId(1);
 /// No run is so long that a snapshot is due.
 const NO_SNAPSHOT_BYTES: u64 = 1 << 40;
-/// What a right wall clock shows when the monotonic ones show 0, milliseconds since 1970.
+/// The wall clock's time when the monotonic clocks show 0, milliseconds since 1970.
 const EPOCH_MS: u64 = 1_767_225_600_000;
-/// So many turns in a row in which a node has more to do are a loop without end.
+/// This many consecutive turns with more work count as an endless loop.
 const TURNS_MAX: usize = 1_000;
 
-/// A node and what is its own.
+/// A node with its clock and log.
 struct Machine {
     node: Node,
-    /// Its monotonic clock, microseconds.
+    /// The monotonic clock, microseconds.
     time: u64,
     accepted: u64,
     /// The write that is not reported as durable yet.
@@ -39,7 +39,7 @@ struct Machine {
     log: Vec<Entry>,
 }
 
-/// What travels.
+/// The unit of delivery on a wire.
 enum Piece {
     Bytes(Vec<u8>),
     End,
@@ -47,26 +47,26 @@ enum Piece {
 
 /// A connection of two nodes.
 struct Wire {
-    /// Machine and its number of the connection; of who dialled first.
+    /// Each end's machine and connection id; the dialling end comes first.
     ends: [(usize, ConnId); 2],
-    /// What is under way from each end to the other.
+    /// The pieces in flight from each end.
     ways: [VecDeque<Piece>; 2],
 }
 
 /// The other side of a node's connection.
 #[derive(Clone, Copy)]
 enum Party {
-    /// Another node, by this wire, of which this is the end of that number.
+    /// Another node: the wire, and this node's end of it.
     Wire(u64, usize),
     Client(usize),
 }
 
-/// A client, with one connection for ever.
+/// A client, whose connection never breaks.
 struct Client {
     at: usize,
     conn: ConnId,
     unread: Vec<u8>,
-    /// What it waits for, by the place among all operations.
+    /// The indexes of the client's unanswered operations.
     waiting: VecDeque<usize>,
 }
 
@@ -82,18 +82,18 @@ pub(super) struct World {
     dials: VecDeque<(usize, ConnId, String)>,
     clients: Vec<Client>,
     pub(super) operations: Vec<Operation>,
-    /// From which machine to which nothing passes for now.
+    /// The links whose packets are held, each from one machine to another.
     pub(super) held: BTreeSet<(usize, usize)>,
-    /// Machines whose disks finish a write only when they are told to.
+    /// Machines whose writes complete only when the schedule says so.
     pub(super) slow: BTreeSet<usize>,
-    /// Rises with everything that happens.
+    /// The logical time, which rises with every event.
     moment: u64,
     pub(super) turns: u64,
     outputs: Vec<Output>,
 }
 
 impl World {
-    /// Three nodes that have not met yet, and so many clients of each.
+    /// Creates three nodes that have not met yet, each with this many clients.
     pub(super) fn new(seed: u64, clients: usize, trace: Trace) -> Self {
         let mut random = Random::new(seed);
         let layout = local(NODES, 1, NODES);
@@ -162,19 +162,19 @@ impl World {
         self.clients[client].waiting.len()
     }
 
-    /// What a machine's replica of the shard of data is like, once the cluster is founded.
+    /// The state of a machine's replica of the data shard, once the cluster is founded.
     pub(super) fn replica(&self, at: usize) -> Option<Inspection> {
         self.machines[at].node.inspect().find(|seen| seen.shard == SHARD)
     }
 
-    /// Who leads in the highest term.
+    /// The machine that leads in the highest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let seen = (0..NODES).filter_map(|at| Some((self.replica(at)?, at)));
         let leads = seen.filter(|(replica, _)| replica.leads);
         leads.max_by_key(|(replica, _)| replica.term).map(|(_, at)| at)
     }
 
-    /// Time passes on a machine, which does what is due.
+    /// Advances a machine's clock, and runs its due timers.
     pub(super) fn pass(&mut self, at: usize, micros: u64) {
         self.machines[at].time += micros;
         if self.machines[at].node.deadline().0 <= self.machines[at].time {
@@ -182,14 +182,14 @@ impl World {
         }
     }
 
-    /// A machine's write is durable, if one is open.
+    /// Completes a machine's open write, if there is one.
     pub(super) fn finish_write(&mut self, at: usize) {
         if self.report_write(at) {
             self.turn(at);
         }
     }
 
-    /// A client asks for several things at once.
+    /// Sends a client's pipeline.
     pub(super) fn ask(&mut self, client: usize, calls: Vec<Call>) {
         let Client { at, conn, .. } = self.clients[client];
         let mut bytes = Vec::new();
@@ -219,8 +219,8 @@ impl World {
         })
     }
 
-    /// The next so many pieces under way from one machine to another arrive in one turn, whether
-    /// they are held or not. Gives whether there was any.
+    /// Delivers the next pieces from one machine to another in one turn, even if they are held.
+    /// Returns whether there were any.
     pub(super) fn deliver(&mut self, from: usize, to: usize, count: usize) -> bool {
         let way = self.ways(from, to).find(|(id, side)| !self.wires[id].ways[*side].is_empty());
         let Some((id, side)) = way else { return false };
@@ -256,8 +256,8 @@ impl World {
         }
     }
 
-    /// The connections between two machines break: of what is under way, the first few pieces each
-    /// way arrive yet, before the end does.
+    /// Breaks the connections between two machines. The first few pieces in each direction still
+    /// arrive.
     pub(super) fn reset(&mut self, one: usize, other: usize) {
         let ways: Vec<(u64, usize)> = self.ways(one, other).collect();
         for (id, _) in ways {
@@ -273,7 +273,7 @@ impl World {
         self.trace_line(|| format!("nodes {} and {} lose their link", one + 1, other + 1));
     }
 
-    /// Dials that wait are answered: everybody can be reached. Says whether there was any.
+    /// Completes all pending dials successfully. Returns whether there were any.
     pub(super) fn answer_dials(&mut self) -> bool {
         let any = !self.dials.is_empty();
         while let Some((at, conn, address)) = self.dials.pop_front() {
@@ -307,7 +307,7 @@ impl World {
         machine.node.handle(now(machine.time), event);
     }
 
-    /// A machine ends its turn, and takes more as long as it has something to do.
+    /// Ends a machine's turn, and runs further turns while it has work.
     fn turn(&mut self, at: usize) {
         for _ in 0..TURNS_MAX {
             self.turns += 1;
@@ -396,12 +396,12 @@ impl World {
         entries.map(payload).collect()
     }
 
-    /// A word for the state of a machine's replica.
+    /// A hash of the state of a machine's replica.
     pub(super) fn state_hash(&self, at: usize) -> Option<u64> {
         self.machines[at].node.state_hash(SHARD)
     }
 
-    /// Whether a machine's core breaks no invariant of its own.
+    /// Checks the invariants of a machine's cores.
     pub(super) fn check_invariants(&self) {
         self.machines.iter().for_each(|machine| machine.node.check_invariants());
     }
@@ -434,7 +434,7 @@ impl World {
     }
 }
 
-/// Limits so small that much is cut into pieces, or so large that nothing is.
+/// Draws limits that are either so small that most data is split, or so large that none is.
 fn options(random: &mut Random) -> Options {
     Options {
         election_timeout_ms: 150,
@@ -449,7 +449,7 @@ fn options(random: &mut Random) -> Options {
     }
 }
 
-/// What clocks show at that time of a monotonic one: the wall clocks of all go as theirs do.
+/// Both clocks at a monotonic time; each wall clock follows its monotonic clock.
 fn now(time: u64) -> Now {
     Now { time: Time(time), wall_ms: EPOCH_MS + time / 1_000 }
 }
@@ -479,7 +479,7 @@ fn encode(call: &Call, bytes: &mut Vec<u8>) {
     encode_command(&words, bytes);
 }
 
-/// What a reply says of what was asked. Panics if it says nothing that can be said.
+/// The outcome that a reply reports. Panics if the reply is not allowed.
 fn ending(call: &Call, reply: &Value) -> Ending {
     let value = |reply: &Value| -> KeyState {
         match reply {
@@ -491,7 +491,7 @@ fn ending(call: &Call, reply: &Value) -> Ending {
     if let Some(error) = reply.as_error() {
         return match error.split(' ').next() {
             Some("UNCERTAIN") => Ending::Unknown,
-            // Of a command of several parts one may have been answered otherwise.
+            // One part of a command with several parts may have had another outcome.
             Some("CLUSTERDOWN" | "LOADING" | "UNAVAILABLE") => Ending::Refused,
             _ => panic!("{call:?} was answered {error}"),
         };

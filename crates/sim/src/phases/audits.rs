@@ -14,16 +14,16 @@ use crate::wait::await_answers;
 use crate::workload::{Command, Shape, keys_of};
 use crate::world::World;
 
-/// A time to live is right within this time.
+/// The tolerance of an expiry.
 const RIGHT_WITHIN: Micros = 1_000_000;
-/// The time to live that is looked at, which is longer than that.
+/// The time to live of the audited keys, which exceeds the tolerance.
 const LIVES: Micros = 1_600_000;
 const MILLION: u64 = 1_000_000;
-/// Requests are answered within this time while all is well.
+/// A healthy cluster answers within this time.
 const ANSWERED_WITHIN: Micros = 5_000_000;
 
-/// Through every node but some, a fresh write and a read in every shard, none of which may
-/// fail; and what such a node says about the slots is judged.
+/// Sends a fresh write and a read to every shard through every node except `but`, and checks each
+/// node's slot map. No request may fail.
 pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), String> {
     let (nodes, has_flushes) = (world.cluster.machines.len(), world.cluster.config.has_flushes());
     for at in (0..nodes).filter(|at| !but.contains(at)) {
@@ -58,7 +58,7 @@ pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), St
     Ok(())
 }
 
-/// Every key once more, through some node.
+/// Reads every key once more, through some node.
 pub(crate) fn read_every_key(world: &mut World) {
     let keys: Vec<String> = world.history().keys().map(|(key, _)| key.to_string()).collect();
     let out = world.cluster.lost_machines();
@@ -70,7 +70,7 @@ pub(crate) fn read_every_key(world: &mut World) {
     }
 }
 
-/// Once nothing changes any more: lists all keys, removes them, and lists what is left.
+/// Lists all keys, removes them, and lists again. No other client may write meanwhile.
 pub(super) fn list_and_remove_keys(world: &mut World, until: Micros) -> Result<(), String> {
     let there = world.history().keys().filter(|(_, operations)| last_state(operations).is_some());
     let keys = there.flat_map(|(name, _)| keys_of(name)).collect();
@@ -103,8 +103,8 @@ pub(super) fn list_and_remove_keys(world: &mut World, until: Micros) -> Result<(
     Ok(())
 }
 
-/// After clocks have been far ahead: in every shard, a key that lives for a while and one that
-/// lives until a time of day are there, and are gone in time.
+/// Checks expiry after wall clocks have been far ahead. In every shard, a key with a relative and a
+/// key with an absolute expiry must exist at first, and then expire in time.
 pub(super) fn check_times(world: &mut World, but: &[usize]) -> Result<(), String> {
     let at = (0..world.cluster.machines.len()).find(|at| !but.contains(at));
     let Some(at) = at.filter(|_| world.cluster.counters.fault(Fault::ClocksAhead) > 0) else {
@@ -126,14 +126,14 @@ pub(super) fn check_times(world: &mut World, but: &[usize]) -> Result<(), String
     read_times(world, at, &keys, |seen, answered| {
         seen || answered >= began + LIVES - RIGHT_WITHIN
     })?;
-    // A shard's clock that is ahead goes at the pace of its leader's, which may be slow.
+    // A shard clock that is ahead advances at the rate of its leader's clock, which may be slow.
     let drift = world.cluster.config.drift_ppm.min(MILLION / 2);
     let lives = LIVES * MILLION / (MILLION - drift);
     world.run_until(written + lives + RIGHT_WITHIN)?;
     read_times(world, at, &keys, |seen, _| !seen)
 }
 
-/// Reads these keys and judges whether each is there, and when that was known.
+/// Reads these keys, and calls `is_right` with each key's existence and the time of the reply.
 fn read_times(
     world: &mut World,
     at: usize,
@@ -159,7 +159,7 @@ fn read_times(
     }
 }
 
-/// In every shard a key that is to live for a while, and one until a time of day.
+/// Two keys for every shard: one for a relative and one for an absolute expiry.
 fn keys_of_shards(world: &World) -> Vec<String> {
     let now = world.now();
     let names = |owned: Vec<(u16, u16)>| {

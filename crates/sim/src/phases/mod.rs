@@ -1,14 +1,13 @@
 //! The phases of a run.
 //!
-//! 1. Things go wrong while clients work.
-//! 2. In some runs everything is repaired but for one node, which is dead or can't hear or can't
-//!    speak: within a bound every shard takes a fresh write through every other node. Or two of
-//!    three can't reach each other: every shard takes one through the third.
-//! 3. Everything is repaired. Within a bound everybody keeps up with clients that go on, every
-//!    request is answered, and every shard takes a fresh write through every node, without any
-//!    error.
-//! 4. Every key is read once more, and all replicas of a shard come to the same state; no log is
-//!    larger than it may be.
+//! 1. Clients work during the run's scenario, if there is one, and then during random faults.
+//! 2. In some runs only a quorum is repaired, and the rest stays dead or cut off in one or both
+//!    directions; or one link of three nodes stays cut. Within a bound, every shard must accept a
+//!    write through every node that reaches a quorum.
+//! 3. Everything is repaired. Within a bound all replicas catch up under load, every request is
+//!    answered, and every shard accepts a write through every node without an error.
+//! 4. Every key is read once more. All replicas of a shard must converge, and no log may exceed its
+//!    bound.
 //! 5. The histories are checked.
 
 pub(crate) mod audits;
@@ -30,15 +29,16 @@ use crate::wait::{await_agreement, await_answers, await_balance, await_unlocked}
 use crate::world::World;
 use audits::{ask_every_shard, check_times, list_and_remove_keys, read_every_key};
 
-/// What was committed so long ago is applied everywhere, once nothing goes wrong.
+/// Without faults, every replica applies an entry within this time after its commit.
 const KEPT_UP_WITHIN: Micros = SECOND;
-/// After this, elections and founding are over and no request may fail.
+/// This long after the repair, elections and founding are over and no request may fail.
 const GRACE: Micros = 4 * SECOND;
-/// A change of membership ends when a newcomer was silent for ten election timeouts.
+/// In election timeouts. A leader aborts a membership change when the new replica has been silent
+/// for ten.
 const SILENT_FOR: Micros = 12;
-/// The sender of a snapshot of which a message was lost begins again after ten election timeouts.
+/// In election timeouts. A leader restarts a snapshot transfer that has been unanswered for ten.
 const UNANSWERED_FOR: Micros = 12;
-/// What peers have comes back within this time, once all agree.
+/// Peers repair all damage within this time after the replicas have converged.
 const REPAIRED_WITHIN: Micros = 10 * SECOND;
 /// Every request is answered within this time after the repair.
 const ANSWERED_WITHIN: Micros = 10 * SECOND;
@@ -46,15 +46,15 @@ const ANSWERED_WITHIN: Micros = 10 * SECOND;
 const UNLOCKED_WITHIN: Micros = 2 * SECOND;
 /// All replicas agree within this time after the last request.
 const CONVERGED_WITHIN: Micros = 5 * SECOND;
-/// The longest time to live that clients give, and some more.
+/// An upper bound of the clients' times to live.
 const LIVES_MAX: Micros = 2 * SECOND;
 
-/// A run counts as busy from so many operations per second on.
+/// A run with at least this many operations per second counts as busy.
 const BUSY: u64 = 50;
 /// How often the sessions are polled for their last replies.
 const SESSION_POLL: Micros = 60 * MILLI;
 
-/// The run itself, up to the point where nothing moves any more.
+/// Runs all phases except the check of the histories.
 pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     run_scenario(world)?;
     world.run_for(world.cluster.config.faults_until)?;
@@ -80,10 +80,10 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     let repair = world.now();
     world.faults.repair_all(&mut world.cluster);
     if world.cluster.config.quiet_ending {
-        // What only goes on because something new comes must not look well.
+        // New requests must not hide a replica that is stuck without them.
         world.clients.stop_random_commands();
     }
-    // Clients go on nearly to the end: after elections and founding nothing may fail.
+    // Clients keep working: after elections and founding no request may fail.
     world.run_until(repair + GRACE - KEPT_UP_WITHIN)?;
     let reached = liveness::reached(world.view());
     world.run_until(repair + GRACE)?;
@@ -97,7 +97,7 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     ask_every_shard(world, &out)?;
     await_answers(world, 0, world.now() + ANSWERED_WITHIN - GRACE)?;
     check_times(world, &out)?;
-    // A node gives up what its client has left by a clock that may be slow.
+    // A node times out the requests of a departed client by a clock that may be slow.
     let hold = world.cluster.config.node.request_timeout_ms
         * (1_000 + world.cluster.config.drift_ppm * 2 / 1_000);
     let mut quiet = (repair + hold).max(ended) + SECOND;
@@ -121,9 +121,9 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// Lets time pass while a new replica is not a member yet: a leader may have begun with another
-/// one in its place, whose node has crashed, and waits for that as long as a core does. A node
-/// begins anew under the ids that it is given, and may have missed another one meanwhile.
+/// Waits until all new replicas are members. A leader may first wait for an earlier successor whose
+/// node has crashed. Each restart extends the wait, since a restarted node may have missed an
+/// assigned id.
 fn await_members(world: &mut World) -> Result<(), String> {
     let silence = SILENT_FOR * world.cluster.config.node.election_timeout_ms * 1_000;
     let (mut boots, mut until) = (world.counters().boots, world.now() + silence);
@@ -136,8 +136,8 @@ fn await_members(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// Gives those that lag their time, if they need it: where a quorum can't do without one that
-/// is sent a snapshot, nothing is committed before it is there, and snapshots travel slowly.
+/// Gives lagging replicas time to catch up. If a quorum needs a replica that is receiving a
+/// snapshot, nothing commits until the transfer ends, and transfers are slow.
 fn wait_for_stragglers(
     world: &mut World,
     reached: &BTreeMap<ShardId, u64>,
@@ -150,7 +150,7 @@ fn wait_for_stragglers(
     Ok(())
 }
 
-/// An operator ends the upgrade, for which all nodes are there.
+/// Finishes the upgrade as an operator would, if all nodes are up.
 fn await_latest_level(world: &mut World) -> Result<(), String> {
     if world.cluster.is_upgraded() || !world.cluster.lost_machines().is_empty() {
         return Ok(());
@@ -162,7 +162,7 @@ fn await_latest_level(world: &mut World) -> Result<(), String> {
     })
 }
 
-/// Lets time pass until everybody has what was committed before, and serves it.
+/// Waits until every replica has applied the entries in `reached` and serves them.
 fn await_followers(world: &mut World, reached: &BTreeMap<ShardId, u64>) -> Result<(), String> {
     let out = world.cluster.lost_machines();
     await_all(world, |it| {
@@ -171,8 +171,7 @@ fn await_followers(world: &mut World, reached: &BTreeMap<ShardId, u64>) -> Resul
     })
 }
 
-/// Lets time pass until nobody lags. Who was sent a snapshot of which a message was lost at
-/// last waits as long as its sender does.
+/// Waits until `check` passes, for [`lag_max`] at most.
 fn await_all(
     world: &mut World,
     check: impl Fn(&Cluster) -> Result<(), String>,
@@ -187,15 +186,16 @@ fn await_all(
     Ok(())
 }
 
-/// How long somebody may lag although nothing is wrong any more.
+/// The longest time that a replica may lag without a fault. After a lost message of a snapshot
+/// transfer, the replica waits for its leader's timeout.
 fn lag_max(world: &World) -> Micros {
     let timeout = world.cluster.config.node.election_timeout_ms * 1_000;
     UNANSWERED_FOR * timeout + KEPT_UP_WITHIN + bounds::time_for_jobs(world.view())
 }
 
-/// Lets time pass until what was damaged has come back, on disk too.
+/// Waits until all damage is repaired, on disk too.
 fn await_repair(world: &mut World, until: Micros) -> Result<(), String> {
-    // A node that has refused its disk is out for good; every other one takes part again.
+    // A node that has refused its disk stays down; every other node must take part again.
     let lacks = |it: &Cluster, at: &usize| {
         let machine = &it.machines[*at];
         machine.refused.is_none() && (!machine.serves() || it.lacks_payloads(*at))
@@ -209,8 +209,7 @@ fn await_repair(world: &mut World, until: Micros) -> Result<(), String> {
     Ok(())
 }
 
-/// At the end of a run: a wiped node must have refused to go on; of any other spoiled disk
-/// what was not refused did no harm.
+/// Counts the damaged disks that were neither refused nor found to be repaired.
 fn count_harmless_damage(world: &mut World) {
     for machine in &world.cluster.machines {
         if machine.damaged && machine.refused.is_none() {

@@ -4,13 +4,13 @@ use crate::clients::workers::Workers;
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::world::World;
 
-/// Everything that is awaited has come after this time.
+/// The deadline of each wait.
 const WITHIN: Micros = 10 * SECOND;
-/// What was done is known everywhere after this time.
+/// Every node knows of a change after this time.
 const KNOWN_WITHIN: Micros = SECOND;
-/// The world is looked at so often while something is awaited.
+/// A wait checks its condition this often.
 const POLL_INTERVAL: Micros = 20 * MILLI;
-/// So many clients block one after the other, with so much time between them.
+/// The number of clients that block one after the other, and the time between them.
 const IN_LINE: usize = 4;
 const BLOCK_GAP: Micros = 100 * MILLI;
 

@@ -12,7 +12,7 @@ use crate::wait::await_step;
 use crate::world::World;
 
 const SLOW_FOR: Micros = 8 * SECOND;
-/// A leader has given a stalled copy up after so many election timeouts.
+/// A leader gives up a stalled copy within this many election timeouts.
 const GIVEN_UP_AFTER: u64 = 80;
 
 pub(super) fn copy_to_slow_disk(world: &mut World) -> Result<(), String> {

@@ -1,6 +1,6 @@
-//! Stories about locks (P16), played while clients work and nothing else goes wrong: a key that is
-//! always locked can be read, neither full disks nor a shard out of reach keep a key locked, and a
-//! node's wrong clock does not change the life of keys that it borrows.
+//! Scenarios about locks (P16): a key that is always locked can be read; neither full disks nor an
+//! unreachable shard keep a key locked; and a node's wrong clock does not change the expiry of keys
+//! that it borrows.
 
 use flotilla_shard::{ShardId, slot_of};
 
@@ -15,7 +15,7 @@ use crate::world::World;
 /// Enough keys to have some in every shard.
 const KEYS: [&[u8]; 8] = [b"k0", b"k1", b"k2", b"k3", b"k4", b"k5", b"k6", b"k7"];
 const WRITERS: usize = 6;
-/// More writes than a client gets done during the story.
+/// More writes than a client completes during the scenario.
 const WRITES: usize = 1_000;
 /// A read of a busy key is answered, and full disks are unlocked, within this time.
 const WITHIN: Micros = 2 * SECOND;

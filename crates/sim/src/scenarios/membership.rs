@@ -1,5 +1,5 @@
-//! Plays of the family `planning` in which changes of the membership meet paused and dead nodes,
-//! lost disks and new addresses (P4, P21, P22).
+//! Scenarios of the family `planning` in which membership changes meet paused and dead nodes, lost
+//! disks and new addresses (P4, P21, P22).
 
 use flotilla_shard::{META, MemberState, NodeId, Reason, Request, Setting, ShardId};
 

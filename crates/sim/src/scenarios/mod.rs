@@ -15,7 +15,7 @@ use copies::{copy_to_slow_disk, copy_to_stalled_disk};
 use locks::run_locks;
 use planning::run_planning;
 
-/// Plays the story of the run's family, if it has one.
+/// Runs the scenario of the run's family, if it has one.
 pub(crate) fn run_scenario(world: &mut World) -> Result<(), String> {
     match world.cluster.config.family {
         LATE => come_back_late(world),

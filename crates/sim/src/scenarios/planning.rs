@@ -1,5 +1,5 @@
-//! The family `planning`: rare orders of events around the planner (P22, P23), each played step by
-//! step on a balanced cluster of five nodes.
+//! The family `planning`: rare orders of events around the planner (P22, P23), most of them staged
+//! on a balanced cluster of five nodes.
 
 use flotilla_shard::{
     META, MemberState, Membership, NodeId, Placement, Reason, Request, Setting, ShardId,
@@ -21,7 +21,7 @@ use crate::world::World;
 /// A new planner has heard all running nodes after this time, and takes the others for silent.
 const SURVEYED_AFTER: Micros = 7 * SECOND;
 
-/// Plays the run's story.
+/// Runs a scenario of the family `planning`, and then ends its cuts and crashes.
 pub(super) fn run_planning(world: &mut World, scenario: Scenario) -> Result<(), String> {
     match scenario {
         Scenario::LateAssignment => delay_an_assignment(world),
@@ -96,7 +96,7 @@ fn meet_an_unknown_member(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// A leader's word that a replica is gone arrives when the node has a new replica.
+/// A leader's removal of a replica arrives when the node already has a new replica.
 fn delay_a_removal(world: &mut World) -> Result<(), String> {
     resize(world, 5)?;
     // A request that gets no reply would end the link that holds the message.

@@ -1,5 +1,5 @@
-//! Damage of every machine's log at once, at different places: no replica has a whole log, and each
-//! record is whole somewhere. The places may meet in a record on any minority.
+//! Damages all machines' logs at once, at different places: no replica has an intact log, but each
+//! record is intact somewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use crate::phases;
 use crate::random::Random;
 use crate::world::World;
 
-/// Sectors that are spoiled on each machine, at most.
+/// The maximum number of damaged sectors per machine.
 const PLACES: usize = 6;
-/// So many sectors are tried to find one more of them.
+/// The attempts to find one more such sector.
 const ATTEMPTS: usize = 40;
 
-/// What [`try_scattered`] has seen.
+/// The observations of [`try_scattered`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scattered {
     /// Machines that had lost payloads: where logs are short, not always all of them.
@@ -29,7 +29,7 @@ pub struct Scattered {
     pub in_one_place: u64,
 }
 
-/// What a machine's log lacks.
+/// The damage in a machine's log.
 #[derive(Debug, Default)]
 struct Lacks {
     /// The last entry of each shard.
@@ -38,7 +38,7 @@ struct Lacks {
 }
 
 impl Lacks {
-    /// What recovery would say of this disk; `None` if it would cost more than payloads.
+    /// Examines a disk; `None` if its damage costs more than payloads.
     fn of(disk: &mut MemoryDisk) -> Option<Self> {
         let lane = examine(disk).ok()?;
         if lane.incomplete || !lane.lost.is_empty() || lane.report.cut.is_some() {
@@ -59,8 +59,8 @@ impl Lacks {
     }
 }
 
-/// Spoils the logs of all machines of the data set of a seed, at places by `word`; the error says
-/// what did not heal.
+/// Damages the logs of all machines of a seed's data set, at places that `word` chooses. The error
+/// names what was not repaired.
 pub fn try_scattered(seed: u64, word: u64) -> Result<Scattered, String> {
     try_all(|| {
         let mut world = data_set(seed)?;
@@ -91,7 +91,7 @@ fn scatter(world: &mut World, random: &mut Random) -> Result<Scattered, String> 
     })
 }
 
-/// Spoils another record at `at` that is whole elsewhere, if one is found.
+/// Damages one more record on machine `at` that is intact elsewhere, if one is found.
 fn damage_one_more(
     world: &mut World,
     at: usize,

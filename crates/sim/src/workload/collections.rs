@@ -20,7 +20,7 @@ pub(super) const COLLECTIONS: u64 = 3;
 const FILLING_FIELDS: u64 = 40;
 /// How many values later another of these fields is in the history.
 const KEPT_EVERY: u64 = 4_000;
-/// What stands for a member that is there.
+/// The value that stands for a present member.
 const THERE: &[u8] = b"1";
 
 /// Key and part of a name; a list has no parts.

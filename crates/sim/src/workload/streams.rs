@@ -14,7 +14,7 @@ use super::{Command, Commands, Kind, NEXT, Shape, Transaction};
 use crate::history::{Answer, Call};
 use crate::random::Random;
 
-/// What stands for an entry that was acknowledged.
+/// The value that stands for an acknowledged entry.
 const ACKNOWLEDGED: &[u8] = b"1";
 
 /// An entry that a consumer has got.
@@ -152,7 +152,7 @@ fn tokens(reply: &Value) -> Option<Vec<u8>> {
     tokens.map(|tokens| tokens.concat())
 }
 
-/// What the reply to a command about a stream says.
+/// The answer in the reply to a stream command.
 pub(super) fn answer(shape: Shape, reply: &Value) -> Option<Answer> {
     let known = |value: Vec<u8>| Answer::Value(Some(value).filter(|value| !value.is_empty()));
     Some(match shape {

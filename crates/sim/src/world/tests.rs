@@ -1,4 +1,4 @@
-//! What becomes of a node whose disk has suffered.
+//! Tests of nodes whose disks are damaged.
 
 use flotilla_storage::{Disk as _, MemoryDisk};
 
@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::families::family_with;
 use crate::features::Features;
 
-/// A founded cluster of three in which nothing goes wrong by itself, after two seconds of work.
+/// A founded cluster of three without faults, after two seconds of work.
 fn well() -> World {
     let config = (0..100)
         .map(|seed| family_with("partitions", seed, Features::NONE))
@@ -20,7 +20,7 @@ fn well() -> World {
     world
 }
 
-/// Takes a node down, lets its disk suffer, starts it again; it must come back whole.
+/// Stops a node, damages its disk and restarts it; the node must be repaired.
 fn suffer(world: &mut World, at: usize, suffering: impl FnOnce(&mut MemoryDisk)) {
     world.cluster.power_off(at);
     suffering(&mut world.cluster.machines[at].disk);
@@ -31,7 +31,7 @@ fn suffer(world: &mut World, at: usize, suffering: impl FnOnce(&mut MemoryDisk))
     await_whole(world, at);
 }
 
-/// A node has all that it should have. A frame that carries old entries may be due at any moment.
+/// Waits until a node has all its data. A frame of relocated entries may be due at any moment.
 fn await_whole(world: &mut World, at: usize) {
     let until = world.now() + SECOND;
     while !world.cluster.is_whole(at) && world.now() < until {
@@ -48,7 +48,7 @@ fn a_wiped_disk_comes_back_as_another_one() {
     assert_eq!(world.counters().disks_renewed, 1);
 }
 
-/// Somebody forgets to mount the disks of two nodes of three, and starts them; and then with them.
+/// Two of three nodes start without their disks, and later with them.
 #[test]
 fn disks_that_were_only_away_are_needed_and_taken_back() {
     let mut world = well();
@@ -88,8 +88,8 @@ fn rot_all_over_the_log_is_survived() {
     suffer(&mut world, 2, |disk| {
         let names = disk.list().expect("a disk in memory lists");
         let segment = names.iter().find(|name| name.starts_with("segment")).expect("a segment");
-        // One bad block would cost payloads at most: the next frame repeats what else was in it. So
-        // many cost replicas, and, if they reach to the end of the log, the disk.
+        // One bad block would cost payloads at most, since the next frame repeats the rest. This
+        // many blocks cost replicas, or the whole disk if they reach the end of the log.
         for block in 3..20 {
             assert!(disk.flip(segment, block * 4_096 + 60, 3), "the segment is longer");
         }

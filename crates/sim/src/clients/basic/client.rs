@@ -1,4 +1,4 @@
-//! A client: one connection at a time, requests as bytes, replies as bytes.
+//! The state of one basic client, which has one connection at a time.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,25 +13,25 @@ use crate::workload::Command;
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) port_kind: PortKind,
-    /// The machine it dials.
+    /// The machine that the client dials.
     pub(crate) home: usize,
     pub(crate) link: Link,
-    /// Numbers its dials, so that what is late is known to be.
+    /// Counts the client's dials, so that a late result is recognized.
     pub(crate) dials: u64,
-    /// Bytes of replies that are not complete.
+    /// The bytes of an incomplete reply.
     pub(crate) unread: Vec<u8>,
-    /// Whether it goes elsewhere once nothing is waited for: it was told `MOVED`.
+    /// Whether the client got `MOVED`, and reconnects once it has all its replies.
     pub(crate) moves: bool,
-    /// Whether it has said on its connection that it sends no more.
+    /// Whether the client has half-closed its connection.
     pub(crate) half_closed: bool,
     /// Requests without a reply, oldest first.
     pub(crate) waiting: VecDeque<Pending>,
-    /// What it is to ask; when that is done it makes up more if [`Client::sends_random`].
+    /// The commands to send first. Random ones follow if [`Client::sends_random`].
     pub(crate) script: VecDeque<Ask>,
     pub(crate) sends_random: bool,
     /// Whether any error is a failure of the run.
     pub(crate) strict: bool,
-    /// What it read last of each key, for a mutant.
+    /// The last value read of each key, for the mutants that return stale values.
     pub(crate) seen: BTreeMap<String, KeyState>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct Ask {
     pub(crate) command: Command,
-    /// The operations it stands for, if it was sent before.
+    /// The command's operations in the history, if this is a retry.
     pub(crate) again: Option<Vec<OperationId>>,
 }
 
@@ -48,13 +48,13 @@ pub(crate) struct Ask {
 pub(crate) struct Pending {
     pub(crate) command: Command,
     pub(crate) operations: Vec<OperationId>,
-    /// Replies that come before the one that counts.
+    /// The number of replies to skip before the result.
     pub(crate) before: usize,
     pub(crate) sent: Micros,
 }
 
 impl Client {
-    /// A client of one face of a machine.
+    /// Creates a client of a machine's plain or cluster port.
     pub(crate) fn new(port_kind: PortKind, home: usize) -> Self {
         Self {
             port_kind,
@@ -72,13 +72,13 @@ impl Client {
         }
     }
 
-    /// A client that asks a machine what its script says, and nothing else; any error is a failure
-    /// of the run.
+    /// Creates an auditor: a client that sends only its script, and for which any error fails the
+    /// run.
     pub(crate) fn auditor(home: usize) -> Self {
         Self { sends_random: false, strict: true, ..Self::new(PortKind::Plain, home) }
     }
 
-    /// Whether there is nothing that it waits for or is to ask.
+    /// Whether the client has nothing to send and no reply to await.
     pub(crate) fn is_done(&self) -> bool {
         self.waiting.is_empty() && self.script.is_empty() && !self.sends_random
     }

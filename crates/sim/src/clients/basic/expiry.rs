@@ -10,9 +10,9 @@ use crate::history::{Answer, Call, OperationId};
 use crate::marks::Mark;
 use crate::workload::Command;
 
-/// Nobody asks for an expiry, so it has no connection to keep the order of.
+/// The connection of an expiry, which no client has requested.
 const NOBODY: u64 = u64::MAX;
-/// One in so many times to live is given as the time of day at which it ends.
+/// One in this many times to live is sent as an absolute time.
 const MOMENT_ONE_OF: u64 = 3;
 
 impl BasicClients {
@@ -23,7 +23,7 @@ impl BasicClients {
         }
     }
 
-    /// A value with a time to live is about to be written, perhaps as a time of day.
+    /// Records that a value with a time to live is about to be written.
     pub(super) fn expect_expiry(
         &mut self,
         cluster: &mut Cluster,
@@ -34,7 +34,7 @@ impl BasicClients {
     ) {
         self.history.mortal(value, lives_ms * 1_000);
         if is_moment {
-            // By a wall clock that is wrong, that may have passed.
+            // By a wrong wall clock, the absolute time may have passed already.
             self.history.invoke(key, Call::Expire(value.to_vec()), cluster.now, NOBODY);
             return;
         }
@@ -43,7 +43,7 @@ impl BasicClients {
         cluster.checkers.shard_clocks.expect(slot_of(key.as_bytes()).0, mortal);
     }
 
-    /// A read of nothing where a value with a time was: its time was up.
+    /// Counts a read that finds a key expired.
     pub(super) fn note_expiry(
         &mut self,
         cluster: &mut Cluster,
@@ -60,7 +60,7 @@ impl BasicClients {
     }
 }
 
-/// Has some of the keys with a time to live expire at a time of day, by a right clock.
+/// Turns some times to live into absolute times, by a correct clock.
 pub(super) fn name_moment(cluster: &Cluster, command: &mut Command) {
     if let Some(lives_ms) = command.lives_ms
         && lives_ms.is_multiple_of(MOMENT_ONE_OF)

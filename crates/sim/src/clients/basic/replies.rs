@@ -17,11 +17,11 @@ use crate::marks::Mark;
 use crate::network::Link;
 use crate::workload::{Shape, Transaction, has_nothing};
 
-/// A client that got an error rests for about this time.
+/// A client's usual extra pause after an error.
 const ERROR_REST: Micros = 30_000;
 
 impl BasicClients {
-    /// Bytes of replies.
+    /// Parses and handles the replies in these bytes.
     pub(crate) fn client_reads(&mut self, cluster: &mut Cluster, at: usize, id: u64, bytes: &[u8]) {
         if self.all[at].link != Link::Up(id) {
             return;
@@ -48,12 +48,12 @@ impl BasicClients {
         }
     }
 
-    /// What some mutants make of a reply.
+    /// Changes a reply as the run's mutant demands.
     fn apply_reply_mutant(&mut self, cluster: &mut Cluster, at: usize, mut reply: Value) -> Value {
         let waiting = &mut self.all[at].waiting;
         match cluster.config.mutant {
             Some(Mutant::SwapsReplies) if waiting.len() > 1 && cluster.random.chance(5) => {
-                // The reply to one is taken for that to the next of the same shape.
+                // The reply is matched to the next request of the same shape.
                 let alike = waiting[0].command.shape == waiting[1].command.shape;
                 if alike && waiting[0].command.parts.len() == waiting[1].command.parts.len() {
                     waiting.swap(0, 1);
@@ -92,7 +92,7 @@ impl BasicClients {
         } else if pending.command.transaction == Some(Transaction::Watched) && *reply == Value::Null
             || has_nothing(pending.command.shape, reply)
         {
-            // Somebody wrote in between, or there was nothing to read: nothing was done.
+            // A watched key has changed, or there was nothing to read: the command had no effect.
             for id in &pending.operations {
                 self.settle(cluster, *id, Outcome::Refused);
             }
@@ -155,28 +155,29 @@ impl BasicClients {
         }
     }
 
-    /// An error says that nothing was done, or that nobody knows; everything else is wrong.
+    /// Handles an error reply. An allowed error means no effect or an unknown outcome; any other
+    /// error fails the run.
     fn on_error(&mut self, cluster: &mut Cluster, at: usize, pending: &Pending, error: &str) {
         let asked = words(&pending.command);
-        // What keeps a command from being done keeps its transaction from it.
+        // An error that rejects a command rejects its transaction too.
         let error =
             error.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(error);
         let code = match error.split(' ').next().unwrap_or_default() {
-            // It stands for the others where more than one command was sent.
+            // `UNAVAILABLE` replaces the other codes where several commands were sent.
             "UNAVAILABLE" if error.contains("is loading") => "LOADING",
             "UNAVAILABLE" if error.contains("the script was not executed") => "SCRIPT",
             "UNAVAILABLE" => "CLUSTERDOWN",
             code => code,
         };
         if self.all[at].strict {
-            // What was not applied is tried again, as clients do, as long as the run lasts.
+            // An auditor retries a request that was not applied, as real clients do.
             if !matches!(code, "CLUSTERDOWN" | "LOADING") {
                 return cluster.fail(format!("all is well, but {asked} got {error}"));
             }
             let (command, again) = (pending.command.clone(), Some(pending.operations.clone()));
             return self.all[at].script.push_front(Ask { command, again });
         }
-        // A request is held for so long, by the node's clock, before it is given up.
+        // A node holds a request for its timeout, by its own clock, before it gives up.
         let held = cluster.now - pending.sent;
         let hold = cluster.config.node.request_timeout_ms * 1_000;
         let patience = hold * 1_000_000 / (1_000_000 + cluster.config.drift_ppm + 1) - 1_000;
@@ -184,10 +185,10 @@ impl BasicClients {
         let allowed = match code {
             "LOADING" => true,
             "MOVED" => is_cluster_port,
-            // Of several shards one may have refused at once.
+            // One of several shards may have refused at once.
             "UNCERTAIN" if pending.operations.len() > 1 => true,
-            // Of several shards the last one is not asked with so little time left. What was sent
-            // behind such a command goes with it.
+            // The coordinator does not ask the last shard with so little time left. Later commands
+            // of the pipeline fail with that command.
             "CLUSTERDOWN" if error.contains("others had locked") => held >= patience * 7 / 8,
             "CLUSTERDOWN" if error.contains("this node leaves") => cluster.config.joiners > 0,
             // The clients of a starting node share one deadline, which counts from the start.
@@ -199,7 +200,7 @@ impl BasicClients {
             "MISCONF" => cluster.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),
             "OOM" => cluster.has_lacked_memory(),
             "CROSSSLOT" => is_cluster_port && pending.command.has_several_slots(),
-            // A script that has always run at once, and does not now.
+            // The node gave up a script that used to finish at once.
             "SCRIPT" => pending.command.script.is_some(),
             _ => false,
         };
@@ -219,7 +220,7 @@ impl BasicClients {
         if let Some(mark) = mark {
             cluster.counters.marks.reach(mark);
         }
-        // Also of several shards none has done its part, or the answer is another one.
+        // With any other code, no shard has applied its part.
         let unknown = code == "UNCERTAIN";
         for id in &pending.operations {
             let outcome = if unknown { Outcome::Unknown } else { Outcome::Refused };

@@ -8,11 +8,11 @@ use crate::network::Link;
 use crate::random::Random;
 use crate::workload::Command;
 
-/// A client that does not read asks so many times for much at once.
+/// The number of batches of large requests that a slow reader sends.
 const LARGE_READS: u64 = 4;
 
 impl BasicClients {
-    /// A client asks for much and reads nothing for a while.
+    /// Makes an idle client ask for large replies and stop reading for a while.
     pub(crate) fn slow_reader(&self, cluster: &mut Cluster, random: &mut Random) -> bool {
         let able = |client: &Client| {
             let free = client.sends_random && !client.half_closed && client.waiting.is_empty();
@@ -36,7 +36,7 @@ impl BasicClients {
         true
     }
 
-    /// A client that does not read asks for more.
+    /// Sends a batch of `ECHO` commands with large replies.
     pub(crate) fn large_read(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         if self.all[at].link != Link::Up(id) || self.all[at].half_closed {
             return;

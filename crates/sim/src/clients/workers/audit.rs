@@ -146,7 +146,7 @@ impl Workers {
         busy.count() == self.blocked_forever().count()
     }
 
-    /// Queues for which a worker waits for ever.
+    /// The queues on which a worker is blocked without a timeout.
     pub(crate) fn blocked_forever(&self) -> impl Iterator<Item = &'static str> {
         self.all.iter().filter(|worker| !worker.done).filter_map(|worker| {
             match (worker.link, &worker.asked) {
