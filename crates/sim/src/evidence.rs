@@ -102,7 +102,7 @@ pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
             _ => floor * seeds / 1_000,
         };
         if value < floor {
-            lines.push(format!("{name}: {value} in {seeds} seeds, at least {floor} are wanted"));
+            lines.push(format!("{name}: {value} in {seeds} seeds, at least {floor} are required"));
         }
     };
     let named = sum.named();

@@ -51,9 +51,9 @@ pub struct Replay {
 const HELP: &str = "\
   n [COUNT]    the next lines
   t SECONDS    go to that moment
-  b WORDS      go on to the next line with these words
+  b WORDS      go to the next line with these words
   s            the state of every replica here
-  d            what is different from the last time states were shown
+  d            the changes since the states were last shown
   q            the end";
 
 impl Replay {
@@ -118,7 +118,7 @@ impl Replay {
                 self.place += 1 + after;
                 self.here()
             }
-            None => format!("'{words}' does not come any more"),
+            None => format!("'{words}' does not occur again"),
         }
     }
 

@@ -90,5 +90,5 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
 pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("panic: {}", text.unwrap_or("without words"))
+    format!("panic: {}", text.unwrap_or("no message"))
 }

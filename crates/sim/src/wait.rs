@@ -24,7 +24,7 @@ pub(crate) fn await_step(
     let until = world.now() + STEP_WITHIN;
     while !is_done(&mut world.cluster) {
         if world.now() >= until {
-            return Err(format!("waited in vain until {step}"));
+            return Err(format!("timed out waiting until {step}"));
         }
         world.run_for(STEP_POLL)?;
     }
@@ -76,7 +76,7 @@ pub(crate) fn await_agreement(world: &mut World, until: Micros) -> Result<(), St
     loop {
         let Some(differs) = convergence::disagreement(world.view()) else { return Ok(()) };
         if world.now() >= until {
-            return Err(format!("the replicas do not come to one state: {differs}"));
+            return Err(format!("the replicas do not converge: {differs}"));
         }
         world.run_for(POLL_INTERVAL)?;
     }

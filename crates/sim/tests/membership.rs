@@ -1,5 +1,5 @@
 //! Changes of the membership that meet paused and dead nodes, lost disks and new addresses. Each
-//! play fixes the order of its events, whatever else its seed draws.
+//! scenario fixes the order of its events, whatever else its seed draws.
 
 use flotilla_sim::{Features, Scenario, family_with, run};
 

@@ -81,9 +81,9 @@ fn a_seed_is_a_run() {
     assert_eq!(run_seed(0), run_seed(0));
 }
 
-/// Replays `SIM_SEED`; with `SIM_TRACE=1` it tells the story.
+/// Replays `SIM_SEED`; with `SIM_TRACE=1` it prints the trace.
 #[test]
-#[expect(clippy::print_stdout, reason = "somebody asked for the story")]
+#[expect(clippy::print_stdout, reason = "SIM_TRACE asks for the trace")]
 fn one_seed() {
     let Some(seed) = number("SIM_SEED") else { return };
     let listener: Option<Listener> =

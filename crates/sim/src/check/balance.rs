@@ -8,7 +8,7 @@ use super::View;
 /// Describes the first thing that the planner has yet to do.
 pub(crate) fn pending_work(view: View<'_>) -> Option<String> {
     let Some(members) = view.members_of(0) else {
-        return Some("machine 1 is no member".into());
+        return Some("machine 1 is not a member".into());
     };
     if members.is_changing() || members.node_ids().count() != view.machines.len() {
         return Some(format!("the membership is {members:?}"));
@@ -16,7 +16,7 @@ pub(crate) fn pending_work(view: View<'_>) -> Option<String> {
     for at in 0..view.machines.len() {
         let Some(status) = view.status_of(at).filter(|_| view.members_of(at) == Some(members))
         else {
-            return Some(format!("machine {} has another map", at + 1));
+            return Some(format!("machine {} has a different cluster map", at + 1));
         };
         let wanted = members.placements().filter(|(it, _)| members.wants(*it, NodeId(status.me)));
         if !wanted.map(|(shard, _)| shard.0).eq(status.replicas.iter().map(|it| it.shard))

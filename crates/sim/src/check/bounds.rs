@@ -81,7 +81,7 @@ fn check_log(view: View<'_>, process: &Process, now: Now, more: u64) -> Result<(
     let entries_max = SNAPSHOTS_LATE * due + more;
     if entries > entries_max {
         return Err(format!(
-            "its logs have {entries} bytes above their snapshots, which are due at {due}"
+            "the logs hold {entries} bytes above their snapshots; the threshold is {due}"
         ));
     }
     Ok(())
@@ -93,7 +93,7 @@ pub(crate) fn check_reserve(process: &Process) -> Result<(), String> {
     let ready = process.log.ready_bytes();
     if process.lacks_files && !process.lacks_room && ready < process.log.reserve_bytes() {
         return Err(format!(
-            "it can't get another file, and takes writes into its last {ready} bytes"
+            "the log cannot get another file, but accepts writes with {ready} bytes left"
         ));
     }
     Ok(())

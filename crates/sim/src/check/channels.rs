@@ -23,12 +23,12 @@ impl Heard {
         let words = str::from_utf8(text).unwrap_or_default().split(' ');
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         let &[client, dials, number] = numbers.as_slice() else {
-            return Err(format!("nobody has said {}", text.escape_ascii()));
+            return Err(format!("no client has published {}", text.escape_ascii()));
         };
         let from = ((client as usize, dials), channel.to_vec());
         match self.latest.insert(from, number) {
             Some(latest) if latest >= number => {
-                Err(format!("heard message {number} of client {client} after {latest}"))
+                Err(format!("received message {number} of client {client} after {latest}"))
             }
             _ => Ok(()),
         }

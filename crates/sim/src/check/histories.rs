@@ -31,7 +31,7 @@ pub(crate) fn check_all(
             }
             Verdict::Unknown => {
                 let count = operations.len();
-                return Err(format!("key {key}: no verdict about its {count} operations"));
+                return Err(format!("key {key}: the search gave up on its {count} operations"));
             }
         }
         let last = last_state(operations);

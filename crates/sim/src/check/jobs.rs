@@ -56,9 +56,9 @@ impl Jobs {
         job.taken += 1;
         match job {
             Job { pushed: Pushed::No, .. } => {
-                Err(format!("job {number} was given to a client, and its push refused"))
+                Err(format!("job {number} was delivered although its push was refused"))
             }
-            Job { taken: 2.., .. } => Err(format!("job {number} was given to two clients")),
+            Job { taken: 2.., .. } => Err(format!("job {number} was delivered to two clients")),
             _ => Ok(()),
         }
     }
@@ -76,7 +76,7 @@ impl Jobs {
             }
             let before = latest.insert(job.producer, number);
             if let Some(before) = before.filter(|before| *before >= number) {
-                return Err(format!("job {number} stands behind {before}, which came later"));
+                return Err(format!("job {number} is queued behind the later job {before}"));
             }
         }
         Ok(())
@@ -85,7 +85,7 @@ impl Jobs {
     fn named(&mut self, text: &[u8]) -> Result<(usize, &mut Job), String> {
         let number = str::from_utf8(text).ok().and_then(|digits| digits.parse().ok());
         let job = number.and_then(|number: usize| Some((number, self.jobs.get_mut(number)?)));
-        job.ok_or_else(|| format!("there was never a job {}", text.escape_ascii()))
+        job.ok_or_else(|| format!("job {} was never pushed", text.escape_ascii()))
     }
 
     /// Checks all jobs at the end of a run. Returns the number of jobs checked.
@@ -100,7 +100,7 @@ impl Jobs {
                 Pushed::No => there == 0,
             };
             if !right {
-                return Err(format!("job {number} is there {there} times: {job:?}"));
+                return Err(format!("job {number} occurs {there} times: {job:?}"));
             }
             if pushed == Pushed::Yes && there == 0 {
                 lost.push(number);

@@ -32,7 +32,7 @@ pub(crate) fn check(
     };
     if node.deadline() > now.time {
         return Err(format!(
-            "its table has entries up to {} only, and {} are committed, but it waits",
+            "has applied only {} of {} committed entries, and is idle",
             replica.applied, replica.commit
         ));
     }
@@ -41,7 +41,7 @@ pub(crate) fn check(
             if replica.applied.0 < before && core.committed_log_bytes() < ONE_TURN_BYTES =>
         {
             Err(format!(
-                "its table has entries up to {} only, and {before} were committed a turn ago",
+                "has applied only {} entries, although {before} were committed a turn ago",
                 replica.applied
             ))
         }

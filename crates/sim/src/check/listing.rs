@@ -13,7 +13,8 @@ pub(crate) fn check(expected: &BTreeSet<Vec<u8>>, reply: &Value) -> Result<(), S
     let listed: Option<BTreeSet<&[u8]>> = keys.iter().map(Value::as_bytes).collect();
     let there: BTreeSet<&[u8]> = expected.iter().map(Vec::as_slice).collect();
     let listed = listed.filter(|listed| listed.len() == keys.len());
-    let mut listed = listed.ok_or_else(|| format!("{reply:?} lists a key twice, or none"))?;
+    let mut listed = listed
+        .ok_or_else(|| format!("{reply:?} lists a key twice, or a value that is not a key"))?;
     // The model checks the keys of sessions.
     listed.retain(|key| !key.starts_with(PREFIX.as_bytes()));
     match listed.symmetric_difference(&there).next() {

@@ -50,7 +50,7 @@ impl LogMatching {
                 Some((_, known)) if *known == chain => matched += 1,
                 Some(_) => {
                     return Err(format!(
-                        "shard {shard}: entry {index} of term {} stands in two logs that differ \
+                        "shard {shard}: entry {index} of term {} is in two logs that differ \
                          at or before it",
                         entry.term
                     ));

@@ -34,7 +34,7 @@ fn check_counter(writes: &[&Operation], last: i64) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the counter stands at {last}, but {acknowledged} INCRs were acknowledged and the outcome \
+        "the counter is {last}, but {acknowledged} INCRs were acknowledged and the outcome \
          of {unknown} is unknown"
     ))
 }
@@ -52,11 +52,13 @@ fn check_tokens(tokens: &[(&[u8], &Outcome)], last: &[u8]) -> Result<(), String>
         };
         if !right {
             let token = token.escape_ascii();
-            return Err(format!("the token {token} is there {times} times, it was {outcome:?}"));
+            return Err(format!(
+                "the token {token} occurs {times} times; its outcome was {outcome:?}"
+            ));
         }
     }
     let known = found.iter().all(|piece| tokens.iter().any(|(token, _)| token == piece));
-    if known { Ok(()) } else { Err("there is a token that nobody appended".to_string()) }
+    if known { Ok(()) } else { Err("the value has a token that no client appended".to_string()) }
 }
 
 #[cfg(test)]

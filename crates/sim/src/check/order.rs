@@ -31,7 +31,7 @@ pub fn check(operations: &[Operation], last: &KeyState) -> Result<u64, String> {
             compared += 1;
             if place < before || length <= shorter {
                 return Err(format!(
-                    "one connection appended {} after what stands behind it",
+                    "token {} is out of its connection's order",
                     token.escape_ascii()
                 ));
             }

@@ -64,10 +64,10 @@ impl Placements {
             let mut named: Vec<String> = voters.iter().filter_map(process).collect();
             named.retain(|process| !process.is_empty());
             if voters.len().is_multiple_of(2) {
-                return Err(format!("shard {shard} is to have an even number of voters"));
+                return Err(format!("shard {shard} has a goal with an even number of voters"));
             }
             if named.iter().collect::<BTreeSet<_>>().len() < named.len() {
-                return Err(format!("shard {shard} is to have two voters in one process"));
+                return Err(format!("shard {shard} has a goal with two voters in one process"));
             }
             self.goals.insert((shard, replicas.clone(), voters.iter().copied().collect()));
         }

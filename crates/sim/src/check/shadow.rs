@@ -333,8 +333,7 @@ fn difference(
     shards.into_iter().find_map(|shard| {
         let mine = expected.get(shard).unwrap_or(&blank);
         let theirs = found.get(shard).unwrap_or(&blank);
-        (!theirs.is(mine))
-            .then(|| format!("shard {shard}: it had {mine}, it came up with {theirs}"))
+        (!theirs.is(mine)).then(|| format!("shard {shard}: had {mine}, recovered {theirs}"))
     })
 }
 

@@ -33,7 +33,10 @@ impl SlotOwnership {
         partition(&map)?;
         let known = self.maps.entry(status.epoch).or_insert_with(|| map.clone());
         if *known != map {
-            return Err(format!("its map of epoch {} is not that of others", status.epoch));
+            return Err(format!(
+                "its map of epoch {} differs from that of other nodes",
+                status.epoch
+            ));
         }
         Ok(true)
     }
@@ -46,7 +49,7 @@ fn partition(map: &[(u32, Ranges)]) -> Result<(), String> {
     let mut next = 0;
     for (first, last) in ranges {
         if u32::from(first) != next {
-            return Err(format!("slot {next} or {first} has not one owner"));
+            return Err(format!("slot {next} or {first} does not have exactly one owner"));
         }
         next = u32::from(last) + 1;
     }

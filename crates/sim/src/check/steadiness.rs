@@ -244,9 +244,9 @@ impl Steadiness {
             let alone = now - *progress.alone_since.get_or_insert(now);
             return match before {
                 Some((at, term, _)) if !may_go => {
-                    Err(format!("node {} leads term {term} no more, although it is well", at + 1))
+                    Err(format!("node {} lost its leadership of term {term} while healthy", at + 1))
                 }
-                _ if alone > 4 * timeout => Err("a quorum is well, and nobody leads".to_string()),
+                _ if alone > 4 * timeout => Err("a healthy quorum has no leader".to_string()),
                 _ => Ok(None),
             };
         };
@@ -254,7 +254,7 @@ impl Steadiness {
         let same = before.filter(|(leader, term, _)| (*leader, *term) == (*at, replica.term));
         if let (None, Some((one, term, _)), false) = (same, before, may_go) {
             return Err(format!(
-                "node {} leads term {}, although node {} was well and led term {term}",
+                "node {} leads term {}, although the healthy node {} led term {term}",
                 at + 1,
                 replica.term,
                 one + 1
@@ -264,7 +264,7 @@ impl Steadiness {
             let late = now - handed_at > timeout + POLL_INTERVAL;
             let home_is_healthy = home_since.is_some_and(|since| since <= handed_at);
             if late && home_is_healthy && same.is_some_and(|(_, _, since)| since <= handed_at) {
-                return Err(format!("node {} does not get rid of its lead", at + 1));
+                return Err(format!("node {} does not complete its leadership transfer", at + 1));
             }
             if late || Some(at) == voters.first() {
                 progress.handed_at = None;

@@ -73,8 +73,8 @@ impl Transfers {
             return Ok(());
         }
         Err(format!(
-            "node {} has received a snapshot of shard {shard} at index {index}, {} chunks, that is \
-             no file of anybody",
+            "node {} has received a snapshot of shard {shard} at index {index}, {} chunks, that \
+             matches no sent file",
             at + 1,
             stored.len()
         ))

@@ -365,7 +365,7 @@ impl BasicClients {
             if all_read {
                 cluster.counters.marks.reach(Mark::HalfClosed);
             } else if self.all[at].strict {
-                return cluster.fail(format!("all is well, but client {at} lost its connection"));
+                return cluster.fail(format!("auditor {at} lost its connection"));
             }
             self.give_up_waiting(cluster, at);
             self.try_elsewhere(cluster, at);
@@ -377,7 +377,7 @@ impl BasicClients {
         let waits = client.waiting.front().is_some_and(|pending| pending.sent == sent);
         if client.dials == dials && waits {
             cluster.counters.walked_away += 1;
-            cluster.trace_line(|| format!("client {at} walks away"));
+            cluster.trace_line(|| format!("client {at} disconnects"));
             self.hang_up(cluster, at);
         }
     }

@@ -315,7 +315,7 @@ impl Workers {
             return self.worker_hears(cluster, at, reply);
         }
         let asked = self.all[at].asked.take();
-        let (words, asked) = asked.ok_or_else(|| format!("{reply:?} came without asking"))?;
+        let (words, asked) = asked.ok_or_else(|| format!("got {reply:?} without a request"))?;
         let mut rest = cluster.random.heavy_tailed(REST);
         let jobs = &mut self.jobs;
         let texts = jobs_in(reply);
@@ -339,12 +339,14 @@ impl Workers {
             }
             (Asked::Element(wanted), _) => {
                 if texts != [wanted.as_bytes()] {
-                    return Err(format!("it was blocked in place {wanted}, and got {reply:?}"));
+                    return Err(format!(
+                        "was number {wanted} among the blocked clients, but got {reply:?}"
+                    ));
                 }
             }
             (Asked::Publish, Value::Integer(count)) => self.listeners.push(*count),
             (Asked::List, Value::Array(_) | Value::Null) => self.lists.push(texts),
-            _ => return Err(format!("{reply:?} is no answer to {}", words.join(" "))),
+            _ => return Err(format!("{reply:?} is not a valid reply to {}", words.join(" "))),
         }
         cluster.after(rest, ClientEvent::Work { worker: at });
         Ok(())
@@ -371,7 +373,7 @@ impl Workers {
             _ => return Err(format!("{} got {error}", asked.0.join(" "))),
         }
         if self.all[at].role == Role::Audits {
-            return Err(format!("all is well, but {} got {error}", asked.0.join(" ")));
+            return Err(format!("an auditor's {} got {error}", asked.0.join(" ")));
         }
         Ok(())
     }
@@ -390,7 +392,7 @@ impl Workers {
         reply: &Value,
     ) -> Result<(), String> {
         let worker = &mut self.all[at];
-        let Value::Array(parts) = reply else { return Err(format!("{reply:?} is no message")) };
+        let Value::Array(parts) = reply else { return Err(format!("{reply:?} is not a message")) };
         let words: Vec<&[u8]> = parts.iter().filter_map(Value::as_bytes).collect();
         match words.as_slice() {
             [b"subscribe", b"news:1"] | [b"psubscribe", _] => worker.listens = true,
@@ -399,7 +401,7 @@ impl Workers {
                 cluster.counters.messages_heard += 1;
                 worker.heard.hear(channel, text)?;
             }
-            _ => return Err(format!("{reply:?} is no message")),
+            _ => return Err(format!("{reply:?} is not a message")),
         }
         Ok(())
     }
@@ -449,7 +451,7 @@ impl Workers {
             && waits
             && !self.ends
         {
-            cluster.trace_line(|| format!("worker {at} walks away"));
+            cluster.trace_line(|| format!("worker {at} disconnects"));
             cluster.send_piece(id, 0, Piece::Half);
             cluster.network.leave(id, 0);
             self.worker_leaves(cluster, at);

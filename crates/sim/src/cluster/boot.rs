@@ -185,7 +185,7 @@ impl Cluster {
 
     /// `serve` empties the directory of a node that has left.
     fn wipe_after_leave(&mut self, at: usize) {
-        self.trace_line(|| format!("machine {} has left, and begins anew", at + 1));
+        self.trace_line(|| format!("machine {} has left, and restarts with a blank disk", at + 1));
         let machine = &mut self.machines[at];
         (machine.disk, machine.founded, machine.damaged) = (MemoryDisk::new(), false, false);
         machine.files.clear();
@@ -222,7 +222,7 @@ impl Cluster {
             // After a failed sync the cache may differ from the medium; a restart reads the medium.
             machine.disk.crash(crash);
             if recovered.is_ok() {
-                self.fail(format!("node {} starts although a change of a file failed", at + 1));
+                self.fail(format!("node {} starts although a file operation failed", at + 1));
                 return None;
             }
         }
@@ -234,7 +234,7 @@ impl Cluster {
             if let Ok((_, lane)) = &recovered
                 && (&lane.node_state, &lane.shards) != (&before.0, &before.1)
             {
-                self.fail(format!("node {}: a recovery repeated finds something else", at + 1));
+                self.fail(format!("node {}: a repeated recovery gives a different log", at + 1));
                 return None;
             }
         }

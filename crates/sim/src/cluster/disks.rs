@@ -160,7 +160,7 @@ impl Cluster {
             };
             if let Err(error) = result {
                 // Injected errors were handled above; this file differs from the log's record.
-                return self.fail(format!("node {}: a frame has no place: {error}", at + 1));
+                return self.fail(format!("node {}: cannot write a frame: {error}", at + 1));
             }
         }
         *done = true;

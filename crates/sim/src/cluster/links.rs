@@ -172,7 +172,7 @@ impl Cluster {
                 let delay = self.delay(self.config.latency);
                 self.after(delay, Event::Connected { party, dials: 0, id: None });
             }
-            None => self.fail(format!("node {} dials {to}, where nobody is", at + 1)),
+            None => self.fail(format!("node {} dials the unknown address {to}", at + 1)),
         }
     }
 

@@ -137,7 +137,8 @@ impl Cluster {
             self.counters.fired(Fault::SyncError);
             return match done {
                 Err(error) => self.die_of_disk(at, &error),
-                Ok(_) => self.fail(format!("node {} goes on after a failed change", at + 1)),
+                Ok(_) => self
+                    .fail(format!("node {} keeps running after a failed file operation", at + 1)),
             };
         }
         let more = process.helper.is_busy();
@@ -152,7 +153,7 @@ impl Cluster {
         let mut arrived = Ok(());
         let incoming = match done {
             // No injected fault causes this error: a file is missing.
-            Err(error) => return self.fail(format!("node {}: its helper: {error}", at + 1)),
+            Err(error) => return self.fail(format!("node {}: the helper failed: {error}", at + 1)),
             Ok(Done::Nothing) => None,
             Ok(Done::Chore(chore)) => {
                 process.log.chore_done(&chore);

@@ -26,7 +26,7 @@ impl Cluster {
     pub(crate) fn check_steadiness(&mut self, requests: &[OpenRequest]) {
         let (view, checkers, counters) = self.for_checkers();
         if let Err(wrong) = checkers.steadiness.check(view, &checkers.voters, requests, counters) {
-            self.fail(format!("while clients and faults go on, {wrong}"));
+            self.fail(format!("during the faults, {wrong}"));
         }
     }
 

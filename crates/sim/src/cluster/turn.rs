@@ -99,7 +99,7 @@ impl Cluster {
             process.outputs = outputs;
         }
         if spins {
-            self.fail(format!("node {} turns without end and nothing follows", at + 1));
+            self.fail(format!("node {} spins without input or output", at + 1));
         }
         if self.machines[at].boots == boot && self.config.changes_membership() {
             self.observe_voters(at);
@@ -228,7 +228,7 @@ impl Cluster {
                 self.power_off(at);
                 self.refuse(at, reason.clone());
             }
-            Notice::Fatal(reason) => self.fail(format!("node {} gives up: {reason}", at + 1)),
+            Notice::Fatal(reason) => self.fail(format!("node {} exits: {reason}", at + 1)),
             Notice::Halted { shard, index, reason } => self
                 .fail(format!("node {} shard {shard} halted at entry {index}: {reason}", at + 1)),
             Notice::Link { node, up: false } => drop(self.hosts.links_lost.insert((at, *node))),

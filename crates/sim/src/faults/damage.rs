@@ -181,8 +181,7 @@ fn lose_writes(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
     cluster.machines[at].lacks_frame = one_frame && !cluster.machines[at].ever_damaged;
     let mut damaged = false;
     for (file, offset, length) in lost {
-        cluster
-            .trace_line(|| format!("node {} has lost what it wrote to {file} at {offset}", at + 1));
+        cluster.trace_line(|| format!("node {} has lost its write to {file} at {offset}", at + 1));
         // The file may be gone, and the disk may have no room to create it again.
         let disk = &mut cluster.machines[at].disk;
         damaged |= disk.write_durable(&file, offset, &vec![0; length]).is_ok();

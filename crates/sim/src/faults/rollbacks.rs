@@ -110,7 +110,7 @@ impl Faults {
         self.suspend_faults(cluster, at);
         // From here on the disk is honest: the crash loses its unsynced writes.
         (cluster.machines[at].lying, cluster.machines[at].was_wiped) = (false, false);
-        cluster.trace_line(|| format!("node {} loses what its disk had said to be synced", at + 1));
+        cluster.trace_line(|| format!("node {} loses the writes whose syncs were skipped", at + 1));
         cluster.power_off(at);
         (cluster.machines[at].damaged, cluster.machines[at].ever_damaged) = (true, true);
         cluster.checkers.trust_disk(at);

@@ -69,7 +69,7 @@ fn drain(cluster: &mut Cluster, clients: &Clients, at: usize, until: Micros) -> 
         return cluster.now < until;
     }
     if let Some(call) = clients.sessions.owed_reply(cluster, at) {
-        cluster.fail(format!("node {} stops in good order without answering {call}", at + 1));
+        cluster.fail(format!("node {} stops cleanly without answering {call}", at + 1));
     }
     false
 }

@@ -61,7 +61,7 @@ pub(super) fn run(mut world: World) -> Result<Seen, String> {
         world.ask(client, vec![Call::Read(all)]);
     }
     calm_down(&mut world, is_quiet)?;
-    let leader = world.leader().ok_or("nobody leads although all is well")?;
+    let leader = world.leader().ok_or("the healthy cluster has no leader")?;
     let commit = world.replica(leader).ok_or("the leader has no replica")?.commit;
     let hashes: Vec<Option<u64>> = (0..NODES).map(|at| world.state_hash(at)).collect();
     if hashes.iter().any(|hash| *hash != hashes[0]) {
@@ -86,7 +86,7 @@ fn calm_down(world: &mut World, wanted: impl Fn(&World) -> bool) -> Result<(), S
     }
     let waiting: Vec<usize> = (0..world.clients()).map(|client| world.waits(client)).collect();
     Err(format!(
-        "it does not come to rest: {:?} leads, clients wait for {waiting:?}",
+        "the cluster does not come to rest: {:?} leads, clients wait for {waiting:?}",
         world.leader()
     ))
 }

@@ -330,7 +330,7 @@ impl World {
                 return;
             }
         }
-        panic!("node {} turns without end", at + 1);
+        panic!("node {} spins without end", at + 1);
     }
 
     fn report_write(&mut self, at: usize) -> bool {
@@ -370,7 +370,7 @@ impl World {
                 self.trace_line(|| format!("node {} says {notice:?}", at + 1));
             }
             Output::Pause { .. } | Output::Resume { .. } => {}
-            other => panic!("so short a run asks for nothing else: {other:?}"),
+            other => panic!("unexpected output in a short run: {other:?}"),
         }
     }
 

@@ -157,7 +157,7 @@ fn await_latest_level(world: &mut World) -> Result<(), String> {
     }
     world.cluster.raise_level(0, lag_max(world) / (SECOND / 10));
     await_all(world, |it| {
-        let told = "all nodes are there, and the feature level does not rise".to_string();
+        let told = "all nodes are up, but the feature level does not rise".to_string();
         if it.is_upgraded() { Ok(()) } else { Err(told) }
     })
 }
@@ -202,7 +202,7 @@ fn await_repair(world: &mut World, until: Micros) -> Result<(), String> {
     };
     while let Some(at) = (0..world.cluster.machines.len()).find(|at| lacks(&world.cluster, at)) {
         if world.now() >= until {
-            return Err(format!("node {} is never whole again", at + 1));
+            return Err(format!("node {} is not repaired in time", at + 1));
         }
         world.run_for(SECOND / 10)?;
     }

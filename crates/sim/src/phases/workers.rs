@@ -84,7 +84,7 @@ fn await_empty_queues(world: &mut World) -> Result<(), String> {
             return Ok(());
         }
         if world.now() >= until {
-            return Err("a client waits for a job beyond its time".to_owned());
+            return Err("a client stays blocked beyond its timeout".to_owned());
         }
         world.run_for(POLL_INTERVAL)?;
     }

@@ -81,7 +81,7 @@ impl BasicClients {
             return;
         }
         let Some(pending) = self.all[at].waiting.pop_front() else {
-            return cluster.fail(format!("client {at} got {reply:?} without asking"));
+            return cluster.fail(format!("client {at} got {reply:?} without a request"));
         };
         let unfolded = pending.command.unfolded(reply);
         let reply = unfolded.as_ref().unwrap_or(reply);
@@ -172,7 +172,7 @@ impl BasicClients {
         if self.all[at].strict {
             // An auditor retries a request that was not applied, as real clients do.
             if !matches!(code, "CLUSTERDOWN" | "LOADING") {
-                return cluster.fail(format!("all is well, but {asked} got {error}"));
+                return cluster.fail(format!("an auditor's {asked} got {error}"));
             }
             let (command, again) = (pending.command.clone(), Some(pending.operations.clone()));
             return self.all[at].script.push_front(Ask { command, again });
@@ -235,7 +235,8 @@ impl BasicClients {
                     self.all[at].home = to;
                     self.all[at].moves = true;
                 }
-                _ => cluster.fail(format!("client {at} was sent to nowhere: {error}")),
+                _ => cluster
+                    .fail(format!("client {at} was redirected to an unknown address: {error}")),
             }
         }
     }

@@ -44,7 +44,9 @@ impl Workers {
         let count = listeners.clone().count() as i64;
         if self.listeners.iter().any(|&told| told != count) {
             let told = &self.listeners;
-            return Err(format!("{count} listen to each channel, and PUBLISH says {told:?}"));
+            return Err(format!(
+                "each channel has {count} subscribers, but PUBLISH returned {told:?}"
+            ));
         }
         for worker in listeners {
             let missed = |channel: &&&str| !worker.heard.has(publisher, channel.as_bytes(), last);
