@@ -1,9 +1,10 @@
 //! Unit tests of a request queue.
 
 use super::*;
-use crate::clients::requests::CoordinatorRequest;
+use crate::clients::requests::{CoordinatorRequest, ReplyTo};
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::entry::Chunk;
+use flotilla_kv::entry::{Chunk, Origin};
+use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
 
 const ORIGIN: Origin = Origin { node: 1, incarnation: 1, nonce: 7, lane: 0 };
 const LEADER: Option<(u64, NodeId)> = Some((1, NodeId(2)));

@@ -1,0 +1,171 @@
+//! Hands out a queue's unsent requests: writes in batches, and reads one at a time.
+
+use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin};
+use flotilla_raft::Time;
+
+use super::{Read, ReadToSend, RequestQueue, Write};
+use crate::shards::forwarded::EncodedBatch;
+
+impl RequestQueue {
+    /// The earliest time for sending writes. An urgent write does not wait for disk space.
+    pub(super) fn writes_at(&self) -> Time {
+        let waits = self.disk_full_until > self.not_before
+            && !self.writes.range(self.sent..).any(Write::is_urgent);
+        if waits { self.disk_full_until } else { self.not_before }
+    }
+
+    /// Returns the next batch of writes, if one may be sent now. `names_senders` is false at the
+    /// first feature level, whose format has no sender field.
+    pub(crate) fn next_batch(
+        &mut self,
+        origin: Origin,
+        floor: u64,
+        names_senders: bool,
+        now: Time,
+    ) -> Option<EncodedBatch> {
+        if self.sent == self.writes.len() || now < self.writes_at() {
+            return None;
+        }
+        let (epoch, begins, first_seq) = (self.epoch, !self.announced, self.writes[self.sent].seq);
+        let unsettled =
+            (!self.announced).then(|| self.writes.iter().map(|write| write.seq).collect());
+        let head = ChunkHead { origin, epoch: self.epoch, acked: self.acked(), floor, unsettled };
+        if self.nothing_in_flight() {
+            self.progress_at = now;
+        }
+        let end =
+            if self.last_attempt >= first_seq { self.end_of_batch() } else { self.writes.len() };
+        let (count, bytes) = if end == self.sent + 1 {
+            (1, self.writes[self.sent].bytes())
+        } else {
+            self.next_batch_size()
+        };
+        let mut chunk = ChunkWriter::with_room(&head, count, bytes);
+        let (mut joined, mut is_urgent) = (true, false);
+        while self.sent < end {
+            let write = &self.writes[self.sent];
+            if chunk.count() > 0 && !joined && chunk.len_bytes() + write.bytes() > self.batch_bytes
+            {
+                break;
+            }
+            let sender = if names_senders { write.reply_to.sender() } else { 0 };
+            let Write { seq, slot, generation, .. } = *write;
+            joined = write.joined;
+            is_urgent |= write.is_urgent();
+            chunk.push_from_sender(sender, seq, slot, generation, joined, write.args.as_args());
+            self.sent += 1;
+            self.unsent_bytes -= write.bytes();
+        }
+        self.started = true;
+        self.announced = true;
+        let commands = chunk.count();
+        Some(EncodedBatch { epoch, begins, first_seq, commands, is_urgent, bytes: chunk.finish() })
+    }
+
+    /// The position in `writes` at which the next batch must end, since an attempt travels alone.
+    #[cold]
+    fn end_of_batch(&self) -> usize {
+        let attempt = self.writes.range(self.sent..).position(Write::is_attempt);
+        attempt.map_or(self.writes.len(), |at| self.sent + at.max(1))
+    }
+
+    /// Records that the last write is the attempt of a blocked client.
+    pub(crate) fn note_attempt(&mut self) {
+        self.last_attempt = self.last_seq;
+    }
+
+    /// Estimates the next batch's number of writes and bytes of arguments. A leader under back
+    /// pressure may hold the batch for long, so its buffer should have no spare capacity.
+    fn next_batch_size(&self) -> (usize, usize) {
+        if self.unsent_bytes <= self.batch_bytes {
+            return (self.writes.len() - self.sent, self.unsent_bytes);
+        }
+        let (mut count, mut bytes) = (0, 0);
+        for write in self.writes.range(self.sent..) {
+            let more = bytes + write.bytes();
+            if count > 0 && more > self.batch_bytes {
+                break;
+            }
+            (count, bytes) = (count + 1, more);
+        }
+        (count, bytes)
+    }
+
+    /// Passes the unsent reads to `send`, if they may be sent now. Call this after `next_batch`.
+    /// While writes wait for disk space, a read behind a write of its own connection waits too.
+    pub(crate) fn send_reads(&mut self, now: Time, mut send: impl FnMut(u64, ReadToSend<'_>)) {
+        let disk_full = self.sent < self.writes.len();
+        if !disk_full {
+            self.release_held_reads();
+        }
+        if now < self.not_before || self.unsent_reads.is_empty() {
+            return;
+        }
+        if self.nothing_in_flight() {
+            self.progress_at = now;
+        }
+        let lowest = self.writes.front().map_or(u64::MAX, |write| write.seq);
+        while let Some(id) = self.unsent_reads.pop_front() {
+            let Some(read) = self.reads.get(&id) else { continue };
+            let mut after_writes = read.after_seq >= lowest;
+            if disk_full && after_writes {
+                if self.is_behind_own_write(read) {
+                    self.held_reads.push_back(id);
+                    continue;
+                }
+                after_writes = false;
+            }
+            self.started = true;
+            let Read { slot, generation, joined, .. } = *read;
+            let args = read.args.as_args();
+            let sender = read.reply_to.sender();
+            let read = ReadToSend { id, slot, generation, after_writes, joined, sender, args };
+            send(self.epoch, read);
+        }
+    }
+
+    /// Requeues the held reads ahead of later reads.
+    #[inline]
+    pub(super) fn release_held_reads(&mut self) {
+        if !self.held_reads.is_empty() {
+            self.requeue_held_reads();
+        }
+    }
+
+    #[cold]
+    fn requeue_held_reads(&mut self) {
+        self.held_reads.append(&mut self.unsent_reads);
+        std::mem::swap(&mut self.held_reads, &mut self.unsent_reads);
+    }
+
+    /// Whether an earlier write of the read's connection is pending.
+    fn is_behind_own_write(&self, read: &Read) -> bool {
+        let mut before = self.writes.iter().take_while(|write| write.seq <= read.after_seq);
+        before.any(|write| write.reply_to.conn() == read.reply_to.conn())
+    }
+
+    /// Whether the resend timeout has expired.
+    pub(crate) fn is_resend_due(&self, now: Time) -> bool {
+        !self.nothing_in_flight() && now.since(self.progress_at) >= self.resend_micros
+    }
+
+    /// Extends the resend timeout, because a reply seems to be on its way.
+    pub(crate) fn postpone_resend(&mut self, now: Time) {
+        self.progress_at = now;
+    }
+
+    /// Whether the queue has unsent requests.
+    pub(crate) fn has_unsent(&self) -> bool {
+        let reads = self.unsent_reads.len() + self.held_reads.len();
+        self.sent < self.writes.len() || reads > 0
+    }
+
+    pub(super) fn nothing_in_flight(&self) -> bool {
+        self.sent == 0 && self.unsent_reads.len() + self.held_reads.len() == self.reads.len()
+    }
+
+    /// The seq up to which all writes of this queue are completed.
+    fn acked(&self) -> u64 {
+        self.lowest_pending().map_or(self.last_seq, |seq| seq - 1)
+    }
+}
