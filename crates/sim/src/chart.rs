@@ -25,7 +25,7 @@ pre{background:#f6f6f6;padding:.6em}
 .life{stroke:#444}.up{fill:#224422}.note{fill:#aaa}svg text{fill:#ddd}.fault{fill:#ff6b81}}";
 
 const LEGEND: &str = "<p><b>Legend.</b> A column is a node; the last one stands for all clients. \
-Time goes down, not to scale: a row is one happening, its time in seconds stands on the left. A \
+Time goes down, not to scale: a row is one event, with its time in seconds on the left. A \
 <span style=\"color:#3367d6\">blue arrow</span> is what one node sends another, drawn when it \
 arrives: <code>s1/t4:Append(7..=9,commit=6)</code> is an append of shard 1 in term 4. A \
 <span style=\"color:#188038\">green arrow</span> is a request of a client or its answer. \
@@ -37,10 +37,11 @@ impl Replay {
     /// Draws the events between two times, in seconds. Heartbeats and their replies are omitted
     /// unless `all` is set.
     pub fn chart(&self, from: f64, until: f64, all: bool) -> String {
-        let within =
-            |told: &&TraceLine| told.at.parse::<f64>().is_ok_and(|at| (from..=until).contains(&at));
+        let within = |event: &&TraceLine| {
+            event.at.parse::<f64>().is_ok_and(|at| (from..=until).contains(&at))
+        };
         let mut rows: Vec<&TraceLine> =
-            self.lines.iter().filter(within).filter(|told| all || !is_idle(&told.what)).collect();
+            self.lines.iter().filter(within).filter(|event| all || !is_idle(&event.what)).collect();
         let cut = rows.len().saturating_sub(ROWS_MAX);
         rows.truncate(ROWS_MAX);
         let nodes = self.script.config().layout.nodes.len();
@@ -72,8 +73,8 @@ impl Replay {
             )
             .expect(put);
         }
-        for (number, told) in rows.iter().enumerate() {
-            row(&mut page, told, ROW * (number + 2), nodes);
+        for (number, event) in rows.iter().enumerate() {
+            row(&mut page, event, ROW * (number + 2), nodes);
         }
         page.push_str("</svg>");
         if cut > 0 {
@@ -110,10 +111,11 @@ fn column_of(party: &str, nodes: usize) -> Option<usize> {
     }
 }
 
-fn row(page: &mut String, told: &TraceLine, y: usize, nodes: usize) {
+fn row(page: &mut String, event: &TraceLine, y: usize, nodes: usize) {
     let put = "a string takes everything";
-    write!(page, "<text class=\"time\" x=\"4\" y=\"{y}\">{}</text>", escaped(&told.at)).expect(put);
-    let words: Vec<&str> = told.what.splitn(4, ' ').collect();
+    write!(page, "<text class=\"time\" x=\"4\" y=\"{y}\">{}</text>", escaped(&event.at))
+        .expect(put);
+    let words: Vec<&str> = event.what.splitn(4, ' ').collect();
     let (class, x, text) = match words.as_slice() {
         ["message", from, to, what] => {
             if let (Some(from), Some(to)) = (column_of(from, nodes), column_of(to, nodes)) {
@@ -137,10 +139,10 @@ fn row(page: &mut String, told: &TraceLine, y: usize, nodes: usize) {
             let x = number.parse::<usize>().map_or(4, |number| x_of(number.saturating_sub(1)) + 4);
             (class, x, format!("{sign} shard {shard} {state}"))
         }
-        ["client", ..] => ("note", x_of(nodes) + 4, told.what.clone()),
-        ["fault", ..] => ("fault", LEFT, format!("✖ {}", told.what)),
-        ["FAILED:", ..] => ("fault", LEFT, format!("✖✖ {}", told.what)),
-        _ => ("note", LEFT, format!("✔ {}", told.what)),
+        ["client", ..] => ("note", x_of(nodes) + 4, event.what.clone()),
+        ["fault", ..] => ("fault", LEFT, format!("✖ {}", event.what)),
+        ["FAILED:", ..] => ("fault", LEFT, format!("✖✖ {}", event.what)),
+        _ => ("note", LEFT, format!("✔ {}", event.what)),
     };
     let text: String = text.chars().take(110).collect();
     write!(page, "<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{}</text>", escaped(&text))

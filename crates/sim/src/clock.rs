@@ -31,33 +31,33 @@ pub(crate) struct Clocks {
     /// The time at which the wall clock froze, if it is frozen.
     pub(crate) frozen_at: Option<Micros>,
     /// A temporary extra offset in milliseconds, and the time at which it ends.
-    astray: (i64, Micros),
+    jump: (i64, Micros),
 }
 
 impl Clocks {
     /// Creates clocks with these errors.
     pub(crate) fn new(drift_ppm: i64, wall_offset_ms: i64) -> Self {
-        let (most_ahead_ms, astray) = (wall_offset_ms, (0, 0));
-        Self { drift_ppm, wall_offset_ms, most_ahead_ms, frozen_at: None, astray }
+        let (most_ahead_ms, jump) = (wall_offset_ms, (0, 0));
+        Self { drift_ppm, wall_offset_ms, most_ahead_ms, frozen_at: None, jump }
     }
 
     /// Sets the wall clock's offset.
     pub(crate) fn set_wall(&mut self, ahead_ms: i64) {
         self.wall_offset_ms = ahead_ms;
-        self.astray = (0, 0);
+        self.jump = (0, 0);
         self.most_ahead_ms = self.most_ahead_ms.max(ahead_ms);
     }
 
     /// Adds an offset to the wall clock until the given time.
-    pub(crate) fn lead_astray(&mut self, by_ms: i64, until: Micros) {
-        self.astray = (by_ms, until);
+    pub(crate) fn jump_ahead(&mut self, by_ms: i64, until: Micros) {
+        self.jump = (by_ms, until);
         self.most_ahead_ms = self.most_ahead_ms.max(self.wall_offset_ms + by_ms);
     }
 
     /// Reads both clocks.
     pub(crate) fn read(&self, at: Micros) -> Now {
         let shown = self.frozen_at.map_or(at, |frozen| frozen.min(at));
-        let (by_ms, until) = self.astray;
+        let (by_ms, until) = self.jump;
         let ahead_ms = self.wall_offset_ms + if at < until { by_ms } else { 0 };
         let wall_ms = i128::from(EPOCH_MS + shown / 1_000) + i128::from(ahead_ms);
         Now { time: Time(self.local(at)), wall_ms: wall_ms as u64 }
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn a_clock_that_is_led_astray_comes_back() {
         let mut clocks = Clocks::new(0, 3);
-        clocks.lead_astray(1_000, 5_000);
+        clocks.jump_ahead(1_000, 5_000);
         let shown = [0, 4_999, 5_000].map(|at| clocks.read(at).wall_ms - right_ms(at));
         assert_eq!(shown, [1_003, 1_003, 3]);
         assert!(clocks.furthest_ms(9_000, 0) > right_ms(9_000) + 1_003);

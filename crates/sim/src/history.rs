@@ -159,7 +159,7 @@ impl History {
     }
 
     /// Records a value's time to live.
-    pub(crate) fn mortal(&mut self, value: &[u8], lives: Micros) {
+    pub(crate) fn record_ttl(&mut self, value: &[u8], lives: Micros) {
         self.lives.insert(value.to_vec(), lives);
     }
 

@@ -38,7 +38,7 @@ pub(crate) struct Machine {
     /// The disk completes nothing before this moment.
     pub(crate) disk_stalled_until: Micros,
     /// Whether slowness and stalls affect only the log, as if other files had their own queue.
-    pub(crate) only_log_suffers: bool,
+    pub(crate) is_only_log_slow: bool,
     /// Shards whose last snapshot failed on a full disk.
     pub(crate) without_room: BTreeSet<ShardId>,
     /// The fault of the next write or read.
@@ -127,7 +127,7 @@ impl Machine {
             disk_slowness: 1,
             without_room: BTreeSet::new(),
             disk_stalled_until: 0,
-            only_log_suffers: false,
+            is_only_log_slow: false,
             disk_fault: None,
             fails_change: None,
             crashes_in_recovery: false,
@@ -173,7 +173,7 @@ impl Machine {
             || self.disk_stalled_until > now
             || self.disk_fault.is_some()
             || self.disk.is_limited()
-            || self.process.as_ref().is_some_and(Process::is_hurt)
+            || self.process.as_ref().is_some_and(Process::awaits_repair)
     }
 
     /// The running process, if it belongs to this boot.
@@ -238,7 +238,7 @@ pub(crate) struct Process {
     /// The last write of each shard that was traced as durable.
     pub(crate) traced_durable: BTreeMap<ShardId, WriteSeq>,
     /// The last traced state of the replicas.
-    pub(crate) told: Vec<Inspection>,
+    pub(crate) traced_states: Vec<Inspection>,
 }
 
 impl Process {
@@ -249,7 +249,7 @@ impl Process {
     }
 
     /// Whether a replica here waits for payloads or a state that its disk has lost.
-    fn is_hurt(&self) -> bool {
+    fn awaits_repair(&self) -> bool {
         let mut cores = self.node.inspect().filter_map(|replica| self.node.core(replica.shard));
         cores.any(|core| core.damaged() > 0 || core.lacks_state())
     }
@@ -286,7 +286,7 @@ impl Process {
             roles_hash: 0,
             traced_writes: BTreeMap::new(),
             traced_durable: BTreeMap::new(),
-            told: Vec::new(),
+            traced_states: Vec::new(),
         }
     }
 }

@@ -64,18 +64,18 @@ impl Replay {
             return Err(format!("a trace begins with '{HEAD}'"));
         }
         let mut script = String::new();
-        let mut told: Vec<TraceLine> = Vec::new();
+        let mut event: Vec<TraceLine> = Vec::new();
         for line in lines {
             match line.strip_prefix("| ") {
                 Some(line) => {
                     script.push_str(line);
                     script.push('\n');
                 }
-                None => told.push(TraceLine::of(line)),
+                None => event.push(TraceLine::of(line)),
             }
         }
         let script = Script::parse(&script)?;
-        Ok(Self { script, lines: told, place: 0, shown: BTreeMap::new() })
+        Ok(Self { script, lines: event, place: 0, shown: BTreeMap::new() })
     }
 
     /// Executes one command line and returns its output; `None` to quit.
@@ -106,8 +106,8 @@ impl Replay {
     }
 
     fn go_to(&mut self, seconds: f64) -> String {
-        let before = |told: &TraceLine| told.at.parse::<f64>().is_ok_and(|at| at < seconds);
-        self.place = self.lines.iter().position(|told| !before(told)).unwrap_or(self.lines.len());
+        let before = |event: &TraceLine| event.at.parse::<f64>().is_ok_and(|at| at < seconds);
+        self.place = self.lines.iter().position(|event| !before(event)).unwrap_or(self.lines.len());
         self.here()
     }
 
@@ -129,8 +129,8 @@ impl Replay {
     /// The last traced state of every replica before the cursor.
     fn states(&self) -> BTreeMap<String, String> {
         let mut states = BTreeMap::new();
-        for told in &self.lines[..self.place] {
-            let mut words = told.what.splitn(4, ' ');
+        for event in &self.lines[..self.place] {
+            let mut words = event.what.splitn(4, ' ');
             match (words.next(), words.next(), words.next(), words.next()) {
                 (Some("state"), Some(node), Some(shard), Some(state)) => {
                     states.insert(format!("node {node} shard {shard}"), state.to_string());
@@ -216,7 +216,7 @@ mod tests {
         let report = outcome.expect("it goes well");
         let replay = Replay::parse(&text).expect("it is a trace");
         assert_eq!(replay.script, script);
-        let boots = replay.lines.iter().filter(|told| told.what.contains("is up for the"));
+        let boots = replay.lines.iter().filter(|event| event.what.contains("is up for the"));
         assert_eq!(boots.count() as u64, report.counters.boots);
     }
 }

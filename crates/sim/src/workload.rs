@@ -19,7 +19,7 @@ pub(crate) use streams::has_nothing;
 /// A key is retired after this many operations.
 const OPERATIONS_MAX: u64 = 130;
 /// A key with a time to live is retired after this many, so that it gets to expire.
-const MORTAL_OPERATIONS_MAX: u64 = 16;
+const EXPIRING_OPERATIONS_MAX: u64 = 16;
 /// A key is retired after this many operations with an unknown outcome.
 const UNKNOWN_MAX: u64 = 8;
 /// No client uses a key that has this many unanswered operations.
@@ -137,12 +137,12 @@ impl Command {
     }
 
     /// Makes the key expire at an absolute time, milliseconds.
-    pub(crate) fn set_moment(&mut self, at_ms: u64) {
+    pub(crate) fn set_absolute_expiry(&mut self, at_ms: u64) {
         self.words.splice(3.., [b"PXAT".to_vec(), at_ms.to_string().into_bytes()]);
     }
 
     /// Whether the key expires at an absolute time.
-    pub(crate) fn names_moment(&self) -> bool {
+    pub(crate) fn has_absolute_expiry(&self) -> bool {
         self.words.get(3).is_some_and(|word| word == b"PXAT")
     }
 
@@ -567,7 +567,7 @@ impl Commands {
     }
 
     fn key(&mut self, kind: Kind, random: &mut Random) -> String {
-        let most = if kind == Kind::Expiring { MORTAL_OPERATIONS_MAX } else { OPERATIONS_MAX };
+        let most = if kind == Kind::Expiring { EXPIRING_OPERATIONS_MAX } else { OPERATIONS_MAX };
         let keys = &mut self.keys[kind as usize];
         keys.retain(|key| key.operations < most && key.unknown < UNKNOWN_MAX);
         let usable = |key: &&mut Key| key.open < OPEN_MAX && key.open + key.unknown < UNKNOWN_MAX;

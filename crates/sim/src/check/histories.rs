@@ -42,8 +42,8 @@ pub(crate) fn check_all(
             expiry::check(operations, |value| history.life_of(value), slack).map_err(of_key)?;
         counters.operations_checked += operations.len() as u64;
         counters.histories += 1;
-        let mortal = |value: &Vec<u8>| history.life_of(value).is_some();
-        if last.as_ref().is_some_and(mortal) {
+        let expiring = |value: &Vec<u8>| history.life_of(value).is_some();
+        if last.as_ref().is_some_and(expiring) {
             return Err(format!("key {key} has outlived its time"));
         }
     }

@@ -155,7 +155,7 @@ impl fmt::Display for Name {
 }
 
 /// An observation of a replica after a turn.
-pub(crate) struct Look<'a, H> {
+pub(crate) struct Observation<'a, H> {
     /// The replica.
     pub(crate) replica: &'a Inspection,
     /// Computes the hash of the replica's state, which is costly.
@@ -294,7 +294,7 @@ impl Checkers {
     pub(crate) fn observe(
         &mut self,
         node: usize,
-        look: Look<'_, impl FnOnce() -> Option<u64>>,
+        look: Observation<'_, impl FnOnce() -> Option<u64>>,
         counters: &mut Counters,
     ) -> Result<(), String> {
         let shard = look.replica.shard;
@@ -304,10 +304,10 @@ impl Checkers {
     fn look_at(
         &mut self,
         node: usize,
-        look: Look<'_, impl FnOnce() -> Option<u64>>,
+        look: Observation<'_, impl FnOnce() -> Option<u64>>,
         counters: &mut Counters,
     ) -> Result<(), String> {
-        let Look { replica, state_hash, all_given } = look;
+        let Observation { replica, state_hash, all_given } = look;
         let shard = replica.shard;
         if replica.halted {
             return Err("halted: an entry could not be applied (P13)".to_string());

@@ -27,7 +27,7 @@ pub(crate) type Owners = Vec<(u16, u16, ShardId)>;
 
 /// A value with a time to live.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Mortal {
+pub(crate) struct ExpiringValue {
     /// The value's key.
     pub(crate) key: String,
     /// The value, which no other write has.
@@ -44,11 +44,11 @@ pub(crate) struct ShardClocks {
     shards: Vec<ShardId>,
     applied: BTreeMap<ShardId, u64>,
     /// Values sent before the owners of slots were known, with their slots.
-    early: Vec<(u16, Mortal)>,
+    early: Vec<(u16, ExpiringValue)>,
     /// Values sent before their shard had a clock.
-    unborn: BTreeMap<ShardId, Vec<Mortal>>,
+    before_first_clock: BTreeMap<ShardId, Vec<ExpiringValue>>,
     /// Values by the shard clock at which they expire.
-    waiting: BTreeMap<ShardId, BTreeMap<u64, Vec<Mortal>>>,
+    waiting: BTreeMap<ShardId, BTreeMap<u64, Vec<ExpiringValue>>>,
 }
 
 impl ShardClocks {
@@ -57,8 +57,8 @@ impl ShardClocks {
         if self.owners.is_empty() {
             self.owners = owners();
             self.shards = self.owned().into_keys().collect();
-            for (slot, mortal) in std::mem::take(&mut self.early) {
-                self.expect(slot, mortal);
+            for (slot, expiring) in std::mem::take(&mut self.early) {
+                self.expect(slot, expiring);
             }
         }
     }
@@ -79,14 +79,14 @@ impl ShardClocks {
     }
 
     /// Records that a value is about to be written to a key of this slot.
-    pub(crate) fn expect(&mut self, slot: u16, mortal: Mortal) {
+    pub(crate) fn expect(&mut self, slot: u16, expiring: ExpiringValue) {
         let owner = self.owners.iter().find(|(first, last, _)| (*first..=*last).contains(&slot));
         match owner.map(|(_, _, shard)| (*shard, self.applied.get(shard))) {
-            None => self.early.push((slot, mortal)),
-            Some((shard, None)) => self.unborn.entry(shard).or_default().push(mortal),
+            None => self.early.push((slot, expiring)),
+            Some((shard, None)) => self.before_first_clock.entry(shard).or_default().push(expiring),
             Some((shard, Some(clock))) => {
-                let due = clock + mortal.lives_ms;
-                self.waiting.entry(shard).or_default().entry(due).or_default().push(mortal);
+                let due = clock + expiring.lives_ms;
+                self.waiting.entry(shard).or_default().entry(due).or_default().push(expiring);
             }
         }
     }
@@ -103,7 +103,7 @@ impl ShardClocks {
         shard: ShardId,
         clock_ms: u64,
         furthest_ms: u64,
-    ) -> Result<Vec<Mortal>, String> {
+    ) -> Result<Vec<ExpiringValue>, String> {
         if !self.is_news(shard, clock_ms) {
             return Ok(Vec::new());
         }
@@ -114,11 +114,11 @@ impl ShardClocks {
         }
         // A value from before the first observed clock may already be gone by that clock, since one
         // turn can apply several entries.
-        let unborn = self.unborn.remove(&shard).unwrap_or_default();
+        let before_first_clock = self.before_first_clock.remove(&shard).unwrap_or_default();
         let waiting = self.waiting.entry(shard).or_default();
         let later = waiting.split_off(&(clock_ms + 1));
         let due = std::mem::replace(waiting, later);
-        Ok(unborn.into_iter().chain(due.into_values().flatten()).collect())
+        Ok(before_first_clock.into_iter().chain(due.into_values().flatten()).collect())
     }
 }
 
@@ -162,13 +162,13 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
     const NEVER: u64 = u64::MAX;
 
-    fn mortal(key: &str, lives_ms: u64) -> Mortal {
-        Mortal { key: key.to_string(), value: b"v".to_vec(), lives_ms }
+    fn expiring(key: &str, lives_ms: u64) -> ExpiringValue {
+        ExpiringValue { key: key.to_string(), value: b"v".to_vec(), lives_ms }
     }
 
     fn due(clocks: &mut ShardClocks, clock_ms: u64) -> Vec<String> {
         let due = clocks.on_clock(SHARD, clock_ms, NEVER).expect("no clock is too far");
-        due.into_iter().map(|mortal| mortal.key).collect()
+        due.into_iter().map(|expiring| expiring.key).collect()
     }
 
     #[test]
@@ -176,10 +176,10 @@ mod tests {
         let mut clocks = ShardClocks::default();
         clocks.own(|| vec![(0, 99, SHARD), (100, 16_383, ShardId(2))]);
         assert_eq!(due(&mut clocks, 1_000), [""; 0]);
-        clocks.expect(7, mortal("a", 50));
-        clocks.expect(100, mortal("of another shard", 1));
+        clocks.expect(7, expiring("a", 50));
+        clocks.expect(100, expiring("of another shard", 1));
         assert_eq!(due(&mut clocks, 1_049), [""; 0]);
-        clocks.expect(7, mortal("b", 1));
+        clocks.expect(7, expiring("b", 1));
         assert_eq!(due(&mut clocks, 1_050), ["a", "b"]);
         assert_eq!(due(&mut clocks, 2_000), [""; 0], "once");
     }
@@ -187,9 +187,9 @@ mod tests {
     #[test]
     fn from_when_lives_what_is_asked_for_before_there_is_a_clock_nobody_knows() {
         let mut clocks = ShardClocks::default();
-        clocks.expect(7, mortal("before the founding", 10));
+        clocks.expect(7, expiring("before the founding", 10));
         clocks.own(|| vec![(0, 16_383, SHARD)]);
-        clocks.expect(7, mortal("before the first entry", 20));
+        clocks.expect(7, expiring("before the first entry", 20));
         assert_eq!(due(&mut clocks, 500), ["before the founding", "before the first entry"]);
     }
 

@@ -247,7 +247,7 @@ impl BasicClients {
 
     fn ask_one(&mut self, cluster: &mut Cluster, at: usize, ask: Ask, bytes: &mut Vec<u8>) {
         let Ask { mut command, again } = ask;
-        expiry::name_moment(cluster, &mut command);
+        expiry::make_expiry_absolute(cluster, &mut command);
         cluster.counters.commands += 1;
         let operations = again.unwrap_or_else(|| self.invoke(cluster, at, &command));
         cluster.trace_line(|| format!("client {at} asks {}", words(&command)));
@@ -281,7 +281,7 @@ impl BasicClients {
         for (key, call) in &command.parts {
             ids.push(self.history.invoke(key, call.clone(), cluster.now, connection));
             if let (Some(lives_ms), Call::Set(value)) = (command.lives_ms, call) {
-                self.expect_expiry(cluster, key, value, lives_ms, command.names_moment());
+                self.expect_expiry(cluster, key, value, lives_ms, command.has_absolute_expiry());
             }
         }
         if command.parts.first().is_some_and(|(name, _)| is_list(name)) {

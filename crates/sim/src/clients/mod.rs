@@ -50,7 +50,7 @@ impl Clients {
             ClientEvent::LargeRead { client, id } => basic.large_read(cluster, client, id),
             ClientEvent::Work { worker } => workers.work(cluster, worker),
             ClientEvent::WorkerTimeout { worker, dials, since } => {
-                workers.walk_away(cluster, worker, dials, since);
+                workers.time_out(cluster, worker, dials, since);
             }
             ClientEvent::SessionStep { session } => sessions.session_step(cluster, session),
             ClientEvent::WakeSessions { at } => sessions.wake_sessions(cluster, at),

@@ -34,9 +34,9 @@ const REST: Micros = 30 * MILLI;
 /// A worker's pause after an error or a disconnect.
 const ERROR_REST: Micros = 60 * MILLI;
 /// The share of requests after which a worker may disconnect without its reply, percent.
-const WALKS_PERCENT: u64 = 5;
+const TIMEOUT_PERCENT: u64 = 5;
 /// Such a worker disconnects within this time.
-const WALKS_WITHIN: Micros = SECOND;
+const TIMEOUT_WITHIN: Micros = SECOND;
 
 /// A worker's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,8 +205,8 @@ impl Workers {
         let (dials, since) = (worker.dials, worker.since);
         cluster.trace.mix_bytes(&bytes);
         cluster.send(id, 0, bytes);
-        if !self.ends && cluster.random.chance(WALKS_PERCENT) {
-            let delay = cluster.random.below(WALKS_WITHIN);
+        if !self.ends && cluster.random.chance(TIMEOUT_PERCENT) {
+            let delay = cluster.random.below(TIMEOUT_WITHIN);
             cluster.after(delay, ClientEvent::WorkerTimeout { worker: at, dials, since });
         }
     }
@@ -438,13 +438,7 @@ impl Workers {
     }
 
     /// Disconnects a worker that still awaits this reply.
-    pub(super) fn walk_away(
-        &mut self,
-        cluster: &mut Cluster,
-        at: usize,
-        dials: u64,
-        since: Micros,
-    ) {
+    pub(super) fn time_out(&mut self, cluster: &mut Cluster, at: usize, dials: u64, since: Micros) {
         let worker = &self.all[at];
         let waits = worker.asked.is_some() && (worker.dials, worker.since) == (dials, since);
         if let Link::Up(id) = worker.link

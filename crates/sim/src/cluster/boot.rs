@@ -55,13 +55,26 @@ impl Cluster {
             self.machines[at].disk_fault = None;
         }
         let Some((log, mut lane)) = self.recover(at) else { return };
+        self.record_recovery(at, &lane);
+        self.checkers.on_stateless(at, lane.lost_snapshots.keys().copied());
+        self.apply_boot_mutant(&mut lane);
+        self.trace_boot(at, &lane.shards);
+        let lacks_frame = std::mem::take(&mut self.machines[at].lacks_frame);
+        let one_frame = lacks_frame && !self.machines[at].misread;
+        if let Err(broken) = self.checkers.on_boot(at, &lane, one_frame, &mut self.counters) {
+            return self.fail(broken);
+        }
+        let boot = self.boot_of(at, lane);
+        self.start_node(at, boot, log);
+    }
+
+    /// Traces and counts the damage that a recovery has found.
+    fn record_recovery(&mut self, at: usize, lane: &RecoveredLane) {
         for damage in &lane.report.damage {
             self.trace_line(|| format!("node {}: {damage}", at + 1));
         }
         if let Some(cut) = &lane.report.cut {
             self.trace_line(|| format!("node {} cuts its log: {cut:?}", at + 1));
-        }
-        if lane.report.cut.is_some() {
             self.counters.marks.reach(Mark::CutTail);
         }
         if lane.shards.values().any(|found| !found.damaged.is_empty()) {
@@ -73,21 +86,17 @@ impl Cluster {
         if !lane.lost_snapshots.is_empty() {
             self.counters.marks.reach(Mark::CameUpStateless);
         }
-        self.checkers.on_stateless(at, lane.lost_snapshots.keys().copied());
-        self.apply_boot_mutant(&mut lane);
-        self.trace_boot(at, &lane.shards);
-        let lacks_frame = std::mem::take(&mut self.machines[at].lacks_frame);
-        let one_frame = lacks_frame && !self.machines[at].misread;
-        if let Err(broken) = self.checkers.on_boot(at, &lane, one_frame, &mut self.counters) {
-            return self.fail(broken);
-        }
+    }
+
+    /// The input of a node that starts from this recovered log.
+    fn boot_of(&mut self, at: usize, lane: RecoveredLane) -> Boot {
         let mut storage_id = [0; 16];
         storage_id[..8].copy_from_slice(&self.random.word().to_le_bytes());
         storage_id[8..].copy_from_slice(&self.random.word().to_le_bytes());
         let known_level = self.machines[at].known_level;
         let (layout, me, options) =
             self.command_line(at, Options { known_level, ..self.config.node.clone() });
-        let boot = Boot {
+        Boot {
             layout,
             me,
             node_state: lane.node_state,
@@ -104,7 +113,10 @@ impl Cluster {
             http_port: 0,
             durable: Durability::Yes,
             options,
-        };
+        }
+    }
+
+    fn start_node(&mut self, at: usize, boot: Boot, log: Log) {
         let now = self.machines[at].clocks.read(self.now);
         let started = Node::new(boot, now);
         if matches!(started, Err(BootError::Left(_))) {

@@ -97,7 +97,7 @@ impl Cluster {
                 }
                 Err(error) => {
                     // A frame without a file is neither written nor torn.
-                    return self.die_of_disk(at, &error);
+                    return self.exit_on_disk_error(at, &error);
                 }
             }
             if place == 0 || self.config.driver == Driver::Asynchronous {
@@ -108,7 +108,7 @@ impl Cluster {
 
     /// The time at which the disk completes an operation that starts now; `None` if the disk hangs.
     pub(super) fn disk_done(&mut self, at: usize, of_log: bool) -> Option<Micros> {
-        let spared = !of_log && self.machines[at].only_log_suffers;
+        let spared = !of_log && self.machines[at].is_only_log_slow;
         let slowness = if spared { 1 } else { self.machines[at].disk_slowness };
         let delay = self.delay(self.config.disk_latency * slowness).min(DISK_DELAY_MAX);
         let machine = &self.machines[at];
@@ -147,7 +147,7 @@ impl Cluster {
                 "{}: input/output error",
                 process.frames[place].write.file
             ));
-            return self.die_of_disk(at, &error);
+            return self.exit_on_disk_error(at, &error);
         }
         let Frame { write, done, replaces, .. } = &mut process.frames[place];
         let replaces = *replaces;
@@ -239,7 +239,7 @@ impl Cluster {
     }
 
     /// Ends a process whose write or sync has failed, and schedules its restart.
-    pub(super) fn die_of_disk(&mut self, at: usize, error: &DiskError) {
+    pub(super) fn exit_on_disk_error(&mut self, at: usize, error: &DiskError) {
         self.trace_line(|| format!("node {} ends: {error}", at + 1));
         if !self.in_fault_phase {
             return self.fail(format!("node {}: {error}", at + 1));

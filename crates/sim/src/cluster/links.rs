@@ -24,7 +24,7 @@ const RETRANSMITTED_AFTER: Micros = 200_000;
 const CONGESTED_BYTES: usize = 32 << 10;
 
 /// A process's end of a connection: machine, boot and connection id.
-type Place = (usize, u64, ConnId);
+type NodeEnd = (usize, u64, ConnId);
 
 impl Cluster {
     /// Sends a node's bytes, and applies the wire fault that is armed for the link.
@@ -285,7 +285,7 @@ impl Cluster {
     }
 
     /// Tells a process if its peer does not read the bytes just sent.
-    pub(super) fn report_congestion(&mut self, id: u64, side: usize, (at, boot, conn): Place) {
+    pub(super) fn report_congestion(&mut self, id: u64, side: usize, (at, boot, conn): NodeEnd) {
         let unread = self.network.unread(id, side);
         let Some(connection) = self.network.connection_mut(id) else { return };
         if unread > CONGESTED_BYTES && !connection.congested {

@@ -136,7 +136,7 @@ impl Cluster {
         if disk.has_failed() {
             self.counters.fired(Fault::SyncError);
             return match done {
-                Err(error) => self.die_of_disk(at, &error),
+                Err(error) => self.exit_on_disk_error(at, &error),
                 Ok(_) => self
                     .fail(format!("node {} keeps running after a failed file operation", at + 1)),
             };

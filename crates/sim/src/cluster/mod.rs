@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 
 use flotilla_shard::FEATURE_LEVEL;
 
-use crate::check::shard_clock::Mortal;
+use crate::check::shard_clock::ExpiringValue;
 use crate::check::{Checkers, View};
 use crate::clock::{Clocks, Micros};
 use crate::config::{Config, Mutant};
@@ -89,7 +89,7 @@ pub(crate) struct Cluster {
     /// The highest feature level that a node has used.
     level: Option<u8>,
     /// Values whose time to live has ended in the current turn.
-    expired: Vec<Mortal>,
+    expired: Vec<ExpiringValue>,
     failure: Option<String>,
 }
 
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     /// Removes and returns the values that have expired since the last call.
-    pub(crate) fn take_expired(&mut self) -> Vec<Mortal> {
+    pub(crate) fn take_expired(&mut self) -> Vec<ExpiringValue> {
         std::mem::take(&mut self.expired)
     }
 

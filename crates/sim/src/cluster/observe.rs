@@ -7,7 +7,7 @@ use super::Cluster;
 use super::trace_lines::state_line;
 use crate::check::shard_clock::{self, Owners};
 use crate::check::steadiness::OpenRequest;
-use crate::check::{Checkers, Look, View, lag, levels};
+use crate::check::{Checkers, Observation, View, lag, levels};
 use crate::counters::Counters;
 use crate::marks::Mark;
 use crate::trace::mixed;
@@ -51,7 +51,7 @@ impl Cluster {
         let mut roles_hash = 0;
         let mut broken = None;
         let all_given = process.has_given_all();
-        let told = self.trace.is_recording();
+        let is_recording = self.trace.is_recording();
         let (mut news, mut clocks) = (Vec::new(), Vec::new());
         for (place, replica) in process.node.inspect().enumerate() {
             if self.checkers.shard_clocks.is_news(replica.shard, replica.clock_ms) {
@@ -83,16 +83,16 @@ impl Cluster {
                 self.counters.marks.reach(Mark::LogFull);
             }
             self.trace.mix(replica.commit.0 ^ replica.applied.0 << 32);
-            if told && process.told.get(place) != Some(&replica) {
+            if is_recording && process.traced_states.get(place) != Some(&replica) {
                 news.push(replica);
             }
             let state_hash = || process.node.state_hash(replica.shard);
-            let look = Look { replica: &replica, state_hash, all_given };
+            let look = Observation { replica: &replica, state_hash, all_given };
             let seen = self.checkers.observe(at, look, &mut self.counters);
             broken = broken.or(seen.err());
         }
         if !news.is_empty() {
-            process.told = process.node.inspect().collect();
+            process.traced_states = process.node.inspect().collect();
         }
         let changed = std::mem::replace(&mut process.roles_hash, roles_hash) != roles_hash;
         if changed || process.turns.is_multiple_of(INVARIANTS_EVERY) {

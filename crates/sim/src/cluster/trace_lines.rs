@@ -25,15 +25,15 @@ impl Cluster {
         for (shard, write) in
             given.into_iter().flat_map(|batch| &batch.writes).chain(process.node.unwritten())
         {
-            let told = process.traced_writes.get(shard).copied();
-            if told.is_none()
+            let traced = process.traced_writes.get(shard).copied();
+            if traced.is_none()
                 && let Some(core) = process.node.core(*shard)
             {
                 let (id, voters) = (core.id(), ids(&core.configuration().voters));
                 lines.push(format!("group {} {shard} replica={id} voters={voters}", at + 1));
                 machine.traced_cores.insert(*shard);
             }
-            if told < Some(write.seq) {
+            if traced < Some(write.seq) {
                 process.traced_writes.insert(*shard, write.seq);
                 lines.push(write_line(at, *shard, write));
             }
@@ -47,10 +47,10 @@ impl Cluster {
     pub(super) fn trace_disk(&mut self, at: usize, boot: u64) {
         let durable = self.checkers.logs[at].durable_through.clone();
         let Some(process) = self.machines[at].process_of(boot) else { return };
-        let told = std::mem::replace(&mut process.traced_durable, durable.clone());
+        let traced = std::mem::replace(&mut process.traced_durable, durable.clone());
         let logs = &self.checkers.logs[at].durable;
         let news = |(shard, seq): (ShardId, WriteSeq)| {
-            let log = logs.get(&shard).filter(|_| told.get(&shard) != Some(&seq))?;
+            let log = logs.get(&shard).filter(|_| traced.get(&shard) != Some(&seq))?;
             let (promise, base, last) = (promise(log.hard_state), log.base, log.last());
             let line =
                 format!("disk {} {shard} seq={seq} {promise} base={base} last={last}", at + 1);

@@ -33,11 +33,11 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         snapshot_part_bytes: 200,
         ..flotilla_node::Options::default()
     };
-    let mut apart = random.fork();
+    let mut forked = random.fork();
     // At full speed, these small tables would be written before any key changes.
-    node.snapshot_write_bytes_per_second = *apart.pick(&[48 << 20, 300_000, 60_000, 15_000]);
+    node.snapshot_write_bytes_per_second = *forked.pick(&[48 << 20, 300_000, 60_000, 15_000]);
     let usual = node.max_write_bytes;
-    node.max_write_bytes = *apart.pick(&[usual, usual, usual, 300]);
+    node.max_write_bytes = *forked.pick(&[usual, usual, usual, 300]);
     let storage = flotilla_storage::Options {
         segment_bytes: random.between(64, 256) << 10,
         spare_segments: random.between(1, 2) as usize,

@@ -49,11 +49,11 @@ pub(super) fn swarm(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.node.idle_entry_ms = *random.fork().pick(&[500, 1_000, 3_000]);
     config.turn_delay = *random.pick(&[60, 60, 1_000, 3_000]);
     config.workload.together = random.chance(50);
-    let mut apart = random.fork();
-    if apart.chance(percent) {
+    let mut forked = random.fork();
+    if forked.chance(percent) {
         mix.weights.push((Fault::ClocksAhead, 2));
     }
-    if apart.chance(percent) {
+    if forked.chance(percent) {
         mix.weights.push((Fault::SyncError, 2));
     }
 }

@@ -29,13 +29,13 @@ pub(super) fn put_clocks_ahead(cluster: &mut Cluster, first: usize, random: &mut
     let by_ms = *random.pick(&[seconds, hours, YEAR_MS]);
     let lasts = cluster.fault_duration_from(random);
     let machines = cluster.machines.len();
-    let led_astray = if random.chance(50) { machines } else { machines / 2 + 1 };
+    let jumping = if random.chance(50) { machines } else { machines / 2 + 1 };
     let apart = if random.chance(50) { 0 } else { lasts / 4 };
-    for number in 0..led_astray {
+    for number in 0..jumping {
         let until = cluster.now + lasts + random.below(apart + 1);
         let clocks = &mut cluster.machines[(first + number) % machines].clocks;
-        clocks.lead_astray(by_ms as i64, until);
+        clocks.jump_ahead(by_ms as i64, until);
     }
-    cluster.trace_line(|| format!("{led_astray} wall clocks go ahead by {by_ms} ms"));
+    cluster.trace_line(|| format!("{jumping} wall clocks go ahead by {by_ms} ms"));
     true
 }

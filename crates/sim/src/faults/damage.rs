@@ -54,35 +54,41 @@ pub(crate) fn damage_disk(
             true
         }
     };
-    if damaged {
-        cluster.machines[at].was_wiped = fault == Fault::WipedDisk;
+    if !damaged {
+        return false;
     }
+    cluster.machines[at].was_wiped = fault == Fault::WipedDisk;
+    disturb_repair(cluster, at, is_unfounded, random);
+    if is_unfounded {
+        let there = (0..cluster.machines.len()).filter(|&other| cluster.machines[other].boots > 0);
+        cluster.machines[at].unmet_by = there.filter(|&other| other != at).collect();
+    }
+    // A wipe before the founding loses nothing that was acknowledged.
+    let loses_data = !is_unfounded;
+    let machine = &mut cluster.machines[at];
+    machine.damaged |= loses_data;
+    machine.ever_damaged |= loses_data;
+    if machine.was_wiped {
+        // A blank disk has no earlier damage.
+        (machine.ever_damaged, machine.ever_misread) = (false, false);
+    }
+    true
+}
+
+/// Sometimes arms further faults that hit a damaged node during its repair.
+fn disturb_repair(cluster: &mut Cluster, at: usize, is_unfounded: bool, random: &mut Random) {
     // Another crash interrupts the repair.
-    if damaged && random.chance(35) {
+    if random.chance(35) {
         let steps = *random.pick(&[2, 6, 20]);
         let while_busy = steps * (cluster.config.disk_latency + cluster.config.latency);
         cluster.machines[at].crashes_after = Some(random.below(while_busy.max(1)));
     }
     // With this many nodes shard 0 has learners, for which no commit waits.
-    if damaged && !is_unfounded && cluster.machines.len() > META_VOTERS && random.chance(60) {
+    if !is_unfounded && cluster.machines.len() > META_VOTERS && random.chance(60) {
         let timeout = cluster.config.node.election_timeout_ms * 1_000;
         cluster.machines[at].pair_off_for =
             Some(cluster.fault_duration_from(random).max(4 * timeout));
     }
-    if is_unfounded && damaged {
-        let there = (0..cluster.machines.len()).filter(|&other| cluster.machines[other].boots > 0);
-        cluster.machines[at].unmet_by = there.filter(|&other| other != at).collect();
-    }
-    // A wipe before the founding loses nothing that was acknowledged.
-    let loses_data = damaged && !is_unfounded;
-    let machine = &mut cluster.machines[at];
-    machine.damaged |= loses_data;
-    machine.ever_damaged |= loses_data;
-    if damaged && machine.was_wiped {
-        // A blank disk has no earlier damage.
-        (machine.ever_damaged, machine.ever_misread) = (false, false);
-    }
-    damaged
 }
 
 /// Flips bits under a running process. The scrubber finds the rot, except in the active segment; in

@@ -15,7 +15,7 @@ pub(super) fn inject(cluster: &mut Cluster, fault: Fault, at: usize, random: &mu
     let on = cluster.machines[at].process.is_some();
     let machine = &mut cluster.machines[at];
     if matches!(fault, Fault::SlowDisk | Fault::DiskStall) {
-        machine.only_log_suffers = random.chance(50);
+        machine.is_only_log_slow = random.chance(50);
     }
     match fault {
         Fault::SlowDisk => {

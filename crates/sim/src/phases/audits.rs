@@ -116,7 +116,7 @@ pub(super) fn check_times(world: &mut World, but: &[usize]) -> Result<(), String
     for (number, key) in keys.iter().enumerate() {
         let mut command = Command::set_for(key, key.as_bytes(), LIVES / 1_000);
         if number.is_multiple_of(2) {
-            command.set_moment(right_ms(began + LIVES));
+            command.set_absolute_expiry(right_ms(began + LIVES));
         }
         commands.push(command);
     }

@@ -64,19 +64,44 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
         await_balance(world)?;
     }
     if let Ending::Quorum(word) = world.cluster.config.ending {
-        let mut out = world.faults.repair_quorum(&mut world.cluster, word);
-        if !out.is_empty() {
-            out.extend(world.cluster.lost_machines());
-            let (repair, reached) = (world.now(), liveness::reached(world.view()));
-            world.run_until(repair + GRACE)?;
-            wait_for_stragglers(world, &reached, &out)?;
-            await_all(world, |it| liveness::are_ready(it.view(), &out))?;
-            let first = world.clients.basic.len();
-            ask_every_shard(world, &out)?;
-            await_answers(world, first, world.now() + ANSWERED_WITHIN - GRACE)?;
-            world.cluster.counters.marks.reach(Mark::QuorumAlone);
-        }
+        check_quorum(world, word)?;
     }
+    let repair = world.now();
+    repair_all(world)?;
+    let ended = world.now();
+    let before = liveness::reached(world.view());
+    let out = world.cluster.lost_machines();
+    ask_every_shard(world, &out)?;
+    await_answers(world, 0, world.now() + ANSWERED_WITHIN - GRACE)?;
+    check_times(world, &out)?;
+    await_quiet(world, repair, ended)?;
+    audit(world)?;
+    liveness::check_progress(world.view(), &before)?;
+    bounds::check_logs(world.view())?;
+    count_harmless_damage(world);
+    Ok(())
+}
+
+/// Repairs only a quorum of every shard, if there is a choice, and checks that it makes progress.
+fn check_quorum(world: &mut World, word: u64) -> Result<(), String> {
+    let mut out = world.faults.repair_quorum(&mut world.cluster, word);
+    if out.is_empty() {
+        return Ok(());
+    }
+    out.extend(world.cluster.lost_machines());
+    let (repair, reached) = (world.now(), liveness::reached(world.view()));
+    world.run_until(repair + GRACE)?;
+    wait_for_stragglers(world, &reached, &out)?;
+    await_all(world, |it| liveness::are_ready(it.view(), &out))?;
+    let first = world.clients.basic.len();
+    ask_every_shard(world, &out)?;
+    await_answers(world, first, world.now() + ANSWERED_WITHIN - GRACE)?;
+    world.cluster.counters.marks.reach(Mark::QuorumAlone);
+    Ok(())
+}
+
+/// Repairs everything, waits until all replicas have caught up under load, and ends the load.
+fn repair_all(world: &mut World) -> Result<(), String> {
     let repair = world.now();
     world.faults.repair_all(&mut world.cluster);
     if world.cluster.config.quiet_ending {
@@ -91,22 +116,27 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     await_followers(world, &reached)?;
     await_latest_level(world)?;
     world.clients.stop_random_commands();
-    let ended = world.now();
-    let before = liveness::reached(world.view());
-    let out = world.cluster.lost_machines();
-    ask_every_shard(world, &out)?;
-    await_answers(world, 0, world.now() + ANSWERED_WITHIN - GRACE)?;
-    check_times(world, &out)?;
+    Ok(())
+}
+
+/// Waits until no request from before the `repair` is open, and all keys that were written before
+/// the load `ended` have expired.
+fn await_quiet(world: &mut World, repair: Micros, ended: Micros) -> Result<(), String> {
+    let config = &world.cluster.config;
     // A node times out the requests of a departed client by a clock that may be slow.
-    let hold = world.cluster.config.node.request_timeout_ms
-        * (1_000 + world.cluster.config.drift_ppm * 2 / 1_000);
+    let hold = config.node.request_timeout_ms * (1_000 + config.drift_ppm * 2 / 1_000);
     let mut quiet = (repair + hold).max(ended) + SECOND;
-    if world.cluster.config.workload.expiring_percent > 0 {
-        quiet = quiet.max(ended + LIVES_MAX + 2 * world.cluster.config.wall_error_ms() * 1_000);
+    if config.workload.expiring_percent > 0 {
+        quiet = quiet.max(ended + LIVES_MAX + 2 * config.wall_error_ms() * 1_000);
     }
     if quiet > world.now() {
         world.run_until(quiet)?;
     }
+    Ok(())
+}
+
+/// Runs the final audits of all clients, and waits until the replicas have converged.
+fn audit(world: &mut World) -> Result<(), String> {
     close_sessions(world)?;
     workers::finish_work(world)?;
     await_unlocked(world, world.now() + UNLOCKED_WITHIN)?;
@@ -114,11 +144,7 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
     list_and_remove_keys(world, world.now() + ANSWERED_WITHIN)?;
     await_agreement(world, world.now() + CONVERGED_WITHIN)?;
-    await_repair(world, world.now() + REPAIRED_WITHIN)?;
-    liveness::check_progress(world.view(), &before)?;
-    bounds::check_logs(world.view())?;
-    count_harmless_damage(world);
-    Ok(())
+    await_repair(world, world.now() + REPAIRED_WITHIN)
 }
 
 /// Waits until all new replicas are members. A leader may first wait for an earlier successor whose

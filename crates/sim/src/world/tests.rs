@@ -9,7 +9,7 @@ use crate::families::family_with;
 use crate::features::Features;
 
 /// A founded cluster of three without faults, after two seconds of work.
-fn well() -> World {
+fn healthy_cluster() -> World {
     let config = (0..100)
         .map(|seed| family_with("partitions", seed, Features::NONE))
         .find(|config| config.layout.nodes.len() == 3)
@@ -21,9 +21,9 @@ fn well() -> World {
 }
 
 /// Stops a node, damages its disk and restarts it; the node must be repaired.
-fn suffer(world: &mut World, at: usize, suffering: impl FnOnce(&mut MemoryDisk)) {
+fn damage_and_restart(world: &mut World, at: usize, damage: impl FnOnce(&mut MemoryDisk)) {
     world.cluster.power_off(at);
-    suffering(&mut world.cluster.machines[at].disk);
+    damage(&mut world.cluster.machines[at].disk);
     world.cluster.machines[at].ever_damaged = true;
     world.cluster.checkers.trust_disk(at);
     world.cluster.power_on(at);
@@ -43,15 +43,15 @@ fn await_whole(world: &mut World, at: usize) {
 
 #[test]
 fn a_wiped_disk_comes_back_as_another_one() {
-    let mut world = well();
-    suffer(&mut world, 1, |disk| *disk = MemoryDisk::new());
+    let mut world = healthy_cluster();
+    damage_and_restart(&mut world, 1, |disk| *disk = MemoryDisk::new());
     assert_eq!(world.counters().disks_renewed, 1);
 }
 
 /// Two of three nodes start without their disks, and later with them.
 #[test]
 fn disks_that_were_only_away_are_needed_and_taken_back() {
-    let mut world = well();
+    let mut world = healthy_cluster();
     let away = [1, 2].map(|at| {
         world.cluster.power_off(at);
         std::mem::replace(&mut world.cluster.machines[at].disk, MemoryDisk::new())
@@ -75,17 +75,17 @@ fn disks_that_were_only_away_are_needed_and_taken_back() {
 
 #[test]
 fn an_older_disk_comes_back_as_another_one() {
-    let mut world = well();
+    let mut world = healthy_cluster();
     let image = world.cluster.machines[1].disk.clone();
     world.run_until(4 * SECOND).expect("nothing goes wrong");
-    suffer(&mut world, 1, |disk| *disk = image);
+    damage_and_restart(&mut world, 1, |disk| *disk = image);
     assert_eq!(world.counters().disks_renewed, 1);
 }
 
 #[test]
 fn rot_all_over_the_log_is_survived() {
-    let mut world = well();
-    suffer(&mut world, 2, |disk| {
+    let mut world = healthy_cluster();
+    damage_and_restart(&mut world, 2, |disk| {
         let names = disk.list().expect("a disk in memory lists");
         let segment = names.iter().find(|name| name.starts_with("segment")).expect("a segment");
         // One bad block would cost payloads at most, since the next frame repeats the rest. This
@@ -98,7 +98,7 @@ fn rot_all_over_the_log_is_survived() {
 
 #[test]
 fn a_cluster_goes_on_without_a_minority() {
-    let mut world = well();
+    let mut world = healthy_cluster();
     world.cluster.power_off(0);
     let before = world.counters().completed;
     world.run_until(6 * SECOND).expect("two of three go on");

@@ -3,7 +3,7 @@
 use flotilla_shard::slot_of;
 
 use super::BasicClients;
-use crate::check::shard_clock::Mortal;
+use crate::check::shard_clock::ExpiringValue;
 use crate::clock::{Micros, right_ms};
 use crate::cluster::Cluster;
 use crate::history::{Answer, Call, OperationId};
@@ -13,12 +13,12 @@ use crate::workload::Command;
 /// The connection of an expiry, which no client has requested.
 const NOBODY: u64 = u64::MAX;
 /// One in this many times to live is sent as an absolute time.
-const MOMENT_ONE_OF: u64 = 3;
+const ABSOLUTE_ONE_OF: u64 = 3;
 
 impl BasicClients {
     /// Records that these values may be gone from now on, by their shard's clock.
-    pub(crate) fn record_expired(&mut self, expired: Vec<Mortal>, now: Micros) {
-        for Mortal { key, value, .. } in expired {
+    pub(crate) fn record_expired(&mut self, expired: Vec<ExpiringValue>, now: Micros) {
+        for ExpiringValue { key, value, .. } in expired {
             self.history.invoke(&key, Call::Expire(value), now, NOBODY);
         }
     }
@@ -30,17 +30,17 @@ impl BasicClients {
         key: &str,
         value: &[u8],
         lives_ms: u64,
-        is_moment: bool,
+        is_absolute: bool,
     ) {
-        self.history.mortal(value, lives_ms * 1_000);
-        if is_moment {
+        self.history.record_ttl(value, lives_ms * 1_000);
+        if is_absolute {
             // By a wrong wall clock, the absolute time may have passed already.
             self.history.invoke(key, Call::Expire(value.to_vec()), cluster.now, NOBODY);
             return;
         }
         let (key_name, value) = (key.to_string(), value.to_vec());
-        let mortal = Mortal { key: key_name, value, lives_ms };
-        cluster.checkers.shard_clocks.expect(slot_of(key.as_bytes()).0, mortal);
+        let expiring = ExpiringValue { key: key_name, value, lives_ms };
+        cluster.checkers.shard_clocks.expect(slot_of(key.as_bytes()).0, expiring);
     }
 
     /// Counts a read that finds a key expired.
@@ -61,11 +61,11 @@ impl BasicClients {
 }
 
 /// Turns some times to live into absolute times, by a correct clock.
-pub(super) fn name_moment(cluster: &Cluster, command: &mut Command) {
+pub(super) fn make_expiry_absolute(cluster: &Cluster, command: &mut Command) {
     if let Some(lives_ms) = command.lives_ms
-        && lives_ms.is_multiple_of(MOMENT_ONE_OF)
-        && !command.names_moment()
+        && lives_ms.is_multiple_of(ABSOLUTE_ONE_OF)
+        && !command.has_absolute_expiry()
     {
-        command.set_moment(right_ms(cluster.now) + lives_ms);
+        command.set_absolute_expiry(right_ms(cluster.now) + lives_ms);
     }
 }
