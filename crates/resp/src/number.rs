@@ -190,6 +190,19 @@ mod tests {
     }
 
     #[test]
+    fn shortest_forms_are_read_and_others_are_not() {
+        for number in [0, 1, -1, 10, i64::MAX, i64::MIN] {
+            assert_eq!(parse_i64(alloc::format!("{number}").as_bytes()), Some(number));
+        }
+        let refused = ["", "-", "+1", "01", "-0", "-01", " 1", "1 ", "1.0", "0x1", "1e3", "٣"];
+        for text in refused {
+            assert_eq!(parse_i64(text.as_bytes()), None, "{text:?}");
+        }
+        assert_eq!(parse_i64(b"9223372036854775808"), None);
+        assert_eq!(parse_i64(b"-9223372036854775809"), None);
+    }
+
+    #[test]
     fn other_forms_are_refused() {
         let wrong: [&[u8]; 12] = [
             b"\r\n",

@@ -7,10 +7,9 @@ pub(crate) mod long_double;
 
 mod float;
 mod glob;
-mod integer;
 
+pub(crate) use flotilla_resp::parse_i64;
 pub use glob::Glob;
-pub(crate) use integer::parse_i64;
 
 /// The part of a client's argument that an error echoes: up to the first zero byte, as in Redis.
 pub fn until_nul(word: &[u8]) -> &[u8] {
