@@ -1,4 +1,4 @@
-//! A blocking connection to a node, for one command and its reply at a time.
+//! A blocking connection to a node, for single commands and for pipelines.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
@@ -17,6 +17,8 @@ const READ_BYTES: usize = 16 << 10;
 pub struct Client {
     stream: Stream,
     unread: Vec<u8>,
+    /// The offset of the next reply in `unread`.
+    start: usize,
 }
 
 /// The byte stream of a connection.
@@ -76,7 +78,7 @@ impl Client {
 
     /// Wraps a newly opened stream.
     pub fn over(stream: Stream) -> Self {
-        Self { stream, unread: Vec::new() }
+        Self { stream, unread: Vec::new(), start: 0 }
     }
 
     /// Sends a command and waits for its reply. The connection is unusable after an error.
@@ -94,7 +96,12 @@ impl Client {
     pub fn send(&mut self, args: &[&[u8]]) -> anyhow::Result<()> {
         let mut bytes = Vec::new();
         encode_command(args, &mut bytes);
-        let sent = self.stream.write_all(&bytes).and_then(|()| self.stream.flush());
+        self.send_encoded(&bytes)
+    }
+
+    /// Sends any number of encoded commands.
+    pub fn send_encoded(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        let sent = self.stream.write_all(bytes).and_then(|()| self.stream.flush());
         sent.context("the connection broke")
     }
 
@@ -116,23 +123,25 @@ impl Client {
     /// Waits for the next reply or push message, up to the read timeout.
     pub fn reply(&mut self) -> anyhow::Result<Value> {
         loop {
-            if self.unread.starts_with(b"HTTP/") {
+            let unread = &self.unread[self.start..];
+            if unread.starts_with(b"HTTP/") {
                 bail!(
                     "this is an HTTP port: use the node's client port, which by default is 20,000 \
                      lower"
                 );
             }
-            let parsed = parse_value(&self.unread).map_err(|error| {
+            let parsed = parse_value(unread).map_err(|error| {
                 anyhow!("the reply is not valid Redis protocol (RESP): {error}")
             })?;
             if let Some((value, consumed)) = parsed {
-                self.unread.drain(..consumed);
+                self.start += consumed;
                 return Ok(value);
             }
-            let start = self.unread.len();
-            self.unread.resize(start + READ_BYTES.max(start / 2), 0);
-            let read = self.stream.read(&mut self.unread[start..]);
-            self.unread.truncate(start + *read.as_ref().unwrap_or(&0));
+            self.unread.drain(..std::mem::take(&mut self.start));
+            let end = self.unread.len();
+            self.unread.resize(end + READ_BYTES.max(end / 2), 0);
+            let read = self.stream.read(&mut self.unread[end..]);
+            self.unread.truncate(end + *read.as_ref().unwrap_or(&0));
             match read {
                 Ok(0) => bail!("the node closed the connection"),
                 Ok(_) => {}

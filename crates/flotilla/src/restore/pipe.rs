@@ -1,12 +1,11 @@
 //! A pipelined connection that fails over to another node.
 
-use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use flotilla_cli::client::Stream;
+use flotilla_cli::client::Client;
 use flotilla_cli::login::Login;
-use flotilla_resp::{Value, encode_command, parse_value};
+use flotilla_resp::{Value, encode_command};
 
 /// The reply timeout, which includes the time that a node holds a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -14,8 +13,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const PATIENCE: Duration = Duration::from_mins(1);
 /// The time between two attempts.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
-/// The size of each read.
-const READ_BYTES: usize = 64 << 10;
 
 /// Transient errors, after which a request is retried. Every request must be safe to send twice.
 const RETRIED: [&str; 5] = ["CLUSTERDOWN", "UNCERTAIN", "TRYAGAIN", "LOADING", "UNAVAILABLE"];
@@ -27,15 +24,7 @@ pub(crate) struct Pipe {
     login: Login,
     /// The index of the address to use, modulo the number of addresses.
     next: usize,
-    open: Option<Open>,
-}
-
-#[derive(Debug)]
-struct Open {
-    stream: Stream,
-    unread: Vec<u8>,
-    /// The offset of the next reply in `unread`.
-    start: usize,
+    open: Option<Client>,
 }
 
 /// The encoded commands of requests that are sent together. A request may have several commands.
@@ -153,15 +142,13 @@ impl Pipe {
         Ok(trouble)
     }
 
-    fn send(&mut self, bytes: &[u8]) -> anyhow::Result<&mut Open> {
+    fn send(&mut self, bytes: &[u8]) -> anyhow::Result<&mut Client> {
         if self.open.is_none() {
             let address = &self.addresses[self.next % self.addresses.len()];
-            let stream = self.login.connect(address, ANSWER_TIMEOUT)?.into_stream();
-            self.open = Some(Open { stream, unread: Vec::new(), start: 0 });
+            self.open = Some(self.login.connect(address, ANSWER_TIMEOUT)?);
         }
         let open = self.open.as_mut().expect("it was opened just now");
-        open.stream.write_all(bytes)?;
-        open.stream.flush()?;
+        open.send_encoded(bytes)?;
         Ok(open)
     }
 
@@ -179,29 +166,4 @@ fn passing(reply: &Value) -> Option<&str> {
     let text = reply.as_error()?;
     let code = text.split(' ').next().unwrap_or_default();
     RETRIED.contains(&code).then_some(text)
-}
-
-impl Open {
-    fn reply(&mut self) -> anyhow::Result<Value> {
-        loop {
-            if let Some((value, length)) = parse_value(&self.unread[self.start..])
-                .map_err(|error| anyhow::anyhow!("invalid RESP reply: {error}"))?
-            {
-                self.start += length;
-                return Ok(value);
-            }
-            self.unread.drain(..self.start);
-            self.start = 0;
-            let end = self.unread.len();
-            self.unread.resize(end + READ_BYTES, 0);
-            let read = self.stream.read(&mut self.unread[end..]);
-            self.unread.truncate(end + *read.as_ref().unwrap_or(&0));
-            match read {
-                Ok(0) => bail!("the node closed the connection"),
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error).context("no answer"),
-            }
-        }
-    }
 }
