@@ -1,8 +1,7 @@
 //! `cargo xtask bench-vs`: ours beside others, on the same machine and in the same run.
 //!
 //! Whole servers are compared: a cluster of Flotilla of three nodes, one `redis-server` that syncs
-//! every write, and a cluster of three `etcd`. SETs are also measured beside a baseline, which is
-//! what the machine allows at most ([`crate::floor`]).
+//! every write, and a cluster of three `etcd`.
 //!
 //! Each measurement is `flotilla bench` with two targets: it measures them in turns, A B B A, asks
 //! the machine before and after each run whether it is quiet, and gives the ratio of the pairs with
@@ -29,23 +28,14 @@ use std::process::Command;
 
 use anyhow::{Context as _, bail};
 
-use crate::{cargo, cluster, shown, sim_many};
+use crate::cluster;
 use measure::{Measurement, Run};
-use options::Options;
-use peers::Kind;
+pub(crate) use options::Options;
 
 /// Runs the verb.
-pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let options = &Options::parse(arguments)?;
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     peers::check_installed(&options.peers)?;
-    match &options.program {
-        Some(program) => cluster::use_program(program),
-        None => build()?,
-    }
-    if options.peers.contains(&Kind::Floor) {
-        // It is a verb of this program, which cargo builds to be debugged, not to be measured.
-        sim_many::build("release")?;
-    }
+    cluster::use_or_build(options.program.as_deref())?;
     let data = options.data.join(format!("flotilla-bench-vs-{}", std::process::id()));
     fs::create_dir_all(&data).with_context(|| format!("can't create {}", data.display()))?;
     let outcome = measure_and_write(options, &data);
@@ -53,14 +43,6 @@ pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
     let caveats = outcome?;
     if !caveats.is_empty() {
         bail!("not to be quoted:\n- {}", caveats.join("\n- "));
-    }
-    Ok(())
-}
-
-fn build() -> anyhow::Result<()> {
-    let mut build = cargo("build --release --package flotilla");
-    if !build.status()?.success() {
-        bail!("{} has failed", shown(&build));
     }
     Ok(())
 }

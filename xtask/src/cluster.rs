@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-use crate::target;
+use crate::{cargo, succeed, target};
 
 /// How long a cluster may take to be ready.
 const START_TIMEOUT: Duration = Duration::from_mins(5);
@@ -77,11 +77,6 @@ impl Cluster {
         }
     }
 
-    /// The address of its first node.
-    pub(crate) fn first(&self) -> &str {
-        &self.first
-    }
-
     /// The process of `flotilla up`, whose children the nodes are.
     pub(crate) fn process(&self) -> u32 {
         self.up.id()
@@ -112,21 +107,27 @@ fn is_ready(status: &Value) -> bool {
         && all(&status["shards"], |shard| shard["leader"].is_u64())
 }
 
-/// What is run instead of the binary that was built.
+/// The binary from `--program`.
 static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
 
-/// Has [`flotilla`] run another binary from now on.
-pub(crate) fn use_program(program: &Path) {
+/// Makes [`flotilla`] run `program`, or builds the release binary if there is none.
+pub(crate) fn use_or_build(program: Option<&Path>) -> anyhow::Result<()> {
+    let Some(program) = program else {
+        return succeed(cargo("build --quiet --release --bin flotilla"));
+    };
     let first = PROGRAM.set(program.to_owned()).is_ok();
     assert!(first, "one run of a verb measures one binary");
+    Ok(())
 }
 
-/// The binary that was built, or the one that is to be run instead.
+/// The path of the binary that [`use_or_build`] chose.
+pub(crate) fn program() -> PathBuf {
+    PROGRAM.get().cloned().unwrap_or_else(|| target().join("release/flotilla"))
+}
+
+/// A command that runs the binary.
 pub(crate) fn flotilla() -> Command {
-    match PROGRAM.get() {
-        Some(program) => Command::new(program),
-        None => Command::new(target().join("release").join("flotilla")),
-    }
+    Command::new(program())
 }
 
 /// What a command prints.

@@ -1,7 +1,6 @@
 //! `cargo xtask elastic`: how long it takes to replace, restart, add, remove and move nodes under
 //! load, and what the clients of the other nodes see of it.
 
-mod connection;
 mod counter;
 mod load;
 mod mixed;
@@ -9,7 +8,7 @@ mod planner;
 mod shards;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,8 +16,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
-use crate::cluster::{flotilla, use_program};
-use crate::{cargo, target};
+use crate::cluster::{flotilla, use_or_build};
+use crate::target;
 use load::Load;
 
 /// The port of the first place.
@@ -30,17 +29,22 @@ const MB: u64 = 1_000_000;
 const EVENTS: [&str; 9] =
     ["wiped-64", "wiped-3", "restart", "join-idle", "join", "move", "counter", "shards", "planner"];
 
-/// Runs the events that are named, or all.
-pub(crate) fn run(options: &[String]) -> anyhow::Result<()> {
-    let mut events: Vec<&str> = options.iter().map(String::as_str).collect();
-    if let Some(at) = events.iter().position(|word| *word == "--program") {
-        use_program(Path::new(events.get(at + 1).context("--program names a file")?));
-        events.drain(at..at + 2);
-    } else {
-        ensure!(cargo("build --quiet --release --bin flotilla").status()?.success(), "no binary");
-    }
-    for event in if events.is_empty() { EVENTS.to_vec() } else { events } {
-        match event {
+/// The options after the verb.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// The events to measure; `wiped-N` takes any number of shards
+    #[arg(default_values = EVENTS)]
+    events: Vec<String>,
+    /// Use this binary of Flotilla instead of building one
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+}
+
+/// Runs the requested events.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    use_or_build(options.program.as_deref())?;
+    for event in &options.events {
+        match event.as_str() {
             "join-idle" => join_idle()?,
             "counter" => counter::run()?,
             "shards" => shards::run()?,

@@ -22,15 +22,14 @@ use crate::{cargo, shown};
 
 pub(crate) use allocations::run as allocations;
 pub(crate) use instructions::run as instructions;
-pub(crate) use memory::run as memory;
+pub(crate) use memory::{Options as MemoryOptions, run as memory};
 
-/// Whether what is measured is to become what counts: `[--write]`.
-fn writes(arguments: &[String]) -> anyhow::Result<bool> {
-    match arguments {
-        [] => Ok(false),
-        [word] if word == "--write" => Ok(true),
-        _ => bail!("'{}' is not understood: try `cargo xtask help`", arguments.join(" ")),
-    }
+/// The option that every gate has.
+#[derive(Debug, PartialEq, Eq, clap::Args)]
+pub(crate) struct Update {
+    /// Record the result in crates/node/benches/bounds.txt instead of checking it
+    #[arg(long)]
+    pub(crate) write: bool,
 }
 
 /// Builds a bench of the node with a profile of cargo; gives its program.
@@ -75,8 +74,7 @@ mod tests {
 
     #[test]
     fn only_one_word_is_understood() {
-        assert!(!writes(&[]).expect("none is needed"));
-        assert!(writes(&["--write".to_owned()]).expect("it is the word"));
-        assert!(writes(&["write".to_owned()]).is_err());
+        let writes = |line| crate::parsed(line).map(|it: Update| it.write).ok();
+        assert_eq!(["", "--write", "write"].map(writes), [Some(false), Some(true), None]);
     }
 }

@@ -1,16 +1,16 @@
 //! The project's automation, as `cargo xtask <verb>`.
 //!
-//! Plain `cargo` is enough to build and test; what is here saves typing, or is what CI says of a
-//! change after the tests.
+//! Plain `cargo` is enough to build and test. The verbs are shortcuts, measurements, and the checks
+//! that CI runs after the tests.
 
 mod bench_vs;
 mod chaos;
 mod cluster;
+mod connection;
 mod core_mutants;
 mod coverage;
 mod cpu;
 mod elastic;
-mod floor;
 mod gates;
 mod joined;
 mod mutants;
@@ -21,99 +21,78 @@ mod soak;
 mod spec;
 
 use std::env;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
+use clap::Parser;
 
-/// As in the server: the simulator asks for memory as often as a node does.
+/// The server's allocator: the simulator allocates as often as a node does.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "\
-usage: cargo xtask <verb>
-
-  allocations [--write]       how often a SET asks for memory, by node; fails if it is more than
-                              crates/node/benches/bounds.txt has, or writes that
-  bench-vs                    a cluster, a redis-server, an etcd cluster and a baseline, which is
-                              what the machine allows: the table of docs/performance.md
-           [--rows NAME,...]    these only: closed, placing, open, sizes, ycsb, shards, snapshot,
-                                follower-dead, leader-killed [default: all; takes hours]
-           [--peers NAME,...]   beside redis, etcd, floor [default: all]
-           [--seconds S]        one run [default: 5]
-           [--rounds N]         runs of each system [default: 7]
-           [--quick]            few and short runs, to see that everything works
-           [--data DIRECTORY]   on the disk of this directory [default: the current one]
-           [--out DIRECTORY]    write the page here [default: bench-vs in the target's directory]
-           [--program FILE]     this binary, instead of one that is built
-  chaos [--minutes N]         kill leaders of real processes for so long [default: 1]
-  ci                          formatting, lints and documentation, with warnings as errors
-  core-mutants [FILE]...      change the consensus core in small ways, and see its tests notice
-  coverage                    lines of the consensus core that its own tests run
-  elastic [EVENT]...          nodes are wiped, restarted, join, leave, die and move under load: how
-                              long that takes, and what clients see. Events: wiped-SHARDS, restart,
-                              join-idle, join, move, counter, shards, planner [default: all]
-           [--program FILE]     this binary, instead of one that is built
-  explore                     every order of events of three replicas, up to bounds
-           [--long]             far more of them
-           [--scope NAME]       one scope only
-           [--states N]         so many distinct states of each scope
-           [--jobs N]           so many threads [default: one per core]
-  floor-node PORT DIRECTORY [PORT PORT]
-                              a node of the baseline that bench-vs starts: the leader if it is told
-                              the others' ports
-  instructions [--write]      how many instructions a SET takes, by node, under callgrind; fails or
-                              writes likewise
-  memory                      what a key takes of a node's memory, beside a redis-server
-           [--keys N]           of so many [default: 10000000; fails or writes likewise]
-           [--data DIRECTORY]   on the disk of this directory [default: the current one]
-           [--program FILE]     this binary, instead of one that is built
-           [--write]
-           [--collections]      elements of hashes, lists, sets and sorted sets instead
-  mutants [ID]...             put known bugs back, and see the simulator catch each
-           [--seconds N]        within so many on one core [default: 60]
-           [--jobs N]           so many at a time [default: one per core]
-           [--sample N]         only so many, which change from day to day
-           [--turn K]           those of another day
-           [--base N]           with the seeds of an earlier hunt
-  soak                        all features at once on real, secured nodes that fail, join and leave
-           [--minutes N]        in all [default: 2]
-           [--shards N]         of one cluster [default: half of the time with 1, half with 4]
-           [--seed N]           of the faults and the clients' choices [default: a new one]
-           [--rate N]           steps per second of each of about 20 clients [default: 5]
-           [--program FILE]     this binary, instead of one that is built
-  spec                        the TLA+ specification under TLC: every model of CI
-           [--long [MODEL]...]  far more states, of all models or of these
-           [--mutants [WORDS]]  break it in each way that is listed, and see TLC notice
-           [--traces]           walk traces of the simulator along it
-           [--traces --spoil]   and see it notice spoiled ones
-  threads                     where threads of a node meet, in thousands of orders
-  update                      regenerate the golden scripts, docs/COMPAT.md and docs/limits.md
-  sim-many --minutes N        run the simulator with many seeds for so long
-           --seeds A..B         or with every seed from A up to, not including, B
-           [--jobs N]           so many at a time [default: one per core]
-           [--family NAME]      of one family of scenarios
-           [--features A,B]     with these features, or with all or none [default: each seed's]
-           [--hours N]          fail below so many busy cluster-hours
-           [--same N]           so many of them are run by a debug build too: it is the same run
-           [--few]              it does not matter how often what was seen
-  sim-same --seeds A..B       see that each seed comes to the same in two processes, two builds
-  sim-one SEED|SCRIPT         run one seed, or the script in a file, and write its trace
-           [--family NAME]      the seed is taken of this family
-           [--features A,B]     and has these features
-           [--shrink]           make what fails smaller first
-  sectors                     spoil sectors of small clusters' disks one at a time: all heal
-           [--positions N]      so many [default: 50000]
-           [--first SEED]       of the data sets from this seed on [default: 1]
-           [--jobs N]           so many at a time [default: one per core]
-  replay TRACE                step through a trace: h shows how
-           [--html FILE]        draw it instead
-           [--from S] [--until S] [--all]   from and until when, heartbeats too
-";
+/// Flotilla's automation
+#[derive(Debug, Parser)]
+#[command(bin_name = "cargo xtask", args_override_self = true)]
+enum Verb {
+    /// Count the allocations of a SET on each node, and check their bounds
+    Allocations(gates::Update),
+    /// Compare a cluster with redis-server and etcd, for docs/performance.md
+    BenchVs(bench_vs::Options),
+    /// Kill leaders of a real cluster under load
+    Chaos(chaos::Options),
+    /// Check formatting, lints and documentation, with warnings as errors
+    Ci,
+    /// Mutate the consensus core, and check that its tests fail
+    CoreMutants {
+        /// The source files to mutate [default: all]
+        files: Vec<String>,
+    },
+    /// Measure the line coverage of the consensus core by its own tests
+    Coverage,
+    /// Measure how nodes are wiped, restart, join, leave, die and move under load
+    Elastic(elastic::Options),
+    /// Model-check three replicas: [--long] [--scope NAME] [--states N] [--jobs N]
+    Explore {
+        /// The options of the model checker: see docs/internals/explore.md
+        #[arg(allow_hyphen_values = true)]
+        options: Vec<String>,
+    },
+    /// Count the instructions of a SET on each node under callgrind, and check their bounds
+    Instructions(gates::Update),
+    /// Measure the memory per key of a node and of redis-server, and check its bound
+    Memory(gates::MemoryOptions),
+    /// Reintroduce known bugs, and check that the simulator catches each
+    Mutants(mutants::Options),
+    #[command(hide = true)]
+    MutantsWorker(mutants::WorkerOptions),
+    /// Step through a trace of the simulator (`h` lists the commands), or draw it
+    Replay(replay::Options),
+    /// Corrupt the disk sectors of small clusters one at a time, and check that all heal
+    Sectors(sectors::Options),
+    #[command(hide = true)]
+    SectorsWorker(sectors::WorkerOptions),
+    /// Run the simulator with many seeds
+    SimMany(sim_many::Options),
+    /// Run one seed or script of the simulator, and write its trace
+    SimOne(sim_many::OneOptions),
+    /// Check that a release build and a debug build give equal runs for each seed
+    SimSame(sim_many::Options),
+    #[command(hide = true)]
+    SimWorker(sim_many::WorkerOptions),
+    /// Use all features at once on real, secured nodes that fail, join and leave
+    Soak(soak::Options),
+    /// Check the TLA+ specifications with TLC; by default, every model of CI
+    Spec(spec::Options),
+    /// Test the threads of a node in thousands of interleavings
+    Threads,
+    /// Regenerate the golden scripts, docs/COMPAT.md and docs/limits.md
+    Update,
+}
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    match run(&arguments) {
+    match run(Verb::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error:#}");
@@ -122,61 +101,51 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let Some((verb, rest)) = arguments.split_first() else { bail!("no verb\n\n{USAGE}") };
-    match (verb.as_str(), rest) {
-        ("allocations", options) => gates::allocations(options),
-        ("bench-vs", options) => bench_vs::run(options),
-        ("chaos", options) => chaos::run(&chaos::Options::parse(options)?),
-        ("ci", []) => ci(),
-        ("core-mutants", files) => core_mutants::hunt(files),
-        ("coverage", []) => coverage::run(),
-        ("elastic", options) => elastic::run(options),
-        ("explore", options) => explore(options),
-        ("floor-node", arguments) => floor::run(arguments),
-        ("instructions", options) => gates::instructions(options),
-        ("memory", options) => gates::memory(options),
-        ("mutants", options) => mutants::run(&mutants::Options::parse(options)?),
-        ("mutants-worker", arguments) => mutants::worker(arguments),
-        ("soak", options) => soak::run(options),
-        ("threads", []) => threads(),
-        ("update", []) => update(),
-        ("spec", options) => spec::run(&spec::Task::parse(options)?),
-        ("sim-many", options) => sim_many::run_many(&sim_many::Options::parse(options)?),
-        ("sim-same", options) => sim_many::run_same(&sim_many::Options::parse(options)?),
-        ("sim-worker", arguments) => sim_many::worker(arguments),
-        ("sim-one", arguments) => sim_many::run_one(arguments),
-        ("sectors", options) => sectors::run(&sectors::Options::parse(options)?),
-        ("sectors-worker", arguments) => sectors::worker(arguments),
-        ("replay", arguments) => replay::run(arguments),
-        ("help" | "--help" | "-h", _) => {
-            eprint!("{USAGE}");
+fn run(verb: Verb) -> anyhow::Result<()> {
+    match verb {
+        Verb::Allocations(update) => gates::allocations(update.write),
+        Verb::BenchVs(options) => bench_vs::run(&options),
+        Verb::Chaos(options) => chaos::run(&options),
+        Verb::Ci => ci(),
+        Verb::CoreMutants { files } => core_mutants::hunt(&files),
+        Verb::Coverage => coverage::run(),
+        Verb::Elastic(options) => elastic::run(&options),
+        Verb::Explore { options } => explore(&options),
+        Verb::Instructions(update) => gates::instructions(update.write),
+        Verb::Memory(options) => gates::memory(&options),
+        Verb::Mutants(options) => mutants::run(&options),
+        Verb::MutantsWorker(options) => mutants::worker(&options),
+        Verb::Replay(options) => replay::run(&options),
+        Verb::Sectors(options) => sectors::run(&options),
+        Verb::SectorsWorker(options) => sectors::worker(&options),
+        Verb::SimMany(options) => sim_many::run_many(&options),
+        Verb::SimOne(options) => sim_many::run_one(&options),
+        Verb::SimSame(options) => sim_many::run_same(&options),
+        Verb::SimWorker(options) => {
+            sim_many::worker(&options);
             Ok(())
         }
-        _ => bail!("'{}' is not understood\n\n{USAGE}", arguments.join(" ")),
+        Verb::Soak(options) => soak::run(options),
+        Verb::Spec(options) => spec::run(&options),
+        Verb::Threads => threads(),
+        Verb::Update => update(),
     }
 }
 
-/// The model checker, built to be quick.
+/// Runs an optimized build of the model checker.
 fn explore(options: &[String]) -> anyhow::Result<()> {
     let mut explorer = cargo("run --quiet --release --package flotilla-explore --");
-    if !explorer.args(options).status().context("can't run cargo")?.success() {
-        bail!("the consensus core was not explored, or a claim about it does not hold");
-    }
-    Ok(())
+    explorer.args(options);
+    succeed(explorer)
 }
 
-/// The scenes of the server's threads, which need its own threads replaced by those of Shuttle.
+/// Runs the server's thread tests, in which Shuttle replaces the threads.
 fn threads() -> anyhow::Result<()> {
-    let mut scenes =
-        cargo("test --workspace --features flotilla-server/threads --lib -- threads::");
-    if !scenes.status().context("can't run cargo")?.success() {
-        bail!("some order of the threads does not go well: Shuttle says which");
-    }
-    Ok(())
+    succeed(cargo("test --workspace --features flotilla-server/threads --lib -- threads::"))
 }
 
-/// What CI checks beside the tests. All steps run, so that one report names everything.
+/// Runs the checks of CI other than the tests. All steps run, so that one report lists every
+/// failure.
 fn ci() -> anyhow::Result<()> {
     let mut documentation = cargo("doc --workspace --no-deps --locked");
     documentation.env("RUSTDOCFLAGS", "--deny warnings");
@@ -186,20 +155,14 @@ fn ci() -> anyhow::Result<()> {
         documentation,
     ];
     let mut failed = Vec::new();
-    for mut step in steps {
-        let name = shown(&step);
-        eprintln!("\n$ {name}");
-        if !step.status().with_context(|| format!("can't run {name}"))?.success() {
-            failed.push(name);
-        }
+    for step in steps {
+        eprintln!("\n$ {}", shown(&step));
+        failed.extend(succeed(step).err().map(|error| format!("{error:#}")));
     }
-    if !failed.is_empty() {
-        bail!("not as it should be:\n  {}", failed.join("\n  "));
-    }
-    Ok(())
+    none_failed(&failed)
 }
 
-/// Rewrites what tests compare with. What changed is for `git diff` to show and for you to judge.
+/// Rewrites the expected outputs of tests. Review the changes with `git diff`.
 fn update() -> anyhow::Result<()> {
     for arguments in [
         "test --package flotilla-raft --package flotilla-kv --tests",
@@ -207,12 +170,28 @@ fn update() -> anyhow::Result<()> {
     ] {
         let mut tests = cargo(arguments);
         tests.envs([("UPDATE_SCRIPTS", "1"), ("UPDATE_COMPAT", "1"), ("UPDATE_LIMITS", "1")]);
-        let name = shown(&tests);
-        if !tests.status().with_context(|| format!("can't run {name}"))?.success() {
-            bail!("{name} has failed: what it could rewrite is rewritten");
-        }
+        succeed(tests)?;
     }
     Ok(())
+}
+
+/// Runs a command of [`cargo`], and fails unless it succeeds.
+fn succeed(mut command: Command) -> anyhow::Result<()> {
+    let name = shown(&command);
+    let status = command.status().with_context(|| format!("can't run {name}"))?;
+    ensure!(status.success(), "{name} failed");
+    Ok(())
+}
+
+/// Fails with a list of the failures, if there are any.
+fn none_failed(failures: &[String]) -> anyhow::Result<()> {
+    ensure!(failures.is_empty(), "these checks failed:\n  {}", failures.join("\n  "));
+    Ok(())
+}
+
+/// The default number of workers.
+fn cores() -> NonZeroUsize {
+    std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
 }
 
 /// The cargo that runs this, in the workspace's directory, with these words as arguments.
@@ -242,8 +221,35 @@ fn shown(command: &Command) -> String {
     line
 }
 
-/// A command line, for tests of what reads one.
+/// Parses the options of one verb from a line, for tests.
 #[cfg(test)]
-fn arguments_of(words: &[&str]) -> Vec<String> {
-    words.iter().map(ToString::to_string).collect()
+fn parsed<T: clap::Args>(line: &str) -> anyhow::Result<T> {
+    let command = T::augment_args(clap::Command::new("verb").no_binary_name(true));
+    Ok(T::from_arg_matches(&command.try_get_matches_from(line.split_whitespace())?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn the_command_lines_of_ci_and_workers_are_understood() {
+        Verb::command().debug_assert();
+        for line in [
+            "explore --scope joint --states 1000",
+            "mutants --base 1 --seconds 120 EL-05 CO-01",
+            "mutants-worker 1 0 1000000 calm",
+            "sectors-worker 1 500 0 2",
+            "sim-many --seeds 0..522 --hours 1 --same 4",
+            "sim-one 4711 --family calm --features none --shrink",
+            "sim-worker 0 18446744073709551615 2 60 --family calm --features all",
+            "spec --long",
+            "spec --mutants two words",
+            "spec --traces --spoil",
+        ] {
+            Verb::try_parse_from(["xtask"].into_iter().chain(line.split(' '))).expect(line);
+        }
+    }
 }

@@ -11,6 +11,7 @@ mod table;
 mod worker;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,61 +19,44 @@ use anyhow::{Context as _, bail};
 use flotilla_sim::is_family;
 
 use crate::joined::{Joined, VARIABLE, build};
-use crate::{root, target};
+use crate::{cores, none_failed, root, target};
 use entry::{Entry, Mutant};
 use hunt::{Outcome, Prey, hunt};
-pub(crate) use worker::worker;
+pub(crate) use worker::{WorkerOptions, worker};
 
 /// Where the entries are.
 const FOLDER: &str = "mutants";
 /// How a sample walks through all mutants: neighbours in a file are of a kind.
 const STRIDE: usize = 61;
 
-/// Which mutants, and how they are hunted.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The options after the verb.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
-    /// These; all if there are none.
+    /// The mutants to hunt [default: all]
+    #[arg(value_name = "ID")]
     ids: Vec<String>,
-    /// How much CPU time each may live for.
+    /// The CPU time within which each mutant must be caught
+    #[arg(long, default_value_t = 60)]
     seconds: u64,
-    jobs: usize,
-    /// Only so many.
+    /// The number of parallel workers
+    #[arg(long, default_value_t = cores())]
+    jobs: NonZeroUsize,
+    /// Hunt only this many mutants; the sample changes daily
+    #[arg(long)]
     sample: Option<usize>,
-    /// Which sample.
+    /// Take the sample of this day, counted from 1970
+    #[arg(long, default_value_t = (unix_seconds() / 86_400) as usize)]
     turn: usize,
-    /// Where seeds come from.
+    /// Derive the seeds from this number, to repeat an earlier hunt
+    #[arg(long, default_value_t = unix_seconds())]
     base: u64,
 }
 
-impl Options {
-    /// Reads the arguments after the verb.
-    pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Self> {
-        let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-        let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let turn = (clock.as_secs() / 86_400) as usize;
-        let base = clock.as_secs();
-        let mut options = Self { ids: Vec::new(), seconds: 60, jobs, sample: None, turn, base };
-        let mut words = arguments.iter().map(String::as_str);
-        while let Some(word) = words.next() {
-            let mut value = || -> anyhow::Result<u64> {
-                let value = words.next().with_context(|| format!("{word} needs a value"))?;
-                value.parse().with_context(|| format!("{word} is a number"))
-            };
-            match word {
-                "--seconds" => options.seconds = value()?,
-                "--jobs" => options.jobs = value()?.max(1) as usize,
-                "--sample" => options.sample = Some(value()? as usize),
-                "--turn" => options.turn = value()? as usize,
-                "--base" => options.base = value()?,
-                _ if word.starts_with('-') => {
-                    bail!("'{word}' is not understood: try `cargo xtask help`")
-                }
-                id => options.ids.push(id.to_owned()),
-            }
-        }
-        Ok(options)
-    }
+fn unix_seconds() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
 
+impl Options {
     /// The mutants that were asked for, of these, by number.
     fn choose(&self, mutants: &[&Mutant]) -> anyhow::Result<Vec<usize>> {
         for id in &self.ids {
@@ -105,7 +89,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let prey: Vec<Prey> = chosen.iter().map(|&at| options.prey(mutants[at], at)).collect();
     eprintln!("{} mutants, the seeds follow from --base {}", chosen.len(), options.base);
     let ended = |at: usize, outcome: &Outcome| tell(mutants[chosen[at]], chosen[at], outcome);
-    let outcomes = hunt(&program, &prey, options.jobs, ended)?;
+    let outcomes = hunt(&program, &prey, options.jobs.get(), ended)?;
     let mut rows: BTreeMap<&str, String> = BTreeMap::new();
     let mut wrong: Vec<String> = Vec::new();
     for (&at, outcome) in chosen.iter().zip(&outcomes) {
@@ -122,10 +106,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         chosen.iter().map(|&at| rows[mutants[at].id.as_str()].as_str()).collect();
     let printed = format!("{}\n{}\n", table::HEAD, ordered.join("\n"));
     println!("{printed}\n{}", table::summary(&printed));
-    if !wrong.is_empty() {
-        bail!("not as it should be:\n  {}", wrong.join("\n  "));
-    }
-    Ok(())
+    none_failed(&wrong)
 }
 
 /// The program with all mutants, and those that are not in it, with the reason.
@@ -185,15 +166,14 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> anyhow::Result<Options> {
-        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        Options::parse(&words)
+        crate::parsed(line)
     }
 
     #[test]
     fn reads_its_arguments() {
         let options = parse("EL-01 --seconds 5 --jobs 3 --base 9").expect("well formed");
         assert_eq!((options.ids.as_slice(), options.seconds), (&["EL-01".to_owned()][..], 5));
-        assert_eq!((options.jobs, options.base), (3, 9));
+        assert_eq!((options.jobs.get(), options.base), (3, 9));
         for wrong in ["--seconds", "--seconds x", "--colour"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

@@ -4,47 +4,30 @@
 use std::fs;
 use std::io::{BufRead as _, Write as _, stdin, stdout};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use flotilla_sim::Replay;
 
-/// What to do with which trace.
-#[derive(Debug, PartialEq)]
-struct Options {
+/// The options after the verb.
+#[derive(Debug, PartialEq, clap::Args)]
+pub(crate) struct Options {
+    /// A trace that `sim-one` wrote
     trace: String,
+    /// Draw the trace into this file instead of stepping through it
+    #[arg(long, value_name = "FILE")]
     html: Option<String>,
+    /// Start at this simulated time
+    #[arg(long, value_name = "SECONDS", default_value_t = 0.0)]
     from: f64,
+    /// Draw up to this simulated time
+    #[arg(long, value_name = "SECONDS", default_value_t = f64::MAX, hide_default_value = true)]
     until: f64,
+    /// Draw heartbeats too
+    #[arg(long)]
     all: bool,
 }
 
-impl Options {
-    fn parse(arguments: &[String]) -> anyhow::Result<Self> {
-        let mut options =
-            Self { trace: String::new(), html: None, from: 0.0, until: f64::MAX, all: false };
-        let mut words = arguments.iter().map(String::as_str);
-        while let Some(word) = words.next() {
-            let mut value = || words.next().with_context(|| format!("{word} needs a value"));
-            match word {
-                "--html" => options.html = Some(value()?.to_owned()),
-                "--from" => options.from = value()?.parse().context("--from takes seconds")?,
-                "--until" => options.until = value()?.parse().context("--until takes seconds")?,
-                "--all" => options.all = true,
-                _ if options.trace.is_empty() && !word.starts_with('-') => {
-                    word.clone_into(&mut options.trace);
-                }
-                _ => bail!("'{word}' is not understood: try `cargo xtask help`"),
-            }
-        }
-        if options.trace.is_empty() {
-            bail!("which trace? `cargo xtask sim-one SEED` writes one");
-        }
-        Ok(options)
-    }
-}
-
-/// Steps through a trace as lines from the input say, or draws it.
-pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let options = Options::parse(arguments)?;
+/// Steps through a trace by commands from the standard input, or draws the trace.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let text = fs::read_to_string(&options.trace)
         .with_context(|| format!("can't read {}", options.trace))?;
     let mut replay = Replay::parse(&text).map_err(anyhow::Error::msg)?;
@@ -78,10 +61,7 @@ mod tests {
 
     #[test]
     fn reads_its_arguments() {
-        let parse = |line: &str| {
-            let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-            Options::parse(&words)
-        };
+        let parse = crate::parsed::<Options>;
         let options = parse("t.trace --html p.html --from 2 --until 3.5").expect("well formed");
         assert_eq!((options.from, options.until, options.all), (2.0, 3.5, false));
         assert_eq!(options.html.as_deref(), Some("p.html"));

@@ -3,6 +3,7 @@
 #![expect(clippy::print_stdout, reason = "what was seen is what was asked for")]
 
 use std::io::{BufRead as _, BufReader};
+use std::num::NonZeroUsize;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Instant;
@@ -10,37 +11,33 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 use flotilla_sim::{Change, Healing, Sector, sectors, try_sector};
 
+use crate::cores;
 use crate::sim_many::{RELEASE, build};
 
 /// No more failures than this are shown.
 const SHOWN_MAX: usize = 20;
 
-/// How many, and from where on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The options after the verb.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
+    /// The number of trials
+    #[arg(long, default_value_t = 50_000)]
     positions: u64,
+    /// The seed of the first data set
+    #[arg(long, value_name = "SEED", default_value_t = 1)]
     first: u64,
-    jobs: u64,
+    /// The number of parallel workers
+    #[arg(long, default_value_t = cores())]
+    jobs: NonZeroUsize,
 }
 
-impl Options {
-    /// Reads the arguments after the verb.
-    pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Self> {
-        let jobs = thread::available_parallelism().map_or(1, |jobs| jobs.get() as u64);
-        let mut options = Self { positions: 50_000, first: 1, jobs };
-        let mut words = arguments.iter().map(String::as_str);
-        while let Some(word) = words.next() {
-            let value = words.next().with_context(|| format!("{word} needs a value"))?;
-            let number = value.parse().with_context(|| format!("{word} is a number"))?;
-            match word {
-                "--positions" => options.positions = number,
-                "--first" => options.first = number,
-                "--jobs" if number > 0 => options.jobs = number,
-                _ => bail!("'{word}' is not understood: try `cargo xtask help`"),
-            }
-        }
-        Ok(options)
-    }
+/// The arguments of `sectors-worker`: the options, and the number of this worker.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WorkerOptions {
+    first: u64,
+    positions: u64,
+    job: u64,
+    jobs: u64,
 }
 
 /// What all trials together have seen: trials, and of these how many changed anything, cost
@@ -49,7 +46,7 @@ type Sums = [u64; 6];
 
 /// Tries the positions; an error says how many did not heal.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    let Options { positions, first, jobs } = *options;
+    let (positions, first, jobs) = (options.positions, options.first, options.jobs.get() as u64);
     let (program, began) = (build(RELEASE)?, Instant::now());
     let worker = |job: u64| -> anyhow::Result<(Sums, Vec<String>)> {
         let arguments = [first, positions, job, jobs].map(|number| number.to_string());
@@ -106,9 +103,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Runs one worker's share, and says what failed and what was seen.
-pub(crate) fn worker(arguments: &[String]) -> anyhow::Result<()> {
-    let numbers: Result<Vec<u64>, _> = arguments.iter().map(|word| word.parse()).collect();
-    let [first, positions, job, jobs] = numbers?[..] else { bail!("a worker needs four numbers") };
+pub(crate) fn worker(options: &WorkerOptions) -> anyhow::Result<()> {
+    let WorkerOptions { first, positions, job, jobs } = *options;
     std::panic::set_hook(Box::new(|_| {}));
     let (mut sums, mut position) = (Sums::default(), 0);
     for seed in first.. {

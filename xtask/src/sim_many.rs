@@ -17,12 +17,12 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use flotilla_sim::{
     Counters, Fault, Features, Mark, Script, config_of, is_family, lacking, run, shrink, trace_of,
 };
 
-use crate::{cargo, cpu, shown, target};
+use crate::{cargo, cores, cpu, none_failed, shown, target};
 
 /// The profile that runs the most seeds in a second.
 pub(crate) const RELEASE: &str = "release";
@@ -35,39 +35,76 @@ const SHRINK_RUNS: usize = 300;
 /// The first seed where none is asked for comes from the clock, below this.
 const SEEDS: u64 = 1 << 40;
 
-/// Which seeds, and how.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The options of `sim-many` and `sim-same`.
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
-    pub(crate) seeds: Option<Range<u64>>,
+    /// Run every seed from A up to, not including, B
+    #[arg(long, value_name = "A..B", value_parser = range, required_unless_present = "minutes")]
+    seeds: Option<Range<u64>>,
+    /// Run seeds for this long
+    #[arg(long)]
     minutes: Option<u64>,
-    pub(crate) jobs: u64,
+    /// The number of parallel workers
+    #[arg(long, default_value_t = cores().get() as u64)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    jobs: u64,
+    #[command(flatten)]
     kind: Kind,
+    /// Fail if the runs add up to fewer busy cluster-hours
+    #[arg(long, default_value_t = 0)]
     hours: u64,
-    /// So many of the first seeds are run by the debug build too.
+    /// Repeat this many of the seeds with a debug build, and require equal runs
+    #[arg(long, default_value_t = 0)]
     same: u64,
-    /// Whether it does not matter how often what was seen: few seeds have no rare family.
+    /// Do not require a minimum count of each fault and mark
+    #[arg(long)]
     few: bool,
 }
 
-/// The family and the features of all runs, where seeds are not to draw them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The arguments of `sim-worker`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WorkerOptions {
+    /// The first seed
+    first: u64,
+    /// The end of the seeds, which is not run
+    end: u64,
+    /// The distance between two seeds
+    step: u64,
+    /// The time after which no further seed starts
+    seconds: u64,
+    #[command(flatten)]
+    kind: Kind,
+}
+
+/// The options of `sim-one`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct OneOptions {
+    /// A seed, or a file with a script
+    #[arg(value_name = "SEED|SCRIPT")]
+    run: String,
+    #[command(flatten)]
+    kind: Kind,
+    /// Shrink the failing run first
+    #[arg(long)]
+    shrink: bool,
+}
+
+/// The family and the features of all runs. By default, each seed draws its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 struct Kind {
+    /// Use this family of scenarios
+    #[arg(long, value_name = "NAME", value_parser = family)]
     family: Option<String>,
+    /// Use these features, or `all` or `none`
+    #[arg(long, value_name = "A,B")]
     features: Option<Features>,
 }
 
-impl Kind {
-    /// Reads `--family` and `--features` among any other arguments.
-    fn parse(arguments: &[String]) -> anyhow::Result<Self> {
-        let value = |flag| arguments.windows(2).find(|it| it[0] == flag).map(|it| it[1].clone());
-        let family = value("--family");
-        if let Some(name) = family.as_ref().filter(|name| !is_family(name)) {
-            bail!("there is no family '{name}': crates/sim/src/families/mod.rs lists the families");
-        }
-        let features = value("--features").map(|it| it.parse()).transpose();
-        Ok(Self { family, features: features.map_err(anyhow::Error::msg)? })
-    }
+fn family(name: &str) -> Result<String, &'static str> {
+    is_family(name).then(|| name.to_owned()).ok_or("no such family: see crates/sim/src/families/mod.rs")
+}
 
+impl Kind {
     fn arguments(&self) -> Vec<String> {
         let family = self.family.iter().map(|it| ["--family".to_owned(), it.clone()]);
         let features = self.features.iter().map(|it| ["--features".to_owned(), it.to_string()]);
@@ -81,43 +118,12 @@ impl Kind {
 }
 
 impl Options {
-    /// Reads the arguments after the verb.
-    pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Self> {
-        let jobs = thread::available_parallelism().map_or(1, |jobs| jobs.get() as u64);
-        let (seeds, minutes, kind) = (None, None, Kind::parse(arguments)?);
-        let mut options = Self { seeds, minutes, jobs, kind, hours: 0, same: 0, few: false };
-        let mut words = arguments.iter().map(String::as_str);
-        while let Some(word) = words.next() {
-            let mut value = || words.next().with_context(|| format!("{word} needs a value"));
-            match word {
-                "--seeds" => options.seeds = Some(range(value()?)?),
-                "--minutes" => {
-                    options.minutes = Some(value()?.parse().context("--minutes is a number")?);
-                }
-                "--hours" => options.hours = value()?.parse().context("--hours is a number")?,
-                "--same" => options.same = value()?.parse().context("--same is a number")?,
-                "--jobs" => options.jobs = value()?.parse().context("--jobs is a number")?,
-                "--few" => options.few = true,
-                "--family" | "--features" => drop(value()?),
-                _ => bail!("'{word}' is not understood: try `cargo xtask help`"),
-            }
-        }
-        if options.seeds.is_none() && options.minutes.is_none() {
-            bail!("for how long, or which seeds? For example --minutes 5, or --seeds 0..20000");
-        }
-        if options.jobs == 0 {
-            bail!("--jobs is at least 1");
-        }
-        let count = options.seeds.as_ref().map_or(0, |seeds| seeds.end - seeds.start);
-        if options.same > count {
-            bail!("--same {} needs --seeds with as many", options.same);
-        }
-        Ok(options)
-    }
-
-    pub(crate) fn first(&self) -> u64 {
+    /// The first seed. Fails if `--same` asks for more seeds than `--seeds` has.
+    fn first(&self) -> anyhow::Result<u64> {
+        let count = self.seeds.as_ref().map_or(0, |seeds| seeds.end - seeds.start);
+        ensure!(self.same <= count, "--same {} needs --seeds with as many", self.same);
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.seeds.as_ref().map_or(clock.as_nanos() as u64 % SEEDS, |seeds| seeds.start)
+        Ok(self.seeds.as_ref().map_or(clock.as_nanos() as u64 % SEEDS, |seeds| seeds.start))
     }
 }
 
@@ -126,7 +132,7 @@ fn range(text: &str) -> anyhow::Result<Range<u64>> {
         let range: Range<u64> = first.parse().ok()?..end.parse().ok()?;
         (!range.is_empty()).then_some(range)
     });
-    ends.with_context(|| format!("--seeds is A..B with A below B, not '{text}'"))
+    ends.context("expected A..B with A below B")
 }
 
 /// What all workers together have said.
@@ -143,8 +149,8 @@ pub(crate) struct Sum {
 
 /// Runs the seeds; an error names what failed, or what was not seen often enough.
 pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
+    let first = options.first()?;
     let program = build(RELEASE)?;
-    let first = options.first();
     eprintln!("seeds from {first} on, {} at a time", options.jobs);
     let sum = run_workers(&program, options, first);
     report(&sum);
@@ -170,25 +176,19 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
         let some = Options { seeds: Some(seeds), minutes: None, ..options.clone() };
         wrong.extend(differences(&sum, &run_workers(&build(DEBUG)?, &some, first)));
     }
-    if wrong.is_empty() {
-        return Ok(());
-    }
-    bail!("not as it should be:\n  {}", wrong.join("\n  "));
+    none_failed(&wrong)
 }
 
 /// Runs every seed by the release build and, in other processes, by the debug build; an error names
 /// those that did not come to the same both times.
 pub(crate) fn run_same(options: &Options) -> anyhow::Result<()> {
+    let first = options.first()?;
     let (release, debug) = (build(RELEASE)?, build(DEBUG)?);
-    let first = options.first();
     let one = run_workers(&release, options, first);
     let failures = one.failures.iter().map(|(seed, why)| format!("seed {seed} fails: {why}"));
     let mut wrong: Vec<String> = failures.collect();
     wrong.extend(differences(&one, &run_workers(&debug, options, first)));
-    if !wrong.is_empty() {
-        bail!("not as it should be:\n  {}", wrong.join("\n  "));
-    }
-    Ok(())
+    none_failed(&wrong)
 }
 
 /// What the debug build came to otherwise than the release build, a line each. Says of how many
@@ -300,13 +300,9 @@ fn heard(line: &str, running: &mut Option<u64>, sum: &mut Sum) {
     }
 }
 
-/// `sim-worker FIRST END STEP SECONDS [--family F] [--features F]`: what a worker does.
-pub(crate) fn worker(arguments: &[String]) -> anyhow::Result<()> {
-    let number = |at: usize| -> anyhow::Result<u64> {
-        Ok(arguments.get(at).context("a worker needs four numbers")?.parse()?)
-    };
-    let (first, end, step, seconds) = (number(0)?, number(1)?, number(2)?, number(3)?);
-    let kind = Kind::parse(arguments)?;
+/// Runs one worker's seeds, and prints the result of each.
+pub(crate) fn worker(options: &WorkerOptions) {
+    let WorkerOptions { first, end, step, seconds, ref kind } = *options;
     let began = Instant::now();
     std::panic::set_hook(Box::new(|_| {}));
     let mut seed = first;
@@ -323,7 +319,6 @@ pub(crate) fn worker(arguments: &[String]) -> anyhow::Result<()> {
         println!("cpu {}", cpu::of_thread() - cpu);
         seed += step;
     }
-    Ok(())
 }
 
 fn tell(counters: &Counters) {
@@ -389,16 +384,16 @@ fn directory() -> anyhow::Result<PathBuf> {
     Ok(directory)
 }
 
-/// `sim-one SEED|SCRIPT [--family F] [--features F] [--shrink]`: one run again, with its trace.
-pub(crate) fn run_one(arguments: &[String]) -> anyhow::Result<()> {
-    let what = arguments.first().context("which seed, or which file with a script?")?;
+/// Runs one seed or script, and writes its trace.
+pub(crate) fn run_one(options: &OneOptions) -> anyhow::Result<()> {
+    let what = &options.run;
     let mut script = if let Ok(seed) = what.parse::<u64>() {
-        Kind::parse(arguments)?.script(seed)
+        options.kind.script(seed)
     } else {
         let text = fs::read_to_string(what).with_context(|| format!("can't read {what}"))?;
         Script::parse(&text).map_err(anyhow::Error::msg)?
     };
-    if arguments.iter().any(|word| word == "--shrink") {
+    if options.shrink {
         let (smaller, _) = shrink(script, SHRINK_RUNS).context("it does not fail")?;
         script = smaller;
         println!("{script}");
@@ -450,21 +445,20 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> anyhow::Result<Options> {
-        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        Options::parse(&words)
+        crate::parsed(line)
     }
 
     #[test]
     fn reads_its_arguments() {
         let options = parse("--seeds 5..9 --jobs 3").expect("they are well formed");
         assert_eq!((options.seeds.clone(), options.jobs), (Some(5..9), 3));
-        assert_eq!(options.first(), 5);
+        assert_eq!(options.first().ok(), Some(5));
         assert_eq!(parse("--minutes 7").expect("well formed").minutes, Some(7));
         for wrong in ["", "--seeds", "--seeds 9..5", "--seeds 5", "--seeds 1..2 --jobs 0", "-x"]
             .into_iter()
             .chain(["--seeds 0..9 --same 10", "--minutes 1 --same 1"])
         {
-            assert!(parse(wrong).is_err(), "{wrong}");
+            assert!(parse(wrong).and_then(|it| it.first()).is_err(), "{wrong}");
         }
     }
 

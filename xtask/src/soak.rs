@@ -4,46 +4,35 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 
-use crate::{cargo, target};
+use crate::{cargo, cluster};
 
 /// The options after the verb.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Options {
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
+pub(crate) struct Options {
+    /// The total length [default: 2]
+    #[arg(long)]
     minutes: Option<NonZeroU64>,
+    /// The number of shards [default: 1 for half of the time, then 4]
+    #[arg(long)]
     shards: Option<NonZeroU64>,
+    /// Steps per second of each of about 20 clients [default: 5]
+    #[arg(long)]
     rate: Option<NonZeroU64>,
+    /// The seed of the faults and of the clients' choices [default: a new one]
+    #[arg(long)]
     seed: Option<u64>,
+    /// Use this binary of Flotilla instead of building one
+    #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
 
-impl Options {
-    fn parse(arguments: &[String]) -> anyhow::Result<Self> {
-        let (mut options, mut words) = (Self::default(), arguments.iter());
-        while let Some(flag) = words.next() {
-            let value = words.next().with_context(|| format!("{flag} needs a value"))?;
-            let number = || value.parse().with_context(|| format!("{flag} is a number above 0"));
-            match flag.as_str() {
-                "--minutes" => options.minutes = Some(number()?),
-                "--shards" => options.shards = Some(number()?),
-                "--rate" => options.rate = Some(number()?),
-                "--seed" => options.seed = Some(value.parse().context("--seed is a number")?),
-                "--program" => options.program = Some(value.into()),
-                _ => bail!("'{flag}' is not understood: try `cargo xtask help`"),
-            }
-        }
-        Ok(options)
-    }
-}
-
-/// Runs the soak with one shard and then with several, or with the number that is asked for.
-pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let Options { minutes, shards, rate, seed, program } = Options::parse(arguments)?;
-    if program.is_none() {
-        ensure!(cargo("build --quiet --release --bin flotilla").status()?.success(), "no binary");
-    }
-    let program = program.unwrap_or_else(|| target().join("release/flotilla"));
+/// Runs the soak with one shard and then with several, or with the requested number.
+pub(crate) fn run(options: Options) -> anyhow::Result<()> {
+    let Options { minutes, shards, rate, seed, program } = options;
+    cluster::use_or_build(program.as_deref())?;
+    let program = cluster::program();
     let program = program.canonicalize().with_context(|| program.display().to_string())?;
     let seed = seed.unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
     let (tests, count) = if shards.is_some() { ("soak::several_shards", 1) } else { ("soak::", 2) };
@@ -70,10 +59,10 @@ mod tests {
 
     #[test]
     fn wrong_options_are_refused() {
-        let parsed = |words: &[&str]| Options::parse(&crate::arguments_of(words)).ok();
+        let parsed = |line| crate::parsed::<Options>(line).ok();
         let asked = Options { shards: NonZeroU64::new(16), seed: Some(0), ..Options::default() };
-        assert_eq!(parsed(&["--seed", "0", "--shards", "16"]), Some(asked));
-        for wrong in [&["--minutes"][..], &["--rate", "0"], &["--hours", "1"]] {
+        assert_eq!(parsed("--seed 0 --shards 16"), Some(asked));
+        for wrong in ["--minutes", "--rate 0", "--hours 1"] {
             assert_eq!(parsed(wrong), None, "{wrong:?}");
         }
     }

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, bail};
 
-use crate::root;
+use crate::{root, target};
 use tlc::{Tlc, Verdict};
 
 /// What is checked, breadth first up to a number of distinct states.
@@ -40,51 +40,34 @@ const LONG_STATES: u64 = 2_250_000;
 /// All models together have at least so many distinct states in a long run.
 const LONG_FLOOR: u64 = 20_000_000;
 
-/// What is to be done.
-pub(crate) enum Task {
-    /// Check the models.
-    Check { long: bool },
-    /// The same as a long run, of these models only.
-    CheckSome { models: Vec<String> },
-    /// Break the model in every way that is listed, or in those whose names have these words, and
-    /// see TLC notice.
-    Mutants { words: String },
-    /// Check traces of the simulator, and spoiled ones as well.
-    Traces { spoil: bool },
+/// The options after the verb.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Search far more states, of all models or of these models of Raft
+    #[arg(long, value_name = "MODEL", num_args = 0.., group = "task")]
+    long: Option<Vec<String>>,
+    /// Check that TLC catches each listed mutant, or those with these words in their name
+    #[arg(long, value_name = "WORD", num_args = 0.., group = "task")]
+    mutants: Option<Vec<String>>,
+    /// Check traces of the simulator against the specification
+    #[arg(long, group = "task")]
+    traces: bool,
+    /// Also check that corrupted traces are rejected
+    #[arg(long, requires = "traces", conflicts_with_all = ["long", "mutants"])]
+    spoil: bool,
 }
 
-impl Task {
-    /// Reads `[--long [MODELS] | --mutants [WORDS] | --traces [--spoil]]`.
-    pub(crate) fn parse(words: &[String]) -> anyhow::Result<Self> {
-        match words {
-            [] => Ok(Self::Check { long: false }),
-            [word] if word == "--long" => Ok(Self::Check { long: true }),
-            [word, models @ ..] if word == "--long" => {
-                Ok(Self::CheckSome { models: models.to_vec() })
-            }
-            [word, words @ ..] if word == "--mutants" => {
-                Ok(Self::Mutants { words: words.join(" ") })
-            }
-            [word] if word == "--traces" => Ok(Self::Traces { spoil: false }),
-            [word, spoil] if word == "--traces" && spoil == "--spoil" => {
-                Ok(Self::Traces { spoil: true })
-            }
-            _ => bail!("spec does not understand '{}'", words.join(" ")),
-        }
-    }
-}
-
-/// Does it.
-pub(crate) fn run(task: &Task) -> anyhow::Result<()> {
+/// Runs the verb.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let tlc = Tlc::find()?;
-    match task {
-        Task::Check { long } => check(&tlc, *long),
-        Task::CheckSome { models } => {
+    match options {
+        Options { traces: true, .. } => traces::check(&tlc, options.spoil),
+        Options { mutants: Some(words), .. } => mutants::refute(&tlc, &words.join(" ")),
+        Options { long: Some(models), .. } if !models.is_empty() => {
             let models: Vec<&str> = models.iter().map(String::as_str).collect();
             check_models(&tlc, "Raft", &models, Some(LONG_STATES)).map(drop)
         }
-        Task::Mutants { words } => mutants::refute(&tlc, words),
-        Task::Traces { spoil } => traces::check(&tlc, *spoil),
+        Options { long, .. } => check(&tlc, long.is_some()),
     }
 }
 
@@ -156,8 +139,7 @@ fn directory() -> PathBuf {
 
 /// A folder of our own below the target folder, empty.
 fn scratch(name: &str) -> anyhow::Result<PathBuf> {
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
-    let path = target.join("spec").join(name);
+    let path = target().join("spec").join(name);
     if path.exists() {
         fs::remove_dir_all(&path).with_context(|| format!("can't empty {}", path.display()))?;
     }

@@ -86,7 +86,7 @@ const EDGES: [(&str, &[&str]); 17] = [
         ],
     ),
     ("flotilla-explore", &["flotilla-raft"]),
-    ("xtask", &["flotilla-resp", "flotilla-shard", "flotilla-sim", "flotilla-storage"]),
+    ("xtask", &["flotilla-resp", "flotilla-shard", "flotilla-sim"]),
 ];
 
 /// Crates in which everything is a function of the inputs.

@@ -164,7 +164,7 @@ impl<'a> Run<'a> {
     /// of the median gap.
     fn kill_leaders(&mut self, point: &Point) -> anyhow::Result<Vec<Measurement>> {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-        for round in 0..self.options.rounds {
+        for round in 0..self.options.rounds.get() {
             eprintln!("- {}, round {}", point.title, round + 1);
             for turn in 0..2 {
                 if (round + turn) % 2 == 0 {

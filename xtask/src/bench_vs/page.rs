@@ -174,7 +174,7 @@ pub(super) mod tests {
 
     /// A row of this group, measured beside all peers.
     pub(crate) fn measured(group: Group) -> Vec<Measurement> {
-        let options = Options::parse(&[]).expect("nothing is right");
+        let options: Options = crate::parsed("").expect("nothing is right");
         let point = group.points(&options).remove(0);
         let ratio = json!({ "median": 1.5, "interval": [1.4, 1.62], "pairs": 7 });
         let one = |peer: Kind| {
@@ -198,11 +198,10 @@ pub(super) mod tests {
         all.pop();
         let page = markdown(&all, &synced, "a machine");
         for line in [
-            "| | Flotilla | p50 | CPU | redis-server | etcd | baseline |",
-            "|---|--:|--:|--:|--:|--:|--:|",
-            "| **Closed loop** |||||||",
-            "| SET, 16 connections | 1,234,567 · 123 µs | 8.0 µs | ? | 2,000 · 123 µs | 2,000 · \
-             123 µs | – |",
+            "| | Flotilla | p50 | CPU | redis-server | etcd |",
+            "|---|--:|--:|--:|--:|--:|",
+            "| **Closed loop** ||||||",
+            "| SET, 16 connections | 1,234,567 · 123 µs | 8.0 µs | ? | 2,000 · 123 µs | – |",
             "Syncs of each server while clients got their replies: redis: 101 for 100;",
             "- SET, 16 connections: it was loud",
         ] {
@@ -216,7 +215,7 @@ pub(super) mod tests {
         let noise = "redis 7, set: 3 of 6 rounds were disturbed; the first: a probe was off";
         all[0].caveats = vec![noise.to_owned()];
         let told = remarks(&all);
-        assert!(told.contains("was not quiet** in 1 of 3 measurements"), "{told}");
+        assert!(told.contains("was not quiet** in 1 of 2 measurements"), "{told}");
         assert!(!told.contains("redis 7") && told.ends_with(": it was loud\n"), "{told}");
         all.truncate(1);
         assert!(!remarks(&all).contains("Not to be quoted"));

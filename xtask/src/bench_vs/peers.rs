@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `redis-server` | `appendonly yes`, `appendfsync always`; `save ""` and no rewriting of the log, which would cost it, but for the rows with snapshots, where it saves every second |
 //! | `etcd`, three of them | room for 8 GiB, the most its makers advise, since a run writes more than the 2 GiB it has else; for the rows with snapshots one after every thousand entries |
-//! | the baseline, three of its nodes | none: it is ours, and no server ([`crate::floor`]) |
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -22,35 +21,24 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ETCD_NODES: usize = 3;
-const FLOOR_NODES: usize = 3;
 
 /// Whom to compare with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Kind {
     /// One `redis-server` that syncs every write.
     Redis,
     /// A cluster of three `etcd`.
     Etcd,
-    /// What the machine allows: it knows SET only.
-    Floor,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 3] = [Self::Redis, Self::Etcd, Self::Floor];
-    /// Those that are of use to somebody, and do all that is measured.
-    pub(super) const SERVERS: [Self; 2] = [Self::Redis, Self::Etcd];
-
-    pub(super) fn of_name(name: &str) -> anyhow::Result<Self> {
-        let known = Self::ALL.into_iter().find(|kind| kind.name() == name);
-        known.with_context(|| format!("'{name}' is no peer: there are redis, etcd and floor"))
-    }
+    pub(super) const ALL: [Self; 2] = [Self::Redis, Self::Etcd];
 
     /// As on the command line.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Redis => "redis",
             Self::Etcd => "etcd",
-            Self::Floor => "floor",
         }
     }
 
@@ -59,23 +47,21 @@ impl Kind {
         match self {
             Self::Redis => "redis-server",
             Self::Etcd => "etcd",
-            Self::Floor => "baseline",
         }
     }
 
-    /// The program and the package of Debian that brings it, if it is not ours.
-    fn program(self) -> Option<(&'static str, &'static str)> {
+    /// The program and the package of Debian that brings it.
+    fn program(self) -> (&'static str, &'static str) {
         match self {
-            Self::Redis => Some(("redis-server", "redis-server")),
-            Self::Etcd => Some(("etcd", "etcd-server")),
-            Self::Floor => None,
+            Self::Redis => ("redis-server", "redis-server"),
+            Self::Etcd => ("etcd", "etcd-server"),
         }
     }
 }
 
 /// Fails if something that is needed is not installed, and says all that is missing.
 pub(super) fn check_installed(peers: &[Kind]) -> anyhow::Result<()> {
-    let programs = peers.iter().filter_map(|kind| kind.program()).chain([("strace", "strace")]);
+    let programs = peers.iter().map(|kind| kind.program()).chain([("strace", "strace")]);
     let missing: Vec<&str> = programs
         .filter(|(program, _)| !is_installed(program))
         .map(|(_, package)| package)
@@ -110,7 +96,6 @@ impl Peer {
         match kind {
             Kind::Redis => peer.start_redis(&data, snapshots)?,
             Kind::Etcd => peer.start_etcd(&data, snapshots)?,
-            Kind::Floor => peer.start_floor(&data)?,
         }
         let until = Instant::now() + START_TIMEOUT;
         while !peer.serves() {
@@ -161,20 +146,6 @@ impl Peer {
         Ok(())
     }
 
-    /// The leader comes first: it is where clients connect.
-    fn start_floor(&mut self, data: &Path) -> anyhow::Result<()> {
-        let ports: [u16; FLOOR_NODES] = free_ports()?;
-        for (node, port) in ports.iter().enumerate() {
-            let mut floor = Command::new(crate::target().join("release").join("xtask"));
-            floor.args(["floor-node", &port.to_string()]).arg(data.join(port.to_string()));
-            if node == 0 {
-                floor.args(ports[1..].iter().map(ToString::to_string));
-            }
-            self.spawn(*port, floor, data)?;
-        }
-        Ok(())
-    }
-
     fn spawn(&mut self, port: u16, mut command: Command, data: &Path) -> anyhow::Result<()> {
         let log = File::create(data.join(format!("{port}.log"))).context("the log")?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
@@ -186,8 +157,7 @@ impl Peer {
     /// Whether all of them serve.
     fn serves(&self) -> bool {
         self.servers.iter().all(|&(port, _)| match self.kind {
-            Kind::Redis | Kind::Floor => TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok(),
-            Kind::Etcd => {
+            Kind::Redis | Kind::Etcd => {
                 http_get(port, "/health").is_ok_and(|body| body.contains("\"health\":\"true\""))
             }
         })
@@ -196,9 +166,7 @@ impl Peer {
     /// Their addresses as `flotilla bench` wants them.
     pub(super) fn addresses(&self) -> String {
         let scheme = if self.kind == Kind::Etcd { "etcd://" } else { "" };
-        let clients = if self.kind == Kind::Floor { 1 } else { self.servers.len() };
-        let servers = self.servers.iter().take(clients);
-        let addresses = servers.map(|(port, _)| format!("{scheme}127.0.0.1:{port}"));
+        let addresses = self.servers.iter().map(|(port, _)| format!("{scheme}127.0.0.1:{port}"));
         addresses.collect::<Vec<_>>().join(",")
     }
 

@@ -98,12 +98,6 @@ fn mark(out: &mut String, (x, y): (f64, f64), kind: Kind) {
             x - 4.5,
             y - 4.5
         ),
-        Kind::Floor => writeln!(
-            out,
-            "<path d=\"M{:.1} {:.1}h10l-5 -9z\" fill=\"{colour}\"/>",
-            x - 5.0,
-            y + 4.5
-        ),
     };
 }
 
@@ -111,7 +105,6 @@ fn colour(kind: Kind) -> &'static str {
     match kind {
         Kind::Redis => "#c1121f",
         Kind::Etcd => "#1d4ed8",
-        Kind::Floor => "#555555",
     }
 }
 
@@ -146,7 +139,6 @@ mod tests {
         let svg = figure(&all);
         // One of each stands in the legend.
         assert_eq!((svg.matches("<circle ").count(), svg.matches("<rect ").count()), (2, 1 + 2));
-        assert_eq!(svg.matches("<path ").count(), 2);
         assert!(svg.contains("closed: SET, 16 connections") && !svg.contains("NaN"));
         assert!(figure(&[]).ends_with("</svg>\n"));
     }

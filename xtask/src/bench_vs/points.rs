@@ -1,7 +1,5 @@
 //! What is measured: the rows of the page, in groups that can be chosen.
 
-use anyhow::Context as _;
-
 use super::options::Options;
 use super::peers::Kind;
 
@@ -18,7 +16,7 @@ const QUICK_KEYS: u64 = 2_000;
 const LOADS: [u32; 4] = [25, 50, 75, 90];
 
 /// Rows that belong together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Group {
     /// Closed loop: numbers of connections, with and without a pipeline.
     Closed,
@@ -84,12 +82,6 @@ impl Group {
         Self::FollowerDead,
         Self::LeaderKilled,
     ];
-
-    pub(super) fn of_name(name: &str) -> anyhow::Result<Self> {
-        let known = Self::ALL.into_iter().find(|group| group.name() == name);
-        let names = || Self::ALL.map(Self::name).join(", ");
-        known.with_context(|| format!("'{name}' are no rows: there are {}", names()))
-    }
 
     /// As on the command line.
     pub(super) fn name(self) -> &'static str {
@@ -170,16 +162,8 @@ impl Point {
             setup: Setup { shards: SHARDS, snapshots: false, follower_dead: false },
             clients: Clients::AllNodes,
             arguments: arguments.split_whitespace().map(str::to_owned).collect(),
-            peers: Kind::SERVERS.to_vec(),
+            peers: Kind::ALL.to_vec(),
         }
-    }
-
-    /// The same, beside the floor too if it is about SET.
-    fn with_floor(mut self, workload: &str) -> Self {
-        if workload == "set" {
-            self.peers = Kind::ALL.to_vec();
-        }
-        self
     }
 }
 
@@ -199,7 +183,7 @@ fn closed() -> Vec<Point> {
                 let arguments = format!(
                     "--connections {connections} --pipeline {pipeline} --workload {workload}"
                 );
-                let mut point = Point::new(Group::Closed, title, &arguments).with_floor(workload);
+                let mut point = Point::new(Group::Closed, title, &arguments);
                 if connections == 1 {
                     point.title = point.title.replace("connections", "connection");
                     point.setup.shards = 1;
@@ -236,7 +220,7 @@ fn open() -> Vec<Point> {
             let arguments =
                 format!("--connections {CONNECTIONS} --workload {workload} --rate {percent}%");
             let title = format!("{name}, {CONNECTIONS} connections, {percent} % of the peak");
-            points.push(Point::new(Group::Open, title, &arguments).with_floor(workload));
+            points.push(Point::new(Group::Open, title, &arguments));
         }
     }
     points
@@ -327,14 +311,13 @@ mod tests {
     use super::*;
 
     fn options(text: &str) -> Options {
-        Options::parse(&text.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
-            .expect("they are right")
+        crate::parsed(text).expect("they are right")
     }
 
     #[test]
     fn every_group_has_a_name_and_rows() {
         for group in Group::ALL {
-            assert_eq!(Group::of_name(group.name()).expect("its own"), group);
+            assert_eq!(<Group as clap::ValueEnum>::from_str(group.name(), false).expect("its own"), group);
             let all = group.points(&options(""));
             assert!(!all.is_empty() && all.iter().all(|point| point.group == group));
             let quick = group.points(&options("--quick --peers redis"));

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 
-use super::connection::Connection;
 use super::{Cluster, MB, is_well, port};
+use crate::connection::Connection;
 
 const INCREMENTS: u64 = 1_000_000;
 const CLIENTS: u64 = 4;

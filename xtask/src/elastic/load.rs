@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 
-use super::connection::{Connection, number};
 use super::mixed::Mixed;
+use crate::connection::{Connection, number};
 
 const VALUE_BYTES: u64 = 4_000;
 /// A value repeats so many random bytes, so that snapshots leave the shared disk some room.

@@ -4,7 +4,7 @@
 use anyhow::{bail, ensure};
 use flotilla_resp::Value;
 
-use super::connection::{Connection, number};
+use crate::connection::{Connection, number};
 
 /// The number of accounts between which transactions move money.
 const ACCOUNTS: i64 = 8;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
-use super::connection::Connection;
 use super::{Cluster, address, port};
 use crate::cluster::{flotilla, json_of};
+use crate::connection::Connection;
 use crate::cpu;
 
 const ROUNDS: usize = 7;

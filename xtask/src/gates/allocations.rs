@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 
 use super::bounds::{Measure, number, settle};
-use super::{build, writes};
+use super::build;
 
 /// What the bench calls the keys.
 const KEYS: [&str; 2] = ["overwritten", "new"];
@@ -26,9 +26,8 @@ struct Asked {
     bytes: f64,
 }
 
-/// Runs the verb: `[--write]`.
-pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let write = writes(arguments)?;
+/// Runs the verb. With `write`, records the result as the new bound.
+pub(crate) fn run(write: bool) -> anyhow::Result<()> {
     // Optimization takes minutes, and does not change the counts.
     let program = build("allocations", "dev")?;
     let output = Command::new(&program).output().context("can't run the bench")?;

@@ -12,8 +12,8 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, bail, ensure};
 
 use super::bounds::{Measure, number, settle};
+use super::build;
 use super::callgrind::Profile;
-use super::{build, writes};
 use crate::target;
 
 /// Where the clients are, as the bench has it, and in words.
@@ -55,9 +55,8 @@ impl Counted {
     }
 }
 
-/// Runs the verb: `[--write]`.
-pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let write = writes(arguments)?;
+/// Runs the verb. With `write`, records the result as the new bound.
+pub(crate) fn run(write: bool) -> anyhow::Result<()> {
     check_installed()?;
     let program = build("instructions", "release")?;
     let directory = target().join("instructions");

@@ -11,18 +11,21 @@ mod collections;
 mod node;
 
 use std::fs;
-use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
+use flotilla_resp::encode_command;
 
+use super::Update;
 use super::bounds::{Measure, number, settle};
-use crate::{cargo, cluster, shown};
-use node::{Node, memory_of};
+use crate::cluster;
+use crate::connection::Connection;
+use node::{Node, PORT, memory_of};
 
 /// The number of keys for which there is a bound.
 const KEYS: u64 = 10_000_000;
@@ -37,47 +40,25 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The longest time until memory has settled, or a server is there, or snapshots are written: ten
 /// seconds on a quiet machine.
 const PATIENCE: Duration = Duration::from_mins(15);
-/// The answer to a SET.
-const OK: &[u8] = b"+OK\r\n";
 
-/// What to measure.
-#[derive(Debug, PartialEq, Eq)]
-struct Options {
+/// The options after the verb.
+#[derive(Debug, PartialEq, Eq, clap::Args)]
+pub(crate) struct Options {
+    /// The number of keys; only the default has a bound
+    #[arg(long, default_value_t = KEYS, conflicts_with = "write")]
+    #[arg(value_parser = clap::value_parser!(u64).range(BATCH..))]
     keys: u64,
+    /// Store the node's data below this directory
+    #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     data: PathBuf,
-    /// What is run instead of the binary that is built.
+    /// Use this binary of Flotilla instead of building one
+    #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    write: bool,
+    #[command(flatten)]
+    update: Update,
+    /// Measure elements of hashes, lists, sets and sorted sets instead of keys
+    #[arg(long)]
     collections: bool,
-}
-
-impl Options {
-    fn parse(arguments: &[String]) -> anyhow::Result<Self> {
-        let data = PathBuf::from(".");
-        let mut options =
-            Self { keys: KEYS, data, program: None, write: false, collections: false };
-        let mut words = arguments.iter();
-        while let Some(word) = words.next() {
-            if word == "--write" {
-                options.write = true;
-                continue;
-            }
-            if word == "--collections" {
-                options.collections = true;
-                continue;
-            }
-            let value = words.next().with_context(|| format!("{word} needs a value"))?;
-            match word.as_str() {
-                "--keys" => options.keys = value.parse().context("--keys needs a number")?,
-                "--data" => options.data = PathBuf::from(value),
-                "--program" => options.program = Some(PathBuf::from(value)),
-                _ => bail!("'{word}' is not understood: try `cargo xtask help`"),
-            }
-        }
-        ensure!(options.keys >= BATCH, "of fewer than {BATCH} keys nothing can be told");
-        ensure!(!options.write || options.keys == KEYS, "the bound is that of {KEYS} keys");
-        Ok(options)
-    }
 }
 
 /// Bytes of memory for each key.
@@ -90,13 +71,9 @@ struct Taken {
     at_rest: f64,
 }
 
-/// Runs the verb: `[--keys N | --collections] [--data DIRECTORY] [--program FILE] [--write]`.
-pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
-    let options = Options::parse(arguments)?;
-    match &options.program {
-        Some(program) => cluster::use_program(program),
-        None => build()?,
-    }
+/// Runs the verb.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    cluster::use_or_build(options.program.as_deref())?;
     let directory = options.data.join(format!("flotilla-memory-{}", std::process::id()));
     fs::create_dir_all(&directory)
         .with_context(|| format!("can't create {}", directory.display()))?;
@@ -122,13 +99,7 @@ pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
         return Ok(());
     }
     let value = taken.at_rest;
-    settle(&[Measure { name: "memory/at-rest".to_owned(), value }], options.write)
-}
-
-fn build() -> anyhow::Result<()> {
-    let mut build = cargo("build --release --package flotilla");
-    ensure!(build.status().context("can't run cargo")?.success(), "{} has failed", shown(&build));
-    Ok(())
+    settle(&[Measure { name: "memory/at-rest".to_owned(), value }], options.update.write)
 }
 
 fn measure_node(keys: u64, directory: &Path) -> anyhow::Result<Taken> {
@@ -137,8 +108,8 @@ fn measure_node(keys: u64, directory: &Path) -> anyhow::Result<Taken> {
     let empty = settled(memory)?;
     let per_key = |bytes: u64| bytes.saturating_sub(empty) as f64 / keys as f64;
     eprintln!("setting {keys} keys");
-    let mut client = Client::connect(node.address())?;
-    client.set_all(0..keys)?;
+    let mut client = Connection::open(PORT)?;
+    set_all(&mut client, 0..keys)?;
     wait_for_snapshots(&node)?;
     let filled = settled(memory)?;
     eprintln!("setting keys again until snapshots are due");
@@ -146,7 +117,7 @@ fn measure_node(keys: u64, directory: &Path) -> anyhow::Result<Taken> {
     let mut before = filled;
     while !node.writes_snapshot() {
         before = before.max(memory()?);
-        client.set_all(next..(next + STEP).min(keys))?;
+        set_all(&mut client, next..(next + STEP).min(keys))?;
         next = if next + STEP < keys { next + STEP } else { 0 };
     }
     wait_for_snapshots(&node)?;
@@ -195,7 +166,7 @@ impl Drop for Redis {
 impl Redis {
     /// Starts one that keeps nothing on disk, and waits until it serves; `None` if none is
     /// installed.
-    fn start() -> anyhow::Result<Option<(Self, Client)>> {
+    fn start() -> anyhow::Result<Option<(Self, Connection)>> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let mut command = Command::new("redis-server");
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--daemonize", "no"]);
@@ -204,12 +175,11 @@ impl Redis {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             started => Self(started.context("can't run redis-server")?),
         };
-        let address = format!("127.0.0.1:{port}");
         let until = Instant::now() + PATIENCE;
         loop {
-            match Client::connect(&address) {
+            match Connection::open(port) {
                 Ok(client) => return Ok(Some((redis, client))),
-                Err(error) if Instant::now() > until => return Err(error),
+                Err(error) if Instant::now() > until => return Err(error.into()),
                 Err(_) => thread::sleep(LOOK_EVERY),
             }
         }
@@ -222,56 +192,38 @@ fn measure_redis(keys: u64) -> anyhow::Result<Option<f64>> {
     let memory = || Ok(memory_of(redis.0.id()));
     let empty = settled(memory)?;
     eprintln!("setting {keys} keys of a redis-server");
-    client.set_all(0..keys)?;
+    set_all(&mut client, 0..keys)?;
     let filled = settled(memory)?;
     Ok(Some(filled.saturating_sub(empty) as f64 / keys as f64))
 }
 
-/// A connection that sets keys.
-struct Client(TcpStream);
-
-impl Client {
-    fn connect(address: &str) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(address).with_context(|| address.to_owned())?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_nodelay(true)?;
-        Ok(Self(stream))
-    }
-
-    /// Sets these keys, a batch after the other.
-    fn set_all(&mut self, keys: std::ops::Range<u64>) -> anyhow::Result<()> {
-        let (mut bytes, mut answers) = (Vec::new(), Vec::new());
-        for first in keys.clone().step_by(BATCH as usize) {
-            let batch = first..(first + BATCH).min(keys.end);
-            bytes.clear();
-            for key in batch.clone() {
-                let (ahead, between) = ("*3\r\n$3\r\nSET\r\n$16\r\n", "\r\n$32\r\n");
-                write!(bytes, "{ahead}key:{key:012}{between}value:{key:026}\r\n")?;
-            }
-            self.0.write_all(&bytes)?;
-            answers.resize((batch.end - batch.start) as usize * OK.len(), 0);
-            self.0.read_exact(&mut answers)?;
-            ensure!(answers.chunks(OK.len()).all(|answer| answer == OK), "a SET was refused");
+/// Sets these keys, in pipelined batches.
+fn set_all(client: &mut Connection, keys: std::ops::Range<u64>) -> anyhow::Result<()> {
+    for first in keys.clone().step_by(BATCH as usize) {
+        let (end, mut request) = ((first + BATCH).min(keys.end), Vec::new());
+        for key in first..end {
+            let (name, value) = (format!("key:{key:012}"), format!("value:{key:026}"));
+            encode_command(&[b"SET", name.as_bytes(), value.as_bytes()], &mut request);
         }
-        Ok(())
+        client.pipeline(&request, (end - first) as usize)?;
     }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::io::{Read as _, Write as _};
 
-    fn parsed(words: &[&str]) -> anyhow::Result<Options> {
-        Options::parse(&crate::arguments_of(words))
-    }
+    use super::*;
 
     #[test]
     fn the_bound_is_that_of_ten_million_keys() {
-        assert_eq!(parsed(&[]).expect("defaults").keys, 10_000_000);
-        assert_eq!(parsed(&["--keys", "5000"]).expect("a number").keys, 5_000);
-        assert!(parsed(&["--write"]).expect("all of them").write);
-        assert!(parsed(&["--collections"]).expect("no value").collections);
-        for wrong in [&["--keys"][..], &["--keys", "10"], &["--keys", "5000", "--write"], &["5"]] {
+        let parsed = crate::parsed::<Options>;
+        assert_eq!(parsed("").expect("defaults").keys, 10_000_000);
+        assert_eq!(parsed("--keys 5000").expect("a number").keys, 5_000);
+        assert!(parsed("--write").expect("all of them").update.write);
+        assert!(parsed("--collections").expect("no value").collections);
+        for wrong in ["--keys", "--keys 10", "--keys 5000 --write", "5"] {
             parsed(wrong).expect_err("not understood");
         }
     }
@@ -279,16 +231,16 @@ mod tests {
     #[test]
     fn keys_have_sixteen_bytes_and_values_thirty_two() {
         let there = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = there.local_addr().expect("it is bound").to_string();
+        let port = there.local_addr().expect("it is bound").port();
         let server = thread::spawn(move || {
             let (mut stream, _) = there.accept().expect("somebody comes");
             let mut bytes = vec![0; 2 * 75];
             stream.read_exact(&mut bytes).expect("two commands");
-            stream.write_all(&OK.repeat(2)).expect("it listens");
+            stream.write_all(b"+OK\r\n+OK\r\n").expect("it listens");
             String::from_utf8(bytes).expect("text")
         });
-        let mut client = Client::connect(&address).expect("it is there");
-        client.set_all(7..9).expect("both are set");
+        let mut client = Connection::open(port).expect("it is there");
+        set_all(&mut client, 7..9).expect("both are set");
         let got = server.join().expect("it ends");
         let value = "value:00000000000000000000000007";
         let first = format!("*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000007\r\n$32\r\n{value}\r\n");

@@ -1,6 +1,5 @@
 //! A process of the joined tree, in which one mutant is on: it runs seeds until one fails.
 
-use anyhow::Context as _;
 use flotilla_sim::{Config, Random, config_of, family, run};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
@@ -13,21 +12,29 @@ const MEMORY_MAX: u64 = 8 << 30;
 /// Seeds are below this, so that they are easy to name.
 const SEEDS: u64 = 1 << 40;
 
-/// `mutants-worker BASE FROM MICROS [FAMILY]`: runs the seeds that follow from `BASE`, beginning
-/// with number `FROM`, until one fails or so much CPU time has passed. Every other one is of the
-/// family, if there is one.
-pub(crate) fn worker(arguments: &[String]) -> anyhow::Result<()> {
-    let number = |at: usize| -> anyhow::Result<u64> {
-        Ok(arguments.get(at).context("a worker needs three numbers")?.parse()?)
-    };
-    let (base, from, budget) = (number(0)?, number(1)?, number(2)?);
+/// The arguments of `mutants-worker`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WorkerOptions {
+    /// The number from which the seeds are derived
+    base: u64,
+    /// The number of the first run
+    from: u64,
+    /// The CPU time limit in microseconds
+    budget: u64,
+    /// The family of every other run
+    family: Option<String>,
+}
+
+/// Runs seeds until one fails or the CPU time is used up.
+pub(crate) fn worker(options: &WorkerOptions) -> anyhow::Result<()> {
+    let WorkerOptions { base, from, budget, .. } = *options;
     setrlimit(Resource::As, limit(MEMORY_MAX))?;
     std::panic::set_hook(Box::new(|_| {}));
     // Consecutive seeds, as in `sim-many`: these have each family in its share.
     let first = Random::new(base).word() % SEEDS;
     for number in from.. {
         let seed = first + number;
-        let config = config(seed, number, arguments.get(3));
+        let config = config(seed, number, options.family.as_ref());
         println!("begin {number} {seed} {}", config.family);
         let began = cpu::of_thread();
         // Whole seconds: the signal comes when as many have passed.

@@ -6,13 +6,15 @@
 //! memory is read, with and without the collections.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::mem::take;
 use std::path::Path;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
+use flotilla_resp::encode_command;
 
-use super::node::{Node, memory_of};
-use super::{Client, Redis, number, settled, wait_for_snapshots};
+use super::node::{Node, PORT, memory_of};
+use super::{Redis, number, settled, wait_for_snapshots};
+use crate::connection::Connection;
 
 /// Elements of a small collection, and how many such there are.
 const SMALL: (u64, u64) = (10, 1_000_000);
@@ -71,20 +73,22 @@ pub(super) fn run(directory: &Path) -> anyhow::Result<()> {
 
 fn of_node(data: &Path, kind: &Kind, size: (u64, u64)) -> anyhow::Result<f64> {
     let node = Node::start(data)?;
-    let mut client = Client::connect(node.address())?;
+    let mut client = Connection::open(PORT)?;
     let mut at_rest = || {
         // Each shard drops its log when it has a snapshot. One that has begun already leaves some.
         wait_for_snapshots(&node)?;
         while !node.writes_snapshot() {
             for key in ["{a}pad", "{b}pad", "{c}pad"] {
-                send(&mut client, &[request(&[b"SET", key.as_bytes(), &PADDING])])?;
+                let mut request = Vec::new();
+                encode_command(&[b"SET", key.as_bytes(), &PADDING], &mut request);
+                client.pipeline(&request, 1)?;
             }
         }
         wait_for_snapshots(&node)?;
         settled(|| Ok(node.memory()))
     };
     let empty = at_rest()?;
-    let mut other = Client::connect(node.address())?;
+    let mut other = Connection::open(PORT)?;
     fill(&mut other, kind, size)?;
     Ok(per_element(at_rest()?, empty, size))
 }
@@ -101,41 +105,20 @@ fn per_element(filled: u64, empty: u64, (elements, collections): (u64, u64)) -> 
     filled.saturating_sub(empty) as f64 / (elements * collections) as f64
 }
 
-fn fill(client: &mut Client, kind: &Kind, (elements, count): (u64, u64)) -> anyhow::Result<()> {
-    let mut requests = Vec::new();
+fn fill(client: &mut Connection, kind: &Kind, (elements, count): (u64, u64)) -> anyhow::Result<()> {
+    let (mut request, mut commands) = (Vec::new(), 0);
     for collection in 0..count {
         for first in (0..elements).step_by(AT_ONCE as usize) {
             let mut words = vec![kind.command.to_owned(), format!("key:{collection:012}")];
             let added = first..(first + AT_ONCE).min(elements);
             words.extend(added.flat_map(|number| (kind.element)(number)));
             let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-            requests.push(request(&words));
-            if requests.len() == BATCH {
-                send(client, &requests)?;
-                requests.clear();
+            encode_command(&words, &mut request);
+            commands += 1;
+            if commands == BATCH {
+                client.pipeline(&take(&mut request), take(&mut commands))?;
             }
         }
     }
-    send(client, &requests)
-}
-
-fn request(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
-        bytes.extend_from_slice(b"\r\n");
-    }
-    bytes
-}
-
-/// Sends them all, and reads the answers, which have a line each.
-fn send(client: &mut Client, requests: &[Vec<u8>]) -> anyhow::Result<()> {
-    client.0.write_all(&requests.concat())?;
-    let answers = BufReader::new(&mut client.0).lines().take(requests.len());
-    for answer in answers {
-        let answer = answer?;
-        ensure!(!answer.starts_with('-'), "a command was refused: {answer}");
-    }
-    Ok(())
+    client.pipeline(&request, commands).map(drop)
 }

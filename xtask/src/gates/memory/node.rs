@@ -9,11 +9,12 @@ use crate::cluster::{Cluster, Shape};
 
 /// Every shard is on the one node, as many as `flotilla up` has.
 const SHARDS: u32 = 3;
-const PORT: u16 = 27_401;
+/// The client port of the node.
+pub(super) const PORT: u16 = 27_401;
 
 /// A cluster of one node. Dropped, it is ended.
 pub(super) struct Node {
-    cluster: Cluster,
+    _cluster: Cluster,
     process: u32,
     data: PathBuf,
 }
@@ -25,12 +26,7 @@ impl Node {
         let cluster = Cluster::start(&shape)?;
         let process = cluster.status()?["nodes"][0]["process"].as_u64();
         let process = u32::try_from(process.context("its process")?)?;
-        Ok(Self { cluster, process, data: directory.join("node-1") })
-    }
-
-    /// Where it takes commands.
-    pub(super) fn address(&self) -> &str {
-        self.cluster.first()
+        Ok(Self { _cluster: cluster, process, data: directory.join("node-1") })
     }
 
     /// Its resident memory, bytes.
