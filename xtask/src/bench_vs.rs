@@ -1,15 +1,14 @@
-//! `cargo xtask bench-vs`: ours beside others, on the same machine and in the same run.
+//! `cargo xtask bench-vs`: compares Flotilla with other servers on one machine, in one run.
 //!
-//! Whole servers are compared: a cluster of Flotilla of three nodes, one `redis-server` that syncs
-//! every write, and a cluster of three `etcd`.
+//! The systems are three nodes of Flotilla, one `redis-server` that syncs every write, and three
+//! nodes of `etcd`.
 //!
-//! Each measurement is `flotilla bench` with two targets: it measures them in turns, A B B A, asks
-//! the machine before and after each run whether it is quiet, and gives the ratio of the pairs with
-//! its interval. Before anything is measured, the system calls of every server show that it syncs
-//! what it acknowledges ([`syncs`]).
+//! Each measurement runs `flotilla bench` with two targets. That tool interleaves the runs (A B B
+//! A), probes the machine for noise around each run, and reports the ratio with its confidence
+//! interval. Before the first measurement, a trace of system calls verifies that every server syncs
+//! before it acknowledges ([`syncs`]).
 //!
-//! What comes out is a table in Markdown with a drawing; a run whose numbers are not to be quoted
-//! says so on that page, and fails.
+//! The output is a Markdown table and a plot. An unreliable run says so on the page, and fails.
 
 mod measure;
 mod options;
@@ -47,8 +46,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Measures everything, and writes the page after each group: a run takes hours, and what there is
-/// of one that is broken off is worth having. Gives what speaks against quoting it.
+/// Measures all groups, and returns the caveats. Rewrites the page after each group, since a run
+/// takes hours and may be interrupted.
 fn measure_and_write(options: &Options, data: &Path) -> anyhow::Result<Vec<String>> {
     let load_before = load()?;
     let machine = machine()?;
@@ -90,7 +89,7 @@ fn machine() -> anyhow::Result<String> {
     ))
 }
 
-/// How many tasks wanted to run in the last minute, on average.
+/// The load average of the last minute.
 fn load() -> anyhow::Result<String> {
     let load = fs::read_to_string("/proc/loadavg").context("/proc/loadavg")?;
     Ok(load.split(' ').next().unwrap_or_default().to_owned())

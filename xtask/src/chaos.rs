@@ -1,4 +1,4 @@
-//! `cargo xtask chaos`: the chaos test for longer than in CI.
+//! `cargo xtask chaos`: runs the chaos test for longer than CI does.
 
 use std::num::NonZeroU64;
 

@@ -1,4 +1,4 @@
-//! Clusters of real processes on this machine, for what measures them.
+//! Clusters of real processes on this machine, for measurements.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -12,32 +12,32 @@ use serde_json::Value;
 
 use crate::{cargo, succeed, target};
 
-/// How long a cluster may take to be ready.
+/// The time limit for a cluster to become ready.
 const START_TIMEOUT: Duration = Duration::from_mins(5);
-/// How often it is looked whether it is.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The polling interval during the start.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a cluster is to be.
+/// The configuration of a cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape<'a> {
     pub(crate) nodes: u16,
     pub(crate) shards: u32,
-    /// Of its first node.
+    /// The port of the first node.
     pub(crate) port: u16,
-    /// Its data, which may be there already.
+    /// The data directory, which may already exist.
     pub(crate) data: &'a Path,
     /// Further options of `flotilla up`.
     pub(crate) more: &'a [&'a str],
 }
 
-/// A cluster of `flotilla up`. Dropped, it is ended.
+/// A cluster of `flotilla up`. Dropping the value kills it.
 pub(crate) struct Cluster {
     up: Child,
     first: String,
 }
 
 impl Cluster {
-    /// Starts it and waits until it is ready.
+    /// Starts a cluster, and waits until it is ready.
     pub(crate) fn start(shape: &Shape<'_>) -> anyhow::Result<Self> {
         let mut cluster = Self::launch(shape)?;
         let until = Instant::now() + START_TIMEOUT;
@@ -46,20 +46,19 @@ impl Cluster {
             if Instant::now() > until {
                 bail!("the cluster at {} is not ready in {START_TIMEOUT:?}", cluster.first);
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         cluster.wait_for_banner()?;
         Ok(cluster)
     }
 
-    /// Waits until `up` has seen for itself that all is ready: until then it ends with its first
-    /// node that does.
+    /// Waits until `up` prints its banner. Before that, `up` exits as soon as any node does.
     fn wait_for_banner(&mut self) -> anyhow::Result<()> {
         let stdout = self.up.stdout.as_mut().context("it was started with a pipe")?;
         stdout.read_exact(&mut [0]).context("flotilla up says nothing: see above why")
     }
 
-    /// Starts it and waits for nothing.
+    /// Starts a cluster without waiting.
     pub(crate) fn launch(shape: &Shape<'_>) -> anyhow::Result<Self> {
         let Shape { nodes, shards, port, data, more } = shape;
         let mut up = flotilla();
@@ -69,7 +68,7 @@ impl Cluster {
         Ok(Self { up, first: format!("127.0.0.1:{port}") })
     }
 
-    /// Fails if it has ended.
+    /// Fails if `up` has exited.
     pub(crate) fn check_alive(&mut self) -> anyhow::Result<()> {
         match self.up.try_wait()? {
             Some(status) => bail!("flotilla up has ended ({status}): see above why"),
@@ -77,12 +76,12 @@ impl Cluster {
         }
     }
 
-    /// The process of `flotilla up`, whose children the nodes are.
+    /// The process id of `flotilla up`, the parent of the nodes.
     pub(crate) fn process(&self) -> u32 {
         self.up.id()
     }
 
-    /// What `flotilla status` says.
+    /// The output of `flotilla status --json`.
     pub(crate) fn status(&self) -> anyhow::Result<Value> {
         let mut status = flotilla();
         status.args(["status", "--json", "--at", &self.first]).stderr(Stdio::null());
@@ -92,7 +91,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // Its nodes end with it.
+        // The nodes exit with their parent.
         let _ = self.up.kill();
         let _ = self.up.wait();
         thread::sleep(Duration::from_secs(1));
@@ -130,7 +129,7 @@ pub(crate) fn flotilla() -> Command {
     Command::new(program())
 }
 
-/// What a command prints.
+/// Runs a command, and parses its output as JSON.
 pub(crate) fn json_of(mut command: Command) -> anyhow::Result<Value> {
     command.stderr(Stdio::inherit());
     parsed(command)

@@ -1,10 +1,9 @@
-//! `cargo xtask core-mutants`: every small change that `cargo mutants` can think of, made to the
-//! consensus core, and whether a test of the core notices.
+//! `cargo xtask core-mutants`: applies every mutation that `cargo mutants` lists to the consensus
+//! core, and checks that a test of the core fails.
 //!
-//! A build for each of more than a thousand changes takes hours. So all of them are put into one
-//! copy of the tree, each as an arm of its function that a run is told to take, and built once; a
-//! change that does not compile is found by where the compiler complains, and left out. Then every
-//! test binary runs once for each change, until one of them fails.
+//! A build per mutation would take hours. All mutations therefore go into one copy of the tree, as
+//! arms that a switch selects at run time. A mutation that does not compile is identified by the
+//! error's location, and omitted. Then the test binaries run once per mutation, until one fails.
 
 #![expect(clippy::print_stdout, reason = "the table is what was asked for")]
 
@@ -23,19 +22,19 @@ use crate::{cargo, root, target};
 
 const PACKAGE: &str = "flotilla-raft";
 
-/// Checks of invariants are left out: weaker ones let nothing else differ.
+/// Invariant checks are not mutated, since a weaker check changes no behaviour.
 const CHECKS: &str = r"(Log|Writes|Reads|Lease|Transfer|Change|Progress)::check\b|check_invariants";
 
-/// One change.
+/// One mutation.
 #[derive(Clone, Debug)]
 struct Mutant {
-    /// What `cargo mutants` calls it.
+    /// The name that `cargo mutants` gives it.
     name: String,
-    /// What is replaced, and by what.
+    /// The replaced text and its replacement.
     edit: Edit,
 }
 
-/// Hunts the changes of these files, or of all without any, and prints a table of what came of it.
+/// Tests the mutations of these files, or of all files, and prints a table of the results.
 pub(crate) fn hunt(files: &[String]) -> anyhow::Result<()> {
     let mutants = list(files)?;
     let edits: Vec<Edit> = mutants.iter().map(|mutant| mutant.edit.clone()).collect();
@@ -56,7 +55,7 @@ fn tests(built: &Build) -> Vec<PathBuf> {
     tests.filter_map(|test| test["executable"].as_str()).map(PathBuf::from).collect()
 }
 
-/// All changes, as `cargo mutants` lists them.
+/// All mutations that `cargo mutants` lists.
 fn list(files: &[String]) -> anyhow::Result<Vec<Mutant>> {
     let mut command = cargo("mutants --list --json --package");
     command.args([PACKAGE, "--exclude-re", CHECKS]);
@@ -87,7 +86,7 @@ fn text(value: &Value, key: &str) -> anyhow::Result<String> {
     Ok(value[key].as_str().with_context(|| format!("a change without {key}"))?.to_owned())
 }
 
-/// Lines and columns from 1, in characters, as bytes.
+/// Converts a span of 1-based lines and character columns into byte offsets.
 fn span(source: &str, value: &Value) -> anyhow::Result<Range<usize>> {
     let at = |end: &str| -> anyhow::Result<usize> {
         let number = |key: &str| {
@@ -102,7 +101,7 @@ fn span(source: &str, value: &Value) -> anyhow::Result<Range<usize>> {
     Ok(at("start")?..at("end")?)
 }
 
-/// A table by file, and everything that no test noticed.
+/// Prints a table by file, and the mutations that survived.
 fn report(
     mutants: &[Mutant],
     joined: &Joined,

@@ -1,5 +1,5 @@
-//! `cargo xtask coverage`: which lines of the consensus core its own tests run. It needs LLVM's
-//! tools, so it is no part of CI.
+//! `cargo xtask coverage`: the line coverage of the consensus core by its own tests. Needs LLVM's
+//! tools, so CI does not run it.
 
 use anyhow::{Context as _, bail};
 
@@ -7,7 +7,7 @@ use crate::cargo;
 
 const PACKAGE: &str = "flotilla-raft";
 
-/// The lines of the core that its own tests run, by `cargo llvm-cov`.
+/// Runs `cargo llvm-cov` on the core.
 pub(crate) fn run() -> anyhow::Result<()> {
     let mut command = cargo("llvm-cov --summary-only --package");
     command.arg(PACKAGE);

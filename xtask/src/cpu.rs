@@ -1,20 +1,20 @@
-//! How much of their cores threads and processes have taken. Other programs don't count, as they do
-//! in the time of day.
+//! The CPU time of threads and processes. Unlike wall time, it does not depend on other programs.
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// What this thread has taken so far, microseconds.
+/// The CPU time of this thread, in microseconds.
 pub(crate) fn of_thread() -> u64 {
     let taken = clock_gettime(ClockId::ThreadCPUTime);
     taken.tv_sec as u64 * 1_000_000 + taken.tv_nsec as u64 / 1_000
 }
 
-/// What a process has taken so far, microseconds; 0 if that can't be told. One that has ended can
-/// be asked about until it is waited for.
+/// The CPU time of a process in microseconds, or 0 if unknown. Works for an exited process until it
+/// is reaped.
 pub(crate) fn of_process(process: u32) -> u64 {
     const TICKS_PER_SECOND: u64 = 100;
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    // After the name, which may hold anything, come the state and, 11 and 12 further, the times.
+    // The name may contain anything. After it come the state and, 11 and 12 fields later, the
+    // times.
     let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
     let ticks = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok());
     ticks.sum::<u64>() * 1_000_000 / TICKS_PER_SECOND

@@ -1,5 +1,5 @@
-//! `cargo xtask elastic`: how long it takes to replace, restart, add, remove and move nodes under
-//! load, and what the clients of the other nodes see of it.
+//! `cargo xtask elastic`: measures the time to replace, restart, add, remove and move nodes under
+//! load, and the latencies of the other nodes' clients meanwhile.
 
 mod counter;
 mod load;
@@ -20,10 +20,10 @@ use crate::cluster::{flotilla, use_or_build};
 use crate::target;
 use load::Load;
 
-/// The port of the first place.
+/// The base port. A node's *place* is the offset of its port from this one.
 const FIRST_PORT: u16 = 7_400;
-/// No event may take longer.
-const PATIENCE: Duration = Duration::from_mins(5);
+/// The time limit of an event.
+const TIMEOUT: Duration = Duration::from_mins(5);
 const MB: u64 = 1_000_000;
 
 const EVENTS: [&str; 9] =
@@ -74,7 +74,7 @@ fn wiped(shards: u16) -> anyhow::Result<()> {
     let status = cluster.wait("node 3 votes everywhere", |status| {
         node(status)["disk"] == 1 && node(status)["ready"] == true
     })?;
-    // One of them is of shard 0.
+    // One snapshot belongs to shard 0.
     let snapshots = node(&status)["snapshots_received"].as_u64().unwrap_or(0).saturating_sub(1);
     let took = began.elapsed();
     eprintln!("wiped node votes after {took:.1?}, {snapshots} snapshots: {}", load.take_figures());
@@ -91,7 +91,7 @@ fn restart() -> anyhow::Result<()> {
         cluster.terminate(place)?;
         cluster.serve(place, place)?;
         cluster.wait("the node leads again", |status| {
-            is_well(status, 3) && status["nodes"][usize::from(place) - 1]["leads"][3].is_u64()
+            is_healthy(status, 3) && status["nodes"][usize::from(place) - 1]["leads"][3].is_u64()
         })?;
         eprintln!("restart of node {place}: {}", load.take_figures());
         load.finish()?;
@@ -136,13 +136,13 @@ fn move_all() -> anyhow::Result<()> {
     cluster.seeds = [4, 5, 6];
     let began = Instant::now();
     (1..=3).try_for_each(|disk| cluster.serve(disk + 3, disk))?;
-    cluster.wait("the cluster serves", |status| is_well(status, 3))?;
+    cluster.wait("the cluster serves", |status| is_healthy(status, 3))?;
     eprintln!("all nodes at new addresses serve after {:.1?}", began.elapsed());
     Ok(())
 }
 
-/// Whether so many nodes are ready, every shard has a leader, and nothing moves.
-fn is_well(status: &Value, nodes: usize) -> bool {
+/// Whether `nodes` nodes are ready, every shard has a leader, and no replica is moving.
+fn is_healthy(status: &Value, nodes: usize) -> bool {
     let all = status["nodes"].as_array().filter(|all| all.len() == nodes);
     all.is_some_and(|all| all.iter().all(|node| node["ready"] == true))
         && status["moves"][0].is_null()
@@ -156,7 +156,7 @@ fn address(place: u16) -> String {
     format!("127.0.0.1:{}", port(place))
 }
 
-/// Processes of `flotilla serve` by their places. Their logs stay in the target's directory.
+/// Processes of `flotilla serve`, by place. Their logs stay in the target directory.
 struct Cluster {
     nodes: BTreeMap<u16, Child>,
     seeds: [u16; 3],
@@ -165,7 +165,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three nodes with so many bytes of values.
+    /// Three nodes with `bytes` bytes of values.
     fn filled(shards: u16, bytes: u64) -> anyhow::Result<Self> {
         let cluster = Self::founded(shards, [1, 2, 3])?;
         load::fill(port(1), bytes)?;
@@ -177,7 +177,7 @@ impl Cluster {
         let data = tempfile::tempdir_in(target())?;
         let mut cluster = Self { nodes: BTreeMap::new(), seeds, shards, data };
         seeds.into_iter().try_for_each(|place| cluster.serve(place, place))?;
-        cluster.wait("the cluster is founded", |status| is_well(status, 3))?;
+        cluster.wait("the cluster is founded", |status| is_healthy(status, 3))?;
         Ok(cluster)
     }
 
@@ -196,7 +196,7 @@ impl Cluster {
         let began = Instant::now();
         self.serve(4, 4)?;
         let status = self.wait("node 4 has its share", |status| {
-            is_well(status, 4) && status["nodes"][3]["leads"][15].is_u64()
+            is_healthy(status, 4) && status["nodes"][3]["leads"][15].is_u64()
         })?;
         let copies = &status["nodes"][3]["snapshots_received"];
         Ok(format!("balanced after {:.1?}, {copies} snapshots", began.elapsed()))
@@ -224,9 +224,9 @@ impl Cluster {
         }
     }
 
-    /// Waits until `flotilla status` says something, and returns that.
+    /// Waits until the output of `flotilla status` satisfies `is_so`, and returns that output.
     fn wait(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let output =
                 flotilla().args(["status", "--json", "--at", &address(self.seeds[0])]).output()?;
@@ -234,7 +234,7 @@ impl Cluster {
             if is_so(&status) {
                 return Ok(status);
             }
-            ensure!(Instant::now() < until, "waited {PATIENCE:?} in vain: {what}");
+            ensure!(Instant::now() < until, "waited {TIMEOUT:?} in vain: {what}");
             thread::sleep(Duration::from_millis(300));
         }
     }

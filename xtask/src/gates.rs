@@ -1,10 +1,11 @@
-//! Gates against rot: what one SET costs, counted and not timed, so that it can fail a build.
+//! Regression gates: the costs of one SET, counted rather than timed, so that they can fail a
+//! build.
 //!
 //! `cargo xtask instructions` counts the instructions of a leader and two followers under
-//! callgrind, `cargo xtask allocations` how often they ask for memory. Both run a bench of the
-//! node, in which three whole nodes share a thread, with clients in turns of 32. `cargo xtask
-//! memory` fills a real node with ten million keys, which takes minutes: it is for maintainers.
-//! What all of these may cost lies in a file beside the bench ([`bounds`]).
+//! callgrind, and `cargo xtask allocations` counts their allocations. Both run a benchmark in which
+//! three whole nodes share a thread and serve 32 requests per turn. `cargo xtask memory` fills a
+//! real node with ten million keys, which takes minutes. The limits are in a file beside the
+//! benchmark ([`bounds`]).
 #![expect(clippy::print_stdout, reason = "the tables are what was asked for")]
 
 mod allocations;
@@ -32,7 +33,7 @@ pub(crate) struct Update {
     pub(crate) write: bool,
 }
 
-/// Builds a bench of the node with a profile of cargo; gives its program.
+/// Builds a benchmark of the node with a cargo profile, and returns its executable.
 fn build(bench: &str, profile: &str) -> anyhow::Result<PathBuf> {
     let words = "bench --workspace --no-run --message-format json-render-diagnostics";
     let mut build = cargo(&format!("{words} --bench {bench} --profile {profile}"));
@@ -45,7 +46,7 @@ fn build(bench: &str, profile: &str) -> anyhow::Result<PathBuf> {
     program(&messages, bench).with_context(|| format!("cargo does not say where {bench} is"))
 }
 
-/// The program of a bench among what cargo says of its work, a JSON value a line.
+/// Finds a benchmark's executable in cargo's JSON messages.
 fn program(messages: &str, bench: &str) -> Option<PathBuf> {
     let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let of_bench = |message: &Value| {

@@ -1,5 +1,5 @@
-//! Many changes of the tree in one build: every function with changes gets an arm for each, and a
-//! process takes those whose number is in its environment.
+//! Builds many mutations at once (mutant schemata). Each mutated function gets one arm per
+//! mutation, and an environment variable selects the arm at run time.
 
 mod functions;
 
@@ -16,16 +16,16 @@ use serde_json::Value;
 use crate::{cargo, root, shown};
 pub(crate) use functions::{Function, functions};
 
-/// The variable in a process's environment that says which change is on: one more than its number.
+/// The environment variable that selects a mutation: its number plus one.
 pub(crate) const VARIABLE: &str = "MUTANT";
 
-/// What every crate with changes gets at its end. The name is longer than a crate would choose.
+/// The code appended to every mutated crate. The module's name is unlikely to collide.
 const SWITCH: &str = r#"
 extern crate std;
-/// Which change is on; one more than its number, 0 for none.
+/// The active mutation's number plus one, or 0 for none.
 pub mod mutant_switch {
     static ON: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
-    /// Which change is on.
+    /// The active mutation.
     #[inline]
     pub fn on() -> usize {
         *ON.get_or_init(|| {
@@ -35,20 +35,20 @@ pub mod mutant_switch {
 }
 "#;
 
-/// One piece of a change: text that is replaced.
+/// One text replacement of a mutation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Edit {
-    /// The change's number; it may have several edits, in one function or many.
+    /// The mutation's number. A mutation may have several edits, in one or more functions.
     pub(crate) id: usize,
-    /// The file, from the root.
+    /// The file's path from the workspace root.
     pub(crate) file: String,
-    /// What is replaced, bytes.
+    /// The byte range to replace.
     pub(crate) span: Range<usize>,
-    /// By what.
+    /// The new text.
     pub(crate) replacement: String,
 }
 
-/// Every file with its functions that have changes.
+/// All mutated files, with their mutated functions.
 pub(crate) struct Joined {
     files: Vec<File>,
     left_out: BTreeMap<usize, String>,
@@ -60,7 +60,7 @@ struct File {
     functions: Vec<Choice>,
 }
 
-/// A function's body and what it may be instead.
+/// A function's body and its mutated alternatives.
 struct Choice {
     body: Range<usize>,
     arms: Vec<(usize, String)>,
@@ -98,26 +98,26 @@ impl Joined {
             let functions = by_function.into_iter().map(choice).collect();
             files.push(File { name: name.to_owned(), source, functions });
         }
-        // A change with an edit that has no place is none at all.
+        // Drop a whole mutation if one of its edits has no place.
         for choice in files.iter_mut().flat_map(|file: &mut File| &mut file.functions) {
             choice.arms.retain(|(id, _)| !left_out.contains_key(id));
         }
         Ok(Self { files, left_out })
     }
 
-    /// The numbers of the changes that are joined.
+    /// The numbers of the included mutations.
     pub(crate) fn ids(&self) -> BTreeSet<usize> {
         let functions = self.files.iter().flat_map(|file| &file.functions);
         functions.flat_map(|function| function.arms.iter().map(|(id, _)| *id)).collect()
     }
 
-    /// Changes of functions that can't have arms, and why not.
+    /// The mutations of functions that can't have arms, with the reasons.
     pub(crate) fn left_out(&self) -> &BTreeMap<usize, String> {
         &self.left_out
     }
 
-    /// The files as they are with all changes but those in `without`, and the change of each line
-    /// that belongs to one.
+    /// Returns the files with all mutations except those in `without`, and the mutation that each
+    /// line belongs to.
     fn texts(&self, without: &BTreeSet<usize>) -> anyhow::Result<(Texts, Lines)> {
         let (mut texts, mut lines) = (Texts::new(), Lines::new());
         for file in &self.files {
@@ -141,7 +141,7 @@ impl Joined {
         Ok((texts, lines))
     }
 
-    /// The root files of the crates that have changes.
+    /// The root files of the mutated crates.
     fn roots(&self) -> BTreeSet<String> {
         let of = |file: &File| {
             file.name.split_once("/src/").map(|(name, _)| format!("{name}/src/lib.rs"))
@@ -150,12 +150,12 @@ impl Joined {
     }
 }
 
-/// Contents by name.
+/// File contents by name.
 type Texts = BTreeMap<String, Vec<u8>>;
-/// The change of each line, by file and number.
+/// The mutation of each line, by file and line number.
 type Lines = BTreeMap<(String, usize), usize>;
 
-/// In which of these functions a piece of text is; an error says why it can't have arms.
+/// Finds the function that contains a span. An error explains why the function can't have arms.
 pub(crate) fn place(
     source: &str,
     functions: &[Function],
@@ -175,7 +175,7 @@ pub(crate) fn place(
     Ok(at)
 }
 
-/// A body with some pieces replaced, which do not overlap.
+/// Applies edits, which must not overlap, to a function's body.
 fn replaced(source: &str, body: Range<usize>, mut edits: Vec<&Edit>) -> String {
     edits.sort_by_key(|edit| edit.span.start);
     let (mut out, mut copied) = (String::new(), body.start);
@@ -188,16 +188,16 @@ fn replaced(source: &str, body: Range<usize>, mut edits: Vec<&Edit>) -> String {
     out
 }
 
-/// A build with all changes that compile.
+/// A build with all mutations that compile.
 pub(crate) struct Build {
-    /// What cargo said, a message each.
+    /// Cargo's JSON messages.
     pub(crate) messages: Vec<Value>,
-    /// The changes that do not compile, with the compiler's words.
+    /// The mutations that do not compile, with the compiler's errors.
     pub(crate) unviable: BTreeMap<usize, String>,
 }
 
-/// Copies the tree to `folder`, with all changes, and builds it there by `words` of cargo. A change
-/// that does not compile is found by where the compiler complains, and left out.
+/// Copies the tree with all mutations to `folder`, and builds it with the cargo arguments `words`.
+/// A mutation that does not compile is identified by the error's location, and omitted.
 pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Result<Build> {
     let clean = tracked()?;
     let mut unviable = BTreeMap::new();
@@ -213,8 +213,8 @@ pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Resu
         let mut command = cargo(words);
         command.args(["--message-format", "json"]).current_dir(folder.join("tree"));
         command.env("CARGO_TARGET_DIR", folder.join("built")).env("RUSTFLAGS", "--cap-lints allow");
-        // A fresh start of every test costs more than what line numbers in a failure are worth; and
-        // a function with fifty arms is compiled for long enough.
+        // Debug information slows the start of every test, and the build of functions with fifty
+        // arms.
         command.env("CARGO_PROFILE_DEV_DEBUG", "false");
         command
             .envs([("CARGO_PROFILE_RELEASE_DEBUG", "false"), ("CARGO_PROFILE_RELEASE_LTO", "off")]);
@@ -244,7 +244,7 @@ pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Resu
     }
 }
 
-/// File and line of everything that the compiler complains of, with its words.
+/// The file, line and message of each compiler error.
 fn errors(messages: &[Value]) -> Vec<((String, usize), String)> {
     let mut errors = Vec::new();
     for message in messages.iter().filter(|message| message["message"]["level"] == "error") {
@@ -258,7 +258,7 @@ fn errors(messages: &[Value]) -> Vec<((String, usize), String)> {
     errors
 }
 
-/// The files of the work tree that git has or would take.
+/// The files of the work tree that git tracks or does not ignore.
 fn tracked() -> anyhow::Result<Texts> {
     let words = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
     let listed = Command::new("git").args(words).current_dir(root()).output()?;
@@ -272,8 +272,7 @@ fn tracked() -> anyhow::Result<Texts> {
     Ok(texts)
 }
 
-/// Makes `tree` hold these files and no others. What is as it should be is not touched, so that it
-/// is not built again.
+/// Makes `tree` hold exactly these files. Unchanged files keep their times, to avoid a rebuild.
 fn write(tree: &Path, files: &Texts) -> anyhow::Result<()> {
     fs::create_dir_all(tree)?;
     for path in files_below(tree)? {

@@ -1,8 +1,8 @@
-//! `cargo xtask mutants`: known bugs put back, and whether the simulator catches each.
+//! `cargo xtask mutants`: reintroduces known bugs, and checks that the simulator catches each.
 //!
-//! The entries of `mutants/*.txt` are joined into one copy of the tree behind a switch
-//! ([`crate::joined`]), whose simulator is built once. Then each is hunted with seeds of its own
-//! until a run fails that goes well without it, or its time is over.
+//! The entries of `mutants/*.txt` go into one copy of the tree behind a switch ([`crate::joined`]),
+//! so the simulator is built once. Each mutant then runs with its own seeds, until a seed fails
+//! only with the mutant or the time limit is reached.
 #![expect(clippy::print_stdout, reason = "the table is what was asked for")]
 
 mod entry;
@@ -24,9 +24,9 @@ use entry::{Entry, Mutant};
 use hunt::{Outcome, Prey, hunt};
 pub(crate) use worker::{WorkerOptions, worker};
 
-/// Where the entries are.
+/// The directory of the entries.
 const FOLDER: &str = "mutants";
-/// How a sample walks through all mutants: neighbours in a file are of a kind.
+/// The step with which a sample walks through the mutants, since neighbours in a file are similar.
 const STRIDE: usize = 61;
 
 /// The options after the verb.
@@ -57,7 +57,7 @@ fn unix_seconds() -> u64 {
 }
 
 impl Options {
-    /// The mutants that were asked for, of these, by number.
+    /// The indexes of the requested mutants.
     fn choose(&self, mutants: &[&Mutant]) -> anyhow::Result<Vec<usize>> {
         for id in &self.ids {
             if !mutants.iter().any(|mutant| mutant.id == *id) {
@@ -78,8 +78,8 @@ fn gcd(a: usize, b: usize) -> usize {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-/// Hunts, and prints the table. An error if one survives, does not compile, or a seed fails
-/// without any.
+/// Hunts the mutants, and prints the table. Fails if a mutant survives or does not compile, or if a
+/// seed fails without any mutant.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let entries = entry::read(&root().join(FOLDER))?;
     let mutants: Vec<&Mutant> = entries.iter().filter_map(Entry::mutant).collect();
@@ -109,7 +109,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     none_failed(&wrong)
 }
 
-/// The program with all mutants, and those that are not in it, with the reason.
+/// Builds the program with all mutants. Also returns the omitted mutants, with the reasons.
 fn join(mutants: &[&Mutant]) -> anyhow::Result<(PathBuf, BTreeMap<usize, String>)> {
     let mut edits = Vec::new();
     let mut unviable = BTreeMap::new();
@@ -145,7 +145,7 @@ impl Options {
     }
 }
 
-/// A line for each as it ends.
+/// Prints the outcome of one mutant.
 fn tell(mutant: &Mutant, number: usize, outcome: &Outcome) {
     let Outcome { runs, caught, alarms, .. } = outcome;
     let seconds = outcome.cpu as f64 / 1e6;

@@ -1,5 +1,5 @@
-//! `cargo xtask sectors`: every sector of the disks of small clusters is spoiled, one at a time and
-//! in three ways, and must heal without an operator.
+//! `cargo xtask sectors`: corrupts each disk sector of small clusters in three ways, one at a time.
+//! The cluster must heal without an operator.
 #![expect(clippy::print_stdout, reason = "what was seen is what was asked for")]
 
 use std::io::{BufRead as _, BufReader};
@@ -14,7 +14,7 @@ use flotilla_sim::{Change, Healing, Sector, sectors, try_sector};
 use crate::cores;
 use crate::sim_many::{RELEASE, build};
 
-/// No more failures than this are shown.
+/// The maximum number of printed failures.
 const SHOWN_MAX: usize = 20;
 
 /// The options after the verb.
@@ -40,11 +40,11 @@ pub(crate) struct WorkerOptions {
     jobs: u64,
 }
 
-/// What all trials together have seen: trials, and of these how many changed anything, cost
-/// payloads, states, promises, or an unfinished end.
+/// The number of trials, then the numbers of those that changed anything, lost payloads, lost a
+/// snapshot, lost a replica, or cut an unfinished tail.
 type Sums = [u64; 6];
 
-/// Tries the positions; an error says how many did not heal.
+/// Runs the trials, and fails if any did not heal.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let (positions, first, jobs) = (options.positions, options.first, options.jobs.get() as u64);
     let (program, began) = (build(RELEASE)?, Instant::now());
@@ -102,7 +102,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs one worker's share, and says what failed and what was seen.
+/// Runs one worker's share of the trials, and prints the failures and the sums.
 pub(crate) fn worker(options: &WorkerOptions) -> anyhow::Result<()> {
     let WorkerOptions { first, positions, job, jobs } = *options;
     std::panic::set_hook(Box::new(|_| {}));

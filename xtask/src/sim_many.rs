@@ -1,9 +1,9 @@
 //! `cargo xtask sim-many`: the simulator with many seeds, on all cores.
 //!
-//! This program is built once with the release profile and started once per core as a *worker*,
-//! which runs every n-th seed and says a line about each. So a run that aborts or overflows its
-//! stack takes no more with it than its worker, and the seed is known. What failed is made smaller,
-//! and its script and its trace are written to `target/sim`.
+//! This program is built with the release profile and started once per core as a *worker*, which
+//! runs every n-th seed and prints a line for each. A run that aborts or overflows its stack
+//! therefore ends only its worker, and its seed is known. A failed run is shrunk, and its script is
+//! written to `target/sim`.
 #![expect(clippy::print_stdout, reason = "what a run has seen is what was asked for")]
 
 use std::collections::BTreeMap;
@@ -26,13 +26,13 @@ use crate::{cargo, cores, cpu, none_failed, shown, target};
 
 /// The profile that runs the most seeds in a second.
 pub(crate) const RELEASE: &str = "release";
-/// The usual one, with all checks.
+/// The default profile, with all checks.
 const DEBUG: &str = "dev";
-/// No more failures than this are made smaller.
+/// The maximum number of failures to shrink.
 const SHRUNK_MAX: usize = 3;
-/// Making one smaller takes so many runs at most.
+/// The maximum number of runs to shrink one failure.
 const SHRINK_RUNS: usize = 300;
-/// The first seed where none is asked for comes from the clock, below this.
+/// The upper bound of a first seed that comes from the clock.
 const SEEDS: u64 = 1 << 40;
 
 /// The options of `sim-many` and `sim-same`.
@@ -101,7 +101,9 @@ struct Kind {
 }
 
 fn family(name: &str) -> Result<String, &'static str> {
-    is_family(name).then(|| name.to_owned()).ok_or("no such family: see crates/sim/src/families/mod.rs")
+    is_family(name)
+        .then(|| name.to_owned())
+        .ok_or("no such family: see crates/sim/src/families/mod.rs")
 }
 
 impl Kind {
@@ -135,19 +137,19 @@ fn range(text: &str) -> anyhow::Result<Range<u64>> {
     ends.context("expected A..B with A below B")
 }
 
-/// What all workers together have said.
+/// The combined results of all workers.
 #[derive(Default)]
 pub(crate) struct Sum {
     pub(crate) counters: Counters,
     pub(crate) seeds: u64,
     pub(crate) failures: BTreeMap<u64, String>,
-    /// What all runs have taken of all cores, microseconds.
+    /// The CPU time of all runs, in microseconds.
     cpu_micros: u64,
-    /// What each seed's run came to, as the worker said it.
+    /// The digest of each seed's run.
     digests: BTreeMap<u64, String>,
 }
 
-/// Runs the seeds; an error names what failed, or what was not seen often enough.
+/// Runs the seeds. Fails if a run fails, or if a fault or mark occurred too rarely.
 pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     let first = options.first()?;
     let program = build(RELEASE)?;
@@ -158,7 +160,7 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     for (number, (seed, reason)) in sum.failures.iter().enumerate() {
         println!("\nseed {seed} has failed: {reason}");
         if number < SHRUNK_MAX && *seed < SEEDS * 2 {
-            make_smaller(options, *seed)?;
+            write_shrunk(options, *seed)?;
         }
         wrong.push(format!("seed {seed}"));
     }
@@ -179,8 +181,8 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     none_failed(&wrong)
 }
 
-/// Runs every seed by the release build and, in other processes, by the debug build; an error names
-/// those that did not come to the same both times.
+/// Runs every seed with the release build and with the debug build, in separate processes. Fails if
+/// the two runs of a seed differ.
 pub(crate) fn run_same(options: &Options) -> anyhow::Result<()> {
     let first = options.first()?;
     let (release, debug) = (build(RELEASE)?, build(DEBUG)?);
@@ -191,8 +193,8 @@ pub(crate) fn run_same(options: &Options) -> anyhow::Result<()> {
     none_failed(&wrong)
 }
 
-/// What the debug build came to otherwise than the release build, a line each. Says of how many
-/// seeds both came to the same.
+/// Returns a line for each seed whose runs differ between the builds, and prints the number of
+/// equal runs.
 fn differences(release: &Sum, debug: &Sum) -> Vec<String> {
     let is_same = |seed: &u64| release.digests.get(seed) == debug.digests.get(seed);
     let (same, others): (Vec<u64>, Vec<u64>) = debug.digests.keys().partition(|seed| is_same(seed));
@@ -205,7 +207,7 @@ fn differences(release: &Sum, debug: &Sum) -> Vec<String> {
 }
 
 impl Sum {
-    /// What so many microseconds of simulated time are per second of one core.
+    /// The simulated seconds per second of CPU time, given `micros` of simulated time.
     pub(crate) fn per_core_second(&self, micros: u64) -> u64 {
         micros / self.cpu_micros.max(1)
     }
@@ -227,7 +229,7 @@ pub(crate) fn run_workers(program: &Path, options: &Options, first: u64) -> Sum 
     sum.into_inner().expect("all threads have ended")
 }
 
-/// One worker after the other, until the seeds or the time are over.
+/// Runs a worker, and restarts it after a crash, until the seeds or the time run out.
 fn work(program: &Path, options: &Options, first: u64, sum: &Mutex<Sum>) -> anyhow::Result<()> {
     let until = options.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
     let mut next = first;
@@ -260,7 +262,7 @@ fn work(program: &Path, options: &Options, first: u64, sum: &Mutex<Sum>) -> anyh
     }
 }
 
-/// A line of a worker.
+/// Adds one output line of a worker to the sum.
 fn heard(line: &str, running: &mut Option<u64>, sum: &mut Sum) {
     let mut words = line.splitn(3, ' ');
     let (verb, name, rest) = (words.next(), words.next(), words.next().unwrap_or_default());
@@ -365,8 +367,8 @@ fn report(sum: &Sum) {
     println!("marks never reached: {unreached:?}");
 }
 
-/// The smallest script that fails in the same way, and its trace.
-fn make_smaller(options: &Options, seed: u64) -> anyhow::Result<()> {
+/// Shrinks a failed run, and writes the smallest script that fails in the same way.
+fn write_shrunk(options: &Options, seed: u64) -> anyhow::Result<()> {
     let Some((script, failure)) = shrink(options.kind.script(seed), SHRINK_RUNS) else {
         println!("  it does not fail again, which is a defect of the simulator");
         return Ok(());
@@ -411,8 +413,8 @@ pub(crate) fn run_one(options: &OneOptions) -> anyhow::Result<()> {
     }
 }
 
-/// Builds this program and gives its path. It is built as a part of the workspace, with the
-/// features that others want of what it is made of, so that their builds are of use to it.
+/// Builds this program, and returns its path. Building the whole workspace unifies the
+/// dependencies' features, so that other builds share their artifacts with this one.
 ///
 /// `SIMULATOR` may name an optimized build to use instead of the release build.
 pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
@@ -431,7 +433,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
         .with_context(|| format!("{name} has named no program"))
 }
 
-/// The program that cargo's messages, a line of JSON each, name last.
+/// The last executable in cargo's JSON messages.
 fn executable(messages: &str) -> Option<PathBuf> {
     let named = |line: &str| {
         let (_, rest) = line.split_once("\"executable\":\"")?;

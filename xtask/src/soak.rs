@@ -1,4 +1,4 @@
-//! `cargo xtask soak`: runs the soak of the end-to-end tests, with other settings than in CI.
+//! `cargo xtask soak`: runs the end-to-end soak test with other settings than CI's.
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Starts what a row needs, and has `flotilla bench` measure it.
+//! Starts the servers of a row, and measures them with `flotilla bench`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,22 +16,22 @@ use super::servers::{OURS, Ours};
 use super::snapshots;
 use crate::cluster::{flotilla, json_of};
 
-/// Of the time of a run: for so long there is the same load before it.
+/// The length of the warm-up, as a share of a run's length.
 const WARMUP_SHARE: f64 = 0.2;
-/// How long there is load before and after a leader is killed.
+/// The duration of the load before and after a leader is killed.
 const BEFORE_KILL: Duration = Duration::from_secs(2);
 const AFTER_KILL: Duration = Duration::from_secs(8);
 
-/// What a row gave: beside a peer, or alone.
+/// The result of one row, with or without a peer.
 #[derive(Clone, Debug)]
 pub(super) struct Measurement {
     pub(super) point: Point,
-    /// Who `theirs` is.
+    /// The peer that `theirs` belongs to.
     pub(super) peer: Option<Kind>,
-    /// The row of ours and, if there is one, that of the peer.
+    /// The report rows of Flotilla and of the peer, if there is one.
     pub(super) ours: Value,
     pub(super) theirs: Option<Value>,
-    /// What speaks against quoting it.
+    /// The reasons why the result is unreliable.
     pub(super) caveats: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Measurement {
 pub(super) struct Run<'a> {
     pub(super) options: &'a Options,
     data: PathBuf,
-    /// Sets of servers that were started.
+    /// The number of server sets started so far.
     sets: u16,
 }
 
@@ -49,12 +49,12 @@ pub(super) fn number(row: &Value, path: &str) -> Option<f64> {
 }
 
 impl<'a> Run<'a> {
-    /// Below the directory all servers keep their data.
+    /// Creates a run whose servers keep their data below `data`.
     pub(super) fn new(options: &'a Options, data: &Path) -> Self {
         Self { options, data: data.to_owned(), sets: 0 }
     }
 
-    /// Measures a group. Rows that follow each other and want the same servers share them.
+    /// Measures a group. Consecutive rows with the same setup share their servers.
     pub(super) fn measure(&mut self, group: Group) -> anyhow::Result<Vec<Measurement>> {
         let points = group.points(self.options);
         let mut all = Vec::new();
@@ -70,7 +70,7 @@ impl<'a> Run<'a> {
         Ok(all)
     }
 
-    /// Peers take turns too: while ours is measured beside one, no other one runs.
+    /// Measures rows against one peer at a time, so that no other peer uses the machine.
     fn measure_together(&mut self, points: &[Point]) -> anyhow::Result<Vec<Measurement>> {
         let setup = points[0].setup;
         let directory = self.next_directory()?;
@@ -112,7 +112,7 @@ impl<'a> Run<'a> {
         Ok(all.concat())
     }
 
-    /// Starts a cluster of ours.
+    /// Starts a Flotilla cluster.
     pub(super) fn start_ours(&self, setup: Setup, directory: &Path) -> anyhow::Result<Ours> {
         Ours::start(setup, directory, self.sets)
     }
@@ -125,7 +125,7 @@ impl<'a> Run<'a> {
         Ok(directory)
     }
 
-    /// Measures a row; `filled` if the servers have its keys.
+    /// Measures a row. `filled` means that the servers already have its keys.
     fn bench(
         &self,
         point: &Point,
@@ -160,8 +160,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Kills leaders under load: ours, then the peer's, then the other way round. The row is that
-    /// of the median gap.
+    /// Kills leaders under load, alternating which system goes first. Reports the run with the
+    /// median gap.
     fn kill_leaders(&mut self, point: &Point) -> anyhow::Result<Vec<Measurement>> {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for round in 0..self.options.rounds.get() {
@@ -199,7 +199,7 @@ impl<'a> Run<'a> {
         Ok(row)
     }
 
-    /// The row of a load in whose midst something happens.
+    /// Runs a load, triggers an event in the middle, and returns the report row.
     fn bench_while(
         point: &Point,
         addresses: &str,
@@ -211,7 +211,7 @@ impl<'a> Run<'a> {
         bench.args(&point.arguments).args(["--warmup", "0"]);
         let bench = bench.stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn();
         let bench = bench.context("flotilla bench")?;
-        // The load is a matter of time: nothing tells when enough of it has been.
+        // The load runs for a fixed time: there is no condition to wait for.
         thread::sleep(BEFORE_KILL);
         let acted = act();
         let output = bench.wait_with_output().context("flotilla bench")?;
@@ -228,7 +228,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The row with the median of the longest times in which nothing was done.
+/// The row whose longest gap between replies is the median.
 fn median_gap(mut rows: Vec<Value>) -> Option<Value> {
     let gap = |row: &Value| number(row, "/longest_gap_millis").unwrap_or_default();
     rows.sort_by(|a, b| gap(a).total_cmp(&gap(b)));
@@ -239,7 +239,7 @@ fn median_gap(mut rows: Vec<Value>) -> Option<Value> {
     Some(row)
 }
 
-/// What speaks against quoting a report, but for what was done on purpose.
+/// The caveats of a report, except those that the setup causes on purpose.
 fn caveats(report: &Value, setup: Setup) -> Vec<String> {
     let caveats = report["caveats"].as_array().map_or(&[][..], Vec::as_slice);
     let caveats = caveats.iter().filter_map(Value::as_str);
@@ -247,12 +247,12 @@ fn caveats(report: &Value, setup: Setup) -> Vec<String> {
     caveats.filter(|caveat| !is_meant(caveat)).map(str::to_owned).collect()
 }
 
-/// Numbers with commas, as command lines take them.
+/// Joins process ids with commas, for a command line.
 pub(super) fn joined(pids: &[u32]) -> String {
     pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Runs a load of so many SETs on one connection to the first of these addresses' servers.
+/// A command that sends `requests` SETs over one connection to the first address.
 pub(super) fn load_one(addresses: &str, requests: u32) -> Command {
     let mut bench = flotilla();
     bench.args(["bench", "--json", "--at", addresses, "--connections", "1", "--keys", "1"]);

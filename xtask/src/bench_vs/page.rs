@@ -9,10 +9,10 @@ use super::peers::Kind;
 use super::points::Group;
 use super::syncs::Synced;
 
-/// The columns beside those of the peers.
+/// The table's columns before those of the peers.
 const HEADER: &str = "| | Flotilla | p50 | CPU |";
 
-/// Everything that was measured, in Markdown.
+/// Renders all measurements as Markdown.
 pub(super) fn markdown(all: &[Measurement], synced: &[Synced], foot: &str) -> String {
     let mut out = HEADER.to_owned();
     for kind in Kind::ALL {
@@ -52,7 +52,7 @@ pub(super) fn markdown(all: &[Measurement], synced: &[Synced], foot: &str) -> St
     out
 }
 
-/// A workload: ours as measured beside the first peer, then all peers.
+/// Renders one workload: Flotilla as measured against the first peer, then each peer.
 fn line(row: &[&Measurement]) -> String {
     let ours = &row[0].ours;
     let mut out = format!(
@@ -87,8 +87,7 @@ fn gap(row: &Value) -> String {
     format!("{median:.0} ms ({:.0} to {:.0})", end(gaps.first()), end(gaps.last()))
 }
 
-/// What a reader is to know of the machine and of what went wrong. On a machine that is never quiet
-/// every row has several remarks about noise: how many rows is told, and no more.
+/// Renders the caveats. A noisy machine causes several per row, so these are only counted.
 fn remarks(all: &[Measurement]) -> String {
     let mut out = String::new();
     let loud = all.iter().filter(|one| one.caveats.iter().any(|what| is_noise(what))).count();
@@ -112,12 +111,12 @@ fn remarks(all: &[Measurement]) -> String {
     out
 }
 
-/// Whether `flotilla bench` says this of the machine, and not of who was measured.
+/// Whether a caveat of `flotilla bench` concerns the machine rather than the measured server.
 fn is_noise(caveat: &str) -> bool {
     caveat.contains(" rounds were disturbed; ") || caveat.ends_with(" % of the time to others")
 }
 
-/// What speaks against quoting the page, each once.
+/// The distinct caveats of all rows.
 pub(super) fn caveats(all: &[Measurement]) -> Vec<String> {
     let mut caveats: Vec<String> = all
         .iter()
@@ -128,7 +127,7 @@ pub(super) fn caveats(all: &[Measurement]) -> Vec<String> {
     caveats
 }
 
-/// What is compared in this group: `[low, median, high]`, the ends where they are known.
+/// The ratio that a group compares, as `[low, median, high]`. An unknown bound equals the median.
 pub(super) fn ratio(kind: Group, ours: &Value) -> Option<[f64; 3]> {
     let of = if kind == Group::Open { "p99" } else { "operations_per_second" };
     let ratio = ours.pointer(&format!("/ratios/{of}"))?;

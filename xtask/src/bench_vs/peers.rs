@@ -1,4 +1,4 @@
-//! Servers of others, started as their makers would have them for durable writes.
+//! The servers to compare with, in their vendors' settings for durable writes.
 //!
 //! | server | settings beside its defaults |
 //! |---|---|
@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 
-/// How long servers may take to serve.
+/// The time limit for the servers to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often it is looked whether they do, and how long a question may take.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The polling interval during the start, and the timeout of one probe.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ETCD_NODES: usize = 3;
 
-/// Whom to compare with.
+/// A system to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Kind {
     /// One `redis-server` that syncs every write.
@@ -34,7 +34,7 @@ pub(super) enum Kind {
 impl Kind {
     pub(super) const ALL: [Self; 2] = [Self::Redis, Self::Etcd];
 
-    /// As on the command line.
+    /// The name on the command line.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Redis => "redis",
@@ -42,7 +42,7 @@ impl Kind {
         }
     }
 
-    /// As in tables.
+    /// The name in tables.
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::Redis => "redis-server",
@@ -59,7 +59,7 @@ impl Kind {
     }
 }
 
-/// Fails if something that is needed is not installed, and says all that is missing.
+/// Fails with a list of the required programs that are not installed.
 pub(super) fn check_installed(peers: &[Kind]) -> anyhow::Result<()> {
     let programs = peers.iter().map(|kind| kind.program()).chain([("strace", "strace")]);
     let missing: Vec<&str> = programs
@@ -80,15 +80,15 @@ fn is_installed(program: &str) -> bool {
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
 }
 
-/// Running servers of one kind. Dropped, they are ended.
+/// Running servers of one kind. Dropping the value kills them.
 pub(super) struct Peer {
     kind: Kind,
-    /// With the ports of clients.
+    /// The client port and the process of each server.
     servers: Vec<(u16, Child)>,
 }
 
 impl Peer {
-    /// Starts them with data in this directory, and waits until they serve.
+    /// Starts the servers with their data in `data`, and waits until they are ready.
     pub(super) fn start(kind: Kind, data: &Path, snapshots: bool) -> anyhow::Result<Self> {
         let data = data.join(kind.name());
         fs::create_dir_all(&data).with_context(|| format!("can't create {}", data.display()))?;
@@ -106,7 +106,7 @@ impl Peer {
                 }
             }
             ensure!(Instant::now() < until, "{} does not serve in {START_TIMEOUT:?}", kind.name());
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(peer)
     }
@@ -154,7 +154,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Whether all of them serve.
+    /// Whether all servers are ready.
     fn serves(&self) -> bool {
         self.servers.iter().all(|&(port, _)| match self.kind {
             Kind::Redis | Kind::Etcd => {
@@ -163,7 +163,7 @@ impl Peer {
         })
     }
 
-    /// Their addresses as `flotilla bench` wants them.
+    /// The servers' addresses, in the syntax of `flotilla bench`.
     pub(super) fn addresses(&self) -> String {
         let scheme = if self.kind == Kind::Etcd { "etcd://" } else { "" };
         let addresses = self.servers.iter().map(|(port, _)| format!("{scheme}127.0.0.1:{port}"));
@@ -174,12 +174,12 @@ impl Peer {
         self.servers.iter().map(|(_, server)| server.id()).collect()
     }
 
-    /// Whether there is a leader that can be lost.
+    /// Whether the system has a leader to kill.
     pub(super) fn is_cluster(&self) -> bool {
         self.servers.len() > 1
     }
 
-    /// Kills the leader, or a server that is none, at once.
+    /// Kills the leader or a follower with `SIGKILL`.
     pub(super) fn kill(&mut self, is_leader: bool) -> anyhow::Result<()> {
         let leads = |port: u16| {
             http_get(port, "/metrics")
@@ -202,9 +202,9 @@ impl Drop for Peer {
     }
 }
 
-/// Ports that nobody listens at.
+/// Finds unused ports.
 fn free_ports<const COUNT: usize>() -> anyhow::Result<[u16; COUNT]> {
-    // All are held until all are known, so that none comes twice.
+    // The listeners stay open until the end, so that no port is chosen twice.
     let mut held = Vec::new();
     let mut ports = [0; COUNT];
     for port in &mut ports {
@@ -215,7 +215,7 @@ fn free_ports<const COUNT: usize>() -> anyhow::Result<[u16; COUNT]> {
     Ok(ports)
 }
 
-/// What an HTTP server answers, head and body.
+/// Returns an HTTP response, with its headers.
 fn http_get(port: u16, path: &str) -> anyhow::Result<String> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;

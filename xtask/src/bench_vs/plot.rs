@@ -1,5 +1,5 @@
-//! The ratios of the page as a drawing: a line for each row, a mark for each peer, with its
-//! interval, on a scale of powers of two around "as fast as the other".
+//! Plots the page's ratios: a line per row, and a mark with an interval per peer. The scale is
+//! logarithmic, with equal speed in the middle.
 
 use std::fmt::Write as _;
 
@@ -9,19 +9,19 @@ use super::peers::Kind;
 use super::points::Group;
 
 const WIDTH: f64 = 860.0;
-/// Where the names of the peers begin, each so far from the one before.
+/// The position of the legend's first entry, and the distance between entries.
 const LEGEND: f64 = 340.0;
 const LEGEND_STEP: f64 = 170.0;
-/// Where the scale begins: before it stand the names of the rows.
+/// The left end of the scale. The rows' names lie left of it.
 const LEFT: f64 = 400.0;
 const RIGHT: f64 = 30.0;
 const HEAD: f64 = 84.0;
 const ROW: f64 = 24.0;
 const FOOT: f64 = 20.0;
-/// Ratios beyond these, as powers of two, are drawn at the end.
+/// Ratios are clamped to two to the power of plus or minus this number.
 const POWER_MAX: i32 = 6;
 
-/// The drawing; rows that are no ratio are left out.
+/// Renders the plot as SVG, without the rows that have no ratio.
 pub(super) fn figure(all: &[Measurement]) -> String {
     let is_ratio = |one: &&Measurement| one.point.group != Group::LeaderKilled;
     let all: Vec<&Measurement> = all.iter().filter(is_ratio).collect();
@@ -66,7 +66,7 @@ fn scale(out: &mut String, bottom: f64) {
     }
 }
 
-/// A row: the marks of all peers on one line.
+/// Draws the marks of all peers for one row.
 fn draw(out: &mut String, y: f64, point: &[&Measurement]) {
     let group = point[0].point.group;
     let title = &point[0].point.title;
@@ -108,7 +108,7 @@ fn colour(kind: Kind) -> &'static str {
     }
 }
 
-/// Where a ratio stands, from left to right.
+/// The horizontal position of a ratio.
 fn across(ratio: f64) -> f64 {
     let end = f64::from(POWER_MAX);
     let power = ratio.log2().clamp(-end, end);
@@ -137,7 +137,7 @@ mod tests {
     fn every_ratio_is_a_mark() {
         let all = [measured(Group::Closed), measured(Group::LeaderKilled)].concat();
         let svg = figure(&all);
-        // One of each stands in the legend.
+        // The legend has one more mark of each kind.
         assert_eq!((svg.matches("<circle ").count(), svg.matches("<rect ").count()), (2, 1 + 2));
         assert!(svg.contains("closed: SET, 16 connections") && !svg.contains("NaN"));
         assert!(figure(&[]).ends_with("</svg>\n"));

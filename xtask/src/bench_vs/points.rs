@@ -1,26 +1,26 @@
-//! What is measured: the rows of the page, in groups that can be chosen.
+//! The rows of the page, in groups that `--rows` selects.
 
 use super::options::Options;
 use super::peers::Kind;
 
-/// Shards of a cluster where nothing else is asked for: what `flotilla up` founds.
+/// The number of shards, unless a row varies it.
 const SHARDS: u32 = 3;
-/// Connections where the row is not about their number.
+/// The number of connections, unless a row varies it.
 const CONNECTIONS: u32 = 64;
 /// With larger values there are fewer keys, so that filling takes no longer than measuring.
 const FILL_BYTES: u64 = 64 << 20;
 const KEYS: u64 = 100_000;
-/// Where no number is asked for, to see that everything works.
+/// The default number of keys with `--quick`.
 const QUICK_KEYS: u64 = 2_000;
-/// Shares of the peak at which an open loop asks, in percent.
+/// The rates of the open loop, in percent of the peak.
 const LOADS: [u32; 4] = [25, 50, 75, 90];
 
-/// Rows that belong together.
+/// A group of related rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Group {
     /// Closed loop: numbers of connections, with and without a pipeline.
     Closed,
-    /// Where clients connect.
+    /// Clients on the leader only, or on the followers only.
     Placing,
     /// Open loop at shares of each system's peak.
     Open,
@@ -32,41 +32,41 @@ pub(super) enum Group {
     Shards,
     /// While snapshots are written.
     Snapshot,
-    /// With a node dead that leads nothing.
+    /// With one dead follower.
     FollowerDead,
     /// The leader is killed under load.
     LeaderKilled,
 }
 
-/// To which of our nodes clients connect.
+/// The nodes of Flotilla to which clients connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Clients {
     AllNodes,
-    /// That of shard 1.
+    /// The leader of shard 1.
     Leader,
     Followers,
 }
 
-/// What our cluster and the peers are to be.
+/// The configuration of the Flotilla cluster and of the peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Setup {
     pub(super) shards: u32,
     /// Whether snapshots are written all the time.
     pub(super) snapshots: bool,
-    /// Whether a node is killed before.
+    /// Whether a follower is killed before the measurement.
     pub(super) follower_dead: bool,
 }
 
-/// A row.
+/// One row of the page.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Point {
     pub(super) group: Group,
     pub(super) title: String,
     pub(super) setup: Setup,
     pub(super) clients: Clients,
-    /// For `flotilla bench`.
+    /// The arguments of `flotilla bench`.
     pub(super) arguments: Vec<String>,
-    /// Whom to measure beside.
+    /// The peers to compare with.
     pub(super) peers: Vec<Kind>,
 }
 
@@ -83,7 +83,7 @@ impl Group {
         Self::LeaderKilled,
     ];
 
-    /// As on the command line.
+    /// The name on the command line.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Closed => "closed",
@@ -98,7 +98,7 @@ impl Group {
         }
     }
 
-    /// As on the page.
+    /// The heading on the page.
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::Closed => "Closed loop",
@@ -113,7 +113,7 @@ impl Group {
         }
     }
 
-    /// Its rows.
+    /// The group's rows.
     pub(super) fn points(self, options: &Options) -> Vec<Point> {
         let points = match self {
             Self::Closed => closed(),
@@ -134,7 +134,7 @@ impl Group {
             })
             .collect();
         if options.quick {
-            // No group is without rows. The first and the last: the ends of what is varied.
+            // Keep the first and the last row, which are the extremes. No group is empty.
             let last = points.len() - 1;
             let mut at = 0..;
             points.retain(|_| at.next().is_some_and(|at| at == 0 || at == last));
@@ -149,7 +149,7 @@ impl Group {
 }
 
 impl Point {
-    /// What says which keys there are, and how long their values.
+    /// The arguments that determine the keys and the size of their values.
     pub(super) fn keys(&self) -> Vec<&String> {
         let says = |pair: &&[String]| matches!(&*pair[0], "--keys" | "--value-bytes");
         self.arguments.windows(2).filter(says).flatten().collect()
@@ -172,7 +172,7 @@ const WORKLOADS: [(&str, &str); 2] = [("set", "SET"), ("get", "GET")];
 
 fn closed() -> Vec<Point> {
     let mut points = Vec::new();
-    // One connection comes last: it has a cluster of its own shape.
+    // The single connection comes last, because it needs a different cluster.
     for connections in [16, 64, 256, 1] {
         for pipeline in [1, 16] {
             for (workload, name) in WORKLOADS {
@@ -295,8 +295,7 @@ fn follower_dead() -> Vec<Point> {
     WORKLOADS.into_iter().map(point).collect()
 }
 
-/// Few requests, at a rate that every system keeps up with, so that what is missing is missing for
-/// want of a leader.
+/// A low rate that every system sustains, so that only a missing leader causes a gap.
 fn leader_killed() -> Vec<Point> {
     let arguments = "--connections 16 --workload set --rate 500 --keys 1000";
     let title = "SET, 500 a second on all nodes".to_owned();
@@ -317,7 +316,10 @@ mod tests {
     #[test]
     fn every_group_has_a_name_and_rows() {
         for group in Group::ALL {
-            assert_eq!(<Group as clap::ValueEnum>::from_str(group.name(), false).expect("its own"), group);
+            assert_eq!(
+                <Group as clap::ValueEnum>::from_str(group.name(), false).expect("its own"),
+                group
+            );
             let all = group.points(&options(""));
             assert!(!all.is_empty() && all.iter().all(|point| point.group == group));
             let quick = group.points(&options("--quick --peers redis"));

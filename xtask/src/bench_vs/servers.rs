@@ -1,5 +1,4 @@
-//! Our own cluster, as the measurements want it: addresses by role, processes, and an end for some
-//! of them.
+//! The Flotilla cluster under measurement: its addresses by role, and its processes.
 
 use std::fs;
 use std::path::Path;
@@ -11,29 +10,30 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::points::{Clients, Setup};
 use crate::cluster::{Cluster, Shape};
 
-/// The directory of its data.
+/// The name of the cluster's data directory.
 pub(super) const OURS: &str = "flotilla";
-/// Nodes of a cluster.
+/// The number of nodes.
 const NODES: u16 = 3;
-/// The first node's port; every cluster takes others, since the one before may still be closing.
+/// The first node's port. Each cluster takes new ports, since the previous one may still be
+/// closing.
 const FIRST_PORT: u16 = 7301;
 const PORTS_PER_CLUSTER: u16 = 10;
-/// After so many clusters the first ports come again.
+/// Ports are reused after this many clusters.
 const CLUSTERS: u16 = 60;
-/// With so small logs before a snapshot there is always one that is written.
+/// With logs this small, a snapshot is always in progress.
 const SNAPSHOTS: [&str; 4] = ["--segment-bytes", "4194304", "--snapshot-log-bytes", "8388608"];
-/// How long a killed process may take to be gone.
+/// The time limit for a killed process to exit.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A cluster of ours. Dropped, it is ended.
+/// A Flotilla cluster. Dropping the value kills it.
 pub(super) struct Ours {
     cluster: Cluster,
-    /// Its nodes' ports and processes.
+    /// The port and the process id of each node.
     nodes: Vec<(u16, u32)>,
 }
 
 impl Ours {
-    /// Starts one with data in this directory. `number` tells the clusters of a run apart.
+    /// Starts a cluster with its data in `data`. `number` distinguishes the clusters of a run.
     pub(super) fn start(setup: Setup, data: &Path, number: u16) -> anyhow::Result<Self> {
         let port = FIRST_PORT + PORTS_PER_CLUSTER * (number % CLUSTERS);
         let more: &[&str] = if setup.snapshots { &SNAPSHOTS } else { &[] };
@@ -45,7 +45,7 @@ impl Ours {
         Ok(Self { cluster, nodes })
     }
 
-    /// Where clients connect.
+    /// The addresses to which clients connect.
     pub(super) fn addresses(&self, clients: Clients) -> anyhow::Result<String> {
         let leader = match clients {
             Clients::AllNodes => None,
@@ -64,7 +64,7 @@ impl Ours {
         self.nodes.iter().map(|&(_, pid)| pid).collect()
     }
 
-    /// Kills the node that leads shard 1, or one that does not, at once.
+    /// Kills the leader of shard 1, or a follower, with `SIGKILL`.
     pub(super) fn kill(&mut self, is_leader: bool) -> anyhow::Result<()> {
         let leader = self.leader()?;
         let found = self.nodes.iter().position(|&(port, _)| (port == leader) == is_leader);
@@ -96,7 +96,7 @@ fn port_of(address: &str) -> anyhow::Result<u16> {
     port.with_context(|| format!("'{address}' is no address"))
 }
 
-/// The ports and processes of the nodes that this process has started.
+/// The ports and process ids of the nodes that process `up` has started.
 fn nodes(up: u32, first_port: u16) -> anyhow::Result<Vec<(u16, u32)>> {
     let children = fs::read_to_string(format!("/proc/{up}/task/{up}/children"));
     let mut nodes = Vec::new();

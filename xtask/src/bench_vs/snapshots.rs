@@ -1,17 +1,17 @@
-//! Whether snapshots were written while a row was measured, as the dates of their files show.
+//! Checks by file times that snapshots were written during a measurement.
 
 use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// What speaks against a row that is to be measured while snapshots are written, if none was
-/// written below this directory since then.
+/// Returns a caveat if no snapshot was written below `directory` after `since`.
 pub(super) fn caveat(of: &str, directory: &Path, since: SystemTime) -> Option<String> {
     let is_written = newest(directory).is_some_and(|newest| newest >= since);
     (!is_written).then(|| format!("{of} wrote no snapshot meanwhile: measure longer"))
 }
 
-/// When the newest snapshot was written: ours and etcd's by their suffix, Redis' by its name.
+/// The time of the newest snapshot. Finds those of Flotilla and etcd by suffix, and Redis's by
+/// name.
 fn newest(directory: &Path) -> Option<SystemTime> {
     let entries = fs::read_dir(directory).ok()?.flatten();
     let newest_of = |entry: fs::DirEntry| {
@@ -21,7 +21,7 @@ fn newest(directory: &Path) -> Option<SystemTime> {
         }
         let is_snapshot = path.extension().is_some_and(|suffix| suffix == "snap")
             || path.file_name().is_some_and(|name| name == "dump.rdb");
-        // A file that is gone by now was not the newest.
+        // A file that was deleted meanwhile was not the newest.
         is_snapshot.then(|| entry.metadata().and_then(|data| data.modified()).ok()).flatten()
     };
     entries.filter_map(newest_of).max()

@@ -1,10 +1,9 @@
-//! Whether servers sync what they acknowledge, as their system calls show.
+//! Verifies by system calls that servers sync before they acknowledge.
 //!
-//! One connection sets a key again and again, each time after the reply to the time before: nothing
-//! can be synced together. So a server that syncs before it acknowledges syncs at least once for
-//! each reply; of three that acknowledge by majority, two do. A sync is a call of `fdatasync` or
-//! `fsync`, or a write to a file that was opened with `O_DSYNC`; what goes through `io_uring` is
-//! not seen, and fails.
+//! One connection sets a key repeatedly and waits for each reply, so no two writes can share a
+//! sync. A durable server therefore syncs at least once per reply, and so do two of three replicas.
+//! A sync is a call of `fdatasync` or `fsync`, or a write to a file opened with `O_DSYNC`. Syncs
+//! through `io_uring` are invisible, and fail the check.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,28 +20,28 @@ use super::peers::Peer;
 use super::points::{Clients, Setup};
 use crate::cluster::json_of;
 
-/// Replies that are looked at.
+/// The number of replies to trace.
 const REPLIES: u32 = 100;
-/// How long `strace` may take to follow all threads of a server.
+/// The time limit for `strace` to attach to all threads of a server.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often a system is looked at until it is shown that it syncs.
-const LOOKS_MAX: u32 = 3;
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The maximum number of attempts per system.
+const ATTEMPTS_MAX: u32 = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The bit of `O_DSYNC` among a descriptor's flags.
 const DSYNC: u32 = 0o10_000;
 
-/// What was seen of one system.
+/// The observed syncs of one system.
 #[derive(Debug)]
 pub(super) struct Synced {
-    /// As in tables.
+    /// The name in tables.
     pub(super) system: String,
     pub(super) replies: u32,
-    /// Of each of its servers, the most first.
+    /// The syncs of each server, in descending order.
     pub(super) syncs: Vec<u32>,
 }
 
 impl Synced {
-    /// Of a majority of the servers each has synced each reply.
+    /// Fails unless a majority of the servers synced once per reply.
     fn check(&self) -> anyhow::Result<()> {
         let majority = self.syncs.len() / 2;
         let least = self.syncs.get(majority).copied().unwrap_or_default();
@@ -57,18 +56,19 @@ impl Synced {
     }
 }
 
-/// Looks at all systems that are to be measured; fails if one does not sync.
+/// Traces every system to be measured, and fails if one does not sync.
 pub(super) fn check(run: &mut Run<'_>) -> anyhow::Result<Vec<Synced>> {
     eprintln!("Does each server sync before it acknowledges?");
     let directory = run.next_directory()?;
     let setup = Setup { shards: 1, snapshots: false, follower_dead: false };
     let ours = run.start_ours(setup, &directory)?;
     let leader = ours.addresses(Clients::Leader)?;
-    let mut all = vec![look_anew("Flotilla, three nodes", &leader, &ours.pids(), &directory)?];
+    let mut all =
+        vec![check_with_retries("Flotilla, three nodes", &leader, &ours.pids(), &directory)?];
     drop(ours);
     for &kind in &run.options.peers {
         let peer = Peer::start(kind, &directory, false)?;
-        all.push(look_anew(kind.title(), &peer.addresses(), &peer.pids(), &directory)?);
+        all.push(check_with_retries(kind.title(), &peer.addresses(), &peer.pids(), &directory)?);
     }
     for synced in &all {
         eprintln!("- {}: {} replies, syncs {:?}", synced.system, synced.replies, synced.syncs);
@@ -78,16 +78,16 @@ pub(super) fn check(run: &mut Run<'_>) -> anyhow::Result<Vec<Synced>> {
     Ok(all)
 }
 
-/// Looks again where it is not shown: if another follower is needed from some reply on, neither of
-/// the two has synced all of them.
-fn look_anew(
+/// Retries a failed check: if the quorum switches to the other follower midway, neither follower
+/// has synced every write.
+fn check_with_retries(
     system: &str,
     addresses: &str,
     pids: &[u32],
     directory: &Path,
 ) -> anyhow::Result<Synced> {
     let mut synced = look_at(system, addresses, pids, directory)?;
-    for _ in 1..LOOKS_MAX {
+    for _ in 1..ATTEMPTS_MAX {
         if synced.check().is_ok() {
             break;
         }
@@ -113,7 +113,7 @@ fn look_at(
     Ok(synced)
 }
 
-/// A server whose system calls are followed.
+/// A server under `strace`.
 struct Trace {
     strace: Child,
     pid: u32,
@@ -139,12 +139,12 @@ impl Trace {
         let until = Instant::now() + ATTACH_TIMEOUT;
         while !is_traced(pid) {
             ensure!(Instant::now() < until, "strace does not follow process {pid}");
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(trace)
     }
 
-    /// Ends it, and counts.
+    /// Ends the trace, and counts the syncs.
     fn syncs(mut self) -> anyhow::Result<u32> {
         let durable = durable_files(self.pid)?;
         let strace = i32::try_from(self.strace.id()).ok().and_then(Pid::from_raw);
@@ -162,7 +162,7 @@ impl Drop for Trace {
     }
 }
 
-/// Whether all threads of a process are followed.
+/// Whether all threads of a process are traced.
 fn is_traced(pid: u32) -> bool {
     let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
     threads.flatten().all(|thread| {
@@ -171,7 +171,7 @@ fn is_traced(pid: u32) -> bool {
     })
 }
 
-/// The descriptors of a process on which a write returns when it lasts.
+/// The descriptors that a process has opened with `O_DSYNC`.
 fn durable_files(pid: u32) -> anyhow::Result<BTreeSet<u32>> {
     let mut durable = BTreeSet::new();
     for file in fs::read_dir(format!("/proc/{pid}/fdinfo")).context("a server's files")?.flatten() {
@@ -186,8 +186,8 @@ fn durable_files(pid: u32) -> anyhow::Result<BTreeSet<u32>> {
     Ok(durable)
 }
 
-/// `1234 fdatasync(7) = 0`, or `1234 pwrite64(9, ""..., 4096, 0) = 4096` where 9 is durable. A call
-/// that was cut in two by another thread's counts where it begins.
+/// Matches `1234 fdatasync(7) = 0`, or `1234 pwrite64(9, ""..., 4096, 0) = 4096` if descriptor 9 is
+/// durable. A call that `strace` prints in two parts counts at its first part.
 fn is_sync(line: &str, durable: &BTreeSet<u32>) -> bool {
     let call = line.trim_start_matches(|letter: char| letter.is_ascii_digit()).trim_start();
     let Some((name, arguments)) = call.split_once('(') else { return false };

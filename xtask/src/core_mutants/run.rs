@@ -1,4 +1,4 @@
-//! Runs the tests once for every change, until one of them fails.
+//! Runs the tests once per mutation, until one test fails.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,16 +13,17 @@ use anyhow::bail;
 use crate::cpu;
 use crate::joined::VARIABLE;
 
-/// A test binary that computes for so many microseconds hangs: all together take two seconds.
+/// A test binary hangs if it uses this many microseconds of CPU. All tests together take two
+/// seconds.
 const CPU_MAX: u64 = 8_000_000;
-/// One that waits for longer than this does too, however busy the machine is.
+/// A test binary also hangs if it runs for this long, however busy the machine is.
 const WAIT_MAX: Duration = Duration::from_mins(5);
-/// How often it is looked whether it has ended.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// Seeds of the random test, for each change.
+/// The polling interval for a test binary's exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The number of seeds of the random test, per mutation.
 const SEEDS: &str = "30";
 
-/// What became of a change.
+/// The result of testing a mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// A test failed.
@@ -33,7 +34,7 @@ pub(super) enum Outcome {
     Missed,
 }
 
-/// Runs `tests` from `folder` for each change of these numbers, on all cores.
+/// Runs `tests` in `folder` for each of these mutations, on all cores.
 pub(super) fn hunt(
     folder: &Path,
     tests: &[PathBuf],
@@ -72,7 +73,7 @@ fn of_change(folder: &Path, tests: &[&PathBuf], id: usize) -> Outcome {
     outcomes.into_iter().find(|outcome| *outcome != Outcome::Missed).unwrap_or(Outcome::Missed)
 }
 
-/// One test binary with one change.
+/// Runs one test binary with one mutation.
 fn run(folder: &Path, test: &Path, id: Option<usize>) -> Outcome {
     let mut command = Command::new(test);
     command.current_dir(folder).stdout(Stdio::null()).stderr(Stdio::null());
@@ -88,6 +89,6 @@ fn run(folder: &Path, test: &Path, id: Option<usize>) -> Outcome {
             let _ = child.wait();
             return Outcome::Hangs;
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }

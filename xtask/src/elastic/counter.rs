@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 
-use super::{Cluster, MB, is_well, port};
+use super::{Cluster, MB, is_healthy, port};
 use crate::connection::Connection;
 
 const INCREMENTS: u64 = 1_000_000;
@@ -57,7 +57,7 @@ pub(super) fn run() -> anyhow::Result<()> {
 fn change(cluster: &mut Cluster, counter: &Counter) -> anyhow::Result<()> {
     for place in [4, 5] {
         cluster.serve(place, place)?;
-        cluster.wait("a node has joined", |status| is_well(status, place.into()))?;
+        cluster.wait("a node has joined", |status| is_healthy(status, place.into()))?;
         counter.use_node(place, true);
     }
     // Node 5 comes back at the address of place 6.
@@ -68,7 +68,7 @@ fn change(cluster: &mut Cluster, counter: &Counter) -> anyhow::Result<()> {
         cluster.kill(place);
         thread::sleep(Duration::from_secs(1));
         cluster.serve(next_place, place)?;
-        cluster.wait("a node is back", |status| is_well(status, 5))?;
+        cluster.wait("a node is back", |status| is_healthy(status, 5))?;
         counter.use_node(next_place, true);
     }
     // Clients stay on the leaving node, which must answer all that it executes.

@@ -13,7 +13,7 @@ use super::mixed::Mixed;
 use crate::connection::{Connection, number};
 
 const VALUE_BYTES: u64 = 4_000;
-/// A value repeats so many random bytes, so that snapshots leave the shared disk some room.
+/// A value repeats this many random bytes, so that compressed snapshots fit on the shared disk.
 const RANDOM_BYTES: usize = 250;
 const NOISE_BYTES: usize = 4_000_037;
 /// `SET`s that a connection sends at once.
@@ -122,7 +122,7 @@ fn write(mut client: Client, bytes: u64, every: Duration, shared: &Shared) -> an
         client.set((next..next + BATCH).map(|key| key * STRIDE % keys))?;
         shared.times().batches.push(began.elapsed());
         shared.bytes.fetch_add(BATCH * VALUE_BYTES, Ordering::Relaxed);
-        // A client that was held up makes good a second at most.
+        // A delayed client catches up on at most one second.
         due = (due + every).max(began.checked_sub(Duration::from_secs(1)).unwrap_or(began));
         next += BATCH;
         thread::sleep(due.saturating_duration_since(Instant::now()));
@@ -145,7 +145,7 @@ fn mix(mut client: Mixed, shared: &Shared) -> anyhow::Result<()> {
 struct Client {
     connection: Connection,
     number: u64,
-    /// The last value of its counter.
+    /// The last value of the client's counter.
     count: Option<i64>,
     /// Random bytes, from which values are cut.
     noise: Vec<u8>,

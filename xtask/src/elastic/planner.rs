@@ -13,7 +13,7 @@ use flotilla_shard::{
 };
 use serde_json::Value;
 
-use super::{Cluster, PATIENCE, address, port};
+use super::{Cluster, TIMEOUT, address, port};
 use crate::cluster::flotilla;
 
 const NODES: u8 = 64;
@@ -82,7 +82,7 @@ fn spread_a_map() -> anyhow::Result<Duration> {
     ensure!(set.status()?.success(), "the setting is refused");
     for place in 1..=3 {
         while settings_at(place)? == before {
-            ensure!(began.elapsed() < PATIENCE, "the node at place {place} keeps its old map");
+            ensure!(began.elapsed() < TIMEOUT, "the node at place {place} keeps its old map");
             thread::sleep(Duration::from_millis(5));
         }
     }

@@ -1,9 +1,8 @@
-//! `cargo xtask allocations`: how often a SET asks for memory on its way, by node.
+//! `cargo xtask allocations`: the allocations of a SET, by node.
 //!
-//! A turn asks for some memory, however many SETs it has, so turns of two sizes are measured: what
-//! the larger one asks for more is what its further SETs do. A table has to ask for the entry of a
-//! key that is new; everything else is a cost of the way. So what counts is what a node asks for
-//! besides what its table, measured alone, asks for.
+//! A turn has a fixed cost, so turns of two sizes are measured, and their difference is the cost of
+//! the additional SETs. The table must allocate the entry of a new key; everything else is
+//! overhead. The gate therefore counts a node's allocations minus those of its table alone.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -13,10 +12,10 @@ use anyhow::{Context as _, ensure};
 use super::bounds::{Measure, number, settle};
 use super::build;
 
-/// What the bench calls the keys.
+/// The benchmark's names for its kinds of keys.
 const KEYS: [&str; 2] = ["overwritten", "new"];
 
-/// What a turn asks for somewhere, on average.
+/// The average allocations of a turn in one node or table.
 #[derive(Clone, Debug, PartialEq)]
 struct Asked {
     keys: String,
@@ -62,8 +61,7 @@ fn print(all: &[Asked]) {
     println!();
 }
 
-/// What counts: the most that a node of each kind asks for besides its table, for a SET and for a
-/// turn with few of them.
+/// The gated measures: the highest overhead of each kind of node, per SET and per small turn.
 fn measures(all: &[Asked]) -> Vec<Measure> {
     let mut measures = Vec::new();
     for keys in KEYS {

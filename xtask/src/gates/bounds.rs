@@ -1,8 +1,8 @@
-//! What a SET cost when it was measured last, and what it is to cost: a text file with a line for
-//! each measure, `name measured must aim`, and comments.
+//! The last measured costs and their targets: a text file with comments and one line per measure,
+//! `name measured must aim`.
 //!
-//! A measure fails at 5 % more than the last one. At 5 % less somebody should write it down, or the
-//! next loss would pass for nothing; who reads the run is told.
+//! A measure fails at 5 % above its recorded value. At 5 % below, the run asks for an update of the
+//! file, since the next regression would otherwise go unnoticed.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -12,12 +12,12 @@ use anyhow::{Context as _, bail};
 
 use crate::root;
 
-/// So much more is a failure, and so much less is to be written down, percent.
+/// The tolerance in both directions, in percent.
 const TOLERANCE_PERCENT: f64 = 5.0;
-/// Counts are printed with so many digits behind the point at most: less is no difference.
+/// The precision of printed counts. Smaller differences are ignored.
 const RESOLUTION: f64 = 0.001;
 
-/// The file.
+/// The parsed file.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Bounds {
     lines: Vec<Line>,
@@ -25,7 +25,7 @@ pub(super) struct Bounds {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Line {
-    /// A comment, or nothing.
+    /// A comment or an empty line.
     Other(String),
     Measure {
         name: String,
@@ -35,7 +35,7 @@ enum Line {
     },
 }
 
-/// What was measured now.
+/// A new measurement.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Measure {
     pub(super) name: String,
@@ -43,7 +43,7 @@ pub(super) struct Measure {
 }
 
 impl Bounds {
-    /// What the repository has.
+    /// Reads the repository's file.
     pub(super) fn read() -> anyhow::Result<Self> {
         let path = path();
         let text =
@@ -68,7 +68,7 @@ impl Bounds {
         Ok(Self { lines: lines.collect::<anyhow::Result<_>>()? })
     }
 
-    /// Puts what was measured now in the place of what was measured last.
+    /// Replaces the recorded values with new measurements.
     pub(super) fn take(&mut self, measures: &[Measure]) -> anyhow::Result<()> {
         for now in measures {
             let last = self.lines.iter_mut().find_map(|line| match line {
@@ -101,7 +101,7 @@ impl Bounds {
         text
     }
 
-    /// What is to be said of the measures, a line each; an error if one is too much.
+    /// Returns a verdict per measure. Fails if a measure exceeds its bound.
     pub(super) fn judge(&self, measures: &[Measure]) -> anyhow::Result<Vec<String>> {
         let (mut said, mut failed) = (Vec::new(), Vec::new());
         for now in measures {
@@ -142,7 +142,7 @@ impl Bounds {
     }
 }
 
-/// Judges what was measured and prints what is to be said of it, or writes it down.
+/// Checks the measures and prints the verdicts. With `write`, records the measures instead.
 pub(super) fn settle(measures: &[Measure], write: bool) -> anyhow::Result<()> {
     let mut bounds = Bounds::read()?;
     if write {
@@ -157,7 +157,7 @@ pub(super) fn settle(measures: &[Measure], write: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A count as people read it: large ones without fractions.
+/// Formats a count, without a fraction if it is large.
 pub(super) fn number(value: f64) -> String {
     if value >= 100.0 {
         return format!("{value:.0}");

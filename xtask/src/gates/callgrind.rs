@@ -1,23 +1,23 @@
-//! A profile as callgrind writes it, without its compressions.
+//! A parser of uncompressed callgrind profiles.
 //!
 //! ```text
-//! fn=of whom the costs that follow are
-//! 0 12                          its own, by line
-//! cfn=whom it calls
+//! fn=NAME                       the function that the next costs belong to
+//! 0 12                          its exclusive cost, by line
+//! cfn=NAME                      a callee
 //! calls=3 0
-//! 0 400                         what these calls cost, all included
+//! 0 400                         the inclusive cost of these calls
 //! ```
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 
-/// What functions cost, in instructions.
+/// The costs of functions, in instructions.
 #[derive(Debug, Default)]
 pub(super) struct Profile {
-    /// By themselves.
+    /// The exclusive costs.
     own: BTreeMap<String, u64>,
-    /// With all that they call.
+    /// The inclusive costs, with all callees.
     whole: BTreeMap<String, u64>,
 }
 
@@ -44,13 +44,13 @@ impl Profile {
         Ok(profile)
     }
 
-    /// What the function whose name ends so costs, with all that it calls; 0 if there is none.
+    /// The inclusive cost of the function whose name ends with `name`, or 0 if there is none.
     pub(super) fn whole(&self, name: &str) -> u64 {
         let named = self.whole.iter().filter(|(function, _)| function.ends_with(name));
         named.map(|(_, cost)| cost).sum()
     }
 
-    /// The functions that cost most by themselves, the first one first.
+    /// The functions with the highest exclusive costs, in descending order.
     pub(super) fn first(&self, count: usize) -> Vec<(&str, u64)> {
         let mut all: Vec<(&str, u64)> =
             self.own.iter().map(|(name, cost)| (name.as_str(), *cost)).collect();

@@ -1,8 +1,8 @@
-//! `cargo xtask instructions`: what a SET costs a leader and two followers, in instructions.
+//! `cargo xtask instructions`: the instructions of a SET on a leader and two followers.
 //!
-//! Callgrind counts only while one of the three nodes takes a turn, and tells the leader from the
-//! followers by the functions through which these pass. The counts are those of the program, not of
-//! the machine: they differ by a few in ten thousand from run to run, and with the compiler.
+//! Callgrind counts only during the turns of the three nodes, and distinguishes leader and
+//! followers by their entry functions. The counts do not depend on the machine. They vary by a few
+//! in ten thousand between runs, and change with the compiler.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,23 +16,23 @@ use super::build;
 use super::callgrind::Profile;
 use crate::target;
 
-/// Where the clients are, as the bench has it, and in words.
+/// The placements of the clients: the benchmark's name for each, and a description.
 const PLACINGS: [(&str, &str); 4] = [
     ("leader", "32 connections on the leader"),
     ("spread", "32 connections over three nodes"),
     ("pipelined", "one connection, 32 at once"),
     ("alone", "one connection, one at a time"),
 ];
-/// The functions of the bench within which is counted.
+/// The benchmark's functions in which callgrind counts.
 const LEADER: &str = "measured_on_leader";
 const FOLLOWER: &str = "measured_on_follower";
-/// Long copies are loops, as short ones are: callgrind counts the one instruction that glibc has
-/// for them once for each byte, which takes a processor a 32nd of that.
+/// Makes glibc use loops for long copies too. Callgrind counts `rep movsb` once per byte, which
+/// overstates its cost 32 times.
 const COPIES_BY_LOOPS: &str = "glibc.cpu.x86_rep_movsb_threshold=0x40000000:\
      glibc.cpu.x86_rep_stosb_threshold=0x40000000";
-/// So many functions are told of the first placing.
+/// The number of functions listed for the first placement.
 const FUNCTIONS: usize = 20;
-/// A name is cut to so many characters.
+/// The maximum length of a printed name.
 const NAME_MAX: usize = 78;
 
 /// One run of the bench.
@@ -80,7 +80,7 @@ pub(crate) fn run(write: bool) -> anyhow::Result<()> {
     settle(&measures, write)
 }
 
-/// Fails without valgrind; says by which versions is counted, since the counts depend on them.
+/// Fails without valgrind. Prints the tools' versions, since the counts depend on them.
 fn check_installed() -> anyhow::Result<()> {
     let valgrind = match version("valgrind") {
         Err(error) if error.kind() == ErrorKind::NotFound => {

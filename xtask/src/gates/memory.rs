@@ -1,11 +1,11 @@
-//! `cargo xtask memory`: what a key takes of a node's memory, all included.
+//! `cargo xtask memory`: a node's total memory per key.
 //!
-//! One real node with three shards is filled with keys of 16 bytes and values of 32. Then keys are
-//! set again until it has written its next snapshots and dropped the log before them, which counts
-//! as rest; what it takes just before these, with the log that has gathered, is told as well.
-//! Resident memory is what the kernel says, less what the process took before the first key. A
-//! redis-server that keeps nothing on disk is filled in the same way, if it is installed. With
-//! `--collections` it is told of hashes, lists, sets and sorted sets instead ([`collections`]).
+//! One real node with three shards is filled with keys of 16 bytes and values of 32. Keys are then
+//! overwritten until the node has written snapshots and compacted its log; that state counts as *at
+//! rest*. The peak before the snapshots is reported too. The measure is resident memory, minus that
+//! of the empty process. If redis-server is installed, an instance without persistence is filled in
+//! the same way. `--collections` measures hashes, lists, sets and sorted sets instead
+//! ([`collections`]).
 
 mod collections;
 mod node;
@@ -29,17 +29,17 @@ use node::{Node, PORT, memory_of};
 
 /// The number of keys for which there is a bound.
 const KEYS: u64 = 10_000_000;
-/// Commands that are under way at once.
+/// The pipeline depth.
 const BATCH: u64 = 1_000;
-/// Keys that are set again between two looks whether a snapshot is written.
+/// The number of keys overwritten between two checks for a snapshot.
 const STEP: u64 = 20_000;
-/// Memory has settled when it has not changed by a hundredth for so long.
+/// Memory has settled once it has changed by less than 1 % for this long.
 const SETTLED: Duration = Duration::from_secs(3);
-/// How often it is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The longest time until memory has settled, or a server is there, or snapshots are written: ten
-/// seconds on a quiet machine.
-const PATIENCE: Duration = Duration::from_mins(15);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The time limit for memory to settle, a server to start, or snapshots to finish. A quiet machine
+/// needs ten seconds.
+const TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The options after the verb.
 #[derive(Debug, PartialEq, Eq, clap::Args)]
@@ -63,11 +63,11 @@ pub(crate) struct Options {
 
 /// Bytes of memory for each key.
 struct Taken {
-    /// As soon as all keys were there.
+    /// Right after all keys were written.
     filled: f64,
-    /// The most until snapshots were due: the log that has gathered is in memory too.
+    /// The peak before the snapshots, which includes the log in memory.
     before: f64,
-    /// After them.
+    /// After the snapshots.
     at_rest: f64,
 }
 
@@ -125,26 +125,26 @@ fn measure_node(keys: u64, directory: &Path) -> anyhow::Result<Taken> {
     Ok(Taken { filled: per_key(filled), before: per_key(before), at_rest: per_key(at_rest) })
 }
 
-/// Waits until none has been written for a while: the shards' come one after the other.
+/// Waits until no snapshot has been in progress for a while, since the shards take theirs in turn.
 fn wait_for_snapshots(node: &Node) -> anyhow::Result<()> {
-    let (until, mut since) = (Instant::now() + PATIENCE, Instant::now());
+    let (until, mut since) = (Instant::now() + TIMEOUT, Instant::now());
     while since.elapsed() < SETTLED {
         ensure!(Instant::now() < until, "snapshots are written all the time");
         if node.writes_snapshot() {
             since = Instant::now();
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
-/// Memory once it does not change any more.
+/// Waits until the memory use is stable, and returns it.
 fn settled(memory: impl Fn() -> anyhow::Result<u64>) -> anyhow::Result<u64> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     let (mut seen, mut since) = (memory()?, Instant::now());
     while since.elapsed() < SETTLED {
-        ensure!(Instant::now() < until, "memory does not settle in {PATIENCE:?}");
-        thread::sleep(LOOK_EVERY);
+        ensure!(Instant::now() < until, "memory does not settle in {TIMEOUT:?}");
+        thread::sleep(POLL_INTERVAL);
         let now = memory()?;
         if now.abs_diff(seen) > seen / 100 {
             (seen, since) = (now, Instant::now());
@@ -153,7 +153,7 @@ fn settled(memory: impl Fn() -> anyhow::Result<u64>) -> anyhow::Result<u64> {
     memory()
 }
 
-/// A redis-server. Dropped, it is ended.
+/// A redis-server. Dropping the value kills it.
 struct Redis(Child);
 
 impl Drop for Redis {
@@ -164,8 +164,7 @@ impl Drop for Redis {
 }
 
 impl Redis {
-    /// Starts one that keeps nothing on disk, and waits until it serves; `None` if none is
-    /// installed.
+    /// Starts a server without persistence, and connects. Returns `None` if it is not installed.
     fn start() -> anyhow::Result<Option<(Self, Connection)>> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let mut command = Command::new("redis-server");
@@ -175,18 +174,18 @@ impl Redis {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             started => Self(started.context("can't run redis-server")?),
         };
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             match Connection::open(port) {
                 Ok(client) => return Ok(Some((redis, client))),
                 Err(error) if Instant::now() > until => return Err(error.into()),
-                Err(_) => thread::sleep(LOOK_EVERY),
+                Err(_) => thread::sleep(POLL_INTERVAL),
             }
         }
     }
 }
 
-/// What a key takes of a redis-server; `None` if there is none to start.
+/// The bytes per key of a redis-server, or `None` if it is not installed.
 fn measure_redis(keys: u64) -> anyhow::Result<Option<f64>> {
     let Some((redis, mut client)) = Redis::start()? else { return Ok(None) };
     let memory = || Ok(memory_of(redis.0.id()));

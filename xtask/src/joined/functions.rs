@@ -1,17 +1,17 @@
-//! Where the functions of a source file are, by its words and braces alone.
+//! Locates the functions of a source file, by tokens and braces alone.
 
 use std::ops::Range;
 
-/// A function with a body; those within it belong to it.
+/// A function with a body, including its nested functions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Function {
-    /// From the line of its `fn` up to its body.
+    /// The range from the line of `fn` to the body.
     pub(crate) head: Range<usize>,
-    /// What is between the braces of its body.
+    /// The range between the body's braces.
     pub(crate) body: Range<usize>,
 }
 
-/// All outermost functions of a file that has no mistakes, in order.
+/// The outermost functions of a syntactically valid file, in order.
 pub(crate) fn functions(source: &str) -> Vec<Function> {
     let tokens = tokens(source);
     let mut found = Vec::new();
@@ -45,7 +45,7 @@ impl Token {
     }
 }
 
-/// The token that opens the body of the function whose name is at `at`; none if it has none.
+/// The token that opens the body of the function named at `at`, if the function has a body.
 fn body_at(source: &str, tokens: &[Token], at: usize) -> Option<usize> {
     let mut nested = 0_i32;
     for (number, token) in tokens.iter().enumerate().skip(at) {
@@ -60,7 +60,7 @@ fn body_at(source: &str, tokens: &[Token], at: usize) -> Option<usize> {
     None
 }
 
-/// The token that closes what the one at `open` opens.
+/// The token that closes the bracket at `open`.
 fn close_of(source: &str, tokens: &[Token], open: usize) -> usize {
     let mut nested = 0_i32;
     for (number, token) in tokens.iter().enumerate().skip(open) {
@@ -102,7 +102,7 @@ fn tokens(source: &str) -> Vec<Token> {
     tokens
 }
 
-/// How long the comment is that begins here.
+/// The length of the comment at the start of `rest`.
 fn comment(rest: &str) -> Option<usize> {
     if rest.starts_with("//") {
         return Some(rest.find('\n').unwrap_or(rest.len()));
@@ -126,7 +126,7 @@ fn comment(rest: &str) -> Option<usize> {
     Some(at)
 }
 
-/// How long the string or character is that begins here; a lifetime is none.
+/// The length of the string or character literal at the start of `rest`. A lifetime is no literal.
 fn literal(rest: &str) -> Option<usize> {
     let prefix = ["br", "cr", "b", "c", "r"].into_iter().find(|prefix| {
         rest.strip_prefix(prefix).is_some_and(|rest| rest.starts_with(['"', '#', '\'']))

@@ -1,5 +1,5 @@
-//! The files in `mutants/`: known bugs, each as the smallest change that brings it back, or with
-//! the reason why it can't come back. `mutants/README.md` has the format.
+//! The files in `mutants/`: known bugs, each with the smallest change that reintroduces it, or with
+//! the reason why no change can. `mutants/README.md` describes the format.
 
 use std::fs;
 use std::iter::Peekable;
@@ -13,35 +13,35 @@ use crate::joined::{Edit, functions, place};
 /// One entry of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// A bug that can be put back.
+    /// A bug that can be reintroduced.
     Mutant(Mutant),
-    /// A bug that is not put back.
+    /// A bug that is not reintroduced.
     Excluded {
-        /// Its name.
+        /// The bug's id.
         id: String,
-        /// What is wrong with it.
+        /// The bug's description.
         is: String,
-        /// Why it is not put back.
+        /// The reason for the exclusion.
         because: String,
     },
 }
 
-/// A bug that can be put back.
+/// A bug that can be reintroduced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Mutant {
-    /// Its name.
+    /// The bug's id.
     pub(super) id: String,
-    /// What is wrong with it.
+    /// The bug's description.
     pub(super) is: String,
-    /// What it is expected to break.
+    /// The property that the bug should violate.
     pub(super) breaks: String,
-    /// A family of scenarios that reaches it.
+    /// A family of scenarios that reaches the bug.
     pub(super) family: Option<String>,
-    /// What is to be replaced by what.
+    /// The edits that reintroduce the bug.
     pub(super) edits: Vec<Replacement>,
 }
 
-/// A text and what stands in its place.
+/// A text and its replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Replacement {
     file: String,
@@ -57,7 +57,7 @@ impl Entry {
         }
     }
 
-    /// What can be put back.
+    /// The mutant, unless the entry is excluded.
     pub(super) fn mutant(&self) -> Option<&Mutant> {
         match self {
             Self::Mutant(mutant) => Some(mutant),
@@ -66,7 +66,7 @@ impl Entry {
     }
 }
 
-/// All entries of the files in `folder`, by file name and then as they stand there.
+/// Reads the entries of all files in `folder`, ordered by file name and position.
 pub(super) fn read(folder: &Path) -> anyhow::Result<Vec<Entry>> {
     let shown = folder.display();
     let files = fs::read_dir(folder).with_context(|| format!("can't read {shown}"))?;
@@ -82,7 +82,7 @@ pub(super) fn read(folder: &Path) -> anyhow::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// The entries of one file; what stands before the first one is for readers.
+/// Parses the entries of one file, and ignores the text before the first entry.
 fn parse(text: &str) -> anyhow::Result<Vec<Entry>> {
     let mut lines = text.lines().peekable();
     while within(&mut lines).is_some() {}
@@ -147,7 +147,7 @@ fn within<'a>(lines: &mut Peekable<Lines<'a>>) -> Option<&'a str> {
     lines.next_if(|line| !ends.iter().any(|end| line.starts_with(end)))
 }
 
-/// `key: value`, which goes on in lines that are indented.
+/// Parses `key: value`. The value continues on indented lines.
 fn field<'a>(line: &'a str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<(&'a str, String)> {
     let (key, value) = line.split_once(": ").with_context(|| format!("not understood: {line}"))?;
     let mut value = value.trim().to_owned();
@@ -158,7 +158,7 @@ fn field<'a>(line: &'a str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<(
     Ok((key, value))
 }
 
-/// What stands between the three marks of an edit.
+/// Parses the texts between the three markers of an edit.
 fn replacement(file: &str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<Replacement> {
     if lines.next() != Some("<<<") {
         bail!("an edit goes on with <<<");
@@ -181,8 +181,8 @@ fn replacement(file: &str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<Re
 }
 
 impl Mutant {
-    /// Where its edits are, as change number `number` of the tree at `root`. An error if an anchor
-    /// is not there exactly once, or not within one function that can have arms.
+    /// Locates the mutant's edits in the tree at `root`, as mutation `number`. Fails unless each
+    /// anchor occurs exactly once, within a function that can have arms.
     pub(super) fn edits(&self, root: &Path, number: usize) -> anyhow::Result<Vec<Edit>> {
         let mut edits: Vec<Edit> = Vec::new();
         for Replacement { file, anchor, text } in &self.edits {
@@ -254,7 +254,7 @@ mod tests {
         }
     }
 
-    /// The mutants of this tree: what they replace is there.
+    /// Checks the mutants against the current sources.
     #[test]
     fn every_anchor_is_there_once() {
         let entries = read(&root().join("mutants")).expect("they are well formed");

@@ -1,4 +1,4 @@
-//! One mutant after the other, until a run fails or its time is over.
+//! Runs each mutant until a seed fails or its time limit is reached.
 
 use std::fmt;
 use std::io::{BufRead as _, BufReader};
@@ -18,46 +18,46 @@ use crate::joined::VARIABLE;
 /// The signal for too much CPU time.
 const SIGXCPU: i32 = 24;
 
-/// No more letters of a reason are shown while the hunt goes on.
+/// The maximum length of a failure's reason in progress lines.
 const REASON_MAX: usize = 200;
 
-/// What is to be hunted, and how.
+/// A mutant to hunt, with its parameters.
 pub(super) struct Prey {
-    /// Its number among the changes of the joined tree.
+    /// The mutant's number in the joined tree.
     pub(super) number: usize,
-    /// Where its seeds come from.
+    /// The number from which the seeds are derived.
     pub(super) base: u64,
-    /// Its hint.
+    /// The family that should reach the bug.
     pub(super) family: Option<String>,
-    /// How much CPU time it may live for, microseconds.
+    /// The CPU time limit in microseconds.
     pub(super) budget: u64,
 }
 
-/// What came of it.
+/// The result of hunting one mutant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Outcome {
-    /// Runs, with the one that has failed.
+    /// The number of runs, including the failed one.
     pub(super) runs: u64,
-    /// Their virtual time.
+    /// The simulated time of the runs, in microseconds.
     pub(super) micros: u64,
-    /// Their CPU time, microseconds.
+    /// The CPU time of the runs, in microseconds.
     pub(super) cpu: u64,
-    /// What caught it.
+    /// The run that caught the mutant.
     pub(super) caught: Option<Catch>,
-    /// Seeds that fail without it too, which must not be.
+    /// Runs that also fail without the mutant. Each one is a bug.
     pub(super) alarms: Vec<Catch>,
 }
 
-/// A run that has failed.
+/// A failed run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Catch {
-    /// Which of the seeds.
+    /// The run's position among the mutant's seeds.
     pub(super) number: u64,
     /// The seed.
     pub(super) seed: u64,
-    /// Its family.
+    /// The scenario's family.
     pub(super) family: String,
-    /// Why it has failed.
+    /// The failure message.
     pub(super) reason: String,
 }
 
@@ -68,7 +68,7 @@ impl fmt::Display for Catch {
     }
 }
 
-/// Hunts all of `prey` by `program`, so many at a time; `ended` hears of each.
+/// Hunts all of `prey` with parallel workers of `program`, and calls `ended` for each outcome.
 pub(super) fn hunt(
     program: &Path,
     prey: &[Prey],
@@ -116,9 +116,9 @@ fn hunt_one(program: &Path, prey: &Prey) -> anyhow::Result<Outcome> {
     Ok(outcome)
 }
 
-/// What a worker has said.
+/// The parsed output of a worker.
 #[derive(Debug, Default)]
-struct Heard {
+struct WorkerOutput {
     runs: u64,
     micros: u64,
     cpu: u64,
@@ -126,8 +126,14 @@ struct Heard {
     failed: Option<Catch>,
 }
 
-/// A worker with this change on, from a seed on.
-fn work(program: &Path, prey: &Prey, on: usize, from: u64, budget: u64) -> anyhow::Result<Heard> {
+/// Runs a worker with mutation `on`, starting at run `from`.
+fn work(
+    program: &Path,
+    prey: &Prey,
+    on: usize,
+    from: u64,
+    budget: u64,
+) -> anyhow::Result<WorkerOutput> {
     let mut child = Command::new(program)
         .arg("mutants-worker")
         .args([prey.base, from, budget].map(|number| number.to_string()))
@@ -138,7 +144,7 @@ fn work(program: &Path, prey: &Prey, on: usize, from: u64, budget: u64) -> anyho
         .spawn()
         .with_context(|| format!("can't run {}", program.display()))?;
     let output = child.stdout.take().context("its output was asked for")?;
-    let mut heard = Heard::default();
+    let mut heard = WorkerOutput::default();
     for line in BufReader::new(output).split(b'\n') {
         heard.line(&String::from_utf8_lossy(&line?));
     }
@@ -147,7 +153,7 @@ fn work(program: &Path, prey: &Prey, on: usize, from: u64, budget: u64) -> anyho
     Ok(heard)
 }
 
-impl Heard {
+impl WorkerOutput {
     fn line(&mut self, line: &str) {
         let mut words = line.splitn(3, ' ');
         let (verb, number, rest) = (words.next(), words.next(), words.next().unwrap_or_default());
@@ -168,12 +174,12 @@ impl Heard {
                 let running = self.running.take().unwrap_or_default();
                 self.failed = Some(Catch { reason: rest.to_owned(), ..running });
             }
-            // Nodes say things too.
+            // Ignore the nodes' log lines.
             _ => {}
         }
     }
 
-    /// A process that dies within a run has failed in it.
+    /// Records the worker's exit. An exit during a run is a failure of that run.
     fn ended(&mut self, status: ExitStatus) -> anyhow::Result<()> {
         if status.success() {
             return Ok(());
@@ -195,7 +201,7 @@ mod tests {
 
     #[test]
     fn understands_a_worker() {
-        let mut heard = Heard::default();
+        let mut heard = WorkerOutput::default();
         for line in ["begin 3 77 votes", "ok 500", "noise", "begin 4 78 one node"] {
             heard.line(line);
         }
@@ -209,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_worker_that_dies_has_failed() {
-        let mut heard = Heard::default();
+        let mut heard = WorkerOutput::default();
         assert!(heard.ended(ExitStatus::from_raw(SIGXCPU)).is_err());
         heard.line("begin 4 78 one node");
         heard.ended(ExitStatus::from_raw(SIGXCPU)).expect("a run was begun");

@@ -3,9 +3,9 @@
 use super::entry::Mutant;
 use super::hunt::Outcome;
 
-/// A failure's first words say which checker it was.
+/// The length of the prefix of a failure that identifies the checker.
 const WORDS_MAX: usize = 72;
-/// What stands where no checker has caught it.
+/// The table's cell for a mutant that no checker caught.
 const SURVIVES: &str = "**survives**";
 
 /// The table's head.
@@ -27,11 +27,11 @@ pub(super) fn row(mutant: &Mutant, outcome: &Outcome) -> String {
     )
 }
 
-/// The checker by the first words of what it says.
+/// Identifies the checker by the first words of its message.
 pub(super) fn checker(reason: &str) -> String {
     let reason = reason.strip_prefix("panic: ").map_or(reason.to_owned(), |words| {
         let claim = words.strip_prefix("assertion `left == right` failed: ").unwrap_or(words);
-        // What was compared stands behind the claim, and how to run it again.
+        // Cut off the compared values and the replay hint, which follow the claim.
         let ends = ["  left: ", " (RAFT_SEED="].iter().filter_map(|end| claim.find(end));
         format!("assert: {}", &claim[..ends.min().unwrap_or(claim.len())])
     });
@@ -53,7 +53,7 @@ fn escaped(text: &str) -> String {
     text.replace('|', "\\|")
 }
 
-/// How many of the rows in `text` were killed, and how quickly.
+/// Summarizes how many mutants in `text` were caught, and how quickly.
 pub(super) fn summary(text: &str) -> String {
     let rows = text.lines().filter(|line| line.starts_with("| ")).skip(1);
     let (mut all, mut times) = (0, Vec::new());

@@ -1,15 +1,15 @@
-//! A process of the joined tree, in which one mutant is on: it runs seeds until one fails.
+//! A worker process with one active mutant, which runs seeds until one fails.
 
 use flotilla_sim::{Config, Random, config_of, family, run};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::cpu;
 
-/// A run that takes more CPU time than this has no end; usual ones take a tenth of a second.
+/// A run that uses more CPU time is considered endless. A normal run takes a tenth of a second.
 pub(super) const ENDLESS_SECONDS: u64 = 10;
-/// More memory than this is more than any run of the clean tree needs.
+/// The memory limit, above the needs of any run without a mutant.
 const MEMORY_MAX: u64 = 8 << 30;
-/// Seeds are below this, so that they are easy to name.
+/// The upper bound of seeds, which keeps them short.
 const SEEDS: u64 = 1 << 40;
 
 /// The arguments of `mutants-worker`.
@@ -30,14 +30,14 @@ pub(crate) fn worker(options: &WorkerOptions) -> anyhow::Result<()> {
     let WorkerOptions { base, from, budget, .. } = *options;
     setrlimit(Resource::As, limit(MEMORY_MAX))?;
     std::panic::set_hook(Box::new(|_| {}));
-    // Consecutive seeds, as in `sim-many`: these have each family in its share.
+    // Consecutive seeds, as in `sim-many`, give each family its share.
     let first = Random::new(base).word() % SEEDS;
     for number in from.. {
         let seed = first + number;
         let config = config(seed, number, options.family.as_ref());
         println!("begin {number} {seed} {}", config.family);
         let began = cpu::of_thread();
-        // Whole seconds: the signal comes when as many have passed.
+        // The limit has a resolution of whole seconds.
         setrlimit(Resource::Cpu, limit(began / 1_000_000 + 1 + ENDLESS_SECONDS))?;
         match run(seed, config, None) {
             Ok(report) => println!("ok {}", report.counters.micros),

@@ -1,14 +1,14 @@
-//! Traces of groups, out of the stories of runs.
+//! Extracts the events of each Raft group from a trace of the simulator.
 #![expect(clippy::many_single_char_names, reason = "fields have their names in the specification")]
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// One event: which, of whom, and its fields by name.
+/// One event: its kind, its replica, and its named fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Event {
     pub(super) kind: &'static str,
-    /// The replica, counted from 1 within its group, and numbers.
+    /// The replica, counted from 1 within its group, and the numeric fields.
     pub(super) fields: Vec<(&'static str, u64)>,
     /// Entries that are written or found: term, and a configuration's voters, outgoing voters and
     /// learners.
@@ -19,7 +19,7 @@ pub(super) struct Event {
 pub(super) type Entry = (u64, Option<[Vec<u64>; 3]>);
 
 impl Event {
-    /// As a record of TLA+.
+    /// Formats the event as a TLA+ record.
     pub(super) fn record(&self) -> String {
         let mut text = format!("[k |-> \"{}\"", self.kind);
         for (name, value) in &self.fields {
@@ -42,7 +42,7 @@ fn entry((term, configuration): &Entry) -> String {
     format!("c({term}, {}, {}, {})", set(voters), set(outgoing), set(learners))
 }
 
-/// What is known of a replica while its story is read.
+/// The state of a replica while the trace is read.
 #[derive(Clone, Debug, Default)]
 struct Replica {
     term: u64,
@@ -51,25 +51,25 @@ struct Replica {
     leads: bool,
 }
 
-/// A group while its story is read.
+/// The state of a group while the trace is read.
 #[derive(Debug, Default)]
 struct Group {
-    /// The ids of its founding voters, ascending.
+    /// The ids of the founding voters, ascending.
     voters: Vec<u64>,
-    /// Which node has which of them.
+    /// The replica id of each node.
     replica_of: BTreeMap<u64, u64>,
     replicas: BTreeMap<u64, Replica>,
-    /// Who was seen to lead each term first.
+    /// The first observed leader of each term.
     leaders: BTreeMap<u64, u64>,
     events: Vec<Event>,
-    /// Somebody who did not found it belongs to it.
+    /// Whether the group has a member that is not a founder.
     grown: bool,
 }
 
-/// The traces of all groups of three voters in a story, who stay the same, by shard, each as far as
-/// it goes or up to so many events. They end where a disk is not mounted: the specification knows
-/// only replicas that come back with what they promised.
-pub(super) fn of_story(text: &str, events_max: usize) -> Vec<(u64, Vec<Event>)> {
+/// Returns, by shard, up to `events_max` events of each group with three unchanging voters. The
+/// events end at an unmounted disk, since the specification assumes that replicas keep their
+/// durable state.
+pub(super) fn of_trace(text: &str, events_max: usize) -> Vec<(u64, Vec<Event>)> {
     let mut groups: BTreeMap<u64, Group> = BTreeMap::new();
     let lines = text.lines().take_while(|line| !line.ends_with(" is not mounted"));
     for line in lines.filter(|line| !line.starts_with('|')) {
@@ -166,7 +166,8 @@ impl Group {
         }
         let Some(i) = words.number("first") else { return };
         let entries = self.entries(words);
-        // A leader begins its term with an entry; a candidate that lost has one from who won.
+        // A leader begins its term with an entry. A defeated candidate has that entry from the
+        // winner.
         let first = entries.first().is_some_and(|(term, _)| *term == t);
         let lost = self.leaders.get(&t).is_some_and(|&leader| leader != n);
         if first && vote == n && !lost {
@@ -210,7 +211,7 @@ impl Group {
         self.events.push(Event { kind, fields: fields.to_vec(), entries });
     }
 
-    /// A replica's place among the voters, from 1; 0 for none.
+    /// A replica's position among the voters, from 1, or 0 for a non-voter.
     fn place_of(&self, id: u64) -> u64 {
         self.voters.iter().position(|&known| known == id).map_or(0, |place| place as u64 + 1)
     }
@@ -244,7 +245,7 @@ mod tests {
             \x20 1.2 write 1 0 seq=2 term=1 vote=11 first=1 entries=1,1:11.12/13/\n\
             \x20 1.3 state 1 0 leads term=1 last=2 commit=1 applied=1\n\
             \x20 1.3 boot 1 0 term=1 vote=11 base=0 last=1 entries=1\n";
-        let traces = of_story(story, 10);
+        let traces = of_trace(story, 10);
         let records: Vec<String> = traces[0].1.iter().map(Event::record).collect();
         assert_eq!(records[0], "[k |-> \"campaign\", n |-> 1, q |-> 1, t |-> 1]");
         assert!(records[1].starts_with("[k |-> \"sync\", n |-> 1, q |-> 1, t |-> 1, v |-> 1"));

@@ -1,5 +1,5 @@
-//! The specification, broken on purpose: each line of it that matters is changed in one way, and
-//! TLC has to say which claim is broken then. A claim that nothing breaks says nothing.
+//! Mutants of the specification. Each essential line is changed in one way, and TLC must report a
+//! violated property. A property that no mutant violates proves nothing.
 
 use std::fs;
 use std::time::Instant;
@@ -7,12 +7,9 @@ use std::time::Instant;
 use anyhow::bail;
 
 use super::tlc::{Report, Tlc, Verdict};
-use super::{
-    NARROW_MODELS, STATES, check_models, directory, read, scratch, see_where_searches_begin,
-};
+use super::{NARROW_MODELS, STATES, check_initial_states, check_models, directory, read, scratch};
 
-/// A text that stands once in `spec/Raft.tla`, what stands there instead, and the model in which
-/// that does harm.
+/// A text that occurs once in `spec/Raft.tla`, its replacement, and the model that exposes it.
 struct Mutant {
     name: &'static str,
     model: &'static str,
@@ -29,7 +26,7 @@ const fn mutant(
     Mutant { name, model, anchor, replacement }
 }
 
-/// A mutant that is not refuted by so many distinct states survives.
+/// A mutant survives if this many distinct states do not refute it.
 const STATES_MAX: u64 = 1_500_000;
 
 const MUTANTS: [Mutant; 22] = [
@@ -164,8 +161,8 @@ const MUTANTS: [Mutant; 22] = [
     ),
 ];
 
-/// The rules that `Transactions.tla` leaves out if its constant `Mut` names them, each with the
-/// model in which that does harm.
+/// The rules that `Transactions.tla` omits if its constant `Mut` names them, each with the model
+/// that exposes the omission.
 const TRANSACTION_RULES: [Rule; 12] = [
     ("any_home", "watches"),
     ("wait_all", "contention"),
@@ -230,8 +227,8 @@ const LEFT_OUT: [(&str, &str, &[Rule]); 3] = [
 pub(super) fn refute(tlc: &Tlc, words: &str) -> anyhow::Result<()> {
     let specification = read(&directory().join("Raft.tla"))?;
     if words.is_empty() {
-        // What is broken by itself says nothing of a mutant.
-        see_where_searches_begin(tlc)?;
+        // A model that fails without a mutant proves nothing about the mutant.
+        check_initial_states(tlc)?;
         check_models(tlc, "Raft", &NARROW_MODELS, Some(STATES))?;
     }
     println!("| what is broken | model | what TLC says | states | seconds |");

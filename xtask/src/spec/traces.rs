@@ -1,5 +1,5 @@
-//! Traces of the simulator against the specification, and traces that were spoiled on purpose: the
-//! specification has to allow all of the first, and to notice nearly all of the second.
+//! Trace validation. The specification must accept all traces of the simulator, and reject nearly
+//! all deliberately corrupted ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -8,11 +8,11 @@ use std::fs;
 use anyhow::{Context as _, bail};
 use flotilla_sim::{Features, Script, trace_of};
 
-use super::events::{Event, of_story};
+use super::events::{Event, of_trace};
 use super::tlc::Tlc;
 use super::{directory, scratch};
 
-/// Families in which disks forget nothing: what they promised is what the specification is about.
+/// The families in which disks lose no durable data, as the specification assumes.
 const FAMILIES: [&str; 9] = [
     "leaders crash",
     "power loss",
@@ -24,19 +24,19 @@ const FAMILIES: [&str; 9] = [
     "slow",
     "clocks",
 ];
-/// A trace ends after so many events.
+/// The maximum number of events per trace.
 const EVENTS_MAX: usize = 450;
-/// So many traces, and events in all of them, are checked at least.
+/// The minimum numbers of checked traces and events.
 const TRACES_FLOOR: usize = 100;
 const EVENTS_FLOOR: usize = 30_000;
-/// A spoiled trace goes on for so many events; what is not noticed by then is not noticed.
+/// The number of events after a corruption within which the specification must reject the trace.
 const AFTERMATH: usize = 120;
-/// So many traces are spoiled.
+/// The number of corrupted traces.
 const SPOILED: usize = 500;
-/// So many of them have to be noticed, percent.
+/// The minimum share of corrupted traces that must be rejected, in percent.
 const NOTICED_FLOOR: usize = 95;
 
-/// Checks traces; with `spoil`, also spoiled ones.
+/// Checks traces, and with `spoil` also corrupted ones.
 pub(super) fn check(tlc: &Tlc, spoil: bool) -> anyhow::Result<()> {
     let (traces, origins) = collect()?;
     let events: usize = traces.iter().map(Vec::len).sum();
@@ -66,7 +66,8 @@ pub(super) fn check(tlc: &Tlc, spoil: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs seeds of the families in turn until there is enough. Also says how to run each one again.
+/// Runs seeds of each family in turn until there are enough traces. Also returns the command that
+/// replays each trace.
 fn collect() -> anyhow::Result<(Vec<Vec<Event>>, Vec<String>)> {
     let (mut traces, mut origins): (Vec<Vec<Event>>, Vec<String>) = Default::default();
     for seed in 0..1_000 {
@@ -74,7 +75,7 @@ fn collect() -> anyhow::Result<(Vec<Vec<Event>>, Vec<String>)> {
         let (story, outcome) =
             trace_of(&Script { features: Some(Features::NONE), ..Script::of(family, seed) });
         outcome.with_context(|| format!("seed {seed} of {family}"))?;
-        for (shard, trace) in of_story(&story, EVENTS_MAX) {
+        for (shard, trace) in of_trace(&story, EVENTS_MAX) {
             if trace.len() > 50 {
                 traces.push(trace);
                 origins.push(format!(
@@ -90,7 +91,7 @@ fn collect() -> anyhow::Result<(Vec<Vec<Event>>, Vec<String>)> {
     bail!("a thousand seeds give fewer than {TRACES_FLOOR} traces or {EVENTS_FLOOR} events")
 }
 
-/// Walks traces in one run of TLC. Which of them come to their end, and the states seen.
+/// Validates traces in one run of TLC. Returns the accepted traces and the number of states.
 fn walk(tlc: &Tlc, traces: &[Vec<Event>]) -> anyhow::Result<(BTreeSet<usize>, u64)> {
     let place = scratch("traces")?;
     for name in ["Raft.tla", "Trace.tla"] {
@@ -113,9 +114,9 @@ fn walk(tlc: &Tlc, traces: &[Vec<Event>]) -> anyhow::Result<(BTreeSet<usize>, u6
     Ok((ended, report.states))
 }
 
-/// The first event that is not allowed, and those before it.
+/// Describes the first rejected event and its predecessors.
 fn why(tlc: &Tlc, trace: &[Event]) -> anyhow::Result<String> {
-    // A trace is walked in one way only, a state for each event and one before them all.
+    // Validation is deterministic: one state per event, plus the initial state.
     let (_, states) = walk(tlc, &[trace.to_vec()])?;
     let place = usize::try_from(states)?;
     let near: Vec<String> = trace.iter().take(place).map(Event::record).collect();
@@ -142,11 +143,11 @@ fn module(traces: &[Vec<Event>]) -> String {
     text
 }
 
-/// What was done to a trace: the event's kind, the field, and the values.
+/// A corruption: the event's kind, the field, and the old and new values.
 type Spoiling = (&'static str, &'static str, u64, u64);
 
-/// Spoils one field of one event of a trace, many times. Everything is drawn from a fixed sequence,
-/// so that a count can be repeated.
+/// Produces traces in which one field of one event is corrupted. The choices are deterministic, so
+/// the count is repeatable.
 fn spoil_some(traces: &[Vec<Event>]) -> Vec<(Vec<Event>, Spoiling)> {
     let mut state = 0x5eed_u64;
     let mut below = move |bound: usize| {
@@ -157,7 +158,7 @@ fn spoil_some(traces: &[Vec<Event>]) -> Vec<(Vec<Event>, Spoiling)> {
     let mut spoiled = Vec::new();
     while spoiled.len() < SPOILED {
         let trace = &traces[below(traces.len())];
-        // What comes last has nothing behind it that could notice.
+        // A corruption near the end has no later events that could expose it.
         let place = below(trace.len() - trace.len() / 5);
         let mut copy = trace[..trace.len().min(place + AFTERMATH)].to_vec();
         let event = &mut copy[place];

@@ -1,9 +1,9 @@
-//! `cargo xtask memory --collections`: what an element of a hash, a list, a set or a sorted set
-//! takes, beside a redis-server.
+//! `cargo xtask memory --collections`: the memory per element of a hash, a list, a set and a sorted
+//! set, in a node and in redis-server.
 //!
-//! Each kind is filled into a new node and into a new server, once as many small collections, once
-//! as ten of a million elements. A node has written its snapshots and dropped its log before its
-//! memory is read, with and without the collections.
+//! Each type is filled into fresh servers, once as many small collections and once as ten
+//! collections of a million elements. A node writes snapshots and compacts its log before each
+//! reading, with and without the collections.
 
 use std::fs;
 use std::mem::take;
@@ -16,15 +16,15 @@ use super::node::{Node, PORT, memory_of};
 use super::{Redis, number, settled, wait_for_snapshots};
 use crate::connection::Connection;
 
-/// Elements of a small collection, and how many such there are.
+/// The elements per small collection, and the number of such collections.
 const SMALL: (u64, u64) = (10, 1_000_000);
-/// The same of large ones.
+/// The same for large collections.
 const LARGE: (u64, u64) = (1_000_000, 10);
-/// Elements that one command adds, at most.
+/// The maximum number of elements per command.
 const AT_ONCE: u64 = 1_000;
-/// Commands under way at once.
+/// The pipeline depth.
 const BATCH: usize = 100;
-/// What is written until a node has dropped the log that it has filled its table by.
+/// A value that is written repeatedly until the node compacts its log.
 static PADDING: [u8; 1 << 20] = [b'x'; 1 << 20];
 
 /// A kind of collection: the command that adds to it, and the arguments for an element.
@@ -75,7 +75,8 @@ fn of_node(data: &Path, kind: &Kind, size: (u64, u64)) -> anyhow::Result<f64> {
     let node = Node::start(data)?;
     let mut client = Connection::open(PORT)?;
     let mut at_rest = || {
-        // Each shard drops its log when it has a snapshot. One that has begun already leaves some.
+        // Each shard compacts its log after a snapshot. A snapshot that began earlier leaves
+        // entries behind.
         wait_for_snapshots(&node)?;
         while !node.writes_snapshot() {
             for key in ["{a}pad", "{b}pad", "{c}pad"] {

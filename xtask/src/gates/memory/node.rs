@@ -1,4 +1,4 @@
-//! The node whose memory is looked at.
+//! The node whose memory is measured.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,12 +7,12 @@ use anyhow::Context as _;
 
 use crate::cluster::{Cluster, Shape};
 
-/// Every shard is on the one node, as many as `flotilla up` has.
+/// The number of shards, all on the one node.
 const SHARDS: u32 = 3;
 /// The client port of the node.
 pub(super) const PORT: u16 = 27_401;
 
-/// A cluster of one node. Dropped, it is ended.
+/// A cluster of one node. Dropping the value kills it.
 pub(super) struct Node {
     _cluster: Cluster,
     process: u32,
@@ -20,7 +20,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Starts it with data in this directory.
+    /// Starts the node with its data in `directory`.
     pub(super) fn start(directory: &Path) -> anyhow::Result<Self> {
         let shape = Shape { nodes: 1, shards: SHARDS, port: PORT, data: directory, more: &[] };
         let cluster = Cluster::start(&shape)?;
@@ -29,12 +29,12 @@ impl Node {
         Ok(Self { _cluster: cluster, process, data: directory.join("node-1") })
     }
 
-    /// Its resident memory, bytes.
+    /// The node's resident memory in bytes.
     pub(super) fn memory(&self) -> u64 {
         memory_of(self.process)
     }
 
-    /// Whether it writes a snapshot. Files come and go meanwhile.
+    /// Whether a snapshot is in progress. Files may appear and vanish during the check.
     pub(super) fn writes_snapshot(&self) -> bool {
         let files = fs::read_dir(&self.data).into_iter().flatten().flatten();
         files.into_iter().any(|file| file.file_name().to_string_lossy().ends_with(".snap.tmp"))
