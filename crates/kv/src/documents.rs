@@ -138,6 +138,12 @@ impl Documents {
         self.kinds.get(&kind)?.documents.get(name).map(|whole| &whole[name.len()..])
     }
 
+    /// The shared buffer that ends with a document's bytes.
+    #[doc(hidden)]
+    pub fn buffer(&self, kind: DocumentKind, name: &[u8]) -> Option<&Arc<[u8]>> {
+        self.kinds.get(&kind)?.documents.get(name)
+    }
+
     /// The documents of a kind, by ascending names.
     pub fn iter(&self, kind: DocumentKind) -> impl Iterator<Item = (&[u8], &[u8])> {
         let documents = self.kinds.get(&kind).into_iter().flat_map(|store| &store.documents);

@@ -27,7 +27,7 @@ impl Node {
 
     /// The users and their permissions.
     pub fn users(&self) -> Arc<Users> {
-        Arc::clone(&self.clients.access.users)
+        Arc::clone(self.clients.acl.users())
     }
 
     /// Whether [`Node::users`] has every acknowledged change, and until when. A driver that checks

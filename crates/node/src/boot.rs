@@ -8,7 +8,7 @@ use flotilla_raft::Recovered;
 use flotilla_shard::{FoundingRecord, Layout, MemberState, NodeId, ShardId, StorageId};
 
 use crate::clients::Clients;
-use crate::clients::users::Access;
+use crate::clients::users::Acl;
 use crate::cluster::Cluster;
 use crate::cluster::founding::{Founding, NodeState, Start};
 use crate::context::Context;
@@ -130,7 +130,7 @@ impl Node {
         }
         let start = Start::of(&boot.options, &address);
         let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
-        let access = Access::new(boot.options.password, boot.secrets.clone());
+        let access = Acl::new(boot.options.password, boot.secrets.clone());
         let cx = Context::new(&boot, (layout, me, address), origin, log_writes, now);
         let mut node = Self {
             cluster: Cluster::new(founding, &boot, has_moved, now.time),

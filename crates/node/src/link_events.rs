@@ -188,7 +188,7 @@ impl Node {
         if let Some(peer) = cx.peers.map.get_mut(&node) {
             peer.heard_at = now.time;
         }
-        clients.request_subscriber_counts(cx, node, now.time);
+        clients.pubsub.request_counts(cx, node, now.time);
         match packet.kind {
             PacketKind::Hello
             | PacketKind::Founding
@@ -219,7 +219,9 @@ impl Node {
                 cluster.on_replica_assignment(cx, shards, admitted, now);
             }
             PacketKind::Wakeups => shards.on_wakeup_packet(cx, node, body).map_err(to_text)?,
-            PacketKind::Channels => clients.on_channels(cx, node, body).map_err(to_text)?,
+            PacketKind::Channels => {
+                clients.pubsub.on_packet(cx, &mut clients.settings, node, body).map_err(to_text)?
+            }
             PacketKind::Requests => shards.on_requests(cx, node, body).map_err(to_text)?,
             PacketKind::Replies => {
                 clients.on_replies(cx, shards, body, now).map_err(to_text)?;
@@ -318,7 +320,7 @@ impl Node {
         }
         self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerGone, now);
         self.shards.forget_wakeups_of(node);
-        self.clients.forget_subscribers(node);
+        self.clients.pubsub.on_peer_lost(node);
         self.clients.on_peer_lost(node, now.time);
     }
 

@@ -101,10 +101,10 @@ impl Node {
             shards.resume_snapshot_transfers(cx, now);
             shards.free_memory();
             clients.connections.release_idle_buffers(now);
-            clients.publish_committed(cx);
-            clients.channels.renew_budget();
-            if clients.may_deliver_messages() {
-                clients.deliver_peer_messages();
+            clients.pubsub.publish_committed(cx, &mut clients.connections);
+            clients.pubsub.renew_budget();
+            if clients.documents.may_deliver_messages() {
+                clients.pubsub.deliver_peer_messages(&mut clients.connections);
             }
             clients.flush(cx, shards);
             if cx.is_draining {
@@ -113,8 +113,11 @@ impl Node {
             cluster.raise_level(cx, shards, now);
             self.dispatch_notifications(now);
             let Self { cx, shards, cluster, clients } = self;
-            clients.send_changed_counts(cx);
-            shards.set_key_events(clients.channels.want_key_events());
+            clients.pubsub.end_turn(cx);
+            shards.set_key_events(
+                clients.pubsub.wants_key_events(),
+                clients.pubsub.wants_new_key_events(),
+            );
             cluster.notify_unknown_disks(cx, now);
             shards.flush_peers(cx, now);
             write = self.take_write(now);
@@ -141,11 +144,10 @@ impl Node {
                 }
             }
             shards.wake_blocked_clients(cx, now.time);
-            if clients.may_deliver_messages() {
-                clients.publish_key_events(cx, shards);
+            if clients.documents.may_deliver_messages() {
+                clients.pubsub.publish_key_events(cx, shards, &mut clients.connections);
             }
-            clients.publish_committed(cx);
-            clients.reregister_wakeups(cx, shards);
+            clients.pubsub.publish_committed(cx, &mut clients.connections);
             clients.process_wakeups(cx, shards);
             clients.answer_scripts(cx, shards, cluster, now);
             self.flush_queues(now);
@@ -157,7 +159,7 @@ impl Node {
             self.deliver_replies(now);
             if !self.has_work()
                 || served >= SERVED_BYTES_PER_TURN
-                || !self.clients.channels.has_budget()
+                || !self.clients.pubsub.has_budget()
             {
                 break;
             }
@@ -169,10 +171,11 @@ impl Node {
     /// Whether another pass has work to do now.
     pub(crate) fn has_work(&self) -> bool {
         self.clients.connections.has_ready()
-            || self.clients.blocked.has_replies()
+            || self.clients.blocked.has_work()
             || self.clients.documents.has_news()
             || !self.cx.notifications.woken.is_empty()
-            || (!self.cx.notifications.key_events.is_empty() && self.clients.may_deliver_messages())
+            || (!self.cx.notifications.key_events.is_empty()
+                && self.clients.documents.may_deliver_messages())
             || self.shards.has_local_work(&self.cx)
     }
 

@@ -25,7 +25,7 @@ impl Node {
             .min(clients.coordinator.next_second_phase_at())
             .min(clients.coordinator.next_recovery_at(shards))
             .min(clients.blocked.deadline())
-            .min(clients.next_pubsub_work_at(cx))
+            .min(clients.pubsub.deadline(cx, clients.documents.may_deliver_messages()))
             .min(clients.connections.deadline())
             .min(clients.documents.deadline())
             .min(replicas.wakeups_at)

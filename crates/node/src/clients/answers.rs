@@ -207,10 +207,10 @@ impl Clients {
 
     /// Delivers the final reply of a command that was executed in parts.
     pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
-        self.channels.on_final_reply(conn, place, reply);
+        self.pubsub.on_final_reply(conn, place, reply);
         let Some(caller) = self.connections.get_mut(conn) else { return };
         if caller.changes_documents && !reply.starts_with(b"-") {
-            return self.documents.hold_reply(conn, place, reply);
+            return self.documents.delay_reply(conn, place, reply);
         }
         caller.changes_documents = false;
         caller.client.resolve_session_change(place, reply);
@@ -234,7 +234,7 @@ impl Clients {
         match to {
             ReplyTo::Client { .. } => {}
             ReplyTo::Part { conn, gather, part } => {
-                self.on_part_reply(cx, shards, conn, gather, part, reply);
+                self.on_part_reply(conn, gather, part, reply);
             }
             ReplyTo::Coordinator { number, request } => {
                 let reply = ShardReply::parse(shard, reply);
@@ -243,30 +243,27 @@ impl Clients {
                 });
             }
             ReplyTo::Blocked { number, request } => self.blocked.on_reply(number, request, reply),
-            ReplyTo::Documents { number } => _ = self.on_documents_reply(cx, number, reply),
+            ReplyTo::Script { run, part, .. } => {
+                self.drive_scripts(cx, shards, |it, env| it.on_reply(env, run, part, reply));
+            }
+            ReplyTo::Documents { number, purpose } => {
+                let reply = ShardReply::parse(shard, reply);
+                self.documents.on_reply(cx, &mut self.connections, number, purpose, reply);
+            }
+            ReplyTo::Users { number } => {
+                self.on_users_reply(cx, number, ShardReply::parse(shard, reply))
+            }
             ReplyTo::QuorumCheck => cx.quorum_checks.on_reply(shard, reply),
         }
     }
 
     /// Stores the reply to a part of a command, and answers the client after the last part.
-    fn on_part_reply(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        conn: ConnId,
-        id: u64,
-        part: usize,
-        reply: &[u8],
-    ) {
+    fn on_part_reply(&mut self, conn: ConnId, id: u64, part: usize, reply: &[u8]) {
         let Some(gather) = self.gathers.get_mut(&id) else { return };
-        let opened = gather.unwrap_script_reply(reply);
-        if !gather.answer(part, opened.as_deref().unwrap_or(reply)) {
+        if !gather.answer(part, reply) {
             return;
         }
         let gather = self.gathers.remove(&id).expect("the gather was just found");
-        if gather.scripts.is_some() {
-            return self.on_scripts_answered(cx, shards, conn, gather);
-        }
         let mut whole = Vec::new();
         gather.combined(&mut whole);
         self.answer_combined(conn, gather.place, &whole);

@@ -8,19 +8,19 @@
 //! same shard is open; a read carries the last open write of its client in that shard.
 
 use flotilla_kv::command::{Combine, Merge, Reach, Spec, blocking_timeout};
-use flotilla_shard::{ShardId, slot_of};
-use smallvec::SmallVec;
+use flotilla_shard::slot_of;
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, OpenRequests, Start, Wait};
-use crate::clients::coordinator::gather::{Gather, Member};
+use crate::clients::coordinator::gather::Gather;
 use crate::clients::coordinator::start::are_cross_shard;
 use crate::clients::documents::changes::changes_documents;
-use crate::clients::documents::gate::Decision;
+use crate::clients::documents::gate::{Decision, needs_cluster};
 use crate::clients::documents::reloads::Reload;
 use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
-use crate::clients::requests::ReplyTo;
+use crate::clients::requests::errors::LEAVING;
 use crate::clients::requests::queue::{RequestKind, Submission};
+use crate::clients::requests::{Intent, ReplyTo};
 use crate::clients::scripts::is_script;
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -29,16 +29,6 @@ use crate::shards::Shards;
 
 /// The most bytes of replies to node-local commands in one turn.
 const LOCAL_BYTES_PER_TURN: usize = 256 << 10;
-
-/// The error of a node that is leaving the cluster.
-pub(super) const LEAVING: &[u8] =
-    b"-UNAVAILABLE this node leaves the cluster: the command was not applied; use another node\r\n";
-
-/// Whether a command needs other nodes than the client's own.
-#[cold]
-pub(crate) fn needs_cluster(spec: &Spec) -> bool {
-    spec.reach != Reach::Node || !matches!(spec.group, "connection" | "server" | "cluster")
-}
 
 impl Clients {
     /// Executes the commands a client has sent, until none is left or the client must wait.
@@ -64,7 +54,7 @@ impl Clients {
                 return;
             }
             if spec.reach == Reach::Node
-                && (self.local_bytes >= LOCAL_BYTES_PER_TURN || !self.channels.has_budget())
+                && (self.local_bytes >= LOCAL_BYTES_PER_TURN || !self.pubsub.has_budget())
                 && let Some(mut caller) = self.connections.connection(conn)
             {
                 return caller.wait(Wait::NextTurn);
@@ -87,8 +77,11 @@ impl Clients {
         if !changes_documents(&caller.client, spec) {
             return self.start_command(cx, shards, cluster, conn, spec, now);
         }
-        match self.try_reload(cx, shards, conn, spec) {
-            Reload::Answered => return Start::Done,
+        match self.documents.try_reload(cx, shards, &mut self.requests, caller, spec) {
+            Reload::Answered => {
+                self.record_local_latency(conn);
+                return Start::Done;
+            }
             Reload::Waits => return Start::Wait(Wait::Documents),
             Reload::Changes => {}
         }
@@ -115,7 +108,7 @@ impl Clients {
         now: Now,
     ) -> Start {
         if spec.reach == Reach::Node {
-            self.publish_committed(cx);
+            self.pubsub.publish_committed(cx, &mut self.connections);
             let awaits_transaction = self
                 .connections
                 .get_mut(conn)
@@ -125,11 +118,7 @@ impl Clients {
             }
             let may_execute = |caller: &Caller| caller.client.may_execute();
             match spec.name {
-                _ if is_script(spec) => {
-                    return self
-                        .start_script(cx, shards, conn, spec, now)
-                        .map_or(Start::Done, Start::Next);
-                }
+                _ if is_script(spec) => return self.start_script(cx, shards, conn, spec),
                 // A message must not overtake the reply to `SUBSCRIBE`, nor the earlier writes of
                 // its publisher.
                 name if (name.ends_with("subscribe") || name.ends_with("publish"))
@@ -146,7 +135,7 @@ impl Clients {
                 {
                     return Start::Wait(Wait::Replies);
                 }
-                "watch" => return done_if(self.start_watch(cx, shards, conn, now)),
+                "watch" => return done_if(self.start_watch(cx, shards, conn)),
                 "exec" if self.connections.get(conn).is_some_and(may_execute) => {
                     return done_if(self.start_transaction(cx, shards, cluster, conn, now));
                 }
@@ -175,7 +164,7 @@ impl Clients {
                     return Start::Wait(Wait::Replies);
                 }
                 if cx.level > 0 && blocking_timeout(requests[0].args()).is_some() {
-                    return done_if(self.start_blocking(cx, shards, conn, spec, now));
+                    return self.start_blocking(cx, shards, conn, spec, now);
                 }
                 // A command that lists or counts all keys reads each shard at a different moment.
                 if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
@@ -186,7 +175,7 @@ impl Clients {
                 if spec.reach == Reach::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
                     return self.start_scan(cx, conn, spec, requests);
                 }
-                self.send_requests(cx, conn, spec, requests, combine, now);
+                self.send_requests(cx, conn, spec, requests, combine);
                 Start::Done
             }
         }
@@ -227,7 +216,6 @@ impl Clients {
         spec: &Spec,
         requests: RequestList,
         combine: Option<Merge>,
-        now: Now,
     ) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         if requests.is_empty() {
@@ -236,26 +224,27 @@ impl Clients {
             caller.client.reply(&reply);
             return;
         }
-        let may_be_logged =
-            spec.reach == Reach::Read && spec.has_keys() && caller.client.expects_short_replies();
+        let intent = if spec.is_write() {
+            Intent::Write
+        } else if spec.reach == Reach::Read
+            && spec.has_keys()
+            && caller.client.expects_short_replies()
+        {
+            Intent::ShortRead
+        } else {
+            Intent::Read
+        };
         let place = if combine.is_some() || caller.changes_documents {
             caller.client.defer_with_command()
         } else {
             caller.client.defer()
         };
         let gather = if caller.changes_documents {
-            Some(Gather::of_batch(place, true, vec![Member::Parts(1, None)], vec![Vec::new()]))
+            Some(Gather::of_request(place, true))
         } else {
             combine.map(|it| Gather::new(place, spec.is_write(), it, positions_of(&requests)))
         };
-        self.submit_to_shards(
-            cx,
-            conn,
-            (spec.is_write(), may_be_logged),
-            requests,
-            (place, gather),
-            now,
-        );
+        self.submit_to_shards(cx, conn, intent, requests, (place, gather));
     }
 
     /// Queues one client's requests, and joins the requests for the same shard. The reply goes to
@@ -264,30 +253,21 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         conn: ConnId,
-        (is_write, may_be_logged): (bool, bool),
+        intent: Intent,
         requests: RequestList,
         (place, gather): (u64, Option<Gather>),
-        now: Now,
     ) {
-        let deadline = now.time + cx.options.request_timeout_ms * 1_000;
         let gather = gather.map(|gather| {
             self.last_gather += 1;
             self.gathers.insert(self.last_gather, gather);
             self.last_gather
         });
-        let shards: SmallVec<[ShardId; 1]> = requests.iter().map(|request| request.shard).collect();
-        for (part, request) in requests.into_iter().enumerate() {
-            let (shard, slot, args) = (request.shard, request.slot, request.into_args());
-            let reply_to = match gather {
-                Some(gather) => ReplyTo::Part { conn, gather, part },
-                None => ReplyTo::Client { conn, place },
-            };
-            let Some(caller) = self.connections.get_mut(conn) else { return };
-            let open = caller.open.get_or_insert(shard, OpenRequests::default);
-            let Some(mut queue) = self.requests.queue(shard) else { continue };
-            let joined = shards.get(part + 1) == Some(&shard);
-            let submission = Submission { slot, joined, args, reply_to, deadline };
-            queue.submit(open.kind_of(is_write, may_be_logged), submission, open);
+        let reply_to = |part| match gather {
+            Some(gather) => ReplyTo::Part { conn, gather, part },
+            None => ReplyTo::Client { conn, place },
+        };
+        if let Some(caller) = self.connections.get_mut(conn) {
+            self.requests.submit_for_client(cx, caller, requests, intent, reply_to);
         }
     }
 }
@@ -310,7 +290,7 @@ impl Clients {
         let is_current = self.documents.is_current();
         caller.client.has_stale_rights = !is_current;
         loop {
-            if !is_current && self.documents.holds_input(cx, conn, &mut caller) {
+            if !is_current && self.documents.delays_input(cx, conn, &mut caller) {
                 caller.wait(Wait::Documents);
                 return None;
             }

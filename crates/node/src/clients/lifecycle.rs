@@ -15,7 +15,7 @@ impl Clients {
     /// Registers a new client connection.
     pub(crate) fn connect(&mut self, cx: &Context, conn: ConnId, connected: Connected, now: Now) {
         self.stats.accepted += 1;
-        let mut client = Client::new(connected, &cx.options, &self.access.users, now);
+        let mut client = Client::new(connected, &cx.options, self.acl.users(), now);
         if now.time >= self.documents.current_until() {
             client.distrust_default_login();
         }
@@ -76,10 +76,10 @@ impl Clients {
                 )));
             }
             if let Some(number) = caller.blocked_id {
-                self.remove_blocked(cx, shards, number);
+                self.blocked.remove(cx, shards, number);
             }
             self.forget_watches(cx, &mut caller);
-            self.remove_subscriptions(conn, caller.subscriptions);
+            self.pubsub.on_closed(conn, caller.subscriptions);
         }
         match closing {
             Closing::Broken => {}

@@ -7,16 +7,19 @@ pub(crate) mod blocking;
 pub(crate) mod coordinator;
 pub(crate) mod dispatch;
 pub(crate) mod documents;
+mod eval;
 mod lifecycle;
 pub(crate) mod node_actions;
 pub(crate) mod plan;
 pub(crate) mod pubsub;
 pub(crate) mod requests;
+mod rights;
 pub(crate) mod scripts;
 pub(crate) mod settings;
 pub(crate) mod stats;
 mod transactions;
 pub(crate) mod users;
+mod wakeups;
 
 use std::collections::BTreeMap;
 
@@ -28,13 +31,12 @@ use crate::clients::connection::Connections;
 use crate::clients::coordinator::Coordinator;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::documents::DocumentState;
-use crate::clients::pubsub::Channels;
+use crate::clients::pubsub::PubSub;
 use crate::clients::requests::Requests;
 use crate::clients::scripts::Scripts;
-use crate::clients::scripts::catalog::ScriptCatalog;
 use crate::clients::settings::Settings;
 use crate::clients::stats::Stats;
-use crate::clients::users::Access;
+use crate::clients::users::Acl;
 use crate::context::Context;
 
 /// The clients of a node, and their pending requests.
@@ -47,11 +49,10 @@ pub(crate) struct Clients {
     pub(crate) last_gather: u64,
     pub(crate) coordinator: Coordinator,
     pub(crate) blocked: BlockedClients,
-    pub(crate) channels: Channels,
-    pub(crate) catalog: ScriptCatalog,
+    pub(crate) pubsub: PubSub,
     pub(crate) scripts: Scripts,
 
-    pub(crate) access: Access,
+    pub(crate) acl: Acl,
     pub(crate) documents: DocumentState,
     /// The settings that clients have changed and that only the client side uses.
     pub(crate) settings: Settings,
@@ -62,7 +63,7 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Creates the state of a node without clients.
-    pub(crate) fn new(cx: &Context, access: Access) -> Self {
+    pub(crate) fn new(cx: &Context, acl: Acl) -> Self {
         Self {
             connections: Connections::new(cx.started.time),
             requests: Requests::default(),
@@ -70,10 +71,9 @@ impl Clients {
             last_gather: 0,
             coordinator: Coordinator::default(),
             blocked: BlockedClients::default(),
-            channels: Channels::default(),
-            catalog: ScriptCatalog::default(),
+            pubsub: PubSub::default(),
             scripts: Scripts::default(),
-            access,
+            acl,
             documents: DocumentState::new(cx),
             settings: Settings::default(),
             local_bytes: 0,
@@ -84,6 +84,6 @@ impl Clients {
     /// Handles a lost link to a node: the outcome of the requests sent there is unknown.
     pub(crate) fn on_peer_lost(&mut self, node: NodeId, now: Time) {
         self.requests.on_peer_lost(node, now);
-        self.blocked.forget_wakeups_at(node);
+        self.blocked.on_peer_lost(node);
     }
 }

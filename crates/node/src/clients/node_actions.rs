@@ -60,7 +60,7 @@ impl Clients {
             }
             NodeAction::ResetStats => self.stats.reset(),
             NodeAction::Monitor(conn) => self.connections.set_monitor(conn, true),
-            NodeAction::ResetAclLog => self.access.log.clear(),
+            NodeAction::ResetAclLog => self.acl.reset_log(),
         }
     }
 

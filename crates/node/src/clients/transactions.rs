@@ -9,7 +9,7 @@ use crate::clients::coordinator::scan::Scan;
 use crate::clients::coordinator::{Commands, ComputationJob, Coordinator, CoordinatorIo, Effect};
 use crate::clients::plan::RequestList;
 use crate::clients::requests::refusals::is_refusal;
-use crate::clients::scripts::Asker;
+use crate::clients::scripts::{NodeCalls, Suspended};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
@@ -25,7 +25,7 @@ impl Clients {
             cx,
             requests: &mut self.requests,
             connections: &self.connections,
-            wants_key_events: self.channels.want_key_events().0,
+            wants_key_events: self.pubsub.wants_key_events(),
             effects: Vec::new(),
         };
         work(&mut self.coordinator, &mut io);
@@ -39,10 +39,12 @@ impl Clients {
             Effect::Reply { client, watched, replies } => {
                 self.answer_waiting(cx, &client, &watched, &replies);
             }
-            Effect::Publish(messages) => self.publish_all(cx, messages),
+            Effect::Publish(messages) => self.pubsub.publish(cx, &mut self.connections, messages),
             Effect::Notes(conn, notes) => self.record_notes(conn, notes, cx.last_now),
             Effect::Ask { conn, questions, commands } => {
-                self.ask_node(conn, questions, Asker::OnNode(commands));
+                let calls =
+                    NodeCalls { conn, commands: questions, suspended: Suspended::OnNode(commands) };
+                self.scripts.call_node(&mut self.connections, calls);
             }
         }
     }
@@ -103,7 +105,7 @@ impl Clients {
     ) {
         let WaitingClient { conn, ref places, watch, usual_bytes, is_write, .. } = *client;
         self.requests.unwatch(cx, watch, watched);
-        self.channels.on_final_reply(conn, places[0], replies[0].as_ref());
+        self.pubsub.on_final_reply(conn, places[0], replies[0].as_ref());
         let Some(caller) = self.connections.get_mut(conn) else { return };
         if self.blocked.take_reply(caller.blocked_id, replies[0].as_ref()) {
             return;

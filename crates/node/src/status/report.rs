@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_access::{AccessLog, Secrets, Users};
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Local, Route, Spec};
 use flotilla_raft::{FollowerState, FollowerStatus, RoleName, Status as RaftStatus, Time};
 use flotilla_resp::encode;
 use flotilla_shard::{META, NodeId, Placement, ShardId, Slot, SlotMap};
@@ -12,6 +12,7 @@ use crate::clients::Clients;
 use crate::clients::connection::{
     Change, Client, Reconfigured, Settings, Timing, View, answer_local,
 };
+use crate::clients::pubsub::message_of;
 use crate::clients::stats::command_counts::CommandCount;
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
@@ -59,7 +60,9 @@ impl Clients {
         }
         let ends_watch = change.ends_watch;
         if spec.name == "reset" {
-            self.unsubscribe_all(conn);
+            if let Some(caller) = self.connections.get_mut(conn) {
+                self.pubsub.unsubscribe_all(caller);
+            }
             self.connections.set_monitor(conn, false);
         }
         if let Some(caller) = self.connections.get_mut(conn) {
@@ -81,16 +84,23 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> Option<(Change, Vec<u8>)> {
-        let caller = self.connections.get(conn)?;
+        let caller = self.connections.get_mut(conn)?;
+        let args = caller.client.args();
+        let of_part = match spec.route {
+            Route::Local(Local::Script(verb)) => Some(self.scripts.answer(shards, verb, args)),
+            Route::Local(Local::PubSub(verb)) => Some(self.pubsub.introspect(verb, args)),
+            Route::Subscribe(kind) => Some(self.pubsub.subscribe(caller, kind)),
+            Route::Unsubscribe(kind) => Some(self.pubsub.unsubscribe(caller, kind)),
+            Route::Publish(kind) => {
+                let message = message_of(kind, args);
+                Some(self.pubsub.publish_command(cx, &mut self.connections, message))
+            }
+            _ => None,
+        };
+        if let Some(reply) = of_part {
+            return Some((Change::default(), reply));
+        }
         let mut reply = Vec::new();
-        let is_of_scripts = spec.group == "scripting" && !spec.name.ends_with("|help");
-        if let Some((_, verb)) = spec.name.split_once('|').filter(|_| is_of_scripts) {
-            self.catalog.answer(shards, verb, caller.client.args(), &mut reply);
-            return Some((Change::default(), reply));
-        }
-        if spec.group == "pubsub" && self.answer_pubsub(cx, conn, spec.name, &mut reply).is_some() {
-            return Some((Change::default(), reply));
-        }
         if spec.name == "flotilla|change" {
             let caller = self.connections.get(conn)?;
             let request = change_request(caller.client.args());
@@ -115,8 +125,8 @@ impl Clients {
         if change.requests_next_level {
             cluster.request_next_level(cx, now);
         }
-        if let Some(unblocks) = change.unblocks.take() {
-            self.unblock(cx, shards, unblocks);
+        if let Some((id, by_error)) = change.unblocks.take() {
+            self.unblock(cx, shards, ConnId(id), by_error);
         }
         let Reconfigured { max_memory, settings, default_user } =
             std::mem::take(&mut change.reconfigured);
@@ -124,7 +134,7 @@ impl Clients {
             self.settings.change(settings);
             self.stats.timing.configure(&self.settings);
             self.connections.watch_timeouts(now.time);
-            self.share_event_classes(cx);
+            self.pubsub.share_event_classes(cx, &self.settings);
             cx.options.stream_block_entries = self.settings.stream_block_entries();
         }
         change.users = change.users.or(default_user);
@@ -489,7 +499,7 @@ impl View for Overview<'_> {
     }
 
     fn users(&self) -> &Users {
-        &self.clients.access.users
+        self.clients.acl.users()
     }
 
     fn are_users_current(&self) -> bool {
@@ -497,11 +507,11 @@ impl View for Overview<'_> {
     }
 
     fn access_log(&self) -> &AccessLog {
-        &self.clients.access.log
+        self.clients.acl.log()
     }
 
     fn secrets(&self) -> &Secrets {
-        &self.clients.access.secrets
+        self.clients.acl.secrets()
     }
 
     fn status(&self) -> Status {
@@ -528,7 +538,7 @@ impl View for Overview<'_> {
     }
 
     fn script_counts(&self) -> [usize; 3] {
-        self.clients.catalog.counts(self.shards)
+        self.clients.scripts.counts(self.shards)
     }
 
     fn durability(&self) -> Durability {
@@ -551,7 +561,7 @@ impl View for Overview<'_> {
     }
 
     fn channels(&self) -> [usize; 3] {
-        self.clients.channels.local_counts()
+        self.clients.pubsub.local_counts()
     }
 
     fn timing(&self) -> &Timing {

@@ -8,14 +8,13 @@ use flotilla_kv::command::{stream_ends, with_args_replaced};
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{ShardId, slot_of};
 
-use crate::clients::Clients;
 use crate::clients::requests::queue::{RequestKind, Submission};
-use crate::clients::requests::{BlockedRequest, ReplyTo, commands};
+use crate::clients::requests::{BlockedRequest, ReplyTo, Requests, commands};
 use crate::context::Context;
 
 /// The `$` ids of a command, resolved or not.
 #[derive(Debug, Default)]
-pub(crate) struct StreamEnds(Vec<StreamEnd>);
+pub(super) struct StreamEnds(Vec<StreamEnd>);
 
 #[derive(Debug)]
 struct StreamEnd {
@@ -28,7 +27,7 @@ struct StreamEnd {
 
 impl StreamEnds {
     /// Finds the `$` ids of a command.
-    pub(crate) fn of(cx: &Context, args: &ArgsBuf) -> Self {
+    pub(super) fn of(cx: &Context, args: &ArgsBuf) -> Self {
         let ends = stream_ends(args.as_args()).into_iter().filter_map(|end| {
             let shard = cx.map.as_ref()?.owner(slot_of(end.key))?;
             Some(StreamEnd { shard, key: end.key.to_vec(), id_at: end.id_at, id: None })
@@ -37,14 +36,14 @@ impl StreamEnds {
     }
 
     /// Whether all ids are resolved.
-    pub(crate) fn are_resolved(&self) -> bool {
+    pub(super) fn are_resolved(&self) -> bool {
         self.0.iter().all(|end| end.id.is_some())
     }
 
     /// Records a shard's reply. Returns the rewritten command once all ids are resolved.
-    pub(crate) fn learn(&mut self, part: u32, reply: &[u8], args: &ArgsBuf) -> Option<ArgsBuf> {
+    pub(super) fn learn(&mut self, index: u32, reply: &[u8], args: &ArgsBuf) -> Option<ArgsBuf> {
         if let (Some(end), Ok(Some((Value::Bulk(id), _)))) =
-            (self.0.get_mut(part as usize), parse_value(reply))
+            (self.0.get_mut(index as usize), parse_value(reply))
         {
             end.id = Some(id);
         }
@@ -52,25 +51,17 @@ impl StreamEnds {
         let ids = ids.collect::<Option<Vec<_>>>()?;
         Some(with_args_replaced(args.as_args(), &ids))
     }
-}
 
-impl Clients {
-    /// Requests the ids. The reads need the usual deadline, because a shard's reads time out in
-    /// their order: a read without a deadline would keep all later reads waiting.
-    pub(crate) fn request_last_ids(
-        &mut self,
-        cx: &Context,
-        number: u64,
-        ends: &StreamEnds,
-        database: u8,
-    ) {
-        for (end, part) in ends.0.iter().zip(0..) {
-            let args = commands::last_id(database, &end.key);
-            let reply_to = ReplyTo::Blocked { number, request: BlockedRequest::StreamEnd(part) };
-            let slot = slot_of(&end.key).0;
-            let submission =
-                Submission { slot, joined: false, args, reply_to, deadline: cx.request_deadline() };
-            self.requests.submit_own(end.shard, RequestKind::Read, submission);
+    /// Requests the ids for the blocked client `number`. The reads need the usual deadline, because
+    /// a shard's reads time out in their order: a read without a deadline would keep all later
+    /// reads waiting.
+    pub(super) fn request(&self, cx: &Context, requests: &mut Requests, number: u64, database: u8) {
+        for (end, index) in self.0.iter().zip(0..) {
+            let reply_to = ReplyTo::Blocked { number, request: BlockedRequest::StreamEnd(index) };
+            let (slot, args) = (slot_of(&end.key).0, commands::last_id(database, &end.key));
+            let deadline = cx.request_deadline();
+            let submission = Submission::single(slot, args, reply_to, deadline);
+            requests.submit_own(end.shard, RequestKind::Read, submission);
         }
     }
 }

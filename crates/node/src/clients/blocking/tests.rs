@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_shard::ShardId;
+
 use super::*;
 use crate::event::Event;
 use crate::event::Output;
 use crate::single_node::{CLIENT, Host, PEER};
-use crate::transport::codec::put_wakeup;
+use crate::transport::codec::{WakeupMessage, put_wakeup};
 
 const OTHERS: [ConnId; 3] = [ConnId(2), ConnId(3), ConnId(4)];
 
@@ -32,20 +34,6 @@ fn who_began_to_wait_first_is_served_first() {
     host.ask("CLIENT UNBLOCK 4");
     assert_eq!(host.take_answer(), ":2\r\n:0\r\n:1\r\n");
     assert_eq!(host.take_answer_of(OTHERS[2]), "*-1\r\n");
-}
-
-#[test]
-fn a_client_gets_no_null_while_its_last_attempt_waits_for_the_lease() {
-    let mut host = host(1);
-    host.ask("BLPOP full empty 0");
-    let crate::Node { cx, shards, clients, .. } = &mut host.node;
-    let (&number, blocked) = clients.blocked.all.iter_mut().next().expect("the client is blocked");
-    (blocked.end, blocked.probes) = (Some(b"*-1\r\n".to_vec()), 2);
-    clients.documents.set_freshness(crate::Freshness::CatchingUp);
-    for reply in [b"+list\r\n", b"+none\r\n"] {
-        clients.on_probe_reply(cx, shards, number, reply);
-    }
-    assert!(clients.blocked.all.contains_key(&number));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Rejected, resolve};
 use flotilla_resp::encode;
 
-use crate::clients::users::replication::UserChange;
+use crate::clients::users::UserChange;
 
 use super::local::{Change, error_about, integer, ok};
 use super::{Client, NodeAction, View};

@@ -5,10 +5,7 @@ use flotilla_shard::ShardId;
 
 use super::long_requests::LongRequest;
 use super::open_requests::OpenByShard;
-use super::{Client, Wait};
-use crate::clients::documents::gate::Hold;
-use crate::clients::documents::reloads::VersionCheck;
-use crate::clients::pubsub::Subscriptions;
+use super::{Client, LeaseWait, Subscriptions, VersionCheck, Wait};
 use crate::clients::requests::queue::RequestKind;
 use crate::event::Now;
 use crate::options::Options;
@@ -37,7 +34,7 @@ pub(crate) struct Caller {
     /// Whether the client waits for the reply to a change of users, functions or scripts.
     pub(crate) changes_documents: bool,
     /// The client's last wait for the node's lease.
-    pub(crate) hold: Option<Hold>,
+    pub(crate) lease_wait: Option<LeaseWait>,
     /// The client's last read of the documents' version.
     pub(crate) version_check: Option<VersionCheck>,
     /// The state of the client's long request, if any.
@@ -61,7 +58,7 @@ impl Caller {
             is_congested: false,
             has_written: false,
             changes_documents: false,
-            hold: None,
+            lease_wait: None,
             version_check: None,
             long_request: LongRequest::default(),
             blocked_id: None,

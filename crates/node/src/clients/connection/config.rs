@@ -9,7 +9,7 @@ use super::local::{error_about, ok};
 use super::{Client, View};
 use crate::PortKind;
 use crate::clients::settings::Changed;
-use crate::clients::users::replication::UserChange;
+use crate::clients::users::UserChange;
 use crate::shards::max_memory::size_bytes;
 
 /// Limits the patterns of `CONFIG GET`: compiling one is slow, and a request can hold a million.

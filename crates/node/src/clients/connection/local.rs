@@ -8,7 +8,7 @@ use flotilla_kv::command::{self, Spec, until_nul};
 use flotilla_resp::encode;
 
 use crate::ConnId;
-use crate::clients::users::replication::UserChange;
+use crate::clients::users::UserChange;
 
 use super::config::Reconfigured;
 use super::{

@@ -47,6 +47,7 @@ mod config;
 mod connections;
 mod control;
 mod debug;
+mod document_waits;
 mod identity;
 mod idle_clients;
 mod info;
@@ -66,6 +67,7 @@ mod schedule;
 mod session_commands;
 mod slow_clients;
 mod slow_log;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod tracking;
@@ -96,11 +98,11 @@ use crate::clients::stats::timing::{TimedCommand, line_of, shortened};
 pub(crate) use config::Reconfigured;
 pub use local::{Change, answer as answer_local};
 pub use view::View;
-pub(crate) use waiting_client::WaitingClient;
 
 use crate::clients::stats::errors::Errors;
 pub(crate) use caller::Caller;
 pub(crate) use connections::Connections;
+pub(crate) use document_waits::{LeaseWait, VersionCheck};
 use identity::Identity;
 pub(crate) use identity::reason_of;
 pub(crate) use open_requests::OpenRequests;
@@ -110,8 +112,10 @@ pub(crate) use replies::Conversion;
 use replies::{Encoding, Replies};
 pub(crate) use schedule::{Start, Wait};
 use session_commands::Kind;
+pub(crate) use subscriptions::{Subscription, Subscriptions};
 pub(crate) use transaction::Queued;
 use transaction::Transaction;
+pub(crate) use waiting_client::WaitingClient;
 use watch::Watch;
 
 /// Back pressure: with this many reply bytes unsent, a client's further requests wait. A short

@@ -14,8 +14,6 @@ pub(crate) struct WaitingClient {
     pub(crate) conn: ConnId,
     /// The places in the reply queue, one per command of the batch.
     pub(crate) places: Vec<u64>,
-    /// The client's id, as in `CLIENT ID`.
-    pub(crate) number: u64,
     /// The number of the watch that the transaction checks, if the client watches keys.
     pub(crate) watch: u64,
     /// The expected reply size to restore afterwards, bytes.
@@ -35,6 +33,6 @@ impl WaitingClient {
         is_write: bool,
     ) -> Self {
         let (usual_bytes, user) = (client.pause_pipeline(), Arc::clone(client.user()));
-        Self { conn, places, number: client.id(), watch: 0, usual_bytes, is_write, user }
+        Self { conn, places, watch: 0, usual_bytes, is_write, user }
     }
 }

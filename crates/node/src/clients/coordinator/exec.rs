@@ -12,7 +12,7 @@ mod packing;
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::command::{Combine, Merge, Reach, Spec};
+use flotilla_kv::command::{Combine, Merge, Reach, Route, Spec};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_resp::encode;
 use flotilla_shard::{LEVEL_2, ShardId, slot_of};
@@ -26,13 +26,13 @@ use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::coordinator::scan::count_of;
 use crate::clients::coordinator::{Commands, shards_of};
 use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
-use crate::clients::pubsub::publication_of;
+use crate::clients::pubsub::message_of;
+use crate::clients::requests::Intent;
 use crate::clients::requests::commands;
 use crate::clients::requests::errors::NOT_FOUNDED;
 use crate::clients::requests::errors::{NOT_SERVED, SEVERAL_SLOTS};
 use crate::clients::requests::refusals::is_refusal;
-use crate::clients::scripts::catalog::{Preview, documents};
-use crate::clients::scripts::is_script;
+use crate::clients::scripts::{Job, NodeView, TransactionScripts, is_script};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
@@ -61,7 +61,9 @@ struct TransactionPlan {
     is_cross_shard: bool,
     /// Whether the shards must lock keys even if all commands only read.
     is_locking: bool,
-    /// Whether the commands include scripts.
+    /// The scripts for the one shard that runs the transaction.
+    scripts: TransactionScripts,
+    /// Whether the commands call scripts.
     has_scripts: bool,
 }
 
@@ -75,27 +77,32 @@ impl Clients {
         conn: ConnId,
         now: Now,
     ) -> bool {
-        self.catalog.refresh(documents(shards));
-        self.cache_queued_scripts(conn);
         if let Some(caller) = self.connections.get_mut(conn) {
+            self.scripts.cache_queued(shards, caller.client.queued().unwrap_or_default());
             caller.client.check_queued();
         }
         let mut pool = std::mem::take(&mut cx.pool);
         let planned = self.plan_transaction(cx, shards, conn, &mut pool, now);
         cx.pool = pool;
-        let TransactionPlan { requests, mut members, is_cross_shard, is_locking, has_scripts } =
-            match planned {
-                Ok(planned) => planned,
-                Err(refusal) => {
-                    if let Some(caller) = self.connections.get_mut(conn) {
-                        caller.client.take_queued();
-                        let place = caller.client.defer();
-                        caller.client.fill(place, &refusal);
-                    }
-                    self.end_watch(cx, conn);
-                    return true;
+        let TransactionPlan {
+            requests,
+            mut members,
+            is_cross_shard,
+            is_locking,
+            scripts,
+            has_scripts,
+        } = match planned {
+            Ok(planned) => planned,
+            Err(refusal) => {
+                if let Some(caller) = self.connections.get_mut(conn) {
+                    caller.client.take_queued();
+                    let place = caller.client.defer();
+                    caller.client.fill(place, &refusal);
                 }
-            };
+                self.end_watch(cx, conn);
+                return true;
+            }
+        };
         let Some(caller) = self.connections.get(conn) else { return true };
         let is_watched = !caller.client.watch.shards().is_empty();
         let queued = caller.client.queued().unwrap_or_default();
@@ -134,11 +141,10 @@ impl Clients {
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
                 continue;
             }
-            if is_publish(queued.spec) {
+            if let Route::Publish(kind) = queued.spec.route {
                 is_held = !requests.is_empty();
-                let (message, mut reply) = (publication_of(queued.args.as_args()), Vec::new());
-                let receivers = self.channels.receiver_count(message.0, &message.1);
-                encode::integer(&mut reply, receivers as i64);
+                let message = message_of(kind, queued.args.as_args());
+                let reply = self.pubsub.publish_reply(message.is_sharded, &message.channel);
                 *member = Member::Answered(reply);
                 messages.push(message);
                 continue;
@@ -150,7 +156,7 @@ impl Clients {
             }
         }
         if !messages.is_empty() {
-            self.channels.hold(conn, place, messages);
+            self.pubsub.publish_on_commit(conn, place, messages);
         }
         let is_done = requests.is_empty();
         let starts_with_check = (is_watched || has_scripts) && !is_cross_shard;
@@ -168,8 +174,8 @@ impl Clients {
             let client = WaitingClient::pause(&mut caller.client, conn, vec![place], is_write);
             let client = WaitingClient { watch, ..client };
             if !is_cross_shard {
-                let asked = (Some(client), requests, watched);
-                self.submit_with_scripts(cx, shards, conn, asked, gather, now);
+                let job = Job::awaited(client, scripts.into_commands(requests), gather, watched);
+                self.submit_job(cx, shards, job);
             } else if is_write || is_locking {
                 let commands = Commands::new(cx, client, requests, gather).watching(watched);
                 self.begin_cross_shard(cx, commands);
@@ -181,31 +187,17 @@ impl Clients {
             let mut reply = Vec::new();
             gather.combined(&mut reply);
             self.answer_combined(conn, place, &reply);
-            self.publish_committed(cx);
+            self.pubsub.publish_committed(cx, &mut self.connections);
         } else {
             if let Some(caller) = self.connections.get_mut(conn)
                 && let Some(before) = before.filter(|_| is_held)
             {
                 caller.client.defer_session_change(place, before);
             }
-            self.submit_to_shards(
-                cx,
-                conn,
-                (is_write, false),
-                requests,
-                (place, Some(gather)),
-                now,
-            );
+            let intent = if is_write { Intent::Write } else { Intent::Read };
+            self.submit_to_shards(cx, conn, intent, requests, (place, Some(gather)));
         }
         !is_held
-    }
-
-    /// Caches the queued scripts, since a later command may call one by its SHA-1.
-    fn cache_queued_scripts(&mut self, conn: ConnId) {
-        let queued = self.connections.get(conn).and_then(|caller| caller.client.queued());
-        for Queued { spec, args, .. } in queued.unwrap_or_default() {
-            self.catalog.add_sent(spec, args.as_args());
-        }
     }
 
     /// Plans the queued commands, or returns the reply that rejects the whole transaction.
@@ -227,14 +219,16 @@ impl Clients {
             members: Vec::new(),
             is_cross_shard: false,
             is_locking: false,
+            scripts: TransactionScripts::default(),
             has_scripts: false,
         };
         let (mut lists, mut flushes) = (false, false);
         let mut rest = client.queued().unwrap_or_default();
         let is_large = cx.level >= LEVEL_2 && rest.len() >= packing::TRANSACTION_MIN;
         let map = cx.map.as_ref().filter(|_| is_large);
-        let (mut scans_all, mut preview) = (None, None);
-        while let Some(Queued { spec, args, denied }) = rest.first() {
+        let mut scans_all = None;
+        let view = NodeView::new(cx, shards, &self.pubsub, &self.connections, &self.stats);
+        while let Some(queued @ Queued { spec, args, denied }) = rest.first() {
             if let Some(map) = map.filter(|_| client.port_kind() == PortKind::Plain)
                 && let Some(run) = packing::leading_run(rest)
             {
@@ -251,16 +245,16 @@ impl Clients {
                 encode::error(&mut reply, error);
                 Member::Answered(reply)
             } else if is_script(spec) {
-                match self.plan_script(
-                    (cx, shards),
+                match planned.scripts.plan(
+                    &self.scripts,
+                    &view,
                     client,
-                    (spec, args.as_args()),
-                    preview.as_mut(),
+                    queued,
+                    &mut planned.requests,
                 ) {
                     Err(why) => Member::Answered(why.into_reply()),
-                    Ok(request) => {
+                    Ok(()) => {
                         planned.has_scripts = true;
-                        planned.requests.push(request);
                         Member::Parts(1, None)
                     }
                 }
@@ -283,8 +277,7 @@ impl Clients {
                         may_grow(shards, spec, requests.iter().map(|request| request.shard))?;
                         let is_of_meta = spec.is_of_meta();
                         if is_of_meta && rest.iter().any(|later| is_script(later.spec)) {
-                            let new = || Preview::new(&self.catalog, shards);
-                            preview.get_or_insert_with(new).apply(args, cx.level);
+                            planned.scripts.apply(&self.scripts, &view, args);
                         }
                         lists |= !spec.has_keys() && !spec.is_write() && !is_of_meta;
                         flushes |= !spec.has_keys() && spec.is_write() && !is_of_meta;
@@ -313,10 +306,10 @@ impl Clients {
             if (lists && flushes) || (is_borrowing && (lists || flushes)) {
                 return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
             }
-            planned.requests =
-                self.localize_scripts((cx, shards), client.user(), planned.requests)?;
+            let commands = std::mem::take(&mut planned.scripts).into_commands(planned.requests);
+            planned.requests = self.scripts.for_node(&view, client.user(), commands);
         } else if planned.has_scripts {
-            // `submit_with_scripts` adds its own leading check.
+            // The job adds its own leading check.
         } else if let Some(&shard) = client.watch.shards().first() {
             let args = commands::untouched(cx.transaction_id(client.watch.number()));
             planned.requests.insert(0, Request::whole(shard, WHOLE_SHARD, args));
@@ -330,7 +323,6 @@ impl Clients {
         cx: &mut Context,
         shards: &mut Shards,
         conn: ConnId,
-        now: Now,
     ) -> bool {
         let requests = match self.plan_watch(cx, shards, conn) {
             Ok(requests) => requests,
@@ -349,7 +341,7 @@ impl Clients {
         let place = caller.client.defer_with_command();
         let gather =
             Gather::new(place, true, Merge::Combine(Combine::AllOk), positions_of(&requests));
-        self.submit_to_shards(cx, conn, (true, false), requests, (place, Some(gather)), now);
+        self.submit_to_shards(cx, conn, Intent::Write, requests, (place, Some(gather)));
         true
     }
 
@@ -441,7 +433,7 @@ fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
 }
 
 fn is_publish(spec: &Spec) -> bool {
-    matches!(spec.name, "publish" | "spublish")
+    matches!(spec.route, Route::Publish(_))
 }
 
 /// Rejects a transaction if a command could grow a shard that has no space.

@@ -8,7 +8,6 @@ use flotilla_resp::encode;
 
 use crate::clients::requests::errors::PARTLY_APPLIED;
 use crate::clients::requests::refusals::is_refusal;
-use crate::clients::scripts::ScriptJob;
 
 /// A command that waits for the replies of its parts.
 #[derive(Debug)]
@@ -22,8 +21,6 @@ pub(crate) struct Gather {
     missing: usize,
     /// Bytes of the replies so far.
     bytes: usize,
-    /// The state of the scripts among the commands, if any.
-    pub(crate) scripts: Option<Box<ScriptJob>>,
 }
 
 /// The kind of request that the parts belong to.
@@ -86,11 +83,16 @@ impl Gather {
         Self::of(place, write, GatherKind::Batch(members), positions)
     }
 
+    /// Like `new`, for a command that is one request.
+    pub(crate) fn of_request(place: u64, write: bool) -> Self {
+        Self::of_batch(place, write, vec![Member::Parts(1, None)], vec![Vec::new()])
+    }
+
     fn of(place: u64, write: bool, whole: GatherKind, positions: Vec<Vec<u32>>) -> Self {
         let missing = positions.len();
         let part = |positions| Part { reply: None, positions };
         let parts = positions.into_iter().map(part).collect();
-        Self { place, write, whole, parts, missing, bytes: 0, scripts: None }
+        Self { place, write, whole, parts, missing, bytes: 0 }
     }
 
     /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only

@@ -3,13 +3,13 @@
 //! The reply of shard 0 names no version. So the node then reads the version from meta's leader,
 //! and waits until the lease lets it acknowledge that version. The client's later commands wait.
 
-use flotilla_kv::command::{Reach, Spec};
+use flotilla_kv::command::{Route, Spec};
 use flotilla_raft::Time;
 use flotilla_shard::{LEVEL_2, META};
 
-use super::{DocumentState, version_in};
-use crate::clients::Clients;
+use super::{DocumentState, read_version};
 use crate::clients::connection::Client;
+use crate::clients::requests::{Requests, VersionRead};
 use crate::context::Context;
 use crate::event::ConnId;
 
@@ -21,11 +21,17 @@ const UNCONFIRMED: &[u8] =
 /// A committed change whose reply waits.
 #[derive(Debug)]
 pub(super) struct Change {
-    conn: ConnId,
-    place: u64,
-    reply: Vec<u8>,
+    reply: ChangeReply,
     progress: Progress,
     deadline: Time,
+}
+
+/// The reply to a change, and its place in the client's reply queue.
+#[derive(Debug)]
+pub(crate) struct ChangeReply {
+    pub(crate) conn: ConnId,
+    pub(crate) place: u64,
+    pub(crate) reply: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +48,8 @@ enum Progress {
 
 /// Whether a client's command changes functions or scripts, alone or as a transaction.
 pub(crate) fn changes_documents(client: &Client, spec: &Spec) -> bool {
-    let changes = |spec: &Spec| spec.reach == Reach::Write && spec.is_of_meta();
-    let queued = client.queued().filter(|_| spec.name == "exec").unwrap_or_default();
+    let changes = |spec: &Spec| spec.is_write() && spec.is_of_meta();
+    let queued = client.queued().filter(|_| spec.route == Route::Exec).unwrap_or_default();
     changes(spec) || queued.iter().any(|queued| changes(queued.spec))
 }
 
@@ -57,53 +63,47 @@ impl DocumentState {
         }
     }
 
-    /// Keeps the reply to a client's committed change.
+    /// Delays the reply to a client's committed change.
     #[cold]
-    pub(crate) fn hold_reply(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
-        let (reply, progress, deadline) = (reply.to_vec(), Progress::Committed, Time::NEVER);
-        self.changes.push(Change { conn, place, reply, progress, deadline });
+    pub(crate) fn delay_reply(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
+        let reply = ChangeReply { conn, place, reply: reply.to_vec() };
+        self.changes.push(Change { reply, progress: Progress::Committed, deadline: Time::NEVER });
         self.has_news = true;
     }
 
-    /// Handles the reply to the version request of a change. Returns false for any other reply.
-    pub(super) fn on_change_version(&mut self, number: u64, reply: &[u8]) -> bool {
-        let change = self.changes.iter_mut().find(|it| it.progress == Progress::Asked(number));
-        let Some(change) = change else { return false };
-        change.progress = version_in(reply).map_or(Progress::Failed, Progress::Spreads);
-        true
-    }
-}
-
-impl Clients {
-    /// Answers the changes that count on every node, and those that have run out of time.
-    pub(super) fn acknowledge_changes(&mut self, cx: &Context, now: Time) {
-        if self.documents.changes.is_empty() {
-            return;
-        }
-        let acknowledged = self.documents.acknowledged(cx);
-        for mut change in std::mem::take(&mut self.documents.changes) {
+    /// Returns the replies to the changes that count on every node or have run out of time.
+    #[must_use]
+    pub(crate) fn acknowledge_changes(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        now: Time,
+    ) -> Vec<ChangeReply> {
+        let mut replies = Vec::new();
+        for mut change in std::mem::take(&mut self.changes) {
             match change.progress {
-                Progress::Spreads(version) if version <= acknowledged => {
-                    self.answer_change(&change, &change.reply);
+                Progress::Spreads(version) if version <= self.acknowledged(cx) => {
+                    replies.push(change.reply);
                 }
                 progress if progress == Progress::Failed || change.deadline <= now => {
-                    self.answer_change(&change, UNCONFIRMED);
+                    replies.push(ChangeReply { reply: UNCONFIRMED.to_vec(), ..change.reply });
                 }
                 Progress::Committed => {
-                    change.progress = Progress::Asked(self.read_version(cx));
-                    change.deadline = cx.request_deadline() + self.documents.lease.grant_micros();
-                    self.documents.changes.push(change);
+                    let number = read_version(cx, requests, VersionRead::Change);
+                    change.progress = Progress::Asked(number);
+                    change.deadline = cx.request_deadline() + self.lease.grant_micros();
+                    self.changes.push(change);
                 }
-                _ => self.documents.changes.push(change),
+                _ => self.changes.push(change),
             }
         }
+        replies
     }
 
-    fn answer_change(&mut self, Change { conn, place, .. }: &Change, reply: &[u8]) {
-        let Some(caller) = self.connections.get_mut(*conn) else { return };
-        (caller.changes_documents, caller.has_written) = (false, true);
-        self.answer_combined(*conn, *place, reply);
-        self.connections.schedule_flush(*conn);
-        self.connections.wake(*conn);
+    /// Records the version that includes a change, unless that change has run out of time.
+    pub(super) fn on_change_version(&mut self, number: u64, version: Option<u64>) -> Option<()> {
+        let change = self.changes.iter_mut().find(|it| it.progress == Progress::Asked(number))?;
+        change.progress = version.map_or(Progress::Failed, Progress::Spreads);
+        Some(())
     }
 }

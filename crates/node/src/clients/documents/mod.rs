@@ -12,19 +12,18 @@
 pub(crate) mod changes;
 pub(crate) mod gate;
 mod lease;
+mod lookups;
 pub(crate) mod reloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::{ArgsBuf, DocumentKind, Documents};
+use flotilla_kv::{DocumentKind, Documents};
 use flotilla_raft::Time;
 use flotilla_shard::{LEVEL_2, META, NodeId};
 
-use crate::clients::Clients;
-use crate::clients::requests::queue::{RequestKind, Submission};
-use crate::clients::requests::{ReplyTo, commands};
-use crate::cluster::Cluster;
+use crate::clients::connection::Connections;
+use crate::clients::requests::queue::RequestKind;
+use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply, VersionRead, commands};
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -32,6 +31,7 @@ use crate::transport::codec::{Control, LeaseMessage};
 
 use changes::Change;
 use lease::Lease;
+use lookups::Lookup;
 
 /// Whether a node's documents are known to be current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,33 +44,42 @@ pub enum Freshness {
     CutOff,
 }
 
+/// A state of the lease on which the node must act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseEvent {
+    /// The node has every acknowledged change again, or for the first time.
+    BecameCurrent,
+    /// The node is cut off, and knows that it lacks a change.
+    MissesChanges,
+}
+
 /// A node's progress with the documents, and the clients that wait for it.
 #[derive(Debug)]
 pub(crate) struct DocumentState {
     lease: Lease,
     freshness: Freshness,
-    start: Start,
+    startup: Startup,
     /// Whether a message or a reply has arrived since the last pass.
     has_news: bool,
     /// The links on which this node has asked for a grant since it lost its lease.
     asked_on: BTreeSet<ConnId>,
     /// The clients that wait at the gate, with their deadlines, earliest first.
-    held: BTreeSet<(Time, ConnId)>,
-    /// The blocked clients whose attempts wait for the lease.
-    held_attempts: BTreeSet<u64>,
+    at_gate: BTreeSet<(Time, ConnId)>,
     /// The committed changes whose replies wait.
     changes: Vec<Change>,
     /// The clients that wait for meta's version, by the number of the request.
     version_checks: BTreeMap<u64, ConnId>,
+    /// The clients that have called a script which this node lacks but the cluster may have.
+    lookups: BTreeMap<ConnId, Lookup>,
 }
 
 /// The progress of a starting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Start {
+enum Startup {
     /// The node must ask meta's leader for the version.
     Due,
-    /// The request has this number.
-    Asked(u64),
+    /// The request is in flight.
+    Asked,
     /// The request has failed; the next tick repeats it.
     Failed,
     /// The node must apply this version.
@@ -84,11 +93,11 @@ impl DocumentState {
         Self {
             lease: Lease::new(tick_micros, cx.started.time),
             freshness: Freshness::CatchingUp,
-            start: Start::Due,
+            startup: Startup::Due,
             has_news: false,
             asked_on: BTreeSet::new(),
-            held: BTreeSet::new(),
-            held_attempts: BTreeSet::new(),
+            at_gate: BTreeSet::new(),
+            lookups: BTreeMap::new(),
             changes: Vec::new(),
             version_checks: BTreeMap::new(),
         }
@@ -108,11 +117,92 @@ impl DocumentState {
         }
     }
 
-    /// Whether a blocked client's attempt must wait for the lease. If so, records the attempt.
-    pub(crate) fn holds_attempt(&mut self, number: u64) -> bool {
-        let holds = !self.is_current();
-        self.held_attempts.extend(holds.then_some(number));
-        holds
+    /// Handles meta's reply to a read of the version.
+    pub(crate) fn on_reply(
+        &mut self,
+        cx: &Context,
+        connections: &mut Connections,
+        number: u64,
+        purpose: VersionRead,
+        reply: ShardReply<'_>,
+    ) {
+        let version = version_in(reply.bytes);
+        let was_awaited = match purpose {
+            VersionRead::Startup => {
+                // A program that knows only level 0 has neither documents nor the command.
+                let has_none = cx.level == 0 && reply.kind == ReplyKind::Error;
+                let version = version.or(has_none.then_some(0));
+                self.startup = version.map_or(Startup::Failed, Startup::Loads);
+                Some(())
+            }
+            VersionRead::Change => self.on_change_version(number, version),
+            VersionRead::Reload => self.on_reload_version(connections, number, version),
+            VersionRead::Lookup => self.on_lookup_version(number, version),
+            VersionRead::Commit => None,
+        };
+        self.has_news |= was_awaited.is_some();
+    }
+
+    /// Makes the next pass call [`Self::update`].
+    pub(crate) fn request_update(&mut self) {
+        self.has_news = true;
+    }
+
+    /// Renews the lease, decides whether clients are served in this pass, and wakes those that may
+    /// go on. The documents of the local replica must be in force.
+    pub(crate) fn update(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        requests: &mut Requests,
+        connections: &mut Connections,
+        now: Time,
+    ) -> Option<LeaseEvent> {
+        self.has_news = false;
+        let is_tick = now >= self.lease.next_tick_at();
+        if is_tick {
+            self.lease.tick(now, |node| cx.peers.map.get(&node).is_some());
+        }
+        // The replica has no documents, or older ones, while it loads a snapshot.
+        let stored = stored_version(shards);
+        let is_newer = stored > self.lease.version();
+        if is_newer {
+            self.lease.on_applied(stored);
+            if shards.target_of(cx, META).is_some_and(|(_, leader)| leader == cx.me) {
+                read_version(cx, requests, VersionRead::Commit);
+            }
+        }
+        let has_loaded = !self.lease.is_loaded() && self.load(cx, requests, is_tick);
+        self.exchange(cx, is_tick || is_newer || has_loaded, now);
+        let freshness = match &self.lease {
+            lease if lease.is_valid(now) && stored == lease.version() => Freshness::Current,
+            lease if lease.is_cut_off() || cx.is_draining => Freshness::CutOff,
+            _ => Freshness::CatchingUp,
+        };
+        let has_changed = std::mem::replace(&mut self.freshness, freshness) != freshness;
+        self.wake_at_gate(connections, if has_changed { Time::NEVER } else { now });
+        self.wake_lookups(shards, connections);
+        match freshness {
+            Freshness::Current if has_changed => Some(LeaseEvent::BecameCurrent),
+            Freshness::CutOff if is_tick && self.lease.is_behind() => {
+                Some(LeaseEvent::MissesChanges)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether this pass must call [`Self::update`].
+    #[inline]
+    pub(crate) fn needs_update(&self, shards: &Shards, now: Time) -> bool {
+        stored_version(shards) != self.lease.version()
+            || self.has_news
+            || now >= self.deadline()
+            || now >= self.current_until()
+    }
+
+    /// Whether the local replica has newer documents than those in force.
+    pub(crate) fn is_behind_replica(&self, shards: &Shards) -> bool {
+        stored_version(shards) > self.lease.version()
     }
 
     /// Sets the freshness until the next pass.
@@ -145,8 +235,24 @@ impl DocumentState {
 
     /// The time of the next tick, or the deadline of a client at the gate.
     pub(crate) fn deadline(&self) -> Time {
-        let held = self.held.first().map_or(Time::NEVER, |(until, _)| *until);
-        held.min(self.lease.next_tick_at())
+        let at_gate = self.at_gate.first().map_or(Time::NEVER, |(until, _)| *until);
+        at_gate.min(self.lease.next_tick_at())
+    }
+
+    /// Takes the next step of a starting node. Returns whether the documents are now loaded.
+    fn load(&mut self, cx: &Context, requests: &mut Requests, is_tick: bool) -> bool {
+        match self.startup {
+            Startup::Due if cx.map.is_some() => {}
+            Startup::Failed if is_tick => {}
+            Startup::Loads(version) if self.lease.version() >= version => {
+                self.lease.on_loaded();
+                return true;
+            }
+            _ => return false,
+        }
+        read_version(cx, requests, VersionRead::Startup);
+        self.startup = Startup::Asked;
+        false
     }
 
     /// Renews and settles the lease, and tells the peers. `asks` requests new grants.
@@ -174,142 +280,12 @@ impl DocumentState {
     }
 }
 
-impl Clients {
-    /// Puts the documents of the local replica in force, and decides whether clients are served in
-    /// this pass.
-    #[inline]
-    pub(crate) fn follow_documents(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        cluster: &mut Cluster,
-        now: Time,
-    ) {
-        let state = &self.documents;
-        let is_unchanged = documents(shards).map_or(0, version_of) == state.lease.version();
-        if !is_unchanged
-            || state.has_news
-            || now >= state.deadline()
-            || now >= state.current_until()
-        {
-            self.update_documents(cx, shards, cluster, now);
-        }
-    }
-
-    #[cold]
-    fn update_documents(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        cluster: &mut Cluster,
-        now: Time,
-    ) {
-        let state = &mut self.documents;
-        state.has_news = false;
-        let is_tick = now >= state.lease.next_tick_at();
-        if is_tick {
-            state.lease.tick(now, |node| cx.peers.map.get(&node).is_some());
-        }
-        // The replica has no documents, or older ones, while it loads a snapshot.
-        let stored = documents(shards).map_or(0, version_of);
-        let is_newer = stored > state.lease.version();
-        if is_newer {
-            self.apply_documents(cx, shards, cluster, stored);
-        }
-        let has_loaded = !self.documents.lease.is_loaded() && self.load_documents(cx, is_tick);
-        let state = &mut self.documents;
-        state.exchange(cx, is_tick || is_newer || has_loaded, now);
-        let freshness = match &state.lease {
-            lease if lease.is_valid(now) && stored == lease.version() => Freshness::Current,
-            lease if lease.is_cut_off() || cx.is_draining => Freshness::CutOff,
-            _ => Freshness::CatchingUp,
-        };
-        let has_changed = std::mem::replace(&mut state.freshness, freshness) != freshness;
-        if has_changed && freshness == Freshness::Current {
-            self.confirm_logins(cx, shards);
-            for number in std::mem::take(&mut self.documents.held_attempts) {
-                self.begin_attempt(cx, number);
-            }
-        }
-        if is_tick && freshness == Freshness::CutOff && self.documents.lease.is_behind() {
-            // Messages arrive, and the node can't tell who may still receive them.
-            self.close_subscribers(cx, shards);
-        }
-        self.release_held(if has_changed { Time::NEVER } else { now });
-        self.wake_for_scripts(shards);
-        self.retry_user_changes(cx);
-        self.acknowledge_changes(cx, now);
-    }
-
-    /// Puts a newer version of the local replica in force.
-    fn apply_documents(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        cluster: &mut Cluster,
-        version: u64,
-    ) {
-        self.catalog.refresh(documents(shards));
-        self.apply_users(cx, shards, cluster);
-        self.documents.lease.on_applied(version);
-        if shards.target_of(cx, META).is_some_and(|(_, leader)| leader == cx.me) {
-            // A read round carries the commit index to the followers before the next heartbeat.
-            self.read_version(cx);
-        }
-    }
-
-    /// Takes the next step of a starting node. Returns whether the documents are now loaded.
-    fn load_documents(&mut self, cx: &Context, is_tick: bool) -> bool {
-        match self.documents.start {
-            Start::Due if cx.map.is_some() => {}
-            Start::Failed if is_tick => {}
-            Start::Loads(version) if self.documents.lease.version() >= version => {
-                self.documents.lease.on_loaded();
-                return true;
-            }
-            _ => return false,
-        }
-        self.documents.start = Start::Asked(self.read_version(cx));
-        false
-    }
-
-    /// Asks meta's leader for the version of the documents. Returns the request's number.
-    pub(crate) fn read_version(&mut self, cx: &Context) -> u64 {
-        self.send_to_meta(cx, RequestKind::Read, commands::versions())
-    }
-
-    /// Sends a request of the node itself to meta. Returns the number that comes with the reply.
-    pub(crate) fn send_to_meta(&mut self, cx: &Context, kind: RequestKind, args: ArgsBuf) -> u64 {
-        let number = self.requests.next_number();
-        let reply_to = ReplyTo::Documents { number };
-        let submission = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
-        self.requests.submit_own(META, kind, submission);
-        number
-    }
-
-    /// Handles meta's reply to a request about documents. Returns false for any other reply.
-    pub(crate) fn on_documents_reply(
-        &mut self,
-        cx: &mut Context,
-        number: u64,
-        reply: &[u8],
-    ) -> bool {
-        let state = &mut self.documents;
-        let is_known = if state.start == Start::Asked(number) {
-            // A program that knows only level 0 has neither documents nor the command.
-            let has_none = cx.level == 0 && reply.starts_with(b"-ERR ");
-            let version = version_in(reply).or(has_none.then_some(0));
-            state.start = version.map_or(Start::Failed, Start::Loads);
-            true
-        } else {
-            state.on_change_version(number, reply)
-                || self.on_check_reply(number, reply)
-                || self.on_lookup_reply(number, reply)
-                || self.on_users_reply(cx, number, reply)
-        };
-        self.documents.has_news |= is_known;
-        is_known
-    }
+/// Asks meta's leader for the version of the documents. Returns the request's number.
+fn read_version(cx: &Context, requests: &mut Requests, purpose: VersionRead) -> u64 {
+    let number = requests.next_number();
+    let reply_to = ReplyTo::Documents { number, purpose };
+    requests.submit_to_meta(cx, RequestKind::Read, commands::versions(), reply_to);
+    number
 }
 
 /// The documents in this node's replica of the meta shard.
@@ -317,14 +293,14 @@ pub(crate) fn documents(shards: &Shards) -> Option<&Documents> {
     shards.replicas.get(META)?.machine()?.documents()
 }
 
-/// The number of changes to documents of all kinds.
-pub(crate) fn version_of(documents: &Documents) -> u64 {
+/// The number of changes to documents of all kinds that the local replica has applied.
+fn stored_version(shards: &Shards) -> u64 {
     let kinds = [DocumentKind::Functions, DocumentKind::Scripts, DocumentKind::Users];
-    kinds.into_iter().map(|kind| documents.version(kind)).sum()
+    documents(shards).map_or(0, |stored| kinds.into_iter().map(|kind| stored.version(kind)).sum())
 }
 
 /// Parses the reply of `FLOTILLA VERSIONS`, which has a number for each kind, into their sum.
-pub(crate) fn version_in(reply: &[u8]) -> Option<u64> {
+fn version_in(reply: &[u8]) -> Option<u64> {
     let text = str::from_utf8(reply).ok()?.strip_prefix('+')?;
     text.trim_end().split(' ').map(|number| number.parse::<u64>().ok()).sum()
 }

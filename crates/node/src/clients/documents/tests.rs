@@ -32,7 +32,7 @@ fn starting_after(commands: &[&str]) -> (Host, impl FnOnce(&mut Host) + use<>) {
     let (cx, clients) = (&mut host.node.cx, &mut host.node.clients);
     cx.started = host.now;
     clients.documents = super::DocumentState::new(cx);
-    clients.access = crate::clients::users::Access::new(None, cx.secrets.clone());
+    clients.acl = crate::clients::users::Acl::new(None, cx.secrets.clone());
     let meta = host.node.shards.replicas.remove(META).expect("every node has meta");
     (host, move |host: &mut Host| {
         host.node.shards.replicas.insert(META, meta);

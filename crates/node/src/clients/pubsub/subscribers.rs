@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_shard::NodeId;
 
 use super::patterns::Patterns;
-use super::{TOPICS, index_of};
 use crate::event::ConnId;
 use crate::small_map::SmallMap;
 use crate::transport::codec::Topic;
@@ -28,45 +27,45 @@ pub(super) struct Subscribers {
 impl Subscribers {
     /// Adds a local subscriber.
     pub(super) fn add(&mut self, topic: Topic, name: &[u8], conn: ConnId) {
-        if self.local[index_of(topic)].entry(name.to_vec()).or_default().insert(conn) {
-            self.change_total(topic, name, (0, 1));
+        if self.local[topic.index()].entry(name.to_vec()).or_default().insert(conn) {
+            self.change_total(topic, name, 0, 1);
         }
     }
 
     /// Removes a local subscriber.
     pub(super) fn remove(&mut self, topic: Topic, name: &[u8], conn: ConnId) {
-        let local = &mut self.local[index_of(topic)];
+        let local = &mut self.local[topic.index()];
         let Some(conns) = local.get_mut(name) else { return };
         let was_there = conns.remove(&conn);
         if conns.is_empty() {
             local.remove(name);
         }
-        self.change_total(topic, name, (u64::from(was_there), 0));
+        self.change_total(topic, name, u64::from(was_there), 0);
     }
 
     /// Sets another node's number of subscribers.
     pub(super) fn set_remote(&mut self, node: NodeId, topic: Topic, name: &[u8], count: u64) {
         // A bound far above any real count keeps the sums from overflowing.
         let count = count.min(u32::MAX.into());
-        let counts = &mut self.remote.get_or_insert(node, ByName::default)[index_of(topic)];
+        let counts = &mut self.remote.get_or_insert(node, ByName::default)[topic.index()];
         let old =
             if count == 0 { counts.remove(name) } else { counts.insert(name.to_vec(), count) };
-        self.change_total(topic, name, (old.unwrap_or(0), count));
+        self.change_total(topic, name, old.unwrap_or(0), count);
     }
 
     /// Drops all counts of another node.
     pub(super) fn forget(&mut self, node: NodeId) {
         let counts = self.remote.remove(&node).unwrap_or_default();
-        for (topic, counts) in TOPICS.into_iter().zip(counts) {
+        for (topic, counts) in Topic::ALL.into_iter().zip(counts) {
             for (name, count) in counts {
-                self.change_total(topic, &name, (count, 0));
+                self.change_total(topic, &name, count, 0);
             }
         }
     }
 
-    fn change_total(&mut self, topic: Topic, name: &[u8], (old, new): (u64, u64)) {
+    fn change_total(&mut self, topic: Topic, name: &[u8], old: u64, new: u64) {
         let before = self.count(topic, name);
-        let (after, totals) = (before + new - old, &mut self.totals[index_of(topic)]);
+        let (after, totals) = (before + new - old, &mut self.totals[topic.index()]);
         if after == 0 {
             totals.remove(name);
         } else {
@@ -81,22 +80,22 @@ impl Subscribers {
 
     /// The number of subscribers of a name on all nodes.
     pub(super) fn count(&self, topic: Topic, name: &[u8]) -> u64 {
-        self.totals[index_of(topic)].get(name).copied().unwrap_or(0)
+        self.totals[topic.index()].get(name).copied().unwrap_or(0)
     }
 
     /// The names that have a subscriber on any node, with their counts.
     pub(super) fn totals(&self, topic: Topic) -> &BTreeMap<Vec<u8>, u64> {
-        &self.totals[index_of(topic)]
+        &self.totals[topic.index()]
     }
 
     /// The names that have a local subscriber, with those subscribers.
     pub(super) fn local(&self, topic: Topic) -> &BTreeMap<Vec<u8>, BTreeSet<ConnId>> {
-        &self.local[index_of(topic)]
+        &self.local[topic.index()]
     }
 
     /// All local names with their numbers of subscribers.
     pub(super) fn local_counts(&self) -> impl Iterator<Item = (Topic, &[u8], u64)> {
-        TOPICS.into_iter().flat_map(|topic| {
+        Topic::ALL.into_iter().flat_map(|topic| {
             self.local(topic)
                 .iter()
                 .map(move |(name, conns)| (topic, &name[..], conns.len() as u64))

@@ -20,7 +20,8 @@ use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
-use crate::clients::connection::OpenRequests;
+use crate::clients::connection::{Caller, OpenRequests};
+use crate::clients::plan::RequestList;
 use crate::context::Context;
 use crate::event::ConnId;
 
@@ -28,7 +29,7 @@ pub(crate) use completion::{Failure, to_answer};
 pub(crate) use forward::Due;
 use queue::{RequestKind, RequestQueue, Submission};
 use queues::RequestQueues;
-pub(crate) use reply_to::{BlockedRequest, CoordinatorRequest, ReplyTo};
+pub(crate) use reply_to::{BlockedRequest, CoordinatorRequest, ReplyTo, VersionRead};
 pub(crate) use shard_reply::{ReplyKind, ShardReply};
 use window::{LONG_BYTES, Window};
 
@@ -40,6 +41,15 @@ pub(crate) struct Requests {
     /// The last number given to a request for a log, or to other work such as a transaction. One
     /// sequence serves both, so that one low-water mark covers both.
     last_seq: u64,
+}
+
+/// The way in which a client's command uses its shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Intent {
+    Read,
+    /// A read with a short reply, which may go through the log behind the client's open writes.
+    ShortRead,
+    Write,
 }
 
 /// A shard's queue, borrowed for a client's requests.
@@ -77,6 +87,41 @@ impl Requests {
         let Some(mut queue) = self.queue(shard) else { return false };
         queue.submit(kind, submission, &mut OpenRequests::default());
         true
+    }
+
+    /// Queues a request of the node itself to the meta shard.
+    pub(crate) fn submit_to_meta(
+        &mut self,
+        cx: &Context,
+        kind: RequestKind,
+        args: ArgsBuf,
+        reply_to: ReplyTo,
+    ) {
+        let submission = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
+        self.submit_own(META, kind, submission);
+    }
+
+    /// Queues one client's requests, and joins the neighbours that go to the same shard.
+    /// `reply_to` names the destination of each request's reply, by the request's index.
+    pub(crate) fn submit_for_client(
+        &mut self,
+        cx: &Context,
+        caller: &mut Caller,
+        requests: RequestList,
+        intent: Intent,
+        reply_to: impl Fn(usize) -> ReplyTo,
+    ) {
+        let deadline = cx.request_deadline();
+        let mut requests = requests.into_iter().enumerate().peekable();
+        while let Some((part, request)) = requests.next() {
+            let (shard, slot, args) = (request.shard, request.slot, request.into_args());
+            let open = caller.open.get_or_insert(shard, OpenRequests::default);
+            let Some(mut queue) = self.queue(shard) else { continue };
+            let joined = requests.peek().is_some_and(|(_, next)| next.shard == shard);
+            let submission = Submission { slot, joined, args, reply_to: reply_to(part), deadline };
+            let kind = open.kind_of(intent == Intent::Write, intent == Intent::ShortRead);
+            queue.submit(kind, submission, open);
+        }
     }
 
     /// Queues commands of the node itself, which the shard executes atomically. Each command comes

@@ -13,8 +13,12 @@ pub(crate) enum ReplyTo {
     Coordinator { number: u64, request: CoordinatorRequest },
     /// The blocked client with this number.
     Blocked { number: u64, request: BlockedRequest },
-    /// The request with this number about users, functions or scripts.
-    Documents { number: u64 },
+    /// The part with this index of a run of a client's scripts in their shard.
+    Script { conn: ConnId, run: u64, part: usize },
+    /// The read with this number of the version of users, functions and scripts.
+    Documents { number: u64, purpose: VersionRead },
+    /// The change of users with this number.
+    Users { number: u64 },
     /// This node's check of the shard's quorum.
     QuorumCheck,
 }
@@ -63,16 +67,34 @@ pub(crate) enum BlockedRequest {
     StreamEnd(u32),
 }
 
+/// The purpose of a read of the documents' version (P19).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VersionRead {
+    /// A starting node loads the documents up to this version.
+    Startup,
+    /// The version includes a client's committed change.
+    Change,
+    /// A client loads a script or library that the node already has.
+    Reload,
+    /// A client calls a script or function that the node lacks.
+    Lookup,
+    /// The read carries the commit index to the followers before the next heartbeat.
+    Commit,
+}
+
 impl ReplyTo {
     /// A 7-bit hash of the client or transaction. When a request has to wait, the shard uses the
     /// hash to keep that client's requests in order. Several clients share each value.
     #[inline]
     pub(crate) fn sender(self) -> u8 {
         let number = match self {
-            Self::Client { conn, .. } | Self::Part { conn, .. } => conn.0,
+            Self::Client { conn, .. } | Self::Part { conn, .. } | Self::Script { conn, .. } => {
+                conn.0
+            }
             Self::Coordinator { number, .. }
             | Self::Blocked { number, .. }
-            | Self::Documents { number } => number,
+            | Self::Documents { number, .. }
+            | Self::Users { number } => number,
             Self::QuorumCheck => 0,
         };
         number as u8 & 0x7f
@@ -82,7 +104,7 @@ impl ReplyTo {
     #[inline]
     pub(crate) fn conn(self) -> ConnId {
         match self {
-            Self::Client { conn, .. } | Self::Part { conn, .. } => conn,
+            Self::Client { conn, .. } | Self::Part { conn, .. } | Self::Script { conn, .. } => conn,
             _ => ConnId::NOBODY,
         }
     }

@@ -19,6 +19,10 @@ pub(crate) struct ShardReply<'a> {
 pub(crate) enum ReplyKind {
     Ok,
     Integer(i64),
+    /// An array, such as the reply to a committed `EXEC`.
+    Array,
+    /// A push, in which a shard wraps a script's reply together with notes for the node.
+    Push,
     /// Any other reply that is no error.
     Value,
     /// Another transaction has locked one of the keys.
@@ -29,35 +33,55 @@ pub(crate) enum ReplyKind {
     Uncertain,
     /// The request was not applied and will not be.
     Refused,
+    /// A change of documents is based on an older version than this one, and was not applied.
+    Stale(u64),
     /// Any other error.
     Error,
 }
 
 impl<'a> ShardReply<'a> {
-    /// Classifies a reply.
+    /// Classifies a shard's reply.
     pub(crate) fn parse(shard: ShardId, bytes: &'a [u8]) -> Self {
-        let kind = match bytes {
-            encode::OK => ReplyKind::Ok,
-            [b':', digits @ .., b'\r', b'\n'] => {
-                let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
-                number.map_or(ReplyKind::Value, ReplyKind::Integer)
-            }
-            [b'-', ..] if is_refusal(bytes) => ReplyKind::Refused,
-            [b'-', error @ ..] => match error.split(|byte| *byte == b' ').next() {
-                Some(b"BUSY") => ReplyKind::Busy,
-                Some(b"ABORTED") => ReplyKind::Aborted,
-                Some(b"UNCERTAIN") => ReplyKind::Uncertain,
-                _ => ReplyKind::Error,
-            },
-            _ => ReplyKind::Value,
-        };
-        Self { shard, kind, bytes }
+        Self { shard, kind: ReplyKind::of(bytes), bytes }
     }
 
     /// Whether the reply is an error of any kind.
     pub(crate) fn is_error(self) -> bool {
-        !matches!(self.kind, ReplyKind::Ok | ReplyKind::Integer(_) | ReplyKind::Value)
+        self.kind.is_error()
     }
+}
+
+impl ReplyKind {
+    /// Classifies a reply.
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        match bytes {
+            encode::OK => Self::Ok,
+            [b':', digits @ .., b'\r', b'\n'] => {
+                let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+                number.map_or(Self::Value, Self::Integer)
+            }
+            [b'-', ..] if is_refusal(bytes) => Self::Refused,
+            [b'-', error @ ..] => match error.split(|byte| *byte == b' ').next() {
+                Some(b"BUSY") => Self::Busy,
+                Some(b"ABORTED") => Self::Aborted,
+                Some(b"UNCERTAIN") => Self::Uncertain,
+                Some(b"STALE") => last_number(error).map_or(Self::Error, Self::Stale),
+                _ => Self::Error,
+            },
+            [b'*', ..] => Self::Array,
+            [b'>', ..] => Self::Push,
+            _ => Self::Value,
+        }
+    }
+
+    /// Whether the reply is an error of any kind.
+    pub(crate) fn is_error(self) -> bool {
+        !matches!(self, Self::Ok | Self::Integer(_) | Self::Array | Self::Push | Self::Value)
+    }
+}
+
+fn last_number(text: &[u8]) -> Option<u64> {
+    str::from_utf8(text).ok()?.split_whitespace().next_back()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -75,6 +99,7 @@ mod tests {
             ("-ABORTED x", ReplyKind::Aborted),
             ("-UNCERTAIN x", ReplyKind::Uncertain),
             ("-MISCONF x", ReplyKind::Refused),
+            ("-STALE the documents have version 7", ReplyKind::Stale(7)),
             ("-ERR BUSY x", ReplyKind::Error),
         ] {
             assert_eq!(

@@ -3,11 +3,11 @@
 //!
 //! A client's later commands must not overtake a script that begins anew. So a script is pipelined
 //! only if it will not have to: its texts are with the call or certainly in the shard's cache, it
-//! asks its node nothing, and it stays within its shard.
+//! calls no node-local command, and it stays within its shard.
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::command::find;
+use flotilla_kv::command::{Route, find};
 use flotilla_kv::scripts::{Named, ScriptCall};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -49,7 +49,7 @@ pub(super) struct Habits {
     /// `PUBLISH` or `SPUBLISH`.
     pub(super) publishes: bool,
     /// A command that only the node can answer, such as `INFO`.
-    pub(super) asks: bool,
+    pub(super) calls_node: bool,
 }
 
 /// The way in which a call names a text.
@@ -101,7 +101,7 @@ impl History {
     pub(super) fn record_habits(&mut self, name: [u8; 20], habits: Habits) {
         let known = &mut self.entry(name).habits;
         known.publishes |= habits.publishes;
-        known.asks |= habits.asks;
+        known.calls_node |= habits.calls_node;
     }
 
     /// Records a run without a restart, which was sent at `at`.
@@ -139,16 +139,16 @@ impl Habits {
             .filter(|(before, _)| before.trim_ascii_end().ends_with(b"("));
         Self {
             publishes: pieces().any(is_publish),
-            asks: first_arguments.any(|(_, name)| is_question(name)),
+            calls_node: first_arguments.any(|(_, name)| is_node_command(name)),
         }
     }
 }
 
 fn is_publish(name: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(b"publish") || name.eq_ignore_ascii_case(b"spublish")
+    find(name).is_some_and(|spec| matches!(spec.route, Route::Publish(_)))
 }
 
-fn is_question(name: &[u8]) -> bool {
+fn is_node_command(name: &[u8]) -> bool {
     find(name).is_some_and(flotilla_kv::scripts::is_question)
 }
 
@@ -159,8 +159,8 @@ mod tests {
     #[test]
     fn habits_are_read_from_string_literals() {
         let of = |text: &str| {
-            let Habits { publishes, asks } = Habits::of(text.as_bytes());
-            (publishes, asks)
+            let Habits { publishes, calls_node } = Habits::of(text.as_bytes());
+            (publishes, calls_node)
         };
         assert_eq!(of("return redis.call('hget', KEYS[1], 'info')"), (false, false));
         assert_eq!(of("return rcall( \"INFO\", 'server')"), (false, true));

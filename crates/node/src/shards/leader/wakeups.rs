@@ -433,7 +433,7 @@ impl Shards {
     }
 
     /// Turns the recording of keyspace events on or off. Only leaders record them.
-    pub(crate) fn set_key_events(&mut self, (are_wanted, has_new_keys): (bool, bool)) {
+    pub(crate) fn set_key_events(&mut self, are_wanted: bool, has_new_keys: bool) {
         if !are_wanted && !self.replicas.summary().records_events {
             return;
         }

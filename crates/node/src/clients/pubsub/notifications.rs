@@ -5,11 +5,15 @@
 //! that names the events' channels asks for all events.
 
 use flotilla_kv::KeyEvent;
-use flotilla_shard::{LEVEL_2, NodeId, slot_of};
+use flotilla_kv::scripts::Message;
+use flotilla_shard::{LEVEL_2, slot_of};
 
+use super::PubSub;
+use super::delivery::Audience;
+use super::peers::send_to_peers;
 use super::subscribers::Subscribers;
-use super::{Audience, send_to_peers};
-use crate::clients::Clients;
+use crate::clients::connection::Connections;
+use crate::clients::settings::Settings;
 use crate::context::Context;
 use crate::shards::Shards;
 use crate::transport::codec::{ChannelItem, ChannelUpdate, Topic};
@@ -31,6 +35,14 @@ pub(super) struct EventClasses {
 }
 
 impl EventClasses {
+    /// Adopts a peer's value of the setting, if that value is newer.
+    pub(super) fn adopt(&mut self, settings: &mut Settings, letters: &[u8], version: u64) {
+        if (version, letters) > (self.version, self.letters.as_bytes()) {
+            *self = Self { letters: String::from_utf8_lossy(letters).into_owned(), version };
+            settings.change(vec![(SETTING, self.letters.clone())]);
+        }
+    }
+
     /// The item that tells a peer of the setting, if anybody has set it.
     pub(super) fn item(&self) -> Option<ChannelItem<'_>> {
         let update = ChannelUpdate::EventClasses(self.version);
@@ -50,7 +62,7 @@ impl EventClasses {
 
     /// Whether any subscriber may get an event. Without the setting, a pattern such as `*` does not
     /// count: Redis then sends no events, so such a subscriber expects none.
-    pub(super) fn are_wanted_by(&self, subscribers: &Subscribers) -> bool {
+    fn are_wanted_by(&self, subscribers: &Subscribers) -> bool {
         let has = |topic: Topic, prefix: &[u8]| {
             let mut from = subscribers.totals(topic).range(prefix.to_vec()..);
             from.next().is_some_and(|(name, _)| name.starts_with(prefix))
@@ -66,9 +78,17 @@ impl EventClasses {
                 || (!subscribers.totals(Topic::Pattern).is_empty() && may_match()))
     }
 
-    /// Whether the event `new` is published.
-    pub(super) fn has_new_keys(&self) -> bool {
-        self.has('n')
+    /// The messages for an event: its name on the key's channel, and the key on its own channel.
+    fn messages_of(&self, KeyEvent { database, key, event }: KeyEvent) -> [Option<Message>; 2] {
+        if !self.has(class_of(event)) {
+            return [None, None];
+        }
+        let message = |channel, message| Message { is_sharded: false, channel, message };
+        let of_key = self.uses('K').then(|| {
+            message([format!("__keyspace@{database}__:").as_bytes(), &key].concat(), event.into())
+        });
+        let channel = || format!("__keyevent@{database}__:{event}").into_bytes();
+        [of_key, self.uses('E').then(|| message(channel(), key))]
     }
 }
 
@@ -90,68 +110,65 @@ fn class_of(event: &str) -> char {
     }
 }
 
-/// The key that a message is about, if the channel is one of keyspace notifications.
-pub(super) fn key_of_event<'a>(channel: &'a [u8], message: &'a [u8]) -> Option<&'a [u8]> {
-    if channel.starts_with(b"__keyevent@") {
-        return Some(message);
+/// The key that a message is about, if the message is a keyspace notification.
+pub(super) fn key_of_event(message: &Message) -> Option<&[u8]> {
+    if message.is_sharded {
+        return None;
     }
-    channel.strip_prefix(b"__keyspace@")?.splitn(2, |byte| *byte == b':').nth(1)
+    if message.channel.starts_with(b"__keyevent@") {
+        return Some(&message.message);
+    }
+    message.channel.strip_prefix(b"__keyspace@")?.splitn(2, |byte| *byte == b':').nth(1)
 }
 
-impl Clients {
-    /// Makes this node's value of the setting the cluster's, after a `CONFIG SET`.
-    pub(crate) fn share_event_classes(&mut self, cx: &mut Context) {
-        let (letters, classes) = (self.settings.text(SETTING), &mut self.channels.classes);
-        if cx.level >= LEVEL_2 && letters != classes.letters {
-            let version = classes.version.saturating_add(1).max(cx.last_now.wall_ms);
-            *classes = EventClasses { letters: letters.to_owned(), version };
-            classes.item().inspect(|item| send_to_peers(cx, *item));
-            self.channels.update_want_key_events();
+impl PubSub {
+    /// Makes this node's `notify-keyspace-events` the cluster's, after a `CONFIG SET`.
+    pub(crate) fn share_event_classes(&mut self, cx: &mut Context, settings: &Settings) {
+        let letters = settings.text(SETTING);
+        if cx.level >= LEVEL_2 && letters != self.classes.letters {
+            let version = self.classes.version.saturating_add(1).max(cx.last_now.wall_ms);
+            self.classes = EventClasses { letters: letters.to_owned(), version };
+            self.classes.item().inspect(|item| send_to_peers(cx, *item));
+            self.update_wants_key_events();
         }
     }
 
-    /// Adopts a peer's value of the setting, if that value is newer.
-    pub(super) fn on_event_classes(&mut self, letters: &[u8], version: u64) {
-        let classes = &mut self.channels.classes;
-        if (version, letters) > (classes.version, classes.letters.as_bytes()) {
-            let letters = String::from_utf8_lossy(letters).into_owned();
-            self.settings.change(vec![(SETTING, letters.clone())]);
-            *classes = EventClasses { letters, version };
-        }
-    }
-
-    /// Publishes waiting events, within the turn's budget: the event on the key's channel, and the
-    /// key on the event's channel.
-    pub(crate) fn publish_key_events(&mut self, cx: &mut Context, shards: &Shards) {
-        while self.channels.has_budget() || cx.notifications.key_events.len() > WAITING_MAX {
-            let next = cx.notifications.key_events.pop_front();
-            let Some(KeyEvent { database, key, event }) = next else { return };
-            let classes = &self.channels.classes;
-            if !classes.has(class_of(event)) {
-                continue;
-            }
-            let (of_key, of_event) = (classes.uses('K'), classes.uses('E'));
-            let shard = cx.map.as_ref().and_then(|map| map.owner(slot_of(&key)));
-            let leader = shard.and_then(|shard| shards.target_of(cx, shard));
-            let home = leader.map_or(cx.me, |(_, node)| node);
-            if of_key {
-                let channel = [format!("__keyspace@{database}__:").as_bytes(), &key].concat();
-                self.broadcast_event(cx, home, &channel, event.as_bytes());
-            }
-            if of_event {
-                let channel = format!("__keyevent@{database}__:{event}");
-                self.broadcast_event(cx, home, channel.as_bytes(), &key);
+    /// Publishes waiting events on all nodes, within the turn's budget.
+    pub(crate) fn publish_key_events(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        connections: &mut Connections,
+    ) {
+        while self.has_budget() || cx.notifications.key_events.len() > WAITING_MAX {
+            let Some(event) = cx.notifications.key_events.pop_front() else { return };
+            // A cluster client subscribes on each leader, so on the cluster port only the leader
+            // of the key's shard delivers the event.
+            let shard = cx.map.as_ref().and_then(|map| map.owner(slot_of(&event.key)));
+            let target = shard.and_then(|shard| shards.target_of(cx, shard));
+            let leader = target.map_or(cx.me, |(_, node)| node);
+            let is_shared = cx.level < LEVEL_2;
+            let audience_of = |node| {
+                if is_shared || node == leader { Audience::All } else { Audience::PlainPort }
+            };
+            for message in self.classes.messages_of(event).into_iter().flatten() {
+                self.broadcast(cx, connections, &message, audience_of);
             }
         }
     }
 
-    /// Publishes an event on all nodes. A cluster client subscribes on each leader, so on the
-    /// cluster port only `home`, the leader of the key's shard, delivers the event.
-    fn broadcast_event(&mut self, cx: &mut Context, home: NodeId, channel: &[u8], message: &[u8]) {
-        let is_shared = cx.level < LEVEL_2;
-        let audience_of =
-            |node| if is_shared || node == home { Audience::All } else { Audience::PlainPort };
-        self.broadcast_to(cx, audience_of, (Topic::Channel, channel, message));
+    pub(super) fn update_wants_key_events(&mut self) {
+        self.wants_key_events = self.classes.are_wanted_by(&self.subscribers);
+    }
+
+    /// Whether leaders must record keyspace events.
+    pub(crate) fn wants_key_events(&self) -> bool {
+        self.wants_key_events
+    }
+
+    /// Whether leaders must record the event `new` too.
+    pub(crate) fn wants_new_key_events(&self) -> bool {
+        self.wants_key_events && self.classes.has('n')
     }
 }
 
@@ -222,7 +239,8 @@ mod tests {
     fn tell_of_peer(host: &mut Host, item: ChannelItem<'_>) {
         let mut body = Vec::new();
         put_channel(&mut body, item);
-        host.node.clients.on_channels(&mut host.node.cx, PEER, &body).expect("a valid packet");
+        let crate::Node { cx, clients, .. } = &mut host.node;
+        clients.pubsub.on_packet(cx, &mut clients.settings, PEER, &body).expect("a valid packet");
         host.tell(Event::Wake);
     }
 

@@ -1,0 +1,113 @@
+//! One blocked client: its command, and its requests to the shards.
+
+use flotilla_kv::command::{Family, Spec, found_nothing};
+use flotilla_kv::{ArgsBuf, awaited_keys};
+use flotilla_raft::Time;
+use flotilla_shard::{LEVEL_2, ShardId, slot_of};
+use smallvec::SmallVec;
+
+use super::progress::{Finding, Progress};
+use super::stream_ends::StreamEnds;
+use crate::clients::connection::WaitingClient;
+use crate::clients::plan::Request;
+use crate::clients::requests::queue::{RequestKind, Submission};
+use crate::clients::requests::refusals::is_unreachable;
+use crate::clients::requests::{BlockedRequest, ReplyKind, ReplyTo, Requests};
+use crate::context::Context;
+use crate::transport::codec::BlockedId;
+
+/// A client in a blocking command.
+#[derive(Debug)]
+pub(super) struct BlockedClient {
+    pub(super) id: BlockedId,
+    pub(super) client: WaitingClient,
+    pub(super) spec: &'static Spec,
+    pub(super) args: ArgsBuf,
+    /// The time of the timeout, if any.
+    pub(super) until: Option<Time>,
+    /// The shards that own the keys.
+    pub(super) shards: SmallVec<[ShardId; 4]>,
+    /// The command's `$` stream ids. The client registers only after they are resolved.
+    pub(super) ends: StreamEnds,
+    pub(super) progress: Progress,
+}
+
+impl BlockedClient {
+    /// Creates a client that blocks without a timeout.
+    pub(super) fn new(
+        cx: &Context,
+        id: BlockedId,
+        client: WaitingClient,
+        spec: &'static Spec,
+        args: ArgsBuf,
+    ) -> Self {
+        let keys = awaited_keys(spec, args.as_args());
+        let owners = keys.filter_map(|key| cx.map.as_ref()?.owner(slot_of(key)));
+        let mut shards: SmallVec<[ShardId; 4]> = owners.collect();
+        shards.sort_unstable();
+        shards.dedup();
+        let (ends, progress) = (StreamEnds::of(cx, &args), Progress::new());
+        Self { id, client, spec, args, until: None, shards, ends, progress }
+    }
+
+    /// Reads the type of each awaited key.
+    pub(super) fn send_probes(&mut self, cx: &Context, requests: &mut Requests) {
+        let reply_to = ReplyTo::Blocked { number: self.id.number, request: BlockedRequest::Probe };
+        let (command, deadline) = (self.args.as_args(), cx.request_deadline());
+        for key in awaited_keys(self.spec, command) {
+            let slot = slot_of(key);
+            let Some(shard) = cx.map.as_ref().and_then(|map| map.owner(slot)) else { continue };
+            let args = ArgsBuf::from_slices(&[b"TYPE", key]).with_context_of(command);
+            let submission = Submission::single(slot.0, args, reply_to, deadline);
+            if requests.submit_own(shard, RequestKind::Read, submission) {
+                self.progress.on_probe_sent();
+            }
+        }
+    }
+
+    /// Sends an attempt to the one shard that has all keys. Returns the attempt's sequence number
+    /// if the leader expects an announcement.
+    pub(super) fn send_attempt(
+        &self,
+        cx: &Context,
+        requests: &mut Requests,
+        request: Request,
+    ) -> Option<u64> {
+        let (shard, slot, is_write) = (request.shard, request.slot, self.client.is_write);
+        let reply_to =
+            ReplyTo::Blocked { number: self.id.number, request: BlockedRequest::Attempt };
+        let kind = if is_write { RequestKind::Write } else { RequestKind::Read };
+        let deadline = if is_write { Time::NEVER } else { cx.request_deadline() };
+        let args = request.into_args();
+        let submission = Submission::single(slot, args, reply_to, deadline);
+        let is_sent = requests.submit_own(shard, kind, submission);
+        (is_sent && is_write && cx.level >= LEVEL_2).then(|| requests.note_attempt(shard))
+    }
+
+    /// Classifies the reply to an attempt.
+    pub(super) fn finding_of_attempt(&self, reply: &[u8]) -> Finding {
+        finding(reply, !found_nothing(self.spec, reply))
+    }
+
+    /// Classifies the reply to a probe: only a value of the command's own type counts as data.
+    pub(super) fn finding_of_probe(&self, reply: &[u8]) -> Finding {
+        let awaited_type: &[u8] = match self.spec.family {
+            Family::List => b"+list\r\n",
+            Family::SortedSet => b"+zset\r\n",
+            _ => b"+stream\r\n",
+        };
+        finding(reply, reply == awaited_type)
+    }
+}
+
+fn finding(reply: &[u8], has_data: bool) -> Finding {
+    if is_unreachable(reply) {
+        Finding::Unreachable
+    } else if ReplyKind::of(reply).is_error() {
+        Finding::Error
+    } else if has_data {
+        Finding::Data
+    } else {
+        Finding::Empty
+    }
+}

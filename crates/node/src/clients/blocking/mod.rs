@@ -1,0 +1,255 @@
+//! Blocking commands, such as `BLPOP`, on the client's node (P17).
+//!
+//! The client blocks here, and the node registers a wakeup with the leader of each shard that owns
+//! one of the keys ([`registrations`], `shards/leader/wakeups`). On a wakeup the node executes the
+//! command like any other: an *attempt*. If another client was faster and the attempt finds
+//! nothing, the node registers again and the client keeps its place in the queue. So only a command
+//! with a waiting client removes an element.
+//!
+//! An attempt that writes has no deadline. Its reply arrives eventually, whatever happens to the
+//! leader, so no element is lost between a shard and a connected client.
+//!
+//! A missing wakeup does not prove that the keys are empty: the wakeup may be in flight, or the
+//! shard may have no leader. So a client that times out gets a null reply only after an attempt has
+//! found nothing, or after a *probe*: a read of a key's type, which costs no log entry. If a probe
+//! finds a value of the command's type, a last attempt follows. [`progress`] has these rules.
+
+mod client;
+mod progress;
+mod registrations;
+mod replies;
+mod stream_ends;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Spec, blocking_timeout};
+use flotilla_raft::Time;
+use flotilla_resp::encode;
+use flotilla_shard::NodeId;
+
+use crate::clients::connection::{Connections, Protocol, WaitingClient};
+use crate::clients::plan::{Request, whole_request};
+use crate::clients::requests::Requests;
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+use crate::shards::Shards;
+use crate::transport::codec::BlockedId;
+use client::BlockedClient;
+use progress::Step;
+use registrations::Registrations;
+use replies::Inbox;
+
+/// The blocked clients. Each has a *number*, which its connection and its requests carry.
+#[derive(Debug, Default)]
+pub(crate) struct BlockedClients {
+    all: BTreeMap<u64, Box<BlockedClient>>,
+    /// The clients' timeouts, earliest first.
+    timeouts: BTreeSet<(Time, u64)>,
+    /// The clients whose attempts wait for the node's lease.
+    delayed: BTreeSet<u64>,
+    registrations: Registrations,
+    inbox: Inbox,
+}
+
+/// The lower layers of the node, borrowed for one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) requests: &'a mut Requests,
+    pub(crate) connections: &'a mut Connections,
+    /// Whether the node's users are current (P19). No attempt starts otherwise.
+    pub(crate) has_lease: bool,
+}
+
+/// Work for other parts of the node.
+#[derive(Debug)]
+#[must_use]
+pub(crate) enum Outcome {
+    /// The client is no longer blocked, and gets this reply.
+    Reply(WaitingClient, Vec<u8>),
+    /// The coordinator must run this attempt, whose keys are in several shards.
+    CrossShard(WaitingClient, Request),
+    /// The client has closed its side of the connection, and must not wait any longer.
+    Close(ConnId),
+}
+
+impl BlockedClients {
+    /// Starts the blocking command of a client that has no other commands in flight. A timeout of
+    /// 0 blocks forever.
+    pub(crate) fn block(
+        &mut self,
+        env: &mut Env<'_>,
+        conn: ConnId,
+        spec: &'static Spec,
+        now: Now,
+    ) -> Option<Outcome> {
+        let caller = env.connections.get_mut(conn)?;
+        let args = ArgsBuf::from(caller.client.args());
+        let wait_ms = match blocking_timeout(args.as_args()).transpose() {
+            Ok(wait_ms) => wait_ms.filter(|wait_ms| *wait_ms > 0),
+            Err(error) => {
+                let mut reply = Vec::new();
+                encode::error(&mut reply, error);
+                caller.client.reply(&reply);
+                return None;
+            }
+        };
+        let (number, places) = (env.requests.next_number(), vec![caller.client.defer()]);
+        caller.blocked_id = Some(number);
+        let waiting = WaitingClient::pause(&mut caller.client, conn, places, spec.is_write());
+        let id = BlockedId { at_ms: now.wall_ms, number };
+        let mut client = Box::new(BlockedClient::new(env.cx, id, waiting, spec, args));
+        client.until = wait_ms.map(|wait_ms| now.time + wait_ms.saturating_mul(1_000));
+        self.timeouts.extend(client.until.map(|until| (until, number)));
+        self.registrations.follow(env.cx, env.shards, &client);
+        client.ends.request(env.cx, env.requests, number, client.args.as_args().database());
+        self.all.insert(number, client);
+        // A client whose input has ended may be gone: it gets what is there, and does not wait.
+        let step = if caller.ended { Step::Attempt } else { Step::Register };
+        self.take_step(env, number, step)
+    }
+
+    /// Executes a blocked client's command, unless an attempt is in flight.
+    pub(crate) fn attempt(&mut self, env: &mut Env<'_>, number: u64) -> Option<Outcome> {
+        if !env.has_lease {
+            self.delayed.insert(number);
+            return None;
+        }
+        let client = self.all.get_mut(&number).filter(|it| !it.progress.is_attempting())?;
+        let request = whole_request(client.spec, &client.args, env.cx.map.as_ref()?)?;
+        client.progress.on_attempt_sent();
+        if request.spans_shards {
+            return Some(Outcome::CrossShard(client.client.clone(), request));
+        }
+        let shard = request.shard;
+        if let Some(seq) = client.send_attempt(env.cx, env.requests, request) {
+            self.registrations.note_attempt(shard, client.id, seq);
+        }
+        None
+    }
+
+    /// Takes the clients whose attempts have waited for the lease.
+    pub(crate) fn take_delayed(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.delayed)
+    }
+
+    /// Ends the wait of the client with the earliest timeout.
+    pub(crate) fn time_out_first(&mut self, env: &mut Env<'_>) -> Option<Outcome> {
+        let (_, number) = self.timeouts.pop_first()?;
+        let client = self.all.get_mut(&number)?;
+        if client.progress.needs_probe() {
+            client.send_probes(env.cx, env.requests);
+        }
+        let step = client.progress.on_timeout(null_reply(env.connections, client.client.conn));
+        self.take_step(env, number, step)
+    }
+
+    /// Ends a client's wait with this error, or else with null, whatever the keys hold. An attempt
+    /// in flight that finds data still counts.
+    pub(crate) fn interrupt(
+        &mut self,
+        env: &mut Env<'_>,
+        conn: ConnId,
+        error: Option<Vec<u8>>,
+    ) -> Option<Outcome> {
+        let number = env.connections.get(conn)?.blocked_id?;
+        let end = error.unwrap_or_else(|| null_reply(env.connections, conn));
+        let step = self.all.get_mut(&number)?.progress.interrupt(end);
+        self.take_step(env, number, step)
+    }
+
+    /// Removes a blocked client and cancels its registrations.
+    pub(crate) fn remove(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        number: u64,
+    ) -> Option<WaitingClient> {
+        let client = self.all.remove(&number)?;
+        self.timeouts.remove(&(client.until.unwrap_or(Time::NEVER), number));
+        self.registrations.cancel(cx, shards, &client);
+        if self.all.is_empty() {
+            self.registrations.forget_leaders();
+        }
+        Some(client.client)
+    }
+
+    /// Registers the blocked clients again wherever a shard has a new leader or a new link.
+    #[inline]
+    pub(crate) fn follow_leaders(&mut self, cx: &mut Context, shards: &mut Shards) {
+        if self.all.is_empty() {
+            return;
+        }
+        for shard in self.registrations.update_leaders(cx, shards) {
+            let waiting = self.all.values().filter(|it| !it.progress.is_attempting());
+            for client in waiting.filter(|it| it.shards.contains(&shard)) {
+                self.registrations.register(cx, shards, client, &[shard]);
+            }
+        }
+    }
+
+    /// Tells the leaders about the attempts of this pass.
+    pub(crate) fn announce_attempts(&mut self, cx: &mut Context, shards: &mut Shards) {
+        self.registrations.announce_attempts(cx, shards);
+    }
+
+    /// Forgets the registrations at a node whose link has closed.
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId) {
+        self.registrations.on_peer_lost(node);
+    }
+
+    fn take_step(&mut self, env: &mut Env<'_>, number: u64, step: Step) -> Option<Outcome> {
+        match step {
+            Step::Wait => None,
+            Step::Attempt => self.attempt(env, number),
+            Step::Register => {
+                let client = self.all.get(&number)?;
+                if env.connections.get(client.client.conn).is_some_and(|caller| caller.ended) {
+                    return Some(Outcome::Close(client.client.conn));
+                }
+                self.registrations.register(env.cx, env.shards, client, &client.shards);
+                None
+            }
+            Step::Reply(reply) => {
+                let client = self.remove(env.cx, env.shards, number)?;
+                if let Some(caller) = env.connections.get_mut(client.conn) {
+                    caller.blocked_id = None;
+                }
+                Some(Outcome::Reply(client, reply))
+            }
+        }
+    }
+
+    /// The earliest timeout.
+    pub(crate) fn deadline(&self) -> Time {
+        self.timeouts.first().map_or(Time::NEVER, |(at, _)| *at)
+    }
+
+    /// The ids of the blocked clients, as in `CLIENT ID`. A client counts once its `$` ids are
+    /// resolved, so that a write of whoever sees the client blocked comes after that `$`.
+    pub(crate) fn clients(&self) -> impl Iterator<Item = u64> {
+        self.all.values().filter(|it| it.ends.are_resolved()).map(|it| it.client.conn.0)
+    }
+
+    /// Whether a client is blocked with no attempt in flight.
+    pub(crate) fn is_waiting(&self, number: u64) -> bool {
+        self.all.get(&number).is_some_and(|it| !it.progress.is_attempting())
+    }
+
+    /// Whether replies or announcements await the next pass.
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        !self.inbox.is_empty() || self.registrations.has_unannounced()
+    }
+}
+
+/// The reply to a blocking command that has found nothing.
+fn null_reply(connections: &Connections, conn: ConnId) -> Vec<u8> {
+    match connections.get(conn).map(|caller| caller.client.protocol()) {
+        Some(Protocol::Resp3) => b"_\r\n".to_vec(),
+        _ => b"*-1\r\n".to_vec(),
+    }
+}

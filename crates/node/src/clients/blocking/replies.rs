@@ -1,0 +1,99 @@
+//! Collects the shards' replies for blocked clients, and processes them once per pass.
+
+use std::mem::take;
+
+use super::{BlockedClients, Env, Outcome};
+use crate::clients::requests::{BlockedRequest, ReplyKind};
+use crate::context::Context;
+use crate::shards::Shards;
+
+/// The replies that await the next pass.
+#[derive(Debug, Default)]
+pub(super) struct Inbox {
+    /// The clients whose `$` stream ids were just resolved.
+    resolved: Vec<u64>,
+    attempts: Vec<Reply>,
+    probes: Vec<Reply>,
+}
+
+/// A shard's reply for a blocked client.
+#[derive(Debug)]
+pub(crate) struct Reply {
+    number: u64,
+    bytes: Vec<u8>,
+}
+
+impl Inbox {
+    pub(super) fn is_empty(&self) -> bool {
+        self.resolved.is_empty() && self.attempts.is_empty() && self.probes.is_empty()
+    }
+}
+
+impl BlockedClients {
+    /// Stores a shard's reply to a request for the blocked client `number`.
+    pub(crate) fn on_reply(&mut self, number: u64, request: BlockedRequest, reply: &[u8]) {
+        let Some(client) = self.all.get_mut(&number) else { return };
+        let stored = || Reply { number, bytes: reply.to_vec() };
+        match request {
+            BlockedRequest::Attempt => self.inbox.attempts.push(stored()),
+            BlockedRequest::Probe => self.inbox.probes.push(stored()),
+            // An unresolved `$` ends the wait like a failed probe.
+            BlockedRequest::StreamEnd(_)
+                if ReplyKind::of(reply).is_error() && !client.progress.is_attempting() =>
+            {
+                client.progress.on_probe_sent();
+                self.inbox.probes.push(stored());
+            }
+            BlockedRequest::StreamEnd(index) => {
+                if let Some(resolved) = client.ends.learn(index, reply, &client.args) {
+                    client.args = resolved;
+                    self.inbox.resolved.push(number);
+                }
+            }
+        }
+    }
+
+    /// Stores the coordinator's reply and returns true if `number` is a client with an attempt in
+    /// flight.
+    pub(crate) fn take_reply(&mut self, number: Option<u64>, reply: &[u8]) -> bool {
+        let is_attempting = |number: &u64| {
+            self.all.get(number).is_some_and(|client| client.progress.is_attempting())
+        };
+        let Some(number) = number.filter(is_attempting) else { return false };
+        self.inbox.attempts.push(Reply { number, bytes: reply.to_vec() });
+        true
+    }
+
+    /// Registers the clients whose `$` ids are now resolved.
+    pub(crate) fn register_resolved(&mut self, cx: &mut Context, shards: &mut Shards) {
+        for client in take(&mut self.inbox.resolved).iter().filter_map(|it| self.all.get(it)) {
+            self.registrations.register(cx, shards, client, &client.shards);
+        }
+    }
+
+    /// Takes the replies for [`Self::on_attempt_reply`].
+    pub(crate) fn take_attempt_replies(&mut self) -> Vec<Reply> {
+        take(&mut self.inbox.attempts)
+    }
+
+    /// Takes the replies for [`Self::on_probe_reply`].
+    pub(crate) fn take_probe_replies(&mut self) -> Vec<Reply> {
+        take(&mut self.inbox.probes)
+    }
+
+    /// Processes the reply to an attempt.
+    pub(crate) fn on_attempt_reply(&mut self, env: &mut Env<'_>, reply: Reply) -> Option<Outcome> {
+        let client = self.all.get_mut(&reply.number)?;
+        let finding = client.finding_of_attempt(&reply.bytes);
+        let step = client.progress.on_attempt_reply(finding, reply.bytes);
+        self.take_step(env, reply.number, step)
+    }
+
+    /// Processes the reply to a probe.
+    pub(crate) fn on_probe_reply(&mut self, env: &mut Env<'_>, reply: Reply) -> Option<Outcome> {
+        let client = self.all.get_mut(&reply.number)?;
+        let finding = client.finding_of_probe(&reply.bytes);
+        let step = client.progress.on_probe_reply(finding, reply.bytes);
+        self.take_step(env, reply.number, step)
+    }
+}

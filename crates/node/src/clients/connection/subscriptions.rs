@@ -1,0 +1,66 @@
+//! The channels and patterns to which one client has subscribed.
+
+use std::collections::BTreeSet;
+
+use crate::transport::codec::Topic;
+
+/// A channel, a pattern or a shard channel.
+pub(crate) type Subscription = (Topic, Vec<u8>);
+
+/// A client's subscriptions.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions {
+    all: BTreeSet<Subscription>,
+    /// The number of channels, patterns and shard channels.
+    counts: [usize; 3],
+}
+
+impl Subscriptions {
+    /// Adds a subscription. Returns whether the subscription is new.
+    pub(crate) fn insert(&mut self, subscription: &Subscription) -> bool {
+        let is_new = self.all.insert(subscription.clone());
+        self.counts[subscription.0.index()] += usize::from(is_new);
+        is_new
+    }
+
+    /// Removes a subscription. Returns whether the client had the subscription.
+    pub(crate) fn remove(&mut self, subscription: &Subscription) -> bool {
+        let was_there = self.all.remove(subscription);
+        self.counts[subscription.0.index()] -= usize::from(was_there);
+        was_there
+    }
+
+    /// Whether the client has any subscription.
+    pub(crate) fn has_any(&self) -> bool {
+        !self.all.is_empty()
+    }
+
+    /// All subscriptions.
+    pub(crate) fn all(&self) -> &BTreeSet<Subscription> {
+        &self.all
+    }
+
+    /// All subscriptions, by value.
+    pub(crate) fn into_all(self) -> BTreeSet<Subscription> {
+        self.all
+    }
+
+    /// The number of channels, patterns and shard channels.
+    pub(crate) fn counts(&self) -> [usize; 3] {
+        self.counts
+    }
+}
+
+impl Topic {
+    /// All topics, in the order of [`Topic::index`].
+    pub(crate) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
+
+    /// The topic's index in an array with one element per topic.
+    pub(crate) fn index(self) -> usize {
+        match self {
+            Self::Channel => 0,
+            Self::Pattern => 1,
+            Self::ShardChannel => 2,
+        }
+    }
+}

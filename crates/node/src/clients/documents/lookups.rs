@@ -1,0 +1,72 @@
+//! Makes a client wait until this node has caught up with shard 0, before the node reports a script
+//! or function as missing. Only a cluster without leases needs this: there a node serves while a
+//! change is still on its way.
+
+use flotilla_shard::LEVEL_2;
+
+use super::{DocumentState, read_version, stored_version};
+use crate::clients::connection::Connections;
+use crate::clients::requests::{Requests, VersionRead};
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::shards::Shards;
+
+/// The state of the lookup of a script that this node lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lookup {
+    /// The node has asked meta's leader for the version of the documents, under this number.
+    Requested(u64),
+    /// Meta's version. A script still missing at this version does not exist.
+    Known(u64),
+}
+
+impl Lookup {
+    fn is_done(self, shards: &Shards) -> bool {
+        matches!(self, Self::Known(version) if stored_version(shards) >= version)
+    }
+}
+
+impl DocumentState {
+    /// Begins or continues a lookup for a client. Returns whether the client must wait.
+    pub(crate) fn look_up(
+        &mut self,
+        cx: &Context,
+        shards: &Shards,
+        requests: &mut Requests,
+        conn: ConnId,
+    ) -> bool {
+        match self.lookups.get(&conn) {
+            Some(lookup) if lookup.is_done(shards) => {
+                self.end_lookup(conn);
+                false
+            }
+            None if cx.level >= LEVEL_2 => false,
+            None => {
+                let number = read_version(cx, requests, VersionRead::Lookup);
+                self.lookups.insert(conn, Lookup::Requested(number));
+                true
+            }
+            Some(_) => true,
+        }
+    }
+
+    /// Ends a client's lookup, if any.
+    pub(crate) fn end_lookup(&mut self, conn: ConnId) {
+        self.lookups.remove(&conn);
+    }
+
+    /// Records meta's version for a lookup. If meta is unreachable, the local replica decides.
+    pub(super) fn on_lookup_version(&mut self, number: u64, version: Option<u64>) -> Option<()> {
+        let lookup = self.lookups.values_mut().find(|it| **it == Lookup::Requested(number))?;
+        *lookup = Lookup::Known(version.unwrap_or(0));
+        Some(())
+    }
+
+    /// Wakes the clients for which this node has caught up.
+    pub(super) fn wake_lookups(&mut self, shards: &Shards, connections: &mut Connections) {
+        self.lookups.retain(|conn, _| connections.get(*conn).is_some());
+        for (conn, _) in self.lookups.iter().filter(|(_, lookup)| lookup.is_done(shards)) {
+            connections.wake(*conn);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Drives the [`scripts`](super::scripts) of clients, and carries out their outcomes.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Route, Spec, SubscriptionKind, find, resolve};
+use flotilla_kv::scripts::ScriptNotes;
+
+use crate::clients::Clients;
+use crate::clients::connection::{Queued, Start, Wait, WaitingClient};
+use crate::clients::coordinator::gather::Gather;
+use crate::clients::scripts::{
+    Env, Finished, Job, NodeCalls, NodeView, Outcome, ScriptCommands, ScriptError, Scripts,
+    Suspended,
+};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+use crate::shards::Shards;
+
+const CLIENT_IS_GONE: &[u8] = b"-ERR the script's client has closed its connection\r\n";
+
+impl Clients {
+    /// Starts a client's call of a script or function, outside a transaction.
+    pub(crate) fn start_script(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+    ) -> Start {
+        let Self { scripts, documents, requests, connections, pubsub, stats, .. } = self;
+        let Some(client) = connections.get(conn).map(|it| &it.client) else { return Start::Done };
+        let view = NodeView::new(cx, shards, pubsub, connections, stats);
+        let (call, may_pipeline) = match scripts.plan(&view, client, spec) {
+            Ok(planned) => planned,
+            Err(ScriptError::Unknown(_)) if documents.look_up(cx, shards, requests, conn) => {
+                return Start::Wait(Wait::Documents);
+            }
+            Err(error) => {
+                connections.reply(conn, &error.into_reply());
+                return Start::Done;
+            }
+        };
+        documents.end_lookup(conn);
+        if !may_pipeline && client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        }
+        if call.requests()[0].spans_shards {
+            let requests = scripts.for_node(&view, client.user(), call);
+            let _ = self.start_cross_shard(cx, shards, conn, spec, requests, None);
+            return Start::Done;
+        }
+        if self.must_wait(cx, conn, true, call.requests()) {
+            return Start::Wait(Wait::Replies);
+        }
+        if let Some(job) = self.new_job(conn, call, may_pipeline) {
+            self.submit_job(cx, shards, job);
+        }
+        Start::Done
+    }
+
+    /// Sends commands with scripts to the one shard that has all their keys.
+    pub(super) fn submit_job(&mut self, cx: &mut Context, shards: &Shards, job: Job) {
+        self.drive_scripts(cx, shards, |scripts, env| scripts.submit(env, job));
+    }
+
+    /// Executes the node-local commands that scripts have called, and restarts these scripts.
+    #[inline]
+    pub(crate) fn answer_scripts(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        now: Now,
+    ) {
+        while let Some(NodeCalls { conn, commands, suspended }) = self.scripts.next_node_calls() {
+            let execute = |command: ArgsBuf| {
+                let reply = self.execute_for_script(cx, shards, cluster, conn, &command, now);
+                (command, reply.unwrap_or_else(|| CLIENT_IS_GONE.to_vec()))
+            };
+            let replies = commands.into_iter().map(execute).collect();
+            match suspended {
+                Suspended::OnNode(mut commands) => {
+                    commands.add_answers(replies);
+                    self.begin_computation(cx, *commands);
+                }
+                Suspended::InShard(job) => {
+                    self.drive_scripts(cx, shards, |it, env| it.resume(env, *job, replies));
+                }
+            }
+        }
+    }
+
+    /// Passes the notes of finished scripts to the statistics, the monitors and the ACL log.
+    pub(crate) fn record_notes(&mut self, conn: ConnId, notes: ScriptNotes, now: Now) {
+        self.stats.commands.add_calls_of_scripts(&notes.calls);
+        for args in &notes.calls.shown {
+            self.connections.show_script_command(args.as_args(), now);
+        }
+        if let Some(caller) = self.connections.get_mut(conn) {
+            self.acl.log_script_denials(&mut caller.client, notes.denials, now);
+        }
+    }
+
+    /// Lends the lower layers to one call of the scripts, and carries out the outcome.
+    pub(super) fn drive_scripts(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        call: impl FnOnce(&mut Scripts, &mut Env<'_>) -> Option<Outcome>,
+    ) {
+        let Self { scripts, requests, connections, pubsub, stats, .. } = self;
+        let view = NodeView::new(cx, shards, pubsub, connections, stats);
+        match call(scripts, &mut Env { view, requests, connections }) {
+            None => {}
+            Some(Outcome::Finished(finished)) => self.finish_job(cx, finished),
+            Some(Outcome::Relocated(commands)) => self.begin_computation(cx, commands),
+        }
+    }
+
+    /// Reserves the place of a call's reply, and makes the client wait unless it `may_pipeline`.
+    fn new_job(&mut self, conn: ConnId, call: ScriptCommands, may_pipeline: bool) -> Option<Job> {
+        let client = &mut self.connections.get_mut(conn)?.client;
+        let place = client.defer_with_command();
+        let gather = Gather::of_request(place, true);
+        if may_pipeline {
+            return Some(Job::pipelined(conn, call, gather));
+        }
+        let client = WaitingClient::pause(client, conn, vec![place], true);
+        Some(Job::awaited(client, call, gather, Vec::new()))
+    }
+
+    fn finish_job(&mut self, cx: &mut Context, finished: Finished) {
+        let Finished { conn, place, client, watched, reply, notes, messages } = finished;
+        self.record_notes(conn, notes, cx.last_now);
+        self.pubsub.publish(cx, &mut self.connections, messages);
+        match client {
+            Some(client) => self.answer_waiting(cx, &client, &watched, &[reply]),
+            None => self.answer_combined(conn, place, &reply),
+        }
+    }
+
+    /// Executes a node-local command for a client's script, which has checked the permissions.
+    fn execute_for_script(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        command: &ArgsBuf,
+        now: Now,
+    ) -> Option<Vec<u8>> {
+        let args = command.as_args();
+        let Ok(spec) = resolve(args) else {
+            // A `PUBLISH` without its message asks for the number of receivers.
+            let route = find(args.name()?)?.route;
+            let is_sharded = route == Route::Publish(SubscriptionKind::ShardChannel);
+            return Some(self.pubsub.publish_reply(is_sharded, args.get(1)?));
+        };
+        // The client's next command may be decoded already.
+        let client = &mut self.connections.get_mut(conn)?.client;
+        let next = (client.timed_command().spec?, ArgsBuf::from(client.args()));
+        client.put_command(Queued { spec, args: command.clone(), denied: None });
+        let answered = self.answer_local(cx, shards, cluster, conn, spec, now);
+        let client = &mut self.connections.get_mut(conn)?.client;
+        client.put_command(Queued { spec: next.0, args: next.1, denied: None });
+        answered.map(|(_, reply)| reply)
+    }
+}

@@ -1,0 +1,157 @@
+//! The pub/sub commands of clients.
+
+use flotilla_kv::Args;
+use flotilla_kv::command::{PubSubVerb, SubscriptionKind};
+use flotilla_kv::execute::Glob;
+use flotilla_kv::scripts::Message;
+use flotilla_resp::encode;
+
+use super::PubSub;
+use super::delivery::channel_topic;
+use crate::clients::connection::{Caller, Connections};
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::limits::SUBSCRIPTIONS_MAX;
+use crate::transport::codec::Topic;
+
+const TOO_MANY: &[u8] = b"ERR a client can subscribe to at most 1048576 channels and patterns";
+
+impl PubSub {
+    /// Executes a client's `PUBLISH` or `SPUBLISH`, and returns the reply.
+    pub(crate) fn publish_command(
+        &mut self,
+        cx: &mut Context,
+        connections: &mut Connections,
+        message: Message,
+    ) -> Vec<u8> {
+        let reply = self.publish_reply(message.is_sharded, &message.channel);
+        self.publish(cx, connections, [message]);
+        reply
+    }
+
+    /// The reply to a `PUBLISH` or `SPUBLISH` to this channel: the number of receivers.
+    pub(crate) fn publish_reply(&self, is_sharded: bool, channel: &[u8]) -> Vec<u8> {
+        let receivers = self.receiver_count(channel_topic(is_sharded), channel);
+        let mut reply = Vec::new();
+        encode::integer(&mut reply, receivers as i64);
+        reply
+    }
+
+    /// Executes a client's `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`, and returns the reply.
+    pub(crate) fn subscribe(&mut self, caller: &mut Caller, kind: SubscriptionKind) -> Vec<u8> {
+        let (conn, topic, mut reply) = (ConnId(caller.client.id()), topic_of(kind), Vec::new());
+        for name in names_in(caller.client.args()) {
+            if caller.subscriptions.all().len() >= SUBSCRIPTIONS_MAX {
+                encode::error(&mut reply, TOO_MANY);
+                break;
+            }
+            let subscription = (topic, name);
+            if caller.subscriptions.insert(&subscription) {
+                self.add(conn, &subscription);
+            }
+            reply.extend(confirm(caller, topic, "subscribe", Some(&subscription.1)));
+        }
+        reply
+    }
+
+    /// Executes a client's `UNSUBSCRIBE` or one of its variants, and returns the reply.
+    pub(crate) fn unsubscribe(&mut self, caller: &mut Caller, kind: SubscriptionKind) -> Vec<u8> {
+        let (conn, topic, mut reply) = (ConnId(caller.client.id()), topic_of(kind), Vec::new());
+        let mut names = names_in(caller.client.args());
+        if names.is_empty() {
+            let of_topic = caller.subscriptions.all().iter().filter(|(of, _)| *of == topic);
+            names.extend(of_topic.map(|(_, name)| name.clone()));
+        }
+        if names.is_empty() {
+            return confirm(caller, topic, "unsubscribe", None);
+        }
+        for name in names {
+            let subscription = (topic, name);
+            if caller.subscriptions.remove(&subscription) {
+                self.remove(conn, &subscription);
+            }
+            reply.extend(confirm(caller, topic, "unsubscribe", Some(&subscription.1)));
+        }
+        reply
+    }
+
+    /// Cancels all subscriptions of a client, for `RESET`.
+    pub(crate) fn unsubscribe_all(&mut self, caller: &mut Caller) {
+        caller.client.set_subscription_counts([0; 3]);
+        self.remove_all(ConnId(caller.client.id()), &std::mem::take(&mut caller.subscriptions));
+    }
+
+    /// Returns the reply to a subcommand of `PUBSUB`.
+    pub(crate) fn introspect(&self, verb: PubSubVerb, args: Args<'_>) -> Vec<u8> {
+        let mut reply = Vec::new();
+        let out = &mut reply;
+        match verb {
+            PubSubVerb::Channels => self.list_channels(Topic::Channel, args.get(2), out),
+            PubSubVerb::ShardChannels => self.list_channels(Topic::ShardChannel, args.get(2), out),
+            PubSubVerb::NumSub => self.list_counts(Topic::Channel, args, out),
+            PubSubVerb::ShardNumSub => self.list_counts(Topic::ShardChannel, args, out),
+            PubSubVerb::NumPat => {
+                encode::integer(out, self.subscribers.totals(Topic::Pattern).len() as i64);
+            }
+        }
+        reply
+    }
+
+    fn list_channels(&self, topic: Topic, pattern: Option<&[u8]>, out: &mut Vec<u8>) {
+        let glob = pattern.map(|pattern| Glob::new(pattern, usize::MAX));
+        let is_wanted = |name: &&Vec<u8>| {
+            glob.as_ref().is_none_or(|it| it.as_ref().is_some_and(|it| it.matches(name)))
+        };
+        let names: Vec<_> = self.subscribers.totals(topic).keys().filter(is_wanted).collect();
+        encode::array_header(out, names.len());
+        for name in names {
+            encode::bulk(out, name);
+        }
+    }
+
+    fn list_counts(&self, topic: Topic, args: Args<'_>, out: &mut Vec<u8>) {
+        encode::array_header(out, 2 * (args.len() - 2));
+        for name in args.iter().skip(2) {
+            encode::bulk(out, name);
+            encode::integer(out, self.subscribers.count(topic, name) as i64);
+        }
+    }
+}
+
+/// The message of a `PUBLISH` or `SPUBLISH`.
+pub(crate) fn message_of(kind: SubscriptionKind, args: Args<'_>) -> Message {
+    let [channel, message] = [1, 2].map(|at| args.get(at).unwrap_or_default().to_vec());
+    Message { is_sharded: kind == SubscriptionKind::ShardChannel, channel, message }
+}
+
+fn topic_of(kind: SubscriptionKind) -> Topic {
+    match kind {
+        SubscriptionKind::Channel => Topic::Channel,
+        SubscriptionKind::Pattern => Topic::Pattern,
+        SubscriptionKind::ShardChannel => Topic::ShardChannel,
+    }
+}
+
+fn names_in(args: Args<'_>) -> Vec<Vec<u8>> {
+    args.iter().skip(1).map(<[u8]>::to_vec).collect()
+}
+
+/// Tells a connection its new subscription counts, and returns the confirmation for the client.
+fn confirm(caller: &mut Caller, topic: Topic, verb: &str, name: Option<&[u8]>) -> Vec<u8> {
+    let counts @ [channels, patterns, shard_channels] = caller.subscriptions.counts();
+    caller.client.set_subscription_counts(counts);
+    let (prefix, count) = match topic {
+        Topic::Channel => ("", channels + patterns),
+        Topic::Pattern => ("p", channels + patterns),
+        Topic::ShardChannel => ("s", shard_channels),
+    };
+    let mut push = Vec::new();
+    encode::push_header(&mut push, 3);
+    encode::bulk(&mut push, format!("{prefix}{verb}"));
+    match name {
+        Some(name) => encode::bulk(&mut push, name),
+        None => encode::null(&mut push),
+    }
+    encode::integer(&mut push, count as i64);
+    push
+}

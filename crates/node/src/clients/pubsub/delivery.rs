@@ -1,0 +1,169 @@
+//! Sends messages to local subscribers and to peers. A budget per turn keeps a flood of messages
+//! from delaying the node's other work.
+
+use std::collections::VecDeque;
+
+use flotilla_kv::scripts::Message;
+use flotilla_resp::encode;
+use flotilla_shard::NodeId;
+
+use super::PubSub;
+use super::notifications::key_of_event;
+use super::peers::{pubsub_peers, send_to};
+use crate::clients::connection::Connections;
+use crate::context::Context;
+use crate::event::PortKind;
+use crate::transport::codec::{ChannelUpdate, Topic};
+
+/// The bytes of messages that a turn delivers and sends, after which further messages wait.
+pub(super) const BYTES_PER_TURN: usize = 4 << 20;
+/// The fixed cost of a message for one receiver, in bytes.
+const MESSAGE_COST_BYTES: usize = 128;
+/// With more bytes in the inbox, a turn delivers messages whatever its budget.
+const INBOX_BYTES_MAX: usize = 16 << 20;
+
+/// The subscribers of a node that get a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    All,
+    /// No client of the cluster port.
+    PlainPort,
+}
+
+/// The messages from peers that are not delivered yet.
+#[derive(Debug, Default)]
+pub(super) struct Inbox {
+    messages: VecDeque<(Audience, Message)>,
+    /// The cost of these messages for one receiver each.
+    bytes: usize,
+}
+
+impl Inbox {
+    pub(super) fn push(&mut self, audience: Audience, message: Message) {
+        self.bytes += cost_of(&message);
+        self.messages.push_back((audience, message));
+    }
+
+    fn pop(&mut self) -> Option<(Audience, Message)> {
+        self.messages.pop_front().inspect(|(_, message)| self.bytes -= cost_of(message))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+}
+
+impl PubSub {
+    /// Publishes messages to the subscribers on all nodes.
+    pub(crate) fn publish(
+        &mut self,
+        cx: &mut Context,
+        connections: &mut Connections,
+        messages: impl IntoIterator<Item = Message>,
+    ) {
+        for message in messages {
+            self.broadcast(cx, connections, &message, |_| Audience::All);
+        }
+    }
+
+    /// Publishes the messages of the transactions that have committed.
+    #[inline]
+    pub(crate) fn publish_committed(&mut self, cx: &mut Context, connections: &mut Connections) {
+        if let Some(messages) = self.transactions.take_committed() {
+            self.publish(cx, connections, messages);
+        }
+    }
+
+    /// Delivers the messages from peers within the budget, and renews the budget. Local requests
+    /// run first, because a client may subscribe and have another client publish without waiting
+    /// for the confirmation.
+    pub(crate) fn deliver_peer_messages(&mut self, connections: &mut Connections) {
+        while (self.has_budget() || self.inbox.bytes > INBOX_BYTES_MAX)
+            && let Some((audience, message)) = self.inbox.pop()
+        {
+            self.deliver(connections, audience, &message);
+        }
+        self.renew_budget();
+    }
+
+    /// Renews the budget: once for a turn's own messages, and once for those of peers.
+    pub(crate) fn renew_budget(&mut self) {
+        self.spent_bytes = 0;
+    }
+
+    /// Whether this turn may deliver more messages.
+    pub(crate) fn has_budget(&self) -> bool {
+        self.spent_bytes < BYTES_PER_TURN
+    }
+
+    /// Publishes a message on each node to the audience that `audience_of` names for that node.
+    pub(super) fn broadcast(
+        &mut self,
+        cx: &mut Context,
+        connections: &mut Connections,
+        message: &Message,
+        audience_of: impl Fn(NodeId) -> Audience,
+    ) {
+        self.deliver(connections, audience_of(cx.me), message);
+        let Message { channel, message: payload, .. } = message;
+        for node in pubsub_peers(cx) {
+            let update = match audience_of(node) {
+                Audience::All => ChannelUpdate::Message(payload),
+                Audience::PlainPort => ChannelUpdate::ForeignEvent(payload),
+            };
+            send_to(cx, node, (channel_topic(message.is_sharded), channel, update));
+            if let Some(link) = cx.peers.link(node) {
+                connections.note_message(link, channel.len() + payload.len());
+            }
+        }
+    }
+
+    /// Delivers a message to the local subscribers; a keyspace notification only to those whose
+    /// user has a right to the key.
+    fn deliver(&mut self, connections: &mut Connections, audience: Audience, message: &Message) {
+        self.spent_bytes += cost_of(message);
+        let (topic, channel) = (channel_topic(message.is_sharded), &message.channel[..]);
+        let key = key_of_event(message);
+        let patterns = self.subscribers.patterns_for(topic, channel).into_iter();
+        let patterns = patterns.map(|pattern| (Topic::Pattern, pattern));
+        for (topic, name) in [(topic, channel)].into_iter().chain(patterns) {
+            let Some(conns) = self.subscribers.local(topic).get(name) else { continue };
+            let push = encode_push(topic, name, message);
+            self.spent_bytes += conns.len() * cost_of(message);
+            for &conn in conns {
+                if let Some(caller) = connections.get_mut(conn)
+                    && (audience == Audience::All || caller.client.port_kind() == PortKind::Plain)
+                    && key.is_none_or(|key| caller.client.user().may_know_of(key))
+                {
+                    caller.client.push(&push);
+                    connections.schedule_flush(conn);
+                }
+            }
+        }
+    }
+}
+
+/// The topic of a channel or a shard channel.
+pub(super) fn channel_topic(is_sharded: bool) -> Topic {
+    if is_sharded { Topic::ShardChannel } else { Topic::Channel }
+}
+
+/// The cost of a message for one receiver, bytes.
+fn cost_of(message: &Message) -> usize {
+    message.channel.len() + message.message.len() + MESSAGE_COST_BYTES
+}
+
+/// Encodes a message for the clients that have subscribed to `name`.
+fn encode_push(topic: Topic, name: &[u8], Message { channel, message, .. }: &Message) -> Vec<u8> {
+    let words: &[&[u8]] = match topic {
+        Topic::Channel => &[b"message", channel, message],
+        Topic::Pattern => &[b"pmessage", name, channel, message],
+        Topic::ShardChannel => &[b"smessage", channel, message],
+    };
+    let mut push = Vec::with_capacity(name.len() + channel.len() + message.len() + 64);
+    encode::push_header(&mut push, words.len());
+    for word in words {
+        encode::bulk(&mut push, word);
+    }
+    push
+}

@@ -1,0 +1,130 @@
+//! Pub/sub: delivers each message to the subscribers on all nodes (P18).
+//!
+//! A node broadcasts each message to all connected peers, and each peer delivers the message to its
+//! own subscribers. While the links stay up, a client misses no message published on any node after
+//! the reply to its `SUBSCRIBE`. One client's messages arrive in order and at most once. As in
+//! Redis, nothing is stored for absent clients.
+//!
+//! | file | job |
+//! |---|---|
+//! | [`commands`] | `PUBLISH`, `SUBSCRIBE`, `UNSUBSCRIBE` and `PUBSUB` |
+//! | [`delivery`] | sends messages to subscribers and peers, within a budget per turn |
+//! | [`transactions`] | keeps a transaction's messages until its commit |
+//! | [`notifications`] | keyspace notifications |
+//! | [`peers`] | packets from other nodes, and the exchange of subscriber counts |
+//! | [`subscribers`], [`patterns`] | the tables of subscribers |
+
+mod commands;
+mod delivery;
+mod notifications;
+mod patterns;
+mod peers;
+mod subscribers;
+#[cfg(test)]
+mod tests;
+mod transactions;
+
+use std::collections::BTreeSet;
+use std::iter;
+
+use flotilla_raft::Time;
+
+use crate::clients::connection::{Subscription, Subscriptions};
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::transport::codec::Topic;
+pub(crate) use commands::message_of;
+use delivery::Inbox;
+use notifications::EventClasses;
+use peers::CountExchange;
+use subscribers::Subscribers;
+use transactions::TransactionMessages;
+
+/// The most subscriptions of closed clients that a turn removes, and the most counts that it sends.
+const NAMES_PER_TURN: usize = 4_096;
+
+/// All subscriptions, local and remote, and the messages on their way.
+#[derive(Debug, Default)]
+pub(crate) struct PubSub {
+    subscribers: Subscribers,
+    /// The subscriptions of closed clients that are not removed yet.
+    abandoned: Vec<(ConnId, BTreeSet<Subscription>)>,
+    counts: CountExchange,
+    classes: EventClasses,
+    /// Whether any subscriber may get a keyspace notification.
+    wants_key_events: bool,
+    inbox: Inbox,
+    transactions: TransactionMessages,
+    /// The cost of this turn's messages, bytes.
+    spent_bytes: usize,
+}
+
+impl PubSub {
+    /// Removes the subscriptions of a closed client. Many subscriptions take several turns.
+    pub(crate) fn on_closed(&mut self, conn: ConnId, subscriptions: Subscriptions) {
+        if subscriptions.all().len() > NAMES_PER_TURN {
+            self.abandoned.push((conn, subscriptions.into_all()));
+        } else {
+            self.remove_all(conn, &subscriptions);
+        }
+    }
+
+    /// Removes some subscriptions of closed clients, and sends some changed counts to the peers.
+    pub(crate) fn end_turn(&mut self, cx: &mut Context) {
+        if let Some((conn, mut rest)) = self.abandoned.pop() {
+            for subscription in iter::from_fn(|| rest.pop_first()).take(NAMES_PER_TURN) {
+                self.remove(conn, &subscription);
+            }
+            self.abandoned.extend((!rest.is_empty()).then_some((conn, rest)));
+        }
+        if self.counts.has_news(cx) {
+            self.update_wants_key_events();
+            self.counts.send_changes(cx, &self.subscribers);
+        }
+    }
+
+    fn add(&mut self, conn: ConnId, subscription: &Subscription) {
+        self.subscribers.add(subscription.0, &subscription.1, conn);
+        self.counts.note_change(subscription);
+    }
+
+    fn remove(&mut self, conn: ConnId, subscription: &Subscription) {
+        self.subscribers.remove(subscription.0, &subscription.1, conn);
+        self.counts.note_change(subscription);
+    }
+
+    fn remove_all(&mut self, conn: ConnId, subscriptions: &Subscriptions) {
+        for subscription in subscriptions.all() {
+            self.remove(conn, subscription);
+        }
+    }
+
+    /// The time of the next work: now, if a turn has left some. Messages from peers count only if
+    /// the node `may_deliver` them.
+    pub(crate) fn deadline(&self, cx: &Context, may_deliver: bool) -> Time {
+        let is_due = (may_deliver && !self.inbox.is_empty())
+            || self.counts.has_news(cx)
+            || !self.abandoned.is_empty();
+        if is_due { cx.last_now.time } else { Time::NEVER }
+    }
+
+    /// The number of clients on all nodes that receive a message to this channel.
+    fn receiver_count(&self, topic: Topic, channel: &[u8]) -> u64 {
+        let patterns = self.subscribers.patterns_for(topic, channel).into_iter();
+        let by_pattern = patterns.map(|pattern| self.subscribers.count(Topic::Pattern, pattern));
+        self.subscribers.count(topic, channel) + by_pattern.sum::<u64>()
+    }
+
+    /// The known subscriptions with their subscriber counts.
+    pub(crate) fn subscriptions(&self) -> impl Iterator<Item = (Topic, &[u8], u64)> {
+        Topic::ALL.into_iter().flat_map(|topic| {
+            let totals = self.subscribers.totals(topic).iter();
+            totals.map(move |(name, count)| (topic, name.as_slice(), *count))
+        })
+    }
+
+    /// The number of channels, patterns and shard channels with a local subscriber.
+    pub(crate) fn local_counts(&self) -> [usize; 3] {
+        Topic::ALL.map(|topic| self.subscribers.local(topic).len())
+    }
+}

@@ -1,0 +1,152 @@
+//! Pub/sub packets from other nodes, and the exchange of subscriber counts.
+//!
+//! The counts serve only the replies to `PUBLISH` and `PUBSUB`. A node requests the counts on each
+//! new link and repeats the request until the peer answers, because a newly founded peer ignores
+//! nodes that it does not yet know as members.
+
+use std::collections::BTreeSet;
+use std::iter;
+
+use flotilla_kv::scripts::Message;
+use flotilla_raft::Time;
+use flotilla_shard::NodeId;
+
+use super::delivery::Audience;
+use super::subscribers::Subscribers;
+use super::{NAMES_PER_TURN, PubSub};
+use crate::clients::connection::Subscription;
+use crate::clients::settings::Settings;
+use crate::context::Context;
+use crate::small_map::SmallMap;
+use crate::transport::codec::{
+    ChannelItem, ChannelItems, ChannelUpdate, LinkError, PacketKind, Topic, put_channel,
+};
+
+/// The counts that this node has requested from its peers, and those that it owes them.
+#[derive(Debug, Default)]
+pub(super) struct CountExchange {
+    requests: SmallMap<NodeId, CountRequest>,
+    /// The subscriptions whose changed counts have not been sent yet.
+    changed: BTreeSet<Subscription>,
+}
+
+/// The state of the request for another node's subscriber counts.
+#[derive(Debug, Default)]
+struct CountRequest {
+    /// Whether that node has sent all its counts on the current link.
+    has_counts: bool,
+    /// When this node last requested the counts.
+    requested_at: Option<Time>,
+}
+
+impl CountExchange {
+    pub(super) fn note_change(&mut self, subscription: &Subscription) {
+        self.changed.insert(subscription.clone());
+    }
+
+    /// Whether changed counts are due. At feature level 0 the node keeps the changes: a peer may
+    /// learn the next level first and have asked already.
+    pub(super) fn has_news(&self, cx: &Context) -> bool {
+        !self.changed.is_empty() && cx.level > 0
+    }
+
+    /// Sends a turn's share of the changed counts to all peers.
+    pub(super) fn send_changes(&mut self, cx: &mut Context, subscribers: &Subscribers) {
+        for (topic, name) in iter::from_fn(|| self.changed.pop_first()).take(NAMES_PER_TURN) {
+            let count = subscribers.local(topic).get(&name).map_or(0, |conns| conns.len() as u64);
+            send_to_peers(cx, (topic, &name, ChannelUpdate::Subscribers(count)));
+        }
+    }
+
+    fn request(&mut self, node: NodeId) -> &mut CountRequest {
+        self.requests.get_or_insert(node, CountRequest::default)
+    }
+}
+
+impl PubSub {
+    /// Handles a peer's packet of messages, subscriber counts and `notify-keyspace-events`.
+    pub(crate) fn on_packet(
+        &mut self,
+        cx: &mut Context,
+        settings: &mut Settings,
+        node: NodeId,
+        body: &[u8],
+    ) -> Result<(), LinkError> {
+        let mut has_only_messages = true;
+        for item in ChannelItems::new(body) {
+            let (topic, name, update) = item?;
+            let message = |payload: &[u8]| Message {
+                is_sharded: topic == Topic::ShardChannel,
+                channel: name.to_vec(),
+                message: payload.to_vec(),
+            };
+            has_only_messages &=
+                matches!(update, ChannelUpdate::Message(_) | ChannelUpdate::ForeignEvent(_));
+            match update {
+                ChannelUpdate::Message(payload) => self.inbox.push(Audience::All, message(payload)),
+                ChannelUpdate::ForeignEvent(payload) => {
+                    self.inbox.push(Audience::PlainPort, message(payload));
+                }
+                ChannelUpdate::Subscribers(count) => {
+                    self.subscribers.set_remote(node, topic, name, count);
+                }
+                ChannelUpdate::Reset => {
+                    self.subscribers.forget(node);
+                    self.counts.request(node).has_counts = true;
+                }
+                ChannelUpdate::EventClasses(version) => self.classes.adopt(settings, name, version),
+                ChannelUpdate::RequestCounts => self.send_all_counts(cx, node),
+            }
+        }
+        if !has_only_messages {
+            self.update_wants_key_events();
+        }
+        Ok(())
+    }
+
+    /// Drops the subscriber counts of a node whose link has closed.
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId) {
+        self.counts.requests.remove(&node);
+        self.subscribers.forget(node);
+        self.update_wants_key_events();
+    }
+
+    /// Requests a node's subscriber counts until they arrive, at most once per election timeout.
+    pub(crate) fn request_counts(&mut self, cx: &mut Context, node: NodeId, now: Time) {
+        let remote = self.counts.request(node);
+        let pause = cx.options.election_timeout_ms * 1_000;
+        if cx.level == 0
+            || remote.has_counts
+            || remote.requested_at.is_some_and(|at| now.since(at) < pause)
+        {
+            return;
+        }
+        remote.requested_at = Some(now);
+        send_to(cx, node, (Topic::Channel, b"", ChannelUpdate::RequestCounts));
+    }
+
+    fn send_all_counts(&self, cx: &mut Context, node: NodeId) {
+        send_to(cx, node, (Topic::Channel, b"", ChannelUpdate::Reset));
+        self.classes.item().inspect(|item| send_to(cx, node, *item));
+        for (topic, name, count) in self.subscribers.local_counts() {
+            send_to(cx, node, (topic, name, ChannelUpdate::Subscribers(count)));
+        }
+    }
+}
+
+/// The connected peers, if the feature level supports pub/sub.
+pub(super) fn pubsub_peers(cx: &Context) -> Vec<NodeId> {
+    if cx.level > 0 { cx.linked_nodes() } else { Vec::new() }
+}
+
+pub(super) fn send_to_peers(cx: &mut Context, item: ChannelItem<'_>) {
+    for node in pubsub_peers(cx) {
+        send_to(cx, node, item);
+    }
+}
+
+pub(super) fn send_to(cx: &mut Context, node: NodeId, item: ChannelItem<'_>) {
+    if let Some(outbox) = cx.peers.outbox(node) {
+        outbox.add(PacketKind::Channels, |out| put_channel(out, item));
+    }
+}

@@ -1,0 +1,138 @@
+//! Puts the cluster's users, functions and scripts in force on this node (P19): connects
+//! [`documents`](super::documents) and [`users`](super::users) with the parts that a change affects.
+
+use flotilla_raft::Time;
+
+use crate::clients::Clients;
+use crate::clients::documents::changes::ChangeReply;
+use crate::clients::documents::{LeaseEvent, documents};
+use crate::clients::requests::ShardReply;
+use crate::clients::users::{FinishedChange, Revocation, UserChange};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+use crate::shards::Shards;
+
+/// The reply to a blocked command whose client is disconnected.
+const DISCONNECTED: &[u8] = b"-UNBLOCKED the user of this connection is deleted or disabled\r\n";
+
+impl Clients {
+    /// Puts the documents of the local replica in force, and decides whether clients are served in
+    /// this pass.
+    #[inline]
+    pub(crate) fn follow_documents(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        now: Time,
+    ) {
+        if self.documents.needs_update(shards, now) {
+            self.update_documents(cx, shards, cluster, now);
+        }
+    }
+
+    /// Starts a client's change of users. The client has no other commands in flight.
+    pub(crate) fn change_users(&mut self, cx: &mut Context, conn: ConnId, change: UserChange) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let finished = self.acl.start_change(cx, &mut self.requests, caller, change);
+        self.answer_user_changes(cx, finished);
+    }
+
+    /// Handles the reply of shard 0 to a change of users.
+    pub(super) fn on_users_reply(&mut self, cx: &mut Context, number: u64, reply: ShardReply<'_>) {
+        let finished = self.acl.on_reply(number, reply);
+        self.answer_user_changes(cx, finished);
+        self.documents.request_update();
+    }
+
+    /// Moves a client's denials to the ACL log.
+    pub(crate) fn log_denials(&mut self, conn: ConnId, now: Now) {
+        if let Some(caller) = self.connections.get_mut(conn) {
+            self.acl.log_denials(&mut caller.client, now);
+        }
+    }
+
+    #[cold]
+    fn update_documents(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        now: Time,
+    ) {
+        if self.documents.is_behind_replica(shards) {
+            self.scripts.refresh(shards);
+            self.apply_users(cx, shards, cluster);
+        }
+        match self.documents.update(cx, shards, &mut self.requests, &mut self.connections, now) {
+            Some(LeaseEvent::BecameCurrent) => {
+                let revocations = self.acl.confirm_logins(&mut self.connections);
+                self.revoke(cx, shards, revocations);
+                self.begin_delayed_attempts(cx, shards);
+            }
+            Some(LeaseEvent::MissesChanges) => {
+                // Messages arrive, and the node can't tell who may still receive them.
+                for conn in self.connections.ids_where(|caller| caller.subscriptions.has_any()) {
+                    self.disconnect(cx, shards, conn);
+                }
+            }
+            None => {}
+        }
+        let finished = self.acl.retry_changes(cx, &mut self.requests, &mut self.connections);
+        self.answer_user_changes(cx, finished);
+        for reply in self.documents.acknowledge_changes(cx, &mut self.requests, now) {
+            self.answer_change(&reply);
+        }
+    }
+
+    fn apply_users(&mut self, cx: &mut Context, shards: &mut Shards, cluster: &mut Cluster) {
+        let Some(documents) = documents(shards) else { return };
+        let revocations = self.acl.apply(documents, &mut self.connections);
+        self.revoke(cx, shards, revocations);
+        if self.acl.version() > cluster.founding.users() {
+            // The previous release reads this number if the upgrade is rolled back.
+            cluster.founding.note_users(self.acl.version());
+        }
+    }
+
+    fn revoke(&mut self, cx: &mut Context, shards: &mut Shards, revocations: Vec<Revocation>) {
+        for revocation in revocations {
+            match revocation {
+                Revocation::Disconnect(conn) => self.disconnect(cx, shards, conn),
+                Revocation::Unblock(conn, error) => self.interrupt_blocked(cx, shards, conn, error),
+            }
+        }
+    }
+
+    /// Starts no more commands of a client, and closes the client after its outstanding replies.
+    fn disconnect(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
+        if self.close_if_blocked(cx, shards, conn) {
+            return;
+        }
+        self.interrupt_blocked(cx, shards, conn, DISCONNECTED.to_vec());
+        if let Some(caller) = self.connections.get_mut(conn) {
+            caller.stop();
+            self.connections.schedule_flush(conn);
+        }
+    }
+
+    fn answer_user_changes(
+        &mut self,
+        cx: &mut Context,
+        finished: impl IntoIterator<Item = FinishedChange>,
+    ) {
+        for FinishedChange { client, reply } in finished {
+            self.answer_waiting(cx, &client, &[], &[reply]);
+        }
+    }
+
+    /// Sends the delayed reply to a change of documents, and lets the client go on.
+    fn answer_change(&mut self, ChangeReply { conn, place, reply }: &ChangeReply) {
+        let Some(caller) = self.connections.get_mut(*conn) else { return };
+        (caller.changes_documents, caller.has_written) = (false, true);
+        self.answer_combined(*conn, *place, reply);
+        self.connections.schedule_flush(*conn);
+        self.connections.wake(*conn);
+    }
+}

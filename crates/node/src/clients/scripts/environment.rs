@@ -1,0 +1,141 @@
+//! The facts about its node that a call carries, so that every replica runs the script alike: the
+//! user's permissions, the room for more data, the known subscribers, and the instruction limit.
+
+use flotilla_access::User;
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::scripts::{
+    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, ScriptCall, ScriptSetting, Subscription,
+    SubscriptionKind, receivers_question,
+};
+use flotilla_lua::Flags;
+use flotilla_shard::ShardId;
+
+use super::history::Habits;
+use crate::clients::connection::Connections;
+use crate::clients::coordinator::Answers;
+use crate::clients::pubsub::PubSub;
+use crate::clients::stats::Stats;
+use crate::context::Context;
+use crate::shards::Shards;
+use crate::transport::codec::Topic;
+
+/// A script that publishes carries all subscriptions if they have at most this many bytes.
+const SUBSCRIPTIONS_BYTES_MAX: usize = 2 << 10;
+/// The bytes of a subscription in a call, besides its name.
+const SUBSCRIPTION_BYTES: usize = 21;
+
+/// With more subscriptions, a script carries the receivers of this many of its keys and arguments.
+const GUESSED_CHANNELS_MAX: usize = 16;
+const CHANNEL_BYTES_MAX: usize = 256;
+
+/// The default `busy-reply-threshold` of 5 s stands for the full instruction limit.
+const INSTRUCTIONS_PER_MICRO: u64 = LONG_INSTRUCTIONS_MAX / 5_000_000;
+
+/// The state of the node that planning and encoding a call depend on.
+pub(crate) struct NodeView<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) shards: &'a Shards,
+    pubsub: &'a PubSub,
+    report: CallReport,
+    instructions_max: Option<u64>,
+}
+
+/// The facts that a node computes for one call.
+pub(super) struct CallEnvironment<'a> {
+    view: &'a NodeView<'a>,
+    growth_error: Option<String>,
+    subscriptions: Option<Vec<Subscription<'a>>>,
+    /// The receivers of the channels that the script is likely to use.
+    receivers: Answers,
+}
+
+impl<'a> NodeView<'a> {
+    /// Creates the view of this moment.
+    pub(crate) fn new(
+        cx: &'a Context,
+        shards: &'a Shards,
+        pubsub: &'a PubSub,
+        connections: &Connections,
+        stats: &Stats,
+    ) -> Self {
+        let report =
+            if connections.has_monitors() { CallReport::Commands } else { CallReport::Counts };
+        let instructions_max = instruction_limit(stats.timing.slow_script_micros);
+        Self { cx, shards, pubsub, report, instructions_max }
+    }
+
+    /// Whether a script with these habits may need a reply of this node, and so a restart.
+    pub(super) fn may_be_called(&self, habits: Habits) -> bool {
+        habits.calls_node || (habits.publishes && self.subscriptions(habits).is_none())
+    }
+
+    /// The error for a script's commands that add data, if one of these shards has no room.
+    pub(super) fn growth_error(&self, concerned: &[ShardId], flags: Flags) -> Option<String> {
+        let reply =
+            self.shards.growth.shortage_error(concerned.iter().copied(), flags.allow_oom)?;
+        Some(String::from_utf8_lossy(&reply[1..]).trim_end().to_owned())
+    }
+
+    /// All subscriptions that the node knows, unless they are too many for a script's call.
+    fn subscriptions(&self, habits: Habits) -> Option<Vec<Subscription<'a>>> {
+        let bytes_max = if habits.publishes { SUBSCRIPTIONS_BYTES_MAX } else { 0 };
+        let mut bytes = 0;
+        let subscription = |(topic, name, subscribers)| {
+            let kind = match topic {
+                Topic::Channel => SubscriptionKind::Channel,
+                Topic::ShardChannel => SubscriptionKind::ShardChannel,
+                Topic::Pattern => SubscriptionKind::Pattern,
+            };
+            let subscription = Subscription { kind, name, subscribers };
+            bytes += subscription.name.len() + SUBSCRIPTION_BYTES;
+            (bytes <= bytes_max).then_some(subscription)
+        };
+        self.pubsub.subscriptions().map(subscription).collect()
+    }
+}
+
+impl<'a> CallEnvironment<'a> {
+    /// Collects the facts for a call that runs in the `concerned` shards.
+    pub(super) fn new(
+        view: &'a NodeView<'a>,
+        call: &ScriptCall<'_>,
+        habits: Habits,
+        flags: Option<Flags>,
+        concerned: &[ShardId],
+    ) -> Self {
+        let subscriptions = view.subscriptions(habits);
+        let is_guessing = habits.publishes && subscriptions.is_none();
+        let words = call.keys.iter().chain(&call.args).filter(|_| is_guessing);
+        let guesses = words.filter(|word| word.len() <= CHANNEL_BYTES_MAX);
+        let reply = |channel: &&[u8]| {
+            (receivers_question(channel, false), view.pubsub.publish_reply(false, channel))
+        };
+        let receivers = guesses.take(GUESSED_CHANNELS_MAX).map(reply).collect();
+        let growth_error = view.growth_error(concerned, flags.unwrap_or_default());
+        Self { view, growth_error, subscriptions, receivers }
+    }
+
+    /// The facts in the form of a user's call, with the replies to earlier node-local commands.
+    pub(super) fn setting<'b>(
+        &'b self,
+        user: &'b User,
+        replies: &'b [(ArgsBuf, Vec<u8>)],
+    ) -> ScriptSetting<'b> {
+        let mut setting = ScriptSetting::default();
+        setting.report = self.view.report;
+        setting.instructions_max = self.view.instructions_max;
+        setting.permissions = user.permissions_of_scripts();
+        setting.growth_error = self.growth_error.as_deref();
+        setting.subscriptions.clone_from(&self.subscriptions);
+        let replies = replies.iter().chain(&self.receivers);
+        setting.answers = replies.map(|(command, reply)| (command.as_args(), &reply[..])).collect();
+        setting
+    }
+}
+
+/// The instruction limit for a `busy-reply-threshold`, if that is lower than the full limit. No
+/// client can kill a script, so the script stops itself where Redis would long have allowed that.
+fn instruction_limit(threshold_micros: u64) -> Option<u64> {
+    let instructions = threshold_micros.saturating_mul(INSTRUCTIONS_PER_MICRO);
+    (1..LONG_INSTRUCTIONS_MAX).contains(&instructions).then(|| instructions.max(INSTRUCTIONS_MAX))
+}

@@ -1,0 +1,324 @@
+//! A job: a lone call, or a transaction with calls, that runs in one shard. The job collects the
+//! replies of each run, and decides whether and where its commands run again.
+
+use flotilla_access::User;
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::scripts::{Message, Named, ScriptNeeds, ScriptNotes, ScriptReply};
+use flotilla_kv::{Args, ArgsBuf};
+use flotilla_raft::Time;
+use flotilla_shard::{LEVEL_2, ShardId, SlotMap};
+
+use super::catalog::Script;
+use super::environment::{CallEnvironment, NodeView};
+use super::history::{Habits, History, Sending};
+use super::plan::{ScriptCommands, common_shard};
+use crate::clients::connection::WaitingClient;
+use crate::clients::coordinator::gather::Gather;
+use crate::clients::coordinator::{Answers, Commands, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
+use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::{ReplyKind, commands};
+use crate::event::ConnId;
+use crate::limits::RESTARTS_MAX;
+
+/// The error for a pipelined script that needs a restart. No client library resends the pipeline on
+/// this error.
+const BEHIND_OTHERS: &[u8] = b"-UNAVAILABLE the script was not executed: it uses keys of another \
+    shard that KEYS does not name, and the client has sent other commands behind it\r\n";
+
+/// Keys, each with its database.
+type Keys = Vec<(u8, Vec<u8>)>;
+
+/// Commands with scripts that run in one shard.
+#[derive(Debug)]
+pub(crate) struct Job {
+    conn: ConnId,
+    /// The client, unless the call is pipelined.
+    client: Option<WaitingClient>,
+    pub(super) commands: ScriptCommands,
+    /// The shards in which the client watches keys.
+    watched: Vec<ShardId>,
+    /// The replies of the present run. A transaction's first part says whether its commands ran.
+    gather: Gather,
+    /// This node's replies to the node-local commands of earlier runs.
+    node_replies: Answers,
+    restarts: u32,
+    /// Whether the job was sent on to the shard of its undeclared keys.
+    has_moved: bool,
+    run: Run,
+}
+
+/// One run of a job in its shard.
+#[derive(Debug, Default)]
+struct Run {
+    /// The SHA-1 of each script and of the user's permissions, and how each was sent.
+    texts: Vec<([u8; 20], Sending)>,
+    sent_at: Time,
+    /// The input that a script lacked.
+    needs: ScriptNeeds,
+    notes: ScriptNotes,
+    /// The messages that the scripts publish.
+    messages: Vec<Message>,
+    /// Whether a script has used undeclared keys.
+    used_undeclared_keys: bool,
+}
+
+/// The action that follows a run which has had no effect.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Restart {
+    /// Send the client this error.
+    Fail(&'static [u8]),
+    /// Run again in the job's shard.
+    Resend,
+    /// Execute these node-local commands, and then run again.
+    CallNode(Vec<ArgsBuf>),
+    /// Run on this node, with these keys borrowed too.
+    Relocate(Keys),
+}
+
+/// The result of a job.
+#[derive(Debug)]
+pub(crate) struct Finished {
+    pub(crate) conn: ConnId,
+    /// The place of the reply in the client's reply queue.
+    pub(crate) place: u64,
+    /// The client, unless the call was pipelined.
+    pub(crate) client: Option<WaitingClient>,
+    pub(crate) watched: Vec<ShardId>,
+    pub(crate) reply: Vec<u8>,
+    pub(crate) notes: ScriptNotes,
+    pub(crate) messages: Vec<Message>,
+}
+
+impl Job {
+    /// Creates a job whose client goes on with its next commands.
+    pub(crate) fn pipelined(conn: ConnId, commands: ScriptCommands, gather: Gather) -> Self {
+        Self {
+            conn,
+            client: None,
+            commands,
+            watched: Vec::new(),
+            gather,
+            node_replies: Answers::new(),
+            restarts: 0,
+            has_moved: false,
+            run: Run::default(),
+        }
+    }
+
+    /// Creates a job whose client waits, and watches keys in the shards `watched`.
+    pub(crate) fn awaited(
+        client: WaitingClient,
+        commands: ScriptCommands,
+        gather: Gather,
+        watched: Vec<ShardId>,
+    ) -> Self {
+        let job = Self::pipelined(client.conn, commands, gather);
+        Self { client: Some(client), watched, ..job }
+    }
+
+    /// Begins a run, and returns the requests for the shard.
+    pub(super) fn begin_run(
+        &mut self,
+        view: &NodeView<'_>,
+        history: &mut History,
+        user: &User,
+    ) -> RequestList {
+        let (shard, mut requests) = (self.shard(), RequestList::new());
+        if self.gather.begins_with_check() {
+            let watcher = self.client.as_ref().filter(|_| !self.watched.is_empty());
+            let watch = view.cx.transaction_id(watcher.map_or(0, |client| client.watch));
+            requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(watch)));
+        }
+        let mut run = Run { sent_at: view.cx.last_now.time, ..Run::default() };
+        let mut encoder = Encoder { job: self, view, history, user, run: &mut run };
+        requests.extend(self.commands.iter().map(|(request, script)| match script {
+            Some(script) => {
+                Request::whole(shard, WHOLE_SHARD, encoder.encode(script, request.args()))
+            }
+            None => Request::whole(shard, request.slot, request.args().into()),
+        }));
+        self.run = run;
+        self.gather.reset();
+        requests
+    }
+
+    /// Stores the reply to one request of the run. Returns whether the run has all its replies.
+    pub(super) fn store_reply(&mut self, part: usize, reply: &[u8]) -> bool {
+        let unwrapped =
+            (ReplyKind::of(reply) == ReplyKind::Push).then(|| self.run.unwrap_reply(reply));
+        self.gather.answer(part, unwrapped.as_deref().unwrap_or(reply))
+    }
+
+    /// Ends a job whose run needs no restart, and records that run in the history.
+    pub(super) fn finish(self, history: &mut History) -> Finished {
+        let (run, reply) = (&self.run, self.gather.answers().swap_remove(0));
+        if !matches!(ReplyKind::of(&reply), ReplyKind::Refused | ReplyKind::Uncertain) {
+            for &(name, sending) in &run.texts {
+                history.record_run(name, self.shard(), run.sent_at, sending);
+                if run.used_undeclared_keys {
+                    history.record_undeclared_keys(name);
+                }
+                if !run.messages.is_empty() {
+                    history.record_habits(name, Habits { publishes: true, calls_node: false });
+                }
+            }
+        }
+        self.end_with(reply)
+    }
+
+    /// Records in the history why the run needs a restart.
+    pub(super) fn record_restart(&self, history: &mut History) {
+        for &(name, _) in &self.run.texts {
+            if self.run.needs.text {
+                history.record_missing(name, self.shard());
+            } else if !self.run.needs.is_empty() {
+                history.record_undeclared_keys(name);
+            } else if self.is_pipelined() {
+                history.record_habits(name, Habits { publishes: false, calls_node: true });
+            }
+        }
+    }
+
+    /// Decides how the job goes on after a run that needs a restart.
+    pub(super) fn restart(&mut self, map: Option<&SlotMap>) -> Restart {
+        let Run { needs, notes, .. } = std::mem::take(&mut self.run);
+        self.restarts += 1;
+        if self.is_pipelined() {
+            Restart::Fail(BEHIND_OTHERS)
+        } else if needs.is_empty() && self.restarts > RESTARTS_MAX {
+            Restart::Fail(TOO_MANY_QUESTIONS)
+        } else if needs.is_empty() {
+            Restart::CallNode(notes.questions)
+        } else if needs.text || self.move_to_keys(map, &needs.keys) {
+            Restart::Resend
+        } else {
+            Restart::Relocate(needs.keys)
+        }
+    }
+
+    /// Ends pipelining: the client now waits for this job.
+    pub(super) fn set_client(&mut self, client: WaitingClient) {
+        self.client = Some(client);
+    }
+
+    pub(super) fn add_node_replies(&mut self, replies: Answers) {
+        self.node_replies.extend(replies);
+    }
+
+    /// Ends the job with this reply.
+    pub(super) fn end_with(self, reply: Vec<u8>) -> Finished {
+        let Self { conn, client, watched, gather, run: Run { notes, messages, .. }, .. } = self;
+        Finished { conn, place: gather.place, client, watched, reply, notes, messages }
+    }
+
+    /// Rewrites the job for this node. A pipelined job never restarts, and gives `None`.
+    pub(super) fn relocate(
+        self,
+        view: &NodeView<'_>,
+        history: &History,
+        extra_keys: Keys,
+    ) -> Option<Commands> {
+        let Self { client, commands, watched, mut gather, .. } = self;
+        let client = client?;
+        let requests = commands.for_node(view, history, &client.user);
+        gather.remove_leading_check();
+        let commands = Commands::new(view.cx, client, requests, gather).watching(watched);
+        Some(commands.with_extra_keys(extra_keys))
+    }
+
+    /// Addresses a lone script without declared keys to the one other shard whose keys it needs.
+    /// Returns whether there is such a shard. A job moves once at most.
+    fn move_to_keys(&mut self, map: Option<&SlotMap>, keys: &Keys) -> bool {
+        let [request] = &mut self.commands.requests[..] else { return false };
+        let may_move =
+            !self.has_moved && self.watched.is_empty() && request.args().get(2) == Some(b"0");
+        let shard = common_shard(map, keys.iter().map(|(_, key)| key.as_slice()));
+        let Some(shard) = shard.filter(|shard| may_move && *shard != request.shard) else {
+            return false;
+        };
+        (request.shard, self.has_moved) = (shard, true);
+        true
+    }
+
+    /// Whether a script of the run has lacked something, so that the run has had no effect.
+    pub(super) fn needs_restart(&self) -> bool {
+        !self.run.needs.is_empty() || !self.run.notes.questions.is_empty()
+    }
+
+    pub(super) fn is_pipelined(&self) -> bool {
+        self.client.is_none()
+    }
+
+    pub(super) fn conn(&self) -> ConnId {
+        self.conn
+    }
+
+    /// The place of the job's reply in the client's reply queue.
+    pub(super) fn place(&self) -> u64 {
+        self.gather.place
+    }
+
+    fn shard(&self) -> ShardId {
+        self.commands.requests[0].shard
+    }
+}
+
+impl Run {
+    /// Takes the notes, needs and messages out of a script's reply. Returns the client's part.
+    fn unwrap_reply(&mut self, reply: &[u8]) -> Vec<u8> {
+        let rest = ScriptNotes::read(reply).map(|(notes, rest)| {
+            self.notes.extend(notes);
+            rest
+        });
+        match ScriptReply::read(rest.as_deref().unwrap_or(reply)) {
+            ScriptReply::Done(mut done) => {
+                self.messages.append(&mut done.to_publish);
+                self.used_undeclared_keys |= done.used_undeclared_keys;
+                done.reply
+            }
+            ScriptReply::Needs(needs) => {
+                self.needs = needs;
+                b"_\r\n".to_vec()
+            }
+        }
+    }
+}
+
+/// Encodes the calls of one run.
+struct Encoder<'a> {
+    job: &'a Job,
+    view: &'a NodeView<'a>,
+    history: &'a mut History,
+    user: &'a User,
+    run: &'a mut Run,
+}
+
+impl Encoder<'_> {
+    /// Encodes a call for the job's shard, without the texts that the shard has cached.
+    fn encode(&mut self, script: &Script, command: Args<'_>) -> ArgsBuf {
+        let (job, shard, mut call) = (self.job, self.job.shard(), script.call(command));
+        let habits = self.history.habits(&call);
+        let environment = CallEnvironment::new(self.view, &call, habits, script.flags, &[shard]);
+        let mut setting = environment.setting(self.user, &job.node_replies);
+        setting.may_ask_for_receivers =
+            !job.is_pipelined() && job.restarts < RESTARTS_FOR_RECEIVERS;
+        if !self.sends_text(Named { sha1: call.sha1, text: call.text }) {
+            call.text = None;
+        }
+        if let Some(permissions) = setting.permissions.as_mut().filter(|it| !self.sends_text(**it))
+        {
+            permissions.text = None;
+        }
+        self.history.record_habits(call.sha1, habits);
+        let has_setting = self.view.cx.level >= LEVEL_2;
+        let encoded = if has_setting { call.to_args_with(&setting) } else { call.to_args() };
+        encoded.with_context_of(command)
+    }
+
+    /// Decides whether the run carries a text or only its name, and records the decision.
+    fn sends_text(&mut self, named: Named<'_>) -> bool {
+        let sending = self.history.sending(named, self.job.shard(), self.run.sent_at);
+        self.run.texts.push((named.sha1, sending));
+        sending == Sending::Text
+    }
+}

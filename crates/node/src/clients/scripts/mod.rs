@@ -1,0 +1,213 @@
+//! Scripts and functions: `EVAL`, `FCALL` and their variants.
+//!
+//! The [`catalog`] resolves a call into its script, and [`plan`] picks the shard. A script whose
+//! keys are all in one shard runs on every replica of that shard, as one command of the log (P16);
+//! a [`job`] follows such a run. A script without declared keys first tries the shard that ran it
+//! last. The [`coordinator`](super::coordinator) runs a cross-shard script on this node, on values
+//! borrowed from the shards. If the shard finds that a script lacks something, the script has no
+//! effect and this node restarts it:
+//!
+//! | the script | is |
+//! |---|---|
+//! | is not cached in the shard | resent with its text |
+//! | calls node-local commands such as `INFO` | resent with this node's replies |
+//! | declares no keys, and uses those of one other shard | sent to that shard |
+//! | uses locked keys or keys of several shards | run here, with those keys borrowed too |
+//!
+//! The client waits for the reply of a script that may need a restart; other scripts are pipelined
+//! like any write ([`history`]). If a pipelined script does need a restart and has commands behind
+//! it, the client gets an error.
+
+mod catalog;
+mod environment;
+mod history;
+mod job;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::command::{Route, ScriptVerb, Spec};
+use flotilla_kv::{Args, ArgsBuf};
+
+use crate::clients::connection::{Connections, WaitingClient};
+use crate::clients::coordinator::{Answers, Commands};
+use crate::clients::documents::documents;
+use crate::clients::requests::{Intent, ReplyTo, Requests};
+use crate::event::ConnId;
+use crate::shards::Shards;
+use catalog::Catalog;
+pub(crate) use catalog::ScriptError;
+pub(crate) use environment::NodeView;
+use history::History;
+use job::Restart;
+pub(crate) use job::{Finished, Job};
+pub(crate) use plan::{ScriptCommands, TransactionScripts};
+
+/// A node's scripts, and the calls that are under way in the shards.
+#[derive(Debug, Default)]
+pub(crate) struct Scripts {
+    catalog: Catalog,
+    history: History,
+    /// The jobs that wait for their shard's replies, by the number of their run.
+    running: BTreeMap<u64, Job>,
+    last_run: u64,
+    node_calls: Vec<NodeCalls>,
+}
+
+/// The lower layers of the node, borrowed for one call.
+pub(crate) struct Env<'a> {
+    pub(crate) view: NodeView<'a>,
+    pub(crate) requests: &'a mut Requests,
+    pub(crate) connections: &'a mut Connections,
+}
+
+/// Work for other parts of the node.
+#[derive(Debug)]
+#[must_use]
+pub(crate) enum Outcome {
+    /// The job has ended, and its client gets the replies.
+    Finished(Finished),
+    /// The coordinator must run the job's commands.
+    Relocated(Commands),
+}
+
+/// Node-local commands that scripts have called. No shard can answer such a command, so the run has
+/// had no effect. The client's node executes the commands, and the scripts restart.
+#[derive(Debug)]
+pub(crate) struct NodeCalls {
+    pub(crate) conn: ConnId,
+    pub(crate) commands: Vec<ArgsBuf>,
+    pub(crate) suspended: Suspended,
+}
+
+/// Commands that restart once the node has replied to their scripts.
+#[derive(Debug)]
+pub(crate) enum Suspended {
+    /// Commands that run in their shard.
+    InShard(Box<Job>),
+    /// Commands that run on this node, on borrowed values.
+    OnNode(Box<Commands>),
+}
+
+impl Scripts {
+    /// Sends a job to its shard. This node itself runs the job of a client that has gone, which has
+    /// no open requests to keep in order.
+    pub(crate) fn submit(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
+        let conn = job.conn();
+        let Some(caller) = env.connections.get_mut(conn) else {
+            return job.relocate(&env.view, &self.history, Vec::new()).map(Outcome::Relocated);
+        };
+        let requests = job.begin_run(&env.view, &mut self.history, caller.client.user());
+        self.last_run += 1;
+        let run = self.last_run;
+        self.running.insert(run, job);
+        let reply_to = |part| ReplyTo::Script { conn, run, part };
+        env.requests.submit_for_client(env.view.cx, caller, requests, Intent::Write, reply_to);
+        None
+    }
+
+    /// Stores a shard's reply to a part of a run. Ends or restarts the job after the last part.
+    pub(crate) fn on_reply(
+        &mut self,
+        env: &mut Env<'_>,
+        run: u64,
+        part: usize,
+        reply: &[u8],
+    ) -> Option<Outcome> {
+        if !self.running.get_mut(&run)?.store_reply(part, reply) {
+            return None;
+        }
+        let job = self.running.remove(&run)?;
+        if job.needs_restart() {
+            self.restart(env, job)
+        } else {
+            Some(Outcome::Finished(job.finish(&mut self.history)))
+        }
+    }
+
+    fn restart(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
+        job.record_restart(&mut self.history);
+        let conn = job.conn();
+        // A pipelined call may restart only if no later command could overtake the call.
+        if job.is_pipelined()
+            && let Some(caller) = env.connections.get_mut(conn)
+            && caller.client.pending() == 1
+        {
+            job.set_client(WaitingClient::pause(&mut caller.client, conn, vec![job.place()], true));
+        }
+        match job.restart(env.view.cx.map.as_ref()) {
+            Restart::Fail(error) => Some(Outcome::Finished(job.end_with(error.to_vec()))),
+            Restart::Resend => self.resend(env, job),
+            Restart::CallNode(commands) => {
+                let suspended = Suspended::InShard(Box::new(job));
+                self.call_node(env.connections, NodeCalls { conn, commands, suspended });
+                None
+            }
+            Restart::Relocate(keys) => {
+                self.resolve_again(env.view.shards, &mut job);
+                job.relocate(&env.view, &self.history, keys).map(Outcome::Relocated)
+            }
+        }
+    }
+
+    /// Restarts a job with the replies to its node-local commands.
+    pub(crate) fn resume(
+        &mut self,
+        env: &mut Env<'_>,
+        mut job: Job,
+        replies: Answers,
+    ) -> Option<Outcome> {
+        job.add_node_replies(replies);
+        self.resend(env, job)
+    }
+
+    fn resend(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
+        self.resolve_again(env.view.shards, &mut job);
+        self.submit(env, job)
+    }
+
+    fn resolve_again(&mut self, shards: &Shards, job: &mut Job) {
+        self.refresh(shards);
+        job.commands.resolve_again(&self.catalog, documents(shards));
+    }
+
+    /// Queues node-local commands of a client's scripts for the next pass of this turn.
+    pub(crate) fn call_node(&mut self, connections: &mut Connections, calls: NodeCalls) {
+        connections.wake(calls.conn);
+        self.node_calls.push(calls);
+    }
+
+    /// Takes the next node-local commands that scripts wait for.
+    #[inline]
+    pub(crate) fn next_node_calls(&mut self) -> Option<NodeCalls> {
+        self.node_calls.pop()
+    }
+
+    /// Follows the function libraries and script flushes of the local replica of shard 0.
+    pub(crate) fn refresh(&mut self, shards: &Shards) {
+        self.catalog.refresh(documents(shards));
+    }
+
+    /// Returns the reply to a node-local subcommand of `SCRIPT` or `FUNCTION`.
+    pub(crate) fn answer(&mut self, shards: &Shards, verb: ScriptVerb, args: Args<'_>) -> Vec<u8> {
+        match verb {
+            ScriptVerb::Kill => b"-NOTBUSY No scripts in execution right now.\r\n".to_vec(),
+            ScriptVerb::Exists => {
+                self.refresh(shards);
+                self.catalog.exist(documents(shards), &args.iter().skip(2).collect::<Vec<_>>())
+            }
+        }
+    }
+
+    /// The number of scripts, functions and libraries.
+    pub(crate) fn counts(&self, shards: &Shards) -> [usize; 3] {
+        self.catalog.counts(documents(shards))
+    }
+}
+
+/// Whether a command calls a script or a function.
+pub(crate) fn is_script(spec: &Spec) -> bool {
+    matches!(spec.route, Route::Script(_))
+}

@@ -1,0 +1,251 @@
+//! Decides where a script runs: in the shard of its keys, or on this node.
+
+use flotilla_access::User;
+use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::functions::documents_after;
+use flotilla_kv::scripts::{Named, ScriptCall};
+use flotilla_kv::{Args, ArgsBuf, Documents};
+use flotilla_lua::Flags;
+use flotilla_shard::{LEVEL_2, META, ShardId, SlotMap, slot_of};
+use smallvec::SmallVec;
+
+use super::Scripts;
+use super::catalog::{Catalog, Script, ScriptError};
+use super::environment::{CallEnvironment, NodeView};
+use super::history::{History, Sending};
+use crate::clients::connection::{Client, Queued};
+use crate::clients::documents::documents;
+use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::errors::NOT_FOUNDED;
+use crate::event::PortKind;
+use crate::shards::Shards;
+
+const NO_CLUSTER: &str = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
+
+/// A client's commands, with the script of each command that calls one.
+#[derive(Debug, Default)]
+pub(crate) struct ScriptCommands {
+    /// The commands as the client sent them, addressed to their shards.
+    pub(super) requests: RequestList,
+    /// The scripts, by the ascending indexes of their requests.
+    scripts: SmallVec<[(usize, Script); 1]>,
+}
+
+/// The scripts of a transaction, while the node plans its commands in order.
+#[derive(Debug, Default)]
+pub(crate) struct TransactionScripts {
+    scripts: SmallVec<[(usize, Script); 1]>,
+    /// The scripts and functions as the commands so far will leave them, once one changes them.
+    preview: Option<(Catalog, Documents)>,
+}
+
+impl Scripts {
+    /// Plans a client's call outside a transaction. Also says whether the call may be pipelined.
+    pub(crate) fn plan(
+        &mut self,
+        view: &NodeView<'_>,
+        client: &Client,
+        spec: &Spec,
+    ) -> Result<(ScriptCommands, bool), ScriptError> {
+        self.refresh(view.shards);
+        let (args, sent) = (client.args(), self.catalog.cache(spec, client.args()));
+        check_founded(view)?;
+        let script = self.catalog.resolve(documents(view.shards), spec, args, sent)?;
+        let call = script.call(args);
+        let shard = self.place(view, client, &call, script.flags)?;
+        let may_pipeline =
+            shard.is_some_and(|it| self.may_pipeline(view, &call, client.user(), it));
+        let requests = RequestList::from_iter([request_to(shard, args.into())]);
+        Ok((ScriptCommands { requests, scripts: [(0, script)].into() }, may_pipeline))
+    }
+
+    /// Caches the scripts of a transaction, since a later command may call one by its SHA-1.
+    pub(crate) fn cache_queued(&mut self, shards: &Shards, queued: &[Queued]) {
+        self.refresh(shards);
+        for Queued { spec, args, .. } in queued {
+            self.catalog.cache(spec, args.as_args());
+        }
+    }
+
+    /// Rewrites the calls among a user's commands for execution on this node.
+    pub(crate) fn for_node(
+        &self,
+        view: &NodeView<'_>,
+        user: &User,
+        commands: ScriptCommands,
+    ) -> RequestList {
+        commands.for_node(view, &self.history, user)
+    }
+
+    /// The shard in which a client's call runs; `None` if this node runs the call.
+    fn place(
+        &self,
+        view: &NodeView<'_>,
+        client: &Client,
+        call: &ScriptCall<'_>,
+        flags: Option<Flags>,
+    ) -> Result<Option<ShardId>, ScriptError> {
+        let cx = view.cx;
+        let of_keys = common_shard(cx.map.as_ref(), call.keys.iter().copied());
+        let shard = if cx.level < LEVEL_2 {
+            // Such a call can't carry permissions.
+            of_keys.filter(|_| client.user().may_everything())
+        } else if call.keys.is_empty() {
+            self.history.last_shard(&call.sha1).or(cx.data_shards.first().copied())
+        } else {
+            of_keys
+        };
+        let concerned = shard.as_ref().map_or(&cx.data_shards[..], std::slice::from_ref);
+        check_flags(view, client, flags, concerned).map(|()| shard)
+    }
+
+    /// Whether a call will run in its shard without a restart.
+    fn may_pipeline(
+        &self,
+        view: &NodeView<'_>,
+        call: &ScriptCall<'_>,
+        user: &User,
+        shard: ShardId,
+    ) -> bool {
+        let (history, now) = (&self.history, view.cx.last_now.time);
+        let is_on_trial = |text| history.sending(text, shard, now) == Sending::NameOnTrial;
+        (view.cx.data_shards.len() == 1 || history.stays_in_shard(&call.sha1))
+            && !is_on_trial(Named { sha1: call.sha1, text: call.text })
+            && !user.permissions_of_scripts().is_some_and(is_on_trial)
+            && !view.may_be_called(history.habits(call))
+    }
+}
+
+impl TransactionScripts {
+    /// Applies a queued command of the meta shard, for the calls behind that command.
+    pub(crate) fn apply(&mut self, scripts: &Scripts, view: &NodeView<'_>, args: Args<'_>) {
+        let stored = || documents(view.shards).cloned().unwrap_or_default();
+        let (catalog, documents) =
+            self.preview.get_or_insert_with(|| (scripts.catalog.clone(), stored()));
+        *documents = documents_after(std::mem::take(documents), args, view.cx.level);
+        catalog.refresh(Some(documents));
+    }
+
+    /// Plans a queued call, and appends its request to the transaction's `requests`.
+    pub(crate) fn plan(
+        &mut self,
+        scripts: &Scripts,
+        view: &NodeView<'_>,
+        client: &Client,
+        Queued { spec, args, .. }: &Queued,
+        requests: &mut RequestList,
+    ) -> Result<(), ScriptError> {
+        let args = args.as_args();
+        let (script, shard) = if let Some((catalog, documents)) = &mut self.preview {
+            let sent = catalog.cache(spec, args);
+            let script = catalog.resolve(Some(documents), spec, args, sent)?;
+            check_flags(view, client, script.flags, &view.cx.data_shards)?;
+            (script, None)
+        } else {
+            check_founded(view)?;
+            let script = scripts.catalog.resolve(documents(view.shards), spec, args, None)?;
+            let shard = scripts.place(view, client, &script.call(args), script.flags)?;
+            (script, shard)
+        };
+        self.scripts.push((requests.len(), script));
+        requests.push(request_to(shard, args.into()));
+        Ok(())
+    }
+
+    /// Joins the scripts with the transaction's requests.
+    pub(crate) fn into_commands(self, requests: RequestList) -> ScriptCommands {
+        ScriptCommands { requests, scripts: self.scripts }
+    }
+}
+
+impl ScriptCommands {
+    /// The commands as the client sent them.
+    pub(crate) fn requests(&self) -> &[Request] {
+        &self.requests
+    }
+
+    /// Each command, with its script if the command is a call.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Request, Option<&Script>)> {
+        let mut scripts = self.scripts.iter().peekable();
+        self.requests.iter().enumerate().map(move |(index, request)| {
+            (request, scripts.next_if(|(at, _)| *at == index).map(|(_, script)| script))
+        })
+    }
+
+    /// Rewrites the calls, with their texts and environments, for execution on this node.
+    pub(super) fn for_node(
+        mut self,
+        view: &NodeView<'_>,
+        history: &History,
+        user: &User,
+    ) -> RequestList {
+        for (index, script) in &self.scripts {
+            let args = self.requests[*index].args();
+            let call = script.call(args);
+            let (habits, shards) = (history.habits(&call), &view.cx.data_shards);
+            let environment = CallEnvironment::new(view, &call, habits, script.flags, shards);
+            let call = call.to_args_with(&environment.setting(user, &[]));
+            self.requests[*index] = request_to(None, call.with_context_of(args));
+        }
+        self.requests
+    }
+
+    /// Resolves each call anew. Replaces a call whose script was deleted with a script that returns
+    /// the call's error, so that the other commands of a transaction still run.
+    pub(super) fn resolve_again(&mut self, catalog: &Catalog, documents: Option<&Documents>) {
+        let find = |args: Args<'_>| {
+            catalog.resolve(documents, resolve(args).expect("the command is a call"), args, None)
+        };
+        for (index, script) in &mut self.scripts {
+            let request = &mut self.requests[*index];
+            *script = find(request.args()).unwrap_or_else(|why| {
+                let reply = why.into_reply();
+                let words =
+                    [b"EVAL", &b"return {err = ARGV[1]}"[..], b"0", reply[1..].trim_ascii()];
+                let args = ArgsBuf::from_slices(&words).with_context_of(request.args());
+                *request = Request::whole(request.shard, WHOLE_SHARD, args);
+                find(request.args()).expect("the call has its text")
+            });
+        }
+    }
+}
+
+/// The shard that has all these keys, if one has.
+pub(super) fn common_shard<'a>(
+    map: Option<&SlotMap>,
+    keys: impl Iterator<Item = &'a [u8]>,
+) -> Option<ShardId> {
+    let mut owners = keys.map(|key| map?.owner(slot_of(key)));
+    let first = owners.next()?;
+    first.filter(|_| owners.all(|owner| owner == first))
+}
+
+/// A request to a shard, or else for this node's coordinator.
+fn request_to(shard: Option<ShardId>, args: ArgsBuf) -> Request {
+    let mut request = Request::whole(shard.unwrap_or(META), WHOLE_SHARD, args);
+    request.spans_shards = shard.is_none();
+    request
+}
+
+fn check_founded(view: &NodeView<'_>) -> Result<(), ScriptError> {
+    view.cx.map.as_ref().map(drop).ok_or_else(|| ScriptError::Refused(NOT_FOUNDED.to_vec()))
+}
+
+/// Refuses a script whose flags rule out this port, or the lack of room in these shards. A script
+/// without flags is refused later, at its first growing command.
+fn check_flags(
+    view: &NodeView<'_>,
+    client: &Client,
+    flags: Option<Flags>,
+    concerned: &[ShardId],
+) -> Result<(), ScriptError> {
+    let Some(flags) = flags else { return Ok(()) };
+    if flags.no_cluster && client.port_kind() == PortKind::Cluster {
+        return Err(ScriptError::refused(NO_CLUSTER));
+    }
+    match view.growth_error(concerned, flags).filter(|_| !flags.no_writes) {
+        Some(error) => Err(ScriptError::refused(&error)),
+        None => Ok(()),
+    }
+}

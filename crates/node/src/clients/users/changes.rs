@@ -1,0 +1,178 @@
+//! Writes the changes of `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass` to shard 0.
+//!
+//! A change is a compare-and-set: it names the version of the users on which it is based. After a
+//! conflict the node waits for the newer version, and computes the change again.
+
+use std::fmt;
+
+use flotilla_access::Users;
+use flotilla_kv::{DocumentChange, DocumentKind, change_documents};
+use flotilla_resp::encode;
+
+use super::Acl;
+use crate::clients::connection::{Caller, Connections, WaitingClient};
+use crate::clients::requests::errors::{LEAVING, NOT_FOUNDED};
+use crate::clients::requests::queue::RequestKind;
+use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply};
+use crate::context::Context;
+use crate::event::ConnId;
+
+const NEEDS_LEVEL: &[u8] =
+    b"-ERR users need feature level 1: run \"flotilla upgrade --finish\"\r\n";
+
+/// A requested change of users. May contain passwords.
+pub(crate) enum UserChange {
+    /// Creates or updates a user.
+    Set {
+        /// The user's name.
+        name: Vec<u8>,
+        /// The rules, in the syntax of `ACL SETUSER`.
+        rules: Vec<Vec<u8>>,
+    },
+    /// Deletes these users.
+    Delete(Vec<Vec<u8>>),
+}
+
+/// A change in flight.
+#[derive(Debug)]
+pub(super) struct PendingChange {
+    client: WaitingClient,
+    change: UserChange,
+    /// The client's reply if the change commits.
+    reply: Vec<u8>,
+    /// If a concurrent change committed first: the version at which this node tries again.
+    retry_at: Option<u64>,
+}
+
+/// A change that has committed or failed, with the reply for its client.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct FinishedChange {
+    pub(crate) client: WaitingClient,
+    pub(crate) reply: Vec<u8>,
+}
+
+/// A user's name and the rules to write; `None` deletes the user.
+type Document = (Vec<u8>, Option<Vec<u8>>);
+
+impl Acl {
+    /// Starts a client's change of users. The client has no other commands in flight.
+    pub(crate) fn start_change(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        caller: &mut Caller,
+        change: UserChange,
+    ) -> Option<FinishedChange> {
+        let refusal = if cx.map.is_none() {
+            NOT_FOUNDED
+        } else if cx.is_draining {
+            caller.is_refused = true;
+            LEAVING
+        } else if cx.level == 0 {
+            NEEDS_LEVEL
+        } else {
+            let (conn, place) = (ConnId(caller.client.id()), caller.client.defer_with_command());
+            let client = WaitingClient::pause(&mut caller.client, conn, vec![place], true);
+            caller.changes_documents = true;
+            return self.write(cx, requests, client, change);
+        };
+        caller.client.reply(refusal);
+        None
+    }
+
+    /// Handles the reply of shard 0 to a change.
+    pub(crate) fn on_reply(
+        &mut self,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) -> Option<FinishedChange> {
+        if let ReplyKind::Stale(version) = reply.kind {
+            self.changes.get_mut(&number)?.retry_at = Some(version);
+            return None;
+        }
+        let pending = self.changes.remove(&number)?;
+        let is_committed = matches!(reply.kind, ReplyKind::Integer(_));
+        let reply = if is_committed { pending.reply } else { reply.bytes.to_vec() };
+        Some(FinishedChange { client: pending.client, reply })
+    }
+
+    /// Recomputes the changes that a concurrent change has overtaken, once that one is applied.
+    pub(crate) fn retry_changes(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        connections: &mut Connections,
+    ) -> Vec<FinishedChange> {
+        let is_due =
+            |_: &u64, it: &mut PendingChange| it.retry_at.is_some_and(|at| at <= self.version);
+        let due: Vec<_> = self.changes.extract_if(.., is_due).collect();
+        let retry = |(_, PendingChange { client, change, .. })| {
+            // The overtaking change may have revoked the right to this one.
+            match connections.get_mut(client.conn)?.client.recheck() {
+                Ok(()) => self.write(cx, requests, client, change),
+                Err(reply) => Some(FinishedChange { client, reply }),
+            }
+        };
+        due.into_iter().filter_map(retry).collect()
+    }
+
+    /// Sends a change to shard 0, unless the change is invalid or has no effect.
+    fn write(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        client: WaitingClient,
+        change: UserChange,
+    ) -> Option<FinishedChange> {
+        let (documents, reply) = change.plan(&self.users);
+        if documents.is_empty() {
+            return Some(FinishedChange { client, reply });
+        }
+        let changes = documents.iter().map(|(name, rules)| match rules {
+            Some(rules) => DocumentChange::Set(name, rules),
+            None => DocumentChange::Delete(name),
+        });
+        let changes: Vec<DocumentChange<'_>> = changes.collect();
+        let args = change_documents(DocumentKind::Users, Some(self.version), &changes);
+        let number = requests.next_number();
+        requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
+        self.changes.insert(number, PendingChange { client, change, reply, retry_at: None });
+        None
+    }
+}
+
+impl UserChange {
+    /// Returns the documents to write, and the reply to send once they are applied.
+    fn plan(&self, users: &Users) -> (Vec<Document>, Vec<u8>) {
+        let mut reply = Vec::new();
+        let documents = match self {
+            Self::Set { name, rules } => match users.changed(name, rules.iter().map(Vec::as_slice))
+            {
+                Ok(user) => {
+                    encode::ok(&mut reply);
+                    vec![(name.clone(), Some(user.rules()))]
+                }
+                Err(error) => {
+                    encode::error(&mut reply, format!("ERR {error}"));
+                    Vec::new()
+                }
+            },
+            Self::Delete(names) => {
+                let mut names = names.clone();
+                names.sort_unstable();
+                names.dedup();
+                names.retain(|name| users.find(name).is_some());
+                encode::integer(&mut reply, names.len() as i64);
+                names.into_iter().map(|name| (name, None)).collect()
+            }
+        };
+        (documents, reply)
+    }
+}
+
+impl fmt::Debug for UserChange {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("UserChange")
+    }
+}

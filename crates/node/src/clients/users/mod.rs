@@ -1,0 +1,92 @@
+//! The cluster's ACL users on this node, and the log of denials (P19).
+//!
+//! Shard 0 stores the users as documents, and [`changes`] writes them. Every node reads the users
+//! from its own replica; [`documents`](crate::clients::documents) says when. A new version applies
+//! at once to all clients of this node, also to their commands that wait ([`revocations`]).
+
+mod changes;
+mod revocations;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, Users};
+
+use crate::clients::connection::{Client, reason_of};
+use crate::event::Now;
+use changes::PendingChange;
+pub(crate) use changes::{FinishedChange, UserChange};
+pub(crate) use revocations::Revocation;
+
+/// A node's ACL state.
+#[derive(Debug)]
+pub(crate) struct Acl {
+    users: Arc<Users>,
+    /// The version of the users that is in force on this node.
+    version: u64,
+    /// This node's changes in flight, by request number.
+    changes: BTreeMap<u64, PendingChange>,
+    log: AccessLog,
+    secrets: Secrets,
+}
+
+impl Acl {
+    /// Creates the state with only the user `default`, which has this optional password.
+    pub(crate) fn new(password: Option<PasswordHash>, secrets: Secrets) -> Self {
+        let (users, log) = (Arc::new(Users::new(password)), AccessLog::default());
+        Self { users, version: 0, changes: BTreeMap::new(), log, secrets }
+    }
+
+    /// Moves a client's denials to the ACL log.
+    pub(crate) fn log_denials(&mut self, client: &mut Client, now: Now) {
+        let denials = client.take_denials();
+        if denials.is_empty() {
+            return;
+        }
+        let description = client.description(now);
+        for denial in denials {
+            self.log.add(denial, description.clone(), now.wall_ms);
+        }
+    }
+
+    /// Adds the denials of a client's script to the ACL log.
+    pub(crate) fn log_script_denials(
+        &mut self,
+        client: &mut Client,
+        denials: Vec<(Denied, Vec<u8>)>,
+        now: Now,
+    ) {
+        if !denials.is_empty() {
+            let denials = denials.into_iter().map(|(denied, object)| (reason_of(denied), object));
+            client.note_denials(Place::Lua, denials.collect());
+            self.log_denials(client, now);
+        }
+    }
+
+    /// Executes `ACL LOG RESET`.
+    pub(crate) fn reset_log(&mut self) {
+        self.log.clear();
+    }
+
+    /// The users that are in force on this node.
+    pub(crate) fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    /// The version of these users.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The entries of `ACL LOG`.
+    pub(crate) fn log(&self) -> &AccessLog {
+        &self.log
+    }
+
+    /// The source of generated passwords.
+    pub(crate) fn secrets(&self) -> &Secrets {
+        &self.secrets
+    }
+}

@@ -1,0 +1,109 @@
+//! Applies a new version of the users to the connected clients.
+//!
+//! The node closes the clients of a user that is deleted or `off`, and the subscribers and monitors
+//! that may no longer listen. A command that waits on this node is checked again. Commands that the
+//! node has forwarded to a shard are answered first.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_access::{DEFAULT, User};
+use flotilla_kv::{DocumentKind, Documents};
+
+use super::Acl;
+use crate::clients::connection::{Connections, Subscription};
+use crate::event::ConnId;
+use crate::transport::codec::Topic;
+
+/// The consequence for a client that has lost a right.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Revocation {
+    /// The client starts no more commands, and is closed after its outstanding replies.
+    Disconnect(ConnId),
+    /// The client's blocking command ends with this error.
+    Unblock(ConnId, Vec<u8>),
+}
+
+impl Acl {
+    /// Puts the users of the local replica in force, if they are newer.
+    #[must_use]
+    pub(crate) fn apply(
+        &mut self,
+        documents: &Documents,
+        connections: &mut Connections,
+    ) -> Vec<Revocation> {
+        let (version, mut revocations) = (documents.version(DocumentKind::Users), Vec::new());
+        if version <= self.version {
+            return revocations;
+        }
+        self.version = version;
+        let (before, users) = (Arc::clone(&self.users), users_in(documents));
+        let names = before.iter().map(|user| user.name());
+        for name in names.filter(|name| *name != DEFAULT && !users.contains_key(name)) {
+            Arc::make_mut(&mut self.users).remove(name);
+            revocations.extend(clients_of(connections, name).map(Revocation::Disconnect));
+        }
+        for (name, user) in users {
+            if before.find(name).is_none_or(|old| **old != user) {
+                Arc::make_mut(&mut self.users).set(user);
+                let conns = clients_of(connections, name);
+                revocations.extend(conns.filter_map(|conn| self.update(connections, conn, name)));
+            }
+        }
+        revocations
+    }
+
+    /// Checks the logins from the time when this node's users may have been stale.
+    #[must_use]
+    pub(crate) fn confirm_logins(&self, connections: &mut Connections) -> Vec<Revocation> {
+        let conns = connections.ids_where(|caller| caller.client.has_unconfirmed_login());
+        let confirm = |conn| {
+            if connections.get_mut(conn)?.client.confirm_login(&self.users) {
+                recheck(connections, conn)
+            } else {
+                Some(Revocation::Disconnect(conn))
+            }
+        };
+        conns.into_iter().filter_map(confirm).collect()
+    }
+
+    /// Gives a client the present rules of its user.
+    fn update(
+        &self,
+        connections: &mut Connections,
+        conn: ConnId,
+        name: &[u8],
+    ) -> Option<Revocation> {
+        let (user, client) = (self.users.find(name)?, &mut connections.get_mut(conn)?.client);
+        let is_logged_out = !user.is_on() && client.has_logged_in();
+        client.set_rules(user);
+        if is_logged_out { Some(Revocation::Disconnect(conn)) } else { recheck(connections, conn) }
+    }
+}
+
+/// Applies a client's present rights to everything that the client has begun and that waits.
+fn recheck(connections: &mut Connections, conn: ConnId) -> Option<Revocation> {
+    let caller = connections.get_mut(conn)?;
+    let user = caller.client.user();
+    let may_hear = |(topic, name): &Subscription| user.may_hear(name, *topic == Topic::Pattern);
+    if !caller.client.may_listen() || !caller.subscriptions.all().iter().all(may_hear) {
+        return Some(Revocation::Disconnect(conn));
+    }
+    if caller.blocked_id.is_some() {
+        return caller.client.recheck().err().map(|error| Revocation::Unblock(conn, error));
+    }
+    if !caller.readmit_parked() {
+        connections.wake(conn);
+    }
+    None
+}
+
+fn clients_of(connections: &Connections, user: &[u8]) -> impl Iterator<Item = ConnId> + use<> {
+    connections.ids_where(|caller| caller.client.is_user(user)).into_iter()
+}
+
+/// Parses the cluster's users. A user whose rules this version cannot parse gets no permissions.
+fn users_in(documents: &Documents) -> BTreeMap<&[u8], User> {
+    let parse = |name, rules| User::from_rules(name, rules).unwrap_or_else(|_| User::new(name));
+    documents.iter(DocumentKind::Users).map(|(name, rules)| (name, parse(name, rules))).collect()
+}
