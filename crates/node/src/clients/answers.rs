@@ -234,7 +234,9 @@ impl Clients {
         match to {
             ReplyTo::Client { .. } => {}
             ReplyTo::Part { conn, gather, part } => {
-                self.on_part_reply(conn, gather, part, reply);
+                if let Some(gather) = self.gathers.on_reply(gather, part, reply) {
+                    self.answer_combined(conn, gather.place, &gather.combined());
+                }
             }
             ReplyTo::Coordinator { number, request } => {
                 let reply = ShardReply::parse(shard, reply);
@@ -255,17 +257,5 @@ impl Clients {
             }
             ReplyTo::QuorumCheck => cx.quorum_checks.on_reply(shard, reply),
         }
-    }
-
-    /// Stores the reply to a part of a command, and answers the client after the last part.
-    fn on_part_reply(&mut self, conn: ConnId, id: u64, part: usize, reply: &[u8]) {
-        let Some(gather) = self.gathers.get_mut(&id) else { return };
-        if !gather.answer(part, reply) {
-            return;
-        }
-        let gather = self.gathers.remove(&id).expect("the gather was just found");
-        let mut whole = Vec::new();
-        gather.combined(&mut whole);
-        self.answer_combined(conn, gather.place, &whole);
     }
 }

@@ -12,12 +12,12 @@ use flotilla_shard::slot_of;
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, OpenRequests, Start, Wait};
+use crate::clients::coordinator::batch::are_cross_shard;
 use crate::clients::coordinator::gather::Gather;
-use crate::clients::coordinator::start::are_cross_shard;
 use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::{Decision, needs_cluster};
 use crate::clients::documents::reloads::Reload;
-use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
+use crate::clients::plan::{Plan, Request, RequestList, plan_command, positions_of};
 use crate::clients::requests::errors::LEAVING;
 use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::requests::{Intent, ReplyTo};
@@ -135,31 +135,21 @@ impl Clients {
                 {
                     return Start::Wait(Wait::Replies);
                 }
-                "watch" => return done_if(self.start_watch(cx, shards, conn)),
+                "watch" => return self.start_watch(cx, shards, conn),
                 "exec" if self.connections.get(conn).is_some_and(may_execute) => {
-                    return done_if(self.start_transaction(cx, shards, cluster, conn, now));
+                    return self.start_transaction(cx, shards, cluster, conn);
                 }
                 _ => self.execute_local(cx, shards, cluster, conn, spec, now),
             }
             return Start::Done;
         }
-        let mut pool = std::mem::take(&mut cx.pool);
-        let client = self.connections.get(conn).map(|caller| &caller.client);
-        let plan = client
-            .map(|client| Planner::of(cx, shards).plan(client, spec, client.args(), &mut pool));
-        cx.pool = pool;
-        let Some(plan) = plan else { return Start::Done };
-        match plan {
+        let Some(caller) = self.connections.get(conn) else { return Start::Done };
+        match plan_command(cx, shards, &caller.client, spec) {
             Plan::Reply(reply) => {
                 self.connections.reply(conn, &reply);
                 Start::Done
             }
             Plan::Requests(requests, combine) => {
-                let concerned = requests.iter().map(|request| request.shard);
-                if let Some(refusal) = shards.growth.refusal(spec, concerned) {
-                    self.connections.reply(conn, &refusal);
-                    return Start::Done;
-                }
                 if self.must_wait(cx, conn, spec.is_write(), &requests) {
                     return Start::Wait(Wait::Replies);
                 }
@@ -168,12 +158,10 @@ impl Clients {
                 }
                 // A command that lists or counts all keys reads each shard at a different moment.
                 if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
-                    return self
-                        .start_cross_shard(cx, shards, conn, spec, requests, combine)
-                        .map_or(Start::Done, Start::Next);
+                    return self.start_cross_shard(cx, shards, conn, spec, requests, combine);
                 }
                 if spec.reach == Reach::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
-                    return self.start_scan(cx, conn, spec, requests);
+                    return self.start_scan(cx, conn, requests);
                 }
                 self.send_requests(cx, conn, spec, requests, combine);
                 Start::Done
@@ -244,31 +232,26 @@ impl Clients {
         } else {
             combine.map(|it| Gather::new(place, spec.is_write(), it, positions_of(&requests)))
         };
-        self.submit_to_shards(cx, conn, intent, requests, (place, gather));
+        if let Some(gather) = gather {
+            return self.submit_gathered(cx, conn, intent, requests, gather);
+        }
+        self.requests
+            .submit_for_client(cx, caller, requests, intent, |_| ReplyTo::Client { conn, place });
     }
 
-    /// Queues one client's requests, and joins the requests for the same shard. The reply goes to
-    /// `place`; `gather` combines the replies of several requests.
-    pub(crate) fn submit_to_shards(
+    /// Queues one client's requests, whose replies `gather` combines.
+    pub(super) fn submit_gathered(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         conn: ConnId,
         intent: Intent,
         requests: RequestList,
-        (place, gather): (u64, Option<Gather>),
+        gather: Gather,
     ) {
-        let gather = gather.map(|gather| {
-            self.last_gather += 1;
-            self.gathers.insert(self.last_gather, gather);
-            self.last_gather
-        });
-        let reply_to = |part| match gather {
-            Some(gather) => ReplyTo::Part { conn, gather, part },
-            None => ReplyTo::Client { conn, place },
-        };
-        if let Some(caller) = self.connections.get_mut(conn) {
-            self.requests.submit_for_client(cx, caller, requests, intent, reply_to);
-        }
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let gather = self.gathers.insert(gather);
+        let reply_to = |part| ReplyTo::Part { conn, gather, part };
+        self.requests.submit_for_client(cx, caller, requests, intent, reply_to);
     }
 }
 

@@ -46,8 +46,7 @@ impl Clients {
         }
         if call.requests()[0].spans_shards {
             let requests = scripts.for_node(&view, client.user(), call);
-            let _ = self.start_cross_shard(cx, shards, conn, spec, requests, None);
-            return Start::Done;
+            return self.start_cross_shard(cx, shards, conn, spec, requests, None);
         }
         if self.must_wait(cx, conn, true, call.requests()) {
             return Start::Wait(Wait::Replies);

@@ -78,7 +78,8 @@ impl Clients {
             if let Some(number) = caller.blocked_id {
                 self.blocked.remove(cx, shards, number);
             }
-            self.forget_watches(cx, &mut caller);
+            let (watch, watched) = caller.client.watch.end();
+            self.requests.unwatch(cx, watch, &watched);
             self.pubsub.on_closed(conn, caller.subscriptions);
         }
         match closing {

@@ -8,7 +8,9 @@ pub(crate) mod coordinator;
 pub(crate) mod dispatch;
 pub(crate) mod documents;
 mod eval;
+mod exec;
 mod lifecycle;
+mod multi;
 pub(crate) mod node_actions;
 pub(crate) mod plan;
 pub(crate) mod pubsub;
@@ -21,15 +23,13 @@ mod transactions;
 pub(crate) mod users;
 mod wakeups;
 
-use std::collections::BTreeMap;
-
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
 use crate::clients::blocking::BlockedClients;
 use crate::clients::connection::Connections;
 use crate::clients::coordinator::Coordinator;
-use crate::clients::coordinator::gather::Gather;
+use crate::clients::coordinator::gather::Gathers;
 use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::PubSub;
 use crate::clients::requests::Requests;
@@ -45,8 +45,7 @@ pub(crate) struct Clients {
     pub(crate) connections: Connections,
 
     pub(crate) requests: Requests,
-    pub(crate) gathers: BTreeMap<u64, Gather>,
-    pub(crate) last_gather: u64,
+    gathers: Gathers,
     pub(crate) coordinator: Coordinator,
     pub(crate) blocked: BlockedClients,
     pub(crate) pubsub: PubSub,
@@ -67,8 +66,7 @@ impl Clients {
         Self {
             connections: Connections::new(cx.started.time),
             requests: Requests::default(),
-            gathers: BTreeMap::new(),
-            last_gather: 0,
+            gathers: Gathers::default(),
             coordinator: Coordinator::default(),
             blocked: BlockedClients::default(),
             pubsub: PubSub::default(),

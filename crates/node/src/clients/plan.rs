@@ -6,7 +6,7 @@
 //! go only to the shards led here.
 
 use flotilla_kv::args::{Args, ArgsBuf};
-use flotilla_kv::command::{Merge, Part, Reach, Spec, split};
+use flotilla_kv::command::{Merge, Part, Route, Spec, split};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
@@ -72,6 +72,22 @@ pub(crate) fn positions_of(requests: &[Request]) -> Vec<Vec<u32>> {
     requests.iter().map(|request| request.positions.clone()).collect()
 }
 
+/// Plans a client's current command, which stands outside a transaction. Refuses a command that may
+/// grow a shard without space.
+pub(crate) fn plan_command(
+    cx: &mut Context,
+    shards: &Shards,
+    client: &Client,
+    spec: &'static Spec,
+) -> Plan {
+    let mut pool = std::mem::take(&mut cx.pool);
+    let plan = Planner::of(cx, shards).plan(client, spec, client.args(), &mut pool);
+    cx.pool = pool;
+    let Plan::Requests(requests, _) = &plan else { return plan };
+    let concerned = requests.iter().map(|request| request.shard);
+    shards.growth.refusal(spec, concerned).map_or(plan, Plan::Reply)
+}
+
 /// Plans commands from the node's view of the cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct Planner<'a> {
@@ -97,49 +113,48 @@ impl<'a> Planner<'a> {
         let Some(map) = &self.cx.map else {
             return Plan::Reply(NOT_FOUNDED.to_vec());
         };
-        match spec.reach {
-            Reach::Node => Plan::Reply(Vec::new()),
-            Reach::EveryShardRead(_) => self.plan_every_shard(spec, args, port_kind),
-            // Leaders change without notice to clients, so send to every shard: flushing a shard
-            // twice is harmless, but missing one is not.
-            Reach::EveryShardWrite(_) => self.plan_every_shard(spec, args, PortKind::Plain),
-            Reach::Scan => self.plan_scan(args, port_kind, map),
-            Reach::Read | Reach::Write if spec.is_of_meta() => {
+        match spec.route {
+            Route::Keyed => self.plan_keyed(spec, client, args, map, pool),
+            Route::Meta => {
                 let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
                 Plan::Requests(smallvec![request], None)
             }
-            Reach::Read | Reach::Write => self.plan_keyed(spec, client, args, map, pool),
+            Route::EveryShard(merge) => {
+                // Leaders change without notice to clients, so a write goes to every shard:
+                // flushing a shard twice is harmless, but missing one is not.
+                let port_kind = if spec.is_write() { PortKind::Plain } else { port_kind };
+                Plan::Requests(self.to_every_shard(args, port_kind), Some(merge))
+            }
+            Route::Scan => self.plan_scan(args, port_kind, map),
+            // The node itself executes all other commands.
+            _ => Plan::Reply(Vec::new()),
         }
     }
 
     /// Sends a keyless command to every shard or, on the cluster port, to the shards led here.
-    fn plan_every_shard(self, spec: &Spec, args: Args<'_>, port_kind: PortKind) -> Plan {
+    fn to_every_shard(self, args: Args<'_>, port_kind: PortKind) -> RequestList {
         let shards = match port_kind {
             PortKind::Plain => self.cx.data_shards.clone(),
             PortKind::Cluster => self.shards.shards_led_here(),
         };
-        let copy = || ArgsBuf::from(args);
-        let requests = shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, copy()));
-        Plan::Requests(requests.collect(), spec.merge_of_shards())
+        shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, args.into())).collect()
     }
 
     /// Plans a `SCAN` that asks all shards of the port for `share` keys each, for a page of `count`
     /// keys. Needs feature level 2.
     pub(crate) fn plan_wide_scan(
         self,
-        (spec, args): (&Spec, Args<'_>),
+        args: Args<'_>,
         port_kind: PortKind,
-        (share, count): (usize, usize),
+        share: usize,
+        count: usize,
     ) -> Plan {
         let share = share.to_string();
         let mut words: Vec<&[u8]> = args.iter().collect();
         words.extend([b"COUNT", share.as_bytes(), b"SLOTS", b"all"]);
         let args = ArgsBuf::from_slices(&words).with_context_of(args);
         let count = u32::try_from(count).unwrap_or(u32::MAX);
-        match self.plan_every_shard(spec, args.as_args(), port_kind) {
-            Plan::Requests(requests, _) => Plan::Requests(requests, Some(Merge::Pages { count })),
-            reply @ Plan::Reply(_) => reply,
-        }
+        Plan::Requests(self.to_every_shard(args.as_args(), port_kind), Some(Merge::Pages { count }))
     }
 
     /// Sends `SCAN` to the shard that owns the cursor's slot, or the next slot served here.
@@ -183,7 +198,7 @@ impl<'a> Planner<'a> {
         if let Some(slot) = one_slot {
             let Some(shard) = map.owner(slot) else { return Plan::Reply(NOT_SERVED.to_vec()) };
             // A replica forwards a `READONLY` client's read to the leader, so it is never stale.
-            let may_stay = spec.reach == Reach::Read
+            let may_stay = !spec.is_write()
                 && client.is_read_only()
                 && self.shards.replicas.get(shard).is_some();
             if port_kind == PortKind::Cluster
@@ -198,37 +213,25 @@ impl<'a> Planner<'a> {
         if port_kind == PortKind::Cluster {
             return Plan::Reply(SEVERAL_SLOTS.to_vec());
         }
-        let Some(combine) = spec.combine.map(Merge::Combine) else {
-            let Some((shard, slot, is_common)) = shard_of(spec, args, map) else {
-                return Plan::Reply(NOT_SERVED.to_vec());
-            };
-            if !is_common && self.cx.level == 0 {
-                return Plan::Reply(SEVERAL_SHARDS.to_vec());
-            }
-            if !is_common && spec.reads_pattern_keys(args) {
-                return Plan::Reply(PATTERNS.to_vec());
-            }
-            let request = Request::whole(shard, slot.0, pool.copy(args));
-            return Plan::Requests(
-                smallvec![Request { spans_shards: !is_common, ..request }],
-                None,
-            );
-        };
-        let parts = split(spec, args).unwrap_or_default();
-        let request = |part: Part| {
-            // Only the values of a read must be put back in the order of its keys.
-            let positions = if spec.is_write() { Vec::new() } else { part.positions };
-            let (slot, args) = (part.slot.0, part.args);
-            let shard = map.owner(part.slot)?;
-            Some(Request { shard, slot, args, positions, spans_shards: false })
-        };
-        let Some(mut requests) = parts.into_iter().map(request).collect::<Option<RequestList>>()
-        else {
+        match spec.combine {
+            Some(combine) => plan_split(spec, args, map, Merge::Combine(combine)),
+            None => self.plan_whole(spec, args, map, pool),
+        }
+    }
+
+    /// Plans a command over several slots that cannot be split.
+    fn plan_whole(self, spec: &Spec, args: Args<'_>, map: &SlotMap, pool: &mut BufferPool) -> Plan {
+        let Some((shard, slot, is_common)) = shard_of(spec, args, map) else {
             return Plan::Reply(NOT_SERVED.to_vec());
         };
-        // Group the parts by shard, so that each shard's parts join into one entry.
-        requests.sort_by_key(|request| request.shard);
-        Plan::Requests(requests, Some(combine))
+        if !is_common && self.cx.level == 0 {
+            return Plan::Reply(SEVERAL_SHARDS.to_vec());
+        }
+        if !is_common && spec.reads_pattern_keys(args) {
+            return Plan::Reply(PATTERNS.to_vec());
+        }
+        let request = Request::whole(shard, slot.0, pool.copy(args));
+        Plan::Requests(smallvec![Request { spans_shards: !is_common, ..request }], None)
     }
 
     /// The `MOVED` reply, if the shard's leader is known, remote and reachable. Otherwise this node
@@ -240,6 +243,24 @@ impl<'a> Planner<'a> {
         let ip = client.reachable_ip(&ip);
         Some(format!("-MOVED {slot} {ip}:{port}\r\n").into_bytes())
     }
+}
+
+/// Splits a command over several slots into one request per slot.
+fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge) -> Plan {
+    let parts = split(spec, args).unwrap_or_default();
+    let request = |part: Part| {
+        // Only the values of a read must be put back in the order of its keys.
+        let positions = if spec.is_write() { Vec::new() } else { part.positions };
+        let (slot, args) = (part.slot.0, part.args);
+        let shard = map.owner(part.slot)?;
+        Some(Request { shard, slot, args, positions, spans_shards: false })
+    };
+    let Some(mut requests) = parts.into_iter().map(request).collect::<Option<RequestList>>() else {
+        return Plan::Reply(NOT_SERVED.to_vec());
+    };
+    // Group the parts by shard, so that each shard's parts join into one entry.
+    requests.sort_by_key(|request| request.shard);
+    Plan::Requests(requests, Some(combine))
 }
 
 /// Makes an unsplit command one request to the shard of its first key.

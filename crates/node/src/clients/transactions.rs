@@ -1,13 +1,14 @@
 //! Passes commands, replies and timers to the coordinator, and carries out its effects.
 
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Merge, Spec};
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Start, Wait, WaitingClient};
+use crate::clients::connection::{Next, Start, Wait, WaitingClient};
+use crate::clients::coordinator::batch::Batch;
 use crate::clients::coordinator::scan::Scan;
 use crate::clients::coordinator::{Commands, ComputationJob, Coordinator, CoordinatorIo, Effect};
-use crate::clients::plan::RequestList;
+use crate::clients::plan::{Plan, RequestList, plan_command};
 use crate::clients::requests::refusals::is_refusal;
 use crate::clients::scripts::{NodeCalls, Suspended};
 use crate::context::Context;
@@ -49,6 +50,64 @@ impl Clients {
         }
     }
 
+    /// Starts an atomic cross-shard command, batched with the commands behind it.
+    pub(super) fn start_cross_shard(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        spec: &Spec,
+        requests: RequestList,
+        merge: Option<Merge>,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        if caller.client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        }
+        let mut batch = Batch::new(spec);
+        batch.add(&mut caller.client, requests, merge);
+        let next = self.fill_batch(cx, shards, conn, &mut batch);
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let needs_locks = batch.needs_locks();
+        let commands = batch.into_commands(cx, &mut caller.client, conn);
+        if needs_locks {
+            self.begin_cross_shard(cx, commands);
+        } else {
+            self.begin_cross_shard_read(cx, commands);
+        }
+        next.map_or(Start::Done, Start::Next)
+    }
+
+    /// Adds the client's next commands to a batch. Returns the first decoded command that has not
+    /// joined.
+    fn fill_batch(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        batch: &mut Batch,
+    ) -> Option<&'static Spec> {
+        while batch.has_room() {
+            let (mut caller, level) = (self.connections.connection(conn)?, cx.level_for_clients());
+            let next = caller.decode(&cx.options, level, &mut self.stats, cx.last_now);
+            let Next::Command(spec) = next else { break };
+            let plan = batch.admits(spec).then(|| plan_command(cx, shards, &caller.client, spec));
+            let Some(Plan::Requests(requests, merge)) = plan else { return Some(spec) };
+            if requests.iter().any(|request| request.spans_shards)
+                || self.must_wait(cx, conn, spec.is_write(), &requests)
+            {
+                return Some(spec);
+            }
+            batch.add(&mut self.connections.get_mut(conn)?.client, requests, merge);
+        }
+        None
+    }
+
+    /// Begins commands that only read, and can be split by shard.
+    pub(super) fn begin_cross_shard_read(&mut self, cx: &mut Context, commands: Commands) {
+        self.coordinate(cx, |coordinator, io| coordinator.begin_read(io, commands));
+    }
+
     /// Begins commands as a cross-shard transaction.
     pub(super) fn begin_cross_shard(&mut self, cx: &mut Context, commands: Commands) {
         self.coordinate(cx, |coordinator, io| coordinator.begin(io, commands));
@@ -64,14 +123,13 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         conn: ConnId,
-        spec: &'static Spec,
         requests: RequestList,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         if caller.client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
-        let scan = Scan::new(&mut caller.client, conn, spec);
+        let scan = Scan::new(&mut caller.client, conn);
         self.coordinate(cx, |coordinator, io| coordinator.begin_scan_round(io, scan, requests));
         Start::Done
     }

@@ -1,13 +1,15 @@
 //! Scatter/gather: collects and combines the partial replies of a command over several slots or
 //! shards.
 
+use std::collections::BTreeMap;
+
 use flotilla_kv::command::{Merge, PartReply};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
 
 use flotilla_resp::encode;
 
 use crate::clients::requests::errors::PARTLY_APPLIED;
-use crate::clients::requests::refusals::is_refusal;
+use crate::clients::requests::refusals::{is_refusal, is_uncertain};
 
 /// A command that waits for the replies of its parts.
 #[derive(Debug)]
@@ -23,6 +25,30 @@ pub(crate) struct Gather {
     bytes: usize,
 }
 
+/// The clients' commands whose parts wait for replies, by the id in [`ReplyTo::Part`].
+///
+/// [`ReplyTo::Part`]: crate::clients::requests::ReplyTo::Part
+#[derive(Debug, Default)]
+pub(crate) struct Gathers {
+    all: BTreeMap<u64, Gather>,
+    last_id: u64,
+}
+
+impl Gathers {
+    /// Adds a command, and returns its id.
+    pub(crate) fn insert(&mut self, gather: Gather) -> u64 {
+        self.last_id += 1;
+        self.all.insert(self.last_id, gather);
+        self.last_id
+    }
+
+    /// Stores the reply of one part. Removes and returns the command once no reply is missing.
+    pub(crate) fn on_reply(&mut self, id: u64, part: usize, reply: &[u8]) -> Option<Gather> {
+        let is_complete = self.all.get_mut(&id)?.answer(part, reply);
+        is_complete.then(|| self.all.remove(&id))?
+    }
+}
+
 /// The kind of request that the parts belong to.
 #[derive(Debug)]
 enum GatherKind {
@@ -31,7 +57,7 @@ enum GatherKind {
     /// All commands of a transaction, in their order.
     Transaction {
         /// Whether the first part is a check that decides if the transaction runs.
-        is_watched: bool,
+        has_check: bool,
         members: Vec<Member>,
     },
     /// A batch of pipelined commands, each with its own reply.
@@ -67,10 +93,18 @@ impl Gather {
     pub(crate) fn of_transaction(
         place: u64,
         write: bool,
-        (is_watched, members): (bool, Vec<Member>),
+        members: Vec<Member>,
         positions: Vec<Vec<u32>>,
     ) -> Self {
-        Self::of(place, write, GatherKind::Transaction { is_watched, members }, positions)
+        Self::of(place, write, GatherKind::Transaction { has_check: false, members }, positions)
+    }
+
+    /// Makes a transaction's first part a check that decides if the other parts run.
+    pub(crate) fn with_leading_check(mut self) -> Self {
+        if let GatherKind::Transaction { has_check, .. } = &mut self.whole {
+            *has_check = true;
+        }
+        self
     }
 
     /// Like `new`, for a batch of commands with one reply each.
@@ -116,13 +150,13 @@ impl Gather {
 
     /// Whether the first part is a check that decides if the other parts run.
     pub(crate) fn begins_with_check(&self) -> bool {
-        matches!(self.whole, GatherKind::Transaction { is_watched: true, .. })
+        matches!(self.whole, GatherKind::Transaction { has_check: true, .. })
     }
 
     /// Removes that leading check, if present.
     pub(crate) fn remove_leading_check(&mut self) {
-        if let GatherKind::Transaction { is_watched, .. } = &mut self.whole
-            && std::mem::take(is_watched)
+        if let GatherKind::Transaction { has_check, .. } = &mut self.whole
+            && std::mem::take(has_check)
         {
             self.parts.remove(0);
         }
@@ -172,54 +206,47 @@ impl Gather {
 
     /// The combined replies: one per command for a batch, otherwise a single reply.
     pub(crate) fn answers(&self) -> Vec<Vec<u8>> {
-        let mut answers = Vec::new();
-        match &self.whole {
-            GatherKind::Batch(members) if !self.is_too_long() => {
-                answer_each(members, &self.answered(), |member| answers.push(member));
-            }
-            _ => {
-                let mut whole = Vec::new();
-                self.combined(&mut whole);
-                answers.push(whole);
-            }
+        let GatherKind::Batch(members) = &self.whole else { return vec![self.combined()] };
+        if self.is_too_long() {
+            return vec![REPLY_TOO_LONG.to_vec()];
         }
+        let mut answers = Vec::new();
+        answer_each(members, &self.answered(), |member| answers.push(member));
         answers
     }
 
-    /// Appends the combined reply. An error in any part becomes the reply. `UNCERTAIN` takes
+    /// The combined reply. An error in any part becomes the reply. `UNCERTAIN` takes
     /// precedence over other errors, because the client cannot safely retry it.
-    pub(crate) fn combined(&self, out: &mut Vec<u8>) {
+    pub(crate) fn combined(&self) -> Vec<u8> {
         if self.is_too_long() {
-            out.extend_from_slice(REPLY_TOO_LONG);
-            return;
+            return REPLY_TOO_LONG.to_vec();
         }
         let replies = || self.parts.iter().filter_map(|part| part.reply.as_deref());
-        if let Some(uncertain) = replies().find(|reply| reply.starts_with(b"-UNCERTAIN")) {
-            out.extend_from_slice(uncertain);
-            return;
+        if let Some(uncertain) = replies().find(|reply| is_uncertain(reply)) {
+            return uncertain.to_vec();
         }
         // After a retryable error the client would apply the successful parts twice.
         if self.write && replies().any(is_refusal) && !replies().all(is_refusal) {
-            out.extend_from_slice(PARTLY_APPLIED);
-            return;
+            return PARTLY_APPLIED.to_vec();
         }
-        let parts = self.answered();
+        let (parts, mut out) = (self.answered(), Vec::new());
         match &self.whole {
             GatherKind::Batch(members) => {
                 answer_each(members, &parts, |member| out.extend_from_slice(&member));
             }
-            GatherKind::Command(combine) => combine.replies(&parts, out),
-            GatherKind::Transaction { is_watched, members } => {
-                answer_members(*is_watched, members, &parts, out);
+            GatherKind::Command(combine) => combine.replies(&parts, &mut out),
+            GatherKind::Transaction { has_check, members } => {
+                answer_members(*has_check, members, &parts, &mut out);
             }
         }
+        out
     }
 }
 
 /// Encodes an array with the reply of each command. All parts share one entry or one read, so if
 /// one part was rejected, all were.
 fn answer_members(
-    is_watched: bool,
+    has_check: bool,
     members: &[Member],
     mut parts: &[PartReply<'_>],
     out: &mut Vec<u8>,
@@ -227,9 +254,9 @@ fn answer_members(
     if let Some(refused) = parts.iter().find(|part| is_refusal(part.reply)) {
         return out.extend_from_slice(refused.reply);
     }
-    if is_watched && let Some((watch, rest)) = parts.split_first() {
-        if watch.reply != encode::OK {
-            return out.extend_from_slice(watch.reply);
+    if has_check && let Some((check, rest)) = parts.split_first() {
+        if check.reply != encode::OK {
+            return out.extend_from_slice(check.reply);
         }
         parts = rest;
     }
@@ -276,9 +303,7 @@ mod tests {
             Gather::new(1, write, Merge::Combine(Combine::Sum), vec![vec![0], vec![1]]);
         assert!(!gather.answer(0, replies[0]));
         assert!(gather.answer(1, replies[1]));
-        let mut out = Vec::new();
-        gather.combined(&mut out);
-        out
+        gather.combined()
     }
 
     #[test]
@@ -302,9 +327,7 @@ mod tests {
         assert!(!gather.answer(2, &half));
         assert!(gather.answer(1, &half));
         assert!(gather.parts.iter().all(|part| part.reply.as_ref().is_some_and(Vec::is_empty)));
-        let mut out = Vec::new();
-        gather.combined(&mut out);
-        assert_eq!(out, REPLY_TOO_LONG);
+        assert_eq!(gather.combined(), REPLY_TOO_LONG);
     }
 
     #[test]

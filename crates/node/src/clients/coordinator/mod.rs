@@ -11,9 +11,10 @@
 //! [`Coordinator`] turns their steps into requests. Its work for clients, channels and scripts goes
 //! to the caller as [`Effect`]s.
 
+pub(crate) mod batch;
 mod borrow;
 mod commands;
-pub(crate) mod exec;
+
 mod first_phase;
 pub(crate) mod gather;
 mod optimistic_read;
@@ -22,7 +23,7 @@ mod reachability;
 mod recovery;
 pub(crate) mod scan;
 mod second_phase;
-pub(crate) mod start;
+
 mod stream_reads;
 mod transaction;
 

@@ -5,7 +5,7 @@
 //! once, for a share of the page that doubles each time. So a small database fits in one page, as
 //! on a single Redis, and a large one costs about one request per page.
 
-use flotilla_kv::command::{Merge, PartReply, Spec};
+use flotilla_kv::command::{Merge, PartReply};
 use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
 use flotilla_kv::{Args, ArgsBuf};
@@ -31,7 +31,7 @@ const COUNT: usize = 10;
 pub(crate) struct Scan {
     client: WaitingClient,
     port_kind: PortKind,
-    spec: &'static Spec,
+
     /// The command, with the cursor to continue from.
     args: ArgsBuf,
     wanted: usize,
@@ -48,13 +48,12 @@ pub(crate) struct Scan {
 
 impl Scan {
     /// Takes a client's `SCAN`, and pauses that client's pipeline.
-    pub(crate) fn new(client: &mut Client, conn: ConnId, spec: &'static Spec) -> Self {
+    pub(crate) fn new(client: &mut Client, conn: ConnId) -> Self {
         let args = ArgsBuf::from(client.args());
         let places = vec![client.defer_with_command()];
         Self {
             client: WaitingClient::pause(client, conn, places, false),
             port_kind: client.port_kind(),
-            spec,
             wanted: count_of(args.as_args()).unwrap_or(COUNT),
             args,
             found: Vec::new(),
@@ -96,7 +95,7 @@ impl Scan {
         }
         let share = self.share.max(missing.div_ceil(cx.data_shards.len()));
         self.share = share.saturating_mul(2).min(self.wanted);
-        Some(planner.plan_wide_scan((self.spec, args), self.port_kind, (self.share, missing)))
+        Some(planner.plan_wide_scan(args, self.port_kind, self.share, missing))
     }
 
     /// Sends the client its page, or an error.

@@ -21,6 +21,11 @@ pub(crate) fn is_refusal(reply: &[u8]) -> bool {
         && RETRYABLE.iter().chain(&FINAL).any(|code| reply.starts_with(code))
 }
 
+/// Whether a reply says that its command may or may not have been applied.
+pub(crate) fn is_uncertain(reply: &[u8]) -> bool {
+    reply.starts_with(b"-UNCERTAIN ")
+}
+
 /// Whether a reply says that a shard was unreachable, so that a retry may succeed.
 pub(crate) fn is_unreachable(reply: &[u8]) -> bool {
     RETRYABLE.iter().any(|code| reply.starts_with(code))

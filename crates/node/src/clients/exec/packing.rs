@@ -10,6 +10,7 @@ use super::may_grow;
 use crate::clients::connection::Queued;
 use crate::clients::coordinator::gather::Member;
 use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::errors::NOT_SERVED;
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 
@@ -44,7 +45,7 @@ pub(super) fn plan_run(
         let args = args.as_args();
         let key = args.get(1).unwrap_or_default();
         let slot = slot_of(key);
-        let shard = map.owner(slot).ok_or(super::NOT_SERVED)?;
+        let shard = map.owner(slot).ok_or(NOT_SERVED)?;
         may_grow(shards, spec, [shard].into_iter())?;
         let part = *part_of.get_or_insert(shard, || {
             packs.push((shard, slot.0, pack::begin(is_write, args.database())));

@@ -1,0 +1,276 @@
+//! Plans `EXEC`, which executes the commands queued since `MULTI` atomically.
+//!
+//! The node plans each command as if it stood alone and joins the requests. Within one shard, a
+//! read-only transaction is served at one read index; any other becomes one part of one log entry,
+//! including its reads (P8). Transactions over several shards go to the
+//! [`coordinator`](super::coordinator). The node answers node-local commands when it submits the
+//! transaction.
+
+mod packing;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use flotilla_kv::command::{Route, Spec};
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_resp::encode;
+use flotilla_shard::{LEVEL_2, ShardId};
+
+use crate::buffer_pool::BufferPool;
+use crate::clients::connection::{Client, Queued};
+use crate::clients::coordinator::gather::{Gather, Member};
+use crate::clients::coordinator::scan::count_of;
+use crate::clients::coordinator::shards_of;
+use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
+use crate::clients::requests::commands;
+use crate::clients::requests::errors::SEVERAL_SLOTS;
+use crate::clients::requests::refusals::is_refusal;
+use crate::clients::scripts::{NodeView, Scripts, TransactionScripts, is_script};
+use crate::context::Context;
+use crate::event::PortKind;
+use crate::shards::Shards;
+
+pub(super) use watch::plan_watch;
+
+/// The error for a cross-shard transaction at feature level 0.
+const SEVERAL_SHARDS: &[u8] =
+    b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
+    and nothing was done: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
+/// The error for a cross-shard transaction that mixes incompatible whole-keyspace commands.
+const MIXED_KEYSPACE_COMMANDS: &[u8] =
+    b"-EXECABORT Transaction discarded because of: a cross-shard \
+    transaction can do only one of these: list or count keys, flush or swap databases, or run a \
+    command such as RENAME or SINTERSTORE with keys in two shards\r\n";
+/// The reply of `EXEC` if a watched key was or may have been modified.
+const WATCH_FAILED: &[u8] = b"_\r\n";
+/// The prefix of the error for a transaction that is rejected for lack of space.
+const ABORTED: &[u8] = b"-EXECABORT Transaction discarded because of: ";
+
+/// The plan of a transaction.
+pub(super) struct ExecPlan {
+    pub(super) requests: RequestList,
+    /// One member for each command, or for each run of packed commands. The member of a node-local
+    /// command has an empty reply until the node executes that command.
+    pub(super) members: Vec<Member>,
+    pub(super) path: ExecPath,
+    /// Whether the transaction needs the shards' logs.
+    pub(super) is_write: bool,
+    /// Whether the client watches keys.
+    pub(super) is_watched: bool,
+}
+
+/// The way in which a transaction runs.
+pub(super) enum ExecPath {
+    /// No command needs a shard.
+    Node,
+    /// One shard executes the commands.
+    Shard,
+    /// One shard executes the commands, which call these scripts and so may need a restart.
+    ShardWithScripts(TransactionScripts),
+    /// The coordinator reads from several shards, without locks.
+    CrossShardRead,
+    /// The coordinator runs a two-phase commit.
+    CrossShard,
+}
+
+impl ExecPlan {
+    /// Whether the client's earlier commands must have their replies first.
+    pub(super) fn needs_idle_client(&self, cx: &Context) -> bool {
+        // A `WATCH` may still wait for the locks of a transaction over several shards, or behind a
+        // script. Below level 2, a shard does not keep the check of the watch behind it.
+        let may_overtake = self.is_watched && (cx.data_shards.len() > 1 || cx.level < LEVEL_2);
+        may_overtake || !matches!(self.path, ExecPath::Node | ExecPath::Shard)
+    }
+
+    /// Moves the members into the gather for the reply at `place`.
+    pub(super) fn take_gather(&mut self, place: u64) -> Gather {
+        let mut positions = positions_of(&self.requests);
+        let has_scripts = matches!(self.path, ExecPath::ShardWithScripts(_));
+        if has_scripts {
+            // The scripts' job adds its own leading check.
+            positions.insert(0, Vec::new());
+        }
+        let members = std::mem::take(&mut self.members);
+        let gather = Gather::of_transaction(place, self.is_write, members, positions);
+        let has_check = has_scripts || (self.is_watched && matches!(self.path, ExecPath::Shard));
+        if has_check { gather.with_leading_check() } else { gather }
+    }
+}
+
+/// Plans one client's queued commands. An `Err` is the reply that rejects the whole transaction.
+pub(super) struct ExecPlanner<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) shards: &'a Shards,
+    pub(super) scripts: &'a Scripts,
+    pub(super) view: NodeView<'a>,
+    pub(super) client: &'a Client,
+    pub(super) pool: &'a mut BufferPool,
+}
+
+/// The commands that are planned so far.
+#[derive(Default)]
+struct Draft {
+    requests: RequestList,
+    members: Vec<Member>,
+    scripts: TransactionScripts,
+    has_scripts: bool,
+    /// Whether a command lists or counts all keys.
+    lists: bool,
+    /// Whether a command flushes or swaps databases.
+    flushes: bool,
+    /// Whether a `SCAN` asks all shards; decided at the first one.
+    scans_all: Option<bool>,
+}
+
+impl ExecPlanner<'_> {
+    /// Plans the transaction.
+    pub(super) fn plan(mut self) -> Result<ExecPlan, Vec<u8>> {
+        let Self { cx, client, .. } = self;
+        if client.watch.is_too_old(cx.last_now.time) {
+            return Err(WATCH_FAILED.to_vec());
+        }
+        let (mut draft, mut rest) = (Draft::default(), client.queued().unwrap_or_default());
+        let is_large = cx.level >= LEVEL_2 && rest.len() >= packing::TRANSACTION_MIN;
+        let map = cx.map.as_ref().filter(|_| is_large && client.port_kind() == PortKind::Plain);
+        while let Some((queued, later)) = rest.split_first() {
+            let member = if let Some(map) = map
+                && let Some(run) = packing::leading_run(rest)
+            {
+                let (requests, member) = packing::plan_run(run, map, self.shards)?;
+                draft.requests.extend(requests);
+                rest = &rest[run.len()..];
+                member
+            } else {
+                rest = later;
+                self.plan_command(&mut draft, queued, later)?
+            };
+            draft.members.push(member);
+        }
+        self.choose_path(draft)
+    }
+
+    /// Plans one command, behind which the commands `later` are queued.
+    fn plan_command(
+        &mut self,
+        draft: &mut Draft,
+        queued: &Queued,
+        later: &[Queued],
+    ) -> Result<Member, Vec<u8>> {
+        let (spec, args) = (queued.spec, queued.args.as_args());
+        if let Some(error) = queued.denied.clone().or_else(|| spec.argument_error(args)) {
+            let mut reply = Vec::new();
+            encode::error(&mut reply, error);
+            return Ok(Member::Answered(reply));
+        }
+        if is_script(spec) {
+            return Ok(self.plan_script(draft, queued));
+        }
+        if spec.is_of_node() {
+            return Ok(Member::Answered(Vec::new()));
+        }
+        let (requests, combine) = match self.plan_requests(draft, queued) {
+            Plan::Reply(reply) if fails_transaction(&reply) => return Err(reply),
+            Plan::Reply(reply) => return Ok(Member::Answered(reply)),
+            Plan::Requests(requests, combine) => (requests, combine),
+        };
+        may_grow(self.shards, spec, requests.iter().map(|request| request.shard))?;
+        if spec.is_of_meta() {
+            if later.iter().any(|later| is_script(later.spec)) {
+                draft.scripts.apply(self.scripts, &self.view, args);
+            }
+        } else if !spec.has_keys() {
+            *(if spec.is_write() { &mut draft.flushes } else { &mut draft.lists }) = true;
+        }
+        let member = Member::Parts(requests.len(), combine);
+        draft.requests.extend(requests);
+        Ok(member)
+    }
+
+    fn plan_script(&self, draft: &mut Draft, queued: &Queued) -> Member {
+        let Draft { scripts, requests, .. } = draft;
+        if let Err(why) = scripts.plan(self.scripts, &self.view, self.client, queued, requests) {
+            return Member::Answered(why.into_reply());
+        }
+        draft.has_scripts = true;
+        Member::Parts(1, None)
+    }
+
+    /// Plans a command of the shards. A `SCAN` asks all shards at once if that is possible.
+    fn plan_requests(&mut self, draft: &mut Draft, Queued { spec, args, .. }: &Queued) -> Plan {
+        let (planner, args) = (Planner::of(self.cx, self.shards), args.as_args());
+        let is_wide = spec.route == Route::Scan
+            && *draft.scans_all.get_or_insert_with(|| may_scan_all_shards(self.cx, self.client));
+        match is_wide.then(|| count_of(args)).flatten() {
+            Some(count) => planner.plan_wide_scan(args, PortKind::Plain, count, count),
+            None => planner.plan(self.client, spec, args, self.pool),
+        }
+    }
+
+    /// Decides how the planned commands run together.
+    fn choose_path(&self, draft: Draft) -> Result<ExecPlan, Vec<u8>> {
+        let Self { cx, client, .. } = *self;
+        let Draft { mut requests, members, scripts, has_scripts, lists, flushes, .. } = draft;
+        let same_slot = |pair: &[Request]| pair[0].slot == pair[1].slot;
+        if client.port_kind() == PortKind::Cluster && !requests.windows(2).all(same_slot) {
+            return Err(SEVERAL_SLOTS.to_vec());
+        }
+        let (watched, queued) = (client.watch.shards(), client.queued().unwrap_or_default());
+        let is_watched = !watched.is_empty();
+        let is_write = is_watched || has_scripts || queued.iter().any(|it| it.spec.is_write());
+        let spans_shards = requests.iter().any(|request| request.spans_shards);
+        let path = if spans_shards || shards_of(&requests, watched).len() > 1 {
+            if cx.level == 0 {
+                return Err(SEVERAL_SHARDS.to_vec());
+            }
+            // This node executes such a transaction on borrowed keys, and has nothing else there.
+            let is_borrowing = spans_shards || has_scripts;
+            if (lists && flushes) || (is_borrowing && (lists || flushes)) {
+                return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
+            }
+            let commands = scripts.into_commands(requests);
+            requests = self.scripts.for_node(&self.view, client.user(), commands);
+            let needs_locks = is_write || spans_shards || lists;
+            if needs_locks { ExecPath::CrossShard } else { ExecPath::CrossShardRead }
+        } else if has_scripts {
+            ExecPath::ShardWithScripts(scripts)
+        } else {
+            if let Some(&shard) = watched.first() {
+                let check = commands::untouched(cx.transaction_id(client.watch.number()));
+                requests.insert(0, Request::whole(shard, WHOLE_SHARD, check));
+            }
+            if requests.is_empty() { ExecPath::Node } else { ExecPath::Shard }
+        };
+        Ok(ExecPlan { requests, members, path, is_write, is_watched })
+    }
+}
+
+/// Whether a `SCAN` in the client's transaction can ask all shards. The transaction then locks
+/// whole shards, which rules out flushes and commands whose keys may be in several shards.
+fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
+    let fits = |Queued { spec, .. }: &Queued| {
+        let is_listing = !spec.has_keys() && !spec.is_write();
+        !is_script(spec)
+            && (is_listing || spec.has_one_key() || spec.combine.is_some() && spec.has_keys())
+    };
+    cx.level >= LEVEL_2
+        && cx.data_shards.len() > 1
+        && client.port_kind() == PortKind::Plain
+        && client.queued().unwrap_or_default().iter().all(fits)
+}
+
+/// Rejects a transaction if a command could grow a shard that has no space.
+fn may_grow(
+    shards: &Shards,
+    spec: &Spec,
+    concerned: impl Iterator<Item = ShardId>,
+) -> Result<(), Vec<u8>> {
+    match shards.growth.refusal(spec, concerned) {
+        Some(refusal) => Err([ABORTED, &refusal[1..]].concat()),
+        None => Ok(()),
+    }
+}
+
+/// Whether one command's reply rejects or redirects the whole transaction.
+fn fails_transaction(reply: &[u8]) -> bool {
+    is_refusal(reply) || reply.starts_with(b"-MOVED ") || reply.starts_with(b"-CROSSSLOT ")
+}

@@ -1,0 +1,44 @@
+//! Plans `WATCH`: a write that registers the client and its keys in their shards. That client's
+//! transaction then begins with a check of the watch, in the same entry.
+
+use std::collections::BTreeMap;
+
+use flotilla_shard::{LEVEL_2, ShardId, slot_of};
+
+use crate::clients::connection::Client;
+use crate::clients::plan::{Planner, Request, RequestList};
+use crate::clients::requests::commands;
+use crate::clients::requests::errors::{NOT_FOUNDED, NOT_SERVED};
+use crate::context::Context;
+use crate::event::PortKind;
+use crate::shards::Shards;
+
+/// Plans one request for each shard with a watched key, or returns the reply that rejects `WATCH`.
+pub(crate) fn plan_watch(
+    cx: &Context,
+    shards: &Shards,
+    client: &Client,
+) -> Result<RequestList, Vec<u8>> {
+    let args = client.args();
+    let Some(map) = &cx.map else { return Err(NOT_FOUNDED.to_vec()) };
+    let mut by_shard: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
+    for key in args.iter().skip(1) {
+        let slot = slot_of(key);
+        let shard = map.owner(slot).ok_or_else(|| NOT_SERVED.to_vec())?;
+        if client.port_kind() == PortKind::Cluster
+            && let Some(moved) = Planner::of(cx, shards).moved(client, slot, shard)
+        {
+            return Err(moved);
+        }
+        by_shard.entry(shard).or_default().push(key);
+    }
+    let request = |(shard, keys): (ShardId, Vec<&[u8]>)| {
+        let continues = cx.level >= LEVEL_2 && client.watch.shards().contains(&shard);
+        let watch = cx.transaction_id(client.watch.number());
+        let args = commands::watch(watch, continues, &keys).with_context_of(args);
+        let mut request = Request::whole(shard, slot_of(keys[0]).0, args);
+        request.positions = (0..keys.len() as u32).collect();
+        request
+    };
+    Ok(by_shard.into_iter().map(request).collect())
+}

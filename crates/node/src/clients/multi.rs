@@ -1,0 +1,219 @@
+//! Starts `EXEC` and `WATCH` as [`exec`](super::exec) has planned them.
+
+use flotilla_kv::command::{Combine, Merge, Route};
+use flotilla_shard::ShardId;
+
+use crate::clients::Clients;
+use crate::clients::connection::{Queued, Start, Wait, WaitingClient};
+use crate::clients::coordinator::Commands;
+use crate::clients::coordinator::gather::{Gather, Member};
+use crate::clients::exec::{ExecPath, ExecPlan, ExecPlanner, plan_watch};
+use crate::clients::plan::positions_of;
+use crate::clients::pubsub::message_of;
+use crate::clients::requests::Intent;
+use crate::clients::scripts::{Job, NodeView};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::shards::Shards;
+
+/// A transaction that has started: its plan, and the client's watch, which has ended.
+struct Started {
+    plan: ExecPlan,
+    conn: ConnId,
+    /// The place of the reply.
+    place: u64,
+    watch: u64,
+    watched: Vec<ShardId>,
+}
+
+impl Clients {
+    /// Starts a client's transaction at `EXEC`.
+    pub(super) fn start_transaction(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+    ) -> Start {
+        let Some(plan) = self.plan_transaction(cx, shards, conn) else { return Start::Done };
+        if self.must_wait(cx, conn, plan.is_write, &plan.requests)
+            || (plan.needs_idle_client(cx)
+                && self.connections.get(conn).is_some_and(|it| it.client.pending() > 0))
+        {
+            return Start::Wait(Wait::Replies);
+        }
+        self.connections.show_transaction(conn, cx.last_now);
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let place = caller.client.defer_with_command();
+        let (watch, watched) = caller.client.watch.end();
+        let mut queued = caller.client.queued().unwrap_or_default().iter();
+        let publishes = queued.any(|it| matches!(it.spec.route, Route::Publish(_)));
+        let session = (plan.is_watched || publishes).then(|| caller.client.save_session());
+        let mut started = Started { plan, conn, place, watch, watched };
+        let is_provisional = self.execute_local_members(cx, shards, cluster, &mut started);
+        if let Some(session) = session.filter(|_| is_provisional)
+            && let Some(caller) = self.connections.get_mut(conn)
+        {
+            caller.client.defer_session_change(place, session);
+        }
+        self.submit_transaction(cx, shards, started);
+        if is_provisional { Start::Wait(Wait::Replies) } else { Start::Done }
+    }
+
+    /// Starts `WATCH`.
+    pub(super) fn start_watch(&mut self, cx: &mut Context, shards: &Shards, conn: ConnId) -> Start {
+        let Some(caller) = self.connections.get(conn) else { return Start::Done };
+        let requests = match plan_watch(cx, shards, &caller.client) {
+            Ok(requests) => requests,
+            Err(refusal) => {
+                self.connections.reply(conn, &refusal);
+                return Start::Done;
+            }
+        };
+        if self.must_wait(cx, conn, true, &requests) {
+            return Start::Wait(Wait::Replies);
+        }
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        for request in &requests {
+            caller.client.note_watch(request.shard, request.positions.len());
+        }
+        let (place, merge) = (caller.client.defer_with_command(), Merge::Combine(Combine::AllOk));
+        let gather = Gather::new(place, true, merge, positions_of(&requests));
+        self.submit_gathered(cx, conn, Intent::Write, requests, gather);
+        Start::Done
+    }
+
+    /// Cancels a client's watches.
+    pub(crate) fn end_watch(&mut self, cx: &Context, conn: ConnId) {
+        if let Some(caller) = self.connections.get_mut(conn) {
+            let (watch, watched) = caller.client.watch.end();
+            self.requests.unwatch(cx, watch, &watched);
+        }
+    }
+
+    /// Plans the queued commands, or else discards them and sends the client the reason.
+    fn plan_transaction(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+    ) -> Option<ExecPlan> {
+        let client = &mut self.connections.get_mut(conn)?.client;
+        self.scripts.cache_queued(shards, client.queued().unwrap_or_default());
+        client.check_queued();
+        let (client, scripts) = (&self.connections.get(conn)?.client, &self.scripts);
+        let mut pool = std::mem::take(&mut cx.pool);
+        let view = NodeView::new(cx, shards, &self.pubsub, &self.connections, &self.stats);
+        let planned = ExecPlanner { cx, shards, scripts, view, client, pool: &mut pool }.plan();
+        cx.pool = pool;
+        if let Err(refusal) = &planned {
+            let client = &mut self.connections.get_mut(conn)?.client;
+            client.take_queued();
+            let place = client.defer();
+            client.fill(place, refusal);
+            self.end_watch(cx, conn);
+        }
+        planned.ok()
+    }
+
+    /// Takes the queued commands from the client, and executes the node-local ones. Returns whether
+    /// their effects are provisional, so that the client's next command waits for the outcome.
+    fn execute_local_members(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        Started { plan, conn, place, .. }: &mut Started,
+    ) -> bool {
+        let Some(caller) = self.connections.get_mut(*conn) else { return false };
+        let mut commands = caller.client.take_queued().into_iter();
+        let (mut is_provisional, mut messages) = (false, Vec::new());
+        for member in &mut plan.members {
+            if let Member::Packed(_, parts) = member {
+                let packed = commands.by_ref().take(parts.len());
+                packed.for_each(|it| self.stats.commands.count(it.spec));
+                continue;
+            }
+            let Some(queued) = commands.next() else { break };
+            self.stats.commands.count(queued.spec);
+            if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
+                // The command was rejected or needs no shard.
+            } else if let Route::Publish(kind) = queued.spec.route {
+                is_provisional = !plan.requests.is_empty();
+                let message = message_of(kind, queued.args.as_args());
+                let reply = self.pubsub.publish_reply(message.is_sharded, &message.channel);
+                *member = Member::Answered(reply);
+                messages.push(message);
+            } else if queued.spec.is_of_node() && !queued.spec.has_keys() {
+                is_provisional |= plan.is_watched;
+                *member = Member::Answered(self.answer_queued(cx, shards, cluster, *conn, queued));
+            }
+        }
+        if !messages.is_empty() {
+            self.pubsub.publish_on_commit(*conn, *place, messages);
+        }
+        is_provisional
+    }
+
+    /// Sends a transaction on its path.
+    fn submit_transaction(&mut self, cx: &mut Context, shards: &Shards, started: Started) {
+        let Started { mut plan, conn, place, watch, watched } = started;
+        let gather = plan.take_gather(place);
+        let ExecPlan { requests, path, is_write, .. } = plan;
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let mut pause = || WaitingClient {
+            watch,
+            ..WaitingClient::pause(&mut caller.client, conn, vec![place], is_write)
+        };
+        match path {
+            ExecPath::Node => {
+                self.answer_combined(conn, place, &gather.combined());
+                self.pubsub.publish_committed(cx, &mut self.connections);
+            }
+            ExecPath::Shard => {
+                let intent = if is_write { Intent::Write } else { Intent::Read };
+                self.submit_gathered(cx, conn, intent, requests, gather);
+            }
+            ExecPath::ShardWithScripts(scripts) => {
+                let job = Job::awaited(pause(), scripts.into_commands(requests), gather, watched);
+                self.submit_job(cx, shards, job);
+            }
+            ExecPath::CrossShardRead => {
+                let commands = Commands::new(cx, pause(), requests, gather);
+                self.begin_cross_shard_read(cx, commands);
+            }
+            ExecPath::CrossShard => {
+                let commands = Commands::new(cx, pause(), requests, gather).watching(watched);
+                self.begin_cross_shard(cx, commands);
+            }
+        }
+    }
+
+    /// Executes a queued node-local command and returns its reply.
+    fn answer_queued(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        queued: Queued,
+    ) -> Vec<u8> {
+        let spec = queued.spec;
+        if let Some(caller) = self.connections.get_mut(conn) {
+            caller.client.put_command(queued);
+        }
+        let Some((change, reply)) = self.answer_local(cx, shards, cluster, conn, spec, cx.last_now)
+        else {
+            return Vec::new();
+        };
+        if change.users.is_some() {
+            return b"-ERR the password was not changed: that is not allowed inside MULTI\r\n"
+                .into();
+        }
+        if let Some(caller) = self.connections.get_mut(conn) {
+            caller.client.apply_change(change, &reply);
+        }
+        reply
+    }
+}
