@@ -352,11 +352,11 @@ pub(crate) struct Plan {
     #[arg(long, value_name = "K", conflicts_with = "at")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) shards: Option<u32>,
-    /// Show which slots would move if N shards were added
+    /// Show which slots would move if N shards were added; a real cluster's shard count is fixed
     #[arg(long, value_name = "N", conflicts_with = "remove")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) add: Option<u32>,
-    /// Show which slots would move if this shard were removed
+    /// Show which slots would move without this shard; a real cluster's shard count is fixed
     #[arg(long, value_name = "SHARD")]
     pub(crate) remove: Option<u32>,
     /// Print JSON
