@@ -38,10 +38,6 @@ pub struct FoundingRecord {
     pub replicas: Vec<Vec<FoundingReplica>>,
 }
 
-/// The position of the feature level in [`FoundingRecord::format_version`]. A separate field
-/// would break programs that construct records.
-const LEVEL_SHIFT: u32 = 24;
-
 /// The serialized form of a record.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -107,18 +103,6 @@ impl FoundingRecord {
             layout,
             storage_ids,
         }
-    }
-
-    /// Returns this record with another feature level.
-    #[must_use]
-    pub fn at_level(self, level: u8) -> Self {
-        let version = self.format_version % (1 << LEVEL_SHIFT);
-        Self { format_version: version | u32::from(level) << LEVEL_SHIFT, ..self }
-    }
-
-    /// The feature level of the first [`crate::ClusterMap`].
-    pub fn level(&self) -> u8 {
-        (self.format_version >> LEVEL_SHIFT) as u8
     }
 
     /// Returns the canonical encoding of the record: JSON without white space.

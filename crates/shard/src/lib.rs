@@ -14,6 +14,7 @@
 pub mod partitions;
 
 mod cluster_map;
+mod compat;
 mod founding;
 mod ids;
 mod layout;
