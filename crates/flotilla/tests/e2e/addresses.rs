@@ -97,7 +97,7 @@ fn blank_seeds_found_no_second_cluster_while_a_member_calls() {
     cluster.kill(1);
     cluster.flags = vec!["--shards=4", "--founding-delay-ms=3000"];
     cluster.serve(1, 9);
-    cluster.wait_until_it_says(1, "can't take that one's place now");
+    cluster.wait_until_it_says(1, "cannot replace the previous one yet");
     wait_for("it could have founded", || (cluster.status(1).uptime_ms > 4_000).then_some(()));
     assert_eq!(cluster.status(1).cluster, "");
 }

@@ -121,7 +121,7 @@ fn two_nodes_that_are_started_without_their_disks_take_them_back() {
     (1..=3).for_each(|node| nodes.start_node(node));
     for node in 2..=3 {
         wait_for("another disk of it is needed", || {
-            nodes.process(node).printed().contains("for want of a leader").then_some(())
+            nodes.process(node).printed().contains("for lack of a leader").then_some(())
         });
         let says = wait_for("it says why it waits", || status(nodes.port(node)));
         assert!(!says.ready && says.waiting_for[0].contains("not mounted"), "{says:?}");

@@ -116,7 +116,7 @@ fn replace_ended(nodes: &mut Nodes, node: usize, known_level: u8) {
     nodes.wait_until_ready();
 }
 
-/// A data folder was lost, and its node is started with the older program: it must not be filled
+/// A data directory was lost, and its node is started with the older program: it must not be filled
 /// with what that does not know.
 #[test]
 fn an_older_program_without_data_is_told_to_be_replaced() {

@@ -271,9 +271,9 @@ impl Context {
 fn newer_disk_needed(witness: NodeId) -> String {
     format!(
         "node {witness} knows a newer disk of this node, and while that is away some shards have \
-         no leader: if it is still there, perhaps not mounted, start this node with it. If it is \
-         lost, start more of the other nodes; if they are lost too, put an empty file \
-         '{FORMER_DISK_IS_LOST}' into this data folder and start the node again"
+         no leader: if that disk still exists, perhaps unmounted, start this node with it. If it \
+         is lost, start more of the other nodes; if they are lost too, put an empty file \
+         '{FORMER_DISK_IS_LOST}' into this data directory and start the node again"
     )
 }
 

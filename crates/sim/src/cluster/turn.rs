@@ -243,7 +243,7 @@ impl Cluster {
                 }
                 self.learn_owners(at);
             }
-            Notice::Warning(text) if text.contains("can't take that one's place now") => {
+            Notice::Warning(text) if text.contains("cannot replace the previous one yet") => {
                 self.counters.marks.reach(Mark::KeptOut);
             }
             Notice::Warning(text)

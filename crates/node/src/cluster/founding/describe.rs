@@ -17,9 +17,9 @@ pub(super) fn wiped(
 ) -> String {
     let known = first_disk(members, me);
     let mut text = format!(
-        "{} knows {} as a member of cluster {} with the disk {known}, but this data folder is \
-         {own}: it is new, or was emptied or replaced. What it promised is lost, so its replicas \
-         are dead; new ones are asked for in their place",
+        "{} knows {} as a member of cluster {} with the disk {known}, but this data directory is \
+         {own}: the directory is new, or was emptied or replaced. The former replicas are lost, \
+         and the node requests new ones",
         sender(witness),
         name(&record.layout, me),
         record.cluster_id(),
@@ -75,11 +75,11 @@ pub(super) fn replacement_blocked(
         format!("so is {}, which no other node had: to continue anyway, ", name_shards(&alone))
     };
     format!(
-        "{} knows {} as a member of cluster {} with the disk {}, and this data folder is another \
-         one. It can't take that one's place now, for want of a leader of {}. If the former data \
-         folder is still there, perhaps not mounted, start this node with it. If it is lost, \
-         {advice}put an empty file '{FORMER_DISK_IS_LOST}' into this data folder and start the \
-         node again",
+        "{} knows {} as a member of cluster {} with the disk {}, and this data directory is a \
+         different one. This data directory cannot replace the previous one yet, for lack of a \
+         leader of {}. If the previous data directory still exists, perhaps unmounted, start this \
+         node with it. If it is lost, {advice}put an empty file '{FORMER_DISK_IS_LOST}' into this \
+         data directory and start the node again",
         sender(witness),
         name(&record.layout, me),
         record.cluster_id(),
@@ -98,8 +98,8 @@ pub(super) fn forgot(layout: &Layout, me: NodeId) -> String {
         format!("Start {}, which can identify the cluster", others.join(" or "))
     };
     format!(
-        "the log in this data folder is damaged where it identifies the node, and cannot be used. \
-         {ask}. To begin a new cluster without the stored data, empty the folder"
+        "the log in this data directory is damaged where it identifies the node, and cannot be \
+         used. {ask}. To begin a new cluster without the stored data, empty the directory"
     )
 }
 
@@ -175,8 +175,8 @@ pub(super) fn stranger(layout: &Layout, hello: &Hello) -> String {
             .to_string();
     }
     format!(
-        "{} has come with the disk {}, which is not the one the cluster knows: its data folder was \
-         emptied or replaced. It is told so, and comes back as another disk",
+        "{} connected with the disk {}, which is not the one the cluster knows: its data directory \
+         was emptied or replaced. The node is notified, and rejoins with the new disk",
         name(layout, hello.from),
         hello.storage_id,
     )
@@ -190,8 +190,8 @@ pub(super) fn other_cluster(ours: ClusterId, theirs: ClusterId, hello: &Hello) -
 /// The peer has this node's own disk id.
 pub(super) fn own_disk(layout: &Layout, hello: &Hello) -> String {
     format!(
-        "{} has connected with this node's own disk id: its data folder is a copy of this node's, \
-         or this node has dialled itself",
+        "{} has connected with this node's own disk id: its data directory is a copy of this \
+         node's, or this node has dialled itself",
         name(layout, hello.from),
     )
 }
@@ -208,15 +208,15 @@ pub(super) fn wrong_number(me: NodeId, hello: &Hello) -> String {
 /// Two nodes have one disk.
 pub(super) fn duplicate_disks(layout: &Layout, (one, other): (NodeId, NodeId)) -> String {
     format!(
-        "the cluster can't be founded: {} and {} have the same disk, as one data folder is a copy \
-         of the other. Stop one of the two, empty its data folder and start it again",
+        "the cluster can't be founded: {} and {} have the same disk, as one data directory is a \
+         copy of the other. Stop one of the two, empty its data directory and start it again",
         name(layout, one),
         name(layout, other),
     )
 }
 
 /// All nodes are up, none is founded, and the proposals can't be fulfilled. A proposal names every
-/// disk, so emptying one proposer's folder invalidates all proposals: all must be emptied.
+/// disk, so emptying one proposer's directory invalidates all proposals: all must be emptied.
 pub(super) fn obstacle(
     layout: &Layout,
     ids: &[StorageId],
@@ -229,7 +229,7 @@ pub(super) fn obstacle(
         .map(|(node, _)| name(layout, node))
         .collect();
     let agreed = list(proposals.keys().map(|&node| name(layout, node)));
-    let empty = format!("stop {agreed}, empty their data folders and start them again");
+    let empty = format!("stop {agreed}, empty their data directories and start them again");
     if replaced.is_empty() {
         return format!(
             "the cluster can't be founded: {agreed} have agreed to different foundings. Nothing is \
@@ -238,9 +238,9 @@ pub(super) fn obstacle(
     }
     let replaced = list(replaced.into_iter());
     format!(
-        "the cluster can't be founded: the data folder of {replaced} was emptied or replaced after \
-         {agreed} had agreed to found it with the old one. Either start {replaced} with the old \
-         data folder, or, as nothing is stored in the cluster yet, {empty}"
+        "the cluster can't be founded: the data directory of {replaced} was emptied or replaced \
+         after {agreed} had agreed to found it with the old one. Either start {replaced} with the \
+         old data directory, or, as nothing is stored in the cluster yet, {empty}"
     )
 }
 

@@ -522,7 +522,7 @@ impl Founding {
     }
 }
 
-/// Returns two nodes with the same disk id, which means that a data folder was copied.
+/// Returns two nodes with the same disk id, which means that a data directory was copied.
 fn duplicate_disks(ids: &[StorageId]) -> Option<(NodeId, NodeId)> {
     let mut seen = BTreeMap::new();
     ids.iter().enumerate().find_map(|(position, &id)| {

@@ -186,17 +186,17 @@ fn a_wiped_node_is_another_disk_and_is_told_by_whom() {
         reason,
         format!(
             "node 1 (127.0.0.1:5001) knows node 2 (127.0.0.1:5002) as a member of cluster \
-             {cluster} with the disk {old}, but this data folder is {new}: it is new, or was \
-             emptied or replaced. What it promised is lost, so its replicas are dead; new ones are \
-             asked for in their place"
+             {cluster} with the disk {old}, but this data directory is {new}: the directory is \
+             new, or was emptied or replaced. The former replicas are lost, and the node requests \
+             new ones"
         )
     );
     assert_eq!(
         world.machines[0].warnings,
         [format!(
-            "node 2 (127.0.0.1:5002) has come with the disk {new}, which is not the one the \
-             cluster knows: its data folder was emptied or replaced. It is told so, and comes back \
-             as another disk"
+            "node 2 (127.0.0.1:5002) connected with the disk {new}, which is not the one the \
+             cluster knows: its data directory was emptied or replaced. The node is notified, and \
+             rejoins with the new disk"
         )]
     );
     world.heal();
@@ -231,7 +231,7 @@ fn a_blank_disk_takes_no_place_while_a_shard_of_it_lacks_a_leader() {
     );
     assert!(!node.is_renewing() && node.record().is_none());
     let said = node.obstacle().expect("the node reports why it waits");
-    assert!(said.contains("for want of a leader of shard 1"), "{said}");
+    assert!(said.contains("for lack of a leader of shard 1"), "{said}");
     node.on_message(
         &hello,
         FoundingMessage::Founded(record, vec![ShardId(9)]),
@@ -310,11 +310,11 @@ fn a_disk_wiped_before_the_founding_is_named_and_the_advice_works() {
     world.wipe(2);
     world.heal();
     assert_eq!(world.founded, None);
-    let obstacle = "the cluster can't be founded: the data folder of node 3 (127.0.0.1:5003) was \
-                    emptied or replaced after node 1 (127.0.0.1:5001) had agreed to found it with \
-                    the old one. Either start node 3 (127.0.0.1:5003) with the old data folder, \
-                    or, as nothing is stored in the cluster yet, stop node 1 (127.0.0.1:5001), \
-                    empty their data folders and start them again";
+    let obstacle = "the cluster can't be founded: the data directory of node 3 (127.0.0.1:5003) \
+                    was emptied or replaced after node 1 (127.0.0.1:5001) had agreed to found it \
+                    with the old one. Either start node 3 (127.0.0.1:5003) with the old data \
+                    directory, or, as nothing is stored in the cluster yet, stop node 1 \
+                    (127.0.0.1:5001), empty their data directories and start them again";
     for at in 0..3 {
         assert_eq!(world.node(at).obstacle().as_deref(), Some(obstacle));
     }
