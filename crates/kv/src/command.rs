@@ -36,6 +36,7 @@ mod flags;
 mod keys;
 #[doc(hidden)]
 mod local;
+mod readiness;
 mod resolve;
 mod route;
 mod split;
@@ -58,6 +59,7 @@ pub use local::{
     AclVerb, ClientVerb, ClusterVerb, CommandVerb, ConfigVerb, DebugVerb, FlotillaVerb,
     LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
 };
+pub use readiness::{Readiness, awaited_keys};
 pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;
 #[doc(hidden)]

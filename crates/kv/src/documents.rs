@@ -11,14 +11,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_resp::encode;
-
-use crate::args::{Args, Malformed};
-use crate::execute::{Failure, WriteCall};
+use crate::args::Malformed;
 use crate::hashing::{chain, hash_words};
 pub use crate::limits::NAME_BYTES_MAX;
 use crate::limits::{FUNCTIONS_BYTES_MAX, SCRIPTS_BYTES_MAX, USERS_BYTES_MAX};
-use crate::machine::Machine;
 
 /// A kind of documents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +40,7 @@ impl DocumentKind {
         KINDS.iter().map(|(kind, ..)| *kind).find(|kind| *kind as u8 == number)
     }
 
-    fn of_word(word: &[u8]) -> Option<Self> {
+    pub(crate) fn of_word(word: &[u8]) -> Option<Self> {
         let found = KINDS.iter().find(|(_, name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
         found.map(|(kind, ..)| *kind)
     }
@@ -110,21 +106,6 @@ pub fn change_documents(
         }
     }
     crate::ArgsBuf::from_slices(&words)
-}
-
-/// Parses the changes, from the argument `at` on.
-fn changes_in(args: Args<'_>, at: usize) -> Option<Vec<DocumentChange<'_>>> {
-    let mut words = args.iter().skip(at);
-    let mut changes = Vec::new();
-    while let Some(word) = words.next() {
-        changes.push(match word {
-            b"SET" => DocumentChange::Set(words.next()?, words.next()?),
-            b"DELETE" => DocumentChange::Delete(words.next()?),
-            b"CLEAR" => DocumentChange::Clear,
-            _ => return None,
-        });
-    }
-    Some(changes)
 }
 
 impl Documents {
@@ -242,37 +223,11 @@ fn digest_of(name_len: usize, whole: &[u8]) -> u64 {
     chain(name_len as u64, whole)
 }
 
-impl Machine {
-    /// Returns the documents, if this machine is the meta shard's and has ever had any.
-    pub fn documents(&self) -> Option<&Documents> {
-        self.keyspace.documents.as_deref()
-    }
-}
-
-/// `FLOTILLA DOCUMENTS kind version|* [SET name value | DELETE name | CLEAR ...]`
-pub(crate) fn change(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    const WRONG: Failure = Failure::Text(b"ERR these are no changes of documents");
-    let args = call.args();
-    let kind = args.get(2).and_then(DocumentKind::of_word).ok_or(WRONG)?;
-    let base = args.get(3).unwrap_or_default();
-    let changes = changes_in(args, 4).ok_or(WRONG)?;
-    let documents = call.keyspace_mut().documents.get_or_insert_default();
-    let version = documents.version(kind);
-    if base != b"*" && base != version.to_string().as_bytes() {
-        encode::error(out, format!("STALE the documents have version {version}"));
-    } else if let Err(text) = documents.change(kind, &changes) {
-        encode::error(out, text);
-    } else {
-        encode::integer(out, documents.version(kind) as i64);
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::entry::{ChunkHead, ChunkWriter, EntryWriter, Origin, WHOLE_SHARD};
-    use crate::machine::Answers;
+    use crate::machine::{Answers, Machine};
     use crate::snapshot::{BUDGET_MIN, Restorer};
 
     const KIND: DocumentKind = DocumentKind::Functions;

@@ -18,6 +18,7 @@ pub(crate) mod timeout;
 mod call;
 mod events;
 mod failure;
+mod standalone;
 mod work;
 
 pub use crate::commands::generic::whole::cursor;
@@ -25,16 +26,18 @@ pub use crate::commands::stream::with_trimming_block;
 pub use crate::commands::string::range::padding;
 pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
+pub use standalone::{read, write};
 
 use crate::args::Args;
 use crate::command::{Rejected, Run, Spec, entry_of, find};
-use crate::keyspace::Keyspace;
 use crate::limits::SMALL_WORK_MAX;
 use crate::scope::Scope;
+use crate::state::{ShardState, ShardView};
 pub(crate) use call::{Lookup, ReadCall, WriteCall, argument, keyed_slot, null_array, write_all};
 pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
+pub(crate) use standalone::with_state;
 pub(crate) use work::{
     BYTES_PER_ELEMENT, check_lowered_limit, check_work, has_large_limit, record_work, reply_max,
     take_work, work_max,
@@ -50,131 +53,127 @@ pub(crate) type ReadFn = fn(&ReadCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
 /// A function that may change the tables.
 pub(crate) type WriteFn = fn(&mut WriteCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
 
-/// Executes a command from the log and appends its reply to `out`.
-///
-/// The key of a single-key write is in the scope's slot: [`Chunk::parse`](crate::Chunk::parse) has
-/// checked that for all replicas. A read in the log is executed too: the meaning of a command does
-/// not depend on its path.
-pub fn write(keyspace: &mut Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
-    write_hashed(keyspace, scope, args, None, out);
-}
-
-/// Executes a command like `write`, with the hash of the first argument if that hash is known.
-#[inline]
-pub(crate) fn write_hashed(
-    keyspace: &mut Keyspace,
-    scope: &Scope<'_>,
-    args: Args<'_>,
-    hash: Option<u64>,
-    out: &mut Vec<u8>,
-) {
-    if keyspace.has_listeners() {
-        return events::write_and_notify(keyspace, scope, args, out);
+impl ShardState {
+    /// Executes a command from the log and appends its reply to `out`; see [`write()`].
+    pub fn write(&mut self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
+        self.write_hashed(scope, args, None, out);
     }
-    if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
-        let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
-        keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
-        return encode::ok(out);
+
+    /// Executes a command like `write`, with the hash of the first argument if that hash is known.
+    #[inline]
+    pub(crate) fn write_hashed(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        hash: Option<u64>,
+        out: &mut Vec<u8>,
+    ) {
+        let keyspace = &mut self.keyspace;
+        if keyspace.has_listeners() {
+            return events::write_and_notify(self, scope, args, out);
+        }
+        if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
+            let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
+            keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
+            return encode::ok(out);
+        }
+        self.write_without_events(scope, args, out);
     }
-    write_without_events(keyspace, scope, args, out);
+
+    /// Executes a command like `write`, with its work limited to `elements`. Returns false if the
+    /// reply is the error of that limit, or of the limit on replies.
+    pub(crate) fn write_within(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        elements: usize,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let start = out.len();
+        work::try_within(elements, || {
+            self.write(scope, args, out);
+            Ok(())
+        });
+        let is_reply = |failure: Failure| {
+            let mut text = Vec::new();
+            failure.write_to(&mut text);
+            text == out[start..]
+        };
+        let limits = [Failure::TooMuchWork, Failure::ReplyTooLong, Failure::TooManyKeys];
+        out.get(start) != Some(&b'-') || !limits.into_iter().any(is_reply)
+    }
+
+    /// Executes a command without emitting keyspace events.
+    fn write_without_events(&mut self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
+        let start = out.len();
+        work::set_level(self.context.level);
+        let done = match admit(scope, args) {
+            None => Err(rejection_error(args)),
+            Some(spec) => match spec.run {
+                Run::Write(run) => several_slots(scope, spec, args).and_then(|has_several_slots| {
+                    run(&mut WriteCall { state: self, scope, args, spec, has_several_slots }, out)
+                }),
+                Run::Read(run) => {
+                    let seed = self.next_seed();
+                    run_read(
+                        run,
+                        ReadCall {
+                            is_logged: true,
+                            seed,
+                            ..ReadCall::new(self.view(), scope, spec, args)
+                        },
+                        out,
+                    )
+                }
+                Run::Node => Err(Failure::NotExecutableHere),
+            },
+        };
+        finish_reply(done, start, out);
+    }
 }
 
-/// Executes a command like [`write()`], with its work limited to `elements`. Returns false if the
-/// reply is the error of that limit, or of the limit on replies.
-pub(crate) fn write_within(
-    keyspace: &mut Keyspace,
-    scope: &Scope<'_>,
-    args: Args<'_>,
-    elements: usize,
-    out: &mut Vec<u8>,
-) -> bool {
-    let start = out.len();
-    work::try_within(elements, || {
-        write(keyspace, scope, args, out);
-        Ok(())
-    });
-    let is_reply = |failure: Failure| {
-        let mut text = Vec::new();
-        failure.write_to(&mut text);
-        text == out[start..]
-    };
-    let limits = [Failure::TooMuchWork, Failure::ReplyTooLong, Failure::TooManyKeys];
-    out.get(start) != Some(&b'-') || !limits.into_iter().any(is_reply)
-}
+impl ShardView<'_> {
+    /// Executes a read at its read index and appends its reply to `out`; a write is refused.
+    pub(crate) fn read(self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
+        let start = out.len();
+        work::set_level(self.context.level);
+        finish_reply(self.admit_and_read(scope, args, out), start, out);
+    }
 
-/// Executes a command without emitting keyspace events.
-fn write_without_events(
-    keyspace: &mut Keyspace,
-    scope: &Scope<'_>,
-    args: Args<'_>,
-    out: &mut Vec<u8>,
-) {
-    let start = out.len();
-    work::set_level(keyspace.level);
-    let done = match admit(scope, args) {
-        None => Err(rejection_error(args)),
-        Some(spec) => match spec.run {
-            Run::Write(run) => several_slots(scope, spec, args).and_then(|has_several_slots| {
-                run(&mut WriteCall { keyspace, scope, args, spec, has_several_slots }, out)
-            }),
-            Run::Read(run) => {
-                let seed = keyspace.next_seed();
-                run_read(
-                    run,
-                    ReadCall {
-                        is_logged: true,
-                        seed,
-                        ..ReadCall::new(keyspace, scope, spec, args)
-                    },
-                    out,
-                )
-            }
-            Run::Node => Err(Failure::NotExecutableHere),
-        },
-    };
-    finish_reply(done, start, out);
-}
+    /// Executes a read like `read`, unless it would process more than `elements` elements. Returns
+    /// whether a reply was appended.
+    #[inline]
+    pub(crate) fn try_read(
+        self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        elements: usize,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let start = out.len();
+        // Every feature level allows this much, so the attempt need not select one.
+        let elements = elements.min(SMALL_WORK_MAX);
+        let Some(done) = work::try_within(elements, || self.admit_and_read(scope, args, out))
+        else {
+            out.truncate(start);
+            return false;
+        };
+        finish_reply(done, start, out);
+        true
+    }
 
-/// Executes a read at its read index and appends its reply to `out`; a write is refused.
-pub fn read(keyspace: &Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
-    let start = out.len();
-    work::set_level(keyspace.level);
-    finish_reply(admit_and_read(keyspace, scope, args, out), start, out);
-}
-
-/// Executes a read like [`read()`], unless it would process more than `elements` elements. Returns
-/// whether a reply was appended.
-#[inline]
-pub(crate) fn try_read(
-    keyspace: &Keyspace,
-    scope: &Scope<'_>,
-    args: Args<'_>,
-    elements: usize,
-    out: &mut Vec<u8>,
-) -> bool {
-    let start = out.len();
-    // Every feature level allows this much, so the attempt need not select one.
-    let elements = elements.min(SMALL_WORK_MAX);
-    let Some(done) = work::try_within(elements, || admit_and_read(keyspace, scope, args, out))
-    else {
-        out.truncate(start);
-        return false;
-    };
-    finish_reply(done, start, out);
-    true
-}
-
-#[inline]
-fn admit_and_read(
-    keyspace: &Keyspace,
-    scope: &Scope<'_>,
-    args: Args<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), Failure> {
-    let spec = admit(scope, args).ok_or_else(|| rejection_error(args))?;
-    let Run::Read(run) = spec.run else { return Err(Failure::NotExecutableHere) };
-    let seed = keyspace.seed_of_read();
-    run_read(run, ReadCall { seed, ..ReadCall::new(keyspace, scope, spec, args) }, out)
+    #[inline]
+    fn admit_and_read(
+        self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        let spec = admit(scope, args).ok_or_else(|| rejection_error(args))?;
+        let Run::Read(run) = spec.run else { return Err(Failure::NotExecutableHere) };
+        let seed = self.keyspace.seed_of_read();
+        run_read(run, ReadCall { seed, ..ReadCall::new(self, scope, spec, args) }, out)
+    }
 }
 
 /// Whether the reply of a logged command can be as long as a value; all other replies are short.

@@ -32,11 +32,11 @@ use flotilla_resp::encode;
 use crate::args::{Args, Malformed, Reader};
 use crate::commands::generic::dump;
 use crate::documents::{DocumentChange, DocumentKind, Documents};
-use crate::execute::{self, Failure, ReadCall, WriteCall};
-use crate::keyspace::Keyspace;
+use crate::execute::{Failure, ReadCall, WriteCall};
 use crate::parse::Glob;
 use crate::scope::{Scope, SlotSet};
 use crate::scripts::with_engine;
+use crate::state::ShardState;
 
 const LIBRARIES: DocumentKind = DocumentKind::Functions;
 const SCRIPTS: DocumentKind = DocumentKind::Scripts;
@@ -115,12 +115,12 @@ pub fn script_flushes(documents: &Documents) -> u64 {
 
 /// The documents that a command of the meta shard would leave at this feature level.
 pub fn documents_after(documents: Documents, args: Args<'_>, level: u8) -> Documents {
-    let mut keyspace = Keyspace::new(0);
-    keyspace.set_level(level);
-    keyspace.documents = Some(Box::new(documents));
+    let mut state = ShardState::new(0);
+    state.set_level(level);
+    state.documents = Some(Box::new(documents));
     let scope = Scope { slot: None, now_ms: 0, ttl_clock_ms: 0, owned: &SlotSet::new() };
-    execute::write(&mut keyspace, &scope, args, &mut Vec::new());
-    *keyspace.documents.take().unwrap_or_default()
+    state.write(&scope, args, &mut Vec::new());
+    *state.documents.take().unwrap_or_default()
 }
 
 /// A decoded library: SHA-1, functions and code.
@@ -230,8 +230,8 @@ pub(crate) fn load(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         }
     }
     let code = args.get(last).unwrap_or_default();
-    let level = call.keyspace_mut().level;
-    let documents = call.keyspace_mut().documents.get_or_insert_default();
+    let level = call.level();
+    let documents = call.state.documents.get_or_insert_default();
     let loaded = load_into(documents, code, options.count() > 0, level);
     let stored = loaded.and_then(|(name, document)| {
         let change = DocumentChange::Set(name.as_bytes(), &document);
@@ -248,7 +248,7 @@ pub(crate) fn load(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 /// `FUNCTION DELETE library`
 pub(crate) fn delete(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let name = call.args().get(2).unwrap_or_default();
-    let documents = call.keyspace_mut().documents.get_or_insert_default();
+    let documents = call.state.documents.get_or_insert_default();
     if documents.get(LIBRARIES, name).is_none() {
         return refuse("ERR Library not found", out);
     }
@@ -260,7 +260,7 @@ pub(crate) fn flush(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     if let Some(text) = flush_option_error(call.args(), "FUNCTION FLUSH only supports") {
         return refuse(&text, out);
     }
-    let documents = call.keyspace_mut().documents.get_or_insert_default();
+    let documents = call.state.documents.get_or_insert_default();
     change(documents, LIBRARIES, &[DocumentChange::Clear], out)
 }
 
@@ -300,8 +300,8 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
         Ok(codes) => codes,
         Err(text) => return refuse(text, out),
     };
-    let level = call.keyspace_mut().level;
-    let documents = call.keyspace_mut().documents.get_or_insert_default();
+    let level = call.level();
+    let documents = call.state.documents.get_or_insert_default();
     // Load all libraries or none.
     let mut next = documents.clone();
     match restore_into(&mut next, &codes, (may_replace, clears), level) {
@@ -341,7 +341,7 @@ fn restore_into(
 
 /// `FUNCTION DUMP`
 pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let documents = call.documents();
+    let documents = call.documents;
     let codes = documents.into_iter().flat_map(libraries).map(|(_, (_, _, code))| code);
     encode::bulk(out, dump::write_functions(codes));
     Ok(())
@@ -369,7 +369,7 @@ pub(crate) fn list(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     let is_wanted = |name: &str| {
         pattern.as_ref().is_none_or(|glob| glob.matches(name.to_ascii_lowercase().as_bytes()))
     };
-    let found = call.documents().into_iter().flat_map(libraries);
+    let found = call.documents.into_iter().flat_map(libraries);
     let found: Vec<_> = found.filter(|(name, _)| is_wanted(name)).collect();
     encode::array_header(out, found.len());
     for (name, (_, functions, code)) in &found {
@@ -401,7 +401,7 @@ pub(crate) fn list(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 
 /// `FUNCTION STATS`
 pub(crate) fn stats(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let counts = call.documents().into_iter().flat_map(libraries);
+    let counts = call.documents.into_iter().flat_map(libraries);
     let (libraries, functions) = counts.fold((0, 0), |(libraries, functions), (_, library)| {
         (libraries + 1, functions + library.1.len())
     });
@@ -421,7 +421,7 @@ pub(crate) fn stats(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
 
 /// `FLOTILLA VERSIONS`: the versions of the functions, the scripts and the users.
 pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let version = |kind| call.documents().map_or(0, |documents| documents.version(kind));
+    let version = |kind| call.documents.map_or(0, |documents| documents.version(kind));
     let versions = [LIBRARIES, SCRIPTS, DocumentKind::Users].map(|kind| version(kind).to_string());
     encode::simple(out, versions.join(" "));
     Ok(())
@@ -430,12 +430,12 @@ pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 /// `SCRIPT LOAD text`
 pub(crate) fn load_script(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let text = call.args().get(2).unwrap_or_default();
-    let level = call.keyspace_mut().level;
+    let level = call.level();
     if let Err(error) = with_engine(|engine| engine.check_at(text, level)) {
         return refuse(&error, out);
     }
     let name = flotilla_lua::sha1_hex(text);
-    let documents = call.keyspace_mut().documents.get_or_insert_default();
+    let documents = call.state.documents.get_or_insert_default();
     let number = documents.version(SCRIPTS) + 1;
     let document = [&number.to_le_bytes()[..], text].concat();
     let set = DocumentChange::Set(name.as_bytes(), &document);
@@ -463,7 +463,7 @@ pub(crate) fn flush_scripts(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Resu
     if let Some(text) = flush_option_error(call.args(), "SCRIPT FLUSH only support") {
         return refuse(&text, out);
     }
-    let documents = call.keyspace_mut().documents.get_or_insert_default();
+    let documents = call.state.documents.get_or_insert_default();
     let number = (documents.version(SCRIPTS) + 1).to_le_bytes();
     let changes = [DocumentChange::Clear, DocumentChange::Set(FLUSHED, &number)];
     change(documents, SCRIPTS, &changes, out)

@@ -1,5 +1,9 @@
 //! 64-bit hash functions, for digests and for the lookup of command names.
 
+mod key_hasher;
+
+pub(crate) use key_hasher::KeyHasher;
+
 /// Hashes a byte string.
 pub(crate) const fn hash_bytes(bytes: &[u8]) -> u64 {
     chain(0, bytes)

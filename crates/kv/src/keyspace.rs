@@ -14,10 +14,9 @@
 mod arena;
 mod change;
 mod digest;
+mod dry_run;
 mod free_queue;
-mod hasher;
 mod item;
-mod locks;
 mod observers;
 mod prefetch;
 mod scan;
@@ -29,7 +28,10 @@ mod totals;
 mod undo;
 mod watches;
 
+use std::any::Any;
 use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use flotilla_shard::{SLOTS, Slot};
@@ -39,7 +41,7 @@ pub use self::prefetch::LOOKED_AT;
 pub(crate) use self::scan::KeyPage;
 pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
 
-pub(crate) use self::hasher::KeyHasher;
+pub(crate) use self::dry_run::{KeyBackup, LockedKey};
 pub(crate) use self::item::Flat;
 use self::observers::Observers;
 pub use self::observers::{AwaitedChanges, AwaitedKey, KeyEvent};
@@ -54,12 +56,8 @@ pub use self::slots::{DATABASES, TableId};
 use self::slots::{PAGES, Slots};
 use self::snapshot_view::SnapshotView;
 use self::totals::Totals;
-use crate::documents::Documents;
-use crate::hashing::hash_words;
-use crate::machine::Attempt;
+use crate::hashing::{KeyHasher, hash_words};
 use crate::scope::SlotSet;
-use crate::scripts::ScriptCache;
-use crate::transactions::{LockQueue, Outcomes};
 use crate::values::hash::first_expiry_ms;
 use crate::values::{Collection, Form, Hash, HashEdit, Kind, Large, Value, packed};
 
@@ -82,16 +80,8 @@ pub struct Keyspace {
     snapshot_view: Option<Box<SnapshotView>>,
     /// The observers of changes, if there are any.
     observers: Option<Box<Observers>>,
-    /// The lock queue: transactions that hold locks here, and commands that wait for these locks.
-    lock_queue: Option<Box<LockQueue>>,
-    /// The cross-shard transactions that this shard has committed or aborted.
-    pub(crate) outcomes: Outcomes,
-    /// The cluster-wide documents; only in the meta shard.
-    pub(crate) documents: Option<Box<Documents>>,
     /// Index of the entry being applied; changed tables record this index.
     index: u64,
-    /// The seed of random choices: the entry's index, and the number of draws in that entry.
-    seed: (u64, u64),
     /// Number of reads outside the log.
     reads: Counter,
     /// Number of key lookups by read-only commands, and number of hits.
@@ -104,24 +94,15 @@ pub struct Keyspace {
     pub(crate) has_had_tree: bool,
     /// Index of the last entry that changed all slots at once.
     all_changed_at: u64,
-    /// Whether the last command has aborted its transaction.
-    pub(crate) is_aborted: bool,
-    /// Bytes generated beyond the commands' payload, since the counter was last taken.
-    pub(crate) generated_bytes: usize,
-    /// The shard's script cache.
-    pub(crate) scripts: ScriptCache,
-    /// The cluster's feature level: scripts can't call commands of later levels.
-    pub(crate) level: u8,
-    /// Whether a script of level 2 or later is running.
-    pub(crate) is_in_script: bool,
-    /// Instructions that the scripts of the current entry have run.
-    pub(crate) script_work: u64,
-    /// The current attempt to run scripts, if any.
-    pub(crate) attempt: Option<Box<Attempt>>,
     /// Milliseconds by which the shard's clock is ahead of the wall clock (P9). Expiries are stored
     /// in the shard's time.
     pub(crate) ahead_ms: u64,
+    /// Only for a keyspace outside a machine: the state that commands keep between calls.
+    pub(crate) attachment: Option<Box<dyn Attachment>>,
 }
+
+/// A value of a higher layer that a keyspace carries and never reads.
+pub(crate) trait Attachment: Any + Debug + Send + Sync + UnwindSafe + RefUnwindSafe {}
 
 /// A statistic that reads update through a shared reference. Threads that share a keyspace may lose
 /// each other's updates, which saves a locked instruction per read.
@@ -189,64 +170,26 @@ impl Keyspace {
             free_queue: FreeQueue::default(),
             snapshot_view: None,
             observers: None,
-            lock_queue: None,
-            outcomes: Outcomes::default(),
-            documents: None,
             index: 0,
-            seed: (0, 0),
             has_had_tree: false,
             reads: Counter::default(),
             lookups: Default::default(),
             expired: 0,
             changes: 0,
             all_changed_at: 0,
-            is_aborted: false,
-            generated_bytes: 0,
-            scripts: ScriptCache::default(),
-            level: 0,
-            is_in_script: false,
-            script_work: 0,
-            attempt: None,
             ahead_ms: 0,
+            attachment: None,
         }
     }
 
     /// Attributes all following changes to the entry at `index`.
     pub(crate) fn begin_entry(&mut self, index: u64) {
-        (self.index, self.seed) = (index, (index, 0));
-        self.script_work = 0;
+        self.index = index;
     }
 
-    /// Accounts for `work` instructions that a script has run.
-    pub(crate) fn note_script(&mut self, work: u64) {
-        self.script_work += work;
-        self.generated_bytes += work as usize;
-    }
-
-    /// Sets the feature level at which commands are executed; 0 at first.
-    pub fn set_level(&mut self, level: u8) {
-        self.level = level;
-    }
-
-    /// Seeds the following random choices with this number.
-    pub fn set_random_seed(&mut self, number: u64) {
-        self.seed = (number, 0);
-    }
-
-    /// Makes scripts on this keyspace see times after this one, in microseconds.
-    pub fn advance_script_clock(&mut self, micros: u64) {
-        self.scripts.advance_clock(micros);
-    }
-
-    /// An empty keyspace that orders keys as this one does.
-    pub(crate) fn empty_twin(&self) -> Self {
-        Self { level: self.level, ..Self::new(self.hash_seed) }
-    }
-
-    /// The random seed for the next command of this entry: equal on all replicas.
-    pub(crate) fn next_seed(&mut self) -> u64 {
-        self.seed.1 += 1;
-        hash_words(self.hash_seed, self.seed.0, self.seed.1)
+    /// The index of the entry being applied.
+    pub(crate) fn index(&self) -> u64 {
+        self.index
     }
 
     /// Counts a key lookup by a read-only command.
@@ -573,18 +516,33 @@ impl Keyspace {
 
     /// Removes up to `at_most` keys that are expired at `now_ms`, and returns their number. The
     /// order is by expiry, slot, hash, key. A hash with expired fields counts as one key, and loses
-    /// up to `FIELDS_PER_PURGE` fields. The purge stops at a locked key; that key and the later
-    /// ones stay until the next call.
+    /// up to `FIELDS_PER_PURGE` fields.
     #[inline]
     pub fn purge(&mut self, now_ms: u64, at_most: usize) -> usize {
-        if self.earliest.is_empty() { 0 } else { self.purge_earliest(now_ms, at_most) }
+        self.purge_unlocked(now_ms, at_most, |_| false)
+    }
+
+    /// Like [`Keyspace::purge`], but stops at a locked key. That key and the later ones stay.
+    #[inline]
+    pub(crate) fn purge_unlocked(
+        &mut self,
+        now_ms: u64,
+        at_most: usize,
+        is_locked: impl Fn(LockedKey) -> bool,
+    ) -> usize {
+        if self.earliest.is_empty() { 0 } else { self.purge_earliest(now_ms, at_most, &is_locked) }
     }
 
     #[inline(never)]
-    fn purge_earliest(&mut self, now_ms: u64, at_most: usize) -> usize {
+    fn purge_earliest(
+        &mut self,
+        now_ms: u64,
+        at_most: usize,
+        is_locked: &dyn Fn(LockedKey) -> bool,
+    ) -> usize {
         for purged in 0..at_most {
             let Some(&(due_ms, at)) = self.earliest.first() else { return purged };
-            if due_ms > now_ms || (self.lock_queue.is_some() && self.is_earliest_locked(at)) {
+            if due_ms > now_ms || self.earliest_key(at).is_some_and(is_locked) {
                 return purged;
             }
             let (key, is_gone) = self.change(at, |mut change| change.remove_earliest(now_ms));

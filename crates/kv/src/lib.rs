@@ -69,24 +69,23 @@ pub mod snapshot;
 
 mod commands;
 mod compat;
-mod expiring;
 mod hashing;
 mod parse;
-mod readiness;
+mod state;
 mod transactions;
 mod values;
 
 pub use args::{Args, ArgsBuf, Malformed};
-pub use command::TABLE_VERSION;
+pub use command::{Readiness, TABLE_VERSION, awaited_keys};
 pub use documents::{DocumentChange, DocumentKind, Documents, change_documents};
 pub use entry::{
     Chunk, ChunkCommand, ChunkHead, ChunkWriter, EntryView, EntryWriter, Origin, WHOLE_SHARD,
 };
-pub use expiring::Expiring;
 pub use flotilla_shard::Slot;
 pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};
-pub use machine::{Answer, Answers, Diverged, LOOKED_AT, Machine, Outcome, ReadOutcome};
-pub use readiness::{Readiness, awaited_keys};
+pub use machine::{Answer, Answers, Diverged, Expiring, LOOKED_AT, Machine, Outcome, ReadOutcome};
 pub use scope::{Scope, SlotSet};
 pub use snapshot::{Audit, Audited, KeySums, Part, Restorer, SnapshotItem, SnapshotKey, Walked};
+#[doc(hidden)]
+pub use state::ShardState;
 pub use transactions::{OpenTransaction, TransactionId, TransactionRole};

@@ -10,7 +10,9 @@
 //! Invariants: `applied_index` and `clock_ms` never decrease; a command is executed only if the
 //! shard owns the slot at the generation that the command names.
 
+mod awaited;
 mod cost;
+mod expiring;
 mod groups;
 mod scripts;
 
@@ -27,16 +29,16 @@ use crate::command::TABLE_VERSION;
 use crate::documents::Documents;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, WHOLE_SHARD};
 use crate::execute;
-use crate::expiring::Expiring;
 use crate::hashing::{chain, hash_bytes, hash_words};
+use crate::keyspace::DATABASES;
 pub use crate::keyspace::LOOKED_AT;
-use crate::keyspace::{DATABASES, Keyspace};
 use crate::scope::{Ownership, Scope, SlotSet};
 use crate::session::{Admission, Position, Session, Sessions, UNSETTLED_REPLY_BYTES_MAX};
 use crate::snapshot::SnapshotWriter;
+use crate::state::ShardState;
 use crate::transactions::{LockQueue, OpenTransaction};
+pub use expiring::Expiring;
 use groups::AnswerSink;
-pub(crate) use scripts::{Attempt, eval};
 
 /// Maximum number of expired keys that one entry purges, plus two per command of the entry.
 pub const PURGED_PER_ENTRY: usize = 128;
@@ -56,7 +58,7 @@ const PREFETCH_MIN: usize = 4;
 /// The replicated state of a shard.
 #[derive(Debug)]
 pub struct Machine {
-    pub(crate) keyspace: Keyspace,
+    pub(crate) state: ShardState,
     pub(crate) sessions: Sessions,
     pub(crate) ownership: Ownership,
     pub(crate) clock_ms: u64,
@@ -131,7 +133,7 @@ impl Machine {
     pub fn new(hash_seed: u64, owned: &[(Slot, Slot)]) -> Self {
         let owned = SlotSet::from_ranges(owned);
         Self {
-            keyspace: Keyspace::new(hash_seed),
+            state: ShardState::new(hash_seed),
             sessions: Sessions::default(),
             ownership: Ownership { owned, ..Ownership::default() },
             clock_ms: 0,
@@ -179,34 +181,33 @@ impl Machine {
                 EntryView::parse_header(entry).expect("the leader writes well-formed entries");
             assert!(view.version <= TABLE_VERSION, "the entry's command table version is unknown");
             self.compare(view.check)?;
-            self.keyspace.begin_entry(index);
-            self.keyspace.level = view.version.saturating_sub(1) as u8;
+            self.state.begin_entry(index, view.version.saturating_sub(1) as u8);
             self.advance(view.stamp_ms);
             if let Some(ahead_ms) = view.ahead_ms {
-                self.keyspace.ahead_ms = ahead_ms;
+                self.state.keyspace.ahead_ms = ahead_ms;
             }
             if view.count() > 1 {
-                _ = self.keyspace.prefetch_keys(small_batch_commands(view));
+                _ = self.state.keyspace.prefetch_keys(small_batch_commands(view));
             }
-            if self.keyspace.wake_deferred() {
+            if self.state.transactions.wake_deferred() {
                 self.resume_unlocked(&is_answered, answers);
             }
             let chunks = view.chunks();
             let mut executed = 0;
             for chunk in chunks {
                 executed += self.apply_batch(&chunk, &is_answered, answers);
-                if self.keyspace.lock_queue().is_some() {
+                if self.state.lock_queue().is_some() {
                     self.resume_unlocked(&is_answered, answers);
                 }
             }
-            if self.keyspace.outcomes.has_aborted() {
+            if self.state.transactions.outcomes.has_aborted() {
                 let sessions = &self.sessions;
-                self.keyspace.forget_aborted(|id| sessions.is_completed(id));
+                self.state.transactions.forget_aborted(|id| sessions.is_completed(id));
             }
             // Each command may have set an expiring key: purge faster than such keys arrive.
-            self.keyspace.purge(view.stamp_ms, 2 * executed);
+            self.state.purge(view.stamp_ms, 2 * executed);
             // Each command may also have allocated a page of slots that another one removed.
-            self.keyspace.free(4 * executed);
+            self.state.keyspace.free(4 * executed);
         }
         self.applied_index = index;
         if index.is_multiple_of(CHECKPOINT_INTERVAL) {
@@ -224,18 +225,18 @@ impl Machine {
     pub fn look_ahead<'a>(&self, entries: impl Iterator<Item = &'a [u8]>) {
         let entries = entries.map_while(|entry| EntryView::parse_header(entry).ok());
         let short = entries.filter(|entry| entry.count() == 1);
-        _ = self.keyspace.prefetch_keys(short.flat_map(small_batch_commands));
+        _ = self.state.keyspace.prefetch_keys(short.flat_map(small_batch_commands));
     }
 
     /// Prefetches the keys of the next reads, given with their slots: up to [`LOOKED_AT`] reads.
     pub fn look_ahead_of<'a>(&self, reads: impl Iterator<Item = (u16, Args<'a>)>) {
-        _ = self.keyspace.prefetch_keys(reads);
+        _ = self.state.keyspace.prefetch_keys(reads);
     }
 
     /// Sets the feature level for the reads that follow. Each entry names its own level, and an
     /// idle shard has no entry of the cluster's present level.
     pub fn set_read_level(&mut self, level: u8) {
-        self.keyspace.set_level(level);
+        self.state.set_level(level);
     }
 
     /// Answers a read from the applied state and appends the RESP3 reply to `out`. `now_ms` is the
@@ -252,7 +253,7 @@ impl Machine {
         let Some(scope) = self.read_scope(slot, generation, now_ms) else {
             return ReadOutcome::NotOwner;
         };
-        execute::read(&self.keyspace, &scope, args, out);
+        self.state.view().read(&scope, args, out);
         ReadOutcome::Done
     }
 
@@ -270,7 +271,7 @@ impl Machine {
         let Some(scope) = self.read_scope(slot, generation, now_ms) else {
             return Some(ReadOutcome::NotOwner);
         };
-        execute::try_read(&self.keyspace, &scope, args, elements, out).then_some(ReadOutcome::Done)
+        self.state.view().try_read(&scope, args, elements, out).then_some(ReadOutcome::Done)
     }
 
     #[inline]
@@ -282,40 +283,40 @@ impl Machine {
     /// The keys that expire after the applied clock and no later than `clock_ms`. The leader must
     /// commit a clock entry before it answers a read of such a key (P9).
     pub fn expiring_by(&self, clock_ms: u64) -> Expiring<'_> {
-        Expiring::new(&self.keyspace, (self.clock_ms, clock_ms))
+        Expiring::new(&self.state.keyspace, (self.clock_ms, clock_ms))
     }
 
     /// The unfinished cross-shard transactions in which this shard participates.
     pub fn open_transactions(&self) -> impl Iterator<Item = OpenTransaction> {
-        let held = self.keyspace.lock_queue().into_iter().flat_map(LockQueue::held);
-        held.chain(self.keyspace.outcomes.committed())
+        let held = self.state.lock_queue().into_iter().flat_map(LockQueue::held);
+        held.chain(self.state.transactions.outcomes.committed())
     }
 
     /// Whether the shard participates in any unfinished cross-shard transaction.
     pub fn has_open_transactions(&self) -> bool {
-        self.keyspace.lock_queue().is_some() || self.keyspace.outcomes.has_committed()
+        self.state.lock_queue().is_some() || self.state.transactions.outcomes.has_committed()
     }
 
     /// Removes all keys, for when another machine replaces this one. [`Machine::free`] frees them.
     pub fn clear(&mut self) {
         self.cancel_snapshot();
-        self.keyspace.clear_all();
+        self.state.keyspace.clear_all();
     }
 
     /// Whether removed keys are waiting to be freed.
     pub fn has_garbage(&self) -> bool {
-        self.keyspace.has_garbage()
+        self.state.keyspace.has_garbage()
     }
 
     /// Frees about `at_most` removed keys; returns whether all are freed. Call this in idle turns.
     pub fn free(&mut self, at_most: usize) -> bool {
-        self.keyspace.free(at_most)
+        self.state.keyspace.free(at_most)
     }
 
     /// Returns and resets the bytes that entries generated beyond their payload: work that the
     /// length of an entry does not show.
     pub fn take_padded(&mut self) -> usize {
-        std::mem::take(&mut self.keyspace.generated_bytes)
+        std::mem::take(&mut self.state.context.generated_bytes)
     }
 
     /// The timestamp of the last applied entry, on the shard's clock: Unix milliseconds plus
@@ -327,7 +328,7 @@ impl Machine {
     /// Milliseconds by which the shard's clock is ahead of the wall clock: the shard's clock keeps
     /// running when wall clocks are set back (P9).
     pub fn ahead_ms(&self) -> u64 {
-        self.keyspace.ahead_ms
+        self.state.keyspace.ahead_ms
     }
 
     /// When the next key expires, on the shard's clock; in the past if keys wait to be purged. The
@@ -335,51 +336,56 @@ impl Machine {
     ///
     /// Scripts that were deferred to the next entry are due at once.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        let is_deferred = self.keyspace.lock_queue().is_some_and(LockQueue::has_deferred);
-        if is_deferred { Some(0) } else { self.keyspace.next_expiry_ms() }
+        let is_deferred = self.state.lock_queue().is_some_and(LockQueue::has_deferred);
+        if is_deferred { Some(0) } else { self.state.keyspace.next_expiry_ms() }
     }
 
     /// Number of keys, expired ones that were not purged yet included.
     pub fn key_count(&self) -> u64 {
-        self.keyspace.len()
+        self.state.keyspace.len()
     }
 
     /// Number of key lookups by reads on this replica, and number of hits.
     pub fn lookups(&self) -> (u64, u64) {
-        self.keyspace.lookups()
+        self.state.keyspace.lookups()
     }
 
     /// Number of changes to keys since this replica began its last snapshot. Not replicated state.
     pub fn changes_since_snapshot(&self) -> u64 {
-        self.keyspace.changes
+        self.state.keyspace.changes
     }
 
     /// Number of keys that this replica removed because they expired. Not replicated state.
     pub fn expired(&self) -> u64 {
-        self.keyspace.expired
+        self.state.keyspace.expired
     }
 
     /// Number of keys that expire.
     pub fn expiring_count(&self) -> u64 {
-        self.keyspace.expiring()
+        self.state.keyspace.expiring()
     }
 
     /// The non-empty databases above 0, each as (number, keys, expiring keys).
     pub fn other_databases(&self) -> Vec<(u8, u64, u64)> {
         let counted =
-            (1..DATABASES).map(|database| (database, self.keyspace.database_len(database)));
+            (1..DATABASES).map(|database| (database, self.state.keyspace.database_len(database)));
         let used = counted.filter(|(_, (keys, _))| *keys > 0);
         used.map(|(database, (keys, expiring))| (database, keys, expiring)).collect()
     }
 
     /// Number of keys of a slot, expired ones that were not purged yet included.
     pub fn slot_key_count(&self, slot: Slot) -> u64 {
-        self.keyspace.slot_len(slot)
+        self.state.keyspace.slot_len(slot)
     }
 
     /// Bytes of keys and values, including the per-key table overhead.
     pub fn bytes(&self) -> u64 {
-        self.keyspace.bytes()
+        self.state.keyspace.bytes()
+    }
+
+    /// Returns the documents, if this machine is the meta shard's and has ever had any.
+    pub fn documents(&self) -> Option<&Documents> {
+        self.state.documents.as_deref()
     }
 
     /// Whether the slot is this shard's.
@@ -410,8 +416,8 @@ impl Machine {
     /// A hash of the whole replicated state: equal on all replicas at the same index. The cost
     /// grows with the number of replies cached in sessions, not with the number of keys.
     pub fn state_hash(&self) -> u64 {
-        let hash = self.state_hash_with(self.keyspace.digest(), self.keyspace.len());
-        match self.keyspace.ahead_ms {
+        let hash = self.state_hash_with(self.state.keyspace.digest(), self.state.keyspace.len());
+        match self.state.keyspace.ahead_ms {
             0 => hash,
             ahead_ms => hash_words(hash, ahead_ms, 0),
         }
@@ -420,16 +426,16 @@ impl Machine {
     /// The state hash for keys with this digest and count, ignoring the clock offset.
     pub(crate) fn state_hash_with(&self, keys_digest: u64, keys: u64) -> u64 {
         let owned = self.ownership.digest();
-        let keys = match self.keyspace.swapped_databases() {
+        let keys = match self.state.keyspace.swapped_databases() {
             None => keys,
             Some(databases) => hash_words(keys, hash_bytes(&databases), 0),
         };
         let keys = hash_words(keys_digest, keys, self.sessions.digest());
         let data = hash_words(self.clock_ms, keys, owned);
-        let data = self.keyspace.watches().map_or(data, |it| hash_words(data, it.digest(), 0));
-        let data = self.keyspace.transactions().map_or(data, |bytes| chain(data, &bytes));
-        let others =
-            [self.documents().map_or(0, Documents::digest), self.keyspace.scripts.digest()];
+        let data =
+            self.state.keyspace.watches().map_or(data, |it| hash_words(data, it.digest(), 0));
+        let data = self.state.transactions.to_bytes().map_or(data, |bytes| chain(data, &bytes));
+        let others = [self.documents().map_or(0, Documents::digest), self.state.scripts.digest()];
         let data = match others {
             [0, 0] => data,
             [documents, scripts] => hash_words(data, documents, scripts),
@@ -456,9 +462,9 @@ impl Machine {
     fn advance(&mut self, stamp_ms: u64) {
         assert!(stamp_ms >= self.clock_ms, "stamps never go back");
         self.clock_ms = stamp_ms;
-        self.keyspace.expire_watches(stamp_ms);
-        self.keyspace.purge(stamp_ms, PURGED_PER_ENTRY);
-        self.keyspace.free(FREED_PER_ENTRY);
+        self.state.keyspace.expire_watches(stamp_ms);
+        self.state.purge(stamp_ms, PURGED_PER_ENTRY);
+        self.state.keyspace.free(FREED_PER_ENTRY);
     }
 
     /// Applies a batch. Returns the number of commands processed, which is equal on all replicas.
@@ -474,11 +480,11 @@ impl Machine {
             Admission::Void => Outcome::Void,
             Admission::Refused { min_incarnation } => Outcome::Refused { min_incarnation },
             Admission::Session(session) => {
-                if head.unsettled.is_some() && self.keyspace.lock_queue().is_some() {
-                    self.keyspace.lock_queue_mut().remove_abandoned(&head);
+                if head.unsettled.is_some() && self.state.lock_queue().is_some() {
+                    self.state.transactions.lock_queue_mut().remove_abandoned(&head);
                 }
                 let mut at = Execution {
-                    keyspace: &mut self.keyspace,
+                    state: &mut self.state,
                     ownership: &self.ownership,
                     clock_ms: self.clock_ms,
                     session,
@@ -487,15 +493,15 @@ impl Machine {
                 let mut commands = chunk.commands_with_sender();
                 while commands.len() > 0 {
                     let prefetches =
-                        commands.len() >= PREFETCH_MIN && at.keyspace.lock_queue().is_none();
+                        commands.len() >= PREFETCH_MIN && at.state.lock_queue().is_none();
                     let hashes = prefetches.then(|| {
                         let next =
                             commands.clone().map(|(command, _)| (command.slot, command.args));
-                        at.keyspace.prefetch_keys(next)
+                        at.state.keyspace.prefetch_keys(next)
                     });
                     for number in 0..LOOKED_AT {
                         let Some((command, sender)) = commands.next() else { break };
-                        if command.slot == WHOLE_SHARD || at.keyspace.lock_queue().is_some() {
+                        if command.slot == WHOLE_SHARD || at.state.lock_queue().is_some() {
                             at.execute_joined((command, sender), &mut commands, &mut sink);
                             break;
                         }
@@ -525,7 +531,7 @@ const REPLY_CACHE_FULL: &str = "ERR the command was not executed: replies of 64 
 
 /// The state on which the commands of one batch are executed.
 struct Execution<'a> {
-    keyspace: &'a mut Keyspace,
+    state: &'a mut ShardState,
     ownership: &'a Ownership,
     clock_ms: u64,
     session: &'a mut Session,
@@ -580,7 +586,7 @@ impl Execution<'_> {
                     // Long replies of short commands must not fill the memory of every replica.
                     encode::error(out, REPLY_CACHE_FULL);
                 } else {
-                    execute::write_hashed(self.keyspace, &scope, command.args, hash, out);
+                    self.state.write_hashed(&scope, command.args, hash, out);
                 }
                 self.session.record_at(place, command.seq, command.slot, &out[start..]);
             }

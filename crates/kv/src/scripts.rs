@@ -17,6 +17,7 @@
 //! reaches a limit leaves nothing.
 
 mod all_keys;
+mod attempt;
 mod cache;
 mod call;
 mod calls;
@@ -25,8 +26,10 @@ mod node_commands;
 mod notes;
 mod run;
 mod setting;
+mod standalone;
 
 pub use crate::limits::{INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX};
+pub(crate) use attempt::{Attempt, eval};
 pub(crate) use cache::ScriptCache;
 pub use call::ScriptCall;
 pub(crate) use call::is_script;
@@ -34,9 +37,9 @@ pub use calls::{CallCount, CallReport, ScriptCalls};
 pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};
 pub use node_commands::{is_question, receivers_question};
 pub use notes::ScriptNotes;
-pub use run::{
-    ScriptAccess, ScriptContext, ScriptRun, Stop, key_in_other_database, run_script,
-    run_script_with, with_engine,
-};
+pub use run::{ScriptAccess, ScriptRun, Stop, key_in_other_database, with_engine};
+#[doc(hidden)]
+pub use run::{ScriptHost, run_script_with};
 pub use setting::{Named, ScriptSetting, Subscription, SubscriptionKind};
 pub(crate) use setting::{is_long, level_of_call};
+pub use standalone::{ScriptContext, run_script};

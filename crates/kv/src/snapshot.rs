@@ -185,10 +185,10 @@ impl Machine {
     /// If a snapshot is being written.
     pub fn start_snapshot_in_parts(&mut self, part_min: usize) -> u64 {
         assert!(self.writer.is_none(), "one snapshot is written at a time");
-        self.keyspace.begin_view();
-        self.keyspace.changes = 0;
-        let keys = self.keyspace.len();
-        let end = [keys, self.snapshot_hash(self.keyspace.digest(), keys)];
+        self.state.keyspace.begin_view();
+        self.state.keyspace.changes = 0;
+        let keys = self.state.keyspace.len();
+        let end = [keys, self.snapshot_hash(self.state.keyspace.digest(), keys)];
         let end = piece(END, &[&end[0].to_le_bytes(), &end[1].to_le_bytes()]);
         let captured = self.capture();
         let (left_out, part) = (SlotSet::new(), OpenPart { min: part_min, ..OpenPart::default() });
@@ -199,7 +199,7 @@ impl Machine {
 
     /// The slots whose keys have not changed between `index` and the applied index.
     pub fn unchanged_since(&self, index: u64) -> SlotSet {
-        self.keyspace.unchanged_since(index)
+        self.state.keyspace.unchanged_since(index)
     }
 
     /// Excludes the keys of these slots from the snapshot that was just started, because existing
@@ -210,7 +210,7 @@ impl Machine {
     pub fn leave_out(&mut self, slots: &SlotSet) {
         let writer = self.writer.as_mut().expect("a snapshot was started");
         writer.left_out = slots.clone();
-        self.keyspace.exclude_from_view(slots);
+        self.state.keyspace.exclude_from_view(slots);
     }
 
     /// Appends the snapshot's next whole pieces to `out`. Stops at `budget_bytes`, after bounded
@@ -228,7 +228,7 @@ impl Machine {
             ends = writer.write_captured(&mut pieces);
         } else if !writer.keys_done {
             let (part, left_out, ends) = (&mut writer.part, &writer.left_out, &mut ends);
-            writer.keys_done = self.keyspace.serialize_view(&mut |old, written| {
+            writer.keys_done = self.state.keyspace.serialize_view(&mut |old, written| {
                 let so_far = part.bytes + pieces.out.len() - start;
                 *ends = part.ends_before(old.slot, written.is_some(), so_far, left_out);
                 if *ends { written } else { part.key(&mut pieces, old, written) }
@@ -248,7 +248,7 @@ impl Machine {
 
     /// Cancels the snapshot in progress, if any.
     pub fn cancel_snapshot(&mut self) {
-        self.keyspace.end_view();
+        self.state.keyspace.end_view();
         self.writer = None;
     }
 
@@ -277,7 +277,7 @@ impl Machine {
         let mut add = |kind, fields: &[&[u8]], reply: Option<&Reply>| {
             captured.push_back(Captured { piece: piece(kind, fields), reply: reply.cloned() });
         };
-        let head = [self.keyspace.hash_seed(), self.applied_index, self.clock_ms];
+        let head = [self.state.keyspace.hash_seed(), self.applied_index, self.clock_ms];
         let [seed, index, clock] = head.map(u64::to_le_bytes);
         add(HEAD, &[&[FORMAT], &seed, &index, &clock], None);
         for (first, last) in self.ownership.owned.ranges() {
@@ -286,10 +286,12 @@ impl Machine {
         for (slot, generation) in &self.ownership.generations {
             add(GENERATION, &[&slot.to_le_bytes(), &generation.to_le_bytes()], None);
         }
-        if let Some(databases) = self.keyspace.swapped_databases() {
+        if let Some(databases) = self.state.keyspace.swapped_databases() {
             add(DATABASES, &[&databases], None);
         }
-        for (watcher, key, since_ms) in self.keyspace.watches().iter().flat_map(|it| it.iter()) {
+        for (watcher, key, since_ms) in
+            self.state.keyspace.watches().iter().flat_map(|it| it.iter())
+        {
             let words = [watcher.incarnation, watcher.client, since_ms].map(u64::to_le_bytes);
             let [incarnation, client, since] = words;
             let (table, hash) = key.map_or((NO_TABLE, 0), |(at, hash)| (at.number(), hash));
@@ -313,10 +315,10 @@ impl Machine {
             let whole = Reply::Long(whole.clone());
             add(DOCUMENT, &[&[kind as u8], lengths.as_flattened()], Some(&whole));
         }
-        if let Some(bytes) = self.keyspace.scripts.to_bytes() {
+        if let Some(bytes) = self.state.scripts.to_bytes() {
             add(SCRIPTS, &[&length(bytes.len()).to_le_bytes()], Some(&Reply::new(&bytes)));
         }
-        if let Some(bytes) = self.keyspace.transactions() {
+        if let Some(bytes) = self.state.transactions.to_bytes() {
             add(TRANSACTIONS, &[&length(bytes.len()).to_le_bytes()], Some(&Reply::new(&bytes)));
         }
         for (id, node) in self.sessions.nodes() {

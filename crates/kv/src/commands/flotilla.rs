@@ -1,10 +1,10 @@
 //! The subcommands of `FLOTILLA`: some for operators, most for the nodes among themselves.
 
 use super::transactions::{two_phase, watch};
-use super::{NODE, READ, generic, stream};
+use super::{NODE, READ, documents, generic, stream};
 use crate::command::{Cost, Family, Flag, FlotillaVerb, Local, Role, Route, Run, Spec};
-use crate::machine::eval;
-use crate::{documents, functions};
+use crate::functions;
+use crate::scripts::eval;
 
 /// The commands by which a node registers a client's `WATCH` with a shard.
 const UNWATCH: Spec = Spec {

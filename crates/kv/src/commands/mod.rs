@@ -20,6 +20,7 @@ mod acl;
 mod bitmap;
 mod cluster;
 mod connection;
+mod documents;
 mod flotilla;
 mod geo;
 mod hash;

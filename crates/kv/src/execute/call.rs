@@ -13,6 +13,7 @@ use crate::command::Spec;
 use crate::documents::Documents;
 use crate::keyspace::{Entry, Flat, Found, Keyspace, TableId};
 use crate::scope::Scope;
+use crate::state::{EntryContext, ShardState, ShardView};
 use crate::values::{
     self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, Value,
 };
@@ -20,6 +21,9 @@ use crate::values::{
 /// The context of a read command.
 pub(crate) struct ReadCall<'a> {
     pub(crate) keyspace: &'a Keyspace,
+    /// The cluster-wide documents that this shard stores.
+    pub(crate) documents: Option<&'a Documents>,
+    pub(crate) context: &'a EntryContext,
     pub(crate) scope: &'a Scope<'a>,
     pub(crate) args: Args<'a>,
     pub(crate) spec: &'static Spec,
@@ -34,12 +38,23 @@ impl<'a> ReadCall<'a> {
     /// The context of a read outside the log, with the seed 0.
     #[inline]
     pub(super) fn new(
-        keyspace: &'a Keyspace,
+        view: ShardView<'a>,
         scope: &'a Scope<'a>,
         spec: &'static Spec,
         args: Args<'a>,
     ) -> Self {
-        Self { keyspace, scope, args, spec, seed: 0, is_logged: false, has_several_slots: false }
+        let ShardView { keyspace, documents, context } = view;
+        Self {
+            keyspace,
+            documents,
+            context,
+            scope,
+            args,
+            spec,
+            seed: 0,
+            is_logged: false,
+            has_several_slots: false,
+        }
     }
 
     /// The argument at `index`, which the arity check guarantees.
@@ -52,9 +67,9 @@ impl<'a> ReadCall<'a> {
         self.args
     }
 
-    /// The cluster-wide documents that this shard stores.
-    pub(crate) fn documents(&self) -> Option<&'a Documents> {
-        self.keyspace.documents.as_deref()
+    /// The feature level at which the command is executed.
+    pub(crate) fn level(&self) -> u8 {
+        self.context.level
     }
 
     /// A source of random choices.
@@ -67,6 +82,9 @@ impl<'a> ReadCall<'a> {
 pub(crate) trait Lookup {
     /// The keyspace that holds the values.
     fn keyspace(&self) -> &Keyspace;
+
+    /// The context of the running entry.
+    fn context(&self) -> &EntryContext;
 
     /// The time at which the command is executed.
     fn now_ms(&self) -> u64;
@@ -131,6 +149,10 @@ impl Lookup for ReadCall<'_> {
         self.keyspace
     }
 
+    fn context(&self) -> &EntryContext {
+        self.context
+    }
+
     fn now_ms(&self) -> u64 {
         self.scope.now_ms
     }
@@ -150,7 +172,11 @@ impl Lookup for ReadCall<'_> {
 
 impl Lookup for WriteCall<'_> {
     fn keyspace(&self) -> &Keyspace {
-        self.keyspace
+        &self.state.keyspace
+    }
+
+    fn context(&self) -> &EntryContext {
+        &self.state.context
     }
 
     fn now_ms(&self) -> u64 {
@@ -160,13 +186,13 @@ impl Lookup for WriteCall<'_> {
     #[inline]
     fn table_of(&self, key: &[u8]) -> TableId {
         let slot = if self.has_several_slots { slot_of(key) } else { keyed_slot(self.scope) };
-        self.keyspace.table(slot, self.args.database())
+        self.state.keyspace.table(slot, self.args.database())
     }
 }
 
 /// The context of a write command.
 pub(crate) struct WriteCall<'a> {
-    pub(crate) keyspace: &'a mut Keyspace,
+    pub(crate) state: &'a mut ShardState,
     pub(crate) scope: &'a Scope<'a>,
     pub(crate) args: Args<'a>,
     pub(crate) spec: &'static Spec,
@@ -189,9 +215,9 @@ impl<'a> WriteCall<'a> {
         self.scope
     }
 
-    /// Returns the keyspace of the whole shard.
-    pub(crate) fn keyspace_mut(&mut self) -> &mut Keyspace {
-        self.keyspace
+    /// The feature level at which the command is executed.
+    pub(crate) fn level(&self) -> u8 {
+        self.state.context.level
     }
 
     /// Edits the collection at a key, starting empty if absent. A collection left empty is removed.
@@ -201,7 +227,7 @@ impl<'a> WriteCall<'a> {
         edit: impl FnOnce(&mut T) -> R,
     ) -> Result<R, Failure> {
         let (at, now_ms) = (self.table_of(key), self.scope.now_ms);
-        self.keyspace.edit(at, key, now_ms, edit).map_err(|_| Failure::WrongType)
+        self.state.keyspace.edit(at, key, now_ms, edit).map_err(|_| Failure::WrongType)
     }
 
     /// Edits a hash, after purging its expired fields.
@@ -225,8 +251,10 @@ impl<'a> WriteCall<'a> {
         }
         let at = self.table_of(key);
         match made.close().0 {
-            Form::Packed(packed) => self.keyspace.set_flat(at, key, Flat::packed(&packed), None),
-            Form::Tree(tree) => self.keyspace.set_large(at, key, tree.into(), None),
+            Form::Packed(packed) => {
+                self.state.keyspace.set_flat(at, key, Flat::packed(&packed), None)
+            }
+            Form::Tree(tree) => self.state.keyspace.set_large(at, key, tree.into(), None),
         }
     }
 
@@ -235,18 +263,18 @@ impl<'a> WriteCall<'a> {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
         } else {
-            self.keyspace.set(self.table_of(key), key, value, expires_at_ms);
+            self.state.keyspace.set(self.table_of(key), key, value, expires_at_ms);
         }
     }
 
     /// A source of random choices that are the same on all replicas.
     pub(crate) fn random(&mut self) -> Random {
-        Random::new(self.keyspace.next_seed())
+        Random::new(self.state.next_seed())
     }
 
     /// Removes a key; returns whether it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
-        self.keyspace.remove(self.table_of(key), key, self.scope.now_ms)
+        self.state.keyspace.remove(self.table_of(key), key, self.scope.now_ms)
     }
 
     /// Sets or clears the expiry of a key; an expiry in the past removes the key.
@@ -254,7 +282,12 @@ impl<'a> WriteCall<'a> {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
         } else {
-            self.keyspace.set_expiry(self.table_of(key), key, expires_at_ms, self.scope.now_ms);
+            self.state.keyspace.set_expiry(
+                self.table_of(key),
+                key,
+                expires_at_ms,
+                self.scope.now_ms,
+            );
         }
     }
 }

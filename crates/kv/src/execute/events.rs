@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use flotilla_shard::slot_of;
 
-use super::write_without_events;
 use crate::args::Args;
 use crate::command::{Event, Events, Role, Spec, entry_of};
-use crate::keyspace::{Entry, Keyspace, TableId};
+use crate::keyspace::{Entry, TableId};
 use crate::scope::Scope;
 use crate::scripts::key_in_other_database;
+use crate::state::ShardState;
 use crate::values::stream::stream_of;
 
 /// A key of a command, and the key's state before the command.
@@ -44,14 +44,15 @@ impl StreamCounts {
 /// Executes a command, and emits its keyspace events.
 #[cold]
 pub(super) fn write_and_notify(
-    keyspace: &mut Keyspace,
+    state: &mut ShardState,
     scope: &Scope<'_>,
     args: Args<'_>,
     out: &mut Vec<u8>,
 ) {
     let Some(spec) = entry_of(args).filter(|_| !args.is_quiet()) else {
-        return write_without_events(keyspace, scope, args, out);
+        return state.write_without_events(scope, args, out);
     };
+    let keyspace = &mut state.keyspace;
     let other = key_in_other_database(args).filter(|_| spec.role == Role::Copy);
     let mut named: Vec<KeyState<'_>> = Vec::new();
     for (arg_index, key) in spec.keys(args).into_iter().flatten() {
@@ -63,7 +64,8 @@ pub(super) fn write_and_notify(
         named.push(KeyState { arg_index, at, key, existed, had_expired, stream });
     }
     keyspace.note_touched();
-    write_without_events(keyspace, scope, args, out);
+    state.write_without_events(scope, args, out);
+    let keyspace = &mut state.keyspace;
     let mut touched = keyspace.take_touched();
     touched.sort_unstable();
     let mut seen = BTreeSet::new();
@@ -139,6 +141,7 @@ mod tests {
     use super::*;
     use crate::args::ArgsBuf;
     use crate::command::{all, split};
+    use crate::keyspace::Keyspace;
     use crate::scope::SlotSet;
 
     /// Commands and the events that Redis 7.0 emits for them.

@@ -230,7 +230,8 @@ impl WriteCall<'_> {
     /// shard's clock may be ahead of that (P9).
     pub(crate) fn shard_ms(&self, unit: Unit, number: i64) -> Option<i64> {
         let ms = if unit.is_milliseconds() { number } else { number.checked_mul(1000)? };
-        let from_ms = if unit.is_relative() { self.scope.now_ms } else { self.keyspace.ahead_ms };
+        let from_ms =
+            if unit.is_relative() { self.scope.now_ms } else { self.state.keyspace.ahead_ms };
         ms.checked_add(i64::try_from(from_ms).ok()?)
     }
 }

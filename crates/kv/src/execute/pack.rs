@@ -70,9 +70,9 @@ pub(crate) fn has_long_reply(pack: Args<'_>) -> bool {
 
 /// `FLOTILLA pack key command [key command ...]`
 pub(crate) fn write(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (scope, keyspace) = (call.scope, &mut *call.keyspace);
+    let scope = call.scope;
     run_each(call.args, out, |slot, args, reply| {
-        super::write(keyspace, &Scope { slot: Some(slot), ..*scope }, args, reply);
+        call.state.write(&Scope { slot: Some(slot), ..*scope }, args, reply);
     });
     Ok(())
 }

@@ -4,6 +4,11 @@
 //! read under lower limits ([`try_within`]), and repeat the read off its event loop if they are too
 //! low. Commands from the log always run under the full limits of their entry's feature level, so
 //! all replicas agree.
+//!
+//! The limits and the counter are thread-local, and not fields of the entry's context: reads share
+//! a machine between threads, and each thread needs its own. They are also used deep inside
+//! parsers, iterators and reply writers, which would all need one more parameter. No value outlives
+//! its use: a command selects its limits first, and a script resets the counter before each call.
 
 use std::cell::Cell;
 
@@ -87,26 +92,26 @@ mod tests {
 
     use super::*;
     use crate::scope::{Scope, SlotSet};
-    use crate::{ArgsBuf, Keyspace, execute};
+    use crate::{ArgsBuf, ShardState};
 
-    fn answer(keyspace: &mut Keyspace, words: &[&[u8]]) -> String {
+    fn answer(state: &mut ShardState, words: &[&[u8]]) -> String {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         let scope = Scope { slot: Some(slot_of(b"l")), now_ms: 1, ttl_clock_ms: 1, owned: &owned };
         let mut out = Vec::new();
-        execute::write(keyspace, &scope, ArgsBuf::from_slices(words).as_args(), &mut out);
+        state.write(&scope, ArgsBuf::from_slices(words).as_args(), &mut out);
         String::from_utf8_lossy(&out).trim_end().to_owned()
     }
 
     #[test]
     fn the_feature_level_selects_the_limit_and_the_counted_work() {
-        let mut keyspace = Keyspace::new(1);
+        let mut state = ShardState::new(1);
         let push = [vec![&b"RPUSH"[..], b"l", b"first"], vec![b"1"; SMALL_WORK_MAX], vec![b"last"]];
-        answer(&mut keyspace, &push.concat());
+        answer(&mut state, &push.concat());
         let mut run = |level, line: &str| {
-            keyspace.level = level;
+            state.set_level(level);
             take_work();
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            (answer(&mut keyspace, &words), take_work())
+            (answer(&mut state, &words), take_work())
         };
         assert_eq!(run(1, "LPOS l first"), (":0".to_owned(), SMALL_WORK_MAX as u64));
         assert_eq!(run(2, "LPOS l first"), (":0".to_owned(), 1));

@@ -2,13 +2,13 @@
 //! undo log.
 
 use super::free_queue::FreeQueue;
-use super::hasher::KeyHasher;
 use super::item::{Flat, Item, ItemView};
 use super::observers::Observers;
 use super::slot_table::{Lookup, SlotTable};
 use super::slots::TableId;
 use super::snapshot_view::SnapshotView;
 use super::sub_table::{Bucket, Removed};
+use crate::hashing::KeyHasher;
 use crate::values::{Collection, Form, Hash};
 
 /// The state that a change to one slot needs.

@@ -5,10 +5,9 @@
 //! append or an expiry change does not depend on the length of the value. The digest detects
 //! replicas that diverged through a fault; it does not resist deliberate collisions.
 
-use super::hasher::KeyHasher;
 use super::item::Flat;
 use super::totals::factor;
-use crate::hashing::{MIX_CONSTANTS, chain, hash_words};
+use crate::hashing::{KeyHasher, MIX_CONSTANTS, chain, hash_words};
 use crate::values::Value;
 
 /// Bytes of a value that add one hash to the digest.

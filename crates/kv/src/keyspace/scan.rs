@@ -18,10 +18,10 @@
 use flotilla_shard::{LEVEL_2, SLOTS, Slot};
 
 use super::Keyspace;
-use super::hasher::KeyHasher;
 use super::item::ItemView;
 use super::slot_table::{PREFIX_BITS, PREFIX_TAIL, SlotTable};
 use super::sub_table::SubTable;
+use crate::hashing::KeyHasher;
 use crate::values::Value;
 
 /// Upper limit on the `count` of one call of [`Keyspace::scan`].

@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::offset_of;
 
 use super::digest;
-use super::hasher::KeyHasher;
 use super::item::{Flat, Item, ItemView};
 use super::sub_table::{Bucket, Removed, SubTable};
 use super::totals::Totals;
+use crate::hashing::KeyHasher;
 use crate::values::Large;
 
 /// Maximum number of keys in a sub-table.

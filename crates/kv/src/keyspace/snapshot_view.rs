@@ -21,10 +21,10 @@ use smallvec::SmallVec;
 
 use super::Keyspace;
 use super::free_queue::FreeQueue;
-use super::hasher::KeyHasher;
 use super::item::{Item, ItemView};
 use super::slot_table::{KEYS_PER_TABLE, SlotTable};
 use super::slots::{PAGE_SLOTS, PAGES, Page, Slots, TableId, TableSet};
+use crate::hashing::KeyHasher;
 use crate::scope::SlotSet;
 use crate::values::Large;
 

@@ -12,8 +12,8 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::arena::{Arena, OFFSET_MASK};
-use super::hasher::KeyHasher;
 use super::item::{Flat, Item, ItemView};
+use crate::hashing::KeyHasher;
 
 /// A table with fewer buckets is not shrunk.
 const CAPACITY_MIN: usize = 16;

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::slot_of;
 use smallvec::SmallVec;
 
 use super::free_queue::FreeQueue;
@@ -168,9 +168,9 @@ impl Undo {
 }
 
 impl Keyspace {
-    /// Starts an attempt: the following changes can be rolled back.
-    pub(crate) fn begin_attempt(&mut self) {
-        let covers_flushes = self.level >= LEVEL_2;
+    /// Starts an attempt: the following changes can be rolled back. Flushes and swaps of databases
+    /// can be rolled back only with `covers_flushes`.
+    pub(crate) fn begin_attempt(&mut self, covers_flushes: bool) {
         let observers = self.observers.get_or_insert_default();
         let events = observers.events.as_ref().map_or(0, Vec::len);
         observers.undo = Some(Undo { events, covers_flushes, ..Undo::default() });
@@ -301,7 +301,6 @@ mod tests {
     /// Keys of all forms: short, long and appended strings, packed collections and trees.
     fn keyspace() -> Keyspace {
         let mut keyspace = Keyspace::new(3);
-        keyspace.set_level(FEATURE_LEVEL);
         for (key, len) in [("short", 5), ("long", 3_000), ("longer", 300_000)] {
             let expiry = (len == 3_000).then_some(77);
             keyspace.set(slot_of(key.as_bytes()), key.as_bytes(), &vec![b'a'; len], expiry);
@@ -352,7 +351,7 @@ mod tests {
                 keyspace.begin_view();
             }
             let before = (keyspace.digest(), keyspace.len(), keyspace.bytes(), keyspace.expiring());
-            keyspace.begin_attempt();
+            keyspace.begin_attempt(true);
             for _ in 0..round % 12 {
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 change(&mut keyspace, random >> 20);
@@ -382,7 +381,10 @@ mod tests {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         let scope = Scope { slot: Some(slot_of(b"k")), now_ms: 1, ttl_clock_ms: 1, owned: &owned };
         let mut reply = Vec::new();
-        execute::write(keyspace, &scope, ArgsBuf::from_slices(&words).as_args(), &mut reply);
+        execute::with_state(keyspace, |state| {
+            state.set_level(FEATURE_LEVEL);
+            state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut reply);
+        });
         assert!(!reply.starts_with(b"-"), "{line}: {}", reply.escape_ascii());
         reply
     }
@@ -420,7 +422,6 @@ mod tests {
         let ends = ["TYPE k", "DEL k", "SET k x", "RENAME k {k}2", "EXPIRE k 9", "COPY k {k}2"];
         for commands in kinds {
             let mut keyspace = Keyspace::new(3);
-            keyspace.set_level(FEATURE_LEVEL);
             let for_each = |keyspace: &mut Keyspace, command: &str| -> Vec<Vec<u8>> {
                 (1..900).map(|at| run(keyspace, &command.replace('#', &at.to_string()))).collect()
             };
@@ -431,7 +432,7 @@ mod tests {
                 |it: &mut Keyspace| (for_each(it, commands[1]), run(it, "DUMP k"), it.len());
             let before = state(&mut keyspace);
             for round in 0..18 {
-                keyspace.begin_attempt();
+                keyspace.begin_attempt(true);
                 for step in 0..=round % 5 {
                     let command = commands[2 + (round + step) % (commands.len() - 2)];
                     let number = 1 + (round * 131 + step * 17) % 890;
@@ -449,7 +450,7 @@ mod tests {
         let (mut one, mut other) = (keyspace(), keyspace());
         let mut random = 9_u64;
         for _ in 0..300 {
-            one.begin_attempt();
+            one.begin_attempt(true);
             for _ in 0..5 {
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 change(&mut one, random >> 20);

@@ -10,10 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::slots::TableId;
-use crate::args::Args;
 use crate::hashing::hash_words;
 use crate::limits::{WATCH_LIFETIME_MS, WATCHED_KEYS_MAX};
-use crate::transactions::TransactionId;
 
 /// A client that watches keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,14 +21,6 @@ pub(crate) struct Watcher {
     pub(crate) incarnation: u64,
     /// The number that the node has given the client's watch.
     pub(crate) client: u64,
-}
-
-impl Watcher {
-    /// Parses the client from the arguments after the subcommand.
-    pub(crate) fn of(args: Args<'_>) -> Option<Self> {
-        let TransactionId { node, incarnation, number: client } = TransactionId::of(args, 2)?;
-        Some(Self { node, incarnation, client })
-    }
 }
 
 /// A key, by its table and hash.

@@ -26,8 +26,10 @@ impl Machine {
     /// Panics if [`Machine::apply`] would panic on the entry.
     #[inline]
     pub fn is_heavy(&self, entry: &[u8], elements: usize) -> bool {
-        let has_deferred = || self.keyspace.lock_queue().is_some_and(LockQueue::has_deferred);
-        (self.keyspace.has_had_tree || entry.len() / ELEMENT_BYTES > elements || has_deferred())
+        let has_deferred = || self.state.lock_queue().is_some_and(LockQueue::has_deferred);
+        (self.state.keyspace.has_had_tree
+            || entry.len() / ELEMENT_BYTES > elements
+            || has_deferred())
             && self.estimate(entry, elements) > elements
     }
 
@@ -35,7 +37,7 @@ impl Machine {
     /// Counting stops above `enough`, since the estimate runs on the event loop.
     fn estimate(&self, entry: &[u8], enough: usize) -> usize {
         let Ok(entry) = EntryView::parse_header(entry) else { return 0 };
-        let queued = self.keyspace.lock_queue().into_iter().flat_map(LockQueue::groups);
+        let queued = self.state.lock_queue().into_iter().flat_map(LockQueue::groups);
         let batches = entry.chunks().chain(queued.map(Chunk::validated));
         let mut sum = 0;
         for command in batches.flat_map(|batch| batch.commands()) {
@@ -70,7 +72,7 @@ impl Machine {
                 Cost::Script if level_of_call(args) >= LEVEL_2 => 0,
                 Cost::Script => ScriptCall::of(args)
                     .map_or(0, |script| self.elements_in(args, script.keys.iter().copied())),
-                Cost::Shard => self.keyspace.len() as usize,
+                Cost::Shard => self.state.keyspace.len() as usize,
             }
     }
 
@@ -78,15 +80,15 @@ impl Machine {
     /// collection only with certain arguments.
     fn cost_by_options(&self, spec: &Spec, args: Args<'_>) -> Option<usize> {
         let (work_in, key) = (spec.work_by_options?, args.get(1)?);
-        let at = self.keyspace.table(slot_of(key), args.database());
-        work_in(args, self.keyspace.find(at, key, self.clock_ms)?.value)
+        let at = self.state.keyspace.table(slot_of(key), args.database());
+        work_in(args, self.state.keyspace.find(at, key, self.clock_ms)?.value)
     }
 
     /// The number of elements in the large collections at these keys.
     fn elements_in<'a>(&self, args: Args<'_>, keys: impl Iterator<Item = &'a [u8]>) -> usize {
         let elements = |key| {
-            let at = self.keyspace.table(slot_of(key), args.database());
-            match self.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value) {
+            let at = self.state.keyspace.table(slot_of(key), args.database());
+            match self.state.keyspace.find(at, key, self.clock_ms).map(|entry| entry.value) {
                 Some(Value::Large(large)) => large.len(),
                 _ => 0,
             }

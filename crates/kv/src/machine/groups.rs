@@ -14,11 +14,11 @@ use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::commands::transactions::two_phase::{self, Finish, Hold};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin, WHOLE_SHARD};
-use crate::execute;
 use crate::keyspace::{Keyspace, Watcher};
 use crate::limits::DRY_RUN_BYTES_MAX;
 use crate::scripts::{ScriptCall, is_script};
 use crate::session::Position;
+use crate::state::ShardState;
 use crate::transactions::{LockSet, Place, Prepared, ReplayContext, State};
 use flotilla_resp::encode;
 use flotilla_shard::{LEVEL_2, Slot, slot_of};
@@ -79,36 +79,39 @@ impl Execution<'_> {
             return self.execute_all(group, sink);
         }
         let origin = sink.head.origin;
-        if self.keyspace.lock_queue().is_none()
+        if self.state.lock_queue().is_none()
             && Hold::of(group[0].args).is_none()
             && !has_scripts(group)
         {
             // Nothing is locked here, and the group locks nothing.
             return self.execute_all(group, sink);
         }
-        if self.keyspace.lock_queue().is_some_and(|lock_queue| lock_queue.has_waiting(origin, last))
-        {
+        if self.state.lock_queue().is_some_and(|lock_queue| lock_queue.has_waiting(origin, last)) {
             return;
         }
         let from = (origin.node, sender);
-        let locks = locks_of(self.keyspace, from, group, self.clock_ms);
-        let has_lock_conflict = |keyspace: &Keyspace| {
-            keyspace
+        let locks = locks_of(self.state, from, group, self.clock_ms);
+        let has_lock_conflict = |state: &ShardState| {
+            state
                 .lock_queue()
                 .is_some_and(|lock_queue| lock_queue.has_lock_conflict(&locks, u64::MAX))
         };
         let id = two_phase::begun_by(group[0].args);
-        if let Some(place) = id.and_then(|id| self.keyspace.lock_queue()?.place_of(id)) {
+        if let Some(place) = id.and_then(|id| self.state.lock_queue()?.place_of(id)) {
             // The transaction already holds its locks here and sends more commands for these keys.
-            let held = self.keyspace.lock_queue_mut().remove(place);
+            let held = self.state.transactions.lock_queue_mut().remove(place);
             let locks = held.map_or(locks, |held| held.locks);
             return self.run_group(group, (place, locks), None, sink);
         }
-        let place = self.keyspace.next_place();
-        if !has_lock_conflict(self.keyspace) {
+        let place = self.state.next_place();
+        if !has_lock_conflict(self.state) {
             if self.is_deferred(group) {
                 let (state, group) = (State::Waits(id), bytes_of(sink.head, sender, group));
-                return self.keyspace.lock_queue_mut().defer(place, Place { locks, state, group });
+                return self
+                    .state
+                    .transactions
+                    .lock_queue_mut()
+                    .defer(place, Place { locks, state, group });
             }
             self.run_group(group, (place, locks), Some(sender), sink);
         } else if Hold::of(group[0].args).is_some_and(|hold| !hold.waits) {
@@ -116,7 +119,7 @@ impl Execution<'_> {
         } else {
             let state = State::Waits(id);
             let group = bytes_of(sink.head, sender, group);
-            self.keyspace.lock_queue_mut().add(place, Place { locks, state, group });
+            self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
         }
     }
 
@@ -148,14 +151,14 @@ impl Execution<'_> {
     fn execute_all(&mut self, group: &Group<'_>, sink: &mut AnswerSink<'_>) {
         let mut is_aborted = false;
         for (at, command) in group.iter().enumerate() {
-            prefetch(self.keyspace, group, at);
+            prefetch(&self.state.keyspace, group, at);
             let out = &mut sink.answers.bytes;
             let outcome = if is_aborted {
                 self.reply_without_executing(command, encode::null, out)
             } else {
                 self.execute(command, None, out)
             };
-            is_aborted |= std::mem::take(&mut self.keyspace.is_aborted);
+            is_aborted |= std::mem::take(&mut self.state.context.is_aborted);
             sink.report(command.seq, outcome);
         }
     }
@@ -186,7 +189,7 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         let now_ms = self.clock_ms;
-        let is_broken = |watcher| self.keyspace.untouched(watcher, now_ms).is_none();
+        let is_broken = |watcher| self.state.keyspace.untouched(watcher, now_ms).is_none();
         if hold.watcher.is_some_and(is_broken) {
             return self.refuse(group, encode::null, sink);
         }
@@ -194,17 +197,17 @@ impl Execution<'_> {
         let deletes = all(is_delete);
         if deletes || all(is_blind_set) {
             self.predict_replies(group, deletes, sink);
-            let context = self.keyspace.context(now_ms);
+            let context = self.state.replay_context(now_ms);
             return self.hold_locks(group, (hold, context), (place, locks), sink);
         }
-        if self.keyspace.dry_run_bytes(&locks) > DRY_RUN_BYTES_MAX {
+        if self.state.keyspace.dry_run_bytes(locks.keys()) > DRY_RUN_BYTES_MAX {
             return self.refuse(group, |out| encode::error(out, TOO_LONG), sink);
         }
         let specs = group[1..].iter().filter_map(|command| entry_of(command.args));
         let changes = specs.clone().any(Spec::is_write);
         let empties = specs.filter(|spec| !spec.has_keys()).any(Spec::is_write);
-        let context = self.keyspace.context(now_ms);
-        let before = changes.then(|| self.keyspace.begin_dry_run(&locks, empties));
+        let context = self.state.replay_context(now_ms);
+        let before = changes.then(|| self.state.begin_dry_run(&locks, empties));
         let mut done = Group::new();
         for command in group {
             if !self.is_reply_cache_full(command) {
@@ -214,7 +217,7 @@ impl Execution<'_> {
             sink.report(command.seq, outcome);
         }
         if let Some(before) = before {
-            self.keyspace.end_dry_run(&locks, before);
+            self.state.end_dry_run(&locks, before);
         }
         self.hold_locks(&done, (hold, context), (place, locks), sink);
     }
@@ -229,7 +232,7 @@ impl Execution<'_> {
     ) {
         let state = State::Holds(Prepared { id: hold.id, primary: hold.primary, context });
         let group = bytes_of(sink.head, 0, group);
-        self.keyspace.lock_queue_mut().add(place, Place { locks, state, group });
+        self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
     }
 
     /// Computes the replies of a group that only deletes keys, or only sets them, without a dry
@@ -238,12 +241,12 @@ impl Execution<'_> {
         let mut deleted = BTreeSet::new();
         for (number, command) in group.iter().enumerate() {
             if deletes {
-                prefetch(self.keyspace, group, number);
+                prefetch(&self.state.keyspace, group, number);
             }
             let (counts, mut count) = (deletes && number > 0, 0);
             for key in command.args.iter().skip(1).take_while(|_| counts) {
-                let at = self.keyspace.table(Slot(command.slot), command.args.database());
-                let exists = self.keyspace.find(at, key, self.clock_ms).is_some();
+                let at = self.state.keyspace.table(Slot(command.slot), command.args.database());
+                let exists = self.state.keyspace.find(at, key, self.clock_ms).is_some();
                 count += i64::from(exists && deleted.insert((at, key)));
             }
             let reply = |out: &mut Vec<u8>| {
@@ -257,30 +260,30 @@ impl Execution<'_> {
     /// Ends a transaction that holds or awaits locks; on commit, applies its prepared commands.
     fn finish(&mut self, finish: Finish) {
         let Some(number) =
-            self.keyspace.lock_queue().and_then(|lock_queue| lock_queue.place_of(finish.id))
+            self.state.lock_queue().and_then(|lock_queue| lock_queue.place_of(finish.id))
         else {
             return;
         };
         let Some(Place { state: State::Holds(held), group, .. }) =
-            self.keyspace.lock_queue_mut().remove(number)
+            self.state.transactions.lock_queue_mut().remove(number)
         else {
             return;
         };
         if !finish.is_committed {
             return;
         }
-        let present = self.keyspace.switch_to(held.context);
+        let present = self.state.switch_to(held.context);
         let mut replies = Vec::new();
         let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
         for (at, command) in commands.iter().enumerate() {
-            prefetch(self.keyspace, &commands, at);
+            prefetch(&self.state.keyspace, &commands, at);
             let (slot, generation) = (command.slot, command.generation);
             if let Some(scope) = scope_of(self.ownership, slot, generation, held.context.now_ms) {
-                execute::write(self.keyspace, &scope, command.args, &mut replies);
+                self.state.write(&scope, command.args, &mut replies);
                 replies.clear();
             }
         }
-        self.keyspace.switch_to(present);
+        self.state.switch_to(present);
     }
 }
 
@@ -291,7 +294,7 @@ impl Machine {
         is_answered: &impl Fn(Origin) -> bool,
         answers: &mut Answers,
     ) {
-        while let Some((number, place)) = self.keyspace.pop_runnable() {
+        while let Some((number, place)) = self.state.transactions.pop_runnable() {
             let chunk = Chunk::validated(&place.group);
             let head = chunk.head();
             let group: Group<'_> = chunk.commands().collect();
@@ -300,17 +303,16 @@ impl Machine {
             if matches!(session.position(last), Position::New(_)) {
                 let mut sink = AnswerSink::new(answers, &head, is_answered(head.origin));
                 let (ownership, clock_ms) = (&self.ownership, self.clock_ms);
-                let keyspace = &mut self.keyspace;
-                let mut at = Execution { keyspace, ownership, clock_ms, session };
+                let mut at = Execution { state: &mut self.state, ownership, clock_ms, session };
                 if at.is_deferred(&group) {
                     drop(group);
-                    self.keyspace.lock_queue_mut().defer(number, place);
+                    self.state.transactions.lock_queue_mut().defer(number, place);
                 } else {
                     at.run_group(&group, (number, place.locks), None, &mut sink);
                 }
             }
         }
-        self.keyspace.drop_empty_lock_queue();
+        self.state.transactions.drop_empty_lock_queue();
     }
 
     /// Whether a read from this sender (a node and one of its connections) conflicts with an entry
@@ -322,9 +324,9 @@ impl Machine {
         slot: u16,
         before: u64,
     ) -> bool {
-        let Some(lock_queue) = self.keyspace.lock_queue() else { return false };
+        let Some(lock_queue) = self.state.lock_queue() else { return false };
         let read = ChunkCommand { seq: 0, slot, generation: 0, joined: false, args };
-        let locks = locks_of(&self.keyspace, from, &smallvec![read], self.clock_ms);
+        let locks = locks_of(&self.state, from, &smallvec![read], self.clock_ms);
         lock_queue.has_lock_conflict(&locks, before)
     }
 
@@ -332,8 +334,8 @@ impl Machine {
     /// transaction holds one of the keys, and one of the keys has changed since it was prepared.
     /// Reads with a mark are validated later, and never count.
     pub fn may_miss_transaction<'a>(&self, reads: impl Iterator<Item = Args<'a>>) -> bool {
-        let keyspace = &self.keyspace;
-        let Some(lock_queue) = keyspace.lock_queue() else { return false };
+        let keyspace = &self.state.keyspace;
+        let Some(lock_queue) = self.state.lock_queue() else { return false };
         let (mut keys, mut prepared, mut changed) = (0, u64::MAX, 0);
         for args in reads {
             let Some(spec) = entry_of(args) else { continue };
@@ -353,7 +355,7 @@ impl Machine {
 
     /// The position at the end of the lock queue; `None` if the queue is empty.
     pub fn lock_queue_end(&self) -> Option<u64> {
-        self.keyspace.lock_queue().map(|_| self.keyspace.next_place())
+        self.state.lock_queue().map(|_| self.state.next_place())
     }
 }
 
@@ -389,17 +391,18 @@ fn is_delete(args: Args<'_>) -> bool {
 /// The locks that a group needs: its keys, and its connection, so that the group waits behind the
 /// connection's earlier commands.
 fn locks_of(
-    keyspace: &Keyspace,
+    state: &ShardState,
     (node, sender): (u32, u8),
     group: &Group<'_>,
     now_ms: u64,
 ) -> LockSet {
+    let (keyspace, level) = (&state.keyspace, state.context.level);
     let (mut keys, mut whole) = (Vec::with_capacity(group.len() + 1), false);
     let is_of_node = |command: &ChunkCommand<'_>| {
         let spec = entry_of(command.args).filter(|_| command.slot == WHOLE_SHARD);
         spec.is_some_and(Spec::is_own)
     };
-    let first = entry_of(group[0].args).filter(|_| keyspace.level >= LEVEL_2).map(|spec| spec.role);
+    let first = entry_of(group[0].args).filter(|_| level >= LEVEL_2).map(|spec| spec.role);
     if !is_of_node(&group[0]) || is_script(group[0].args) || first == Some(Role::CheckWatch) {
         keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
     }

@@ -10,167 +10,32 @@
 //! back and waits likewise, marked so that a host applies the next entry as a job (P15). A group
 //! that reaches a limit is rolled back and gets the error.
 
-use std::collections::BTreeSet;
-use std::sync::LazyLock;
-
 use flotilla_resp::encode;
-use flotilla_shard::{LEVEL_2, SLOTS, Slot, slot_of};
+use flotilla_shard::LEVEL_2;
 use smallvec::SmallVec;
 
 use super::groups::{AnswerSink, Group, bytes_of};
 use super::{Execution, Outcome, scope_of};
 use crate::args::{Args, ArgsBuf};
 use crate::entry::ChunkCommand;
-use crate::execute::{self, Failure, WriteCall};
-use crate::keyspace::Keyspace;
 use crate::limits::SHORT_ELEMENTS_MAX;
-use crate::scope::SlotSet;
 use crate::scripts::{
-    INSTRUCTIONS_MAX, Named, SHORT_INSTRUCTIONS_MAX, ScriptAccess, ScriptCall, ScriptContext,
-    ScriptNeeds, ScriptNotes, ScriptOutput, ScriptReply, ScriptSetting, Stop, is_long, is_script,
-    level_of_call, run_script_with,
+    Attempt, INSTRUCTIONS_MAX, Named, SHORT_INSTRUCTIONS_MAX, ScriptCall, ScriptSetting, Stop,
+    is_long, is_script, level_of_call,
 };
 use crate::session::Position;
 use crate::transactions::{LockSet, Place, State};
-
-/// All slots: a script sees the keys of other shards as absent, and requests them.
-static EVERY_SLOT: LazyLock<SlotSet> =
-    LazyLock::new(|| SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]));
-
-/// The state of one attempt to run a group with scripts.
-#[derive(Debug)]
-pub(crate) struct Attempt {
-    /// The feature level of the scripts.
-    level: u8,
-    /// Whether a key may be unavailable: in another shard, or locked.
-    checks_keys: bool,
-    /// The group's position in the lock queue.
-    place: u64,
-    /// The declared keys, and the other keys that the group has to wait for.
-    locks: LockSet,
-    /// Whether the group has to wait for locks.
-    must_wait: bool,
-    /// Whether the scripts need all keys, or their source.
-    needs: ScriptNeeds,
-    /// Whether the scripts use keys of other shards.
-    is_cross_shard: bool,
-    /// All keys that the scripts use without declaring them.
-    others: BTreeSet<(u8, Vec<u8>)>,
-    /// The notes of a script that lacks replies of its node.
-    questions: Option<ScriptNotes>,
-    /// Set if a limit has stopped the group, with the error.
-    stop: Option<(Stop, Vec<u8>)>,
-}
-
-impl Attempt {
-    /// Whether the attempt must be rolled back.
-    fn has_failed(&self) -> bool {
-        self.lacks_input() || self.must_wait || self.questions.is_some() || self.stop.is_some()
-    }
-
-    /// Whether the group can't run in this shard as it was sent.
-    fn lacks_input(&self) -> bool {
-        self.is_cross_shard || !self.needs.is_empty()
-    }
-}
-
-/// The access of a script to this shard.
-struct Access<'a> {
-    attempt: &'a mut Attempt,
-    owned: &'a SlotSet,
-}
-
-impl ScriptAccess for Access<'_> {
-    fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool {
-        let attempt = &mut *self.attempt;
-        if !attempt.checks_keys {
-            return true;
-        }
-        let slot = slot_of(key);
-        let locked = keyspace.locked_key(slot.0, key);
-        if attempt.locks.has(locked) {
-            return !attempt.must_wait;
-        }
-        attempt.others.insert((database, key.to_vec()));
-        if !self.owned.contains(slot) {
-            attempt.is_cross_shard = true;
-            return false;
-        }
-        let is_taken = keyspace
-            .lock_queue()
-            .is_some_and(|lock_queue| lock_queue.is_taken(locked, attempt.place));
-        if is_taken {
-            attempt.locks.add(locked);
-            attempt.must_wait = true;
-        }
-        !is_taken
-    }
-
-    fn checks_keys(&self) -> bool {
-        self.attempt.checks_keys
-    }
-
-    fn admits_all(&mut self, keyspace: &mut Keyspace) -> bool {
-        let attempt = &mut *self.attempt;
-        if !self.owned.is_full() {
-            attempt.needs.all = true;
-            return false;
-        }
-        if keyspace.lock_queue().is_some_and(|lock_queue| lock_queue.is_any_taken(attempt.place)) {
-            attempt.locks.whole = true;
-            attempt.must_wait = true;
-            return false;
-        }
-        attempt.checks_keys = false;
-        if attempt.level < LEVEL_2 {
-            // The attempt can no longer fail.
-            keyspace.keep_attempt();
-        }
-        true
-    }
-}
-
-/// `FLOTILLA EVAL how sha1 text function numkeys [key ...] [arg ...]`: runs a script as part of the
-/// current attempt.
-pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    const MALFORMED: Failure = Failure::Text(b"ERR this is no call of a script");
-    let script = ScriptCall::of(call.args()).ok_or(MALFORMED)?;
-    let setting = ScriptSetting::of(call.args());
-    let (scope, database) = (call.scope(), call.args().database());
-    let keyspace = call.keyspace_mut();
-    let mut attempt = keyspace.attempt.take().ok_or(Failure::NotExecutableHere)?;
-    let text = keyspace.scripts.take(&script.sha1, script.text, scope.now_ms);
-    if let Some(text) = text {
-        let script = ScriptCall { text: Some(&text), ..script };
-        let level = attempt.level;
-        let (slots, now_ms) = (&*EVERY_SLOT, scope.now_ms);
-        let place = ScriptContext { keyspace, slots, now_ms, database, level };
-        let mut access = Access { attempt: &mut attempt, owned: scope.owned };
-        let run = run_script_with(place, &script, &setting, &mut access);
-        let (reply, to_publish) = (run.reply, run.to_publish);
-        if !run.notes.questions.is_empty() {
-            attempt.questions = Some(run.notes);
-        } else if let Some(stop) = run.stop.filter(|_| level >= LEVEL_2) {
-            attempt.stop = Some((stop, reply));
-        } else {
-            let used_undeclared_keys = !attempt.others.is_empty();
-            let done = ScriptReply::Done(ScriptOutput { reply, to_publish, used_undeclared_keys });
-            run.notes.write_around(|out| done.write_to(out), out);
-        }
-    } else {
-        attempt.needs.text = true;
-    }
-    call.keyspace_mut().attempt = Some(attempt);
-    Ok(())
-}
 
 impl Execution<'_> {
     /// Whether a group must wait for the next entry: the group contains a script, and this entry
     /// has used up its script budget.
     pub(super) fn is_deferred(&self, group: &Group<'_>) -> bool {
-        let budget =
-            if self.keyspace.level < LEVEL_2 { INSTRUCTIONS_MAX } else { SHORT_INSTRUCTIONS_MAX };
-        self.keyspace.script_work >= budget && has_scripts(group)
+        let budget = if self.state.context.level < LEVEL_2 {
+            INSTRUCTIONS_MAX
+        } else {
+            SHORT_INSTRUCTIONS_MAX
+        };
+        self.state.context.script_work >= budget && has_scripts(group)
     }
 
     /// Executes a group with scripts atomically. A newly arrived group that needs locked keys waits
@@ -188,35 +53,24 @@ impl Execution<'_> {
         if !group.iter().all(is_here) {
             return group.iter().for_each(|command| sink.report(command.seq, Outcome::NotOwner));
         }
-        let checks_keys = self.keyspace.lock_queue().is_some() || !self.ownership.owned.is_full();
+        let checks_keys = self.state.lock_queue().is_some() || !self.ownership.owned.is_full();
         // A leader may not know yet that the cluster has reached the level of a call.
-        let level = calls(group).map(level_of_call).fold(self.keyspace.level, u8::max);
+        let level = calls(group).map(level_of_call).fold(self.state.context.level, u8::max);
         if level >= LEVEL_2 {
-            self.keyspace.level = level;
+            self.state.context.level = level;
         }
-        self.keyspace.attempt = Some(Box::new(Attempt {
-            level,
-            checks_keys,
-            place,
-            locks,
-            must_wait: false,
-            needs: ScriptNeeds::default(),
-            is_cross_shard: false,
-            others: BTreeSet::new(),
-            questions: None,
-            stop: None,
-        }));
+        self.state.context.attempt = Some(Box::new(Attempt::new(level, checks_keys, place, locks)));
         if checks_keys || level >= LEVEL_2 {
-            self.keyspace.begin_attempt();
+            self.state.keyspace.begin_attempt(level >= LEVEL_2);
         }
         let start = sink.answers.bytes.len();
         let ends = self.execute_unrecorded(group, level, sink);
-        let attempt = self.keyspace.attempt.take().expect("the attempt was set above");
+        let attempt = self.state.context.attempt.take().expect("the attempt was set above");
         if let Some(ends) = ends {
-            self.keyspace.keep_attempt();
+            self.state.keyspace.keep_attempt();
             return self.record_all(group, (start, &ends), sink);
         }
-        self.keyspace.undo_attempt();
+        self.state.keyspace.undo_attempt();
         sink.answers.bytes.truncate(start);
         self.postpone_or_refuse(group, *attempt, sender, sink);
     }
@@ -234,7 +88,7 @@ impl Execution<'_> {
         let state = State::Waits(None);
         if let Some(sender) = sender.filter(|_| must_wait && !lacks_input) {
             let group = bytes_of(sink.head, sender, group);
-            self.keyspace.lock_queue_mut().add(place, Place { locks, state, group });
+            self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
         } else if lacks_input || must_wait {
             // The origin's node gets these keys in another way.
             needs.all |= locks.whole && must_wait;
@@ -251,9 +105,9 @@ impl Execution<'_> {
                 ..*command
             });
             let group = bytes_of(sink.head, sender.unwrap_or(0), &long.collect());
-            self.keyspace.lock_queue_mut().defer(place, Place { locks, state, group });
+            self.state.transactions.lock_queue_mut().defer(place, Place { locks, state, group });
             // Later scripts wait too, so none meets the locks of this one.
-            self.keyspace.note_script(SHORT_INSTRUCTIONS_MAX);
+            self.state.context.note_script(SHORT_INSTRUCTIONS_MAX);
         }
     }
 
@@ -265,38 +119,37 @@ impl Execution<'_> {
         level: u8,
         sink: &mut AnswerSink<'_>,
     ) -> Option<SmallVec<[usize; 4]>> {
-        let is_known = |it: Named<'_>| it.text.is_some() || self.keyspace.scripts.has(&it.sha1);
+        let is_known = |it: Named<'_>| it.text.is_some() || self.state.scripts.has(&it.sha1);
         let has_texts = |call| {
             ScriptCall::of(call).is_none_or(|it| is_known(Named { sha1: it.sha1, text: it.text }))
                 && ScriptSetting::of(call).permissions.is_none_or(is_known)
         };
         // Check before any step that can't be undone.
         if !calls(group).all(has_texts) {
-            self.keyspace.attempt.as_mut()?.needs.text = true;
+            self.state.context.attempt.as_mut()?.needs.text = true;
             return None;
         }
         let is_short = level >= LEVEL_2 && !calls(group).any(is_long);
-        let work_max = self.keyspace.script_work + SHORT_INSTRUCTIONS_MAX;
+        let work_max = self.state.context.script_work + SHORT_INSTRUCTIONS_MAX;
         let (mut ends, mut is_aborted) = (SmallVec::new(), false);
         for command in group {
             let (slot, generation, args) = (command.slot, command.generation, command.args);
             let out = &mut sink.answers.bytes;
-            let mut fits = !is_short || self.keyspace.script_work <= work_max;
+            let mut fits = !is_short || self.state.context.script_work <= work_max;
             if is_aborted {
                 encode::null(out);
             } else if self.is_reply_cache_full(command) {
                 encode::error(out, super::REPLY_CACHE_FULL);
             } else if let Some(scope) = scope_of(self.ownership, slot, generation, self.clock_ms) {
                 if is_short && !is_script(args) {
-                    fits &=
-                        execute::write_within(self.keyspace, &scope, args, SHORT_ELEMENTS_MAX, out);
+                    fits &= self.state.write_within(&scope, args, SHORT_ELEMENTS_MAX, out);
                 } else if fits {
-                    execute::write(self.keyspace, &scope, args, out);
+                    self.state.write(&scope, args, out);
                 }
             }
-            is_aborted |= std::mem::take(&mut self.keyspace.is_aborted);
+            is_aborted |= std::mem::take(&mut self.state.context.is_aborted);
             ends.push(sink.answers.bytes.len());
-            let attempt = self.keyspace.attempt.as_mut()?;
+            let attempt = self.state.context.attempt.as_mut()?;
             if !fits {
                 attempt.stop = Some((Stop::IsLong, Vec::new()));
             }

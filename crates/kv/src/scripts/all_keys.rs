@@ -9,9 +9,9 @@ use flotilla_shard::{LEVEL_2, slot_of};
 use super::run::Runner;
 use crate::args::{Args, ArgsBuf};
 use crate::command::{PartReply, Role, Route, Spec, find};
-use crate::execute;
-use crate::keyspace::{DATABASES, Keyspace};
+use crate::keyspace::DATABASES;
 use crate::scope::Scope;
+use crate::state::ShardState;
 
 /// The reply in a run that does not count.
 const NEEDS_ALL_KEYS: &str = "ERR this needs all keys";
@@ -19,17 +19,17 @@ const NEEDS_ALL_KEYS: &str = "ERR this needs all keys";
 /// The result of one `KEYS` of all shards, as a keyspace that `SCAN` can walk.
 pub(super) struct Listing {
     query: ArgsBuf,
-    names: Keyspace,
+    names: ShardState,
 }
 
 impl Runner<'_, '_> {
     /// Executes a command without keys.
     pub(super) fn execute_keyless(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
         let is_scan = spec.route == Route::Scan;
-        if is_scan && self.context.level < LEVEL_2 {
+        if is_scan && self.host.level < LEVEL_2 {
             return self.scan_at_once(args, out);
         }
-        if self.access.admits_all(self.context.keyspace) {
+        if self.access.admits_all(&mut self.host.state.keyspace) {
             return self.execute_on_all(spec, args, out);
         }
         let done = match spec.role {
@@ -66,7 +66,7 @@ impl Runner<'_, '_> {
             let listed = self.keys_of_all_shards(&keys_query(b"*", database))?;
             let Some(keys) = elements_or_error(&listed, out) else { return Some(()) };
             for key in keys.iter().filter_map(Value::as_bytes) {
-                self.access.admits(self.context.keyspace, database, key);
+                self.access.admits(&self.host.state.keyspace, database, key);
             }
         }
         self.execute_on_all(spec, args, out);
@@ -79,9 +79,9 @@ impl Runner<'_, '_> {
         if self.listing.as_ref().is_none_or(|listing| listing.query != query) {
             let listed = self.keys_of_all_shards(&query)?;
             let Some(keys) = elements_or_error(&listed, out) else { return Some(()) };
-            let mut names = self.context.keyspace.empty_twin();
+            let mut names = self.host.state.empty_twin();
             for key in keys.iter().filter_map(Value::as_bytes) {
-                names.set(slot_of(key), key, b"", None);
+                names.keyspace.set(slot_of(key), key, b"", None);
             }
             self.listing = Some(Box::new(Listing { query, names }));
         }
@@ -90,10 +90,10 @@ impl Runner<'_, '_> {
             (args.iter().take(2).collect(), args.iter().skip(2).collect());
         let is_type = |pair: &&[&[u8]]| pair.len() == 2 && pair[0].eq_ignore_ascii_case(b"type");
         words.extend(options.chunks(2).filter(|pair| !is_type(pair)).flatten());
-        let (now_ms, mut page) = (self.context.now_ms, Vec::new());
-        let scope = Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned: self.context.slots };
+        let (now_ms, mut page) = (self.host.now_ms, Vec::new());
+        let scope = Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned: self.host.slots };
         let names = &self.listing.as_ref()?.names;
-        execute::read(names, &scope, ArgsBuf::from_slices(&words).as_args(), &mut page);
+        names.view().read(&scope, ArgsBuf::from_slices(&words).as_args(), &mut page);
         let Some(mut page) = elements_or_error(&page, out) else { return Some(()) };
         if let (Some(kind), [_, Value::Array(keys)]) = (option(args, b"type"), &mut page[..]) {
             keys.retain(|key| self.has_type(args.database(), key.as_bytes().unwrap_or(b""), kind));
@@ -103,9 +103,9 @@ impl Runner<'_, '_> {
     }
 
     fn has_type(&mut self, database: u8, key: &[u8], kind: &[u8]) -> bool {
-        let keyspace = &*self.context.keyspace;
+        let keyspace = &self.host.state.keyspace;
         self.access.admits(keyspace, database, key);
-        let found = keyspace.find(keyspace.table(slot_of(key), database), key, self.context.now_ms);
+        let found = keyspace.find(keyspace.table(slot_of(key), database), key, self.host.now_ms);
         found.is_some_and(|entry| entry.value.type_name().as_bytes().eq_ignore_ascii_case(kind))
     }
 

@@ -32,23 +32,23 @@ impl Runner<'_, '_> {
                 let index =
                     parse_i64(words[1]).ok_or("ERR value is not an integer or out of range")?;
                 let database = u8::try_from(index).ok().filter(|database| *database < DATABASES);
-                self.context.database = database.ok_or("ERR DB index is out of range")?;
+                self.host.database = database.ok_or("ERR DB index is out of range")?;
                 Value::Simple("OK".to_owned())
             }
             Route::Publish(kind) => self.publish(words, kind == SubscriptionKind::ShardChannel),
-            _ if self.context.level < LEVEL_2 || !is_question(spec) => return Err(NOT_POSSIBLE),
+            _ if self.host.level < LEVEL_2 || !is_question(spec) => return Err(NOT_POSSIBLE),
             _ => self.ask(ArgsBuf::from_slices(words)).ok_or("ERR this needs the node's reply")?,
         })
     }
 
     /// The time stands still during a script. From level 2 on each script sees a later time.
     fn time(&mut self) -> Value {
-        let (keyspace, now_ms) = (&mut *self.context.keyspace, self.context.now_ms);
-        let micros = match self.context.level {
+        let (state, now_ms) = (&mut *self.host.state, self.host.now_ms);
+        let micros = match self.host.level {
             ..2 => now_ms * 1_000,
-            2.. => *self.time_micros.get_or_insert_with(|| keyspace.scripts.next_micros(now_ms)),
+            2.. => *self.time_micros.get_or_insert_with(|| state.scripts.next_micros(now_ms)),
         };
-        let micros = micros.saturating_sub(keyspace.ahead_ms * 1_000);
+        let micros = micros.saturating_sub(state.keyspace.ahead_ms * 1_000);
         let parts = [micros / 1_000_000, micros % 1_000_000];
         Value::Array(parts.map(|it| Value::Bulk(it.to_string().into())).into())
     }

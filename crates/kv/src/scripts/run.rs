@@ -19,11 +19,12 @@ use crate::command::{
     Combine, Cost, Family, Flag, PartReply, Rejected, Spec, find, resolve, split,
 };
 use crate::commands::generic::sort;
-use crate::execute::{self, take_work};
+use crate::execute::take_work;
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::limits::{GROWTH_BYTES_MAX, PUBLISHED_BYTES_MAX, SHORT_ELEMENTS_MAX};
 use crate::permissions::Permissions;
 use crate::scope::{Scope, SlotSet};
+use crate::state::ShardState;
 
 /// The cost, in instructions, of each element that a command examines.
 const ELEMENT_WORK: u64 = 20;
@@ -96,18 +97,19 @@ pub trait ScriptAccess {
     }
 }
 
-/// The keyspace, time and feature level with which a script runs.
+/// The state, time and feature level with which a script runs.
 #[derive(Debug)]
-pub struct ScriptContext<'a> {
-    /// The keys.
-    pub keyspace: &'a mut Keyspace,
+pub struct ScriptHost<'a> {
+    /// The shard's state, or a node's temporary one.
+    pub state: &'a mut ShardState,
     /// The slots whose keys count as local.
     pub slots: &'a SlotSet,
     /// The shard's clock.
     pub now_ms: u64,
     /// The database that the script begins with.
     pub database: u8,
-    /// The cluster's feature level: later commands don't exist.
+    /// The script's feature level: later commands don't exist. From level 2 on, the caller has set
+    /// the state to this level.
     pub level: u8,
 }
 
@@ -134,40 +136,27 @@ pub enum Stop {
     AtLimit,
 }
 
-/// Runs a script whose source is in `call`; returns its RESP3 reply and its published messages.
-pub fn run_script(
-    context: ScriptContext<'_>,
-    call: &ScriptCall<'_>,
-    access: &mut dyn ScriptAccess,
-) -> (Vec<u8>, Vec<Message>) {
-    let setting = ScriptSetting { is_long: true, ..ScriptSetting::default() };
-    let run = run_script_with(context, call, &setting, access);
-    (run.reply, run.to_publish)
-}
-
 /// Runs a script whose source is in `call`, in a setting.
 pub fn run_script_with(
-    context: ScriptContext<'_>,
+    host: ScriptHost<'_>,
     call: &ScriptCall<'_>,
     setting: &ScriptSetting<'_>,
     access: &mut dyn ScriptAccess,
 ) -> ScriptRun {
-    let (level, is_short) = (context.level, context.level >= LEVEL_2 && !setting.is_long);
+    let (level, is_short) = (host.level, host.level >= LEVEL_2 && !setting.is_long);
     let is_seeded = level >= LEVEL_2 || call.function.is_some();
-    let seed = if is_seeded { context.keyspace.next_seed() as u32 } else { 0 };
+    let seed = if is_seeded { host.state.next_seed() as u32 } else { 0 };
     let long_limit = setting.instructions_max.unwrap_or(u64::MAX).min(LONG_INSTRUCTIONS_MAX);
     let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
     let script = text.unwrap_or_default();
     let for_loading = (script.len() as u64 * LOADING_WORK_PER_BYTE).min(LOADING_WORK_MAX);
     let limit = if is_short { SHORT_INSTRUCTIONS_MAX + for_loading } else { long_limit };
     let instructions = (level >= LEVEL_2).then_some(limit);
-    let cached = context.keyspace.scripts.text(&call.sha1);
+    let cached = host.state.scripts.text(&call.sha1);
     let (owner, function) = (cached.as_ref(), *function);
     let run = Run { script, owner, function, keys, args, seed, level, instructions };
-    let mut runner = Runner::new(context, setting, access);
-    if level >= LEVEL_2 {
-        (runner.context.keyspace.is_in_script, runner.context.keyspace.level) = (true, level);
-    }
+    let mut runner = Runner::new(host, setting, access);
+    runner.host.state.context.is_in_script = level >= LEVEL_2;
     let (mut reply, work, stopped) = with_engine(|engine| {
         let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));
         // The loading of a stopped script may have ended on some replicas only.
@@ -175,9 +164,9 @@ pub fn run_script_with(
         let loading = if is_discounted { engine.spent_loading() } else { 0 };
         (reply, engine.spent() - loading + loading / LOADING_DISCOUNT, engine.stopped())
     });
-    let Runner { context: ScriptContext { keyspace, .. }, mut run, limit_error, .. } = runner;
-    keyspace.is_in_script = false;
-    keyspace.note_script(work);
+    let Runner { host: ScriptHost { state, .. }, mut run, limit_error, .. } = runner;
+    state.context.is_in_script = false;
+    state.context.note_script(work);
     if is_short && stopped == Some(Limit::Instructions) {
         run.stop = Some(Stop::IsLong);
     } else if stopped.is_some() {
@@ -194,7 +183,7 @@ pub fn run_script_with(
 
 /// Executes the commands of one run of a script.
 pub(super) struct Runner<'a, 'b> {
-    pub(super) context: ScriptContext<'a>,
+    pub(super) host: ScriptHost<'a>,
     pub(super) setting: &'b ScriptSetting<'b>,
     pub(super) access: &'b mut dyn ScriptAccess,
     permissions: Option<Arc<Permissions>>,
@@ -217,15 +206,15 @@ pub(super) struct Runner<'a, 'b> {
 
 impl<'a, 'b> Runner<'a, 'b> {
     fn new(
-        context: ScriptContext<'a>,
+        host: ScriptHost<'a>,
         setting: &'b ScriptSetting<'b>,
         access: &'b mut dyn ScriptAccess,
     ) -> Self {
-        let cache = &mut context.keyspace.scripts;
+        let cache = &mut host.state.scripts;
         Self {
-            permissions: setting.permissions.map(|it| cache.take_permissions(it, context.now_ms)),
-            bytes_before: context.keyspace.bytes(),
-            context,
+            permissions: setting.permissions.map(|it| cache.take_permissions(it, host.now_ms)),
+            bytes_before: host.state.keyspace.bytes(),
+            host,
             setting,
             access,
             args: ArgsBuf::new(),
@@ -243,9 +232,9 @@ impl<'a, 'b> Runner<'a, 'b> {
     fn call(&mut self, command: &Command<'_>, is_read_only: bool) -> Value {
         let mut buffer = mem::take(&mut self.args);
         buffer.set(command.args.iter().copied());
-        buffer.set_database(self.context.database);
+        buffer.set_database(self.host.database);
         let reply = self.execute(command, is_read_only || command.is_read_only, &mut buffer);
-        if self.context.level >= LEVEL_2 {
+        if self.host.level >= LEVEL_2 {
             let copied = buffer.as_args().bytes().len() as u64 / BYTES_PER_INSTRUCTION;
             // More work than any limit allows makes the engine stop the script.
             let work = if self.is_at_limit() { LONG_INSTRUCTIONS_MAX + 1 } else { copied };
@@ -257,7 +246,7 @@ impl<'a, 'b> Runner<'a, 'b> {
 
     /// Whether the script's commands have reached a limit.
     fn is_at_limit(&mut self) -> bool {
-        if self.context.keyspace.bytes() > self.bytes_before + GROWTH_BYTES_MAX {
+        if self.host.state.keyspace.bytes() > self.bytes_before + GROWTH_BYTES_MAX {
             self.limit_error = Some(TOO_MUCH_GROWTH.to_owned());
         } else if self.published_bytes > PUBLISHED_BYTES_MAX {
             self.limit_error = Some(TOO_MUCH_PUBLISHED.to_owned());
@@ -271,7 +260,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         is_read_only: bool,
         buffer: &mut ArgsBuf,
     ) -> Result<Value, &'static str> {
-        let (args, level) = (buffer.as_args(), self.context.level);
+        let (args, level) = (buffer.as_args(), self.host.level);
         let is_known = |spec: &&Spec| spec.level_of(args) <= level;
         let spec = resolve(args).ok();
         if command.is_question {
@@ -332,14 +321,14 @@ impl<'a, 'b> Runner<'a, 'b> {
             }
             self.execute_keyed(spec, buffer.as_args(), &mut out);
         } else {
-            if self.context.level >= LEVEL_2 && spec.cost == Cost::Shard {
-                elements = self.context.keyspace.len();
+            if self.host.level >= LEVEL_2 && spec.cost == Cost::Shard {
+                elements = self.host.state.keyspace.len();
             }
             self.execute_keyless(spec, buffer.as_args(), &mut out);
         }
         elements += take_work();
         command.work.set(elements * ELEMENT_WORK + out.len() as u64 / BYTES_PER_INSTRUCTION);
-        if self.context.level >= LEVEL_2 && spec.family == Family::Geo && !command.is_resp3 {
+        if self.host.level >= LEVEL_2 && spec.family == Family::Geo && !command.is_resp3 {
             // Coordinates have more digits than a parsed double keeps.
             let resp3 = mem::take(&mut out);
             flotilla_resp::downgrade(&resp3, &mut out).map_err(|_| UNEXPECTED_REPLY)?;
@@ -353,7 +342,7 @@ impl<'a, 'b> Runner<'a, 'b> {
 
     /// The error for a command that this script may not run.
     fn refusal(&mut self, spec: &Spec, args: Args<'_>, is_read_only: bool) -> Option<String> {
-        if !is_allowed(spec, self.context.level) {
+        if !is_allowed(spec, self.host.level) {
             return Some(NOT_ALLOWED.to_owned());
         }
         if let Some(text) = self.denial(spec, args, false) {
@@ -389,14 +378,14 @@ impl<'a, 'b> Runner<'a, 'b> {
     fn admit_keys(&mut self, spec: &Spec, args: Args<'_>) {
         let database = args.database();
         for (_, key) in spec.keys(args).into_iter().flatten() {
-            self.access.admits(self.context.keyspace, database, key);
+            self.access.admits(&self.host.state.keyspace, database, key);
         }
         if let Some((database, key)) = key_in_other_database(args) {
-            self.access.admits(self.context.keyspace, database, key);
+            self.access.admits(&self.host.state.keyspace, database, key);
         }
         if spec.reads_pattern_keys(args) {
-            for key in sort::named_keys(self.context.keyspace, args, self.context.now_ms) {
-                self.access.admits(self.context.keyspace, database, &key);
+            for key in sort::named_keys(&self.host.state.keyspace, args, self.host.now_ms) {
+                self.access.admits(&self.host.state.keyspace, database, &key);
             }
         }
     }
@@ -434,14 +423,14 @@ impl<'a, 'b> Runner<'a, 'b> {
 
     /// Executes a command in a slot, or on all keys.
     pub(super) fn execute_in(&mut self, slot: Option<Slot>, args: Args<'_>, out: &mut Vec<u8>) {
-        let ScriptContext { now_ms, slots, level, .. } = self.context;
+        let ScriptHost { now_ms, slots, level, .. } = self.host;
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: slots };
         if level < LEVEL_2 {
-            return execute::write(self.context.keyspace, &scope, args, out);
+            return self.host.state.write(&scope, args, out);
         }
         let start = out.len();
         let elements = if self.setting.is_long { usize::MAX } else { SHORT_ELEMENTS_MAX };
-        if !execute::write_within(self.context.keyspace, &scope, args, elements, out) {
+        if !self.host.state.write_within(&scope, args, elements, out) {
             let text = String::from_utf8_lossy(&out[start + 1..]);
             self.limit_error = Some(text.trim_end().to_owned());
         }

@@ -144,7 +144,7 @@ impl Audit {
         builder.check_end(all.digest, all.keys)?;
         let machine = builder.machine;
         Ok(Audited {
-            hash_seed: machine.keyspace.hash_seed(),
+            hash_seed: machine.state.keyspace.hash_seed(),
             applied_index: machine.applied_index(),
             clock_ms: wall_clock_ms(&machine),
             slots: machine.ownership.owned.ranges(),
@@ -193,7 +193,7 @@ impl Contents {
             return Err(Malformed::new("snapshot: a key in a slot that is not owned"));
         }
         // The sums use the table number, while clients see the database number.
-        let database = machine.keyspace.database_of(tables);
+        let database = machine.state.keyspace.database_of(tables);
         let key_digest =
             |key: &SnapshotKey<'_>| self.digest.of_value(tables, key.key, value, key.expires_at_ms);
         let ahead_ms = machine.ahead_ms();

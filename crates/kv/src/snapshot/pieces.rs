@@ -11,7 +11,8 @@ use super::{
 };
 use crate::args::{Malformed, Reader};
 use crate::entry::WHOLE_SHARD;
-use crate::keyspace::{DATABASES as DATABASES_MAX, KeyHasher, TableId, Watched, Watcher};
+use crate::hashing::KeyHasher;
+use crate::keyspace::{DATABASES as DATABASES_MAX, TableId, Watched, Watcher};
 use crate::values::{Value, packed};
 
 /// One piece, with the whole body that follows it.

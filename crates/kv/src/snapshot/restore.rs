@@ -30,7 +30,7 @@ impl Restorer {
     pub fn chunk(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
         self.decoder.chunk(bytes, &mut |piece| match piece {
             Piece::Key(SnapshotKey { slot, key, expires_at_ms, .. }, value, database) => {
-                let keyspace = &mut self.builder.machine.keyspace;
+                let keyspace = &mut self.builder.machine.state.keyspace;
                 keyspace.set_value(TableId::new(slot.0, database), key, value, expires_at_ms);
                 Ok(())
             }
@@ -49,7 +49,7 @@ impl Restorer {
     /// The snapshot is incomplete, or the restored state doesn't match its hash.
     pub fn finish(self) -> Result<Machine, Malformed> {
         let machine = &self.builder.machine;
-        self.builder.check_end(machine.keyspace.digest(), machine.key_count())?;
+        self.builder.check_end(machine.state.keyspace.digest(), machine.key_count())?;
         Ok(self.builder.machine)
     }
 }
@@ -77,11 +77,11 @@ impl StateBuilder {
     pub(super) fn take(&mut self, piece: Piece<'_>) -> Result<(), Malformed> {
         match piece {
             Piece::Head { hash_seed, applied_index, clock_ms } => {
-                if hash_seed != self.machine.keyspace.hash_seed() {
+                if hash_seed != self.machine.state.keyspace.hash_seed() {
                     return Err(Malformed::new("snapshot: hash seed of another cluster"));
                 }
                 self.machine.applied_index = applied_index;
-                self.machine.keyspace.begin_at(applied_index);
+                self.machine.state.keyspace.begin_at(applied_index);
                 self.machine.clock_ms = clock_ms;
             }
             Piece::Owned { first, last } => {
@@ -92,7 +92,7 @@ impl StateBuilder {
                 self.machine.ownership.generations.insert(slot.0, generation);
             }
             Piece::Databases(databases) => {
-                let order = self.machine.keyspace.restore_databases(databases);
+                let order = self.machine.state.keyspace.restore_databases(databases);
                 order.ok_or(Malformed::new("snapshot: databases"))?;
             }
             Piece::Watch(watcher, key, since_ms) => {
@@ -104,7 +104,7 @@ impl StateBuilder {
             Piece::Checkpoint { index: 0, hash: word } => {
                 let ahead_ms = word.checked_sub(1);
                 let wrong = Malformed::new("snapshot: clock offset");
-                self.machine.keyspace.ahead_ms = ahead_ms.ok_or(wrong)?;
+                self.machine.state.keyspace.ahead_ms = ahead_ms.ok_or(wrong)?;
             }
             Piece::Checkpoint { index, hash } => self.machine.checkpoints.push_back((index, hash)),
             Piece::Map(encoded) => {
@@ -113,17 +113,17 @@ impl StateBuilder {
                 self.machine.cluster_map = Some(Box::new(map));
             }
             Piece::Transactions(bytes) => {
-                self.machine.keyspace.restore_transactions(bytes)?;
+                self.machine.state.transactions.restore(bytes)?;
             }
             Piece::Scripts(bytes) => {
-                self.machine.keyspace.scripts = ScriptCache::from_bytes(bytes)?;
+                self.machine.state.scripts = ScriptCache::from_bytes(bytes)?;
             }
             Piece::Documents(kind, version) => {
-                let documents = &mut self.machine.keyspace.documents;
+                let documents = &mut self.machine.state.documents;
                 documents.get_or_insert_default().restore_version(kind, version)?;
             }
             Piece::Document { kind, name, bytes } => {
-                let documents = &mut self.machine.keyspace.documents;
+                let documents = &mut self.machine.state.documents;
                 documents.get_or_insert_default().restore(kind, name, bytes)?;
             }
             Piece::Node { id, min_incarnation, incarnation, nonce } => {
@@ -142,7 +142,7 @@ impl StateBuilder {
                 unreachable!("the caller handles keys")
             }
             Piece::End { keys, hash } => {
-                self.machine.keyspace.restore_watches(std::mem::take(&mut self.watches));
+                self.machine.state.keyspace.restore_watches(std::mem::take(&mut self.watches));
                 self.end = Some((keys, hash));
             }
         }

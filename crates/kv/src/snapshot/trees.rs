@@ -6,7 +6,8 @@ use smallvec::SmallVec;
 
 use super::{BODY, BODY_HEADER, BODY_MIN, length};
 use crate::args::{Malformed, Reader};
-use crate::keyspace::{KeyHasher, OldItem, Written};
+use crate::hashing::KeyHasher;
+use crate::keyspace::{OldItem, Written};
 use crate::values::element::{Element, LONG, payload_len};
 use crate::values::stream::row_width;
 use crate::values::{Kind, Large};

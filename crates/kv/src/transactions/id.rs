@@ -1,6 +1,7 @@
 //! Transaction ids.
 
 use crate::args::{Args, Malformed, Reader};
+use crate::keyspace::Watcher;
 
 /// Identifies a cross-shard transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,6 +34,14 @@ impl TransactionId {
             incarnation: reader.u64("incarnation of a transaction")?,
             number: reader.u64("number of a transaction")?,
         })
+    }
+}
+
+impl Watcher {
+    /// Parses the client from the arguments after the subcommand.
+    pub(crate) fn of(args: Args<'_>) -> Option<Self> {
+        let TransactionId { node, incarnation, number: client } = TransactionId::of(args, 2)?;
+        Some(Self { node, incarnation, client })
     }
 }
 

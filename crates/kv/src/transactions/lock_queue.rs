@@ -22,9 +22,7 @@ use smallvec::SmallVec;
 use super::{OpenTransaction, TransactionId, TransactionRole};
 use crate::args::{Malformed, Reader};
 use crate::entry::{Chunk, ChunkHead, Origin};
-
-/// A key, by its slot and its hash.
-pub(crate) type LockedKey = (u16, u64);
+use crate::keyspace::LockedKey;
 
 /// The locks that a group of commands needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,16 +5,17 @@
 //! primary then executes its own part and records the transaction as committed, which is the
 //! decision. Finally the other shards receive the request to commit their parts, or to abort.
 //!
-//! [`LockQueue`] is a shard's lock queue; [`Outcomes`] holds the shard's decisions as a primary.
+//! [`Transactions`] holds a shard's lock queue, and the shard's decisions as a primary.
 
 mod id;
 mod lock_queue;
 mod outcomes;
+mod state;
 
 pub use id::TransactionId;
 pub(crate) use id::number;
-pub(crate) use lock_queue::{LockQueue, LockSet, LockedKey, Place, Prepared, ReplayContext, State};
-pub(crate) use outcomes::Outcomes;
+pub(crate) use lock_queue::{LockQueue, LockSet, Place, Prepared, ReplayContext, State};
+pub(crate) use state::Transactions;
 
 /// A cross-shard transaction in which a shard participates.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use super::keyed::{Keyed, KeyedEdit, KeyedTree};
 use super::rows::Rows;
 use super::sorted_set::{ScoredTree, SortedSet, SortedSetEdit, score_of, score_of_word};
 use super::{Collection, Form, Kind, Large, Sums, Value, packed};
-use crate::keyspace::KeyHasher;
+use crate::hashing::KeyHasher;
 
 /// Bytes of the header before the two inner packed strings.
 const HEADER: usize = 3;

@@ -9,7 +9,7 @@ use super::packed;
 use super::rows::Rows;
 use super::tree::{Place, Tree};
 use super::{Collection, Form, Kind, Large, Sums, Value, removal_work};
-use crate::keyspace::KeyHasher;
+use crate::hashing::KeyHasher;
 
 /// A set: its members.
 pub(crate) type Set<'a> = Keyed<'a, 1>;

@@ -5,7 +5,7 @@ use super::packed;
 use super::rows::Rows;
 use super::tree::{Place, Tree};
 use super::{Collection, Form, Kind, Large, Sums, Value, removal_work};
-use crate::keyspace::KeyHasher;
+use crate::hashing::KeyHasher;
 
 /// Packed lists have a lower size limit than other collections, since queues change all the time.
 const PACKED_BYTES_MAX: usize = 1 << 10;

@@ -27,8 +27,7 @@ pub(crate) use rows::Rows;
 pub(crate) use sorted_set::{ScoredMember, SortedSet, SortedSetEdit, sort_by_score};
 pub(crate) use stream::{StreamEdit, StreamTree};
 
-use crate::hashing::hash_words;
-use crate::keyspace::KeyHasher;
+use crate::hashing::{KeyHasher, hash_words};
 
 use hash::HashTree;
 use keyed::KeyedTree;

@@ -151,8 +151,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::hashing::KeyHasher;
     use crate::hashing::hash_words;
-    use crate::keyspace::KeyHasher;
     use crate::values::Collection;
 
     type Model = BTreeSet<Vec<u8>>;

@@ -11,7 +11,7 @@ use super::packed;
 use super::rows::{Entries, EntriesBack, Rows};
 use super::tree::{Leaf, Place, Tree};
 use super::{Collection, Form, Kind, Large, Sums, Value, element_bytes};
-use crate::keyspace::KeyHasher;
+use crate::hashing::KeyHasher;
 
 /// Above this value, doubles can't represent every integer.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;

@@ -34,7 +34,7 @@ pub(crate) use record::Fields;
 use super::element::Element;
 use super::tree::Tree;
 use super::{Collection, Form, Kind, Large, Sums, Value};
-use crate::keyspace::KeyHasher;
+use crate::hashing::KeyHasher;
 
 /// Approximate bytes of memory of an empty stream.
 const STREAM_BYTES: u64 = 400;

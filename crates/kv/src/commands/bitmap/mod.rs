@@ -241,7 +241,7 @@ pub(crate) fn bitop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     if result.is_empty() {
         call.remove(destination);
     } else {
-        call.keyspace.generated_bytes += result.len();
+        call.state.context.generated_bytes += result.len();
         call.set_string(destination, &result, None);
     }
     encode::integer(out, result.len() as i64);
@@ -410,7 +410,7 @@ pub(crate) fn bitfield(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
     if end > bytes {
         write_part(call, key, end - 1, &[0])?;
     }
-    let grown_changes = call.keyspace_mut().changes;
+    let grown_changes = call.state.keyspace.changes;
     encode::array_header(out, count);
     let mut actions = Actions::of(call.args);
     while let Some((field, action)) = actions.next()? {
@@ -438,7 +438,7 @@ pub(crate) fn bitfield(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
         }
     }
     // Growth counts as a change only if no field has changed.
-    let changes = &mut call.keyspace_mut().changes;
+    let changes = &mut call.state.keyspace.changes;
     *changes -= u64::from(end > bytes && *changes > grown_changes);
     Ok(())
 }

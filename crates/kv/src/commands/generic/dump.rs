@@ -228,7 +228,7 @@ fn strip_footer(bytes: &[u8]) -> Option<&[u8]> {
 fn put(call: &mut WriteCall<'_>, key: &[u8], content: &Content) -> Result<(), Failure> {
     match content {
         Content::String(text) => {
-            call.keyspace.generated_bytes += text.len();
+            call.state.context.generated_bytes += text.len();
             call.set_string(key, text, None);
         }
         Content::List(elements) => {
@@ -245,7 +245,7 @@ fn put(call: &mut WriteCall<'_>, key: &[u8], content: &Content) -> Result<(), Fa
             }
         })?,
         Content::Stream(content) => {
-            let (ahead_ms, level) = (call.keyspace.ahead_ms, call.keyspace.level);
+            let (ahead_ms, level) = (call.state.keyspace.ahead_ms, call.level());
             call.edit(key, |stream: &mut StreamEdit| {
                 content.put(stream, ahead_ms);
                 // Below level 2, a stream that has never had an entry and has no group is lost.
@@ -255,7 +255,7 @@ fn put(call: &mut WriteCall<'_>, key: &[u8], content: &Content) -> Result<(), Fa
             })?;
         }
         Content::Hash(fields) => {
-            let (ahead_ms, now_ms) = (call.keyspace.ahead_ms, call.scope.now_ms);
+            let (ahead_ms, now_ms) = (call.state.keyspace.ahead_ms, call.scope.now_ms);
             call.edit_hash(key, |hash| {
                 for (field, value, expires_at_ms) in fields {
                     let at_ms = expires_at_ms.map(|at_ms| at_ms.saturating_add(ahead_ms));

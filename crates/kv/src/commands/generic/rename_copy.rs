@@ -90,7 +90,7 @@ pub(crate) fn swapdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let (one, other) = (number(1, FIRST)?, number(2, SECOND)?);
     let known = |number: i32| u8::try_from(number).ok().filter(|&it| it < DATABASES);
     let (one, other) = known(one).zip(known(other)).ok_or(NO_DATABASE)?;
-    call.keyspace.swap_databases(one, other);
+    call.state.keyspace.swap_databases(one, other);
     encode::ok(out);
     Ok(())
 }
@@ -113,12 +113,12 @@ impl WriteCall<'_> {
     /// The table that a key is in, in any database.
     fn table_in(&self, key: &[u8], database: u8) -> TableId {
         let slot = if self.has_several_slots { slot_of(key) } else { keyed_slot(self.scope) };
-        self.keyspace.table(slot, database)
+        self.state.keyspace.table(slot, database)
     }
 
     /// The value of a key of any database.
     fn entry_of(&self, key: &[u8], database: u8) -> Option<Entry<'_>> {
-        self.keyspace.find(self.table_in(key, database), key, self.scope.now_ms)
+        self.state.keyspace.find(self.table_in(key, database), key, self.scope.now_ms)
     }
 
     /// Sets a key of any database to a value of any type.
@@ -130,6 +130,6 @@ impl WriteCall<'_> {
         expires_at_ms: Option<u64>,
     ) {
         let at = self.table_in(key, database);
-        self.keyspace.set_value(at, key, value.as_value(), expires_at_ms);
+        self.state.keyspace.set_value(at, key, value.as_value(), expires_at_ms);
     }
 }

@@ -113,6 +113,7 @@ struct Source<'a> {
     keyspace: &'a Keyspace,
     scope: &'a Scope<'a>,
     database: u8,
+    is_in_script: bool,
 }
 
 /// An element with its sort key.
@@ -124,7 +125,8 @@ struct SortItem {
 
 impl<'a> Source<'a> {
     fn of(call: &'a impl Lookup, scope: &'a Scope<'a>, args: Args<'_>) -> Self {
-        Self { keyspace: call.keyspace(), scope, database: args.database() }
+        let is_in_script = call.context().is_in_script;
+        Self { keyspace: call.keyspace(), scope, database: args.database(), is_in_script }
     }
 
     /// The elements in the requested order, cut to `LIMIT`.
@@ -133,7 +135,7 @@ impl<'a> Source<'a> {
         let mut elements = self.elements(value)?;
         let is_set = value.kind() == Some(Kind::Set);
         // Neither a stored result nor a script may depend on a set's internal order.
-        let is_kept = order.store.is_some() || self.keyspace.is_in_script;
+        let is_kept = order.store.is_some() || self.is_in_script;
         let is_forced = order.is_unsorted() && is_set && is_kept;
         if order.is_unsorted() && !is_forced {
             if order.is_descending && !is_set {
@@ -282,7 +284,7 @@ pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Ve
     };
     let owned = SlotSet::new();
     let scope = Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned: &owned };
-    let source = Source { keyspace, scope: &scope, database: args.database() };
+    let source = Source { keyspace, scope: &scope, database: args.database(), is_in_script: false };
     let entry = keyspace.find(keyspace.table(slot_of(key), args.database()), key, now_ms);
     let elements = entry.and_then(|entry| source.elements(entry.value).ok()).unwrap_or_default();
     let patterns: Vec<&[u8]> = order.by.into_iter().chain(order.get).collect();

@@ -22,10 +22,10 @@ pub(crate) fn dbsize(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 /// `FLUSHALL [ASYNC | SYNC]`
 pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_flush(call)?;
-    if call.keyspace.undoes_flushes() {
+    if call.state.keyspace.undoes_flushes() {
         (0..DATABASES).try_for_each(|database| remove_each(call, database))?;
     } else {
-        call.keyspace.clear_all();
+        call.state.keyspace.clear_all();
     }
     encode::ok(out);
     Ok(())
@@ -34,10 +34,10 @@ pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
 /// `FLUSHDB [ASYNC | SYNC]`
 pub(crate) fn flushdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_flush(call)?;
-    if call.keyspace.undoes_flushes() {
+    if call.state.keyspace.undoes_flushes() {
         remove_each(call, call.args.database())?;
     } else {
-        call.keyspace.clear_database(call.args.database());
+        call.state.keyspace.clear_database(call.args.database());
     }
     encode::ok(out);
     Ok(())
@@ -45,11 +45,11 @@ pub(crate) fn flushdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 
 /// Empties a database key by key, which an attempt can undo.
 fn remove_each(call: &mut WriteCall<'_>, database: u8) -> Result<(), Failure> {
-    let (count, _) = call.keyspace.database_len(database);
+    let (count, _) = call.state.keyspace.database_len(database);
     check_lowered_limit(count as usize)?;
     crate::execute::record_work(count as usize);
     if count > 0 {
-        call.keyspace.remove_each(database);
+        call.state.keyspace.remove_each(database);
     }
     Ok(())
 }
@@ -66,13 +66,12 @@ fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
 /// `KEYS pattern`
 pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
-    let is_limited =
-        (call.is_logged && !call.keyspace.is_in_script) || call.keyspace.level < LEVEL_2;
+    let is_limited = (call.is_logged && !call.context.is_in_script) || call.level() < LEVEL_2;
     if is_limited && call.keyspace.len() > LISTED_KEYS_MAX {
         return Err(Failure::TooManyKeys);
     }
     check_lowered_limit(call.keyspace.len() as usize)?;
-    if call.keyspace.level >= LEVEL_2 {
+    if call.level() >= LEVEL_2 {
         check_work(call.keyspace.len() as usize)?;
     }
     let mut listed = KeyList::default();
@@ -95,7 +94,7 @@ pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 /// [`Merge::Pages`](crate::command::Merge::Pages) joins the replies.
 pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let page = Page::parse(call)?;
-    let (database, level) = (call.args.database(), call.keyspace.level);
+    let (database, level) = (call.args.database(), call.level());
     let size = PageSize::of(page.count, level);
     size.check(call.keyspace.database_len(database).0 as usize)?;
     let mut listed = KeyList::default();
@@ -172,7 +171,7 @@ impl<'a> Page<'a> {
                     page.count = count as usize;
                 }
                 b"type" => page.kind = Some(value),
-                b"slots" if value == b"all" && call.keyspace.level >= LEVEL_2 => {
+                b"slots" if value == b"all" && call.level() >= LEVEL_2 => {
                     page.skips_other_shards = true;
                 }
                 _ => return Err(Failure::Syntax),

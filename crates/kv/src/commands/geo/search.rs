@@ -337,7 +337,7 @@ fn store(call: &mut WriteCall<'_>, command: Command, out: &mut Vec<u8>) -> Resul
             hit.score = hit.distance;
         }
     }
-    let hasher = call.keyspace.hasher();
+    let hasher = call.state.keyspace.hasher();
     let hashed = hits.iter().map(|hit| (hasher.hash(hit.member), hit.score, hit.member));
     let made = SortedSetEdit::from_members(hasher, &mut hashed.collect::<Vec<_>>());
     encode::integer(out, made.view().len() as i64);

@@ -198,7 +198,7 @@ pub(crate) fn hrandfield(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 pub(crate) fn hscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.nth(1);
-    let page = MemberPage::parse(words, true, call.keyspace.level)?;
+    let page = MemberPage::parse(words, true, call.level())?;
     let hash = call.hash(call.arg(1))?;
     let width = 1 + usize::from(page.has_values);
     page.reply(

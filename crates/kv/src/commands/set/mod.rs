@@ -194,7 +194,7 @@ fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> R
     let sets = Sets::of(call, operation, call.args.iter().skip(2))?;
     let result = match sets.changed() {
         Some(changed) => changed,
-        None => SetEdit::of_members(call.keyspace.hasher(), sets.members()?.into_iter()),
+        None => SetEdit::of_members(call.state.keyspace.hasher(), sets.members()?.into_iter()),
     };
     encode::integer(out, result.view().len() as i64);
     call.store(call.arg(1), result);
@@ -310,7 +310,7 @@ impl<'a> Sets<'a> {
 pub(crate) fn sscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.nth(1);
-    let page = MemberPage::parse(words, false, call.keyspace.level)?;
+    let page = MemberPage::parse(words, false, call.level())?;
     let set = call.set(call.arg(1))?;
     page.reply(
         set.and_then(|set| set.starting_at(page.first_hash())),

@@ -9,7 +9,8 @@ use crate::args::{Args, ArgsIter};
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work, work_max};
-use crate::keyspace::{Entry, KeyHasher};
+use crate::hashing::KeyHasher;
+use crate::keyspace::Entry;
 use crate::parse::double::parse_double;
 use crate::values::{Element, ScoredMember, Set, SortedSet, SortedSetEdit, sort_by_score};
 use flotilla_resp::encode;
@@ -395,7 +396,7 @@ pub(crate) fn zdiffstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
 
 fn store(call: &mut WriteCall<'_>, operation: Operation, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut members = Combined::new(&*call, call.args, 2, operation)?.members;
-    let set = SortedSetEdit::from_members(call.keyspace.hasher(), &mut members);
+    let set = SortedSetEdit::from_members(call.state.keyspace.hasher(), &mut members);
     encode::integer(out, set.view().len() as i64);
     call.store(call.arg(1), set);
     Ok(())

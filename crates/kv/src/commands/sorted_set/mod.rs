@@ -452,7 +452,7 @@ pub(crate) fn zrandmember(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), 
 pub(crate) fn zscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut words = call.args.iter();
     words.nth(1);
-    let page = MemberPage::parse(words, false, call.keyspace.level)?;
+    let page = MemberPage::parse(words, false, call.level())?;
     let set = call.sorted_set(call.arg(1))?;
     let hashed = set.and_then(|set| set.hashed_from(page.first_hash()));
     page.reply(

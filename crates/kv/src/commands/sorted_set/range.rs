@@ -326,7 +326,7 @@ fn list(call: &ReadCall<'_>, named: Option<Order>, out: &mut Vec<u8>) -> Result<
         return Ok(());
     };
     let (positions, shape) =
-        (parsed.positions(set, call.keyspace.level), Shape::of(call.args, parsed.has_scores));
+        (parsed.positions(set, call.level()), Shape::of(call.args, parsed.has_scores));
     if parsed.is_reverse {
         shape.write(positions.len(), set.entries_back(positions.end), out)
     } else {
@@ -338,9 +338,9 @@ fn list(call: &ReadCall<'_>, named: Option<Order>, out: &mut Vec<u8>) -> Result<
 pub(crate) fn zrangestore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let parsed = RangeArgs::parse(call.args, 3, None, true)?;
     let found = match call.sorted_set(call.arg(2))? {
-        None => SortedSetEdit::empty(call.keyspace.hasher()),
+        None => SortedSetEdit::empty(call.state.keyspace.hasher()),
         Some(set) => {
-            let positions = parsed.positions(set, call.keyspace.level);
+            let positions = parsed.positions(set, call.level());
             check_work(positions.len())?;
             SortedSetEdit::part_of(set, positions)
         }
@@ -363,7 +363,7 @@ pub(crate) fn zlexcount(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 fn count(call: &ReadCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
     let span = Span::parse(by, call.arg(2), call.arg(3))?;
     let set = call.sorted_set(call.arg(1))?;
-    let positions = set.map(|set| span.positions(set, false, 0, call.keyspace.level));
+    let positions = set.map(|set| span.positions(set, false, 0, call.level()));
     encode::integer(out, positions.unwrap_or_default().len() as i64);
     Ok(())
 }
@@ -385,7 +385,7 @@ pub(crate) fn zremrangebylex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Res
 
 fn remove(call: &mut WriteCall<'_>, by: By, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, span) = (call.arg(1), Span::parse(by, call.arg(2), call.arg(3))?);
-    let (set, level) = (call.sorted_set(key)?, call.keyspace.level);
+    let (set, level) = (call.sorted_set(key)?, call.level());
     let (len, positions) =
         set.map_or((0, 0..0), |set| (set.len(), span.positions(set, false, 0, level)));
     let removed = positions.len();

@@ -159,7 +159,7 @@ impl Claim<'_> {
                 }
                 b"time" if has_value => {
                     let at_ms = number(b"ERR Invalid TIME option argument for XCLAIM")?;
-                    delivered_ms = at_ms.checked_add(call.keyspace.ahead_ms as i64);
+                    delivered_ms = at_ms.checked_add(call.state.keyspace.ahead_ms as i64);
                 }
                 b"retrycount" if has_value => {
                     let count = number(b"ERR Invalid RETRYCOUNT option argument for XCLAIM")?;

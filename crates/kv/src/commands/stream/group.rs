@@ -89,7 +89,7 @@ fn within_added(
     read: Option<u64>,
 ) -> Option<u64> {
     let added = stream.map_or(0, |stream| stream.entries().head().entries_added);
-    read.map(|read| if call.keyspace.level >= LEVEL_2 { read.min(added) } else { read })
+    read.map(|read| if call.level() >= LEVEL_2 { read.min(added) } else { read })
 }
 
 fn last_id(stream: Option<&StreamTree>) -> StreamId {

@@ -32,7 +32,7 @@ const NO_MORE_IDS: Failure =
 /// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value
 /// [field value ...]`
 pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (trimming, rest) = Trimming::of_xadd(call.args, call.keyspace.level)?;
+    let (trimming, rest) = Trimming::of_xadd(call.args, call.level())?;
     let (new_id, fields) = rest.ok_or(Failure::WrongArity(call.spec))?;
     if fields.len() < 2 || !fields.len().is_multiple_of(2) {
         return Err(Failure::WrongArity(call.spec));
@@ -71,7 +71,7 @@ pub(crate) fn xadd_work(args: crate::Args<'_>, stream: &StreamTree) -> usize {
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
 pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (trimming, key) = (Trimming::of_xtrim(call.args, call.keyspace.level)?, call.arg(1));
+    let (trimming, key) = (Trimming::of_xtrim(call.args, call.level())?, call.arg(1));
     let mut count = 0;
     if let Some(stream) = call.stream(key)? {
         trimming.check_work(stream.entries())?;

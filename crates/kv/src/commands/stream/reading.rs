@@ -3,12 +3,12 @@
 use super::ids::{first_of_interval, last_of_interval, strict_id};
 use super::{count_of, no_group};
 use crate::args::Args;
+use crate::command::Readiness;
 use crate::execute::options::Keyword;
 use crate::execute::{
     Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, null_array, reply_max, timeout,
 };
 use crate::limits::DELIVERED_MAX;
-use crate::readiness::Readiness;
 use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;

@@ -39,7 +39,7 @@ pub(crate) fn append(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let (key, tail) = (call.arg(1), call.arg(2));
     let before_bytes = call.string(key)?.map_or(0, |found| found.value.len());
     check_length(before_bytes, tail.len())?;
-    let bytes = call.keyspace.append(call.table_of(key), key, tail, call.scope.now_ms);
+    let bytes = call.state.keyspace.append(call.table_of(key), key, tail, call.scope.now_ms);
     encode::integer(out, bytes as i64);
     Ok(())
 }
@@ -74,7 +74,8 @@ pub(crate) fn write_part(
         found.as_ref().map_or((0, None), |found| (found.value.len(), found.expires_at_ms));
     // Split the patch into the part inside the value and the part that extends it.
     let (within, beyond) = patch.split_at(before_bytes.saturating_sub(offset).min(patch.len()));
-    if !within.is_empty() && !call.keyspace.overwrite(call.table_of(key), key, offset, within) {
+    if !within.is_empty() && !call.state.keyspace.overwrite(call.table_of(key), key, offset, within)
+    {
         let mut value = call.string(key)?.map_or_else(Vec::new, |found| found.value.to_vec());
         value[offset..offset + within.len()].copy_from_slice(within);
         call.set_string(key, &value, expires_at_ms);
@@ -84,8 +85,8 @@ pub(crate) fn write_part(
         let gap = offset.saturating_sub(before_bytes);
         let mut tail = vec![0; gap];
         tail.extend_from_slice(beyond);
-        call.keyspace.generated_bytes += gap;
-        bytes = call.keyspace.append(call.table_of(key), key, &tail, call.scope.now_ms);
+        call.state.context.generated_bytes += gap;
+        bytes = call.state.keyspace.append(call.table_of(key), key, &tail, call.scope.now_ms);
     }
     Ok(bytes)
 }

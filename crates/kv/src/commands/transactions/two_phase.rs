@@ -86,17 +86,17 @@ pub(crate) fn done(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 pub(crate) fn run(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = TransactionId::of(call.args, 2).ok_or(INVALID_ID)?;
     let watcher = watcher_in(call.args);
-    if watcher.is_some_and(|it| call.keyspace.untouched(it, call.scope.now_ms).is_none()) {
-        call.keyspace.is_aborted = true;
+    if watcher.is_some_and(|it| call.state.keyspace.untouched(it, call.scope.now_ms).is_none()) {
+        call.state.context.is_aborted = true;
         encode::null(out);
         return Ok(());
     }
     let shards = (6..call.args.len()).map(|at| u32::try_from(number(call.args, at)?).ok());
     let shards = shards.collect::<Option<_>>().ok_or(INVALID_ID)?;
-    if call.keyspace.outcomes.commit(id, shards, call.scope.now_ms) {
+    if call.state.transactions.outcomes.commit(id, shards, call.scope.now_ms) {
         encode::ok(out);
     } else {
-        call.keyspace.is_aborted = true;
+        call.state.context.is_aborted = true;
         encode::error(out, b"ABORTED the transaction was taken for dead");
     }
     Ok(())
@@ -107,8 +107,8 @@ pub(crate) fn run(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 pub(crate) fn attempt(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = Watcher::of(call.args).ok_or(INVALID_ID)?;
     let watches = watcher.client > 0;
-    if watches && call.keyspace.untouched(watcher, call.scope.now_ms).is_none() {
-        call.keyspace.is_aborted = true;
+    if watches && call.state.keyspace.untouched(watcher, call.scope.now_ms).is_none() {
+        call.state.context.is_aborted = true;
         encode::null(out);
     } else {
         encode::ok(out);
@@ -120,14 +120,14 @@ pub(crate) fn attempt(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 /// aborts an uncommitted one. Releases the transaction's locks in this shard.
 pub(crate) fn resolve(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = TransactionId::of(call.args, 2).ok_or(INVALID_ID)?;
-    call.keyspace.unlock(id);
-    encode::integer(out, i64::from(call.keyspace.outcomes.resolve(id)));
+    call.state.transactions.unlock(id);
+    encode::integer(out, i64::from(call.state.transactions.outcomes.resolve(id)));
     Ok(())
 }
 
 /// `FLOTILLA CLOSE node incarnation number`: forgets a commit that all shards have learned of.
 pub(crate) fn close(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    call.keyspace.outcomes.close(TransactionId::of(call.args, 2).ok_or(INVALID_ID)?);
+    call.state.transactions.outcomes.close(TransactionId::of(call.args, 2).ok_or(INVALID_ID)?);
     encode::ok(out);
     Ok(())
 }

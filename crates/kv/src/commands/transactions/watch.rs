@@ -10,7 +10,7 @@ pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     let watcher = watcher(call)?;
     for key in call.args.iter().skip(5) {
         let at = call.table_of(key);
-        call.keyspace.watch(watcher, at, key, call.scope.now_ms);
+        call.state.keyspace.watch(watcher, at, key, call.scope.now_ms);
     }
     encode::ok(out);
     Ok(())
@@ -20,7 +20,7 @@ pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 /// the shard has dropped must not begin anew without its earlier keys.
 pub(crate) fn watch_more(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
-    if call.keyspace.watches().and_then(|watches| watches.since_ms(watcher)).is_some() {
+    if call.state.keyspace.watches().and_then(|watches| watches.since_ms(watcher)).is_some() {
         return watch(call, out);
     }
     encode::ok(out);
@@ -30,7 +30,7 @@ pub(crate) fn watch_more(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
 /// `FLOTILLA UNWATCH node incarnation client`
 pub(crate) fn unwatch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
-    call.keyspace.unwatch(watcher, call.scope.now_ms);
+    call.state.keyspace.unwatch(watcher, call.scope.now_ms);
     encode::ok(out);
     Ok(())
 }
@@ -39,10 +39,10 @@ pub(crate) fn unwatch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 /// was touched. The joined commands are then skipped.
 pub(crate) fn untouched(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
-    if call.keyspace.unwatch(watcher, call.scope.now_ms) {
+    if call.state.keyspace.unwatch(watcher, call.scope.now_ms) {
         encode::ok(out);
     } else {
-        call.keyspace.is_aborted = true;
+        call.state.context.is_aborted = true;
         encode::null(out);
     }
     Ok(())

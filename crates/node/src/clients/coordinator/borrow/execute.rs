@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::scripts::{Message, ScriptCall, ScriptContext, ScriptSetting, run_script_with};
-use flotilla_kv::{Args, KeyEvent, Keyspace, Scope, Slot, SlotSet, execute};
+use flotilla_kv::scripts::{Message, ScriptCall, ScriptHost, ScriptSetting, run_script_with};
+use flotilla_kv::{Args, KeyEvent, Scope, ShardState, Slot, SlotSet};
 use flotilla_shard::{SLOTS, slot_of};
 
 use super::key::BorrowedKey;
@@ -41,7 +41,7 @@ pub(super) struct Computed {
 
 /// A temporary keyspace with the borrowed values.
 struct Executor<'a> {
-    keyspace: Keyspace,
+    state: ShardState,
     slots: SlotSet,
     setting: Setting,
     access: BorrowedKeys<'a>,
@@ -58,7 +58,7 @@ pub(super) fn execute(commands: &mut Commands, keys: &[BorrowedKey], setting: Se
     let borrowed: BTreeSet<_> = keys.iter().map(|it| (it.database, it.key.as_slice())).collect();
     let (known, missing) = (&scripts.answers[..], MissingInput::default());
     let mut executor = Executor {
-        keyspace: empty_keyspace(setting),
+        state: empty_state(setting),
         slots: SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]),
         setting: Setting { now_ms, ..setting },
         access: BorrowedKeys { borrowed: &borrowed, known, missing },
@@ -71,20 +71,20 @@ pub(super) fn execute(commands: &mut Commands, keys: &[BorrowedKey], setting: Se
         gather.answer(part, &executor.run(request));
     }
     let writes = executor.writes(keys);
-    let Executor { mut keyspace, access, to_publish, .. } = executor;
-    let events = if setting.records_events { keyspace.take_events() } else { Vec::new() };
+    let Executor { mut state, access, to_publish, .. } = executor;
+    let events = if setting.records_events { state.keyspace.take_events() } else { Vec::new() };
     Computed { writes, missing: access.missing, to_publish, events }
 }
 
-fn empty_keyspace(setting: Setting) -> Keyspace {
-    let mut keyspace = Keyspace::new(setting.hash_seed);
-    keyspace.set_random_seed(setting.seed);
-    keyspace.set_level(setting.level);
-    keyspace.advance_script_clock(setting.after_micros);
+fn empty_state(setting: Setting) -> ShardState {
+    let mut state = ShardState::new(setting.hash_seed);
+    state.set_random_seed(setting.seed);
+    state.set_level(setting.level);
+    state.advance_script_clock(setting.after_micros);
     if setting.records_events {
-        keyspace.record_events();
+        state.keyspace.record_events();
     }
-    keyspace
+    state
 }
 
 impl Executor<'_> {
@@ -96,8 +96,8 @@ impl Executor<'_> {
             }
         }
         for BorrowedKey { database, key, .. } in keys {
-            let id = self.keyspace.awaited_key(slot_of(key), *database, key);
-            self.keyspace.set_awaited(id, true);
+            let id = self.state.keyspace.awaited_key(slot_of(key), *database, key);
+            self.state.keyspace.set_awaited(id, true);
         }
     }
 
@@ -110,12 +110,12 @@ impl Executor<'_> {
         let slot = (request.slot != WHOLE_SHARD).then_some(Slot(request.slot));
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: &self.slots };
         let mut reply = Vec::new();
-        execute::write(&mut self.keyspace, &scope, args, &mut reply);
+        self.state.write(&scope, args, &mut reply);
         reply
     }
 
     fn run_script(&mut self, script: &ScriptCall<'_>, args: Args<'_>) -> Vec<u8> {
-        let Self { keyspace, slots, access, .. } = self;
+        let Self { state, slots, access, .. } = self;
         if access.missing.stop.is_some() {
             return Vec::new();
         }
@@ -123,8 +123,8 @@ impl Executor<'_> {
         let mut setting = ScriptSetting::of(args);
         (setting.is_long, setting.may_ask_for_receivers) = (is_job, self.may_ask_for_receivers);
         setting.answers.extend(access.known.iter().map(|(asked, it)| (asked.as_args(), &it[..])));
-        let context = ScriptContext { keyspace, slots, now_ms, database: args.database(), level };
-        let mut run = run_script_with(context, script, &setting, access);
+        let host = ScriptHost { state, slots, now_ms, database: args.database(), level };
+        let mut run = run_script_with(host, script, &setting, access);
         self.to_publish.append(&mut run.to_publish);
         access.missing.notes.extend(run.notes);
         access.missing.stop = run.stop.map(|stop| (stop, run.reply.clone()));
@@ -134,12 +134,12 @@ impl Executor<'_> {
     /// The commands that write the changed keys back. A write breaks watches, and so is written
     /// back, also if the key had that value already.
     fn writes(&mut self, keys: &[BorrowedKey]) -> Vec<Request> {
-        let written = self.keyspace.take_awaited_changes().unwrap_or_default().changed;
+        let written = self.state.keyspace.take_awaited_changes().unwrap_or_default().changed;
         let mut writes = Vec::new();
         for borrowed @ BorrowedKey { database, key, .. } in keys {
             let [value, expires_at] = [&b"DUMP"[..], b"PEXPIRETIME"]
                 .map(|verb| self.run(&borrowed.command(&[verb, key])));
-            if written.contains(&self.keyspace.awaited_key(slot_of(key), *database, key))
+            if written.contains(&self.state.keyspace.awaited_key(slot_of(key), *database, key))
                 || Some(&value) != borrowed.value.as_ref()
                 || Some(&expires_at) != borrowed.detail.as_ref()
             {

@@ -1,86 +1,67 @@
-//! Support for blocking commands: whether a key can serve blocked clients.
+//! The keys that blocked clients wait for, and keyspace events.
 
 use flotilla_shard::slot_of;
 
+use super::Machine;
 use crate::args::Args;
-use crate::command::{Family, Spec, entry_of};
+use crate::command::{Family, Readiness, entry_of};
 use crate::commands::stream::reading;
 use crate::keyspace::{AwaitedChanges, AwaitedKey, KeyEvent};
-use crate::machine::Machine;
 use crate::values::{Rows, SortedSet, list};
-
-/// The state of a key, from the view of a blocked command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Readiness {
-    /// The key has nothing to serve.
-    Nothing,
-    /// The key can serve this many clients.
-    For(usize),
-    /// A value of another type: an error on the first attempt, while a blocked client keeps
-    /// waiting. Also a stream that has nothing for this command, but may have entries for others.
-    WrongKind,
-}
-
-/// The keys that a command waits for, in the order in which it checks them. Excludes destination
-/// keys.
-pub fn awaited_keys<'a>(spec: &Spec, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
-    let count = if spec.other_key_flags.is_empty() { usize::MAX } else { 1 };
-    spec.keys(args).into_iter().flatten().map(|(_, key)| key).take(count)
-}
 
 /// Tracking of awaited keys, for the shard's leader. None of this is replicated state.
 impl Machine {
     /// The identifier of a key; `None` if this shard does not own the key.
     pub fn awaited_key(&self, database: u8, key: &[u8]) -> Option<AwaitedKey> {
         let slot = slot_of(key);
-        self.owns(slot).then(|| self.keyspace.awaited_key(slot, database, key))
+        self.owns(slot).then(|| self.state.keyspace.awaited_key(slot, database, key))
     }
 
     /// Starts or stops reporting changes of a key.
     pub fn set_awaited(&mut self, key: AwaitedKey, is_awaited: bool) {
-        self.keyspace.set_awaited(key, is_awaited);
+        self.state.keyspace.set_awaited(key, is_awaited);
     }
 
     /// Takes the changes to awaited keys since the last call.
     pub fn take_awaited_changes(&mut self) -> Option<AwaitedChanges> {
-        self.keyspace.take_awaited_changes()
+        self.state.keyspace.take_awaited_changes()
     }
 
     /// Whether changes to awaited keys or keyspace events are pending.
     pub fn has_pending_events(&self) -> bool {
-        self.keyspace.has_pending_events()
+        self.state.keyspace.has_pending_events()
     }
 
     /// Whether keyspace events are recorded.
     pub fn has_listeners(&self) -> bool {
-        self.keyspace.has_listeners()
+        self.state.keyspace.has_listeners()
     }
 
     /// Starts or stops recording keyspace events.
     pub fn set_listeners(&mut self, any: bool) {
-        self.keyspace.set_listeners(any);
+        self.state.keyspace.set_listeners(any);
     }
 
     /// Whether the recorded events include `new`, for each key that a command creates.
     pub fn has_new_key_events(&self) -> bool {
-        self.keyspace.has_new_key_events()
+        self.state.keyspace.has_new_key_events()
     }
 
     /// Adds `new` to the events that are being recorded, or leaves that event out.
     pub fn set_new_key_events(&mut self, are_wanted: bool) {
-        self.keyspace.set_new_key_events(are_wanted);
+        self.state.keyspace.set_new_key_events(are_wanted);
     }
 
     /// Takes the keyspace events since the last call.
     pub fn take_key_events(&mut self) -> Vec<KeyEvent> {
-        self.keyspace.take_events()
+        self.state.keyspace.take_events()
     }
 
     /// Whether a key can serve this blocked command.
     pub fn readiness(&self, args: Args<'_>, key: &[u8]) -> Readiness {
         let Some(spec) = entry_of(args) else { return Readiness::Nothing };
-        let at = self.keyspace.table(slot_of(key), args.database());
-        let found = self.keyspace.find(at, key, self.clock_ms);
+        let at = self.state.keyspace.table(slot_of(key), args.database());
+        let found = self.state.keyspace.find(at, key, self.clock_ms);
         if spec.family == Family::Stream {
             return reading::readiness(found.map(|entry| entry.value), args, key);
         }
@@ -88,7 +69,7 @@ impl Machine {
         let len = match (spec.family, entry.value) {
             (Family::List, value) => list::rows_of(value).map(Rows::len),
             (Family::SortedSet, value) => {
-                SortedSet::of(self.keyspace.hasher(), value).map(SortedSet::len)
+                SortedSet::of(self.state.keyspace.hasher(), value).map(SortedSet::len)
             }
             _ => None,
         };

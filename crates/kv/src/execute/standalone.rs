@@ -1,0 +1,50 @@
+//! Commands on a [`Keyspace`] that belongs to no machine.
+//!
+//! Commands run on a [`ShardState`]. A caller with only a keyspace gets that state as the
+//! keyspace's attachment, so that a function library, for example, lasts from call to call.
+
+use std::any::Any;
+use std::mem;
+
+use crate::args::Args;
+use crate::keyspace::{Attachment, Keyspace};
+use crate::scope::Scope;
+use crate::state::{EntryContext, ShardState, ShardView};
+
+impl Attachment for ShardState {}
+
+impl Keyspace {
+    /// Seeds the random choices of the following calls of [`write()`] with this number.
+    pub fn set_random_seed(&mut self, number: u64) {
+        with_state(self, |state| state.set_random_seed(number));
+    }
+}
+
+/// Executes a command from the log and appends its reply to `out`.
+///
+/// The key of a single-key write is in the scope's slot: [`Chunk::parse`](crate::Chunk::parse) has
+/// checked that for all replicas. A read in the log is executed too: the meaning of a command does
+/// not depend on its path.
+pub fn write(keyspace: &mut Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
+    with_state(keyspace, |state| state.write(scope, args, out));
+}
+
+/// Executes a read at its read index and appends its reply to `out`; a write is refused.
+pub fn read(keyspace: &Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
+    let attached = keyspace.attachment.as_deref().and_then(|it| (it as &dyn Any).downcast_ref());
+    let initial = ShardView { keyspace, documents: None, context: &EntryContext::default() };
+    let view =
+        attached.map_or(initial, |state: &ShardState| ShardView { keyspace, ..state.view() });
+    view.read(scope, args, out);
+}
+
+/// Lends the keys to their attached state for the time of `run`.
+pub(crate) fn with_state<R>(keyspace: &mut Keyspace, run: impl FnOnce(&mut ShardState) -> R) -> R {
+    let attached = keyspace.attachment.take().and_then(|it| (it as Box<dyn Any>).downcast().ok());
+    let mut state = attached.unwrap_or_else(|| Box::new(ShardState::new(0)));
+    mem::swap(keyspace, &mut state.keyspace);
+    let result = run(&mut state);
+    mem::swap(keyspace, &mut state.keyspace);
+    keyspace.attachment = Some(state);
+    result
+}

@@ -1,0 +1,120 @@
+//! The keys of a cross-shard transaction: their lock identifiers, and their copies for a dry run.
+//!
+//! A dry run executes commands and rolls them back in the same entry (P16).
+
+use std::mem;
+
+use super::item::ItemView;
+use super::observers::Observers;
+use super::slot_table::SlotTable;
+use super::{DATABASES, Keyspace, TableId, Watcher};
+use crate::values::{Owned, Value};
+
+/// A key, by its slot and its hash.
+pub(crate) type LockedKey = (u16, u64);
+
+/// The keys that a dry run may change, saved before the dry run.
+pub(crate) struct KeyBackup {
+    kept: Kept,
+    observers: Option<Box<Observers>>,
+}
+
+enum Kept {
+    /// Copies of the locked keys.
+    Keys(Vec<Item>),
+    /// The whole keyspace: the commands ran on a small copy.
+    All(Box<Keyspace>),
+}
+
+struct Item {
+    at: TableId,
+    key: Vec<u8>,
+    value: Owned,
+    expires_at_ms: Option<u64>,
+}
+
+impl Keyspace {
+    /// The lock identifier of a key in this slot.
+    pub(crate) fn locked_key(&self, slot: u16, key: &[u8]) -> LockedKey {
+        (slot, self.hasher.hash(key))
+    }
+
+    /// The lock identifier of the table's earliest-expiring key.
+    pub(super) fn earliest_key(&self, at: TableId) -> Option<LockedKey> {
+        let (_, hash) = self.slots.get(at).and_then(SlotTable::earliest_expiry)?;
+        Some((at.slot().0, hash))
+    }
+
+    /// The keys that a client watches; `None` if one of them was touched or has expired, or if the
+    /// client has no watch.
+    pub(crate) fn untouched(&self, watcher: Watcher, now_ms: u64) -> Option<Vec<LockedKey>> {
+        let keys = self.watches()?.keys_of(watcher)?;
+        let is_untouched = keys.iter().all(|key| !self.has_expired(key, now_ms));
+        is_untouched.then(|| keys.iter().map(|(at, hash)| (at.slot().0, *hash)).collect())
+    }
+
+    /// Starts a dry run on these keys. If the commands empty the shard or a database (`empties`),
+    /// they run on a temporary keyspace that holds only copies of the keys they name.
+    pub(crate) fn begin_dry_run(&mut self, locks: &[LockedKey], empties: bool) -> KeyBackup {
+        let keys = self.copies_of(locks);
+        let observers = self.observers.take();
+        if !empties {
+            return KeyBackup { kept: Kept::Keys(keys), observers };
+        }
+        let mut copy = Self::new(self.hash_seed);
+        (copy.index, copy.ahead_ms, copy.databases) = (self.index, self.ahead_ms, self.databases);
+        for item in &keys {
+            copy.put(item);
+        }
+        KeyBackup { kept: Kept::All(Box::new(mem::replace(self, copy))), observers }
+    }
+
+    /// Bytes of the strings that a dry run would copy.
+    pub(crate) fn dry_run_bytes(&self, locks: &[LockedKey]) -> usize {
+        let items = locks.iter().flat_map(|key| self.items_at(*key));
+        items
+            .map(|(_, item)| if let Value::String(text) = item.content() { text.len() } else { 0 })
+            .sum()
+    }
+
+    /// Rolls back a dry run.
+    pub(crate) fn end_dry_run(&mut self, locks: &[LockedKey], before: KeyBackup) {
+        match before.kept {
+            Kept::All(all) => *self = *all,
+            Kept::Keys(keys) => {
+                for item in self.copies_of(locks) {
+                    self.remove(item.at, &item.key, 0);
+                }
+                for item in &keys {
+                    self.put(item);
+                }
+            }
+        }
+        self.observers = before.observers;
+    }
+
+    /// The items that a lock identifier covers, in all databases, each with its table.
+    fn items_at(&self, (slot, hash): LockedKey) -> impl Iterator<Item = (TableId, ItemView<'_>)> {
+        let tables = (0..DATABASES).map(move |database| TableId::new(slot, database));
+        let found = tables.filter_map(|at| Some((at, self.slots.get(at)?)));
+        found.flat_map(move |(at, table)| {
+            table.with_hash(&self.hasher, hash).map(move |item| (at, item))
+        })
+    }
+
+    /// Copies of all items that these locks cover.
+    fn copies_of(&self, locks: &[LockedKey]) -> Vec<Item> {
+        let items = locks.iter().flat_map(|key| self.items_at(*key));
+        let copy = |(at, item): (TableId, ItemView<'_>)| Item {
+            at,
+            key: item.key().to_vec(),
+            value: Owned::of(item.content()),
+            expires_at_ms: item.expires_at_ms(),
+        };
+        items.map(copy).collect()
+    }
+
+    fn put(&mut self, item: &Item) {
+        self.set_value(item.at, &item.key, item.value.as_value(), item.expires_at_ms);
+    }
+}

@@ -1,0 +1,171 @@
+//! An attempt to run scripts in a shard: the keys that they may use, and the input that they lack.
+//!
+//! The machine begins an attempt, executes the group's commands, and then keeps or rolls back
+//! their changes.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::LazyLock;
+
+use flotilla_shard::{LEVEL_2, SLOTS, Slot, slot_of};
+
+use super::{
+    ScriptAccess, ScriptCall, ScriptHost, ScriptNeeds, ScriptNotes, ScriptOutput, ScriptReply,
+    ScriptSetting, Stop, run_script_with,
+};
+use crate::execute::{Failure, WriteCall};
+use crate::keyspace::Keyspace;
+use crate::scope::SlotSet;
+use crate::transactions::{LockQueue, LockSet};
+
+/// All slots: a script sees the keys of other shards as absent, and requests them.
+static EVERY_SLOT: LazyLock<SlotSet> =
+    LazyLock::new(|| SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]));
+
+/// The state of one attempt to run a group with scripts.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    /// The feature level of the scripts.
+    level: u8,
+    /// Whether a key may be unavailable: in another shard, or locked.
+    checks_keys: bool,
+    /// The group's position in the lock queue.
+    pub(crate) place: u64,
+    /// The declared keys, and the other keys that the group has to wait for.
+    pub(crate) locks: LockSet,
+    /// Whether the group has to wait for locks.
+    pub(crate) must_wait: bool,
+    /// Whether the scripts need all keys, or their source.
+    pub(crate) needs: ScriptNeeds,
+    /// Whether the scripts use keys of other shards.
+    is_cross_shard: bool,
+    /// All keys that the scripts use without declaring them.
+    pub(crate) others: BTreeSet<(u8, Vec<u8>)>,
+    /// The notes of a script that lacks replies of its node.
+    pub(crate) questions: Option<ScriptNotes>,
+    /// Set if a limit has stopped the group, with the error.
+    pub(crate) stop: Option<(Stop, Vec<u8>)>,
+}
+
+impl Attempt {
+    /// Begins an attempt of the group at `place` in the lock queue.
+    pub(crate) fn new(level: u8, checks_keys: bool, place: u64, locks: LockSet) -> Self {
+        Self {
+            level,
+            checks_keys,
+            place,
+            locks,
+            must_wait: false,
+            needs: ScriptNeeds::default(),
+            is_cross_shard: false,
+            others: BTreeSet::new(),
+            questions: None,
+            stop: None,
+        }
+    }
+
+    /// Whether the attempt must be rolled back.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.lacks_input() || self.must_wait || self.questions.is_some() || self.stop.is_some()
+    }
+
+    /// Whether the group can't run in this shard as it was sent.
+    pub(crate) fn lacks_input(&self) -> bool {
+        self.is_cross_shard || !self.needs.is_empty()
+    }
+}
+
+/// The access of a script to this shard.
+struct Access<'a> {
+    attempt: &'a mut Attempt,
+    owned: &'a SlotSet,
+    lock_queue: Option<&'a LockQueue>,
+}
+
+impl ScriptAccess for Access<'_> {
+    fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool {
+        let attempt = &mut *self.attempt;
+        if !attempt.checks_keys {
+            return true;
+        }
+        let slot = slot_of(key);
+        let locked = keyspace.locked_key(slot.0, key);
+        if attempt.locks.has(locked) {
+            return !attempt.must_wait;
+        }
+        attempt.others.insert((database, key.to_vec()));
+        if !self.owned.contains(slot) {
+            attempt.is_cross_shard = true;
+            return false;
+        }
+        let is_taken =
+            self.lock_queue.is_some_and(|lock_queue| lock_queue.is_taken(locked, attempt.place));
+        if is_taken {
+            attempt.locks.add(locked);
+            attempt.must_wait = true;
+        }
+        !is_taken
+    }
+
+    fn checks_keys(&self) -> bool {
+        self.attempt.checks_keys
+    }
+
+    fn admits_all(&mut self, keyspace: &mut Keyspace) -> bool {
+        let attempt = &mut *self.attempt;
+        if !self.owned.is_full() {
+            attempt.needs.all = true;
+            return false;
+        }
+        if self.lock_queue.is_some_and(|lock_queue| lock_queue.is_any_taken(attempt.place)) {
+            attempt.locks.whole = true;
+            attempt.must_wait = true;
+            return false;
+        }
+        attempt.checks_keys = false;
+        if attempt.level < LEVEL_2 {
+            // The attempt can no longer fail.
+            keyspace.keep_attempt();
+        }
+        true
+    }
+}
+
+/// `FLOTILLA EVAL how sha1 text function numkeys [key ...] [arg ...]`: runs a script as part of the
+/// current attempt.
+pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    const MALFORMED: Failure = Failure::Text(b"ERR this is no call of a script");
+    let script = ScriptCall::of(call.args()).ok_or(MALFORMED)?;
+    let setting = ScriptSetting::of(call.args());
+    let (scope, database) = (call.scope(), call.args().database());
+    let state = &mut *call.state;
+    let mut attempt = state.context.attempt.take().ok_or(Failure::NotExecutableHere)?;
+    let text = state.scripts.take(&script.sha1, script.text, scope.now_ms);
+    if let Some(text) = text {
+        let script = ScriptCall { text: Some(&text), ..script };
+        let level = attempt.level;
+        let (slots, now_ms) = (&*EVERY_SLOT, scope.now_ms);
+        // The access reads the locks while the script has the state. No command that a script may
+        // call uses the transactions.
+        let transactions = mem::take(&mut state.transactions);
+        let lock_queue = transactions.lock_queue();
+        let mut access = Access { attempt: &mut attempt, owned: scope.owned, lock_queue };
+        let host = ScriptHost { state, slots, now_ms, database, level };
+        let run = run_script_with(host, &script, &setting, &mut access);
+        state.transactions = transactions;
+        let (reply, to_publish) = (run.reply, run.to_publish);
+        if !run.notes.questions.is_empty() {
+            attempt.questions = Some(run.notes);
+        } else if let Some(stop) = run.stop.filter(|_| level >= LEVEL_2) {
+            attempt.stop = Some((stop, reply));
+        } else {
+            let used_undeclared_keys = !attempt.others.is_empty();
+            let done = ScriptReply::Done(ScriptOutput { reply, to_publish, used_undeclared_keys });
+            run.notes.write_around(|out| done.write_to(out), out);
+        }
+    } else {
+        attempt.needs.text = true;
+    }
+    state.context.attempt = Some(attempt);
+    Ok(())
+}

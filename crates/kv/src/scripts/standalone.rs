@@ -1,0 +1,45 @@
+//! Scripts on a [`Keyspace`] that belongs to no machine.
+
+use flotilla_shard::LEVEL_2;
+
+use super::{Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, run_script_with};
+use crate::execute::with_state;
+use crate::keyspace::Keyspace;
+use crate::scope::SlotSet;
+
+/// The keyspace, time and feature level with which a script runs.
+#[derive(Debug)]
+pub struct ScriptContext<'a> {
+    /// The keys.
+    pub keyspace: &'a mut Keyspace,
+    /// The slots whose keys count as local.
+    pub slots: &'a SlotSet,
+    /// The shard's clock.
+    pub now_ms: u64,
+    /// The database that the script begins with.
+    pub database: u8,
+    /// The cluster's feature level: later commands don't exist.
+    pub level: u8,
+}
+
+/// Runs a script whose source is in `call`; returns its RESP3 reply and its published messages.
+pub fn run_script(
+    context: ScriptContext<'_>,
+    call: &ScriptCall<'_>,
+    access: &mut dyn ScriptAccess,
+) -> (Vec<u8>, Vec<Message>) {
+    let ScriptContext { keyspace, slots, now_ms, database, level } = context;
+    let setting = ScriptSetting { is_long: true, ..ScriptSetting::default() };
+    let run = with_state(keyspace, |state| {
+        if level >= LEVEL_2 {
+            state.set_level(level);
+        }
+        run_script_with(
+            ScriptHost { state, slots, now_ms, database, level },
+            call,
+            &setting,
+            access,
+        )
+    });
+    (run.reply, run.to_publish)
+}

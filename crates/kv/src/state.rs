@@ -1,0 +1,182 @@
+//! The state on which commands run: a shard's keys, and everything else that commands change.
+
+use std::mem;
+
+use crate::documents::Documents;
+use crate::hashing::hash_words;
+use crate::keyspace::{KeyBackup, Keyspace};
+use crate::scripts::{Attempt, ScriptCache};
+use crate::transactions::{LockQueue, LockSet, ReplayContext, Transactions};
+
+/// A shard's keys, transactions, documents and scripts.
+#[derive(Debug)]
+pub struct ShardState {
+    /// The keys.
+    pub keyspace: Keyspace,
+    pub(crate) transactions: Transactions,
+    /// The cluster-wide documents; only in the meta shard.
+    pub(crate) documents: Option<Box<Documents>>,
+    pub(crate) scripts: ScriptCache,
+    pub(crate) context: EntryContext,
+}
+
+/// The inputs and the counters of the entry being applied. No snapshot holds them.
+#[derive(Debug, Default)]
+pub(crate) struct EntryContext {
+    /// The feature level at which commands are executed. Reads between entries use it too.
+    pub(crate) level: u8,
+    /// The seed of random choices: the entry's index, and the number of draws in that entry.
+    seed: (u64, u64),
+    /// Whether the last command has aborted its transaction.
+    pub(crate) is_aborted: bool,
+    /// Bytes generated beyond the commands' payload, since the counter was last taken.
+    pub(crate) generated_bytes: usize,
+    /// Instructions that the entry's scripts have run.
+    pub(crate) script_work: u64,
+    /// Whether a script of level 2 or later is running.
+    pub(crate) is_in_script: bool,
+    /// The current attempt to run scripts, if any.
+    pub(crate) attempt: Option<Box<Attempt>>,
+}
+
+/// The parts of a shard's state that reads use.
+#[derive(Clone, Copy)]
+pub(crate) struct ShardView<'a> {
+    pub(crate) keyspace: &'a Keyspace,
+    pub(crate) documents: Option<&'a Documents>,
+    pub(crate) context: &'a EntryContext,
+}
+
+/// The state that a dry run may change, saved before the dry run.
+pub(crate) struct DryRunBackup {
+    keys: KeyBackup,
+    /// Everything but the keys, if the commands run on a temporary state.
+    rest: Option<(Transactions, Option<Box<Documents>>, ScriptCache, EntryContext)>,
+}
+
+impl ShardState {
+    /// Creates an empty state at feature level 0, with the seed from the founding record.
+    pub fn new(hash_seed: u64) -> Self {
+        Self {
+            keyspace: Keyspace::new(hash_seed),
+            transactions: Transactions::default(),
+            documents: None,
+            scripts: ScriptCache::default(),
+            context: EntryContext::default(),
+        }
+    }
+
+    /// Sets the feature level at which commands are executed.
+    pub fn set_level(&mut self, level: u8) {
+        self.context.level = level;
+    }
+
+    /// Seeds the following random choices with this number.
+    pub fn set_random_seed(&mut self, number: u64) {
+        self.context.seed = (number, 0);
+    }
+
+    /// Makes scripts see times after this one, in microseconds.
+    pub fn advance_script_clock(&mut self, micros: u64) {
+        self.scripts.advance_clock(micros);
+    }
+
+    /// Begins the entry at `index`, with a new random seed and a new budget for scripts.
+    pub(crate) fn begin_entry(&mut self, index: u64, level: u8) {
+        self.keyspace.begin_entry(index);
+        self.set_level(level);
+        self.set_random_seed(index);
+        self.context.script_work = 0;
+    }
+
+    /// The random seed for the next command of this entry: equal on all replicas.
+    pub(crate) fn next_seed(&mut self) -> u64 {
+        let (index, draws) = &mut self.context.seed;
+        *draws += 1;
+        hash_words(self.keyspace.hash_seed(), *index, *draws)
+    }
+
+    /// Removes up to `at_most` expired keys, and stops at a key that a transaction holds.
+    #[inline]
+    pub(crate) fn purge(&mut self, now_ms: u64, at_most: usize) {
+        let is_held = |key| self.transactions.lock_queue().is_some_and(|queue| queue.is_held(key));
+        self.keyspace.purge_unlocked(now_ms, at_most, is_held);
+    }
+
+    /// Switches execution to `other`; returns the current context, for switching back.
+    pub(crate) fn switch_to(&mut self, other: ReplayContext) -> ReplayContext {
+        let present = self.replay_context(other.now_ms);
+        (self.context.seed, self.keyspace.ahead_ms) = (other.seed, other.ahead_ms);
+        present
+    }
+
+    /// Starts a dry run on these keys, to compute a transaction's replies before its commit (P16).
+    /// The locks then keep other commands from changing the keys, so executing the commands again
+    /// with the same [`ReplayContext`] gives the same replies.
+    ///
+    /// If the commands empty the shard or a database (`empties`), they run on a temporary state.
+    pub(crate) fn begin_dry_run(&mut self, locks: &LockSet, empties: bool) -> DryRunBackup {
+        let keys = self.keyspace.begin_dry_run(locks.keys(), empties);
+        let rest = empties.then(|| {
+            let EntryContext { level, seed, .. } = self.context;
+            let fresh = EntryContext { level, seed, ..EntryContext::default() };
+            let context = mem::replace(&mut self.context, fresh);
+            let documents = self.documents.clone();
+            (mem::take(&mut self.transactions), documents, mem::take(&mut self.scripts), context)
+        });
+        DryRunBackup { keys, rest }
+    }
+
+    /// Rolls back a dry run. Its random draws stay counted.
+    pub(crate) fn end_dry_run(&mut self, locks: &LockSet, before: DryRunBackup) {
+        self.keyspace.end_dry_run(locks.keys(), before.keys);
+        if let Some(rest) = before.rest {
+            let seed = self.context.seed;
+            (self.transactions, self.documents, self.scripts, self.context) = rest;
+            self.context.seed = seed;
+        }
+    }
+
+    /// The view for reads.
+    #[inline]
+    pub(crate) fn view(&self) -> ShardView<'_> {
+        ShardView {
+            keyspace: &self.keyspace,
+            documents: self.documents.as_deref(),
+            context: &self.context,
+        }
+    }
+
+    /// An empty state that orders keys as this one does, at the same feature level.
+    pub(crate) fn empty_twin(&self) -> Self {
+        let mut twin = Self::new(self.keyspace.hash_seed());
+        twin.set_level(self.context.level);
+        twin
+    }
+
+    /// The lock queue, if any key is locked or any script is deferred.
+    #[inline]
+    pub(crate) fn lock_queue(&self) -> Option<&LockQueue> {
+        self.transactions.lock_queue()
+    }
+
+    /// The next position in the lock queue.
+    pub(crate) fn next_place(&self) -> u64 {
+        let index = self.keyspace.index();
+        self.lock_queue()
+            .map_or_else(|| LockQueue::default().next(index), |queue| queue.next(index))
+    }
+
+    /// The time and the random seed that the next command will use.
+    pub(crate) fn replay_context(&self, now_ms: u64) -> ReplayContext {
+        ReplayContext { now_ms, seed: self.context.seed, ahead_ms: self.keyspace.ahead_ms }
+    }
+}
+
+impl EntryContext {
+    /// Accounts for `work` instructions that a script has run.
+    pub(crate) fn note_script(&mut self, work: u64) {
+        self.script_work += work;
+        self.generated_bytes += work as usize;
+    }
+}
