@@ -164,8 +164,7 @@ impl Node {
                 break;
             }
         }
-        self.clients.local_bytes = 0;
-        self.clients.connections.mark_accounted();
+        self.clients.connections.end_passes();
     }
 
     /// Whether another pass has work to do now.

@@ -7,7 +7,9 @@
 //! Order (P8): a write waits at its client's head of line while a read of the same client in the
 //! same shard is open; a read carries the last open write of its client in that shard.
 
-use flotilla_kv::command::{Combine, Merge, Reach, Spec, blocking_timeout};
+use flotilla_kv::command::{
+    AclVerb, Combine, ConfigVerb, Flag, Local, Merge, Route, Spec, blocking_timeout,
+};
 use flotilla_shard::slot_of;
 
 use crate::clients::Clients;
@@ -18,17 +20,14 @@ use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::{Decision, needs_cluster};
 use crate::clients::documents::reloads::Reload;
 use crate::clients::plan::{Plan, Request, RequestList, plan_command, positions_of};
+use crate::clients::pubsub::message_of;
 use crate::clients::requests::errors::LEAVING;
 use crate::clients::requests::queue::{RequestKind, Submission};
 use crate::clients::requests::{Intent, ReplyTo};
-use crate::clients::scripts::is_script;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
-
-/// The most bytes of replies to node-local commands in one turn.
-const LOCAL_BYTES_PER_TURN: usize = 256 << 10;
 
 impl Clients {
     /// Executes the commands a client has sent, until none is left or the client must wait.
@@ -53,8 +52,8 @@ impl Clients {
                 }
                 return;
             }
-            if spec.reach == Reach::Node
-                && (self.local_bytes >= LOCAL_BYTES_PER_TURN || !self.pubsub.has_budget())
+            if spec.is_of_node()
+                && (!self.connections.has_local_budget() || !self.pubsub.has_budget())
                 && let Some(mut caller) = self.connections.connection(conn)
             {
                 return caller.wait(Wait::NextTurn);
@@ -107,42 +106,61 @@ impl Clients {
         spec: &'static Spec,
         now: Now,
     ) -> Start {
-        if spec.reach == Reach::Node {
+        if spec.is_of_node() {
             self.pubsub.publish_committed(cx, &mut self.connections);
-            let awaits_transaction = self
-                .connections
-                .get_mut(conn)
-                .and_then(|caller| caller.client.awaits_transaction());
-            if let Some(waits) = awaits_transaction {
-                return done_if(!waits);
-            }
-            let may_execute = |caller: &Caller| caller.client.may_execute();
-            match spec.name {
-                _ if is_script(spec) => return self.start_script(cx, shards, conn, spec),
-                // A message must not overtake the reply to `SUBSCRIBE`, nor the earlier writes of
-                // its publisher.
-                name if (name.ends_with("subscribe") || name.ends_with("publish"))
-                    && self.connections.get(conn).is_some_and(|it| it.client.pending() > 0) =>
-                {
-                    return Start::Wait(Wait::Replies);
-                }
-                "publish" | "spublish" if self.connections.has_congested_link() => {
-                    return Start::Wait(Wait::Capacity);
-                }
-                // These commands reply only when the whole cluster knows the change.
-                "acl|setuser" | "acl|deluser" | "config|set"
-                    if self.connections.get(conn).is_some_and(|it| it.client.pending() > 0) =>
-                {
-                    return Start::Wait(Wait::Replies);
-                }
-                "watch" => return self.start_watch(cx, shards, conn),
-                "exec" if self.connections.get(conn).is_some_and(may_execute) => {
-                    return self.start_transaction(cx, shards, cluster, conn);
-                }
-                _ => self.execute_local(cx, shards, cluster, conn, spec, now),
-            }
-            return Start::Done;
         }
+        let has_congested_link = self.connections.has_congested_link();
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let client = &mut caller.client;
+        if runs_alone(spec) && client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        }
+        match spec.route {
+            Route::Keyed | Route::Meta | Route::EveryShard(_) | Route::Scan => {
+                self.start_in_shards(cx, shards, conn, spec, now)
+            }
+            Route::Script(_) => self.start_script(cx, shards, conn, spec),
+            Route::Watch => self.start_watch(cx, shards, conn),
+            Route::Exec if client.has_started(spec) => {
+                if client.awaits_transaction() {
+                    Start::Wait(Wait::Replies)
+                } else {
+                    Start::Done
+                }
+            }
+            Route::Exec if client.may_execute() => {
+                self.start_transaction(cx, shards, cluster, conn)
+            }
+            Route::Publish(_) if has_congested_link => Start::Wait(Wait::Capacity),
+            Route::Publish(kind) => {
+                let message = message_of(kind, client.args());
+                let reply = self.pubsub.publish_command(cx, &mut self.connections, message);
+                self.reply_locally(conn, &reply)
+            }
+            Route::Subscribe(kind) => {
+                let reply = self.pubsub.subscribe(caller, kind);
+                self.reply_locally(conn, &reply)
+            }
+            Route::Unsubscribe(kind) => {
+                let reply = self.pubsub.unsubscribe(caller, kind);
+                self.reply_locally(conn, &reply)
+            }
+            Route::Local(_) | Route::Exec => {
+                self.execute_local(cx, shards, cluster, conn, spec, now);
+                Start::Done
+            }
+        }
+    }
+
+    /// Plans a command for the shards, and starts it.
+    fn start_in_shards(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+        now: Now,
+    ) -> Start {
         let Some(caller) = self.connections.get(conn) else { return Start::Done };
         match plan_command(cx, shards, &caller.client, spec) {
             Plan::Reply(reply) => {
@@ -160,7 +178,7 @@ impl Clients {
                 if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
                     return self.start_cross_shard(cx, shards, conn, spec, requests, combine);
                 }
-                if spec.reach == Reach::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
+                if spec.route == Route::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
                     return self.start_scan(cx, conn, requests);
                 }
                 self.send_requests(cx, conn, spec, requests, combine);
@@ -214,7 +232,7 @@ impl Clients {
         }
         let intent = if spec.is_write() {
             Intent::Write
-        } else if spec.reach == Reach::Read
+        } else if spec.route == Route::Keyed
             && spec.has_keys()
             && caller.client.expects_short_replies()
         {
@@ -296,7 +314,7 @@ impl Clients {
                     }
                     Decision::Reject(error) => {
                         caller.client.reject(spec, &error);
-                        if spec.name == "exec" && !caller.client.watch.shards().is_empty() {
+                        if spec.route == Route::Exec && !caller.client.watch.shards().is_empty() {
                             // A rejected `EXEC` ends the watch, like any other.
                             self.end_watch(cx, conn);
                             return self.dispatch_fast_path(cx, shards, conn, now);
@@ -308,7 +326,7 @@ impl Clients {
             let (Some(key), Some(map)) = (single_key(&caller, spec), &cx.map) else {
                 return Some(spec);
             };
-            if shards.growth.is_short() && spec.has_flag("denyoom") {
+            if shards.growth.is_short() && spec.has(Flag::DenyOom) {
                 return Some(spec);
             }
             let slot = slot_of(key);
@@ -338,15 +356,25 @@ impl Clients {
     }
 }
 
+/// Whether a command starts only after all earlier replies of its client.
+fn runs_alone(spec: &Spec) -> bool {
+    match spec.route {
+        // A message must not overtake the reply to `SUBSCRIBE`, nor the earlier writes of its
+        // publisher.
+        Route::Publish(_) | Route::Subscribe(_) | Route::Unsubscribe(_) => true,
+        // These commands reply only when the whole cluster knows the change.
+        Route::Local(command) => matches!(
+            command,
+            Local::Acl(AclVerb::SetUser | AclVerb::DelUser) | Local::Config(ConfigVerb::Set)
+        ),
+        _ => false,
+    }
+}
+
 /// Returns the key of a single-key command that is forwarded to its shard, not redirected.
 fn single_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
-    let is_fast_path = matches!(spec.reach, Reach::Read | Reach::Write)
+    let is_fast_path = matches!(spec.route, Route::Keyed)
         && spec.has_one_key()
         && caller.client.port_kind() == PortKind::Plain;
     if is_fast_path { caller.client.args().get(1) } else { None }
-}
-
-/// The result for a command that either has started or waits for earlier replies.
-fn done_if(has_started: bool) -> Start {
-    if has_started { Start::Done } else { Start::Wait(Wait::Replies) }
 }

@@ -10,8 +10,9 @@ pub(crate) mod documents;
 mod eval;
 mod exec;
 mod lifecycle;
+pub(crate) mod local;
+mod local_commands;
 mod multi;
-pub(crate) mod node_actions;
 pub(crate) mod plan;
 pub(crate) mod pubsub;
 pub(crate) mod requests;
@@ -55,8 +56,6 @@ pub(crate) struct Clients {
     pub(crate) documents: DocumentState,
     /// The settings that clients have changed and that only the client side uses.
     pub(crate) settings: Settings,
-    /// The cost of this turn's node-local commands, as bytes of replies.
-    pub(crate) local_bytes: usize,
     pub(crate) stats: Stats,
 }
 
@@ -74,7 +73,6 @@ impl Clients {
             acl,
             documents: DocumentState::new(cx),
             settings: Settings::default(),
-            local_bytes: 0,
             stats: Stats::new(&Settings::default()),
         }
     }

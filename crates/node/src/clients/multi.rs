@@ -212,7 +212,7 @@ impl Clients {
                 .into();
         }
         if let Some(caller) = self.connections.get_mut(conn) {
-            caller.client.apply_change(change, &reply);
+            caller.client.apply_change(change.client, &reply);
         }
         reply
     }

@@ -102,7 +102,7 @@ const TEXT_MAX: usize = 1_024;
 
 /// The settings that clients have changed on this node.
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     changed: BTreeMap<&'static str, String>,
     output_limits: OutputLimits,
 }

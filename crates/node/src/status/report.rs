@@ -1,23 +1,20 @@
-//! The node's view of itself and the cluster, and its clients' local commands.
+//! The node's view of itself and the cluster.
 
 use std::collections::BTreeMap;
 
 use flotilla_access::{AccessLog, Secrets, Users};
-use flotilla_kv::command::{Local, Route, Spec};
 use flotilla_raft::{FollowerState, FollowerStatus, RoleName, Status as RaftStatus, Time};
-use flotilla_resp::encode;
 use flotilla_shard::{META, NodeId, Placement, ShardId, Slot, SlotMap};
 
 use crate::clients::Clients;
-use crate::clients::connection::{
-    Change, Client, Reconfigured, Settings, Timing, View, answer_local,
-};
-use crate::clients::pubsub::message_of;
+use crate::clients::connection::Client;
+use crate::clients::local::View;
+use crate::clients::settings::Settings;
 use crate::clients::stats::command_counts::CommandCount;
+use crate::clients::stats::timing::Timing;
 use crate::cluster::Cluster;
-use crate::cluster::requests::change_request;
 use crate::context::Context;
-use crate::event::{ConnId, Now};
+use crate::event::Now;
 use crate::node::Node;
 use crate::options::Options;
 use crate::shards::Shards;
@@ -35,119 +32,6 @@ const CLUSTER_PORT_OFFSET: u16 = 1_000;
 /// A follower that is silent for this many election timeouts counts as lost.
 const SILENT_TIMEOUTS: u64 = 2;
 
-/// The minimum size that a reply to a local command counts as, bytes.
-const LOCAL_BYTES_MIN: usize = 128;
-
-impl Clients {
-    /// Executes a command that the node answers itself. Not inlined: the caller also handles shard
-    /// commands.
-    #[inline(never)]
-    pub(crate) fn execute_local(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        cluster: &mut Cluster,
-        conn: ConnId,
-        spec: &'static Spec,
-        now: Now,
-    ) {
-        let Some((mut change, reply)) = self.answer_local(cx, shards, cluster, conn, spec, now)
-        else {
-            return;
-        };
-        if let Some(users) = change.users.take() {
-            return self.change_users(cx, conn, users);
-        }
-        let ends_watch = change.ends_watch;
-        if spec.name == "reset" {
-            if let Some(caller) = self.connections.get_mut(conn) {
-                self.pubsub.unsubscribe_all(caller);
-            }
-            self.connections.set_monitor(conn, false);
-        }
-        if let Some(caller) = self.connections.get_mut(conn) {
-            caller.client.complete_local(change, &reply);
-        }
-        self.record_local_latency(conn);
-        if ends_watch {
-            self.end_watch(cx, conn);
-        }
-    }
-
-    /// Returns the reply to a local command, and the pending change to its connection.
-    pub(crate) fn answer_local(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        cluster: &mut Cluster,
-        conn: ConnId,
-        spec: &'static Spec,
-        now: Now,
-    ) -> Option<(Change, Vec<u8>)> {
-        let caller = self.connections.get_mut(conn)?;
-        let args = caller.client.args();
-        let of_part = match spec.route {
-            Route::Local(Local::Script(verb)) => Some(self.scripts.answer(shards, verb, args)),
-            Route::Local(Local::PubSub(verb)) => Some(self.pubsub.introspect(verb, args)),
-            Route::Subscribe(kind) => Some(self.pubsub.subscribe(caller, kind)),
-            Route::Unsubscribe(kind) => Some(self.pubsub.unsubscribe(caller, kind)),
-            Route::Publish(kind) => {
-                let message = message_of(kind, args);
-                Some(self.pubsub.publish_command(cx, &mut self.connections, message))
-            }
-            _ => None,
-        };
-        if let Some(reply) = of_part {
-            return Some((Change::default(), reply));
-        }
-        let mut reply = Vec::new();
-        if spec.name == "flotilla|change" {
-            let caller = self.connections.get(conn)?;
-            let request = change_request(caller.client.args());
-            match request.and_then(|request| cluster.on_request(cx, shards, request, now.time)) {
-                Ok(moves) => encode::bulk(&mut reply, moves.join("\n")),
-                Err(refusal) => encode::error(&mut reply, refusal.as_bytes()),
-            }
-            return Some((Change::default(), reply));
-        }
-        if spec.name == "acl|log" {
-            self.log_denials(conn, now);
-        }
-        let caller = self.connections.get(conn)?;
-        let mut change = answer_local(
-            &caller.client,
-            spec,
-            &Overview { cx, shards, cluster, clients: self, now },
-            &mut reply,
-        );
-        // Even the shortest reply costs some work.
-        self.local_bytes += reply.len().max(LOCAL_BYTES_MIN);
-        if change.requests_next_level {
-            cluster.request_next_level(cx, now);
-        }
-        if let Some((id, by_error)) = change.unblocks.take() {
-            self.unblock(cx, shards, ConnId(id), by_error);
-        }
-        let Reconfigured { max_memory, settings, default_user } =
-            std::mem::take(&mut change.reconfigured);
-        if !settings.is_empty() {
-            self.settings.change(settings);
-            self.stats.timing.configure(&self.settings);
-            self.connections.watch_timeouts(now.time);
-            self.pubsub.share_event_classes(cx, &self.settings);
-            cx.options.stream_block_entries = self.settings.stream_block_entries();
-        }
-        change.users = change.users.or(default_user);
-        if let Some(action) = change.action.take() {
-            self.run_action(cx, shards, action);
-        }
-        if let Some(max_bytes) = max_memory {
-            shards.change_max_memory(cx, max_bytes, now);
-        }
-        Some((change, reply))
-    }
-}
-
 /// A read-only view of all parts of a node.
 #[derive(Clone, Copy)]
 pub(crate) struct Overview<'a> {
@@ -162,6 +46,17 @@ impl<'a> Overview<'a> {
     /// Returns the view of a node at `now`.
     pub(crate) fn of(node: &'a Node, now: Now) -> Self {
         let Node { cx, shards, cluster, clients } = node;
+        Self::new(cx, shards, cluster, clients, now)
+    }
+
+    /// Returns the view of a node's parts at `now`.
+    pub(crate) fn new(
+        cx: &'a Context,
+        shards: &'a Shards,
+        cluster: &'a Cluster,
+        clients: &'a Clients,
+        now: Now,
+    ) -> Self {
         Self { cx, shards, cluster, clients, now }
     }
 
@@ -570,46 +465,5 @@ impl View for Overview<'_> {
 
     fn process(&self) -> Process {
         self.clients.stats.process
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
-
-    /// Without a limit per turn, a quarter of a megabyte of local commands takes minutes in one
-    /// turn.
-    #[test]
-    fn commands_that_need_no_shard_share_turns_with_others() {
-        let mut host = Host::start(None, std::collections::BTreeMap::new());
-        host.take_answer();
-        let commands = b"PING\r\n".repeat(10_000);
-        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: &commands });
-        host.node.handle(host.now, Event::Ended { conn: CLIENT });
-        let (mut turns, mut answered) = (0, 0);
-        while answered < 10_000 && turns < 20 {
-            turns += 1;
-            let mut outputs = Vec::new();
-            let write = host.node.end_turn(host.now, &mut outputs);
-            host.carry_out_all(outputs, write);
-            answered += host.take_answer().matches("PONG").count();
-        }
-        assert_eq!(answered, 10_000);
-        assert!((4..10).contains(&turns), "{turns}");
-    }
-
-    /// Names are kept as long as the client is connected, and copied with each listing.
-    #[test]
-    fn names_of_clients_are_short() {
-        let mut host = Host::start(None, std::collections::BTreeMap::new());
-        for (length, answer) in [(256, "+OK"), (257, "-ERR Client names have at most")] {
-            let name = "n".repeat(length);
-            for command in ["CLIENT SETNAME", "CLIENT SETINFO LIB-VER"] {
-                host.take_answer();
-                host.ask(&format!("{command} {name}"));
-                assert!(host.take_answer().starts_with(answer), "{command} {length}");
-            }
-        }
     }
 }

@@ -3,22 +3,27 @@
 use std::sync::Arc;
 
 use flotilla_access::{Denial, Denied, PasswordHash, Place, Reason, User, Users};
-use flotilla_kv::command::{Spec, find};
+use flotilla_kv::command::{Flag, Spec, find};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Limits, encode};
 
-use super::{Client, PendingSession};
+use super::Client;
+use super::session::PendingSession;
 use crate::limits::{UNAUTHENTICATED_ARGUMENT_BYTES_MAX, UNAUTHENTICATED_ARGUMENTS_MAX};
 
 /// The error for a command that requires authentication.
 const NOT_LOGGED_IN: &str = "NOAUTH Authentication required.";
+
+/// Replaces `NOPERM` on a node that is cut off: the user may have been granted the right since.
+const UNKNOWN_RIGHTS: &str = "UNAVAILABLE this node can't confirm the user's rights: shard 0 has \
+    no majority within reach; the command was not applied";
 
 /// The most denials buffered per turn; more would not fit in the ACL log anyway.
 const DENIALS_MAX: usize = flotilla_access::ENTRIES_MAX;
 
 /// A client's user and authentication state.
 #[derive(Clone, Debug)]
-pub(super) struct Identity {
+pub(crate) struct Identity {
     /// `default` until the client authenticates as another user.
     user: Arc<User>,
     login: Login,
@@ -38,13 +43,25 @@ enum Login {
     Unconfirmed(PasswordHash),
 }
 
-/// The reason for rejecting a request.
+/// The reason why a client may not execute a request.
 #[derive(Debug)]
-pub(super) struct Refusal {
-    /// The error text, code first.
-    pub(super) text: String,
-    /// The reason and object for the ACL log.
-    pub(super) denied: Option<(Reason, Vec<u8>)>,
+enum Refusal {
+    NotLoggedIn,
+    /// The user's rules forbid the command, a key or a channel.
+    Denied(Denied),
+    /// `SORT` would read keys by a pattern; this is the error.
+    Sort(String),
+}
+
+/// The occasion of a check of rights, which decides on the error and its entry in the ACL log.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Occasion {
+    /// A request has arrived, or has waited while the user's rules changed.
+    Request(Place),
+    /// A request has arrived while the node may lack a change of users (P19).
+    StaleRights,
+    /// `EXEC` starts a queued command.
+    Exec,
 }
 
 impl Identity {
@@ -56,7 +73,7 @@ impl Identity {
     }
 
     /// The identity of a client that has given the right password.
-    pub(super) fn logged_in(user: &Arc<User>, password: &[u8], are_users_current: bool) -> Self {
+    pub(crate) fn logged_in(user: &Arc<User>, password: &[u8], are_users_current: bool) -> Self {
         let unconfirmed = || Login::Unconfirmed(PasswordHash::of(password));
         Self::new(
             Arc::clone(user),
@@ -65,7 +82,7 @@ impl Identity {
     }
 
     /// Marks the login of an anonymous identity as unconfirmed.
-    pub(super) fn distrust_default_login(&mut self) {
+    pub(crate) fn distrust_default_login(&mut self) {
         if self.login == Login::Confirmed {
             self.login = Login::UnconfirmedDefault;
         }
@@ -82,7 +99,7 @@ impl Identity {
     }
 
     /// Whether the client may send more than authentication commands.
-    pub(super) fn is_authenticated(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         self.login != Login::None || (self.user.is_on() && self.user.needs_no_password())
     }
 
@@ -97,20 +114,40 @@ impl Identity {
         self.may_everything || self.refusal(spec, args).is_none()
     }
 
-    /// The reason why the client may not execute a request, if any.
-    pub(super) fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Refusal> {
-        if !self.is_authenticated() && !spec.has_flag("no_auth") {
-            return Some(Refusal { text: NOT_LOGGED_IN.to_owned(), denied: None });
+    /// Checks the rights to a request. Returns the error, and adds a denial for the ACL log.
+    ///
+    /// Every command of a client passes this check: on arrival, after a wait during which the rules
+    /// have changed, and at `EXEC`. A script's commands are checked where the script runs.
+    pub(super) fn authorize(
+        &self,
+        spec: &Spec,
+        args: Args<'_>,
+        occasion: Occasion,
+        denials: &mut Vec<Denial>,
+    ) -> Result<(), String> {
+        let denied = match self.refusal(spec, args) {
+            None => return Ok(()),
+            Some(Refusal::NotLoggedIn) => return Err(NOT_LOGGED_IN.to_owned()),
+            Some(Refusal::Sort(error)) => return Err(error),
+            Some(Refusal::Denied(denied)) => denied,
+        };
+        let (place, error) = match occasion {
+            Occasion::StaleRights => return Err(UNKNOWN_RIGHTS.to_owned()),
+            Occasion::Request(place) => (place, denied.error(spec)),
+            Occasion::Exec => (Place::Multi, denied.error_of_exec().into()),
+        };
+        let object = denied.object(spec, args).to_vec();
+        add(denials, place, reason_of(denied), object, self.user.name());
+        Err(error)
+    }
+
+    fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Refusal> {
+        if !self.is_authenticated() && !spec.has(Flag::NoAuth) {
+            return Some(Refusal::NotLoggedIn);
         }
         match self.user.check(spec, args) {
-            Ok(()) => {
-                let text = self.user.sort_error(spec, args)?;
-                Some(Refusal { text, denied: None })
-            }
-            Err(denied) => {
-                let logged = (reason_of(denied), denied.object(spec, args).to_vec());
-                Some(Refusal { text: denied.error(spec), denied: Some(logged) })
-            }
+            Ok(()) => self.user.sort_error(spec, args).map(Refusal::Sort),
+            Err(denied) => Some(Refusal::Denied(denied)),
         }
     }
 }
@@ -165,17 +202,19 @@ impl Client {
         (!self.is_subscribed || identity.is_authenticated()) && (!self.is_monitor || may_monitor())
     }
 
+    /// Checks the rights to the current command.
+    pub(super) fn authorize(&mut self, spec: &Spec, occasion: Occasion) -> Result<(), String> {
+        self.session.identity.authorize(spec, self.args.as_args(), occasion, &mut self.denials)
+    }
+
     /// Checks the rights to the last command again, which has begun and waits. Returns the error
     /// reply if the client has lost them.
     pub(crate) fn recheck(&mut self) -> Result<(), Vec<u8>> {
-        let refusal = self.last.and_then(|spec| self.session.identity.refusal(spec, self.args()));
-        let text = match refusal {
-            Some(Refusal { text, denied }) => {
-                self.note_denials(Place::TopLevel, denied.into_iter().collect());
-                text
-            }
-            None if self.closing => NOT_LOGGED_IN.to_owned(),
-            None => return Ok(()),
+        let occasion = Occasion::Request(Place::TopLevel);
+        let text = match self.last.map_or(Ok(()), |spec| self.authorize(spec, occasion)) {
+            Err(text) => text,
+            Ok(()) if self.closing => NOT_LOGGED_IN.to_owned(),
+            Ok(()) => return Ok(()),
         };
         let mut error = Vec::new();
         encode::error(&mut error, text);
@@ -211,8 +250,8 @@ impl Client {
     /// Records denials in the context `place`.
     pub(crate) fn note_denials(&mut self, place: Place, all: Vec<(Reason, Vec<u8>)>) {
         let user = self.session.identity.user();
-        for denied in all {
-            add(&mut self.denials, place, denied, user.name());
+        for (reason, object) in all {
+            add(&mut self.denials, place, reason, object, user.name());
         }
     }
 
@@ -221,13 +260,8 @@ impl Client {
         let identity = &self.session.identity;
         for queued in self.transaction.commands_mut().iter_mut().filter(|it| it.denied.is_none()) {
             let (spec, args) = (queued.spec, queued.args.as_args());
-            let Err(denied) = identity.user().check(spec, args) else {
-                queued.denied = identity.user().sort_error(spec, args).map(Into::into);
-                continue;
-            };
-            let what = (reason_of(denied), denied.object(spec, args).to_vec());
-            add(&mut self.denials, Place::Multi, what, identity.user().name());
-            queued.denied = Some(denied.error_of_exec().into());
+            let checked = identity.authorize(spec, args, Occasion::Exec, &mut self.denials);
+            queued.denied = checked.err().map(String::into_bytes);
         }
     }
 
@@ -256,7 +290,8 @@ pub(crate) fn reason_of(denied: Denied) -> Reason {
 pub(super) fn add(
     denials: &mut Vec<Denial>,
     place: Place,
-    (reason, object): (Reason, Vec<u8>),
+    reason: Reason,
+    object: Vec<u8>,
     user: &[u8],
 ) {
     if let Some(last) = denials.last_mut()

@@ -68,6 +68,11 @@ impl LongRequests {
         self.needs_accounting |= unread >= LONG_BYTES;
     }
 
+    /// Records that all clients with new bytes are accounted for.
+    pub(super) fn mark_accounted(&mut self) {
+        self.needs_accounting = false;
+    }
+
     /// Sets the size of a client's long request; 0 means none.
     fn count(&mut self, request: &mut LongRequest, bytes: usize) {
         self.bytes = self.bytes - request.bytes + bytes;
@@ -120,12 +125,6 @@ impl Connections {
     #[inline]
     pub(crate) fn has_long_requests(&self) -> bool {
         self.long_requests.needs_accounting || self.long_requests.bytes > 0
-    }
-
-    /// Records that the turn has accounted for every client that it has served.
-    #[inline]
-    pub(crate) fn mark_accounted(&mut self) {
-        self.long_requests.needs_accounting &= self.has_ready();
     }
 
     /// Accounts for a change in a client's buffered requests; may pause or resume clients.

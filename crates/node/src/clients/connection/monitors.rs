@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use flotilla_kv::Args;
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Flag, Spec};
 
 use super::{Client, Connections};
 use crate::clients::stats::timing::redacted_args;
@@ -41,7 +41,7 @@ impl Monitors {
     /// Records the start of a command. As in Redis, admin commands are not shown.
     #[cold]
     pub(super) fn record(&mut self, client: &Client, spec: &Spec, args: Args<'_>, now: Now) {
-        if !spec.has_flag("admin") {
+        if !spec.has(Flag::Admin) {
             self.add_line(client.remote(), args, now);
         }
     }

@@ -1,6 +1,6 @@
 //! `CLIENT PAUSE`: delays the start of commands from this node's clients.
 
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{ClientVerb, Flag, Local, Route, Spec};
 use flotilla_raft::Time;
 
 use super::Client;
@@ -45,20 +45,22 @@ impl Pause {
     pub(super) fn delays(&self, client: &Client, spec: &Spec) -> bool {
         match self.paused {
             Paused::Writes => may_write(client, spec),
-            Paused::Data => may_write(client, spec) || spec.has_keys() || spec.name == "exec",
-            Paused::All => spec.name != "client|unpause",
+            Paused::Data => may_write(client, spec) || spec.has_keys() || spec.route == Route::Exec,
+            Paused::All => spec.route != Route::Local(Local::Client(ClientVerb::Unpause)),
         }
     }
 }
 
 /// Whether a command may write or publish.
 fn may_write(client: &Client, spec: &Spec) -> bool {
-    let queued = client.queued().unwrap_or_default();
-    let runs_lua = spec.name.starts_with("eval") || spec.name.starts_with("fcall");
-    spec.is_write()
-        || (runs_lua && !spec.has_flag("readonly"))
-        || spec.name.ends_with("publish")
-        || (spec.name == "exec" && queued.iter().any(|queued| may_write(client, queued.spec)))
+    match spec.route {
+        Route::Script(_) => !spec.has(Flag::ReadOnly),
+        Route::Publish(_) => true,
+        Route::Exec => {
+            client.queued().unwrap_or_default().iter().any(|queued| may_write(client, queued.spec))
+        }
+        _ => spec.is_write(),
+    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::Route;
 use flotilla_resp::{downgrade, encode};
 
 use super::Protocol;
@@ -299,7 +300,7 @@ fn write_as(encoding: Encoding, resp3: &[u8], out: &mut Vec<u8>) {
 /// The null reply of a command. For `EXEC`, RESP2 expects a null array.
 #[cold]
 fn null_reply(encoding: Encoding, timed_command: TimedCommand) -> &'static [u8] {
-    let is_exec = timed_command.spec.is_some_and(|spec| spec.name == "exec");
+    let is_exec = timed_command.spec.is_some_and(|spec| spec.route == Route::Exec);
     if is_exec && encoding == Encoding::Resp2 { b"*-1\r\n" } else { b"_\r\n" }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Route, Spec};
 use flotilla_raft::Time;
 
 use super::caller::Caller;
@@ -18,6 +18,11 @@ use super::{Connections, Next};
 use crate::clients::stats::Stats;
 use crate::event::{ConnId, Now};
 use crate::options::Options;
+
+/// The most bytes of replies to node-local commands in one turn.
+const LOCAL_BYTES_PER_TURN: usize = 256 << 10;
+/// Even the shortest reply costs some work, and counts as this many bytes.
+const LOCAL_BYTES_MIN: usize = 128;
 
 /// The reason why a client's next command cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +74,8 @@ pub(super) struct Schedule {
     /// The clients in [`Wait::Pause`].
     paused: BTreeSet<ConnId>,
     pub(super) pause: Pause,
+    /// The cost of this turn's node-local commands, as bytes of replies.
+    local_bytes: usize,
 }
 
 impl Schedule {
@@ -174,6 +181,25 @@ impl Connections {
         }
     }
 
+    /// Charges the reply to a node-local command to this turn's budget.
+    pub(crate) fn charge_local_reply(&mut self, bytes: usize) {
+        self.schedule.local_bytes += bytes.max(LOCAL_BYTES_MIN);
+    }
+
+    /// Renews the budgets, once a turn has served its clients.
+    #[inline]
+    pub(crate) fn end_passes(&mut self) {
+        self.schedule.local_bytes = 0;
+        if !self.has_ready() {
+            self.long_requests.mark_accounted();
+        }
+    }
+
+    /// Whether this turn may answer more node-local commands.
+    pub(crate) fn has_local_budget(&self) -> bool {
+        self.schedule.local_bytes < LOCAL_BYTES_PER_TURN
+    }
+
     /// Whether a client has a command to decode or to resume.
     #[inline]
     pub(crate) fn has_ready(&self) -> bool {
@@ -233,7 +259,7 @@ impl Connection<'_> {
         if let Next::Command(spec) = next {
             stats.commands.count(spec);
             // Monitors see `EXEC` later, together with the transaction's commands.
-            if self.monitors.has_any() && !(spec.name == "exec" && client.may_execute()) {
+            if self.monitors.has_any() && !(spec.route == Route::Exec && client.may_execute()) {
                 self.monitors.record(client, spec, client.args(), now);
             }
         }

@@ -1,13 +1,18 @@
 //! Queues the commands between `MULTI` and `EXEC`, after checking them.
 
-use flotilla_kv::command::Spec;
+use flotilla_access::Place;
+use flotilla_kv::command::{AclVerb, Local, Route, Spec};
 use flotilla_kv::{Args, ArgsBuf};
-use flotilla_resp::encode;
+use flotilla_resp::{encode, parse_i64};
 
-use super::local::integer;
+use super::Client;
 
 /// The overhead of a queued command beyond its arguments, bytes.
 const COMMAND_BYTES: usize = 128;
+
+/// A subscription has several replies, but a transaction allows only one per command.
+const SUBSCRIBE_IN_TRANSACTION: &[u8] =
+    b"ERR a transaction can't change subscriptions: send this command outside MULTI and EXEC";
 
 /// A client's transaction state.
 #[derive(Debug, Default)]
@@ -99,7 +104,7 @@ impl Transaction {
     /// rejected `EXEC` ends the transaction, and any other request aborts the transaction.
     pub(super) fn on_refused(&mut self, spec: Option<&Spec>) {
         match (spec, self) {
-            (Some(spec), it) if spec.name == "exec" => *it = Self::Closed,
+            (Some(spec), it) if spec.route == Route::Exec => *it = Self::Closed,
             (_, Self::Open(queue)) => queue.refused = true,
             (_, Self::Closed) => {}
         }
@@ -108,17 +113,19 @@ impl Transaction {
     /// Rejects commands that are not allowed inside `MULTI`, and returns true after a rejection.
     /// `RESET` and `QUIT` end the transaction.
     pub(super) fn rejects_in_multi(&mut self, spec: &Spec, out: &mut Vec<u8>) -> bool {
-        if !self.is_open() {
-            return false;
-        }
-        match spec.name {
-            "multi" => encode::error(out, b"ERR MULTI calls can not be nested"),
-            "watch" => encode::error(out, b"ERR WATCH inside MULTI is not allowed"),
-            "acl|setuser" | "acl|deluser" => {
+        let Self::Open(queue) = self else { return false };
+        match spec.route {
+            Route::Subscribe(_) | Route::Unsubscribe(_) => {
+                queue.refused = true;
+                encode::error(out, SUBSCRIBE_IN_TRANSACTION);
+            }
+            Route::Local(Local::Multi) => encode::error(out, b"ERR MULTI calls can not be nested"),
+            Route::Watch => encode::error(out, b"ERR WATCH inside MULTI is not allowed"),
+            Route::Local(Local::Acl(AclVerb::SetUser | AclVerb::DelUser)) => {
                 let name = spec.name.replace('|', " ").to_ascii_uppercase();
                 encode::error(out, format!("ERR {name} inside MULTI is not allowed"));
             }
-            "reset" | "quit" => {
+            Route::Local(Local::Reset | Local::Quit) => {
                 *self = Self::Closed;
                 return false;
             }
@@ -127,17 +134,9 @@ impl Transaction {
         true
     }
 
-    /// Whether the command would change subscriptions inside a transaction, which then aborts.
-    pub(super) fn rejects_subscribe(&mut self, spec: &Spec) -> bool {
-        let Self::Open(queue) = self else { return false };
-        let refuses = spec.name.ends_with("subscribe");
-        queue.refused |= refuses;
-        refuses
-    }
-
     /// Whether a command is to be queued until `EXEC`.
     pub(super) fn should_queue(&self, spec: &Spec) -> bool {
-        self.is_open() && !matches!(spec.name, "exec" | "discard")
+        self.is_open() && !matches!(spec.route, Route::Exec | Route::Local(Local::Discard))
     }
 
     /// Queues a command, or aborts the transaction if the queue would exceed `bytes_max`.
@@ -146,7 +145,8 @@ impl Transaction {
         &mut self,
         spec: &'static Spec,
         args: Args<'_>,
-        (bytes_max, databases): (usize, u8),
+        bytes_max: usize,
+        databases: u8,
         out: &mut Vec<u8>,
     ) {
         let Self::Open(queue) = self else { return };
@@ -156,11 +156,33 @@ impl Transaction {
             let text = format!("ERR the transaction exceeds the limit of {bytes_max} bytes");
             return encode::error(out, text);
         }
-        if spec.name == "select" {
-            let index = args.get(1).and_then(integer).and_then(|index| u8::try_from(index).ok());
+        if spec.route == Route::Local(Local::Select) {
+            let index = args.get(1).and_then(parse_i64).and_then(|index| u8::try_from(index).ok());
             queue.database = index.filter(|index| *index < databases).or(queue.database);
         }
         queue.commands.push(Queued { spec, args: ArgsBuf::from(args), denied: None });
         encode::simple(out, b"QUEUED");
+    }
+}
+
+impl Client {
+    /// Whether the client is in a transaction with no rejected command.
+    pub(crate) fn may_execute(&self) -> bool {
+        self.transaction.is_open() && !self.transaction.is_refused()
+    }
+
+    /// The commands of the transaction that `EXEC` ends.
+    pub(crate) fn queued(&self) -> Option<&[Queued]> {
+        self.transaction.commands()
+    }
+
+    /// Ends the transaction and returns its commands.
+    pub(crate) fn take_queued(&mut self) -> Vec<Queued> {
+        self.transaction.take()
+    }
+
+    /// The ACL context of the next command: top level or inside `MULTI`.
+    pub(super) fn place(&self) -> Place {
+        if self.transaction.is_open() { Place::Multi } else { Place::TopLevel }
     }
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, Users};
 
+use crate::clients::connection::Listed;
 use crate::clients::connection::{Client, reason_of};
 use crate::event::Now;
 use changes::PendingChange;
@@ -45,7 +46,7 @@ impl Acl {
         if denials.is_empty() {
             return;
         }
-        let description = client.description(now);
+        let description = client.description(Listed::Other, now);
         for denial in denials {
             self.log.add(denial, description.clone(), now.wall_ms);
         }

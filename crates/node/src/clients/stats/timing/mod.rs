@@ -11,10 +11,9 @@ mod slow_log;
 mod spikes;
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Flag, Route, Spec};
 use flotilla_raft::Time;
 
-use crate::clients::scripts::is_script;
 use crate::clients::settings::Settings;
 use crate::durations::Durations;
 use crate::event::{ConnId, Now};
@@ -52,7 +51,7 @@ impl TimedCommand {
 
 /// The latency statistics of all commands.
 #[derive(Debug, Default)]
-pub struct Timing {
+pub(crate) struct Timing {
     /// The command and arrival time of the current group.
     current: TimedCommand,
     /// The current group's commands that are not counted in `groups` yet.
@@ -141,7 +140,7 @@ impl Timing {
     fn begin_group(&mut self, timed_command: TimedCommand) -> bool {
         self.end_group();
         // Blocking commands are not timed, since they wait for other clients.
-        let Some(spec) = timed_command.spec.filter(|spec| !spec.has_flag("blocking")) else {
+        let Some(spec) = timed_command.spec.filter(|spec| !spec.has(Flag::Blocking)) else {
             return false;
         };
         let first = self.groups.len().saturating_sub(GROUP_SEARCH_MAX);
@@ -182,8 +181,8 @@ impl Timing {
         }
     }
 
-    /// Records the latencies of the turn that began at `now` and took `micros`. `client_of` returns a
-    /// client's address and name. Passes the stored arguments to `recycle`.
+    /// Records the latencies of the turn that began at `now` and took `micros`. `client_of` returns
+    /// a client's address and name. Passes the stored arguments to `recycle`.
     pub(crate) fn end_turn(
         &mut self,
         now: Now,
@@ -200,7 +199,9 @@ impl Timing {
             self.histogram(spec).add(waited, count);
             self.all.add(waited, count);
             self.spikes.note_command(now, spec, waited);
-            if (1..waited).contains(&self.slow_script_micros) && is_script(spec) {
+            if (1..waited).contains(&self.slow_script_micros)
+                && matches!(spec.route, Route::Script(_))
+            {
                 self.slow_script = self.slow_script.max(Some((waited, spec.name)));
             }
             let Some(Example { conn, args, is_short }) = example else { continue };

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Flag, Spec};
 
 use crate::clients::settings::Settings;
 use crate::event::Now;
@@ -51,7 +51,7 @@ impl Spikes {
     /// Records a command's latency if it reaches the threshold.
     pub(super) fn note_command(&mut self, now: Now, spec: &Spec, micros: u64) {
         if self.reaches_threshold(micros) {
-            let is_fast = spec.has_flag("fast");
+            let is_fast = spec.has(Flag::Fast);
             self.add(if is_fast { "fast-command" } else { "command" }, now, micros);
         }
     }

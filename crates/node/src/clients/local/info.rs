@@ -6,9 +6,10 @@
 
 use std::fmt::Write;
 
+use super::View;
 use super::cluster::Topology;
-use super::session_commands::REDIS_VERSION;
-use super::{Client, View, local};
+use super::session::REDIS_VERSION;
+use crate::clients::connection::Client;
 use crate::{CommandCount, PortKind, ReplicaStatus, Status};
 
 /// A section's argument name, heading and writer function.
@@ -80,10 +81,10 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             || has(&[name])
     };
     if !SECTIONS.iter().any(|(name, ..)| is_requested(name)) {
-        return local::text(out, "");
+        return super::text(out, "");
     }
     let status = view.status();
-    let dialled = client.connected.local.as_str();
+    let dialled = client.local();
     let inputs = Inputs { port_kind: client.port_kind(), dialled, view, status: &status };
     let mut lines = Lines::default();
     for (name, heading, section) in SECTIONS {
@@ -95,7 +96,7 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             section(&inputs, &mut lines);
         }
     }
-    local::text(out, &lines.0);
+    super::text(out, &lines.0);
 }
 
 fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
@@ -130,7 +131,7 @@ fn clients(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("tracking_clients", 0);
     let (mut subscribers, mut watching, mut watched) = (0, 0, 0);
     inputs.view.each_client(&mut |client| {
-        subscribers += u64::from(client.is_subscribed);
+        subscribers += u64::from(client.is_subscribed());
         watching += u64::from(client.watch.keys() > 0);
         watched += client.watch.keys();
     });

@@ -1,17 +1,13 @@
 //! The commands about the connection itself: `PING`, `HELLO`, `SELECT`, `RESET`, `CLIENT …`.
 
-use std::collections::BTreeSet;
-use std::fmt::Write;
-
 use flotilla_access::DEFAULT;
 use flotilla_kv::keyspace::DATABASES;
-use flotilla_resp::{encode, encode_command};
+use flotilla_resp::encode;
 
-use super::identity::Identity;
-use super::local::{Change, error_about, integer, ok, syntax_error, text};
-use super::{Client, Protocol, Session, View, needs_level};
+use super::{Change, NodeAction, View, done, error_about, integer, ok, syntax_error};
+use crate::PortKind;
+use crate::clients::connection::{Client, ClientChange, Identity, Protocol, Session, needs_level};
 use crate::limits::CLIENT_NAME_BYTES_MAX;
-use crate::{Now, PortKind};
 
 /// The version of Redis whose replies the node imitates.
 pub(super) const REDIS_VERSION: &str = flotilla_lua::REDIS_VERSION;
@@ -68,20 +64,20 @@ pub(super) fn auth(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chang
     };
     ok(out);
     let identity = Identity::logged_in(user, password, view.are_users_current());
-    Some(Session { identity, ..client.session.clone() }).into()
+    Some(Session { identity, ..client.session().clone() }).into()
 }
 
 /// Rejects a failed authentication, and reports it to the ACL log.
 fn wrong_password(client: &Client, name: &[u8], view: &dyn View, out: &mut Vec<u8>) -> Change {
     encode::error(out, if view.are_users_current() { WRONG_PASSWORD } else { UNKNOWN_PASSWORD });
     let command = client.args().name().unwrap_or_default().to_vec();
-    Change { wrong_password: Some((name.to_vec(), command)), ..Change::default() }
+    let wrong_password = Some((name.to_vec(), command));
+    ClientChange { wrong_password, ..ClientChange::default() }.into()
 }
 
 /// `READONLY` and `READWRITE`: whether a replica accepts reads, which it forwards to the leader.
-pub(super) fn set_read_only(client: &Client, read_only: bool, out: &mut Vec<u8>) -> Session {
-    ok(out);
-    Session { read_only, ..client.session.clone() }
+pub(super) fn set_read_only(client: &Client, read_only: bool, out: &mut Vec<u8>) -> Change {
+    done(Some(Session { read_only, ..client.session().clone() }), out)
 }
 
 /// `SELECT index`
@@ -117,21 +113,23 @@ pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Opt
         },
     };
     ok(out);
-    Some(Session { database, ..client.session.clone() })
+    Some(Session { database, ..client.session().clone() })
 }
 
 /// `RESET`: restores a new connection's session, but keeps the library name and version.
-pub(super) fn reset(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Session {
+pub(super) fn reset(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     encode::simple(out, b"RESET");
     let mut session = Session {
-        library_name: client.session.library_name.clone(),
-        library_version: client.session.library_version.clone(),
+        library_name: client.session().library_name.clone(),
+        library_version: client.session().library_version.clone(),
         ..Session::new(view.users())
     };
     if !view.are_users_current() {
         session.identity.distrust_default_login();
     }
-    session
+    let mut change = Change::end_of_transaction();
+    (change.client.session, change.client.ends_skipping) = (Some(session), true);
+    Change { action: Some(NodeAction::StopListening), ..change }
 }
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`: applies all options or, on error, none.
@@ -164,7 +162,7 @@ impl From<Vec<u8>> for HelloError {
 }
 
 fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError> {
-    let mut session = client.session.clone();
+    let mut session = client.session().clone();
     let mut args = client.args().iter().skip(1);
     session.protocol = match args.next().map(integer) {
         None => session.protocol,
@@ -216,60 +214,13 @@ fn hello_map(client: &Client, protocol: Protocol, out: &mut Vec<u8>) {
     encode::array_header(out, 0);
 }
 
-/// `CLIENT` and its subcommands, except `HELP`.
-pub(super) fn client_command(
-    client: &Client,
-    verb: &str,
-    view: &dyn View,
-    out: &mut Vec<u8>,
-) -> Option<Session> {
-    match verb {
-        "id" => encode::integer(out, client.id() as i64),
-        "info" => text(out, &(line(client, Activity::Asking, view.now()) + "\n")),
-        "list" => list(client, view, out),
-        "getname" if client.session.name.is_empty() => encode::null(out),
-        "getname" => encode::bulk(out, &client.session.name),
-        "setname" => return set_name(client, out),
-        "setinfo" => return set_info(client, out),
-        "no-evict" => {
-            let no_evict = switch(client, out)?;
-            return Some(Session { no_evict, ..client.session.clone() });
-        }
-        "no-touch" => {
-            let no_touch = switch(client, out)?;
-            return Some(Session { no_touch, ..client.session.clone() });
-        }
-        _ => unreachable!("CLIENT {verb} has no handler"),
-    }
-    None
-}
-
-/// `CLIENT UNBLOCK`: returns the id of the client to unblock, and whether that client gets an
-/// error.
-pub(super) fn unblock(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Option<(u64, bool)> {
-    let args = client.args();
-    let is = |word: &[u8]| args.get(3).is_some_and(|it| it.eq_ignore_ascii_case(word));
-    if args.len() > 4 || (args.len() == 4 && !is(b"timeout") && !is(b"error")) {
-        encode::error(out, b"ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
-        return None;
-    }
-    let Some(id) = args.get(2).and_then(integer) else {
-        encode::error(out, b"ERR value is not an integer or out of range");
-        return None;
-    };
-    let id = u64::try_from(id).ok().filter(|id| view.blocked_clients().contains(id));
-    encode::integer(out, i64::from(id.is_some()));
-    Some((id?, is(b"error")))
-}
-
 /// `CLIENT REPLY ON | OFF | SKIP`
 pub(super) fn set_replies(client: &Client, out: &mut Vec<u8>) -> Change {
     let is_silent = match client.args().get(2).unwrap_or_default().to_ascii_lowercase().as_slice() {
         b"on" => false,
         b"off" => true,
         b"skip" => {
-            ok(out);
-            return Change { skips_reply: true, ..Change::default() };
+            return done(ClientChange { skips_reply: true, ..ClientChange::default() }, out);
         }
         _ => {
             syntax_error(out);
@@ -277,35 +228,42 @@ pub(super) fn set_replies(client: &Client, out: &mut Vec<u8>) -> Change {
         }
     };
     ok(out);
-    let session = Some(Session { is_silent, ..client.session.clone() });
-    Change { session, ends_skipping: true, ..Change::default() }
+    let session = Some(Session { is_silent, ..client.session().clone() });
+    ClientChange { session, ends_skipping: true, ..ClientChange::default() }.into()
 }
 
-/// Reads `ON` or `OFF` and answers; `None` after an error.
-fn switch(client: &Client, out: &mut Vec<u8>) -> Option<bool> {
+/// Sets a flag of the session to the argument, `ON` or `OFF`.
+pub(super) fn switch(
+    client: &Client,
+    flag: fn(&mut Session) -> &mut bool,
+    out: &mut Vec<u8>,
+) -> Option<Session> {
     let value = client.args().get(2).unwrap_or_default();
-    let on = value.eq_ignore_ascii_case(b"on");
-    if on || value.eq_ignore_ascii_case(b"off") {
-        ok(out);
-        return Some(on);
+    let is_on = value.eq_ignore_ascii_case(b"on");
+    if !is_on && !value.eq_ignore_ascii_case(b"off") {
+        syntax_error(out);
+        return None;
     }
-    syntax_error(out);
-    None
+    ok(out);
+    let mut session = client.session().clone();
+    *flag(&mut session) = is_on;
+    Some(session)
 }
 
-fn set_name(client: &Client, out: &mut Vec<u8>) -> Option<Session> {
+/// `CLIENT SETNAME name`.
+pub(super) fn set_name(client: &Client, out: &mut Vec<u8>) -> Option<Session> {
     let name = client.args().get(2).unwrap_or_default();
     if let Err(error) = check_name(name) {
         encode::error(out, error);
         return None;
     }
     ok(out);
-    Some(Session { name: name.to_vec(), ..client.session.clone() })
+    Some(Session { name: name.to_vec(), ..client.session().clone() })
 }
 
 /// `CLIENT SETINFO LIB-NAME name | LIB-VER version`.
-fn set_info(client: &Client, out: &mut Vec<u8>) -> Option<Session> {
-    let mut session = client.session.clone();
+pub(super) fn set_info(client: &Client, out: &mut Vec<u8>) -> Option<Session> {
+    let mut session = client.session().clone();
     let option = client.args().get(2).unwrap_or_default().to_ascii_lowercase();
     let value = client.args().get(3).unwrap_or_default();
     let field = match option.as_slice() {
@@ -329,169 +287,6 @@ fn set_info(client: &Client, out: &mut Vec<u8>) -> Option<Session> {
     *field = value.to_vec();
     ok(out);
     Some(session)
-}
-
-/// `CLIENT LIST [TYPE type | ID id [id …]]`: one line per client, by id.
-fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
-    let mut lines = Vec::new();
-    match selection(client) {
-        Err(error) => return encode::error(out, error),
-        Ok(selection) => {
-            let (now, mut blocked) = (view.now(), view.blocked_clients());
-            blocked.sort_unstable();
-            let mut visit = |other: &Client| {
-                if selection.includes(other) {
-                    let activity = match other.id() {
-                        id if id == client.id() => Activity::Asking,
-                        id if blocked.binary_search(&id).is_ok() => Activity::Blocked,
-                        _ => Activity::Other,
-                    };
-                    lines.push((other.id(), line(other, activity, now)));
-                }
-            };
-            visit(client);
-            view.each_client(&mut |other| {
-                if other.id() != client.id() {
-                    visit(other);
-                }
-            });
-        }
-    }
-    lines.sort_unstable();
-    let mut all = String::new();
-    for (_, line) in lines {
-        all.push_str(&line);
-        all.push('\n');
-    }
-    text(out, &all);
-}
-
-/// A client's type, in Redis's terms.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Normal,
-    /// A pub/sub subscriber.
-    Subscriber,
-    /// A master or replica. No client of Flotilla has this type.
-    Server,
-}
-
-/// Parses the name of a client type.
-pub(super) fn kind_named(name: &[u8]) -> Result<Kind, Vec<u8>> {
-    match name.to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(Kind::Normal),
-        b"pubsub" => Ok(Kind::Subscriber),
-        b"master" | b"replica" | b"slave" => Ok(Kind::Server),
-        _ => Err(error_about("ERR Unknown client type '", name, "'")),
-    }
-}
-
-/// The filter of `CLIENT LIST`.
-enum Selection {
-    All,
-    Kind(Kind),
-    Ids(BTreeSet<i64>),
-}
-
-impl Selection {
-    fn includes(&self, client: &Client) -> bool {
-        match self {
-            Self::All => true,
-            Self::Kind(kind) => client.kind() == *kind,
-            Self::Ids(ids) => ids.contains(&(client.id() as i64)),
-        }
-    }
-}
-
-fn selection(client: &Client) -> Result<Selection, Vec<u8>> {
-    let args: Vec<&[u8]> = client.args().iter().skip(2).collect();
-    match args.as_slice() {
-        [] => Ok(Selection::All),
-        [option, kind] if option.eq_ignore_ascii_case(b"type") => {
-            kind_named(kind).map(Selection::Kind)
-        }
-        [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
-            let ids: Option<BTreeSet<i64>> = ids.iter().map(|id| integer(id)).collect();
-            ids.map(Selection::Ids).ok_or_else(|| b"ERR Invalid client ID".to_vec())
-        }
-        _ => Err(b"ERR syntax error".to_vec()),
-    }
-}
-
-/// A client's part in a listing of clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Activity {
-    /// The client has asked for the listing.
-    Asking,
-    Blocked,
-    Other,
-}
-
-/// A client's line, without the newline. The fields of Redis 7.0 come first, in their order. The
-/// node knows no file descriptors.
-pub(super) fn line(client: &Client, activity: Activity, now: Now) -> String {
-    let session = &client.session;
-    let shown = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let seconds = |micros: u64| micros / 1_000_000;
-    let mut flags = String::new();
-    for (flag, set) in [
-        ('O', client.is_monitor),
-        ('P', client.is_subscribed),
-        ('x', client.transaction.is_open()),
-        ('b', activity == Activity::Blocked),
-        ('r', session.read_only),
-        ('e', session.no_evict),
-        ('T', session.no_touch),
-    ] {
-        if set {
-            flags.push(flag);
-        }
-    }
-    if flags.is_empty() {
-        flags.push('N');
-    }
-    let [channels, patterns, shard_channels] = client.subscription_counts;
-    // As in Redis, the request that is being answered still counts as buffered.
-    let mut request = Vec::new();
-    if activity == Activity::Asking {
-        encode_command(&client.args().iter().collect::<Vec<_>>(), &mut request);
-    }
-    let (running_bytes, reply_room) = (request.len(), client.replies.capacity());
-    let mut line = String::new();
-    write!(
-        line,
-        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} \
-         ssub={} multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={reply_room} \
-         rbp={reply_room} obl={} oll={} omem={} tot-mem={} events=r cmd={} user={} redir=-1 \
-         resp={} lib-name={} lib-ver={} watch={}",
-        client.id(),
-        client.connected.remote,
-        client.connected.local,
-        shown(&session.name),
-        seconds(now.time.since(client.since)),
-        seconds(now.time.since(client.last_input_at)),
-        session.database,
-        channels,
-        patterns,
-        shard_channels,
-        client.queued().map_or(-1, |queued| queued.len() as i64),
-        client.unread() + running_bytes,
-        client.buffer.capacity() - client.buffer.len(),
-        client.args().bytes().len(),
-        client.transaction.bytes(),
-        client.reply_bytes(),
-        client.pending(),
-        client.reply_bytes() + client.unsent,
-        client.memory(),
-        client.last.map_or("NULL", |spec| spec.name),
-        shown(session.identity.user().name()),
-        session.protocol.number(),
-        shown(&session.library_name),
-        shown(&session.library_version),
-        client.watch.keys(),
-    )
-    .expect("writing to a String cannot fail");
-    line
 }
 
 fn check_name(name: &[u8]) -> Result<(), Vec<u8>> {

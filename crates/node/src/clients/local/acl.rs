@@ -5,13 +5,14 @@ use flotilla_access::{
     commands_of, is_name, line,
 };
 use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::AclVerb;
 use flotilla_kv::command::{Rejected, resolve};
 use flotilla_resp::encode;
 
 use crate::clients::users::UserChange;
 
-use super::local::{Change, error_about, integer, ok};
-use super::{Client, NodeAction, View};
+use super::{Change, NodeAction, View, done, error_about, integer, ok};
+use crate::clients::connection::Client;
 
 /// The most bits in a password from `ACL GENPASS`.
 const PASSWORD_BITS_MAX: i64 = 4_096;
@@ -27,32 +28,33 @@ const NO_FILE: &[u8] =
 const LOG_COUNT_DEFAULT: i64 = 10;
 
 /// Answers any subcommand except `HELP`.
-pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
+pub(super) fn reply(client: &Client, verb: AclVerb, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let users = view.users();
     match (verb, &words[..]) {
-        ("whoami", []) => encode::bulk(out, client.user().name()),
-        ("users", []) => {
+        (AclVerb::WhoAmI, []) => encode::bulk(out, client.user().name()),
+        (AclVerb::Users, []) => {
             let names: Vec<&[u8]> = users.iter().map(|user| user.name()).collect();
             strings(&names, out);
         }
-        ("list", []) => strings(&users.iter().map(|user| line(user)).collect::<Vec<_>>(), out),
-        ("getuser", [name]) => match users.find(name) {
+        (AclVerb::List, []) => {
+            strings(&users.iter().map(|user| line(user)).collect::<Vec<_>>(), out)
+        }
+        (AclVerb::GetUser, [name]) => match users.find(name) {
             Some(user) => describe(user, out),
             None => encode::null(out),
         },
-        ("cat", []) => strings(&CATEGORIES, out),
-        ("cat", [name]) => list_category(name, out),
-        ("genpass", [] | [_]) => generate_password(words.first().copied(), view, out),
-        ("dryrun", [name, request @ ..]) => reply_dry_run(name, request, view, out),
-        ("setuser", [name, rules @ ..]) => return set_user(name, rules, out),
-        ("deluser", names) => return delete_users(names, out),
-        ("log", [word]) if word.eq_ignore_ascii_case(b"reset") => {
-            ok(out);
-            return Change::with_action(NodeAction::ResetAclLog);
+        (AclVerb::Cat, []) => strings(&CATEGORIES, out),
+        (AclVerb::Cat, [name]) => list_category(name, out),
+        (AclVerb::GenPass, [] | [_]) => generate_password(words.first().copied(), view, out),
+        (AclVerb::DryRun, [name, request @ ..]) => reply_dry_run(name, request, view, out),
+        (AclVerb::SetUser, [name, rules @ ..]) => return set_user(name, rules, out),
+        (AclVerb::DelUser, names) => return delete_users(names, out),
+        (AclVerb::Log, [word]) if word.eq_ignore_ascii_case(b"reset") => {
+            return done(NodeAction::ResetAclLog, out);
         }
-        ("log", [] | [_]) => reply_log(words.first().copied(), view, out),
-        ("load" | "save", []) => encode::error(out, NO_FILE),
+        (AclVerb::Log, [] | [_]) => reply_log(words.first().copied(), view, out),
+        (AclVerb::Load | AclVerb::Save, []) => encode::error(out, NO_FILE),
         _ => {
             let before = "ERR unknown subcommand or wrong number of arguments for '";
             let verb = client.args().get(1).unwrap_or_default();

@@ -3,11 +3,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write;
 
+use flotilla_kv::command::LatencyVerb;
 use flotilla_kv::command::{self, Spec};
 use flotilla_resp::encode;
 
-use super::local::{Change, error_about, text};
-use super::{Client, NodeAction, View};
+use super::{Change, NodeAction, View, error_about, text};
+use crate::clients::connection::Client;
 use crate::clients::stats::timing::{Histogram, Sample, Series, Timing};
 
 /// The number of samples per line of a graph.
@@ -17,11 +18,16 @@ const ROWS: usize = 4;
 const HEIGHTS: [char; 3] = ['_', 'o', '#'];
 
 /// Answers a `LATENCY` subcommand. `RESET` returns an action for the node.
-pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
+pub(super) fn reply(
+    client: &Client,
+    verb: LatencyVerb,
+    view: &dyn View,
+    out: &mut Vec<u8>,
+) -> Change {
     let timing = view.timing();
     let event = client.args().get(2).unwrap_or_default();
     match verb {
-        "latest" => {
+        LatencyVerb::Latest => {
             encode::array_header(out, timing.spikes.all().len());
             for (event, series) in timing.spikes.all() {
                 let last = series.samples.back().expect("a series begins with a sample");
@@ -31,7 +37,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
                 encode::integer(out, series.max_millis as i64);
             }
         }
-        "history" => {
+        LatencyVerb::History => {
             let samples = timing.spikes.of(event).map(|series| &series.samples);
             encode::array_header(out, samples.map_or(0, VecDeque::len));
             for one in samples.into_iter().flatten() {
@@ -39,7 +45,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
                 sample(*one, out);
             }
         }
-        "graph" => {
+        LatencyVerb::Graph => {
             if let Some(series) = timing.spikes.of(event) {
                 text(out, &graph(event, series, view.now().wall_ms / 1_000));
             } else {
@@ -47,9 +53,9 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
                 encode::error(out, error_about(before, event, "'"));
             }
         }
-        "doctor" => text(out, &diagnosis(view)),
-        "histogram" => histograms(client, timing, out),
-        _ => {
+        LatencyVerb::Doctor => text(out, &diagnosis(view)),
+        LatencyVerb::Histogram => histograms(client, timing, out),
+        LatencyVerb::Reset => {
             let is_selected = |event: &str| {
                 let mut events = client.args().iter().skip(2);
                 client.args().len() == 2 || events.any(|requested| requested == event.as_bytes())
@@ -58,7 +64,7 @@ pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<
                 timing.spikes.all().map(|(event, _)| event).filter(|it| is_selected(it));
             let reset_events: Vec<&'static str> = reset_events.collect();
             encode::integer(out, reset_events.len() as i64);
-            return Change::with_action(NodeAction::ResetSpikes(reset_events));
+            return NodeAction::ResetSpikes(reset_events).into();
         }
     }
     Change::default()

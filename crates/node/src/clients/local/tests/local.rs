@@ -1,9 +1,12 @@
 //! Every node-local command, with its exact replies in both protocols.
 
-use flotilla_kv::command::{Spec, all, find};
+use flotilla_kv::command::{all, find};
 use flotilla_resp::{Value, encode_command, parse_value};
 
 use super::*;
+use crate::clients::local::NodeAction;
+use crate::event::{ConnId, Event};
+use crate::single_node::Host;
 
 /// Sends the request in both protocols, each on a fresh connection.
 fn both(port_kind: PortKind, request: &str, resp2: &str, resp3: &str) {
@@ -27,28 +30,34 @@ fn text_in_both(port_kind: PortKind, request: &str, text: &str) {
 
 #[test]
 fn every_command_of_the_node_is_answered_once() {
-    let world = world();
     let specs = all().flat_map(|spec| {
         let own = spec.subcommands.is_empty() || spec.arity == -1;
         own.then_some(spec).into_iter().chain(spec.subcommands)
     });
-    // Shard 0 answers the commands that change users.
-    let is_asked = |spec: &&Spec| !matches!(spec.name, "acl|setuser" | "acl|deluser");
-    for spec in specs.filter(|spec| spec.reach == Reach::Node).filter(is_asked) {
-        for port_kind in [PortKind::Plain, PortKind::Cluster] {
-            for protocol in [2, 3] {
-                let mut client = client_with_protocol(port_kind, protocol);
-                let name = spec.name.replace('|', " ");
-                let given = name.split(' ').count();
-                let more = (spec.arity.unsigned_abs() as usize).saturating_sub(given);
-                let request = format!("{name}{}", " 1".repeat(more));
-                let reply = ask(&mut client, &world, &request);
-                let (_, consumed) = parse_value(reply.as_bytes())
-                    .unwrap_or_else(|error| panic!("{request}: {error}: {reply}"))
-                    .unwrap_or_else(|| panic!("{request} has no reply: {reply}"));
-                assert_eq!(consumed, reply.len(), "{request} has one reply: {reply}");
-                assert!(!reply.starts_with("-ERR unknown"), "{request}: {reply}");
-            }
+    let mut host = Host::start(None, BTreeMap::new());
+    let mut conns = (10..).map(ConnId);
+    for spec in specs.filter(|spec| spec.is_of_node()) {
+        for (port_kind, protocol) in
+            [PortKind::Plain, PortKind::Cluster].into_iter().flat_map(|it| [(it, 2), (it, 3)])
+        {
+            let conn = conns.next().expect("the ids do not end");
+            let (remote, local) = ("10.9.9.9:40000".to_owned(), "10.0.0.1:7001".to_owned());
+            host.tell(Event::Accepted { conn, port_kind, remote, local });
+            let name = spec.name.replace('|', " ");
+            let given = name.split(' ').count();
+            let more = (spec.arity.unsigned_abs() as usize).saturating_sub(given);
+            let request = format!("{name}{}", " 1".repeat(more));
+            let [_, reply] = [&format!("HELLO {protocol}"), &request].map(|line| {
+                host.tell(Event::Received { conn, bytes: format!("{line}\r\n").as_bytes() });
+                host.wait(2_000);
+                host.take_answer_of(conn)
+            });
+            host.tell(Event::Closed { conn });
+            let (_, consumed) = parse_value(reply.as_bytes())
+                .unwrap_or_else(|error| panic!("{request}: {error}: {reply}"))
+                .unwrap_or_else(|| panic!("{request} has no reply: {reply}"));
+            assert_eq!(consumed, reply.len(), "{request} has one reply: {reply}");
+            assert!(!reply.starts_with("-ERR unknown"), "{request}: {reply}");
         }
     }
 }
@@ -261,9 +270,11 @@ fn config_set_keeps_what_only_redis_needs() {
         client.feed(format!("{request}\r\n").as_bytes(), world.now);
         let Next::Command(spec) = client.next(&world.options, world.level()) else { panic!() };
         let mut reply = Vec::new();
-        let mut change = answer_local(&client, spec, &world, &mut reply);
-        world.settings.change(std::mem::take(&mut change.reconfigured.settings));
-        client.complete_local(change, &reply);
+        let change = answer(&client, spec, &world, &mut reply);
+        if let Some(NodeAction::Reconfigure(changes)) = change.action {
+            world.settings.change(changes.settings);
+        }
+        client.complete_local(change.client, &reply);
         output(&mut client)
     };
     let failed = |name: &str, why: &str| {

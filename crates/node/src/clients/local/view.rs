@@ -1,14 +1,16 @@
-//! The read-only interface from a connection to its node.
+//! The read-only interface from node-local commands to the node.
 
 use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_shard::Slot;
 
-use super::{Client, Settings, Timing};
+use crate::clients::connection::Client;
+use crate::clients::settings::Settings;
+use crate::clients::stats::timing::Timing;
 use crate::{CommandCount, Durability, Now, Options, Process, Status, Traffic};
 
 /// The node as node-local commands see it. Each value is computed on demand, so a command pays only
 /// for the values that it uses.
-pub trait View {
+pub(crate) trait View {
     /// The clocks of this turn.
     fn now(&self) -> Now;
 

@@ -1,4 +1,4 @@
-//! Tests of a client connection against a mock node.
+//! Tests of a client connection and its node-local commands, against a mock node.
 
 mod conversation;
 mod local;
@@ -9,12 +9,15 @@ mod topology;
 use std::collections::BTreeMap;
 
 use flotilla_access::{AccessLog, Secrets, Users};
-use flotilla_kv::command::{Reach, find};
+use flotilla_kv::command::{Route, find};
 use flotilla_raft::Time;
 use flotilla_shard::{FEATURE_LEVEL, Slot};
 
-use super::{Client, Connected, Next, Settings, Timing, View, answer_local};
+use super::{View, answer};
+use crate::clients::connection::{Client, Connected, Next};
+use crate::clients::settings::Settings;
 use crate::clients::stats::command_counts::{CommandCount, CommandCounts};
+use crate::clients::stats::timing::Timing;
 use crate::{
     Durability, NodeStatus, Now, Options, PortKind, Process, ReplicaStatus, ShardStatus, Status,
     Traffic,
@@ -257,10 +260,10 @@ fn run(client: &mut Client, world: &World, input: &[u8]) -> Vec<(&'static str, u
     client.feed(input, world.now);
     let (mut deferred, mut reply) = (Vec::new(), Vec::new());
     while let Next::Command(spec) = client.next(&world.options, world.level()) {
-        if spec.reach == Reach::Node {
+        if matches!(spec.route, Route::Local(_) | Route::Exec) {
             reply.clear();
-            let change = answer_local(client, spec, world, &mut reply);
-            client.complete_local(change, &reply);
+            let change = answer(client, spec, world, &mut reply);
+            client.complete_local(change.client, &reply);
         } else {
             deferred.push((spec.name, client.defer()));
         }

@@ -2,8 +2,8 @@
 
 use flotilla_resp::encode_command;
 
-use super::super::{Protocol, REPLY_BYTES_MAX};
 use super::*;
+use crate::clients::connection::{Protocol, REPLY_BYTES_MAX};
 use crate::clients::stats::errors::ErrorCounter;
 
 #[test]
@@ -246,7 +246,8 @@ fn an_idle_client_holds_no_buffers() {
     encode_command(&[b"ECHO", &vec![b'x'; 100_000]], &mut input);
     input.extend_from_slice(&b"GET k\r\nPING\r\n".repeat(5));
     let deferred = run(&mut client, &world, &input);
-    let held = |client: &Client| client.buffer.capacity() + client.args.as_args().bytes().len();
+    let held =
+        |client: &Client| client.memory() - client.reply_bytes() + client.args().bytes().len();
     client.release_buffers();
     assert!(held(&client) > 100_000, "a client that awaits replies is not idle");
     for (_, place) in deferred {

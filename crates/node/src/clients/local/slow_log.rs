@@ -1,23 +1,28 @@
 //! `SLOWLOG` and its subcommands, except `HELP`.
 
+use flotilla_kv::command::SlowLogVerb;
 use flotilla_resp::encode;
 
-use super::local::{Change, integer, ok};
-use super::{Client, NodeAction, View};
+use super::{Change, NodeAction, View, done, integer};
+use crate::clients::connection::Client;
 
 /// The default number of entries for `SLOWLOG GET`.
 const COUNT: usize = 10;
 
 /// Answers a `SLOWLOG` subcommand. `RESET` returns an action for the node.
-pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
+pub(super) fn reply(
+    client: &Client,
+    verb: SlowLogVerb,
+    view: &dyn View,
+    out: &mut Vec<u8>,
+) -> Change {
     let log = &view.timing().slow_log;
     match verb {
-        "len" => encode::integer(out, log.entries().len() as i64),
-        "reset" => {
-            ok(out);
-            return Change::with_action(NodeAction::ResetSlowLog);
+        SlowLogVerb::Len => encode::integer(out, log.entries().len() as i64),
+        SlowLogVerb::Reset => {
+            return done(NodeAction::ResetSlowLog, out);
         }
-        _ => match count(client) {
+        SlowLogVerb::Get => match count(client) {
             Err(error) => encode::error(out, error),
             Ok(count) => {
                 encode::array_header(out, log.entries().len().min(count));

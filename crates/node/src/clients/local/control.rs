@@ -1,39 +1,33 @@
-//! `CLIENT KILL`, `PAUSE` and `UNPAUSE`: commands that affect the node's other clients.
+//! `CLIENT KILL`, `PAUSE` and `UNBLOCK`: commands that affect the node's other clients.
 
 use flotilla_access::Users;
 use flotilla_resp::encode;
 
-use super::local::{Change, error_about, integer, ok};
-use super::session_commands::{Kind, kind_named};
-use super::{Client, NodeAction, View};
+use super::listing::{Kind, kind_named};
+use super::{Change, NodeAction, View, done, error_about, integer, ok};
+use crate::clients::connection::{Client, ClientChange, Paused};
 use crate::event::ConnId;
 
-/// Writes the reply and returns the action for the node.
-pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
-    match verb {
-        "kill" => return kill(client, view, out),
-        "pause" => match pause(client) {
-            Err(error) => encode::error(out, error),
-            Ok((millis, writes_only)) => {
-                ok(out);
-                let until = view.now().time + millis.saturating_mul(1_000);
-                return Change::with_action(NodeAction::Pause { until, writes_only });
-            }
-        },
-        _ => {
-            ok(out);
-            return Change::with_action(NodeAction::EndPause);
+/// `CLIENT PAUSE`.
+pub(super) fn pause(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
+    match parse_pause(client) {
+        Ok((millis, paused)) => {
+            let until = view.now().time + millis.saturating_mul(1_000);
+            done(NodeAction::Pause { until, paused }, out)
+        }
+        Err(error) => {
+            encode::error(out, error);
+            Change::default()
         }
     }
-    Change::default()
 }
 
-/// Parses `CLIENT PAUSE timeout [WRITE | ALL]` into milliseconds and whether only writes wait.
-fn pause(client: &Client) -> Result<(u64, bool), &'static str> {
+/// Parses `CLIENT PAUSE timeout [WRITE | ALL]` into milliseconds and the commands that wait.
+fn parse_pause(client: &Client) -> Result<(u64, Paused), &'static str> {
     let args = client.args();
-    let writes_only = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
-        None | Some(b"all") => false,
-        Some(b"write") => true,
+    let paused = match args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref() {
+        None | Some(b"all") => Paused::All,
+        Some(b"write") => Paused::Writes,
         Some(_) => return Err("ERR CLIENT PAUSE mode must be WRITE or ALL"),
     };
     match args.get(2).and_then(integer) {
@@ -41,7 +35,7 @@ fn pause(client: &Client) -> Result<(u64, bool), &'static str> {
         None => Err("ERR timeout is not an integer or out of range"),
         Some(millis) => {
             let millis = u64::try_from(millis).map_err(|_| "ERR timeout is negative")?;
-            Ok((millis, writes_only))
+            Ok((millis, paused))
         }
     }
 }
@@ -98,18 +92,18 @@ impl<'a> KillFilter<'a> {
         let is = |wanted: Option<&[u8]>, address: &str| {
             wanted.is_none_or(|wanted| wanted == address.as_bytes())
         };
-        let age = view.now().time.since(client.since) / 1_000_000;
+        let age = view.now().time.since(client.connected_at()) / 1_000_000;
         self.id.is_none_or(|id| id == client.id())
-            && is(self.remote, &client.connected.remote)
-            && is(self.local, &client.connected.local)
-            && self.kind.is_none_or(|kind| kind == client.kind())
+            && is(self.remote, client.remote())
+            && is(self.local, client.local())
+            && self.kind.is_none_or(|kind| kind == Kind::of(client))
             && self.user.is_none_or(|name| name == client.user().name())
             && self.age.is_none_or(|least| age >= least)
     }
 }
 
 /// `CLIENT KILL`, including the older form with only an address.
-fn kill(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
+pub(super) fn kill(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let wanted = match words.as_slice() {
         [address] => {
@@ -136,5 +130,23 @@ fn kill(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
         (1, _) => ok(out),
         _ => encode::integer(out, count as i64),
     }
-    Change { closes, ..Change::with_action(NodeAction::Close(others)) }
+    let client = ClientChange { closes, ..ClientChange::default() };
+    Change { client, ..NodeAction::Close(others).into() }
+}
+
+/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
+pub(super) fn unblock(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
+    let args = client.args();
+    let is = |word: &[u8]| args.get(3).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    if args.len() > 4 || (args.len() == 4 && !is(b"timeout") && !is(b"error")) {
+        encode::error(out, b"ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
+        return Change::default();
+    }
+    let Some(id) = args.get(2).and_then(integer) else {
+        encode::error(out, b"ERR value is not an integer or out of range");
+        return Change::default();
+    };
+    let id = u64::try_from(id).ok().filter(|id| view.blocked_clients().contains(id));
+    encode::integer(out, i64::from(id.is_some()));
+    id.map(|id| NodeAction::Unblock { id, is_error: is(b"error") }.into()).unwrap_or_default()
 }

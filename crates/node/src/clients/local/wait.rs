@@ -8,9 +8,9 @@
 use flotilla_resp::encode;
 use flotilla_shard::META;
 
-use super::local::integer;
-use super::{Client, View};
+use super::{View, integer};
 use crate::Durability;
+use crate::clients::connection::Client;
 
 /// `WAIT numreplicas timeout`
 pub(super) fn wait(client: &Client, view: &dyn View, out: &mut Vec<u8>) {

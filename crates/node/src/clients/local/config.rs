@@ -5,9 +5,9 @@ use flotilla_access::DEFAULT;
 use flotilla_kv::execute::Glob;
 use flotilla_resp::encode;
 
-use super::local::{error_about, ok};
-use super::{Client, View};
+use super::{Change, NodeAction, View, error_about, ok};
 use crate::PortKind;
+use crate::clients::connection::Client;
 use crate::clients::settings::Changed;
 use crate::clients::users::UserChange;
 use crate::shards::max_memory::size_bytes;
@@ -50,27 +50,25 @@ pub(crate) struct Reconfigured {
     pub(crate) max_memory: Option<u64>,
     /// The new values of stored settings.
     pub(crate) settings: Vec<Changed>,
-    /// A new password for the user `default`.
-    pub(crate) default_user: Option<UserChange>,
 }
 
 /// `CONFIG SET parameter value [parameter value …]`: sets all parameters or none. An immutable
 /// parameter may be set to its current value.
-pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconfigured {
+pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let words: Vec<&[u8]> = client.args().iter().skip(2).collect();
     let (pairs, rest) = words.as_chunks::<2>();
     if !rest.is_empty() {
         encode::error(out, b"ERR wrong number of arguments for 'config|set' command");
-        return Reconfigured::default();
+        return Change::default();
     }
     let table = parameters(client.port_kind(), view);
-    let mut changes = Reconfigured::default();
+    let (mut changes, mut users) = (Reconfigured::default(), None);
     for (place, [name, value]) in pairs.iter().enumerate() {
         let known = table.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         let Some((known, present)) = known else {
             let before = "ERR Unknown option or number of arguments for CONFIG SET - '";
             encode::error(out, error_about(before, name, "'"));
-            return Reconfigured::default();
+            return Change::default();
         };
         let again = pairs[..place].iter().any(|[other, _]| other.eq_ignore_ascii_case(name));
         let outcome = if again {
@@ -81,7 +79,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
         } else if *known == "requirepass" {
             let rule = if value.is_empty() { b"nopass".to_vec() } else { [b">", *value].concat() };
             let (name, rules) = (DEFAULT.to_vec(), vec![b"resetpass".to_vec(), rule]);
-            changes.default_user = Some(UserChange::Set { name, rules });
+            users = Some(UserChange::Set { name, rules });
             Ok(())
         } else if let Some(read) = view.settings().read(known, value) {
             read.map(|changed| changes.settings.push(changed))
@@ -96,11 +94,11 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Reconf
         if let Err(reason) = outcome {
             let about = format!("possibly related to argument '{known}'");
             encode::error(out, format!("ERR CONFIG SET failed ({about}) - {reason}"));
-            return Reconfigured::default();
+            return Change::default();
         }
     }
     ok(out);
-    changes
+    Change { users, ..NodeAction::Reconfigure(changes).into() }
 }
 
 /// Every parameter and its value, by name.

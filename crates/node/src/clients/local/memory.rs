@@ -2,21 +2,20 @@
 
 use std::fmt::Write;
 
+use flotilla_kv::command::MemoryVerb;
 use flotilla_resp::encode;
 use flotilla_shard::META;
 
-use super::local::{Change, ok, text};
-use super::{Client, NodeAction, View};
+use super::{Change, NodeAction, View, done, text};
 
 /// Answers a `MEMORY` subcommand. `PURGE` returns an action for the node.
-pub(super) fn reply(verb: &str, view: &dyn View, out: &mut Vec<u8>) -> Change {
+pub(super) fn reply(verb: MemoryVerb, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match verb {
-        "stats" => stats(view, out),
-        "doctor" => text(out, &diagnosis(view)),
-        "malloc-stats" => text(out, "Stats not supported for the current allocator"),
-        _ => {
-            ok(out);
-            return Change::with_action(NodeAction::PurgeMemory);
+        MemoryVerb::Stats => stats(view, out),
+        MemoryVerb::Doctor => text(out, &diagnosis(view)),
+        MemoryVerb::MallocStats => text(out, "Stats not supported for the current allocator"),
+        MemoryVerb::Purge => {
+            return done(NodeAction::PurgeMemory, out);
         }
     }
     Change::default()
@@ -73,11 +72,4 @@ fn diagnosis(view: &dyn View) -> String {
     }
     status.shortages.iter().for_each(|shortage| lines.extend([shortage.as_str(), "\n"]));
     lines
-}
-
-impl Client {
-    /// The memory of the connection's buffers, bytes.
-    pub(super) fn memory(&self) -> usize {
-        self.buffer.capacity() + self.reply_bytes() + self.unsent
-    }
 }

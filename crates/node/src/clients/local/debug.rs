@@ -1,18 +1,19 @@
 //! `DEBUG ERROR` and `DEBUG PROTOCOL`, which the tests of client libraries use, and `LOLWUT`.
 
+use flotilla_kv::command::DebugVerb;
 use flotilla_resp::{Value, encode};
 
-use super::local::{integer, text};
-use super::session_commands::REDIS_VERSION;
-use super::{Client, Protocol};
+use super::session::REDIS_VERSION;
+use super::{integer, text};
+use crate::clients::connection::{Client, Protocol};
 
 const WRONG_TYPE: &str = "ERR Wrong protocol type name. Please use one of the following: \
      string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false";
 
 /// `DEBUG` and its subcommands, except `HELP`.
-pub(super) fn reply(client: &Client, verb: &str, out: &mut Vec<u8>) {
+pub(super) fn reply(client: &Client, verb: DebugVerb, out: &mut Vec<u8>) {
     let word = client.args().get(2).unwrap_or_default();
-    if verb == "error" {
+    if verb == DebugVerb::Error {
         return encode::error(out, word);
     }
     let numbers = || (0..3).map(Value::Integer);

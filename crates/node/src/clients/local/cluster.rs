@@ -12,55 +12,53 @@
 //!
 //! Source: the shapes of Redis 7's replies, and the fields that its clients read.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
+use flotilla_kv::command::ClusterVerb;
 use flotilla_resp::encode;
 use flotilla_shard::{META, SLOTS, Slot, slot_of};
 
-use super::local::{error_about, integer, text};
-use super::{Client, Protocol, View};
+use super::{View, error_about, integer, text};
+use crate::clients::connection::{Client, Protocol, reachable_ip};
 use crate::{NodeStatus, PortKind, ShardStatus, Status};
 
 /// `CLUSTER` and its subcommands, except `HELP`.
-pub(super) fn reply(client: &Client, verb: &str, view: &dyn View, out: &mut Vec<u8>) {
-    match verb {
-        "keyslot" => {
-            let key = client.args().get(2).unwrap_or_default();
-            return encode::integer(out, slot_of(key).0.into());
-        }
-        "countkeysinslot" => return count_keys_in_slot(client, view, out),
-        _ if client.port_kind() == PortKind::Plain && detects_cluster(client, verb) => {
-            return encode::error(out, "ERR This instance has cluster support disabled");
-        }
-        _ => {}
+pub(super) fn reply(client: &Client, verb: ClusterVerb, view: &dyn View, out: &mut Vec<u8>) {
+    if client.port_kind() == PortKind::Plain && detects_cluster(client, verb) {
+        return encode::error(out, "ERR This instance has cluster support disabled");
     }
-    let status = view.status();
-    let topology = Topology::new(&status, &client.connected.local);
+    let word = client.args().get(2).unwrap_or_default();
+    let status = LazyCell::new(|| view.status());
+    let topology = || Topology::new(&status, client.local());
     match verb {
-        "slots" => topology.slots(out),
-        "shards" => topology.shards(out),
-        "nodes" => text(out, &topology.nodes()),
-        "info" => text(out, &topology.info()),
-        "myid" => encode::bulk(out, topology.my_name()),
-        "myshardid" => encode::bulk(out, topology.my_shard_name()),
-        "links" => topology.links(out),
-        "replicas" | "slaves" => topology.replicas(client.args().get(2).unwrap_or_default(), out),
-        _ => unreachable!("CLUSTER {verb} has no handler"),
+        ClusterVerb::KeySlot => encode::integer(out, slot_of(word).0.into()),
+        ClusterVerb::CountKeysInSlot => count_keys_in_slot(client, view, out),
+        ClusterVerb::Slots => topology().slots(out),
+        ClusterVerb::Shards => topology().shards(out),
+        ClusterVerb::Nodes => text(out, &topology().nodes()),
+        ClusterVerb::Info => text(out, &topology().info()),
+        ClusterVerb::MyId => encode::bulk(out, topology().my_name()),
+        ClusterVerb::MyShardId => encode::bulk(out, topology().my_shard_name()),
+        ClusterVerb::Links => topology().links(out),
+        ClusterVerb::Replicas => topology().replicas(word, out),
     }
 }
 
 /// Whether a client sends this subcommand to learn whether the server is a cluster. Sources:
 /// `NewClient` in rueidis and its fork valkey-go; `newRedisMeta` in JuiceFS, which uses go-redis.
-fn detects_cluster(client: &Client, verb: &str) -> bool {
-    let library = client.session.library_name.as_slice();
+fn detects_cluster(client: &Client, verb: ClusterVerb) -> bool {
+    let library = client.session().library_name.as_slice();
     match verb {
         // StackExchange.Redis
-        "nodes" => true,
-        "slots" | "shards" => library.starts_with(b"rueidis") || library == b"valkey",
+        ClusterVerb::Nodes => true,
+        ClusterVerb::Slots | ClusterVerb::Shards => {
+            library.starts_with(b"rueidis") || library == b"valkey"
+        }
         // The first releases of go-redis 9 send `HELLO 3`, but no name.
-        "info" if library.is_empty() => client.protocol() == Protocol::Resp3,
-        "info" => library.starts_with(b"go-redis"),
+        ClusterVerb::Info if library.is_empty() => client.protocol() == Protocol::Resp3,
+        ClusterVerb::Info => library.starts_with(b"go-redis"),
         _ => false,
     }
 }
@@ -335,20 +333,4 @@ fn text_field(out: &mut Vec<u8>, name: &str, value: &str) {
 fn integer_field(out: &mut Vec<u8>, name: &str, value: i64) {
     encode::bulk(out, name);
     encode::integer(out, value);
-}
-
-/// The IP at which a client can reach a node: the node's own or, for a wildcard address, the IP of
-/// `dialled` (`ip:port`).
-pub(super) fn reachable_ip<'a>(ip: &'a str, dialled: &'a str) -> &'a str {
-    match unbracketed(ip) {
-        "" | "0.0.0.0" | "::" => {
-            unbracketed(dialled.rsplit_once(':').map_or(dialled, |(ip, _)| ip))
-        }
-        ip => ip,
-    }
-}
-
-/// Removes the brackets of an IPv6 address, as in Redis's replies.
-fn unbracketed(ip: &str) -> &str {
-    ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(ip)
 }

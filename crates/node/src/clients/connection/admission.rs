@@ -1,0 +1,239 @@
+//! Admission: the checks that a request passes before it becomes a command.
+//!
+//! In order: the size of its values, its name and arity, the user's rights, the feature level, the
+//! state of the connection, and its arguments. Inside `MULTI` a command that passes is queued.
+
+use flotilla_kv::Args;
+use flotilla_kv::command::{Local, Rejected, Role, Route, Spec, resolve};
+use flotilla_kv::execute::with_trimming_block;
+use flotilla_kv::keyspace::DATABASES;
+use flotilla_resp::encode;
+use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
+
+use super::identity::Occasion;
+use super::{Client, Protocol};
+use crate::{Options, PortKind};
+
+/// The prefix of the error for a rejected `EXEC`.
+const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+
+impl Client {
+    /// Looks up and checks the request just decoded. Returns `None` after replying to it here.
+    /// Nearly every request passes all checks, so this function only asks whether any applies.
+    #[inline]
+    pub(super) fn admit(&mut self, options: &Options, level: u8) -> Option<&'static Spec> {
+        let args = self.args.as_args();
+        // If the total is within the limit, so is each argument.
+        let is_long = args.bytes().len() > options.max_value_bytes
+            && args.iter().any(|arg| arg.len() > options.max_value_bytes);
+        match resolve(args) {
+            Ok(spec)
+                if !is_long
+                    && (level >= FEATURE_LEVEL || spec.level_of(args) <= level)
+                    && !self.transaction.is_open()
+                    && !self.is_resp2_subscriber()
+                    && spec.argument_error(args).is_none()
+                    && self.session.identity.may(spec, args) =>
+            {
+                self.add_context(spec, options, level);
+                Some(spec)
+            }
+            _ => self
+                .admit_slowly(options, level)
+                .inspect(|spec| self.add_context(spec, options, level)),
+        }
+    }
+
+    /// Adds the client's context for the shard to the arguments: the database, the protocol if
+    /// the reply depends on it, and the block size for trimming a stream.
+    #[inline]
+    fn add_context(&mut self, spec: &Spec, options: &Options, level: u8) {
+        if let Some(entries) = options.stream_block_entries
+            && level >= LEVEL_2
+            && spec.role == Role::StreamTrim
+            && let Some(args) = with_trimming_block(self.args(), entries)
+        {
+            self.args = args;
+        }
+        if self.session.database > 0 {
+            self.args.set_database(self.session.database);
+        }
+        if spec.replies_by_protocol && self.session.protocol == Protocol::Resp2 {
+            self.args.set_resp2();
+        }
+    }
+
+    /// Answers a request that fails a check, or queues it until `EXEC`. Returns a command that must
+    /// still be executed, such as `EXEC` itself.
+    #[cold]
+    fn admit_slowly(&mut self, options: &Options, level: u8) -> Option<&'static Spec> {
+        if is_http(self.args()) {
+            // Cross-protocol attack: a browser was lured into sending a request to this port. The
+            // request's body must not be executed as commands.
+            self.close();
+            return None;
+        }
+        let mut out = std::mem::take(&mut self.scratch);
+        out.clear();
+        let admitted = self
+            .look_up(options, &mut out)
+            .filter(|spec| self.check(spec, options, level, &mut out));
+        if admitted.is_none() {
+            self.reply(&out);
+        }
+        self.scratch = out;
+        admitted
+    }
+
+    /// Finds the request's command. Writes the error if the request is too long or malformed.
+    fn look_up(&mut self, options: &Options, out: &mut Vec<u8>) -> Option<&'static Spec> {
+        let args = self.args.as_args();
+        let longest = args.iter().map(<[u8]>::len).max().unwrap_or_default();
+        if longest > options.max_value_bytes {
+            let text = format!(
+                "ERR string exceeds maximum allowed size (proto-max-bulk-len): {longest} of {} \
+                 bytes",
+                options.max_value_bytes
+            );
+            encode::error(out, text);
+            self.transaction.on_refused(None);
+            return None;
+        }
+        let rejected = match resolve(args) {
+            Ok(spec) => return Some(spec),
+            Err(rejected) => rejected,
+        };
+        let known = if let Rejected::WrongArity(spec) = rejected { Some(spec) } else { None };
+        if let Some(spec) = known {
+            self.errors.add_rejected(spec);
+        }
+        rejected.write_to(out);
+        self.transaction.on_refused(known);
+        None
+    }
+
+    /// Whether a command may start now. Otherwise writes its reply: an error or `QUEUED`.
+    fn check(
+        &mut self,
+        spec: &'static Spec,
+        options: &Options,
+        level: u8,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let occasion = if self.has_stale_rights {
+            Occasion::StaleRights
+        } else {
+            Occasion::Request(self.place())
+        };
+        let needed = spec.level_of(self.args());
+        if let Err(error) = self.authorize(spec, occasion) {
+            self.deny(spec, &error, out);
+        } else if needed > level {
+            self.errors.add_rejected(spec);
+            let with = if spec.level > level { "" } else { " with this option" };
+            let what = spec.name.replace('|', " ").to_ascii_uppercase() + with;
+            encode::error(out, needs_level(&what, needed, level));
+            self.transaction.on_refused(None);
+        } else if self.is_resp2_subscriber() && !is_allowed_for_subscribers(spec) {
+            encode::error(out, subscriber_error(spec));
+        } else if self.transaction.rejects_in_multi(spec, out) {
+            return false;
+        } else if self.transaction.should_queue(spec) {
+            self.queue(spec, options, level, out);
+        } else if let Some(error) = spec.argument_error(self.args()) {
+            encode::error(out, error);
+        } else {
+            return true;
+        }
+        false
+    }
+
+    /// Queues the current command until `EXEC`.
+    fn queue(&mut self, spec: &'static Spec, options: &Options, level: u8, out: &mut Vec<u8>) {
+        self.add_context(spec, options, level);
+        if let Some(database) = self.transaction.database() {
+            self.args.set_database(database);
+        }
+        let databases = match self.connected.port_kind {
+            PortKind::Plain if level > 0 => DATABASES,
+            _ => 1,
+        };
+        self.transaction.queue(
+            spec,
+            self.args.as_args(),
+            options.max_request_bytes,
+            databases,
+            out,
+        );
+    }
+
+    /// Checks the rights to a decoded command again, which has waited to start. Returns false after
+    /// rejecting the command.
+    pub(crate) fn readmit(&mut self, spec: &'static Spec) -> bool {
+        if self.has_started(spec) {
+            return true;
+        }
+        let Err(error) = self.authorize(spec, Occasion::Request(self.place())) else { return true };
+        let mut out = Vec::new();
+        self.deny(spec, &error, &mut out);
+        self.reply(&out);
+        false
+    }
+
+    /// Rejects a decoded command with this reply. A rejected `EXEC` ends its transaction.
+    pub(crate) fn reject(&mut self, spec: &'static Spec, error: &[u8]) {
+        self.errors.add_rejected(spec);
+        self.transaction.on_refused(Some(spec));
+        self.reply(error);
+    }
+
+    /// Whether the command is an `EXEC` that has started, and only holds back the next command.
+    pub(crate) fn has_started(&self, spec: &Spec) -> bool {
+        spec.route == Route::Exec && self.pending_session.is_some()
+    }
+
+    /// Rejects a command that the client's user may not execute.
+    fn deny(&mut self, spec: &'static Spec, error: &str, out: &mut Vec<u8>) {
+        self.last = Some(spec);
+        self.errors.add_rejected(spec);
+        let aborted = if spec.route == Route::Exec { EXEC_ABORTED } else { "" };
+        encode::error(out, aborted.to_owned() + error);
+        self.transaction.on_refused(Some(spec));
+    }
+}
+
+/// The error for a feature that needs feature level `needed` in a cluster at a lower level.
+pub(crate) fn needs_level(what: &str, needed: u8, level: u8) -> String {
+    format!(
+        "ERR {what} needs feature level {needed} and this cluster is at {level}: run \"flotilla \
+         upgrade --finish\" when all nodes run this version"
+    )
+}
+
+/// Whether a RESP2 subscriber may send this command.
+fn is_allowed_for_subscribers(spec: &Spec) -> bool {
+    matches!(
+        spec.route,
+        Route::Subscribe(_)
+            | Route::Unsubscribe(_)
+            | Route::Local(Local::Ping | Local::Quit | Local::Reset)
+    )
+}
+
+fn subscriber_error(spec: &Spec) -> String {
+    let name = spec.name;
+    format!(
+        "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
+         are allowed in this context"
+    )
+}
+
+fn is_named(args: Args<'_>, name: &[u8]) -> bool {
+    args.get(0).is_some_and(|word| word.eq_ignore_ascii_case(name))
+}
+
+/// Whether the arguments begin an HTTP request or header (`POST`, `Host:`), which no Redis
+/// client sends.
+fn is_http(args: Args<'_>) -> bool {
+    is_named(args, b"post") || is_named(args, b"host:")
+}

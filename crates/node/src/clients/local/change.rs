@@ -1,0 +1,95 @@
+//! The side effects of node-local commands, which the node applies after the command.
+
+use flotilla_kv::command::{PubSubVerb, ScriptVerb};
+use flotilla_raft::Time;
+
+use super::Reconfigured;
+use crate::ConnId;
+use crate::clients::connection::{ClientChange, Paused, Session};
+use crate::clients::users::UserChange;
+
+/// The side effects of a node-local command.
+#[derive(Debug, Default)]
+pub(crate) struct Change {
+    /// The effect on the command's own connection.
+    pub(crate) client: ClientChange,
+    /// Whether to cancel the client's watches.
+    pub(crate) ends_watch: bool,
+    /// The effect on the rest of the node.
+    pub(crate) action: Option<NodeAction>,
+    /// A change of users. The reply comes when that change completes.
+    pub(crate) users: Option<UserChange>,
+}
+
+impl Change {
+    /// Discards the queued commands and cancels the watches.
+    pub(super) fn end_of_transaction() -> Self {
+        let client = ClientChange { ends_transaction: true, ..ClientChange::default() };
+        Self { client, ends_watch: true, ..Self::default() }
+    }
+}
+
+impl From<ClientChange> for Change {
+    fn from(client: ClientChange) -> Self {
+        Self { client, ..Self::default() }
+    }
+}
+
+impl From<Option<Session>> for Change {
+    fn from(session: Option<Session>) -> Self {
+        ClientChange { session, ..ClientChange::default() }.into()
+    }
+}
+
+impl From<NodeAction> for Change {
+    fn from(action: NodeAction) -> Self {
+        Self { action: Some(action), ..Self::default() }
+    }
+}
+
+/// An action that a command requests from the node.
+#[derive(Debug)]
+pub(crate) enum NodeAction {
+    /// `SLOWLOG RESET`.
+    ResetSlowLog,
+    /// `LATENCY RESET`, of these events.
+    ResetSpikes(Vec<&'static str>),
+    /// `CLIENT KILL` of these connections.
+    Close(Vec<ConnId>),
+    /// `CLIENT PAUSE`.
+    Pause {
+        /// The end of the pause.
+        until: Time,
+        /// The commands that wait.
+        paused: Paused,
+    },
+    /// `CLIENT UNPAUSE`.
+    EndPause,
+    /// `MEMORY PURGE`.
+    PurgeMemory,
+    /// `CONFIG RESETSTAT`.
+    ResetStats,
+    /// `MONITOR`.
+    Monitor,
+    /// `ACL LOG RESET`.
+    ResetAclLog,
+    /// `RESET`: ends the client's subscriptions and its `MONITOR` mode.
+    StopListening,
+    /// `CLIENT UNBLOCK`.
+    Unblock {
+        /// The blocked client, as in `CLIENT ID`.
+        id: u64,
+        /// Whether that client gets an error in place of its timeout reply.
+        is_error: bool,
+    },
+    /// `CONFIG SET`.
+    Reconfigure(Reconfigured),
+    /// `FLOTILLA UPGRADE`.
+    RequestNextLevel,
+    /// `FLOTILLA CHANGE`. The cluster's planner produces the reply.
+    ChangeCluster,
+    /// `PUBSUB`. The pub/sub part produces the reply.
+    DescribeChannels(PubSubVerb),
+    /// `SCRIPT EXISTS` and `SCRIPT KILL`. The scripts' part produces the reply.
+    DescribeScripts(ScriptVerb),
+}

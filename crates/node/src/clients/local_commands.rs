@@ -1,0 +1,188 @@
+//! Runs node-local commands, and applies their side effects to the node's parts.
+//!
+//! A command takes the same path, [`Clients::answer_local`], alone, in `MULTI` and from a script.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{AclVerb, Local, Route, Spec};
+use flotilla_resp::encode;
+
+use crate::buffer_pool::BufferPool;
+use crate::clients::Clients;
+use crate::clients::connection::{ClientChange, Closing, Start};
+use crate::clients::local::{self, Change, NodeAction, Reconfigured};
+use crate::cluster::Cluster;
+use crate::cluster::requests::change_request;
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+use crate::shards::Shards;
+use crate::status::report::Overview;
+
+impl Clients {
+    /// Executes a client's node-local command, and replies.
+    pub(super) fn execute_local(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        spec: &'static Spec,
+        now: Now,
+    ) {
+        let Some((change, reply)) = self.answer_local(cx, shards, cluster, conn, spec, now) else {
+            return;
+        };
+        if let Some(users) = change.users {
+            return self.change_users(cx, conn, users);
+        }
+        self.complete_local(conn, change.client, &reply);
+        if change.ends_watch {
+            self.end_watch(cx, conn);
+        }
+    }
+
+    /// Replies to a command that a part of this node has answered at once.
+    pub(super) fn reply_locally(&mut self, conn: ConnId, reply: &[u8]) -> Start {
+        self.complete_local(conn, ClientChange::default(), reply);
+        Start::Done
+    }
+
+    /// Applies a command's change to its connection, replies, and records the command's latency.
+    fn complete_local(&mut self, conn: ConnId, change: ClientChange, reply: &[u8]) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        caller.client.complete_local(change, reply);
+        self.record_local_latency(conn);
+    }
+
+    /// Records the latency of a command that the node has just answered itself.
+    pub(super) fn record_local_latency(&mut self, conn: ConnId) {
+        if let Some(caller) = self.connections.get(conn)
+            && self.stats.timing.note(caller.client.timed_command())
+        {
+            self.stats.timing.set_example(conn, ArgsBuf::from(caller.client.args()));
+        }
+    }
+
+    /// Runs a client's current command, and performs its action. Returns the rest of its side
+    /// effects, and its reply.
+    pub(super) fn answer_local(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        spec: &'static Spec,
+        now: Now,
+    ) -> Option<(Change, Vec<u8>)> {
+        if spec.route == Route::Local(Local::Acl(AclVerb::Log)) {
+            self.log_denials(conn, now);
+        }
+        let (client, mut reply) = (&self.connections.get(conn)?.client, Vec::new());
+        let view = Overview::new(cx, shards, cluster, self, now);
+        let mut change = local::answer(client, spec, &view, &mut reply);
+        match change.action.take() {
+            Some(NodeAction::ChangeCluster) => {
+                let request = change_request(client.args());
+                match request.and_then(|it| cluster.on_request(cx, shards, it, now.time)) {
+                    Ok(moves) => encode::bulk(&mut reply, moves.join("\n")),
+                    Err(refusal) => encode::error(&mut reply, refusal.as_bytes()),
+                }
+            }
+            Some(NodeAction::DescribeScripts(verb)) => {
+                reply = self.scripts.answer(shards, verb, client.args())
+            }
+            Some(NodeAction::DescribeChannels(verb)) => {
+                reply = self.pubsub.introspect(verb, client.args())
+            }
+            Some(NodeAction::RequestNextLevel) => cluster.request_next_level(cx, now),
+            Some(NodeAction::Reconfigure(changes)) => self.reconfigure(cx, shards, changes, now),
+            Some(NodeAction::Unblock { id, is_error }) => {
+                self.unblock(cx, shards, ConnId(id), is_error)
+            }
+            Some(NodeAction::Close(conns)) => self.close_all(cx, shards, conns, Closing::Orderly),
+            Some(NodeAction::Pause { until, paused }) => {
+                self.connections.begin_pause(until, paused)
+            }
+            Some(NodeAction::EndPause) => self.connections.end_pause(),
+            Some(NodeAction::Monitor) => self.connections.set_monitor(conn, true),
+            Some(NodeAction::StopListening) => {
+                self.pubsub.unsubscribe_all(self.connections.get_mut(conn)?);
+                self.connections.set_monitor(conn, false);
+            }
+            Some(NodeAction::PurgeMemory) => {
+                self.connections.release_all_buffers();
+                cx.pool = BufferPool::default();
+            }
+            Some(NodeAction::ResetStats) => self.stats.reset(),
+            Some(NodeAction::ResetSlowLog) => self.stats.timing.slow_log.reset(),
+            Some(NodeAction::ResetSpikes(events)) => {
+                events.into_iter().for_each(|event| self.stats.timing.spikes.reset(event));
+            }
+            Some(NodeAction::ResetAclLog) => self.acl.reset_log(),
+            None => {}
+        }
+        self.connections.charge_local_reply(reply.len());
+        Some((change, reply))
+    }
+
+    /// Applies `CONFIG SET`.
+    fn reconfigure(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        changes: Reconfigured,
+        now: Now,
+    ) {
+        let Reconfigured { max_memory, settings } = changes;
+        if !settings.is_empty() {
+            self.settings.change(settings);
+            self.stats.timing.configure(&self.settings);
+            self.connections.watch_timeouts(now.time);
+            self.pubsub.share_event_classes(cx, &self.settings);
+            cx.options.stream_block_entries = self.settings.stream_block_entries();
+        }
+        if let Some(max_bytes) = max_memory {
+            shards.change_max_memory(cx, max_bytes, now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::event::Event;
+    use crate::single_node::{CLIENT, Host};
+
+    /// Without a limit per turn, a quarter of a megabyte of local commands takes minutes in one
+    /// turn.
+    #[test]
+    fn commands_that_need_no_shard_share_turns_with_others() {
+        let mut host = Host::start(None, std::collections::BTreeMap::new());
+        host.take_answer();
+        let commands = b"PING\r\n".repeat(10_000);
+        host.node.handle(host.now, Event::Received { conn: CLIENT, bytes: &commands });
+        host.node.handle(host.now, Event::Ended { conn: CLIENT });
+        let (mut turns, mut answered) = (0, 0);
+        while answered < 10_000 && turns < 20 {
+            turns += 1;
+            let mut outputs = Vec::new();
+            let write = host.node.end_turn(host.now, &mut outputs);
+            host.carry_out_all(outputs, write);
+            answered += host.take_answer().matches("PONG").count();
+        }
+        assert_eq!(answered, 10_000);
+        assert!((4..10).contains(&turns), "{turns}");
+    }
+
+    /// Names are kept as long as the client is connected, and copied with each listing.
+    #[test]
+    fn names_of_clients_are_short() {
+        let mut host = Host::start(None, std::collections::BTreeMap::new());
+        for (length, answer) in [(256, "+OK"), (257, "-ERR Client names have at most")] {
+            let name = "n".repeat(length);
+            for command in ["CLIENT SETNAME", "CLIENT SETINFO LIB-VER"] {
+                host.take_answer();
+                host.ask(&format!("{command} {name}"));
+                assert!(host.take_answer().starts_with(answer), "{command} {length}");
+            }
+        }
+    }
+}
