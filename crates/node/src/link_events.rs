@@ -220,7 +220,7 @@ impl Node {
             }
             PacketKind::Wakeups => shards.on_wakeup_packet(cx, node, body).map_err(to_text)?,
             PacketKind::Channels => {
-                clients.pubsub.on_packet(cx, &mut clients.settings, node, body).map_err(to_text)?
+                clients.pubsub.on_packet(cx, &mut clients.settings, node, body).map_err(to_text)?;
             }
             PacketKind::Requests => shards.on_requests(cx, node, body).map_err(to_text)?,
             PacketKind::Replies => {

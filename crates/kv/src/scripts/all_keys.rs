@@ -66,7 +66,7 @@ impl Runner<'_, '_> {
             let listed = self.keys_of_all_shards(&keys_query(b"*", database))?;
             let Some(keys) = elements_or_error(&listed, out) else { return Some(()) };
             for key in keys.iter().filter_map(Value::as_bytes) {
-                self.access.admits(&self.host.state.keyspace, database, key);
+                self.admit(database, key);
             }
         }
         self.execute_on_all(spec, args, out);
@@ -103,8 +103,8 @@ impl Runner<'_, '_> {
     }
 
     fn has_type(&mut self, database: u8, key: &[u8], kind: &[u8]) -> bool {
+        self.admit(database, key);
         let keyspace = &self.host.state.keyspace;
-        self.access.admits(keyspace, database, key);
         let found = keyspace.find(keyspace.table(slot_of(key), database), key, self.host.now_ms);
         found.is_some_and(|entry| entry.value.type_name().as_bytes().eq_ignore_ascii_case(kind))
     }

@@ -85,9 +85,6 @@ struct Access<'a> {
 impl ScriptAccess for Access<'_> {
     fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool {
         let attempt = &mut *self.attempt;
-        if !attempt.checks_keys {
-            return true;
-        }
         let slot = slot_of(key);
         let locked = keyspace.locked_key(slot.0, key);
         if attempt.locks.has(locked) {

@@ -378,15 +378,22 @@ impl<'a, 'b> Runner<'a, 'b> {
     fn admit_keys(&mut self, spec: &Spec, args: Args<'_>) {
         let database = args.database();
         for (_, key) in spec.keys(args).into_iter().flatten() {
-            self.access.admits(&self.host.state.keyspace, database, key);
+            self.admit(database, key);
         }
         if let Some((database, key)) = key_in_other_database(args) {
-            self.access.admits(&self.host.state.keyspace, database, key);
+            self.admit(database, key);
         }
         if spec.reads_pattern_keys(args) {
             for key in sort::named_keys(&self.host.state.keyspace, args, self.host.now_ms) {
-                self.access.admits(&self.host.state.keyspace, database, &key);
+                self.admit(database, &key);
             }
+        }
+    }
+
+    /// Reports a key that the script uses, unless every key is available.
+    pub(super) fn admit(&mut self, database: u8, key: &[u8]) {
+        if self.access.checks_keys() {
+            self.access.admits(&self.host.state.keyspace, database, key);
         }
     }
 

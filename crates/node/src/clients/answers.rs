@@ -253,7 +253,7 @@ impl Clients {
                 self.documents.on_reply(cx, &mut self.connections, number, purpose, reply);
             }
             ReplyTo::Users { number } => {
-                self.on_users_reply(cx, number, ShardReply::parse(shard, reply))
+                self.on_users_reply(cx, number, ShardReply::parse(shard, reply));
             }
             ReplyTo::QuorumCheck => cx.quorum_checks.on_reply(shard, reply),
         }

@@ -1,5 +1,5 @@
-//! Puts the cluster's users, functions and scripts in force on this node (P19): connects
-//! [`documents`](super::documents) and [`users`](super::users) with the parts that a change affects.
+//! Puts the cluster's users, functions and scripts in force on this node (P19). Drives
+//! [`documents`](super::documents) and [`users`](super::users), and carries out their outcomes.
 
 use flotilla_raft::Time;
 

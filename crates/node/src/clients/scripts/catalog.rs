@@ -225,3 +225,51 @@ impl ScriptError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_kv::ArgsBuf;
+    use flotilla_kv::command::resolve;
+    use flotilla_kv::functions::documents_after;
+    use flotilla_shard::LEVEL_2;
+
+    use super::*;
+
+    fn command(words: &[&str]) -> ArgsBuf {
+        ArgsBuf::from_slices(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>())
+    }
+
+    fn find(documents: &Documents, command: &ArgsBuf) -> Result<Script, ScriptError> {
+        let (mut catalog, args) = (Catalog::default(), command.as_args());
+        catalog.refresh(Some(documents));
+        catalog.resolve(Some(documents), resolve(args).expect("a valid command"), args, None)
+    }
+
+    #[test]
+    fn a_resolved_script_outlasts_its_document() {
+        let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
+        let name = hex::encode_upper(sha1(b"return 1"));
+        for (family, text, call) in [
+            ("SCRIPT", "return 1", command(&["EVALSHA", &name, "1", "key", "arg"])),
+            ("FUNCTION", library, command(&["FCALL", "F", "1", "key", "arg"])),
+        ] {
+            let apply =
+                |documents, words| documents_after(documents, command(words).as_args(), LEVEL_2);
+            let (load, flush) = ([family, "LOAD", text], [family, "FLUSH"]);
+            let documents = apply(Documents::default(), &load);
+            let script = find(&documents, &call).expect("the script is loaded");
+            let documents = apply(documents, &flush);
+            assert!(matches!(find(&documents, &call), Err(ScriptError::Unknown(_))));
+            let call = script.call(call.as_args());
+            assert_eq!(call.text, Some(text.as_bytes()));
+            assert_eq!((call.keys, call.args), (vec![&b"key"[..]], vec![&b"arg"[..]]));
+        }
+    }
+
+    #[test]
+    fn a_read_only_call_needs_a_script_that_does_not_declare_writes() {
+        let runs = |text| find(&Documents::default(), &command(&["EVAL_RO", text, "0"])).is_ok();
+        let texts = ["return 1", "#!lua flags=no-writes\nreturn 1", "#!lua\nreturn 1"];
+        assert_eq!(texts.map(runs), [true, true, false]);
+    }
+}

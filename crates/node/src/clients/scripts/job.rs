@@ -322,3 +322,70 @@ impl Encoder<'_> {
         sending == Sending::Text
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use flotilla_shard::slot_of;
+
+    use super::super::TransactionScripts;
+    use super::*;
+
+    const HOME: ShardId = ShardId(1);
+
+    /// A job in `HOME` whose client waits, for a call with this number of declared keys.
+    fn job(declared: &[u8]) -> Job {
+        let args = ArgsBuf::from_slices(&[b"EVAL", b"script", declared]);
+        let requests = RequestList::from_iter([Request::whole(HOME, WHOLE_SHARD, args)]);
+        let client = WaitingClient {
+            conn: ConnId(1),
+            places: vec![0],
+            watch: 0,
+            usual_bytes: 0,
+            is_write: true,
+            user: Arc::new(User::new(b"ann")),
+        };
+        let commands = TransactionScripts::default().into_commands(requests);
+        Job::awaited(client, commands, Gather::of_request(0, true), Vec::new())
+    }
+
+    /// Restarts a job whose script has used these keys. `far` is in shard 2, the rest in shard 3.
+    fn restart_for(job: &mut Job, keys: &[&str]) -> Restart {
+        let owner = |slot| Some(ShardId(if slot == slot_of(b"far") { 2 } else { 3 }));
+        job.run.needs.keys = keys.iter().map(|key| (0, key.as_bytes().to_vec())).collect();
+        job.restart(Some(&SlotMap::from_owners(1, owner)))
+    }
+
+    #[test]
+    fn a_script_without_declared_keys_moves_once() {
+        let mut job = job(b"0");
+        assert_eq!((restart_for(&mut job, &["far"]), job.shard()), (Restart::Resend, ShardId(2)));
+        assert_eq!(restart_for(&mut job, &["a"]), Restart::Relocate(vec![(0, b"a".to_vec())]));
+    }
+
+    #[test]
+    fn keys_of_two_shards_bring_a_script_to_the_node() {
+        assert!(matches!(restart_for(&mut job(b"0"), &["far", "a"]), Restart::Relocate(_)));
+        assert!(matches!(restart_for(&mut job(b"1"), &["far"]), Restart::Relocate(_)));
+    }
+
+    #[test]
+    fn a_pipelined_script_does_not_restart() {
+        let mut job = Job { client: None, ..job(b"0") };
+        assert_eq!(restart_for(&mut job, &["far"]), Restart::Fail(BEHIND_OTHERS));
+    }
+
+    #[test]
+    fn node_local_commands_restart_a_script_only_so_often() {
+        let (mut job, info) = (job(b"0"), vec![ArgsBuf::from_slices(&[b"INFO"])]);
+        let mut call_node = || {
+            job.run.notes.questions.clone_from(&info);
+            job.restart(None)
+        };
+        for _ in 0..RESTARTS_MAX {
+            assert_eq!(call_node(), Restart::CallNode(info.clone()));
+        }
+        assert_eq!(call_node(), Restart::Fail(TOO_MANY_QUESTIONS));
+    }
+}

@@ -92,8 +92,8 @@ pub(crate) enum Suspended {
 }
 
 impl Scripts {
-    /// Sends a job to its shard. This node itself runs the job of a client that has gone, which has
-    /// no open requests to keep in order.
+    /// Sends a job to its shard. A client that has gone can't send requests, so this node itself
+    /// runs the job of such a client.
     pub(crate) fn submit(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
         let conn = job.conn();
         let Some(caller) = env.connections.get_mut(conn) else {

@@ -176,3 +176,25 @@ impl fmt::Debug for UserChange {
         formatter.write_str("UserChange")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<Vec<u8>> {
+        line.split(' ').map(Vec::from).collect()
+    }
+
+    #[test]
+    fn a_change_builds_on_the_users_in_force() {
+        let set = |rules| UserChange::Set { name: b"ann".to_vec(), rules: words(rules) };
+        let mut users = Users::new(None);
+        users.set(users.changed(b"ann", [&b"+get"[..]]).expect("a valid rule"));
+        let (documents, reply) = set("+set").plan(&users);
+        let rules = String::from_utf8_lossy(documents[0].1.as_ref().expect("ann stays"));
+        assert!(rules.contains("+get") && rules.contains("+set") && reply == encode::OK, "{rules}");
+        assert_eq!(set("nonsense").plan(&users).0, []);
+        let deletion = UserChange::Delete(words("ann nobody ann")).plan(&users);
+        assert_eq!(deletion, (vec![(b"ann".to_vec(), None)], b":1\r\n".to_vec()));
+    }
+}
