@@ -1,5 +1,5 @@
-//! The entries of packs ([`crate::execute::pack`]). They are in no family, so neither a client nor a
-//! script can name them.
+//! The entries of packs ([`crate::execute::pack`]). They are in no family, so neither a client nor
+//! a script can name them.
 
 use flotilla_shard::LEVEL_2;
 
