@@ -46,7 +46,9 @@ mod table;
 pub use crate::compat::Reach;
 pub use crate::parse::until_nul;
 pub use access::{ChannelUse, KeyUse};
-pub use blocking::{StreamEnd, blocking_timeout, found_nothing, stream_ends, with_args_replaced};
+pub use blocking::{
+    StreamEnd, blocking_timeout, found_nothing, is_null, stream_ends, with_args_replaced,
+};
 pub use combine::{Combine, Merge, PartReply};
 pub use compat_page::compat_markdown;
 pub use describe::{by_full_name, command_reply, help_reply};

@@ -12,7 +12,8 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::clients::requests::queue::{RequestKind, Submission};
+use crate::clients::connection::RequestKind;
+use crate::clients::requests::queue::Submission;
 use crate::clients::requests::{ReplyTo, commands};
 use crate::node::Node;
 

@@ -26,7 +26,13 @@ pub fn blocking_timeout(args: Args<'_>) -> Option<Result<u64, Vec<u8>>> {
 /// Whether a reply shows that a blocking command found no data. The command has then changed
 /// nothing, except that `XREADGROUP` records when the consumer was last seen.
 pub fn found_nothing(spec: &Spec, reply: &[u8]) -> bool {
-    spec.has(Flag::Blocking) && matches!(reply, b"_\r\n" | b"*-1\r\n")
+    spec.has(Flag::Blocking) && is_null(reply)
+}
+
+/// Whether a reply is null, as that of a pop from empty keys is.
+#[doc(hidden)]
+pub fn is_null(reply: &[u8]) -> bool {
+    matches!(reply, b"_\r\n" | b"*-1\r\n")
 }
 
 /// An id in a request that stands for the current end of a stream.

@@ -3,10 +3,9 @@
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
-use crate::clients::connection::OpenRequests;
+use crate::clients::connection::error_codes::is_refusal;
+use crate::clients::connection::{OpenRequests, RequestKind};
 use crate::clients::requests::errors::NOT_SERVED;
-use crate::clients::requests::queue::RequestKind;
-use crate::clients::requests::refusals::is_refusal;
 use crate::clients::requests::{Due, Failure, ReplyTo, ShardReply, to_answer};
 use crate::context::Context;
 use crate::event::{ConnId, Now};

@@ -13,17 +13,17 @@ use flotilla_kv::command::{
 use flotilla_shard::slot_of;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Caller, OpenRequests, Start, Wait};
+use crate::clients::connection::{Caller, OpenRequests, RequestKind, Start, Wait};
 use crate::clients::coordinator::batch::are_cross_shard;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::{Decision, needs_cluster};
 use crate::clients::documents::reloads::Reload;
-use crate::clients::plan::{Plan, Request, RequestList, plan_command, positions_of};
+use crate::clients::plan::{Plan, plan_command};
 use crate::clients::pubsub::message_of;
 use crate::clients::requests::errors::LEAVING;
-use crate::clients::requests::queue::{RequestKind, Submission};
-use crate::clients::requests::{Intent, ReplyTo};
+use crate::clients::requests::queue::Submission;
+use crate::clients::requests::{Intent, ReplyTo, Request, RequestList, positions_of};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};

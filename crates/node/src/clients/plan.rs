@@ -11,45 +11,15 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
 use flotilla_shard::{META, SLOTS, ShardId, Slot, SlotMap, slot_of};
-use smallvec::{SmallVec, smallvec};
+use smallvec::smallvec;
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::Client;
 use crate::clients::requests::errors::{NOT_FOUNDED, NOT_SERVED, SEVERAL_SLOTS};
+use crate::clients::requests::{Request, RequestList};
 use crate::context::Context;
 use crate::event::PortKind;
 use crate::shards::Shards;
-
-/// One request to one shard.
-#[derive(Debug)]
-pub(crate) struct Request {
-    pub(crate) shard: ShardId,
-    pub(crate) slot: u16,
-    args: ArgsBuf,
-    pub(crate) positions: Vec<u32>,
-    /// Whether the command also has keys in other shards and cannot be split.
-    pub(crate) spans_shards: bool,
-}
-
-/// The requests of one command.
-pub(crate) type RequestList = SmallVec<[Request; 1]>;
-
-impl Request {
-    /// A request for an unsplit command.
-    pub(crate) fn whole(shard: ShardId, slot: u16, args: ArgsBuf) -> Self {
-        Self { shard, slot, args, positions: Vec::new(), spans_shards: false }
-    }
-
-    /// The command.
-    pub(crate) fn args(&self) -> Args<'_> {
-        self.args.as_args()
-    }
-
-    /// Consumes the request and returns the command.
-    pub(crate) fn into_args(self) -> ArgsBuf {
-        self.args
-    }
-}
 
 /// The error for a cross-shard command that cannot be split.
 const SEVERAL_SHARDS: &[u8] = b"-CROSSSLOT the keys are in several shards, and this command needs \
@@ -65,11 +35,6 @@ pub(crate) enum Plan {
     Requests(RequestList, Option<Merge>),
     /// An immediate reply.
     Reply(Vec<u8>),
-}
-
-/// For each request, the positions of its keys in the whole command.
-pub(crate) fn positions_of(requests: &[Request]) -> Vec<Vec<u32>> {
-    requests.iter().map(|request| request.positions.clone()).collect()
 }
 
 /// Plans a client's current command, which stands outside a transaction. Refuses a command that may
@@ -176,7 +141,11 @@ impl<'a> Planner<'a> {
             let first = ScanPosition::start_of(slot).cursor(self.cx.level).to_string();
             let mut words: Vec<&[u8]> = args.iter().collect();
             words[1] = first.as_bytes();
-            request.args = ArgsBuf::from_slices(&words).with_context_of(args);
+            request = Request::whole(
+                shard,
+                WHOLE_SHARD,
+                ArgsBuf::from_slices(&words).with_context_of(args),
+            );
         }
         Plan::Requests(smallvec![request], None)
     }
@@ -230,8 +199,9 @@ impl<'a> Planner<'a> {
         if !is_common && spec.reads_pattern_keys(args) {
             return Plan::Reply(PATTERNS.to_vec());
         }
-        let request = Request::whole(shard, slot.0, pool.copy(args));
-        Plan::Requests(smallvec![Request { spans_shards: !is_common, ..request }], None)
+        let mut request = Request::whole(shard, slot.0, pool.copy(args));
+        request.spans_shards = !is_common;
+        Plan::Requests(smallvec![request], None)
     }
 
     /// The `MOVED` reply, if the shard's leader is known, remote and reachable. Otherwise this node
@@ -249,11 +219,12 @@ impl<'a> Planner<'a> {
 fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge) -> Plan {
     let parts = split(spec, args).unwrap_or_default();
     let request = |part: Part| {
+        let mut request = Request::whole(map.owner(part.slot)?, part.slot.0, part.args);
         // Only the values of a read must be put back in the order of its keys.
-        let positions = if spec.is_write() { Vec::new() } else { part.positions };
-        let (slot, args) = (part.slot.0, part.args);
-        let shard = map.owner(part.slot)?;
-        Some(Request { shard, slot, args, positions, spans_shards: false })
+        if !spec.is_write() {
+            request.positions = part.positions;
+        }
+        Some(request)
     };
     let Some(mut requests) = parts.into_iter().map(request).collect::<Option<RequestList>>() else {
         return Plan::Reply(NOT_SERVED.to_vec());
@@ -266,8 +237,9 @@ fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge
 /// Makes an unsplit command one request to the shard of its first key.
 pub(crate) fn whole_request(spec: &Spec, args: &ArgsBuf, map: &SlotMap) -> Option<Request> {
     let (shard, slot, is_common) = shard_of(spec, args.as_args(), map)?;
-    let request = Request::whole(shard, slot.0, args.clone());
-    Some(Request { spans_shards: !is_common, ..request })
+    let mut request = Request::whole(shard, slot.0, args.clone());
+    request.spans_shards = !is_common;
+    Some(request)
 }
 
 /// The shard and the slot of a command's first key, and whether that shard has all its keys.

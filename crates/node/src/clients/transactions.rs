@@ -4,12 +4,13 @@ use flotilla_kv::command::{Merge, Spec};
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
+use crate::clients::connection::error_codes::is_refusal;
 use crate::clients::connection::{Next, Start, Wait, WaitingClient};
 use crate::clients::coordinator::batch::Batch;
 use crate::clients::coordinator::scan::Scan;
 use crate::clients::coordinator::{Commands, ComputationJob, Coordinator, CoordinatorIo, Effect};
-use crate::clients::plan::{Plan, RequestList, plan_command};
-use crate::clients::requests::refusals::is_refusal;
+use crate::clients::plan::{Plan, plan_command};
+use crate::clients::requests::RequestList;
 use crate::clients::scripts::{NodeCalls, Suspended};
 use crate::context::Context;
 use crate::event::{ConnId, Now};

@@ -8,7 +8,7 @@ use crate::clients::blocking::{BlockedClients, Env, Outcome};
 use crate::clients::connection::{Closing, Start, Wait};
 use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::Gather;
-use crate::clients::plan::RequestList;
+use crate::clients::requests::RequestList;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;

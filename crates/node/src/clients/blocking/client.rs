@@ -8,11 +8,10 @@ use smallvec::SmallVec;
 
 use super::progress::{Finding, Progress};
 use super::stream_ends::StreamEnds;
-use crate::clients::connection::WaitingClient;
-use crate::clients::plan::Request;
-use crate::clients::requests::queue::{RequestKind, Submission};
-use crate::clients::requests::refusals::is_unreachable;
-use crate::clients::requests::{BlockedRequest, ReplyKind, ReplyTo, Requests};
+use crate::clients::connection::error_codes::is_unreachable;
+use crate::clients::connection::{RequestKind, WaitingClient};
+use crate::clients::requests::queue::Submission;
+use crate::clients::requests::{BlockedRequest, ReplyKind, ReplyTo, Request, Requests};
 use crate::context::Context;
 use crate::transport::codec::BlockedId;
 

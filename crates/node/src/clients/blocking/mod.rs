@@ -31,8 +31,8 @@ use flotilla_resp::encode;
 use flotilla_shard::NodeId;
 
 use crate::clients::connection::{Connections, Protocol, WaitingClient};
-use crate::clients::plan::{Request, whole_request};
-use crate::clients::requests::Requests;
+use crate::clients::plan::whole_request;
+use crate::clients::requests::{Request, Requests};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;

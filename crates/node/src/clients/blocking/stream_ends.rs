@@ -8,7 +8,8 @@ use flotilla_kv::command::{stream_ends, with_args_replaced};
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{ShardId, slot_of};
 
-use crate::clients::requests::queue::{RequestKind, Submission};
+use crate::clients::connection::RequestKind;
+use crate::clients::requests::queue::Submission;
 use crate::clients::requests::{BlockedRequest, ReplyTo, Requests, commands};
 use crate::context::Context;
 

@@ -6,7 +6,7 @@ use flotilla_shard::ShardId;
 use super::long_requests::LongRequest;
 use super::open_requests::OpenByShard;
 use super::{Client, LeaseWait, Subscriptions, VersionCheck, Wait};
-use crate::clients::requests::queue::RequestKind;
+use crate::clients::connection::RequestKind;
 use crate::event::Now;
 use crate::options::Options;
 

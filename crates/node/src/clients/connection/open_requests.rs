@@ -2,8 +2,19 @@
 
 use flotilla_shard::ShardId;
 
-use crate::clients::requests::queue::RequestKind;
 use crate::small_map::SmallMap;
+
+/// The execution path of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    /// Through the shard's log, exactly once on every replica.
+    Write,
+    /// A read through the log, because writes of its connection may follow. The log orders the read
+    /// and the writes, so none has to wait for another's reply (P8).
+    LoggedRead,
+    /// From the leader's state machine, without a log entry.
+    Read,
+}
 
 /// A client's open requests, by shard. Most clients use few shards and many are idle; an empty map
 /// allocates nothing.

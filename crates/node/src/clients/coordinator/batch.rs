@@ -9,7 +9,7 @@ use flotilla_kv::command::{Flag, Merge, Route, Spec};
 use super::Commands;
 use super::gather::{Gather, Member};
 use crate::clients::connection::{Client, WaitingClient};
-use crate::clients::plan::{Request, RequestList, positions_of};
+use crate::clients::requests::{Request, RequestList, positions_of};
 use crate::context::Context;
 use crate::event::ConnId;
 

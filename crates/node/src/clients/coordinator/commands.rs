@@ -6,7 +6,7 @@ use flotilla_shard::ShardId;
 
 use super::gather::Gather;
 use crate::clients::connection::WaitingClient;
-use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::{Request, RequestList};
 use crate::context::Context;
 
 /// Commands that scripts have called and that no single shard can answer, with their replies.

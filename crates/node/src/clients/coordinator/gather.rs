@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::command::{Merge, PartReply};
+use flotilla_kv::command::{Merge, PartReply, is_null};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
 
 use flotilla_resp::encode;
 
+use crate::clients::connection::error_codes::{is_refusal, is_uncertain};
 use crate::clients::requests::errors::PARTLY_APPLIED;
-use crate::clients::requests::refusals::{is_refusal, is_uncertain};
 
 /// A command that waits for the replies of its parts.
 #[derive(Debug)]
@@ -170,7 +170,7 @@ impl Gather {
     /// Whether the reply of the only part is null.
     pub(crate) fn is_null(&self) -> bool {
         let [Part { reply: Some(reply), .. }] = &self.parts[..] else { return false };
-        matches!(&reply[..], b"_\r\n" | b"*-1\r\n")
+        is_null(reply)
     }
 
     /// Stores the reply of one part. Returns true if no reply is missing any more.

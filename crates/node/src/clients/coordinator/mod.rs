@@ -35,8 +35,7 @@ use flotilla_kv::scripts::{Message, ScriptNotes};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::clients::connection::{Connections, WaitingClient};
-use crate::clients::requests::queue::RequestKind;
+use crate::clients::connection::{Connections, RequestKind, WaitingClient};
 use crate::clients::requests::{CoordinatorRequest, ReplyTo, Requests, ShardReply};
 use crate::context::Context;
 use crate::event::ConnId;

@@ -12,9 +12,8 @@ use flotilla_kv::command::entry_of;
 use flotilla_shard::{ShardId, slot_of};
 
 use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
-use crate::clients::plan::RequestList;
-use crate::clients::requests::queue::RequestKind;
-use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
+use crate::clients::connection::RequestKind;
+use crate::clients::requests::{CoordinatorRequest, ReplyKind, RequestList, ShardReply, commands};
 
 /// The number of optimistic attempts before the keys are locked.
 const ATTEMPTS_MAX: u32 = 3;
@@ -43,7 +42,7 @@ struct Mark {
 }
 
 /// The state of a read after a reply.
-enum Progress {
+enum ReadState {
     /// The round still lacks replies.
     Pending,
     /// The first round is complete.
@@ -56,23 +55,23 @@ enum Progress {
 
 impl OptimisticRead {
     /// Stores the reply to a command or a mark.
-    fn on_reply(&mut self, request: CoordinatorRequest, reply: &[u8]) -> Progress {
+    fn on_reply(&mut self, request: CoordinatorRequest, reply: &[u8]) -> ReadState {
         if let CoordinatorRequest::Read(part) = request {
             self.commands.gather.answer(part as usize, reply);
         } else if let CoordinatorRequest::Mark(index) = request {
             let last_reply = &mut self.marks[index as usize].last_reply;
             if self.is_validating && last_reply.as_deref() != Some(reply) {
-                return Progress::Changed;
+                return ReadState::Changed;
             }
             *last_reply = Some(reply.to_vec());
             self.missing -= 1;
         }
         if self.missing > 0 || !self.commands.gather.is_complete() {
-            Progress::Pending
+            ReadState::Pending
         } else if self.is_validating {
-            Progress::Validated
+            ReadState::Validated
         } else {
-            Progress::Read
+            ReadState::Read
         }
     }
 
@@ -157,13 +156,13 @@ impl Coordinator {
             return io.fail(entry.remove().commands, reply.bytes);
         }
         match entry.get_mut().on_reply(request, reply.bytes) {
-            Progress::Pending => {}
-            Progress::Read => entry.get_mut().send_round(io, number, true),
-            Progress::Changed => {
+            ReadState::Pending => {}
+            ReadState::Read => entry.get_mut().send_round(io, number, true),
+            ReadState::Changed => {
                 let read = entry.remove();
                 self.attempt_read(io, read);
             }
-            Progress::Validated => {
+            ReadState::Validated => {
                 let replies = entry.get().commands.gather.answers();
                 io.answer(entry.remove().commands, replies);
             }

@@ -9,7 +9,7 @@ use flotilla_kv::command::{Merge, PartReply};
 use flotilla_kv::entry::WHOLE_SHARD;
 
 use super::{Commands, Coordinator, CoordinatorIo};
-use crate::clients::requests::queue::RequestKind;
+use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply};
 
 /// A command for all shards, and the rule that merges their replies.

@@ -8,7 +8,7 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_shard::ShardId;
 
 use super::{Commands, Coordinator, CoordinatorIo};
-use crate::clients::requests::queue::RequestKind;
+use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
 
 /// A function that begins commands.

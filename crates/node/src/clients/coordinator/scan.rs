@@ -13,10 +13,9 @@ use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{LEVEL_2, ShardId};
 
 use super::{Coordinator, CoordinatorIo, Effect};
-use crate::clients::connection::{Client, WaitingClient};
-use crate::clients::plan::{Plan, Planner, RequestList};
-use crate::clients::requests::queue::RequestKind;
-use crate::clients::requests::{CoordinatorRequest, ShardReply};
+use crate::clients::connection::{Client, RequestKind, WaitingClient};
+use crate::clients::plan::{Plan, Planner};
+use crate::clients::requests::{CoordinatorRequest, RequestList, ShardReply};
 use crate::context::Context;
 use crate::event::{ConnId, PortKind};
 use crate::shards::Shards;

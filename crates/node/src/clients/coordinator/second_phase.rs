@@ -7,7 +7,7 @@ use flotilla_shard::ShardId;
 
 use super::first_phase::FirstPhase;
 use super::{Coordinator, CoordinatorIo};
-use crate::clients::requests::queue::RequestKind;
+use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
 
 /// The delay before a retry to a shard that has not answered, microseconds.

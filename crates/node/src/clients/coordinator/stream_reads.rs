@@ -7,7 +7,7 @@
 use flotilla_kv::command::{StreamRead, StreamReads, stream_reads};
 use flotilla_shard::{SlotMap, slot_of};
 
-use crate::clients::plan::{Request, RequestList};
+use crate::clients::requests::{Request, RequestList};
 
 /// Splits requests that consist of a single cross-shard `XREAD` into one request per stream.
 pub(super) fn split_xread(requests: &RequestList, map: &SlotMap) -> Option<RequestList> {

@@ -9,9 +9,8 @@ use flotilla_shard::ShardId;
 use super::commands::ScriptInput;
 use super::first_phase::{FirstPhase, Step};
 use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing, shards_of};
-use crate::clients::plan::Request;
-use crate::clients::requests::queue::RequestKind;
-use crate::clients::requests::{CoordinatorRequest, ShardReply, errors};
+use crate::clients::connection::RequestKind;
+use crate::clients::requests::{CoordinatorRequest, Request, ShardReply, errors};
 
 /// A client's transaction and the progress of its current attempt.
 #[derive(Debug)]

@@ -21,8 +21,7 @@ use flotilla_kv::{DocumentKind, Documents};
 use flotilla_raft::Time;
 use flotilla_shard::{LEVEL_2, META, NodeId};
 
-use crate::clients::connection::Connections;
-use crate::clients::requests::queue::RequestKind;
+use crate::clients::connection::{Connections, RequestKind};
 use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply, VersionRead, commands};
 use crate::context::Context;
 use crate::event::ConnId;

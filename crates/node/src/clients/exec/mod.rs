@@ -17,14 +17,14 @@ use flotilla_resp::encode;
 use flotilla_shard::{LEVEL_2, ShardId};
 
 use crate::buffer_pool::BufferPool;
+use crate::clients::connection::error_codes::is_refusal;
 use crate::clients::connection::{Client, Queued};
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::coordinator::scan::count_of;
 use crate::clients::coordinator::shards_of;
-use crate::clients::plan::{Plan, Planner, Request, RequestList, positions_of};
-use crate::clients::requests::commands;
+use crate::clients::plan::{Plan, Planner};
 use crate::clients::requests::errors::SEVERAL_SLOTS;
-use crate::clients::requests::refusals::is_refusal;
+use crate::clients::requests::{Request, RequestList, commands, positions_of};
 use crate::clients::scripts::{NodeView, Scripts, TransactionScripts, is_script};
 use crate::context::Context;
 use crate::event::PortKind;

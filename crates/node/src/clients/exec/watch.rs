@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use flotilla_shard::{LEVEL_2, ShardId, slot_of};
 
 use crate::clients::connection::Client;
-use crate::clients::plan::{Planner, Request, RequestList};
-use crate::clients::requests::commands;
+use crate::clients::plan::Planner;
 use crate::clients::requests::errors::{NOT_FOUNDED, NOT_SERVED};
+use crate::clients::requests::{Request, RequestList, commands};
 use crate::context::Context;
 use crate::event::PortKind;
 use crate::shards::Shards;

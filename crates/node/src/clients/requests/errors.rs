@@ -1,6 +1,7 @@
 //! The error replies for requests that a shard has not answered, or that no shard can take.
 //!
-//! The error code says whether the command may have been applied ([`super::refusals`]).
+//! The error code says whether the command may have been applied
+//! ([`error_codes`](crate::clients::connection::error_codes)).
 
 use flotilla_shard::ShardId;
 

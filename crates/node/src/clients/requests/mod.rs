@@ -10,8 +10,9 @@ pub(crate) mod errors;
 mod forward;
 pub(crate) mod queue;
 mod queues;
-pub(crate) mod refusals;
+
 mod reply_to;
+mod request;
 mod shard_reply;
 mod window;
 
@@ -20,16 +21,16 @@ use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
-use crate::clients::connection::{Caller, OpenRequests};
-use crate::clients::plan::RequestList;
+use crate::clients::connection::{Caller, OpenRequests, RequestKind};
 use crate::context::Context;
 use crate::event::ConnId;
 
 pub(crate) use completion::{Failure, to_answer};
 pub(crate) use forward::Due;
-use queue::{RequestKind, RequestQueue, Submission};
+use queue::{RequestQueue, Submission};
 use queues::RequestQueues;
 pub(crate) use reply_to::{BlockedRequest, CoordinatorRequest, ReplyTo, VersionRead};
+pub(crate) use request::{Request, RequestList, positions_of};
 pub(crate) use shard_reply::{ReplyKind, ShardReply};
 use window::{LONG_BYTES, Window};
 

@@ -22,11 +22,11 @@ use flotilla_kv::execute::padding;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
-use crate::clients::connection::OpenRequests;
+use crate::clients::connection::{OpenRequests, RequestKind};
 use crate::clients::requests::window::LONG_BYTES;
 use crate::event::ConnId;
 
-pub(crate) use pending::{FailedRequest, Read, ReadToSend, RequestKind, Submission, Write};
+pub(crate) use pending::{FailedRequest, Read, ReadToSend, Submission, Write};
 
 /// The queue resends its requests after this long without a reply, microseconds.
 const RESEND_MICROS: u64 = 1_000_000;

@@ -3,7 +3,7 @@
 use flotilla_resp::encode;
 use flotilla_shard::ShardId;
 
-use crate::clients::requests::refusals::is_refusal;
+use crate::clients::connection::error_codes::is_refusal;
 
 /// The reply to a request: from the shard, or from this node if the request has failed.
 #[derive(Clone, Copy, Debug)]

@@ -16,8 +16,8 @@ use super::environment::{CallEnvironment, NodeView};
 use super::history::{History, Sending};
 use crate::clients::connection::{Client, Queued};
 use crate::clients::documents::documents;
-use crate::clients::plan::{Request, RequestList};
 use crate::clients::requests::errors::NOT_FOUNDED;
+use crate::clients::requests::{Request, RequestList};
 use crate::event::PortKind;
 use crate::shards::Shards;
 

@@ -10,9 +10,8 @@ use flotilla_kv::{DocumentChange, DocumentKind, change_documents};
 use flotilla_resp::encode;
 
 use super::Acl;
-use crate::clients::connection::{Caller, Connections, WaitingClient};
+use crate::clients::connection::{Caller, Connections, RequestKind, WaitingClient};
 use crate::clients::requests::errors::{LEAVING, NOT_FOUNDED};
-use crate::clients::requests::queue::RequestKind;
 use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply};
 use crate::context::Context;
 use crate::event::ConnId;

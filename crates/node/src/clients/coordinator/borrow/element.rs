@@ -4,7 +4,7 @@ use flotilla_kv::command::{FurtherKeys, blocking_timeout, resolve};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
 
-use crate::clients::plan::RequestList;
+use crate::clients::requests::RequestList;
 
 /// The error for a value of the wrong type.
 const WRONG_KIND: &[u8] = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";

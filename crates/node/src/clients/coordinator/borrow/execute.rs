@@ -11,7 +11,7 @@ use super::key::BorrowedKey;
 use super::script_access::{BorrowedKeys, MissingInput};
 use super::{RESTARTS_FOR_RECEIVERS, is_of_meta};
 use crate::clients::coordinator::Commands;
-use crate::clients::plan::Request;
+use crate::clients::requests::Request;
 
 /// The seeds, the time and the options with which commands are executed.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{LEVEL_2, ShardId, SlotMap, slot_of};
 
 use crate::clients::coordinator::Commands;
-use crate::clients::plan::Request;
+use crate::clients::requests::Request;
 
 /// A borrowed key, with the replies to the two queries about it.
 #[derive(Debug)]

@@ -11,8 +11,7 @@ use super::key::BorrowedKey;
 use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::coordinator::stream_reads::{GroupRead, is_without_group};
-use crate::clients::plan::{Request, RequestList};
-use crate::clients::requests::ShardReply;
+use crate::clients::requests::{Request, RequestList, ShardReply};
 
 /// The way in which a computation finds its writes.
 #[derive(Debug)]

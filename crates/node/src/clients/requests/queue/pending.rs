@@ -3,19 +3,8 @@
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_raft::Time;
 
+use crate::clients::connection::RequestKind;
 use crate::clients::requests::{BlockedRequest, CoordinatorRequest, ReplyTo};
-
-/// The execution path of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestKind {
-    /// Through the shard's log, exactly once on every replica.
-    Write,
-    /// A read through the log, because writes of its connection may follow. The log orders the read
-    /// and the writes, so none has to wait for another's reply (P8).
-    LoggedRead,
-    /// From the leader's state machine, without a log entry.
-    Read,
-}
 
 /// A pending request for the log: a write or a logged read.
 #[derive(Debug)]

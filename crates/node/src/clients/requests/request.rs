@@ -1,0 +1,42 @@
+//! A planned request, before it enters its shard's queue.
+
+use flotilla_kv::args::{Args, ArgsBuf};
+use flotilla_shard::ShardId;
+use smallvec::SmallVec;
+
+/// One request to one shard.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) shard: ShardId,
+    pub(crate) slot: u16,
+    args: ArgsBuf,
+    /// The positions of the request's keys in the whole command, if their order matters.
+    pub(crate) positions: Vec<u32>,
+    /// Whether the command also has keys in other shards and cannot be split.
+    pub(crate) spans_shards: bool,
+}
+
+/// The requests of one command.
+pub(crate) type RequestList = SmallVec<[Request; 1]>;
+
+impl Request {
+    /// A request for an unsplit command.
+    pub(crate) fn whole(shard: ShardId, slot: u16, args: ArgsBuf) -> Self {
+        Self { shard, slot, args, positions: Vec::new(), spans_shards: false }
+    }
+
+    /// The command.
+    pub(crate) fn args(&self) -> Args<'_> {
+        self.args.as_args()
+    }
+
+    /// Consumes the request and returns the command.
+    pub(crate) fn into_args(self) -> ArgsBuf {
+        self.args
+    }
+}
+
+/// For each request, the positions of its keys in the whole command.
+pub(crate) fn positions_of(requests: &[Request]) -> Vec<Vec<u32>> {
+    requests.iter().map(|request| request.positions.clone()).collect()
+}
