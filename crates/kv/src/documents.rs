@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::args::Malformed;
+use crate::args::{ArgsBuf, Malformed};
 use crate::hashing::{chain, hash_words};
 pub use crate::limits::NAME_BYTES_MAX;
 use crate::limits::{FUNCTIONS_BYTES_MAX, SCRIPTS_BYTES_MAX, USERS_BYTES_MAX};
@@ -94,7 +94,7 @@ pub fn change_documents(
     kind: DocumentKind,
     version: Option<u64>,
     changes: &[DocumentChange<'_>],
-) -> crate::ArgsBuf {
+) -> ArgsBuf {
     let version = version.map_or_else(|| "*".to_owned(), |version| version.to_string());
     let mut words: Vec<&[u8]> =
         vec![b"FLOTILLA", b"DOCUMENTS", kind.name().as_bytes(), version.as_bytes()];
@@ -105,7 +105,7 @@ pub fn change_documents(
             DocumentChange::Clear => words.push(b"CLEAR"),
         }
     }
-    crate::ArgsBuf::from_slices(&words)
+    ArgsBuf::from_slices(&words)
 }
 
 impl Documents {

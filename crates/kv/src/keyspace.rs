@@ -13,8 +13,10 @@
 
 mod arena;
 mod change;
+mod databases;
 mod digest;
 mod dry_run;
+mod expiry;
 mod free_queue;
 mod item;
 mod observers;
@@ -52,17 +54,14 @@ use self::change::Change;
 use self::free_queue::FreeQueue;
 use self::item::Item;
 use self::slot_table::{EXPIRY_COST_BYTES, ITEM_BYTES, SlotTable};
+use self::slots::Slots;
 pub use self::slots::{DATABASES, TableId};
-use self::slots::{PAGES, Slots};
 use self::snapshot_view::SnapshotView;
 use self::totals::Totals;
 use crate::hashing::{KeyHasher, hash_words};
 use crate::scope::SlotSet;
 use crate::values::hash::first_expiry_ms;
-use crate::values::{Collection, Form, Hash, HashEdit, Kind, Large, Value, packed};
-
-/// Maximum number of expired fields that one purge step removes from a hash.
-const FIELDS_PER_PURGE: usize = 100;
+use crate::values::{Collection, Form, Hash, Kind, Large, Value, packed};
 
 /// The keys of a shard, by slot.
 #[derive(Debug)]
@@ -412,153 +411,9 @@ impl Keyspace {
         existed
     }
 
-    /// Removes all keys of a slot. [`Keyspace::free`] frees their memory later.
-    pub fn clear_slot(&mut self, slot: Slot) {
-        self.touch_all_in(|at| at.slot() == slot, &[]);
-        for database in 0..self.slots.databases() {
-            self.change(TableId::new(slot.0, database), |change| {
-                let table = std::mem::take(change.table);
-                match change.snapshot_view {
-                    Some(snapshot_view) => {
-                        snapshot_view.keep_table(change.at, table, change.free_queue);
-                    }
-                    None => change.free_queue.push_table(table),
-                }
-            });
-        }
-    }
-
-    /// Removes all keys. [`Keyspace::free`] frees their memory later.
-    pub fn clear_all(&mut self) {
-        (0..self.slots.databases()).for_each(|database| self.clear_tables_of(database));
-    }
-
-    /// Removes all keys of a database. [`Keyspace::free`] frees their memory later.
-    pub(crate) fn clear_database(&mut self, database: u8) {
-        self.clear_tables_of(self.databases[usize::from(database)]);
-    }
-
-    /// Removes all keys of the database with this table number.
-    fn clear_tables_of(&mut self, database: u8) {
-        if database >= self.slots.databases() {
-            return;
-        }
-        self.touch_all_in(|at| at.database() == database, &[]);
-        for number in 0..PAGES {
-            let Some(page) = self.slots.page_mut(database, number).take() else { continue };
-            match &mut self.snapshot_view {
-                Some(snapshot_view) => {
-                    snapshot_view.keep_page(database, number, page, &mut self.free_queue);
-                }
-                None => self.free_queue.push_page(page),
-            }
-        }
-        self.earliest.retain(|(_, at)| at.database() != database);
-        let cleared = match database {
-            0 => self.others.iter().fold(self.totals, |first, &other| first.without(other)),
-            _ => std::mem::take(&mut self.others[usize::from(database) - 1]),
-        };
-        self.totals = self.totals.without(cleared);
-        self.all_changed_at = self.index;
-    }
-
     /// The index of the last entry that may have changed a table.
     pub(crate) fn changed_at(&self, at: TableId) -> u64 {
         self.slots.get(at).map_or(0, SlotTable::changed_at).max(self.all_changed_at)
-    }
-
-    /// The table of a slot in a database.
-    #[inline]
-    pub(crate) fn table(&self, slot: Slot, database: u8) -> TableId {
-        TableId::new(slot.0, self.databases[usize::from(database)])
-    }
-
-    /// The database with this table number.
-    pub(crate) fn database_of(&self, tables: u8) -> u8 {
-        let found = self.databases.iter().position(|&other| other == tables);
-        found.map_or(tables, |database| database as u8)
-    }
-
-    /// Exchanges two databases.
-    pub(crate) fn swap_databases(&mut self, one: u8, other: u8) {
-        if one == other {
-            return;
-        }
-        if self.undoes_flushes() {
-            return self.swap_undoably(one, other);
-        }
-        let tables = [one, other].map(|database| self.databases[usize::from(database)]);
-        self.touch_all_in(|at| tables.contains(&at.database()), &tables);
-        if let Some(observers) = &mut self.observers {
-            observers.note_swap();
-            let watches = &mut observers.watches;
-            // The remaining watches are on absent keys: each follows its database.
-            let keys = watches.keys_in(|at| tables.contains(&at.database())).into_iter();
-            let moved = keys.map(|(at, hash)| {
-                let other = if at.database() == tables[0] { tables[1] } else { tables[0] };
-                ((at, hash), (TableId::new(at.slot().0, other), hash))
-            });
-            watches.move_keys(&moved.collect::<Vec<_>>());
-        }
-        self.databases.swap(one.into(), other.into());
-    }
-
-    /// The table number of each database, if `SWAPDB` has changed the mapping.
-    pub(crate) fn swapped_databases(&self) -> Option<[u8; DATABASES as usize]> {
-        (!self.databases.is_sorted()).then_some(self.databases)
-    }
-
-    /// Restores the databases' table numbers from a snapshot; `None` if they are no permutation.
-    pub(crate) fn restore_databases(&mut self, databases: [u8; DATABASES as usize]) -> Option<()> {
-        let is_order = (0..DATABASES).all(|database| databases.contains(&database));
-        is_order.then(|| self.databases = databases)
-    }
-
-    /// Removes up to `at_most` keys that are expired at `now_ms`, and returns their number. The
-    /// order is by expiry, slot, hash, key. A hash with expired fields counts as one key, and loses
-    /// up to `FIELDS_PER_PURGE` fields.
-    #[inline]
-    pub fn purge(&mut self, now_ms: u64, at_most: usize) -> usize {
-        self.purge_unlocked(now_ms, at_most, |_| false)
-    }
-
-    /// Like [`Keyspace::purge`], but stops at a locked key. That key and the later ones stay.
-    #[inline]
-    pub(crate) fn purge_unlocked(
-        &mut self,
-        now_ms: u64,
-        at_most: usize,
-        is_locked: impl Fn(LockedKey) -> bool,
-    ) -> usize {
-        if self.earliest.is_empty() { 0 } else { self.purge_earliest(now_ms, at_most, &is_locked) }
-    }
-
-    #[inline(never)]
-    fn purge_earliest(
-        &mut self,
-        now_ms: u64,
-        at_most: usize,
-        is_locked: &dyn Fn(LockedKey) -> bool,
-    ) -> usize {
-        for purged in 0..at_most {
-            let Some(&(due_ms, at)) = self.earliest.first() else { return purged };
-            if due_ms > now_ms || self.earliest_key(at).is_some_and(is_locked) {
-                return purged;
-            }
-            let (key, is_gone) = self.change(at, |mut change| change.remove_earliest(now_ms));
-            self.expired += u64::from(is_gone);
-            if !is_gone {
-                let purge = |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE);
-                self.edit(at, &key, now_ms, purge).expect("only a hash has expiring fields");
-            }
-            if self.has_listeners() {
-                self.emit_event(at, &key, if is_gone { "expired" } else { "hexpired" });
-                if !is_gone && self.find(at, &key, 0).is_none() {
-                    self.emit_event(at, &key, "del");
-                }
-            }
-        }
-        at_most
     }
 
     /// Whether removed keys are waiting to be freed.
@@ -621,32 +476,10 @@ impl Keyspace {
         tables.filter_map(|at| self.slots.get(at)).map(|table| table.len() as u64).sum()
     }
 
-    /// Number of keys in a database, and number of expiring keys.
-    pub(crate) fn database_len(&self, database: u8) -> (u64, u64) {
-        let totals = match self.databases[usize::from(database)] {
-            0 => self.others.iter().fold(self.totals, |first, &other| first.without(other)),
-            tables => self.others.get(usize::from(tables) - 1).copied().unwrap_or_default(),
-        };
-        (totals.keys, totals.expiring)
-    }
-
     /// Bytes of keys and values, including the per-key table overhead. Excludes memory that waits
     /// to be freed.
     pub fn bytes(&self) -> u64 {
         self.totals.bytes
-    }
-
-    /// When the next key expires, in Unix milliseconds; in the past if keys wait to be purged.
-    pub fn next_expiry_ms(&self) -> Option<u64> {
-        self.earliest.first().map(|&(at, _)| at)
-    }
-
-    /// Whether some key expires after `from_ms` and not after `to_ms`.
-    pub(crate) fn expires_between(&self, from_ms: u64, to_ms: u64) -> bool {
-        let due = self.earliest.range(..=(to_ms, TableId::END));
-        due.into_iter().any(|&(_, at)| {
-            self.slots.get(at).is_some_and(|table| table.expires_between(from_ms, to_ms))
-        })
     }
 
     /// The sum of the items' digests: equal for equal keys, values and expiries.
@@ -657,62 +490,6 @@ impl Keyspace {
     /// The seed that all replicas share.
     pub(crate) fn hash_seed(&self) -> u64 {
         self.hash_seed
-    }
-
-    /// Starts a client's watch on a key. An expired key is removed first.
-    pub(crate) fn watch(&mut self, watcher: Watcher, at: TableId, key: &[u8], now_ms: u64) {
-        if self.find(at, key, now_ms).is_none() {
-            self.remove(at, key, now_ms);
-        }
-        let hash = self.hasher.hash(key);
-        self.observers.get_or_insert_default().watches.add(watcher, Some((at, hash)), now_ms);
-    }
-
-    /// Ends a client's watch; returns whether the watch existed and no key was touched or expired.
-    pub(crate) fn unwatch(&mut self, watcher: Watcher, now_ms: u64) -> bool {
-        let Some(observers) = &mut self.observers else { return false };
-        let keys = observers.watches.remove(watcher);
-        self.drop_idle_observers();
-        keys.is_some_and(|keys| !keys.iter().any(|key| self.has_expired(key, now_ms)))
-    }
-
-    /// Whether a watched key has expired but was not purged yet.
-    fn has_expired(&self, &(at, hash): &Watched, now_ms: u64) -> bool {
-        let of_hash = self.slots.get(at).map(|table| table.with_hash(&self.hasher, hash));
-        of_hash.into_iter().flatten().any(|item| item.is_expired(now_ms))
-    }
-
-    /// The watches, if there are any.
-    pub(crate) fn watches(&self) -> Option<&Watches> {
-        self.observers.as_ref().map(|it| &it.watches).filter(|watches| !watches.is_empty())
-    }
-
-    /// Restores the watches of a snapshot, after all its keys are restored.
-    pub(crate) fn restore_watches(&mut self, watches: Watches) {
-        if !watches.is_empty() {
-            self.observers.get_or_insert_default().watches = watches;
-        }
-    }
-
-    /// Drops watches that are too old.
-    pub(crate) fn expire_watches(&mut self, now_ms: u64) {
-        if let Some(observers) = &mut self.observers {
-            observers.watches.expire(now_ms);
-            self.drop_idle_observers();
-        }
-    }
-
-    /// Notifies observers before the tables that `is_in` selects lose all keys. Touches each
-    /// observed key that exists in its table, or in the same slot of one of `databases`.
-    fn touch_all_in(&mut self, is_in: impl Fn(TableId) -> bool, databases: &[u8]) {
-        let Some(observers) = &mut self.observers else { return };
-        for (at, hash) in observers.keys_in(is_in) {
-            let others = databases.iter().map(|database| TableId::new(at.slot().0, *database));
-            let mut tables = others.chain([at]).filter_map(|at| self.slots.get(at));
-            if tables.any(|table| table.with_hash(&self.hasher, hash).next().is_some()) {
-                observers.touch((at, hash));
-            }
-        }
     }
 
     /// Changes one table, and updates the totals and the expiry index.
@@ -741,20 +518,6 @@ impl Keyspace {
             new.map(|due_ms| self.earliest.insert((due_ms, at)));
         }
         result
-    }
-}
-
-impl Keyspace {
-    /// Updates the totals after a change in a database above 0.
-    #[cold]
-    fn update_other_totals(&mut self, database: u8, before: Totals, after: Totals) {
-        let (before, after) = (before.in_database(database), after.in_database(database));
-        self.totals = self.totals.changed(before, after);
-        let number = usize::from(database) - 1;
-        if self.others.len() <= number {
-            self.others.resize(number + 1, Totals::default());
-        }
-        self.others[number] = self.others[number].changed(before, after);
     }
 }
 

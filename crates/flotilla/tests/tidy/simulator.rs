@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::layers::upward_uses;
 use super::{at, code_lines, none, root, rust_files};
 
 /// The modules of each layer, from the bottom. No module may use one of a later layer.
@@ -31,31 +32,9 @@ fn source() -> PathBuf {
     root().join("crates/sim/src")
 }
 
-fn layer_of(module: &str) -> Option<usize> {
-    LAYERS.iter().position(|layer| layer.split_whitespace().any(|name| name == module))
-}
-
 #[test]
 fn modules_use_only_lower_layers() {
-    let mut wrong = Vec::new();
-    for file in rust_files(&source()).iter().filter(|file| !file.ends_with("tests.rs")) {
-        let path = file.strip_prefix(source()).expect("the file is in the crate").to_string_lossy();
-        let module = path.split(['/', '.']).next().unwrap_or_default();
-        let Some(own) = layer_of(module) else {
-            wrong.push(format!("{path}: a new module; add {module} to LAYERS"));
-            continue;
-        };
-        for (number, line) in code_lines(file).iter().take_while(|(_, it)| it != "mod tests {") {
-            for rest in line.split("crate::").skip(1) {
-                let is_end = |letter: char| !letter.is_alphanumeric() && letter != '_';
-                let used = rest.split(is_end).next().unwrap_or_default();
-                if layer_of(used).is_none_or(|layer| layer > own) {
-                    wrong.push(format!("{}: {module} must not use {used}", at(file, *number)));
-                }
-            }
-        }
-    }
-    none(&wrong);
+    none(&upward_uses(&source(), &LAYERS));
 }
 
 #[test]

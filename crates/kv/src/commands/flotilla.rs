@@ -1,9 +1,8 @@
 //! The subcommands of `FLOTILLA`: some for operators, most for the nodes among themselves.
 
 use super::transactions::{two_phase, watch};
-use super::{NODE, READ, documents, generic, stream};
+use super::{NODE, READ, documents, functions, generic, stream};
 use crate::command::{Cost, Family, Flag, FlotillaVerb, Local, Role, Route, Run, Spec};
-use crate::functions;
 use crate::scripts::eval;
 
 /// The commands by which a node registers a client's `WATCH` with a shard.

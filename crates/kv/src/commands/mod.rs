@@ -22,6 +22,7 @@ mod cluster;
 mod connection;
 mod documents;
 mod flotilla;
+mod functions;
 mod geo;
 mod hash;
 mod hyperloglog;

@@ -1,11 +1,10 @@
 //! Scripts.
 
-use super::NODE;
+use super::{NODE, functions};
 use crate::args::Args;
 use crate::command::{
     Family, Flag, FurtherKeys, Local, Role, Route, Run, ScriptSource, ScriptVerb, Spec,
 };
-use crate::functions;
 use crate::parse::parse_i64;
 
 /// The differences between these scripts and those of Redis.

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Keyspace;
 use super::slots::TableId;
 use crate::hashing::hash_words;
 use crate::limits::{WATCH_LIFETIME_MS, WATCHED_KEYS_MAX};
@@ -194,6 +195,51 @@ fn pairs<'a, K>(
         watchers.iter().flatten().map(move |watcher| (key, *watcher))
     };
     keys.iter().zip(watchers).flat_map(with_key)
+}
+
+impl Keyspace {
+    /// Starts a client's watch on a key. An expired key is removed first.
+    pub(crate) fn watch(&mut self, watcher: Watcher, at: TableId, key: &[u8], now_ms: u64) {
+        if self.find(at, key, now_ms).is_none() {
+            self.remove(at, key, now_ms);
+        }
+        let hash = self.hasher.hash(key);
+        self.observers.get_or_insert_default().watches.add(watcher, Some((at, hash)), now_ms);
+    }
+
+    /// Ends a client's watch; returns whether the watch existed and no key was touched or expired.
+    pub(crate) fn unwatch(&mut self, watcher: Watcher, now_ms: u64) -> bool {
+        let Some(observers) = &mut self.observers else { return false };
+        let keys = observers.watches.remove(watcher);
+        self.drop_idle_observers();
+        keys.is_some_and(|keys| !keys.iter().any(|key| self.has_expired(key, now_ms)))
+    }
+
+    /// Restores the watches of a snapshot, after all its keys are restored.
+    pub(crate) fn restore_watches(&mut self, watches: Watches) {
+        if !watches.is_empty() {
+            self.observers.get_or_insert_default().watches = watches;
+        }
+    }
+
+    /// Drops watches that are too old.
+    pub(crate) fn expire_watches(&mut self, now_ms: u64) {
+        if let Some(observers) = &mut self.observers {
+            observers.watches.expire(now_ms);
+            self.drop_idle_observers();
+        }
+    }
+
+    /// Whether a watched key has expired but was not purged yet.
+    pub(super) fn has_expired(&self, &(at, hash): &Watched, now_ms: u64) -> bool {
+        let of_hash = self.slots.get(at).map(|table| table.with_hash(&self.hasher, hash));
+        of_hash.into_iter().flatten().any(|item| item.is_expired(now_ms))
+    }
+
+    /// The watches, if there are any.
+    pub(crate) fn watches(&self) -> Option<&Watches> {
+        self.observers.as_ref().map(|it| &it.watches).filter(|watches| !watches.is_empty())
+    }
 }
 
 #[cfg(test)]

@@ -14,8 +14,9 @@ use flotilla_resp::encode;
 use flotilla_shard::LEVEL_2;
 use smallvec::SmallVec;
 
-use super::groups::{AnswerSink, Group, bytes_of};
-use super::{Execution, Outcome, scope_of};
+use super::answers::{AnswerSink, Outcome};
+use super::batch::{Execution, REPLY_CACHE_FULL, scope_of};
+use super::groups::{Group, LockRequest, bytes_of};
 use crate::args::{Args, ArgsBuf};
 use crate::entry::ChunkCommand;
 use crate::limits::SHORT_ELEMENTS_MAX;
@@ -24,7 +25,7 @@ use crate::scripts::{
     is_long, is_script, level_of_call,
 };
 use crate::session::Position;
-use crate::transactions::{LockSet, Place, State};
+use crate::transactions::{Place, State};
 
 impl Execution<'_> {
     /// Whether a group must wait for the next entry: the group contains a script, and this entry
@@ -43,7 +44,7 @@ impl Execution<'_> {
     pub(super) fn try_scripts(
         &mut self,
         group: &Group<'_>,
-        (place, locks): (u64, LockSet),
+        request: LockRequest,
         sender: Option<u8>,
         sink: &mut AnswerSink<'_>,
     ) {
@@ -59,6 +60,7 @@ impl Execution<'_> {
         if level >= LEVEL_2 {
             self.state.context.level = level;
         }
+        let LockRequest { place, locks } = request;
         self.state.context.attempt = Some(Box::new(Attempt::new(level, checks_keys, place, locks)));
         if checks_keys || level >= LEVEL_2 {
             self.state.keyspace.begin_attempt(level >= LEVEL_2);
@@ -68,7 +70,7 @@ impl Execution<'_> {
         let attempt = self.state.context.attempt.take().expect("the attempt was set above");
         if let Some(ends) = ends {
             self.state.keyspace.keep_attempt();
-            return self.record_all(group, (start, &ends), sink);
+            return self.record_all(group, start, &ends, sink);
         }
         self.state.keyspace.undo_attempt();
         sink.answers.bytes.truncate(start);
@@ -139,7 +141,7 @@ impl Execution<'_> {
             if is_aborted {
                 encode::null(out);
             } else if self.is_reply_cache_full(command) {
-                encode::error(out, super::REPLY_CACHE_FULL);
+                encode::error(out, REPLY_CACHE_FULL);
             } else if let Some(scope) = scope_of(self.ownership, slot, generation, self.clock_ms) {
                 if is_short && !is_script(args) {
                     fits &= self.state.write_within(&scope, args, SHORT_ELEMENTS_MAX, out);
@@ -164,7 +166,8 @@ impl Execution<'_> {
     fn record_all(
         &mut self,
         group: &Group<'_>,
-        (start, ends): (usize, &[usize]),
+        start: usize,
+        ends: &[usize],
         sink: &mut AnswerSink<'_>,
     ) {
         let starts = [start].into_iter().chain(ends.iter().copied());

@@ -1,6 +1,6 @@
 //! Building a machine from a snapshot, one chunk of pieces at a time.
 
-use flotilla_shard::ClusterMap;
+use flotilla_shard::{ClusterMap, Slot};
 
 use super::pieces::{Decoder, Piece, SnapshotKey};
 use crate::args::Malformed;
@@ -85,7 +85,7 @@ impl StateBuilder {
                 self.machine.clock_ms = clock_ms;
             }
             Piece::Owned { first, last } => {
-                let slots = (first.0..=last.0).map(crate::Slot);
+                let slots = (first.0..=last.0).map(Slot);
                 slots.for_each(|slot| self.machine.ownership.owned.insert(slot));
             }
             Piece::Generation { slot, generation } => {

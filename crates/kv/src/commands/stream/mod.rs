@@ -12,6 +12,7 @@ pub(super) mod table;
 mod ids;
 mod trimming;
 
+use crate::args::Args;
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 use crate::parse::until_nul;
@@ -64,7 +65,7 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 }
 
 /// The number of entries that an `XADD` visits to trim this stream.
-pub(crate) fn xadd_work(args: crate::Args<'_>, stream: &StreamTree) -> usize {
+pub(crate) fn xadd_work(args: Args<'_>, stream: &StreamTree) -> usize {
     Trimming::of_xadd(args, flotilla_shard::FEATURE_LEVEL)
         .map_or(0, |(trimming, _)| trimming.work(stream.entries()))
 }

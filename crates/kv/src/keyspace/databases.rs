@@ -1,0 +1,140 @@
+//! The numbered databases: their tables, their totals, flushes and `SWAPDB`.
+
+use flotilla_shard::Slot;
+
+use super::slots::PAGES;
+use super::totals::Totals;
+use super::{DATABASES, Keyspace, TableId};
+
+impl Keyspace {
+    /// Removes all keys of a slot. [`Keyspace::free`] frees their memory later.
+    pub fn clear_slot(&mut self, slot: Slot) {
+        self.touch_all_in(|at| at.slot() == slot, &[]);
+        for database in 0..self.slots.databases() {
+            self.change(TableId::new(slot.0, database), |change| {
+                let table = std::mem::take(change.table);
+                match change.snapshot_view {
+                    Some(snapshot_view) => {
+                        snapshot_view.keep_table(change.at, table, change.free_queue);
+                    }
+                    None => change.free_queue.push_table(table),
+                }
+            });
+        }
+    }
+
+    /// Removes all keys. [`Keyspace::free`] frees their memory later.
+    pub fn clear_all(&mut self) {
+        (0..self.slots.databases()).for_each(|database| self.clear_tables_of(database));
+    }
+
+    /// Removes all keys of a database. [`Keyspace::free`] frees their memory later.
+    pub(crate) fn clear_database(&mut self, database: u8) {
+        self.clear_tables_of(self.databases[usize::from(database)]);
+    }
+
+    /// Removes all keys of the database with this table number.
+    fn clear_tables_of(&mut self, database: u8) {
+        if database >= self.slots.databases() {
+            return;
+        }
+        self.touch_all_in(|at| at.database() == database, &[]);
+        for number in 0..PAGES {
+            let Some(page) = self.slots.page_mut(database, number).take() else { continue };
+            match &mut self.snapshot_view {
+                Some(snapshot_view) => {
+                    snapshot_view.keep_page(database, number, page, &mut self.free_queue);
+                }
+                None => self.free_queue.push_page(page),
+            }
+        }
+        self.earliest.retain(|(_, at)| at.database() != database);
+        let cleared = match database {
+            0 => self.others.iter().fold(self.totals, |first, &other| first.without(other)),
+            _ => std::mem::take(&mut self.others[usize::from(database) - 1]),
+        };
+        self.totals = self.totals.without(cleared);
+        self.all_changed_at = self.index;
+    }
+
+    /// Exchanges two databases.
+    pub(crate) fn swap_databases(&mut self, one: u8, other: u8) {
+        if one == other {
+            return;
+        }
+        if self.undoes_flushes() {
+            return self.swap_undoably(one, other);
+        }
+        let tables = [one, other].map(|database| self.databases[usize::from(database)]);
+        self.touch_all_in(|at| tables.contains(&at.database()), &tables);
+        if let Some(observers) = &mut self.observers {
+            observers.note_swap();
+            let watches = &mut observers.watches;
+            // The remaining watches are on absent keys: each follows its database.
+            let keys = watches.keys_in(|at| tables.contains(&at.database())).into_iter();
+            let moved = keys.map(|(at, hash)| {
+                let other = if at.database() == tables[0] { tables[1] } else { tables[0] };
+                ((at, hash), (TableId::new(at.slot().0, other), hash))
+            });
+            watches.move_keys(&moved.collect::<Vec<_>>());
+        }
+        self.databases.swap(one.into(), other.into());
+    }
+
+    /// Restores the databases' table numbers from a snapshot; `None` if they are no permutation.
+    pub(crate) fn restore_databases(&mut self, databases: [u8; DATABASES as usize]) -> Option<()> {
+        let is_order = (0..DATABASES).all(|database| databases.contains(&database));
+        is_order.then(|| self.databases = databases)
+    }
+
+    /// Updates the totals after a change in a database above 0.
+    #[cold]
+    pub(super) fn update_other_totals(&mut self, database: u8, before: Totals, after: Totals) {
+        let (before, after) = (before.in_database(database), after.in_database(database));
+        self.totals = self.totals.changed(before, after);
+        let number = usize::from(database) - 1;
+        if self.others.len() <= number {
+            self.others.resize(number + 1, Totals::default());
+        }
+        self.others[number] = self.others[number].changed(before, after);
+    }
+
+    /// Notifies observers before the tables that `is_in` selects lose all keys. Touches each
+    /// observed key that exists in its table, or in the same slot of one of `databases`.
+    fn touch_all_in(&mut self, is_in: impl Fn(TableId) -> bool, databases: &[u8]) {
+        let Some(observers) = &mut self.observers else { return };
+        for (at, hash) in observers.keys_in(is_in) {
+            let others = databases.iter().map(|database| TableId::new(at.slot().0, *database));
+            let mut tables = others.chain([at]).filter_map(|at| self.slots.get(at));
+            if tables.any(|table| table.with_hash(&self.hasher, hash).next().is_some()) {
+                observers.touch((at, hash));
+            }
+        }
+    }
+
+    /// The table of a slot in a database.
+    #[inline]
+    pub(crate) fn table(&self, slot: Slot, database: u8) -> TableId {
+        TableId::new(slot.0, self.databases[usize::from(database)])
+    }
+
+    /// The database with this table number.
+    pub(crate) fn database_of(&self, tables: u8) -> u8 {
+        let found = self.databases.iter().position(|&other| other == tables);
+        found.map_or(tables, |database| database as u8)
+    }
+
+    /// The table number of each database, if `SWAPDB` has changed the mapping.
+    pub(crate) fn swapped_databases(&self) -> Option<[u8; DATABASES as usize]> {
+        (!self.databases.is_sorted()).then_some(self.databases)
+    }
+
+    /// Number of keys in a database, and number of expiring keys.
+    pub(crate) fn database_len(&self, database: u8) -> (u64, u64) {
+        let totals = match self.databases[usize::from(database)] {
+            0 => self.others.iter().fold(self.totals, |first, &other| first.without(other)),
+            tables => self.others.get(usize::from(tables) - 1).copied().unwrap_or_default(),
+        };
+        (totals.keys, totals.expiring)
+    }
+}

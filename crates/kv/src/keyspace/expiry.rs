@@ -1,0 +1,69 @@
+//! Removes expired keys and hash fields, in the order of the expiry index.
+
+use super::{Keyspace, LockedKey, TableId};
+use crate::values::HashEdit;
+
+/// Maximum number of expired fields that one purge step removes from a hash.
+const FIELDS_PER_PURGE: usize = 100;
+
+impl Keyspace {
+    /// Removes up to `at_most` keys that are expired at `now_ms`, and returns their number. The
+    /// order is by expiry, slot, hash, key. A hash with expired fields counts as one key, and loses
+    /// up to `FIELDS_PER_PURGE` fields.
+    #[inline]
+    pub fn purge(&mut self, now_ms: u64, at_most: usize) -> usize {
+        self.purge_unlocked(now_ms, at_most, |_| false)
+    }
+
+    /// Like [`Keyspace::purge`], but stops at a locked key. That key and the later ones stay.
+    #[inline]
+    pub(crate) fn purge_unlocked(
+        &mut self,
+        now_ms: u64,
+        at_most: usize,
+        is_locked: impl Fn(LockedKey) -> bool,
+    ) -> usize {
+        if self.earliest.is_empty() { 0 } else { self.purge_earliest(now_ms, at_most, &is_locked) }
+    }
+
+    #[inline(never)]
+    fn purge_earliest(
+        &mut self,
+        now_ms: u64,
+        at_most: usize,
+        is_locked: &dyn Fn(LockedKey) -> bool,
+    ) -> usize {
+        for purged in 0..at_most {
+            let Some(&(due_ms, at)) = self.earliest.first() else { return purged };
+            if due_ms > now_ms || self.earliest_key(at).is_some_and(is_locked) {
+                return purged;
+            }
+            let (key, is_gone) = self.change(at, |mut change| change.remove_earliest(now_ms));
+            self.expired += u64::from(is_gone);
+            if !is_gone {
+                let purge = |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE);
+                self.edit(at, &key, now_ms, purge).expect("only a hash has expiring fields");
+            }
+            if self.has_listeners() {
+                self.emit_event(at, &key, if is_gone { "expired" } else { "hexpired" });
+                if !is_gone && self.find(at, &key, 0).is_none() {
+                    self.emit_event(at, &key, "del");
+                }
+            }
+        }
+        at_most
+    }
+
+    /// When the next key expires, in Unix milliseconds; in the past if keys wait to be purged.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        self.earliest.first().map(|&(at, _)| at)
+    }
+
+    /// Whether some key expires after `from_ms` and not after `to_ms`.
+    pub(crate) fn expires_between(&self, from_ms: u64, to_ms: u64) -> bool {
+        let due = self.earliest.range(..=(to_ms, TableId::END));
+        due.into_iter().any(|&(_, at)| {
+            self.slots.get(at).is_some_and(|table| table.expires_between(from_ms, to_ms))
+        })
+    }
+}

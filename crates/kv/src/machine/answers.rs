@@ -1,0 +1,113 @@
+//! The outcomes and replies of applied commands.
+
+use std::ops::Range;
+
+use crate::entry::{ChunkHead, Origin};
+
+/// The outcomes and replies of the commands of applied entries.
+#[derive(Clone, Debug, Default)]
+pub struct Answers {
+    answers: Vec<Answer>,
+    pub(super) bytes: Vec<u8>,
+}
+
+/// The outcome of one command, with the command's identity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// The origin that sent the command.
+    pub origin: Origin,
+    /// The epoch of the attempt.
+    pub epoch: u64,
+    /// The command's sequence number.
+    pub seq: u64,
+    /// The command's outcome.
+    pub outcome: Outcome,
+}
+
+/// The outcome of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Executed, now or by an earlier attempt; [`Answers::reply`] has the RESP3 bytes.
+    Reply(Range<usize>),
+    /// Not executed by this attempt, and never will be.
+    Void,
+    /// Not executed: the shard does not own the slot at the generation that the command names.
+    NotOwner,
+    /// Not executed: the origin's node must take an incarnation above this one.
+    Refused {
+        /// The lowest incarnation that is not fenced off.
+        min_incarnation: u64,
+    },
+}
+
+impl Answers {
+    /// The answers, in the order of the commands.
+    pub fn iter(&self) -> std::slice::Iter<'_, Answer> {
+        self.answers.iter()
+    }
+
+    /// The reply of one of these answers, as RESP3 bytes; empty if its command has none.
+    pub fn reply(&self, answer: &Answer) -> &[u8] {
+        match &answer.outcome {
+            Outcome::Reply(range) => &self.bytes[range.clone()],
+            Outcome::Void | Outcome::NotOwner | Outcome::Refused { .. } => &[],
+        }
+    }
+
+    /// The bytes of all replies; each outcome names the range of its reply.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Number of answers.
+    pub fn len(&self) -> usize {
+        self.answers.len()
+    }
+
+    /// Whether there are no answers.
+    pub fn is_empty(&self) -> bool {
+        self.answers.is_empty()
+    }
+
+    /// Removes all answers and keeps the allocation, up to a limit.
+    pub fn clear(&mut self) {
+        const KEPT_BYTES: usize = 1 << 20;
+        self.answers.clear();
+        self.bytes.clear();
+        self.bytes.shrink_to(KEPT_BYTES);
+    }
+}
+
+impl<'a> IntoIterator for &'a Answers {
+    type Item = &'a Answer;
+    type IntoIter = std::slice::Iter<'a, Answer>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
+/// Collects the outcomes of a batch's commands, if this replica answers the batch's origin.
+pub(super) struct AnswerSink<'a> {
+    pub(super) answers: &'a mut Answers,
+    pub(super) head: &'a ChunkHead,
+    is_answered: bool,
+    start: usize,
+}
+
+impl<'a> AnswerSink<'a> {
+    pub(super) fn new(answers: &'a mut Answers, head: &'a ChunkHead, is_answered: bool) -> Self {
+        let start = answers.bytes.len();
+        Self { answers, head, is_answered, start }
+    }
+
+    #[inline]
+    pub(super) fn report(&mut self, seq: u64, outcome: Outcome) {
+        if self.is_answered {
+            let ChunkHead { origin, epoch, .. } = *self.head;
+            self.answers.answers.push(Answer { origin, epoch, seq, outcome });
+        } else {
+            self.answers.bytes.truncate(self.start);
+        }
+    }
+}

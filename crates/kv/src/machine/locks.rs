@@ -1,0 +1,122 @@
+//! The locks that commands need, and the checks of reads against the lock queue (P16).
+
+use flotilla_shard::{LEVEL_2, slot_of};
+use smallvec::smallvec;
+
+use super::Machine;
+use super::groups::Group;
+use crate::args::Args;
+use crate::command::{Role, Spec, entry_of};
+use crate::commands::transactions::two_phase;
+use crate::entry::{ChunkCommand, WHOLE_SHARD};
+use crate::keyspace::Watcher;
+use crate::scripts::{ScriptCall, is_script};
+use crate::state::ShardState;
+use crate::transactions::{LockQueue, LockSet, OpenTransaction};
+
+/// A pseudo slot without keys: with a sender number, it names a connection in the lock queue.
+const SENDERS: u16 = WHOLE_SHARD;
+
+impl Machine {
+    /// Whether a read from this sender (a node and one of its connections) conflicts with an entry
+    /// of the lock queue ahead of position `before`.
+    pub fn has_lock_conflict(
+        &self,
+        from: (u32, u8),
+        args: Args<'_>,
+        slot: u16,
+        before: u64,
+    ) -> bool {
+        let Some(lock_queue) = self.state.lock_queue() else { return false };
+        let read = ChunkCommand { seq: 0, slot, generation: 0, joined: false, args };
+        let (node, sender) = from;
+        let locks = locks_of(&self.state, node, sender, &smallvec![read], self.clock_ms);
+        lock_queue.has_lock_conflict(&locks, before)
+    }
+
+    /// Whether joined reads of several keys could see a write and miss an earlier transaction: the
+    /// transaction holds one of the keys, and one of the keys has changed since it was prepared.
+    /// Reads with a mark are validated later, and never count.
+    pub fn may_miss_transaction<'a>(&self, reads: impl Iterator<Item = Args<'a>>) -> bool {
+        let keyspace = &self.state.keyspace;
+        let Some(lock_queue) = self.state.lock_queue() else { return false };
+        let (mut keys, mut prepared, mut changed) = (0, u64::MAX, 0);
+        for args in reads {
+            let Some(spec) = entry_of(args) else { continue };
+            if spec.role == Role::Mark {
+                return false;
+            }
+            for (_, key) in spec.keys(args).into_iter().flatten() {
+                let slot = slot_of(key);
+                let held_since = lock_queue.held_since(keyspace.locked_key(slot.0, key));
+                prepared = prepared.min(held_since.unwrap_or(u64::MAX));
+                changed = changed.max(keyspace.changed_at(keyspace.table(slot, args.database())));
+                keys += 1;
+            }
+        }
+        keys > 1 && prepared < changed
+    }
+
+    /// The position at the end of the lock queue; `None` if the queue is empty.
+    pub fn lock_queue_end(&self) -> Option<u64> {
+        self.state.lock_queue().map(|_| self.state.next_place())
+    }
+
+    /// The unfinished cross-shard transactions in which this shard participates.
+    pub fn open_transactions(&self) -> impl Iterator<Item = OpenTransaction> {
+        let held = self.state.lock_queue().into_iter().flat_map(LockQueue::held);
+        held.chain(self.state.transactions.outcomes.committed())
+    }
+
+    /// Whether the shard participates in any unfinished cross-shard transaction.
+    pub fn has_open_transactions(&self) -> bool {
+        self.state.lock_queue().is_some() || self.state.transactions.outcomes.has_committed()
+    }
+}
+
+/// The locks that a group needs: its keys, and its connection, so that the group waits behind the
+/// connection's earlier commands.
+pub(super) fn locks_of(
+    state: &ShardState,
+    node: u32,
+    sender: u8,
+    group: &Group<'_>,
+    now_ms: u64,
+) -> LockSet {
+    let (keyspace, level) = (&state.keyspace, state.context.level);
+    let (mut keys, mut whole) = (Vec::with_capacity(group.len() + 1), false);
+    let is_of_node = |command: &ChunkCommand<'_>| {
+        let spec = entry_of(command.args).filter(|_| command.slot == WHOLE_SHARD);
+        spec.is_some_and(Spec::is_own)
+    };
+    let first = entry_of(group[0].args).filter(|_| level >= LEVEL_2).map(|spec| spec.role);
+    if !is_of_node(&group[0]) || is_script(group[0].args) || first == Some(Role::CheckWatch) {
+        keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
+    }
+    // The end of a watch must not overtake a `WATCH` that waits for a locked key.
+    if first == Some(Role::ChangeWatch)
+        && let Some(watcher) = Watcher::of(group[0].args)
+    {
+        keys.push((SENDERS, 1 << 63 | u64::from(watcher.node) << 40 ^ watcher.client));
+    }
+    for ChunkCommand { slot, args, .. } in group {
+        if let Some(script) = ScriptCall::of(*args) {
+            keys.extend(script.keys.iter().map(|key| keyspace.locked_key(slot_of(key).0, key)));
+            continue;
+        }
+        let Some(spec) = entry_of(*args) else { continue };
+        if spec.reads_pattern_keys(*args) {
+            whole = true;
+        } else if let Some(key) = spec.only_key(*args).filter(|_| *slot != WHOLE_SHARD) {
+            keys.push(keyspace.locked_key(*slot, key));
+        } else if *slot != WHOLE_SHARD {
+            let named = spec.keys(*args).into_iter().flatten();
+            keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
+        } else if !spec.is_own() {
+            whole = true;
+        } else if let Some(watcher) = two_phase::watcher_in(*args) {
+            keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
+        }
+    }
+    LockSet::new(keys, whole)
+}

@@ -1,0 +1,76 @@
+//! Reads outside the log, from the applied state.
+
+use super::batch::scope_of;
+use super::{Expiring, Machine};
+use crate::args::Args;
+use crate::scope::Scope;
+
+/// The outcome of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadOutcome {
+    /// The reply was written.
+    Done,
+    /// No reply was written: the shard does not own the slot at the generation named.
+    NotOwner,
+}
+
+impl Machine {
+    /// Sets the feature level for the reads that follow. Each entry names its own level, and an
+    /// idle shard has no entry of the cluster's present level.
+    pub fn set_read_level(&mut self, level: u8) {
+        self.state.set_level(level);
+    }
+
+    /// Prefetches the keys of the next reads, given with their slots: up to
+    /// [`LOOKED_AT`](super::LOOKED_AT) reads.
+    pub fn look_ahead_of<'a>(&self, reads: impl Iterator<Item = (u16, Args<'a>)>) {
+        _ = self.state.keyspace.prefetch_keys(reads);
+    }
+
+    /// Answers a read from the applied state and appends the RESP3 reply to `out`. `now_ms` is the
+    /// leader's reading of the shard's clock and affects only the remaining TTLs (P9); the applied
+    /// clock decides which keys have expired.
+    pub fn read(
+        &self,
+        args: Args<'_>,
+        slot: u16,
+        generation: u32,
+        now_ms: u64,
+        out: &mut Vec<u8>,
+    ) -> ReadOutcome {
+        let Some(scope) = self.read_scope(slot, generation, now_ms) else {
+            return ReadOutcome::NotOwner;
+        };
+        self.state.view().read(&scope, args, out);
+        ReadOutcome::Done
+    }
+
+    /// Like [`Machine::read`], but returns `None` and appends nothing if the read would process
+    /// more than `elements` elements, or have a reply of that order.
+    #[inline]
+    pub fn try_read(
+        &self,
+        args: Args<'_>,
+        (slot, generation): (u16, u32),
+        now_ms: u64,
+        elements: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<ReadOutcome> {
+        let Some(scope) = self.read_scope(slot, generation, now_ms) else {
+            return Some(ReadOutcome::NotOwner);
+        };
+        self.state.view().try_read(&scope, args, elements, out).then_some(ReadOutcome::Done)
+    }
+
+    #[inline]
+    fn read_scope(&self, slot: u16, generation: u32, now_ms: u64) -> Option<Scope<'_>> {
+        let scope = scope_of(&self.ownership, slot, generation, self.clock_ms)?;
+        Some(Scope { ttl_clock_ms: now_ms.max(self.clock_ms), ..scope })
+    }
+
+    /// The keys that expire after the applied clock and no later than `clock_ms`. The leader must
+    /// commit a clock entry before it answers a read of such a key (P9).
+    pub fn expiring_by(&self, clock_ms: u64) -> Expiring<'_> {
+        Expiring::new(&self.state.keyspace, (self.clock_ms, clock_ms))
+    }
+}

@@ -1,0 +1,81 @@
+//! The state hash, and the checkpoints by which replicas detect that they have diverged (P13).
+
+use thiserror::Error;
+
+use super::Machine;
+use crate::documents::Documents;
+use crate::hashing::{chain, hash_bytes, hash_words};
+
+/// The state hash is recorded after each entry whose index is a multiple of this.
+pub const CHECKPOINT_INTERVAL: u64 = 1_024;
+
+/// Number of checkpoints kept, so that a long-delayed entry still finds the checkpoint it names.
+const CHECKPOINTS_KEPT: usize = 4;
+
+/// This replica's state differs from the leader's. One of the two is wrong, and this replica must
+/// halt (P13).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("state diverged at index {index}: hash {own:016x} here, {theirs:016x} on the leader")]
+pub struct Diverged {
+    /// The checkpoint's index.
+    pub index: u64,
+    /// The state hash recorded here.
+    pub own: u64,
+    /// The state hash that the entry names.
+    pub theirs: u64,
+}
+
+impl Machine {
+    /// Records the state hash at the applied index.
+    pub(super) fn record_checkpoint(&mut self) {
+        self.checkpoints.push_back((self.applied_index, self.state_hash()));
+        if self.checkpoints.len() > CHECKPOINTS_KEPT {
+            self.checkpoints.pop_front();
+        }
+    }
+
+    /// A hash of the whole replicated state: equal on all replicas at the same index. The cost
+    /// grows with the number of replies cached in sessions, not with the number of keys.
+    pub fn state_hash(&self) -> u64 {
+        let hash = self.state_hash_with(self.state.keyspace.digest(), self.state.keyspace.len());
+        match self.state.keyspace.ahead_ms {
+            0 => hash,
+            ahead_ms => hash_words(hash, ahead_ms, 0),
+        }
+    }
+
+    /// The state hash for keys with this digest and count, ignoring the clock offset.
+    pub(crate) fn state_hash_with(&self, keys_digest: u64, keys: u64) -> u64 {
+        let owned = self.ownership.digest();
+        let keys = match self.state.keyspace.swapped_databases() {
+            None => keys,
+            Some(databases) => hash_words(keys, hash_bytes(&databases), 0),
+        };
+        let keys = hash_words(keys_digest, keys, self.sessions.digest());
+        let data = hash_words(self.clock_ms, keys, owned);
+        let data =
+            self.state.keyspace.watches().map_or(data, |it| hash_words(data, it.digest(), 0));
+        let data = self.state.transactions.to_bytes().map_or(data, |bytes| chain(data, &bytes));
+        let others = [self.documents().map_or(0, Documents::digest), self.state.scripts.digest()];
+        let data = match others {
+            [0, 0] => data,
+            [documents, scripts] => hash_words(data, documents, scripts),
+        };
+        self.cluster_map().map_or(data, |map| chain(data, &map.encode()))
+    }
+
+    /// Index and state hash of the latest checkpoint, for the entries that this leader proposes.
+    pub fn checkpoint(&self) -> Option<(u64, u64)> {
+        self.checkpoints.back().copied()
+    }
+
+    /// Compares the leader's checkpoint with the local one at the same index, if that is still
+    /// kept.
+    pub(super) fn compare(&self, check: Option<(u64, u64)>) -> Result<(), Diverged> {
+        let Some((index, theirs)) = check else { return Ok(()) };
+        match self.checkpoints.iter().find(|&&(at, _)| at == index) {
+            Some(&(_, own)) if own != theirs => Err(Diverged { index, own, theirs }),
+            _ => Ok(()),
+        }
+    }
+}

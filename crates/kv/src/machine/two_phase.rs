@@ -1,0 +1,141 @@
+//! A participant's steps in two-phase commit: prepare, then commit or abort (P16).
+
+use std::collections::BTreeSet;
+
+use flotilla_resp::encode;
+use flotilla_shard::Slot;
+
+use super::answers::AnswerSink;
+use super::batch::{Execution, scope_of};
+use super::groups::{Group, LockRequest, bytes_of, prefetch};
+use crate::args::Args;
+use crate::command::{Role, Spec, entry_of};
+use crate::commands::transactions::two_phase::{Finish, Hold};
+use crate::entry::Chunk;
+use crate::limits::DRY_RUN_BYTES_MAX;
+use crate::transactions::{Place, Prepared, State};
+
+const TOO_LONG: &[u8] =
+    b"ERR the command was not executed: the strings that it would change in one \
+    shard have more than 256 MiB";
+
+impl Execution<'_> {
+    /// Prepares a transaction: locks the group's keys and computes its replies, but changes no
+    /// data.
+    pub(super) fn hold(
+        &mut self,
+        group: &Group<'_>,
+        hold: Hold,
+        request: LockRequest,
+        sink: &mut AnswerSink<'_>,
+    ) {
+        let now_ms = self.clock_ms;
+        let is_broken = |watcher| self.state.keyspace.untouched(watcher, now_ms).is_none();
+        if hold.watcher.is_some_and(is_broken) {
+            return self.refuse(group, encode::null, sink);
+        }
+        let context = self.state.replay_context(now_ms);
+        let prepared = Prepared { id: hold.id, primary: hold.primary, context };
+        let all = |is: fn(Args<'_>) -> bool| group[1..].iter().all(|command| is(command.args));
+        let deletes = all(is_delete);
+        if deletes || all(is_blind_set) {
+            self.predict_replies(group, deletes, sink);
+            return self.hold_locks(group, prepared, request, sink);
+        }
+        if self.state.keyspace.dry_run_bytes(request.locks.keys()) > DRY_RUN_BYTES_MAX {
+            return self.refuse(group, |out| encode::error(out, TOO_LONG), sink);
+        }
+        let specs = group[1..].iter().filter_map(|command| entry_of(command.args));
+        let changes = specs.clone().any(Spec::is_write);
+        let empties = specs.filter(|spec| !spec.has_keys()).any(Spec::is_write);
+        let before = changes.then(|| self.state.begin_dry_run(&request.locks, empties));
+        let mut done = Group::new();
+        for command in group {
+            if !self.is_reply_cache_full(command) {
+                done.push(*command);
+            }
+            let outcome = self.execute(command, None, &mut sink.answers.bytes);
+            sink.report(command.seq, outcome);
+        }
+        if let Some(before) = before {
+            self.state.end_dry_run(&request.locks, before);
+        }
+        self.hold_locks(&done, prepared, request, sink);
+    }
+
+    /// Locks the group's keys until its transaction ends.
+    fn hold_locks(
+        &mut self,
+        group: &Group<'_>,
+        prepared: Prepared,
+        request: LockRequest,
+        sink: &AnswerSink<'_>,
+    ) {
+        let (LockRequest { place, locks }, state) = (request, State::Holds(prepared));
+        let group = bytes_of(sink.head, 0, group);
+        self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
+    }
+
+    /// Computes the replies of a group that only deletes keys, or only sets them, without a dry
+    /// run. So value sizes don't matter.
+    fn predict_replies(&mut self, group: &Group<'_>, deletes: bool, sink: &mut AnswerSink<'_>) {
+        let mut deleted = BTreeSet::new();
+        for (number, command) in group.iter().enumerate() {
+            if deletes {
+                prefetch(&self.state.keyspace, group, number);
+            }
+            let (counts, mut count) = (deletes && number > 0, 0);
+            for key in command.args.iter().skip(1).take_while(|_| counts) {
+                let at = self.state.keyspace.table(Slot(command.slot), command.args.database());
+                let exists = self.state.keyspace.find(at, key, self.clock_ms).is_some();
+                count += i64::from(exists && deleted.insert((at, key)));
+            }
+            let reply = |out: &mut Vec<u8>| {
+                if counts { encode::integer(out, count) } else { encode::ok(out) }
+            };
+            let outcome = self.reply_without_executing(command, reply, &mut sink.answers.bytes);
+            sink.report(command.seq, outcome);
+        }
+    }
+
+    /// Ends a transaction that holds or awaits locks; on commit, applies its prepared commands.
+    pub(super) fn finish(&mut self, finish: Finish) {
+        let Some(number) =
+            self.state.lock_queue().and_then(|lock_queue| lock_queue.place_of(finish.id))
+        else {
+            return;
+        };
+        let Some(Place { state: State::Holds(held), group, .. }) =
+            self.state.transactions.lock_queue_mut().remove(number)
+        else {
+            return;
+        };
+        if !finish.is_committed {
+            return;
+        }
+        let present = self.state.switch_to(held.context);
+        let mut replies = Vec::new();
+        let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
+        for (at, command) in commands.iter().enumerate() {
+            prefetch(&self.state.keyspace, &commands, at);
+            let (slot, generation) = (command.slot, command.generation);
+            if let Some(scope) = scope_of(self.ownership, slot, generation, held.context.now_ms) {
+                self.state.write(&scope, command.args, &mut replies);
+                replies.clear();
+            }
+        }
+        self.state.switch_to(present);
+    }
+}
+
+/// Whether a command only sets strings and always replies `OK`, so that it needs no dry run.
+fn is_blind_set(args: Args<'_>) -> bool {
+    entry_of(args).is_some_and(|spec| match spec.role {
+        Role::MultiSet => spec.allows(args.len()),
+        role => role == Role::Set && args.len() == 3,
+    })
+}
+
+fn is_delete(args: Args<'_>) -> bool {
+    entry_of(args).is_some_and(|spec| spec.role == Role::Delete)
+}
