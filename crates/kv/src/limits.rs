@@ -130,7 +130,7 @@ pub const USERS_BYTES_MAX: usize = 4 << 20;
 
 /// Size of the name of a library or a user.
 ///
-/// The change fails. A snapshot stores the name as a key.
+/// The change fails. Every node keeps the names in an index in memory.
 pub const NAME_BYTES_MAX: usize = 1 << 10;
 
 // The longest string fits into a reply, and into the copies of a dry run.

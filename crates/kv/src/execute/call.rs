@@ -252,7 +252,7 @@ impl<'a> WriteCall<'a> {
         let at = self.table_of(key);
         match made.close().0 {
             Form::Packed(packed) => {
-                self.state.keyspace.set_flat(at, key, Flat::packed(&packed), None)
+                self.state.keyspace.set_flat(at, key, Flat::packed(&packed), None);
             }
             Form::Tree(tree) => self.state.keyspace.set_large(at, key, tree.into(), None),
         }

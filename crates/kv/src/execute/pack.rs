@@ -69,6 +69,7 @@ pub(crate) fn has_long_reply(pack: Args<'_>) -> bool {
 }
 
 /// `FLOTILLA pack key command [key command ...]`
+#[expect(clippy::unnecessary_wraps, reason = "the functions of the table share one type")]
 pub(crate) fn write(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let scope = call.scope;
     run_each(call.args, out, |slot, args, reply| {

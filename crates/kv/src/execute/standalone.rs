@@ -48,3 +48,23 @@ pub(crate) fn with_state<R>(keyspace: &mut Keyspace, run: impl FnOnce(&mut Shard
     keyspace.attachment = Some(state);
     result
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::ArgsBuf;
+    use crate::scope::SlotSet;
+
+    #[test]
+    fn a_library_lasts_from_call_to_call() {
+        let (mut keyspace, owned, mut out) = (Keyspace::new(1), SlotSet::new(), Vec::new());
+        let scope = Scope { slot: None, now_ms: 1, ttl_clock_ms: 1, owned: &owned };
+        let code = b"#!lua name=lib\nredis.register_function('answer', function() return 1 end)";
+        let load = ArgsBuf::from_slices(&[b"FUNCTION", b"LOAD", code]);
+        write(&mut keyspace, &scope, load.as_args(), &mut out);
+        write(&mut keyspace, &scope, load.as_args(), &mut out);
+        assert_eq!(out, b"$3\r\nlib\r\n-ERR Library 'lib' already exists\r\n");
+        read(&keyspace, &scope, ArgsBuf::from_slices(&[b"FUNCTION", b"LIST"]).as_args(), &mut out);
+        assert!(String::from_utf8_lossy(&out).contains("answer"));
+    }
+}

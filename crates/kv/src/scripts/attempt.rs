@@ -166,3 +166,17 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     state.context.attempt = Some(attempt);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::command::{Flag, find};
+
+    /// `eval` takes the transactions out of the state while a script runs.
+    #[test]
+    fn scripts_cannot_call_the_writes_between_nodes() {
+        let own = find(b"flotilla").expect("FLOTILLA is in the command table").subcommands;
+        for spec in own.iter().filter(|spec| spec.is_write()) {
+            assert!(spec.has(Flag::NoScript), "{}", spec.name);
+        }
+    }
+}
