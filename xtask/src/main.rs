@@ -77,8 +77,6 @@ enum Verb {
     SimMany(sim_many::Options),
     /// Run one seed or script of the simulator, and write its trace
     SimOne(sim_many::OneOptions),
-    /// Check that a release build and a debug build give equal runs for each seed
-    SimSame(sim_many::Options),
     #[command(hide = true)]
     SimWorker(sim_many::WorkerOptions),
     /// Use all features at once on real, secured nodes that fail, join and leave
@@ -120,7 +118,6 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::SectorsWorker(options) => sectors::worker(&options),
         Verb::SimMany(options) => sim_many::run_many(&options),
         Verb::SimOne(options) => sim_many::run_one(&options),
-        Verb::SimSame(options) => sim_many::run_same(&options),
         Verb::SimWorker(options) => {
             sim_many::worker(&options);
             Ok(())

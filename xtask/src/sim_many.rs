@@ -35,7 +35,7 @@ const SHRINK_RUNS: usize = 300;
 /// The upper bound of a first seed that comes from the clock.
 const SEEDS: u64 = 1 << 40;
 
-/// The options of `sim-many` and `sim-same`.
+/// The options of `sim-many`.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
     /// Run every seed from A up to, not including, B
@@ -178,18 +178,6 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
         let some = Options { seeds: Some(seeds), minutes: None, ..options.clone() };
         wrong.extend(differences(&sum, &run_workers(&build(DEBUG)?, &some, first)));
     }
-    none_failed(&wrong)
-}
-
-/// Runs every seed with the release build and with the debug build, in separate processes. Fails if
-/// the two runs of a seed differ.
-pub(crate) fn run_same(options: &Options) -> anyhow::Result<()> {
-    let first = options.first()?;
-    let (release, debug) = (build(RELEASE)?, build(DEBUG)?);
-    let one = run_workers(&release, options, first);
-    let failures = one.failures.iter().map(|(seed, why)| format!("seed {seed} fails: {why}"));
-    let mut wrong: Vec<String> = failures.collect();
-    wrong.extend(differences(&one, &run_workers(&debug, options, first)));
     none_failed(&wrong)
 }
 
