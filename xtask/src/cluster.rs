@@ -55,7 +55,7 @@ impl Cluster {
     /// Waits until `up` prints its banner. Before that, `up` exits as soon as any node does.
     fn wait_for_banner(&mut self) -> anyhow::Result<()> {
         let stdout = self.up.stdout.as_mut().context("it was started with a pipe")?;
-        stdout.read_exact(&mut [0]).context("flotilla up says nothing: see above why")
+        stdout.read_exact(&mut [0]).context("flotilla up printed no banner; see its errors above")
     }
 
     /// Starts a cluster without waiting.
@@ -71,7 +71,7 @@ impl Cluster {
     /// Fails if `up` has exited.
     pub(crate) fn check_alive(&mut self) -> anyhow::Result<()> {
         match self.up.try_wait()? {
-            Some(status) => bail!("flotilla up has ended ({status}): see above why"),
+            Some(status) => bail!("flotilla up has ended ({status}); see its errors above"),
             None => Ok(()),
         }
     }

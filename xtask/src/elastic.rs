@@ -213,7 +213,7 @@ impl Cluster {
     fn terminate(&mut self, place: u16) -> anyhow::Result<()> {
         let mut node = self.nodes.remove(&place).context("no node runs there")?;
         Command::new("sh").args(["-c", &format!("kill {}", node.id())]).status()?;
-        ensure!(node.wait()?.success(), "the node has not stopped in good order");
+        ensure!(node.wait()?.success(), "the node did not stop cleanly");
         Ok(())
     }
 
@@ -234,7 +234,7 @@ impl Cluster {
             if is_so(&status) {
                 return Ok(status);
             }
-            ensure!(Instant::now() < until, "waited {TIMEOUT:?} in vain: {what}");
+            ensure!(Instant::now() < until, "timed out after {TIMEOUT:?} waiting until {what}");
             thread::sleep(Duration::from_millis(300));
         }
     }

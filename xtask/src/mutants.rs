@@ -127,7 +127,7 @@ fn join(mutants: &[&Mutant]) -> anyhow::Result<(PathBuf, BTreeMap<usize, String>
     unviable.extend(built.unviable.iter().map(|(&number, words)| (number, why(words))));
     let program =
         built.messages.iter().filter_map(|message| message["executable"].as_str()).next_back();
-    Ok((program.context("cargo has named no program")?.into(), unviable))
+    Ok((program.context("cargo reported no executable")?.into(), unviable))
 }
 
 impl Options {

@@ -69,7 +69,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
             }
         }
         if !child.wait()?.success() {
-            bail!("a worker has ended before its time");
+            bail!("a worker exited early");
         }
         Ok((sums, failures))
     };

@@ -186,11 +186,12 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
 fn differences(release: &Sum, debug: &Sum) -> Vec<String> {
     let is_same = |seed: &u64| release.digests.get(seed) == debug.digests.get(seed);
     let (same, others): (Vec<u64>, Vec<u64>) = debug.digests.keys().partition(|seed| is_same(seed));
-    println!("{} seeds come to the same in two processes of two builds", same.len());
+    println!("{} seeds have equal runs in the release and the debug build", same.len());
     let failures = debug.failures.iter();
     let failures =
         failures.map(|(seed, why)| format!("seed {seed} fails in the debug build: {why}"));
-    let others = others.iter().map(|seed| format!("seed {seed} is another run by the debug build"));
+    let others =
+        others.iter().map(|seed| format!("seed {seed} runs differently in the debug build"));
     failures.chain(others).collect()
 }
 
@@ -234,7 +235,7 @@ fn work(program: &Path, options: &Options, first: u64, sum: &Mutex<Sum>) -> anyh
             .stdout(Stdio::piped())
             .spawn()
             .with_context(|| format!("can't run {}", program.display()))?;
-        let output = child.stdout.take().context("its output was asked for")?;
+        let output = child.stdout.take().context("the worker has no output pipe")?;
         let mut running = None;
         for line in BufReader::new(output).lines() {
             heard(&line?, &mut running, &mut sum.lock().expect("no thread panics with the lock"));
@@ -363,7 +364,7 @@ fn write_shrunk(options: &Options, seed: u64) -> anyhow::Result<()> {
     };
     let place = directory()?.join(format!("seed-{seed}.script"));
     fs::write(&place, script.to_string())?;
-    println!("  smaller: {} faults: {}", script.plan.map_or(0, |plan| plan.len()), failure.reason);
+    println!("  shrunk: {} faults: {}", script.plan.map_or(0, |plan| plan.len()), failure.reason);
     println!("  replay:  cargo xtask sim-one {}", place.display());
     Ok(())
 }
@@ -418,7 +419,7 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
         bail!("{name} has failed");
     }
     executable(&String::from_utf8_lossy(&output.stdout))
-        .with_context(|| format!("{name} has named no program"))
+        .with_context(|| format!("{name} reported no executable"))
 }
 
 /// The last executable in cargo's JSON messages.

@@ -68,8 +68,7 @@ pub(super) fn check_installed(peers: &[Kind]) -> anyhow::Result<()> {
         .collect();
     ensure!(
         missing.is_empty(),
-        "not installed: `apt-get install {}` on Debian and its kin brings it (or leave a peer out \
-         with --peers)",
+        "programs are missing: on Debian, run `apt-get install {}`, or omit a peer with --peers",
         missing.join(" ")
     );
     Ok(())

@@ -138,7 +138,7 @@ impl Trace {
         let trace = Self { strace, pid, calls };
         let until = Instant::now() + ATTACH_TIMEOUT;
         while !is_traced(pid) {
-            ensure!(Instant::now() < until, "strace does not follow process {pid}");
+            ensure!(Instant::now() < until, "strace did not attach to process {pid}");
             thread::sleep(POLL_INTERVAL);
         }
         Ok(trace)

@@ -33,7 +33,7 @@ pub(crate) fn run(write: bool) -> anyhow::Result<()> {
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let asked = parse(&String::from_utf8_lossy(&output.stdout))?;
     let sizes: BTreeSet<u32> = asked.iter().map(|asked| asked.commands).collect();
-    ensure!(sizes.len() == 2, "the bench is to measure turns of two sizes, and not {sizes:?}");
+    ensure!(sizes.len() == 2, "expected turns of two sizes, got {sizes:?}");
     print(&asked);
     settle(&measures(&asked), write)
 }
@@ -48,7 +48,11 @@ fn parse(text: &str) -> anyhow::Result<Vec<Asked>> {
         Some(Asked { keys, who, commands, times, bytes })
     };
     let lines = text.lines();
-    lines.map(|line| parsed(line).with_context(|| format!("the bench says '{line}'"))).collect()
+    lines
+        .map(|line| {
+            parsed(line).with_context(|| format!("unexpected output of the benchmark: '{line}'"))
+        })
+        .collect()
 }
 
 fn print(all: &[Asked]) {

@@ -62,7 +62,7 @@ impl Bounds {
                 }
                 [] => Ok(Line::Other(String::new())),
                 [word, ..] if word.starts_with('#') => Ok(Line::Other(line.to_owned())),
-                _ => bail!("no measure, and no comment: '{line}'"),
+                _ => bail!("neither a measure nor a comment: '{line}'"),
             }
         });
         Ok(Self { lines: lines.collect::<anyhow::Result<_>>()? })

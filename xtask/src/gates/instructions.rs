@@ -84,7 +84,7 @@ pub(crate) fn run(write: bool) -> anyhow::Result<()> {
 fn check_installed() -> anyhow::Result<()> {
     let valgrind = match version("valgrind") {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            bail!("not installed: `apt-get install valgrind` on Debian and its kin brings it")
+            bail!("valgrind is missing: on Debian, run `apt-get install valgrind`")
         }
         version => version.context("valgrind does not run")?,
     };
@@ -113,10 +113,11 @@ fn start(program: &Path, placing: &str, directory: &Path) -> anyhow::Result<Chil
 
 fn finish(child: Child, placing: &str, directory: &Path) -> anyhow::Result<Counted> {
     let output = child.wait_with_output()?;
-    ensure!(output.status.success(), "valgrind has failed: see above why");
+    ensure!(output.status.success(), "valgrind has failed; see its errors above");
     let said = String::from_utf8_lossy(&output.stdout);
     let commands = said.trim().strip_prefix("commands ").and_then(|count| count.parse().ok());
-    let commands: f64 = commands.with_context(|| format!("the bench says '{said}'"))?;
+    let commands: f64 =
+        commands.with_context(|| format!("unexpected output of the benchmark: '{said}'"))?;
     let path = directory.join(placing);
     let text =
         fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()))?;

@@ -136,7 +136,7 @@ fn excluded(id: &str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<Entry> 
         }
     }
     if is.is_empty() || because.is_empty() {
-        bail!("what is excluded needs 'is' and 'because'");
+        bail!("an excluded entry needs 'is' and 'because'");
     }
     Ok(Entry::Excluded { id: id.to_owned(), is, because })
 }
@@ -161,7 +161,7 @@ fn field<'a>(line: &'a str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<(
 /// Parses the texts between the three markers of an edit.
 fn replacement(file: &str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<Replacement> {
     if lines.next() != Some("<<<") {
-        bail!("an edit goes on with <<<");
+        bail!("expected <<< after the edit line");
     }
     let mut until = |mark: &str| {
         let mut text = Vec::new();
@@ -175,7 +175,7 @@ fn replacement(file: &str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<Re
     };
     let (anchor, text) = (until("===")?, until(">>>")?);
     if anchor.trim().is_empty() || anchor == text {
-        bail!("an edit replaces something by something else");
+        bail!("an edit needs a text and a different replacement");
     }
     Ok(Replacement { file: file.to_owned(), anchor, text })
 }
@@ -190,7 +190,7 @@ impl Mutant {
             let source = fs::read_to_string(root.join(file)).with_context(at)?;
             let found: Vec<usize> = source.match_indices(anchor).map(|(at, _)| at).collect();
             let [first] = found[..] else {
-                bail!("{}: not once but {} times there:\n{anchor}", at(), found.len());
+                bail!("{}: this text occurs {} times, not once:\n{anchor}", at(), found.len());
             };
             let span = first..first + anchor.len();
             place(&source, &functions(&source), span.clone())

@@ -143,7 +143,7 @@ fn work(
         .stderr(Stdio::null())
         .spawn()
         .with_context(|| format!("can't run {}", program.display()))?;
-    let output = child.stdout.take().context("its output was asked for")?;
+    let output = child.stdout.take().context("the worker has no output pipe")?;
     let mut heard = WorkerOutput::default();
     for line in BufReader::new(output).split(b'\n') {
         heard.line(&String::from_utf8_lossy(&line?));

@@ -269,7 +269,7 @@ pub(super) fn refute(tlc: &Tlc, words: &str) -> anyhow::Result<()> {
 fn run(tlc: &Tlc, specification: &str, mutant: &Mutant) -> anyhow::Result<Report> {
     let Mutant { name, model, anchor, replacement } = mutant;
     if specification.matches(anchor).count() != 1 {
-        bail!("{name}: '{anchor}' does not stand once in Raft.tla");
+        bail!("{name}: '{anchor}' does not occur exactly once in Raft.tla");
     }
     let changed = specification.replace(anchor, replacement);
     run_copy(tlc, ("Raft", &changed), (model, &configuration(model)?), Some(STATES_MAX))
