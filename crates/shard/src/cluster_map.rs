@@ -23,6 +23,7 @@ use crate::{FoundingRecord, Membership};
 pub const FEATURE_LEVEL: u8 = LEVEL_2;
 
 /// Feature level 2. Every rule that begins at this level compares with this constant.
+#[doc(hidden)]
 pub const LEVEL_2: u8 = 2;
 
 /// The metadata that all nodes of a cluster agree on. A new field requires a higher feature level.

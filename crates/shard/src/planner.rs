@@ -105,6 +105,7 @@ pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
 /// silent and a newer node has joined at its address, most likely the same machine with an empty
 /// disk. The membership records only the end of such a removal, so a node that returns before then
 /// stays.
+#[doc(hidden)]
 pub fn next_steps_without(
     members: &Membership,
     survey: &Survey,
