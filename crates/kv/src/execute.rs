@@ -60,6 +60,7 @@ impl ShardState {
     }
 
     /// Executes a command like `write`, with the hash of the first argument if that hash is known.
+    /// Returns false if the command has failed at a limit on its work or on its reply.
     #[inline]
     pub(crate) fn write_hashed(
         &mut self,
@@ -67,7 +68,7 @@ impl ShardState {
         args: Args<'_>,
         hash: Option<u64>,
         out: &mut Vec<u8>,
-    ) {
+    ) -> bool {
         let keyspace = &mut self.keyspace;
         if keyspace.has_listeners() {
             return events::write_and_notify(self, scope, args, out);
@@ -75,9 +76,10 @@ impl ShardState {
         if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
             let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
             keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
-            return encode::ok(out);
+            encode::ok(out);
+            return true;
         }
-        self.write_without_events(scope, args, out);
+        self.write_without_events(scope, args, out)
     }
 
     /// Executes a command like `write`, with its work limited to `elements`. Returns false if the
@@ -89,22 +91,16 @@ impl ShardState {
         elements: usize,
         out: &mut Vec<u8>,
     ) -> bool {
-        let start = out.len();
-        work::try_within(elements, || {
-            self.write(scope, args, out);
-            Ok(())
-        });
-        let is_reply = |failure: Failure| {
-            let mut text = Vec::new();
-            failure.write_to(&mut text);
-            text == out[start..]
-        };
-        let limits = [Failure::TooMuchWork, Failure::ReplyTooLong, Failure::TooManyKeys];
-        out.get(start) != Some(&b'-') || !limits.into_iter().any(is_reply)
+        work::with_limit(elements, || self.write_hashed(scope, args, None, out))
     }
 
-    /// Executes a command without emitting keyspace events.
-    fn write_without_events(&mut self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
+    /// Executes a command without emitting keyspace events. Returns false at a limit.
+    fn write_without_events(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
         let start = out.len();
         work::set_level(self.context.level);
         let done = match admit(scope, args) {
@@ -128,7 +124,12 @@ impl ShardState {
                 Run::Node => Err(Failure::NotExecutableHere),
             },
         };
+        let is_at_limit = matches!(
+            done,
+            Err(Failure::TooMuchWork | Failure::ReplyTooLong | Failure::TooManyKeys)
+        );
         finish_reply(done, start, out);
+        !is_at_limit
     }
 }
 

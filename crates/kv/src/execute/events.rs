@@ -41,14 +41,14 @@ impl StreamCounts {
     }
 }
 
-/// Executes a command, and emits its keyspace events.
+/// Executes a command, and emits its keyspace events. Returns false at a limit.
 #[cold]
 pub(super) fn write_and_notify(
     state: &mut ShardState,
     scope: &Scope<'_>,
     args: Args<'_>,
     out: &mut Vec<u8>,
-) {
+) -> bool {
     let Some(spec) = entry_of(args).filter(|_| !args.is_quiet()) else {
         return state.write_without_events(scope, args, out);
     };
@@ -64,7 +64,7 @@ pub(super) fn write_and_notify(
         named.push(KeyState { arg_index, at, key, existed, had_expired, stream });
     }
     keyspace.note_touched();
-    state.write_without_events(scope, args, out);
+    let is_within_limits = state.write_without_events(scope, args, out);
     let keyspace = &mut state.keyspace;
     let mut touched = keyspace.take_touched();
     touched.sort_unstable();
@@ -99,6 +99,7 @@ pub(super) fn write_and_notify(
             keyspace.emit_event(to, it.key, "move_to");
         }
     }
+    is_within_limits
 }
 
 /// The names of the events for a changed key, in order.

@@ -48,10 +48,17 @@ pub(crate) fn try_within(
     elements: usize,
     read: impl FnOnce() -> Result<(), Failure>,
 ) -> Option<Result<(), Failure>> {
-    LOWERED_LIMIT.set(elements);
-    let done = read();
-    LOWERED_LIMIT.set(usize::MAX);
+    let done = with_limit(elements, read);
     (!matches!(done, Err(Failure::TooMuchWork | Failure::ReplyTooLong))).then_some(done)
+}
+
+/// Runs a command with its work limited to `elements`.
+#[inline]
+pub(crate) fn with_limit<T>(elements: usize, run: impl FnOnce() -> T) -> T {
+    LOWERED_LIMIT.set(elements);
+    let done = run();
+    LOWERED_LIMIT.set(usize::MAX);
+    done
 }
 
 /// The number of elements that the running command may process.
