@@ -66,7 +66,7 @@ pub(super) enum ExecPath {
     /// One shard executes the commands.
     Shard,
     /// One shard executes the commands, which call these scripts and so may need a restart.
-    ShardWithScripts(TransactionScripts),
+    ShardWithScripts(Box<TransactionScripts>),
     /// The coordinator reads from several shards, without locks.
     CrossShardRead,
     /// The coordinator runs a two-phase commit.
@@ -232,7 +232,7 @@ impl ExecPlanner<'_> {
             let needs_locks = is_write || spans_shards || lists;
             if needs_locks { ExecPath::CrossShard } else { ExecPath::CrossShardRead }
         } else if has_scripts {
-            ExecPath::ShardWithScripts(scripts)
+            ExecPath::ShardWithScripts(Box::new(scripts))
         } else {
             if let Some(&shard) = watched.first() {
                 let check = commands::untouched(cx.transaction_id(client.watch.number()));

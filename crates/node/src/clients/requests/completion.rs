@@ -24,6 +24,9 @@ pub(crate) struct Failure {
     pub(crate) error: String,
 }
 
+/// The buffered replies of joined reads, with their destinations.
+type JoinedReplies = Vec<(ReplyTo, Vec<u8>)>;
+
 impl Requests {
     /// Removes and returns the write `seq`, whose reply has arrived.
     #[inline(always)]
@@ -53,7 +56,7 @@ impl Requests {
         epoch: u64,
         reply: &[u8],
         now: Time,
-    ) -> Option<(Read, Vec<(ReplyTo, Vec<u8>)>)> {
+    ) -> Option<(Read, JoinedReplies)> {
         let queue = self.queues.get_mut(shard)?;
         let read = queue.complete_read(id, epoch, now)?;
         if read.joined {

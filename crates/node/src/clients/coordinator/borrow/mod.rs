@@ -173,7 +173,9 @@ impl Coordinator {
         let Step::Lock(shards) = computation.attempt.advance() else {
             return self.compute(io, computation, io.cx.last_now.wall_ms);
         };
-        shards.iter().for_each(|shard| computation.borrow_from(io, *shard));
+        for shard in shards {
+            computation.borrow_from(io, shard);
+        }
         self.computations.insert(id.number, computation);
     }
 
