@@ -146,6 +146,8 @@ pub struct Spec {
     pub cost: Cost,
     /// Estimates the work of a command that is cheap except with certain arguments.
     pub(crate) work_by_options: Option<WorkFn>,
+    /// Computes the bytes that the command may generate beyond its payload.
+    pub(crate) padding: Option<fn(Args<'_>) -> usize>,
     /// The keyspace events of a write.
     pub(crate) events: Events,
     /// Whether the reply to these arguments can be as long as a value. Without this function, that

@@ -1,4 +1,4 @@
-//! The parts of the released API that the crate itself does not use.
+//! The parts of the released API that Flotilla itself does not use.
 
 use crate::command::{Combine, Flag, Merge, Route, Spec};
 
@@ -60,5 +60,27 @@ const fn reach_of(row: &Spec) -> Reach {
         }
         Route::Scan => Reach::Scan,
         _ => Reach::Node,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::by_full_name;
+
+    #[test]
+    fn released_fields_keep_their_values() {
+        let cases: [(&str, Reach, &[&str], &str); 6] = [
+            ("zadd", Reach::Write, &["write", "denyoom", "fast"], "sorted-set"),
+            ("randomkey", Reach::EveryShardRead(Combine::Concat), &["readonly"], "generic"),
+            ("flushall", Reach::EveryShardWrite(Combine::AllOk), &["write"], "server"),
+            ("scan", Reach::Scan, &["readonly"], "generic"),
+            ("function|list", Reach::Read, &["noscript"], "scripting"),
+            ("publish", Reach::Node, &["pubsub", "loading", "stale", "fast"], "pubsub"),
+        ];
+        for (name, reach, flags, group) in cases {
+            let spec = by_full_name(name.as_bytes()).expect("the command is in the table");
+            assert_eq!((spec.reach, spec.flags, spec.group), (reach, flags, group), "{name}");
+        }
     }
 }

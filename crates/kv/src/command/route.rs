@@ -70,6 +70,14 @@ pub enum Role {
     Move,
     /// May write its second key in another database.
     Copy,
+    /// Moves an element between the ends of two lists that its arguments name.
+    ListMove,
+    /// Moves an element from the right end of a list to the left end of another.
+    RightToLeftMove,
+    /// Moves a member between two sets.
+    MemberMove,
+    /// Pops from the first of its keys that exists.
+    PopFirst,
     /// May read further keys by patterns.
     Sort,
     /// Asks for a key's existence, type or expiry, which does not count as an access.

@@ -91,6 +91,7 @@ pub(crate) const NODE: Spec = Spec {
     complexity: "O(1)",
     cost: Cost::Arguments,
     has_long_reply: None,
+    padding: None,
     difference: "",
     replies_by_protocol: false,
     timeout: Timeout::None,

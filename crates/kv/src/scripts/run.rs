@@ -16,7 +16,7 @@ use super::{
 };
 use crate::args::{Args, ArgsBuf};
 use crate::command::{
-    Combine, Cost, Family, Flag, PartReply, Rejected, Spec, find, resolve, split,
+    Combine, Cost, Family, Flag, PartReply, Rejected, Role, Spec, find, resolve, split,
 };
 use crate::commands::generic::sort;
 use crate::execute::take_work;
@@ -446,12 +446,10 @@ impl<'a, 'b> Runner<'a, 'b> {
 
 /// The key of another database that a command writes: `COPY` with `DB`, and `MOVE`.
 pub fn key_in_other_database(args: Args<'_>) -> Option<(u8, &[u8])> {
-    let is = |at: usize, word: &[u8]| args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word));
-    let (key, database) = if is(0, b"move") {
-        (1, 2)
-    } else {
-        let database = (3..args.len()).find(|at| is(*at, b"db")).filter(|_| is(0, b"copy"))?;
-        (2, database + 1)
+    let (key, database) = match args.name().and_then(find)?.role {
+        Role::Move => (1, 2),
+        Role::Copy => (2, 4 + args.iter().skip(3).position(|it| it.eq_ignore_ascii_case(b"db"))?),
+        _ => return None,
     };
     let database: u8 = std::str::from_utf8(args.get(database)?).ok()?.parse().ok()?;
     Some((database, args.get(key)?)).filter(|_| database < DATABASES)

@@ -2,7 +2,9 @@
 
 use crate::args::Args;
 use crate::command::{Event, Events, Family, Flag, Run, Spec};
+use crate::commands::string::range::{copy_padding, offset_padding};
 use crate::commands::{READ, WRITE, bitmap};
+use crate::limits::MAX_VALUE_BYTES;
 
 const READ_BITS: Spec = Spec {
     arity: -2,
@@ -47,6 +49,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(bitmap::bitfield),
         events: Events::Each(Event::Change("setbit")),
         key_flags_by_options: Some(bitfield_key_flags),
+        padding: Some(bitfield_padding),
         ..WRITE_BITS
     },
     Spec {
@@ -74,6 +77,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "Fails if the source strings total more than 256 MiB.",
         run: Run::Write(bitmap::bitop),
         events: Events::Destination(2, "set"),
+        padding: Some(copy_padding),
         ..WRITE_BITS
     },
     Spec {
@@ -106,9 +110,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.2.0",
         run: Run::Write(bitmap::setbit),
         events: Events::Each(Event::Change("setbit")),
+        padding: Some(offset_padding::<8>),
         ..WRITE_BITS
     },
 ];
+
+fn bitfield_padding(args: Args<'_>) -> usize {
+    bitmap::written_end(args).min(MAX_VALUE_BYTES)
+}
 
 fn bitfield_key_flags(args: Args<'_>) -> &'static [&'static str] {
     if only_gets(args) { &["RO", "access"] } else { &["RW", "access", "update"] }

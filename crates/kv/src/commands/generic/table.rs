@@ -5,6 +5,7 @@ use crate::args::Args;
 use crate::command::{
     Combine, Cost, Event, Events, Family, Flag, FurtherKeys, Local, Merge, Role, Route, Run, Spec,
 };
+use crate::commands::string::range::copy_padding;
 use crate::commands::{NODE, READ, READ_MANY, WRITE, WRITE_MANY, generic};
 
 const READ_KEY: Spec = Spec {
@@ -151,6 +152,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(rename_copy::copy),
         role: Role::Copy,
         events: Events::Each(Event::Change("copy_to")),
+        padding: Some(copy_padding),
         ..WRITE_PAIR
     },
     Spec {
@@ -242,6 +244,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(rename_copy::move_key),
         role: Role::Move,
         events: Events::Each(Event::Removal("move_from")),
+        padding: Some(copy_padding),
         ..WRITE_EXPIRY
     },
     Spec {
@@ -322,6 +325,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         has_long_reply: Some(|_| false),
         run: Run::Write(rename_copy::rename),
         events: Events::ByArguments(rename_event),
+        padding: Some(copy_padding),
         ..WRITE_PAIR
     },
     Spec {
@@ -336,6 +340,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         has_long_reply: Some(|_| false),
         run: Run::Write(rename_copy::renamenx),
         events: Events::ByArguments(rename_event),
+        padding: Some(copy_padding),
         ..WRITE_PAIR
     },
     Spec {
@@ -353,6 +358,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Payload,
         run: Run::Write(dump::restore),
         events: Events::Each(Event::Change("restore")),
+        padding: Some(copy_padding),
         ..WRITE_EXPIRY
     },
     Spec {

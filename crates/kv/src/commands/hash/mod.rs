@@ -213,14 +213,27 @@ pub(crate) fn hscan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     )
 }
 
-/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field [field ...]`, and its variants.
+/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field [field ...]`
 pub(crate) fn hexpire(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let unit = match call.spec.name {
-        "hexpire" => Unit::Seconds,
-        "hpexpire" => Unit::Milliseconds,
-        "hexpireat" => Unit::SecondsAt,
-        _ => Unit::MillisecondsAt,
-    };
+    expire_fields(call, Unit::Seconds, out)
+}
+
+/// `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]`
+pub(crate) fn hpexpire(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    expire_fields(call, Unit::Milliseconds, out)
+}
+
+/// `HEXPIREAT key unix-seconds [NX | XX | GT | LT] FIELDS count field [field ...]`
+pub(crate) fn hexpireat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    expire_fields(call, Unit::SecondsAt, out)
+}
+
+/// `HPEXPIREAT key unix-milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]`
+pub(crate) fn hpexpireat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    expire_fields(call, Unit::MillisecondsAt, out)
+}
+
+fn expire_fields(call: &mut WriteCall<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<(), Failure> {
     // Redis looks at the key first.
     call.hash(call.arg(1))?;
     let number = parse_i64(call.arg(2)).ok_or(Failure::NotInteger)?;
@@ -285,17 +298,34 @@ fn edit_fields(
     Ok(())
 }
 
-/// `HTTL key FIELDS count field [field ...]`, `HPTTL`, `HEXPIRETIME` and `HPEXPIRETIME`
+/// `HTTL key FIELDS count field [field ...]`
 pub(crate) fn httl(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    reply_times(call, |at_ms| at_ms.saturating_sub(call.scope.ttl_clock_ms).div_ceil(1_000), out)
+}
+
+/// `HPTTL key FIELDS count field [field ...]`
+pub(crate) fn hpttl(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    reply_times(call, |at_ms| at_ms.saturating_sub(call.scope.ttl_clock_ms), out)
+}
+
+/// `HEXPIRETIME key FIELDS count field [field ...]`
+pub(crate) fn hexpiretime(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    reply_times(call, |at_ms| call.wall_ms(at_ms).div_ceil(1_000), out)
+}
+
+/// `HPEXPIRETIME key FIELDS count field [field ...]`
+pub(crate) fn hpexpiretime(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    reply_times(call, |at_ms| call.wall_ms(at_ms), out)
+}
+
+/// Replies with the expiry of each named field, converted by `time`.
+fn reply_times(
+    call: &ReadCall<'_>,
+    time: impl Fn(u64) -> u64,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
     let fields = Fields::parse(call.args, 2)?;
     let hash = call.hash(call.arg(1))?;
-    let name = call.args.name().unwrap_or_default().to_ascii_lowercase();
-    let time = |at_ms: u64| match name.as_slice() {
-        b"httl" => at_ms.saturating_sub(call.scope.ttl_clock_ms).div_ceil(1_000),
-        b"hpttl" => at_ms.saturating_sub(call.scope.ttl_clock_ms),
-        b"hexpiretime" => call.wall_ms(at_ms).div_ceil(1_000),
-        _ => call.wall_ms(at_ms),
-    };
     let outcome = |field: &[u8]| match hash.filter(|hash| hash.contains(field)) {
         None => NO_FIELD,
         Some(hash) => hash.expires_at_ms(field).map_or(NO_EXPIRY, |at_ms| time(at_ms) as i64),

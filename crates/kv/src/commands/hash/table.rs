@@ -79,11 +79,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key unix-seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets hash fields to expire at a Unix time in seconds.",
         events: Events::Each(Event::Change("hexpire")),
+        run: Run::Write(hash::hexpireat),
         ..SET_EXPIRY
     },
     Spec {
         name: "hexpiretime",
         summary: "Returns the Unix times in seconds at which hash fields expire.",
+        run: Run::Read(hash::hexpiretime),
         ..READ_EXPIRY
     },
     Spec {
@@ -180,6 +182,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets the time to live of hash fields in milliseconds.",
         events: Events::Each(Event::Change("hexpire")),
+        run: Run::Write(hash::hpexpire),
         ..SET_EXPIRY
     },
     Spec {
@@ -187,17 +190,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key unix-milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets hash fields to expire at a Unix time in milliseconds.",
         events: Events::Each(Event::Change("hexpire")),
+        run: Run::Write(hash::hpexpireat),
         ..SET_EXPIRY
     },
     Spec {
         name: "hpexpiretime",
         summary: "Returns the Unix times in milliseconds at which hash fields expire.",
+        run: Run::Read(hash::hpexpiretime),
         ..READ_EXPIRY
     },
     Spec {
         name: "hpttl",
         summary: "Returns the remaining time to live of hash fields in milliseconds.",
         tips: &["nondeterministic_output"],
+        run: Run::Read(hash::hpttl),
         ..READ_EXPIRY
     },
     Spec {

@@ -1,7 +1,7 @@
 //! The commands of lists.
 
 use crate::args::Args;
-use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Run, Spec, Timeout};
+use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Role, Run, Spec, Timeout};
 use crate::commands::{READ, WRITE, has_word, list};
 use crate::execute::timeout;
 use crate::parse::parse_i64;
@@ -86,6 +86,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         argument_error: Some(list::blocking::blmove_error),
         run: Run::Write(list::blocking::blmove),
         events: Events::Transfer(lmove_event),
+        role: Role::ListMove,
         ..BLOCKING_MOVE
     },
     Spec {
@@ -105,6 +106,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Count,
         run: Run::Write(list::blocking::blmpop),
         events: Events::ByArguments(lmpop_event),
+        role: Role::PopFirst,
         ..BLOCKING_POP
     },
     Spec {
@@ -112,6 +114,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Pops the head of the first non-empty list, blocking while all are empty.",
         run: Run::Write(list::blocking::blpop),
         events: Events::Each(Event::Shrink("lpop")),
+        role: Role::PopFirst,
         ..BLOCKING_POP
     },
     Spec {
@@ -119,6 +122,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
         run: Run::Write(list::blocking::brpop),
         events: Events::Each(Event::Shrink("rpop")),
+        role: Role::PopFirst,
         ..BLOCKING_POP
     },
     Spec {
@@ -130,6 +134,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         argument_error: Some(timeout::last_timeout_error),
         run: Run::Write(list::blocking::brpoplpush),
         events: Events::Transfer(rpoplpush_event),
+        role: Role::RightToLeftMove,
         ..BLOCKING_MOVE
     },
     Spec {
@@ -172,6 +177,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "6.2.0",
         run: Run::Write(list::lmove),
         events: Events::Transfer(lmove_event),
+        role: Role::ListMove,
         ..MOVE
     },
     Spec {
@@ -191,6 +197,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Count,
         run: Run::Write(list::lmpop),
         events: Events::ByArguments(lmpop_event),
+        role: Role::PopFirst,
         ..POP
     },
     Spec {
@@ -297,6 +304,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.2.0",
         run: Run::Write(list::rpoplpush),
         events: Events::Transfer(rpoplpush_event),
+        role: Role::RightToLeftMove,
         ..MOVE
     },
     Spec {

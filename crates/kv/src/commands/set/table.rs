@@ -1,7 +1,7 @@
 //! The commands of sets.
 
 use crate::args::Args;
-use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Run, Spec};
+use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Role, Run, Spec};
 use crate::commands::{READ, WRITE, page_work, set};
 
 const READ_SET: Spec =
@@ -161,6 +161,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         run: Run::Write(set::smove),
         events: Events::ByArguments(smove_event),
+        role: Role::MemberMove,
         ..WRITE_SET
     },
     Spec {

@@ -2,7 +2,7 @@
 
 use super::{blocking, combine, range};
 use crate::args::Args;
-use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Run, Spec, Timeout};
+use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Role, Run, Spec, Timeout};
 use crate::commands::{READ, WRITE, has_word, page_work, sorted_set};
 use crate::execute::timeout;
 
@@ -109,6 +109,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Count,
         run: Run::Write(blocking::bzmpop),
         events: Events::ByArguments(zmpop_event),
+        role: Role::PopFirst,
         ..POP_MANY
     },
     Spec {
@@ -117,6 +118,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                   while all are empty.",
         run: Run::Write(blocking::bzpopmax),
         events: Events::Each(Event::Shrink("zpopmax")),
+        role: Role::PopFirst,
         ..BLOCKING_POP
     },
     Spec {
@@ -125,6 +127,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                   all are empty.",
         run: Run::Write(blocking::bzpopmin),
         events: Events::Each(Event::Shrink("zpopmin")),
+        role: Role::PopFirst,
         ..BLOCKING_POP
     },
     Spec {
@@ -251,6 +254,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Count,
         run: Run::Write(sorted_set::zmpop),
         events: Events::ByArguments(zmpop_event),
+        role: Role::PopFirst,
         ..POP_MANY
     },
     Spec {

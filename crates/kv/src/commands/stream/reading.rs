@@ -4,6 +4,7 @@ use super::ids::{first_of_interval, last_of_interval, strict_id};
 use super::{count_of, no_group};
 use crate::args::Args;
 use crate::command::Readiness;
+use crate::command::{Role, entry_of};
 use crate::execute::options::Keyword;
 use crate::execute::{
     Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, null_array, reply_max, timeout,
@@ -97,7 +98,7 @@ pub(crate) struct XreadArgs<'a> {
 impl<'a> XreadArgs<'a> {
     /// Reads the arguments; all but the ids are checked.
     pub(crate) fn parse(args: Args<'a>) -> Result<Self, Failure> {
-        let has_group = args.name().is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"));
+        let has_group = entry_of(args).is_some_and(|spec| spec.role == Role::GroupRead);
         let mut parsed = Self {
             count: usize::MAX,
             timeout_ms: None,

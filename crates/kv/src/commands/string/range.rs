@@ -1,9 +1,8 @@
 //! Parts of strings, and strings that grow in place.
 
 use crate::args::Args;
-use crate::commands::bitmap::written_end;
+use crate::command::find;
 use crate::execute::number::integer;
-use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall};
 use flotilla_resp::encode;
 
@@ -99,24 +98,20 @@ const COPIED_BYTES: usize = 1 << 20;
 #[inline]
 pub fn padding(args: Args<'_>) -> usize {
     // The names of the most frequent commands are shorter.
-    match args.name() {
-        Some(name) if name.len() > 3 => padding_of(name, args),
-        _ => 0,
-    }
+    let spec = args.name().filter(|name| name.len() > 3).and_then(find);
+    spec.and_then(|spec| spec.padding).map_or(0, |padding_of| padding_of(args))
 }
 
-fn padding_of(name: &[u8], args: Args<'_>) -> usize {
-    let number = |at| args.get(at).and_then(|offset| integer(offset).ok()).unwrap_or(0);
-    let bytes = match Keyword::of(name).as_slice() {
-        b"setrange" => number(2),
-        b"setbit" => number(2) / 8,
-        b"bitfield" => return written_end(args).min(MAX_VALUE_BYTES),
-        b"bitop" | b"copy" | b"move" | b"rename" | b"renamenx" | b"restore" => {
-            return COPIED_BYTES;
-        }
-        _ => 0,
-    };
-    usize::try_from(bytes).unwrap_or(0).min(MAX_VALUE_BYTES)
+/// The padding of a write at the offset in the second argument, in units of which `PER_BYTE` make
+/// a byte.
+pub(crate) fn offset_padding<const PER_BYTE: i64>(args: Args<'_>) -> usize {
+    let offset = args.get(2).and_then(|offset| integer(offset).ok()).unwrap_or(0);
+    usize::try_from(offset / PER_BYTE).unwrap_or(0).min(MAX_VALUE_BYTES)
+}
+
+/// The padding of a command that copies or expands a value of unknown length.
+pub(crate) fn copy_padding(_: Args<'_>) -> usize {
+    COPIED_BYTES
 }
 
 /// Refuses a string of `before_bytes` followed by `more_bytes` that would be too long.

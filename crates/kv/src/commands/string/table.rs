@@ -309,6 +309,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: VALUE_LIMIT,
         run: Run::Write(range::setrange),
         events: Events::Each(Event::Change("setrange")),
+        padding: Some(range::offset_padding::<1>),
         ..GROW_SLOWLY
     },
     Spec {

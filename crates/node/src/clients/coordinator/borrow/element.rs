@@ -1,6 +1,6 @@
 //! Cross-shard commands that move or pop elements without borrowing the whole collection.
 
-use flotilla_kv::command::{FurtherKeys, blocking_timeout, resolve};
+use flotilla_kv::command::{FurtherKeys, Role, blocking_timeout, entry_of, resolve};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
 
@@ -31,16 +31,14 @@ impl Move {
         if blocking_timeout(args).is_some_and(|timeout| timeout.is_err()) {
             return None;
         }
-        let is_named = |name: &[u8]| args.name().is_some_and(|it| it.eq_ignore_ascii_case(name));
-        if is_named(b"smove") {
-            return Some(Self::Member(args.get(3)?.to_vec()));
+        match entry_of(args)?.role {
+            Role::MemberMove => Some(Self::Member(args.get(3)?.to_vec())),
+            Role::RightToLeftMove => Some(Self::List { from_left: false, to_left: true }),
+            Role::ListMove => {
+                Some(Self::List { from_left: is_left(args, 3)?, to_left: is_left(args, 4)? })
+            }
+            _ => None,
         }
-        if is_named(b"rpoplpush") || is_named(b"brpoplpush") {
-            return Some(Self::List { from_left: false, to_left: true });
-        }
-        let (from_left, to_left) = (is_left(args, 3), is_left(args, 4));
-        let is_move = is_named(b"lmove") || is_named(b"blmove");
-        is_move.then_some(Self::List { from_left: from_left?, to_left: to_left? })
     }
 
     /// The two queries about the source key (`is_first`) or the destination key.
@@ -99,11 +97,8 @@ impl Move {
 
 /// Whether the requests are a single command that pops from its first non-empty key.
 pub(super) fn pops_first_nonempty(requests: &RequestList) -> bool {
-    const NAMES: [&[u8]; 8] =
-        [b"blpop", b"brpop", b"lmpop", b"blmpop", b"bzpopmin", b"bzpopmax", b"zmpop", b"bzmpop"];
     let [request] = requests.as_slice() else { return false };
-    let name = request.args().name().unwrap_or_default();
-    NAMES.iter().any(|it| name.eq_ignore_ascii_case(it))
+    entry_of(request.args()).is_some_and(|spec| spec.role == Role::PopFirst)
 }
 
 /// Rewrites a command to use only `key`.

@@ -1,0 +1,69 @@
+//! Only the command table knows commands by their names.
+
+use super::{at, code_lines, none, root, rust_files, shown};
+
+/// The crates whose code asks the table how a command runs.
+const CRATES: [&str; 6] = ["kv", "access", "node", "server", "cli", "flotilla"];
+
+/// The files that find a row by its name, or derive the released fields.
+const TABLE: [&str; 3] =
+    ["crates/kv/src/command.rs", "crates/kv/src/command/table.rs", "crates/kv/src/compat.rs"];
+
+/// The expressions for a command's name.
+const NAMES: [&str; 5] = ["spec.name", "sub.name", "container.name", ".verb()", "args.name()"];
+
+/// The texts that follow a name in a comparison.
+const COMPARISONS: [&str; 10] = [
+    " == ",
+    " != ",
+    ", \"",
+    " {",
+    ".starts_with(",
+    ".ends_with(",
+    ".contains(",
+    ".split_once(",
+    ".eq_ignore_ascii_case(",
+    ".is_some_and(|it| it.eq",
+];
+
+/// The released columns, which typed columns replace.
+const RELEASED: [&str; 5] = ["has_flag(", "spec.flags.", "spec.group", "spec.reach", "== Reach::"];
+
+/// A list of names outside the table would silently lack the next new command.
+#[test]
+fn only_the_table_compares_names_of_commands() {
+    let mut wrong = Vec::new();
+    let files =
+        CRATES.iter().flat_map(|name| rust_files(&root().join("crates").join(name).join("src")));
+    for file in files {
+        let path = shown(&file);
+        if TABLE.contains(&path.as_str()) || path.contains("/tests") {
+            continue;
+        }
+        let lines = code_lines(&file);
+        let tests =
+            lines.windows(2).position(|it| it[0].1 == "#[cfg(test)]" && it[1].1.ends_with('{'));
+        for (number, line) in &lines[..tests.unwrap_or(lines.len())] {
+            if compares_name(line) || RELEASED.iter().any(|column| line.contains(column)) {
+                wrong.push(format!(
+                    "{}: use the row's route, role, family or flag",
+                    at(&file, *number)
+                ));
+            }
+        }
+    }
+    none(&wrong);
+}
+
+fn compares_name(line: &str) -> bool {
+    let mut after_names = NAMES.iter().flat_map(|name| line.split(name).skip(1));
+    after_names.any(|rest| COMPARISONS.iter().any(|comparison| rest.starts_with(comparison)))
+}
+
+#[test]
+fn comparisons_of_names_are_recognized() {
+    for line in ["match spec.name {", "spec.name == \"exec\"", "spec.name.ends_with(\"publish\")"] {
+        assert!(compares_name(line), "{line}");
+    }
+    assert!(!compares_name("encode::bulk(out, spec.name);"));
+}
