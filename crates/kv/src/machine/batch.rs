@@ -18,8 +18,8 @@ use crate::state::ShardState;
 pub(super) const PREFETCH_MIN: usize = 4;
 
 /// The reply to a command that was not executed because the session's reply cache is full.
-pub(super) const REPLY_CACHE_FULL: &str = "ERR the command was not executed: replies of 64 MiB to this node's \
-     earlier commands are not taken yet; send fewer at once";
+pub(super) const REPLY_CACHE_FULL: &str = "ERR the command was not executed: replies of 64 MiB to \
+    this node's earlier commands are not taken yet; send fewer at once";
 
 impl Machine {
     /// Applies a batch. Returns the number of commands processed, which is equal on all replicas.
