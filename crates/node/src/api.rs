@@ -8,7 +8,7 @@ use flotilla_shard::{Request, ShardId};
 
 use crate::clients::connection::Paused;
 use crate::clients::documents::Freshness;
-use crate::event::{Notice, Now};
+use crate::event::Now;
 use crate::node::Node;
 use crate::shards::snapshots::on_request::SnapshotAnswer;
 use crate::status::report::Overview;
@@ -27,13 +27,13 @@ impl Node {
 
     /// The users and their permissions.
     pub fn users(&self) -> Arc<Users> {
-        Arc::clone(self.clients.acl.users())
+        Arc::clone(self.clients.users())
     }
 
     /// Whether [`Node::users`] has every acknowledged change, and until when. A driver that checks
     /// permissions itself asks after each turn, before it sends the turn's messages.
     pub fn users_freshness(&self) -> (Freshness, Time) {
-        (self.clients.documents.freshness(), self.clients.documents.current_until())
+        (self.clients.documents().freshness(), self.clients.documents().current_until())
     }
 
     /// The cluster's feature level; 0 before the founding. Commands of a higher level are
@@ -87,23 +87,12 @@ impl Node {
 
     /// Records the total duration of the driver's last turn, microseconds.
     pub fn note_turn(&mut self, now: Now, micros: u64) {
-        self.clients.stats.turn_times.note(now.time, micros);
-        self.clients.stats.commands.end_turn(micros);
-        let Self { cx, clients, .. } = self;
-        clients.stats.activity.note_turn(now.time, clients.stats.commands.total());
-        let client_of = |conn| {
-            let client = &clients.connections.get(conn)?.client;
-            Some((client.remote().to_owned(), client.name().to_owned()))
-        };
-        clients.stats.timing.end_turn(now, micros, client_of, |args| cx.pool.put_command(args));
-        if let Some(warning) = clients.stats.timing.take_warning(now.time) {
-            cx.notice(Notice::Warning(warning));
-        }
+        self.clients.note_turn(&mut self.cx, now, micros);
     }
 
     /// Records the operating system's current statistics of the process.
     pub fn note_process(&mut self, process: Process) {
-        self.clients.stats.process = process;
+        self.clients.note_process(process);
     }
 
     /// Records the log's size on disk, from the oldest entry above a snapshot on. The driver calls
@@ -121,7 +110,7 @@ impl Node {
     /// The setting `loglevel`, by Redis's names: `debug`, `verbose`, `notice`, `warning`,
     /// `nothing`.
     pub fn log_level(&self) -> &str {
-        self.clients.settings.text("loglevel")
+        self.clients.settings().text("loglevel")
     }
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same
@@ -147,6 +136,6 @@ impl Node {
     /// Delays client commands that read or write keys for `micros` microseconds, so that open
     /// transactions end and no new ones begin.
     pub fn pause_for_backup(&mut self, now: Now, micros: u64) {
-        self.clients.connections.begin_pause(now.time + micros, Paused::Data);
+        self.clients.connections_mut().begin_pause(now.time + micros, Paused::Data);
     }
 }

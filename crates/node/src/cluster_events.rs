@@ -76,7 +76,7 @@ impl Node {
     pub(crate) fn join(&mut self, record: FoundingRecord, now: Now) {
         self.cx.notice(Notice::Founded { cluster: record.cluster_id().to_string() });
         self.cx.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
-        self.clients.requests.open_queues(&self.cx);
+        self.clients.requests_mut().open_queues(&self.cx);
         self.adopt_layout(&record.layout, now);
         let Self { cx, cluster, .. } = self;
         cx.map = Some(record.map.clone());

@@ -188,7 +188,7 @@ impl Node {
         if let Some(peer) = cx.peers.map.get_mut(&node) {
             peer.heard_at = now.time;
         }
-        clients.pubsub.request_counts(cx, node, now.time);
+        clients.request_subscriber_counts(cx, node, now.time);
         match packet.kind {
             PacketKind::Hello
             | PacketKind::Founding
@@ -219,9 +219,7 @@ impl Node {
                 cluster.on_replica_assignment(cx, shards, admitted, now);
             }
             PacketKind::Wakeups => shards.on_wakeup_packet(cx, node, body).map_err(to_text)?,
-            PacketKind::Channels => {
-                clients.pubsub.on_packet(cx, &mut clients.settings, node, body).map_err(to_text)?;
-            }
+            PacketKind::Channels => clients.on_channels(cx, node, body).map_err(to_text)?,
             PacketKind::Requests => shards.on_requests(cx, node, body).map_err(to_text)?,
             PacketKind::Replies => {
                 clients.on_replies(cx, shards, body, now).map_err(to_text)?;
@@ -277,9 +275,9 @@ impl Node {
                 cluster.delete_replica(cx, shards, (shard, ReplicaId(id)));
             }
             (Control::Lease(message), Some(node)) => {
-                clients.documents.on_message(cx, node, message, now.time);
+                clients.on_lease_message(cx, node, message, now.time);
             }
-            (Control::LongRead(shard), Some(_)) => clients.requests.on_long_read(cx, shard),
+            (Control::LongRead(shard), Some(_)) => clients.requests_mut().on_long_read(cx, shard),
             (_, None) => {}
         }
     }
@@ -320,7 +318,6 @@ impl Node {
         }
         self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerGone, now);
         self.shards.forget_wakeups_of(node);
-        self.clients.pubsub.on_peer_lost(node);
         self.clients.on_peer_lost(node, now.time);
     }
 

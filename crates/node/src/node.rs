@@ -44,16 +44,17 @@ impl Node {
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
             Event::Received { conn, bytes } => self.on_received(conn, bytes, now),
-            Event::Closed { conn } if clients.connections.outlives_connection(conn, now.time) => {}
+            Event::Closed { conn }
+                if clients.connections_mut().outlives_connection(conn, now.time) => {}
             Event::Closed { conn } => self.on_closed(conn, now),
             Event::Ended { conn } => clients.on_ended(cx, shards, conn),
             Event::Congested { conn, congested } => {
-                clients.connections.on_congested(conn, congested)
+                clients.connections_mut().on_congested(conn, congested)
             }
             Event::Unsent { conn, bytes, has_progressed } => {
-                clients.connections.on_unsent(cx, conn, bytes, has_progressed, now.time);
+                clients.connections_mut().on_unsent(cx, conn, bytes, has_progressed, now.time);
             }
-            Event::Overrun { conn } => clients.connections.on_overrun(conn),
+            Event::Overrun { conn } => clients.connections_mut().on_overrun(conn),
             Event::Wake => self.run_timers(now),
             Event::Written { sequence, durable_through } => {
                 cx.durable_through = durable_through;
@@ -85,7 +86,7 @@ impl Node {
         let mut write = None;
         self.cx.last_now = now;
         if !self.cx.stopped {
-            if self.clients.connections.has_backlog() {
+            if self.clients.connections().has_backlog() {
                 self.limit_output_buffers(now);
             }
             let Self { cx, shards, .. } = self;
@@ -100,24 +101,11 @@ impl Node {
             shards.abort_late_transfers(cx, now);
             shards.resume_snapshot_transfers(cx, now);
             shards.free_memory();
-            clients.connections.release_idle_buffers(now);
-            clients.pubsub.publish_committed(cx, &mut clients.connections);
-            clients.pubsub.renew_budget();
-            if clients.documents.may_deliver_messages() {
-                clients.pubsub.deliver_peer_messages(&mut clients.connections);
-            }
-            clients.flush(cx, shards);
-            if cx.is_draining {
-                clients.close_idle(cx, shards);
-            }
+            clients.end_turn(cx, shards, now);
             cluster.raise_level(cx, shards, now);
             self.dispatch_notifications(now);
             let Self { cx, shards, cluster, clients } = self;
-            clients.pubsub.end_turn(cx);
-            shards.set_key_events(
-                clients.pubsub.wants_key_events(),
-                clients.pubsub.wants_new_key_events(),
-            );
+            clients.share_subscriptions(cx, shards);
             cluster.notify_unknown_disks(cx, now);
             shards.flush_peers(cx, now);
             write = self.take_write(now);
@@ -136,20 +124,7 @@ impl Node {
         let mut served = 0;
         for _ in 0..PASSES_MAX {
             let Self { cx, shards, cluster, clients } = self;
-            clients.follow_documents(cx, shards, cluster, now.time);
-            while let Some(conn) = clients.connections.next_ready() {
-                clients.drain(cx, shards, cluster, conn, now);
-                if clients.connections.has_long_requests() {
-                    clients.connections.account_long_request(conn);
-                }
-            }
-            shards.wake_blocked_clients(cx, now.time);
-            if clients.documents.may_deliver_messages() {
-                clients.pubsub.publish_key_events(cx, shards, &mut clients.connections);
-            }
-            clients.pubsub.publish_committed(cx, &mut clients.connections);
-            clients.process_wakeups(cx, shards);
-            clients.answer_scripts(cx, shards, cluster, now);
+            clients.serve(cx, shards, cluster, now);
             self.flush_queues(now);
             let Self { cx, shards, .. } = self;
             shards.await_attempts();
@@ -157,25 +132,15 @@ impl Node {
             shards.serve_reads(cx, now);
             served += shards.replies.bytes.len() + shards.replies.work;
             self.deliver_replies(now);
-            if !self.has_work()
-                || served >= SERVED_BYTES_PER_TURN
-                || !self.clients.pubsub.has_budget()
-            {
+            if !self.has_work() || served >= SERVED_BYTES_PER_TURN || !self.clients.has_budget() {
                 break;
             }
         }
-        self.clients.connections.end_passes();
     }
 
     /// Whether another pass has work to do now.
     pub(crate) fn has_work(&self) -> bool {
-        self.clients.connections.has_ready()
-            || self.clients.blocked.has_work()
-            || self.clients.documents.has_news()
-            || !self.cx.notifications.woken.is_empty()
-            || (!self.cx.notifications.key_events.is_empty()
-                && self.clients.documents.may_deliver_messages())
-            || self.shards.has_local_work(&self.cx)
+        self.clients.has_work(&self.cx) || self.shards.has_local_work(&self.cx)
     }
 
     /// Sends the waiting requests in the request queues to the leaders of their shards.
@@ -193,7 +158,7 @@ impl Node {
         let Self { cx, shards, clients, .. } = self;
         let mut replies = std::mem::take(&mut shards.replies);
         if !replies.items.is_empty() {
-            clients.connections.release_throttled();
+            clients.connections_mut().release_throttled();
         }
         for (shard, origin, answer) in &replies.items {
             if *origin == cx.origin {

@@ -38,11 +38,11 @@ impl Node {
     #[inline]
     pub fn take_job(&mut self) -> Option<Job> {
         let Self { shards, clients, .. } = self;
-        if let Some((conn, conversion)) = clients.connections.take_conversion() {
+        if let Some((conn, conversion)) = clients.connections_mut().take_conversion() {
             return Some(Job(Work::Conversion(conn, conversion)));
         }
         let table = shards.take_job().map(Work::Table);
-        table.or_else(|| clients.coordinator.take_job().map(Work::Computation)).map(Job)
+        table.or_else(|| clients.take_computation_job().map(Work::Computation)).map(Job)
     }
 
     /// Handles a job that has run, like an event of the present turn.
@@ -52,7 +52,7 @@ impl Node {
             _ if cx.stopped => {}
             Work::Table(job) => shards.finish_job(cx, *job, now),
             Work::Computation(job) => clients.finish_computation_job(cx, *job),
-            Work::Conversion(conn, job) => clients.connections.finish_conversion(conn, job),
+            Work::Conversion(conn, job) => clients.connections_mut().finish_conversion(conn, job),
         }
     }
 }

@@ -68,7 +68,7 @@ impl Node {
             }
             let args = commands::quorum_read();
             let read = Submission::single(WHOLE_SHARD, args, ReplyTo::QuorumCheck, deadline);
-            if clients.requests.submit_own(shard, RequestKind::Read, read) {
+            if clients.requests_mut().submit_own(shard, RequestKind::Read, read) {
                 cx.quorum_checks.pending.insert(shard, now);
             }
         }

@@ -21,13 +21,7 @@ impl Node {
         replicas
             .due
             .min(work)
-            .min(clients.requests.deadline())
-            .min(clients.coordinator.next_second_phase_at())
-            .min(clients.coordinator.next_recovery_at(shards))
-            .min(clients.blocked.deadline())
-            .min(clients.pubsub.deadline(cx, clients.documents.may_deliver_messages()))
-            .min(clients.connections.deadline())
-            .min(clients.documents.deadline())
+            .min(clients.deadline(cx, shards))
             .min(replicas.wakeups_at)
             .min(cx.next_dial_at())
             .min(shards.next_entry_at(cx))
@@ -61,11 +55,7 @@ impl Node {
         cluster.start_if_confirmed(cx, shards, now);
         shards.retry_lost_states(cx, now);
         cluster.request_replicas(cx, shards, now);
-        clients.expire_requests(cx, shards, now);
-        clients.run_coordinator_timers(cx, shards, now);
-        clients.expire_blocked(cx, shards, now.time);
-        clients.close_timed_out(cx, shards, now.time);
-        clients.connections.expire_pause(now.time);
+        clients.run_timers(cx, shards, now);
         shards.retry_transfers(cx, now);
         shards.transfer_to_preferred(cx, now);
         shards.check_idle_shards(cx, now);

@@ -114,7 +114,7 @@ impl Clients {
     }
 
     /// Fails the requests that have timed out.
-    pub(crate) fn expire_requests(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(super) fn expire_requests(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         for index in 0.. {
             let Some(shard) = self.requests.active_at(index) else { return };
             let failures = self.requests.expire(cx, shards, shard, now.time);

@@ -1,29 +1,28 @@
-//! Turns a client's commands into requests in the queues of their shards.
+//! Dispatch: the path from a client's next command to the part that runs it.
 //!
-//! Nearly all commands have one key. Such a command takes the fast path: its arguments move from
-//! the client's front end into its shard's queue. Any other command (several keys or none, a
-//! redirection, a client that has to wait) is planned first ([`super::plan`]).
+//! Every command passes the same steps, also when it resumes after a wait:
 //!
-//! Order (P8): a write waits at its client's head of line while a read of the same client in the
-//! same shard is open; a read carries the last open write of its client in that shard.
+//! 1. The connection decodes and admits the request: size, arity, rights, feature level.
+//! 2. [`check_node`] asks whether this node may run the command now.
+//! 3. A command with one key takes the [`FastPath`]: its arguments move from the connection into
+//!    its shard's queue. Any other command starts by its [`Route`] in [`Clients::start_command`].
+//!
+//! A step that cannot go on returns a [`Wait`], and the client is parked with its command.
 
-use flotilla_kv::command::{
-    AclVerb, Combine, ConfigVerb, Flag, Local, Merge, Route, Spec, blocking_timeout,
-};
+use flotilla_kv::command::{AclVerb, ConfigVerb, Flag, Local, Route, Spec};
+use flotilla_raft::Time;
 use flotilla_shard::slot_of;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Caller, OpenRequests, RequestKind, Start, Wait};
-use crate::clients::coordinator::batch::are_cross_shard;
-use crate::clients::coordinator::gather::Gather;
+use crate::clients::connection::{Caller, Connection, OpenRequests, Start, Wait};
+use crate::clients::documents::DocumentState;
 use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::{Decision, needs_cluster};
 use crate::clients::documents::reloads::Reload;
-use crate::clients::plan::{Plan, plan_command};
 use crate::clients::pubsub::message_of;
 use crate::clients::requests::errors::LEAVING;
 use crate::clients::requests::queue::Submission;
-use crate::clients::requests::{Intent, ReplyTo, Request, RequestList, positions_of};
+use crate::clients::requests::{ReplyTo, Requests};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
@@ -31,7 +30,7 @@ use crate::shards::Shards;
 
 impl Clients {
     /// Executes the commands a client has sent, until none is left or the client must wait.
-    pub(crate) fn drain(
+    pub(super) fn drain(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -39,24 +38,59 @@ impl Clients {
         conn: ConnId,
         now: Now,
     ) {
-        while let Some(spec) = self.dispatch_fast_path(cx, shards, conn, now) {
+        while let Some(spec) = self.run_fast_path(cx, shards, conn, now) {
             self.connections.schedule_flush(conn);
-            let parked = match self.start_in_order(cx, shards, cluster, conn, spec, now) {
-                Start::Done => None,
-                Start::Wait(why) => Some((spec, why)),
-                Start::Next(next) => Some((next, Wait::Replies)),
-            };
-            if let Some((spec, why)) = parked {
-                if let Some(mut caller) = self.connections.connection(conn) {
-                    caller.park(spec, why);
-                }
-                return;
+            let start = self.start_in_order(cx, shards, cluster, conn, spec, now);
+            let has_budget = self.connections.has_local_budget() && self.pubsub.has_budget();
+            if matches!(start, Start::Done) && (has_budget || !spec.is_of_node()) {
+                continue;
             }
-            if spec.is_of_node()
-                && (!self.connections.has_local_budget() || !self.pubsub.has_budget())
-                && let Some(mut caller) = self.connections.connection(conn)
-            {
-                return caller.wait(Wait::NextTurn);
+            let Some(mut caller) = self.connections.connection(conn) else { return };
+            return match start {
+                Start::Done => caller.wait(Wait::NextTurn),
+                Start::Wait(why) => caller.park(spec, why),
+                Start::Next(next) => caller.park(next, Wait::Replies),
+            };
+        }
+    }
+
+    /// Starts a client's commands in order, and returns the first command that cannot take the fast
+    /// path. Returns `None` if the client has no more commands or must wait.
+    fn run_fast_path(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        now: Now,
+    ) -> Option<&'static Spec> {
+        let (fast_path, level) =
+            (FastPath::new(cx, shards, conn, now.time), cx.level_for_clients());
+        let mut caller = self.connections.connection(conn)?;
+        let is_current = self.documents.is_current();
+        caller.client.has_stale_rights = !is_current;
+        loop {
+            if !is_current && self.documents.delays_input(cx, conn, &mut caller) {
+                caller.wait(Wait::Documents);
+                return None;
+            }
+            let spec = caller.next_command(&cx.options, level, &mut self.stats, now)?;
+            let stale = (!is_current).then_some(&mut self.documents);
+            let start = match check_node(cx, stale, &mut caller, spec) {
+                Verdict::Run if is_current => {
+                    fast_path.start(cx, &mut self.requests, &mut caller, spec)
+                }
+                Verdict::Run => None,
+                Verdict::Wait(why) => Some(Start::Wait(why)),
+                Verdict::Rejected => continue,
+                Verdict::WatchEnded => {
+                    self.end_watch(cx, conn);
+                    return self.run_fast_path(cx, shards, conn, now);
+                }
+            };
+            let Some(start) = start else { return Some(spec) };
+            if let Start::Wait(why) = start {
+                caller.park(spec, why);
+                return None;
             }
         }
     }
@@ -84,15 +118,14 @@ impl Clients {
             Reload::Waits => return Start::Wait(Wait::Documents),
             Reload::Changes => {}
         }
-        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         if caller.client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
         caller.changes_documents = true;
-        let waits = self.start_command(cx, shards, cluster, conn, spec, now);
+        let start = self.start_command(cx, shards, cluster, conn, spec, now);
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         caller.changes_documents &= caller.client.pending() > 0;
-        waits
+        start
     }
 
     /// Starts one command. Not inlined, because most commands take the fast path.
@@ -151,209 +184,109 @@ impl Clients {
             }
         }
     }
+}
 
-    /// Plans a command for the shards, and starts it.
-    fn start_in_shards(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        conn: ConnId,
-        spec: &'static Spec,
-        now: Now,
-    ) -> Start {
-        let Some(caller) = self.connections.get(conn) else { return Start::Done };
-        match plan_command(cx, shards, &caller.client, spec) {
-            Plan::Reply(reply) => {
-                self.connections.reply(conn, &reply);
-                Start::Done
-            }
-            Plan::Requests(requests, combine) => {
-                if self.must_wait(cx, conn, spec.is_write(), &requests) {
-                    return Start::Wait(Wait::Replies);
-                }
-                if cx.level > 0 && blocking_timeout(requests[0].args()).is_some() {
-                    return self.start_blocking(cx, shards, conn, spec, now);
-                }
-                // A command that lists or counts all keys reads each shard at a different moment.
-                if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
-                    return self.start_cross_shard(cx, shards, conn, spec, requests, combine);
-                }
-                if spec.route == Route::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
-                    return self.start_scan(cx, conn, requests);
-                }
-                self.send_requests(cx, conn, spec, requests, combine);
-                Start::Done
-            }
-        }
+/// The decision on a decoded command.
+enum Verdict {
+    Run,
+    Wait(Wait),
+    /// The command has been answered with an error.
+    Rejected,
+    /// Like `Rejected`, for an `EXEC` whose watch must now end in the shards.
+    WatchEnded,
+}
+
+/// Decides whether this node may run a command now: it may be paused or leaving, or lack a change
+/// of the documents. In that last case the caller passes them as `stale`.
+#[inline(always)]
+fn check_node(
+    cx: &Context,
+    stale: Option<&mut DocumentState>,
+    caller: &mut Connection<'_>,
+    spec: &'static Spec,
+) -> Verdict {
+    if caller.is_paused(spec) {
+        return Verdict::Wait(Wait::Pause);
     }
-
-    /// Whether requests must wait: a queue is full, or the requests are writes behind reads.
-    pub(crate) fn must_wait(
-        &mut self,
-        cx: &mut Context,
-        conn: ConnId,
-        is_write: bool,
-        requests: &[Request],
-    ) -> bool {
-        let bytes = requests.iter().map(|request| request.args().bytes().len()).sum();
-        let full = requests.iter().any(|request| self.requests.is_full(cx, request.shard))
-            || !self.requests.admits(bytes);
-        if full {
-            self.connections.throttle(conn);
-        }
-        let Some(caller) = self.connections.get_mut(conn) else { return false };
-        let has_short_replies = caller.client.expects_short_replies();
-        let mut behind_reads = false;
-        for shard in requests.iter().map(|request| request.shard).filter(|_| is_write) {
-            if let Some(open) =
-                caller.open.get_mut(&shard).filter(|open| open.blocks(RequestKind::Write))
-                && let Some(mut queue) = self.requests.queue(shard)
-            {
-                behind_reads |= !has_short_replies || !queue.move_reads_to_log(conn, open);
-            }
-        }
-        full || behind_reads
+    if cx.is_draining && needs_cluster(spec) && !caller.client.has_started(spec) {
+        caller.is_refused = true;
+        caller.client.reject(spec, LEAVING);
+        return Verdict::Rejected;
     }
-
-    fn send_requests(
-        &mut self,
-        cx: &mut Context,
-        conn: ConnId,
-        spec: &Spec,
-        requests: RequestList,
-        combine: Option<Merge>,
-    ) {
-        let Some(caller) = self.connections.get_mut(conn) else { return };
-        if requests.is_empty() {
-            let mut reply = Vec::new();
-            combine.unwrap_or(Merge::Combine(Combine::Concat)).replies(&[], &mut reply);
-            caller.client.reply(&reply);
-            return;
+    let Some(documents) = stale else { return Verdict::Run };
+    match documents.decide(cx, ConnId(caller.client.id()), caller, spec) {
+        Decision::Run => Verdict::Run,
+        Decision::Wait => Verdict::Wait(Wait::Documents),
+        Decision::Reject(error) => {
+            caller.client.reject(spec, &error);
+            let ends_watch = spec.route == Route::Exec && !caller.client.watch.shards().is_empty();
+            if ends_watch { Verdict::WatchEnded } else { Verdict::Rejected }
         }
-        let intent = if spec.is_write() {
-            Intent::Write
-        } else if spec.route == Route::Keyed
-            && spec.has_keys()
-            && caller.client.expects_short_replies()
-        {
-            Intent::ShortRead
-        } else {
-            Intent::Read
-        };
-        let place = if combine.is_some() || caller.changes_documents {
-            caller.client.defer_with_command()
-        } else {
-            caller.client.defer()
-        };
-        let gather = if caller.changes_documents {
-            Some(Gather::of_request(place, true))
-        } else {
-            combine.map(|it| Gather::new(place, spec.is_write(), it, positions_of(&requests)))
-        };
-        if let Some(gather) = gather {
-            return self.submit_gathered(cx, conn, intent, requests, gather);
-        }
-        self.requests
-            .submit_for_client(cx, caller, requests, intent, |_| ReplyTo::Client { conn, place });
-    }
-
-    /// Queues one client's requests, whose replies `gather` combines.
-    pub(super) fn submit_gathered(
-        &mut self,
-        cx: &Context,
-        conn: ConnId,
-        intent: Intent,
-        requests: RequestList,
-        gather: Gather,
-    ) {
-        let Some(caller) = self.connections.get_mut(conn) else { return };
-        let gather = self.gathers.insert(gather);
-        let reply_to = |part| ReplyTo::Part { conn, gather, part };
-        self.requests.submit_for_client(cx, caller, requests, intent, reply_to);
     }
 }
 
-impl Clients {
-    /// Starts a client's commands in order, and returns the first command that cannot take the fast
-    /// path. Returns `None` if the client has no more commands or must wait.
-    pub(crate) fn dispatch_fast_path(
-        &mut self,
-        cx: &mut Context,
-        shards: &mut Shards,
-        conn: ConnId,
-        now: Now,
-    ) -> Option<&'static Spec> {
-        let deadline = now.time + cx.options.request_timeout_ms * 1_000;
-        let (commands_max, bytes_max) =
-            (cx.options.max_pending_commands, cx.options.max_pending_bytes);
-        let level = cx.level_for_clients();
-        let mut caller = self.connections.connection(conn)?;
-        let is_current = self.documents.is_current();
-        caller.client.has_stale_rights = !is_current;
-        loop {
-            if !is_current && self.documents.delays_input(cx, conn, &mut caller) {
-                caller.wait(Wait::Documents);
-                return None;
-            }
-            let spec = caller.next_command(&cx.options, level, &mut self.stats, now)?;
-            if caller.is_paused(spec) {
-                caller.park(spec, Wait::Pause);
-                return None;
-            }
-            if cx.is_draining && needs_cluster(spec) && !caller.client.has_started(spec) {
-                caller.is_refused = true;
-                caller.client.reject(spec, LEAVING);
-                continue;
-            }
-            if !is_current {
-                match self.documents.decide(cx, conn, &mut caller, spec) {
-                    Decision::Run => return Some(spec),
-                    Decision::Wait => {
-                        caller.park(spec, Wait::Documents);
-                        return None;
-                    }
-                    Decision::Reject(error) => {
-                        caller.client.reject(spec, &error);
-                        if spec.route == Route::Exec && !caller.client.watch.shards().is_empty() {
-                            // A rejected `EXEC` ends the watch, like any other.
-                            self.end_watch(cx, conn);
-                            return self.dispatch_fast_path(cx, shards, conn, now);
-                        }
-                        continue;
-                    }
-                }
-            }
-            let (Some(key), Some(map)) = (single_key(&caller, spec), &cx.map) else {
-                return Some(spec);
-            };
-            if shards.growth.is_short() && spec.has(Flag::DenyOom) {
-                return Some(spec);
-            }
-            let slot = slot_of(key);
-            let bytes = caller.client.args().bytes().len();
-            let must_wait = !self.requests.admits(bytes);
-            let Some((shard, mut queue)) =
-                map.owner(slot).and_then(|shard| Some((shard, self.requests.queue(shard)?)))
-            else {
-                return Some(spec);
-            };
-            let Caller { client, open, .. } = &mut *caller;
-            let open = open.get_or_insert(shard, OpenRequests::default);
-            let has_short_replies = client.expects_short_replies();
-            let full = must_wait || queue.is_full(commands_max, bytes_max);
-            let kind = open.kind_of(spec.is_write(), has_short_replies);
-            let may_go =
-                !open.blocks(kind) || (has_short_replies && queue.move_reads_to_log(conn, open));
-            if full || !may_go {
-                caller.park(spec, if full { Wait::Capacity } else { Wait::Replies });
-                return None;
-            }
-            let args = client.take_args(cx.pool.command());
-            let reply_to = ReplyTo::Client { conn, place: client.defer() };
-            let submission = Submission { slot: slot.0, joined: false, args, reply_to, deadline };
-            queue.submit(kind, submission, open);
+/// The path of a command with one key, and the values that all commands of a pipeline share.
+struct FastPath<'a> {
+    shards: &'a Shards,
+    conn: ConnId,
+    deadline: Time,
+    /// The limits of a request queue.
+    commands_max: usize,
+    bytes_max: usize,
+}
+
+impl<'a> FastPath<'a> {
+    #[inline(always)]
+    fn new(cx: &Context, shards: &'a Shards, conn: ConnId, now: Time) -> Self {
+        Self {
+            shards,
+            conn,
+            deadline: now + cx.options.request_timeout_ms * 1_000,
+            commands_max: cx.options.max_pending_commands,
+            bytes_max: cx.options.max_pending_bytes,
         }
     }
+
+    /// Queues a command for its shard. Returns `None` if the command needs a plan.
+    #[inline(always)]
+    fn start(
+        &self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        caller: &mut Caller,
+        spec: &Spec,
+    ) -> Option<Start> {
+        let (key, map) = (single_key(caller, spec)?, cx.map.as_ref()?);
+        if self.shards.growth.is_short() && spec.has(Flag::DenyOom) {
+            return None;
+        }
+        let slot = slot_of(key);
+        let Caller { client, open, .. } = caller;
+        let is_admitted = requests.admits(client.args().bytes().len());
+        let shard = map.owner(slot)?;
+        let mut queue = requests.queue(shard)?;
+        let open = open.get_or_insert(shard, OpenRequests::default);
+        let has_short_replies = client.expects_short_replies();
+        let is_full = !is_admitted || queue.is_full(self.commands_max, self.bytes_max);
+        let kind = open.kind_of(spec.is_write(), has_short_replies);
+        let may_go =
+            !open.blocks(kind) || (has_short_replies && queue.move_reads_to_log(self.conn, open));
+        if is_full || !may_go {
+            return Some(Start::Wait(if is_full { Wait::Capacity } else { Wait::Replies }));
+        }
+        let args = client.take_args(cx.pool.command());
+        let reply_to = ReplyTo::Client { conn: self.conn, place: client.defer() };
+        queue.submit(kind, Submission::single(slot.0, args, reply_to, self.deadline), open);
+        Some(Start::Done)
+    }
+}
+
+/// Returns the key of a single-key command that is forwarded to its shard, not redirected.
+fn single_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
+    let is_fast_path = matches!(spec.route, Route::Keyed)
+        && spec.has_one_key()
+        && caller.client.port_kind() == PortKind::Plain;
+    if is_fast_path { caller.client.args().get(1) } else { None }
 }
 
 /// Whether a command starts only after all earlier replies of its client.
@@ -369,12 +302,4 @@ fn runs_alone(spec: &Spec) -> bool {
         ),
         _ => false,
     }
-}
-
-/// Returns the key of a single-key command that is forwarded to its shard, not redirected.
-fn single_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
-    let is_fast_path = matches!(spec.route, Route::Keyed)
-        && spec.has_one_key()
-        && caller.client.port_kind() == PortKind::Plain;
-    if is_fast_path { caller.client.args().get(1) } else { None }
 }

@@ -48,8 +48,8 @@ impl Clients {
             let requests = scripts.for_node(&view, client.user(), call);
             return self.start_cross_shard(cx, shards, conn, spec, requests, None);
         }
-        if self.must_wait(cx, conn, true, call.requests()) {
-            return Start::Wait(Wait::Replies);
+        if let Some(why) = self.must_wait(cx, conn, true, call.requests()) {
+            return Start::Wait(why);
         }
         if let Some(job) = self.new_job(conn, call, may_pipeline) {
             self.submit_job(cx, shards, job);
@@ -64,7 +64,7 @@ impl Clients {
 
     /// Executes the node-local commands that scripts have called, and restarts these scripts.
     #[inline]
-    pub(crate) fn answer_scripts(
+    pub(super) fn answer_scripts(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,

@@ -43,7 +43,7 @@ impl Clients {
     }
 
     /// Emits the clients' replies and closes finished connections.
-    pub(crate) fn flush(&mut self, cx: &mut Context, shards: &mut Shards) {
+    pub(super) fn flush(&mut self, cx: &mut Context, shards: &mut Shards) {
         self.connections.begin_flush();
         while let Some(flushed) = self.connections.flush(cx, &self.settings, &mut self.stats) {
             let Flushed { conn, has_denials, closing } = flushed;
@@ -103,7 +103,7 @@ impl Clients {
     }
 
     /// Closes the clients that have been idle for longer than the setting `timeout`.
-    pub(crate) fn close_timed_out(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
+    pub(super) fn close_timed_out(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
         let conns = self.connections.timed_out(cx, &self.settings, now);
         self.close_all(cx, shards, conns, Closing::Orderly);
     }
@@ -126,7 +126,7 @@ impl Clients {
     /// On a node that leaves, closes the connections that were refused a command, are blocked on a
     /// key, or are subscribers, once they have their replies. Their clients try another node.
     #[cold]
-    pub(crate) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
+    pub(super) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
         let conns = self.connections.ids_where(|caller| match caller.blocked_id {
             Some(number) => self.blocked.is_waiting(number),
             None => (caller.is_refused || caller.subscriptions.has_any()) && !self.waits(caller),

@@ -77,7 +77,7 @@ impl Clients {
             self.log_denials(conn, now);
         }
         let (client, mut reply) = (&self.connections.get(conn)?.client, Vec::new());
-        let view = Overview::new(cx, shards, cluster, self, now);
+        let view = Overview { cx, shards, cluster, clients: self, now };
         let mut change = local::answer(client, spec, &view, &mut reply);
         match change.action.take() {
             Some(NodeAction::ChangeCluster) => {

@@ -1,36 +1,49 @@
 //! The client side of a node: connections, and their requests until the replies arrive.
+//!
+//! Each folder is a part with private state, and uses only the parts below it. A part gets those as
+//! parameters, and returns whatever it needs from a higher part as a value. The files beside this
+//! one are the root: they route commands, replies, timers and closed connections to the parts, and
+//! carry out the returned values. Only the root adds methods to [`Clients`]. `ARCHITECTURE.md`
+//! lists the parts.
 
 pub mod connection;
 
-pub(crate) mod answers;
-pub(crate) mod blocking;
+mod answers;
+mod blocking;
 pub(crate) mod coordinator;
-pub(crate) mod dispatch;
+mod dispatch;
 pub(crate) mod documents;
 mod eval;
 mod exec;
 mod lifecycle;
-pub(crate) mod local;
+mod local;
 mod local_commands;
 mod multi;
-pub(crate) mod plan;
-pub(crate) mod pubsub;
+mod node_view;
+mod plan;
+mod pubsub;
 pub(crate) mod requests;
 mod rights;
-pub(crate) mod scripts;
+mod scripts;
 pub(crate) mod settings;
 pub(crate) mod stats;
+mod submit;
 mod transactions;
+mod turn;
 pub(crate) mod users;
 mod wakeups;
 
+use std::sync::Arc;
+
+use flotilla_access::Users;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
+use crate::Process;
 use crate::clients::blocking::BlockedClients;
 use crate::clients::connection::Connections;
-use crate::clients::coordinator::Coordinator;
 use crate::clients::coordinator::gather::Gathers;
+use crate::clients::coordinator::{ComputationJob, Coordinator};
 use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::PubSub;
 use crate::clients::requests::Requests;
@@ -39,24 +52,23 @@ use crate::clients::settings::Settings;
 use crate::clients::stats::Stats;
 use crate::clients::users::Acl;
 use crate::context::Context;
+use crate::transport::codec::{LeaseMessage, LinkError};
 
 /// The clients of a node, and their pending requests.
 #[derive(Debug)]
 pub(crate) struct Clients {
-    pub(crate) connections: Connections,
-
-    pub(crate) requests: Requests,
+    connections: Connections,
+    requests: Requests,
     gathers: Gathers,
-    pub(crate) coordinator: Coordinator,
-    pub(crate) blocked: BlockedClients,
-    pub(crate) pubsub: PubSub,
-    pub(crate) scripts: Scripts,
-
-    pub(crate) acl: Acl,
-    pub(crate) documents: DocumentState,
+    coordinator: Coordinator,
+    blocked: BlockedClients,
+    pubsub: PubSub,
+    scripts: Scripts,
+    acl: Acl,
+    documents: DocumentState,
     /// The settings that clients have changed and that only the client side uses.
-    pub(crate) settings: Settings,
-    pub(crate) stats: Stats,
+    settings: Settings,
+    stats: Stats,
 }
 
 impl Clients {
@@ -79,7 +91,92 @@ impl Clients {
 
     /// Handles a lost link to a node: the outcome of the requests sent there is unknown.
     pub(crate) fn on_peer_lost(&mut self, node: NodeId, now: Time) {
+        self.pubsub.on_peer_lost(node);
         self.requests.on_peer_lost(node, now);
         self.blocked.on_peer_lost(node);
+    }
+
+    /// Asks a peer for its subscriber counts, unless this node has them.
+    pub(crate) fn request_subscriber_counts(&mut self, cx: &mut Context, node: NodeId, now: Time) {
+        self.pubsub.request_counts(cx, node, now);
+    }
+
+    /// Handles a peer's packet of messages and subscriber counts.
+    pub(crate) fn on_channels(
+        &mut self,
+        cx: &mut Context,
+        node: NodeId,
+        body: &[u8],
+    ) -> Result<(), LinkError> {
+        self.pubsub.on_packet(cx, &mut self.settings, node, body)
+    }
+
+    /// Handles a peer's message about the lease on the documents.
+    pub(crate) fn on_lease_message(
+        &mut self,
+        cx: &mut Context,
+        node: NodeId,
+        message: LeaseMessage,
+        now: Time,
+    ) {
+        self.documents.on_message(cx, node, message, now);
+    }
+
+    /// Records the driver's report about its process.
+    pub(crate) fn note_process(&mut self, process: Process) {
+        self.stats.process = process;
+    }
+
+    /// Takes the next long computation on borrowed values.
+    #[inline]
+    pub(crate) fn take_computation_job(&mut self) -> Option<Box<ComputationJob>> {
+        self.coordinator.take_job()
+    }
+
+    /// The connections, for the driver's events that concern no other part.
+    #[inline]
+    pub(crate) fn connections_mut(&mut self) -> &mut Connections {
+        &mut self.connections
+    }
+
+    /// The request queues, which also carry the node's own requests.
+    pub(crate) fn requests_mut(&mut self) -> &mut Requests {
+        &mut self.requests
+    }
+
+    /// The connected clients.
+    #[inline]
+    pub(crate) fn connections(&self) -> &Connections {
+        &self.connections
+    }
+
+    /// The number of clients that are blocked on a key.
+    pub(crate) fn blocked_count(&self) -> u64 {
+        self.blocked.clients().count() as u64
+    }
+
+    /// The ACL users.
+    pub(crate) fn users(&self) -> &Arc<Users> {
+        self.acl.users()
+    }
+
+    /// This node's knowledge of the cluster's users, functions and scripts.
+    pub(crate) fn documents(&self) -> &DocumentState {
+        &self.documents
+    }
+
+    /// The settings that `CONFIG SET` changes.
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// The statistics.
+    pub(crate) fn stats(&self) -> &Stats {
+        &self.stats
+    }
+
+    /// Checks the invariants of the request queues. Panics with the violated invariant.
+    pub(crate) fn check_invariants(&self) {
+        self.requests.check();
     }
 }

@@ -36,9 +36,11 @@ impl Clients {
         conn: ConnId,
     ) -> Start {
         let Some(plan) = self.plan_transaction(cx, shards, conn) else { return Start::Done };
-        if self.must_wait(cx, conn, plan.is_write, &plan.requests)
-            || (plan.needs_idle_client(cx)
-                && self.connections.get(conn).is_some_and(|it| it.client.pending() > 0))
+        if let Some(why) = self.must_wait(cx, conn, plan.is_write, &plan.requests) {
+            return Start::Wait(why);
+        }
+        if plan.needs_idle_client(cx)
+            && self.connections.get(conn).is_some_and(|it| it.client.pending() > 0)
         {
             return Start::Wait(Wait::Replies);
         }
@@ -70,8 +72,8 @@ impl Clients {
                 return Start::Done;
             }
         };
-        if self.must_wait(cx, conn, true, &requests) {
-            return Start::Wait(Wait::Replies);
+        if let Some(why) = self.must_wait(cx, conn, true, &requests) {
+            return Start::Wait(why);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         for request in &requests {

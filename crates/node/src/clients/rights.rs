@@ -20,7 +20,7 @@ impl Clients {
     /// Puts the documents of the local replica in force, and decides whether clients are served in
     /// this pass.
     #[inline]
-    pub(crate) fn follow_documents(
+    pub(super) fn follow_documents(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,

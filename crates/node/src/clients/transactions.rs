@@ -94,9 +94,11 @@ impl Clients {
             let Next::Command(spec) = next else { break };
             let plan = batch.admits(spec).then(|| plan_command(cx, shards, &caller.client, spec));
             let Some(Plan::Requests(requests, merge)) = plan else { return Some(spec) };
-            if requests.iter().any(|request| request.spans_shards)
-                || self.must_wait(cx, conn, spec.is_write(), &requests)
-            {
+            if requests.iter().any(|request| request.spans_shards) {
+                return Some(spec);
+            }
+            if let Some(why) = self.must_wait(cx, conn, spec.is_write(), &requests) {
+                self.connections.connection(conn)?.wait(why);
                 return Some(spec);
             }
             batch.add(&mut self.connections.get_mut(conn)?.client, requests, merge);
@@ -141,7 +143,7 @@ impl Clients {
     }
 
     /// Resends undelivered decisions, and resolves orphaned transactions, if that is due.
-    pub(crate) fn run_coordinator_timers(
+    pub(super) fn run_coordinator_timers(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,

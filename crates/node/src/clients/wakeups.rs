@@ -39,7 +39,7 @@ impl Clients {
 
     /// Processes the replies for blocked clients, and starts attempts for the woken ones.
     #[inline]
-    pub(crate) fn process_wakeups(&mut self, cx: &mut Context, shards: &mut Shards) {
+    pub(super) fn process_wakeups(&mut self, cx: &mut Context, shards: &mut Shards) {
         self.blocked.follow_leaders(cx, shards);
         if !self.blocked.has_work() && cx.notifications.woken.is_empty() {
             return;
@@ -65,7 +65,7 @@ impl Clients {
     }
 
     /// Ends the waits that have timed out.
-    pub(crate) fn expire_blocked(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
+    pub(super) fn expire_blocked(&mut self, cx: &mut Context, shards: &mut Shards, now: Time) {
         while self.blocked.deadline() <= now {
             self.drive_blocked(cx, shards, BlockedClients::time_out_first);
         }

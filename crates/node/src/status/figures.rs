@@ -29,18 +29,18 @@ impl Node {
     /// Returns this node's counters.
     pub fn figures(&self) -> Figures {
         let (clients, shards) = (&self.clients, &self.shards);
-        let codes = clients.stats.commands.errors_by_code().iter();
+        let codes = clients.stats().commands.errors_by_code().iter();
         Figures {
-            traffic: clients.stats.activity.traffic(clients.stats.commands.total()),
-            blocked_clients: clients.blocked.clients().count() as u64,
-            commands: clients.stats.commands.by_name(),
+            traffic: clients.stats().activity.traffic(clients.stats().commands.total()),
+            blocked_clients: clients.blocked_count(),
+            commands: clients.stats().commands.by_name(),
             errors: codes
                 .map(|(code, count)| (String::from_utf8_lossy(code).into_owned(), *count))
                 .collect(),
-            command_times: clients.stats.timing.all().clone(),
+            command_times: clients.stats().timing.all().clone(),
             commit_times: shards.commit_times.clone(),
             elections_won: shards.elections_won,
-            process: clients.stats.process,
+            process: clients.stats().process,
         }
     }
 }

@@ -150,7 +150,7 @@ impl Node {
     /// violated invariant.
     pub fn check_invariants(&self) {
         self.shards.replicas.check();
-        self.clients.requests.check();
+        self.clients.check_invariants();
         self.shards.check_copies();
         for replica in self.shards.replicas.values() {
             replica.raft.check_invariants();

@@ -2,29 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_raft::{FollowerState, FollowerStatus, RoleName, Status as RaftStatus, Time};
-use flotilla_shard::{META, NodeId, Placement, ShardId, Slot, SlotMap};
+use flotilla_shard::{META, NodeId, Placement, ShardId, SlotMap};
 
 use crate::clients::Clients;
-use crate::clients::connection::Client;
-use crate::clients::local::View;
-use crate::clients::settings::Settings;
-use crate::clients::stats::command_counts::CommandCount;
-use crate::clients::stats::timing::Timing;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::Now;
 use crate::node::Node;
-use crate::options::Options;
 use crate::shards::Shards;
 use crate::shards::offload::TableFigures;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::Sending;
 use crate::transport::codec::Capacity;
-use crate::{
-    Durability, MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus, Status, Traffic,
-};
+use crate::{MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status};
 
 /// The default offset of a node's cluster port from its plain port.
 const CLUSTER_PORT_OFFSET: u16 = 1_000;
@@ -35,28 +26,17 @@ const SILENT_TIMEOUTS: u64 = 2;
 /// A read-only view of all parts of a node.
 #[derive(Clone, Copy)]
 pub(crate) struct Overview<'a> {
-    cx: &'a Context,
-    shards: &'a Shards,
-    cluster: &'a Cluster,
-    clients: &'a Clients,
-    now: Now,
+    pub(crate) cx: &'a Context,
+    pub(crate) shards: &'a Shards,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) clients: &'a Clients,
+    pub(crate) now: Now,
 }
 
 impl<'a> Overview<'a> {
     /// Returns the view of a node at `now`.
     pub(crate) fn of(node: &'a Node, now: Now) -> Self {
         let Node { cx, shards, cluster, clients } = node;
-        Self::new(cx, shards, cluster, clients, now)
-    }
-
-    /// Returns the view of a node's parts at `now`.
-    pub(crate) fn new(
-        cx: &'a Context,
-        shards: &'a Shards,
-        cluster: &'a Cluster,
-        clients: &'a Clients,
-        now: Now,
-    ) -> Self {
         Self { cx, shards, cluster, clients, now }
     }
 
@@ -93,15 +73,15 @@ impl<'a> Overview<'a> {
             uptime_ms: now.time.since(self.cx.started.time) / 1_000,
             wall_clock_shift_ms: now.wall_shift_ms(self.cx.started),
             shard_clock_ahead_ms: self.shards.data_clocks_ahead_ms(),
-            process: self.clients.stats.process.id,
+            process: self.clients.stats().process.id,
             disk: self.cluster.founding.own_disk().0,
             repaired: self.shards.repaired,
-            clients: self.clients.connections.len(),
-            connections: self.clients.stats.accepted,
-            commands: self.clients.stats.commands.total(),
-            errors: self.clients.stats.commands.errors(),
-            longest_turn_micros: self.clients.stats.turn_times.longest(),
-            longest_turn_lately_micros: self.clients.stats.turn_times.longest_lately(now.time),
+            clients: self.clients.connections().len(),
+            connections: self.clients.stats().accepted,
+            commands: self.clients.stats().commands.total(),
+            errors: self.clients.stats().commands.errors(),
+            longest_turn_micros: self.clients.stats().turn_times.longest(),
+            longest_turn_lately_micros: self.clients.stats().turn_times.longest_lately(now.time),
             nodes: self.cx.node_statuses(),
             shards: self.shard_statuses(),
             replicas: self.shards.replicas.values().map(|it| self.replica_status(it)).collect(),
@@ -369,101 +349,5 @@ impl Overview<'_> {
         let living = raft.followers.iter().filter(counts).count() + usize::from(raft.voter);
         let majority = voters.len() / 2 + 1;
         Some(living.saturating_sub(majority) as u32)
-    }
-}
-
-impl View for Overview<'_> {
-    fn now(&self) -> Now {
-        self.now
-    }
-
-    fn level(&self) -> u8 {
-        self.cx.level
-    }
-
-    fn level_waits_for(&self) -> String {
-        self.cluster.level_waits_for(self.cx)
-    }
-
-    fn options(&self) -> &Options {
-        &self.cx.options
-    }
-
-    fn settings(&self) -> &Settings {
-        &self.clients.settings
-    }
-
-    fn users(&self) -> &Users {
-        self.clients.acl.users()
-    }
-
-    fn are_users_current(&self) -> bool {
-        self.clients.documents.is_current()
-    }
-
-    fn access_log(&self) -> &AccessLog {
-        self.clients.acl.log()
-    }
-
-    fn secrets(&self) -> &Secrets {
-        self.clients.acl.secrets()
-    }
-
-    fn status(&self) -> Status {
-        self.report()
-    }
-
-    fn each_client(&self, visit: &mut dyn FnMut(&Client)) {
-        for caller in self.clients.connections.iter() {
-            visit(&caller.client);
-        }
-    }
-
-    fn blocked_clients(&self) -> Vec<u64> {
-        self.clients.blocked.clients().collect()
-    }
-
-    fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
-        let shard = self.cx.map.as_ref()?.owner(slot)?;
-        Some(self.shards.replicas.get(shard)?.machine()?.slot_key_count(slot))
-    }
-
-    fn changes_since_snapshots(&self) -> u64 {
-        self.shards.replicas.values().map(|replica| replica.table_figures().changes).sum()
-    }
-
-    fn script_counts(&self) -> [usize; 3] {
-        self.clients.scripts.counts(self.shards)
-    }
-
-    fn durability(&self) -> Durability {
-        self.cx.durable_disk
-    }
-
-    fn commands(&self) -> Vec<CommandCount> {
-        self.clients.stats.commands.by_name()
-    }
-
-    fn error_codes(&self) -> Vec<(Vec<u8>, u64)> {
-        let codes = self.clients.stats.commands.errors_by_code().iter();
-        codes.map(|(code, count)| (code.clone(), *count)).collect()
-    }
-
-    fn traffic(&self) -> (Traffic, Traffic) {
-        let (activity, commands) =
-            (&self.clients.stats.activity, self.clients.stats.commands.total());
-        (activity.traffic(commands), activity.per_second(self.now.time, commands))
-    }
-
-    fn channels(&self) -> [usize; 3] {
-        self.clients.pubsub.local_counts()
-    }
-
-    fn timing(&self) -> &Timing {
-        &self.clients.stats.timing
-    }
-
-    fn process(&self) -> Process {
-        self.clients.stats.process
     }
 }

@@ -17,8 +17,8 @@ pub(crate) enum Listed {
 }
 
 impl Client {
-    /// The client's line, without the newline. The fields of Redis 7.0 come first, in their order. The
-    /// node knows no file descriptors.
+    /// The client's line, without the newline. The fields of Redis 7.0 come first, in their order.
+    /// The node knows no file descriptors.
     pub(crate) fn description(&self, listed: Listed, now: Now) -> String {
         let session = &self.session;
         let shown = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

@@ -85,7 +85,7 @@ pub(crate) use open_requests::{OpenRequests, RequestKind};
 pub(crate) use output::{Closing, Flushed};
 pub(crate) use pause::Paused;
 pub(crate) use replies::Conversion;
-pub(crate) use schedule::{Start, Wait};
+pub(crate) use schedule::{Connection, Start, Wait};
 pub(crate) use session::{ClientChange, Session};
 pub(crate) use subscriptions::{Subscription, Subscriptions};
 pub(crate) use transaction::Queued;

@@ -149,11 +149,6 @@ impl Connections {
         }
     }
 
-    /// Wakes a client once a request queue or a link has capacity.
-    pub(crate) fn throttle(&mut self, conn: ConnId) {
-        self.schedule.throttle(conn);
-    }
-
     /// Lets the throttled clients try again.
     pub(crate) fn release_throttled(&mut self) {
         for conn in std::mem::take(&mut self.schedule.throttled) {

@@ -94,7 +94,7 @@ fn a_node_with_stale_users_does_not_claim_that_a_right_is_missing() {
         let Host { node, now, .. } = &mut host;
         node.handle(*now, Event::Received { conn: ANN, bytes: b"GET a\r\n" });
         node.clients.documents.set_freshness(freshness);
-        node.clients.dispatch_fast_path(&mut node.cx, &mut node.shards, ANN, *now);
+        node.clients.drain(&mut node.cx, &mut node.shards, &mut node.cluster, ANN, *now);
         host.wait(10_000);
         let reply = host.take_answer_of(ANN);
         assert!(reply.starts_with(code), "{reply}");

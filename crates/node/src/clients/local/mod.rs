@@ -2,7 +2,7 @@
 //!
 //! [`answer`] is their only dispatcher. A command reads the node through a [`View`], writes its
 //! reply, and returns its side effects as a [`Change`]. Replies are built in RESP3 and converted to
-//! the connection's protocol like all others. Sources: the Redis 7 manual and the replies of Redis 7.
+//! the connection's protocol like all others. Sources: the manual and the replies of Redis 7.
 
 mod acl;
 mod change;

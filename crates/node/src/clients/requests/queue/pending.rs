@@ -110,6 +110,7 @@ pub(crate) struct Submission {
 
 impl Submission {
     /// A request that is not joined to the next.
+    #[inline]
     pub(crate) fn single(slot: u16, args: ArgsBuf, reply_to: ReplyTo, deadline: Time) -> Self {
         Self { slot, joined: false, args, reply_to, deadline }
     }

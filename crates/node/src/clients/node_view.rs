@@ -1,0 +1,107 @@
+//! The node as its node-local commands see it.
+
+use flotilla_access::{AccessLog, Secrets, Users};
+use flotilla_shard::Slot;
+
+use crate::clients::connection::Client;
+use crate::clients::local::View;
+use crate::clients::settings::Settings;
+use crate::clients::stats::timing::Timing;
+use crate::status::report::Overview;
+use crate::{CommandCount, Durability, Now, Options, Process, Status, Traffic};
+
+impl View for Overview<'_> {
+    fn now(&self) -> Now {
+        self.now
+    }
+
+    fn level(&self) -> u8 {
+        self.cx.level
+    }
+
+    fn level_waits_for(&self) -> String {
+        self.cluster.level_waits_for(self.cx)
+    }
+
+    fn options(&self) -> &Options {
+        &self.cx.options
+    }
+
+    fn settings(&self) -> &Settings {
+        &self.clients.settings
+    }
+
+    fn users(&self) -> &Users {
+        self.clients.acl.users()
+    }
+
+    fn are_users_current(&self) -> bool {
+        self.clients.documents.is_current()
+    }
+
+    fn access_log(&self) -> &AccessLog {
+        self.clients.acl.log()
+    }
+
+    fn secrets(&self) -> &Secrets {
+        self.clients.acl.secrets()
+    }
+
+    fn status(&self) -> Status {
+        self.report()
+    }
+
+    fn each_client(&self, visit: &mut dyn FnMut(&Client)) {
+        for caller in self.clients.connections.iter() {
+            visit(&caller.client);
+        }
+    }
+
+    fn blocked_clients(&self) -> Vec<u64> {
+        self.clients.blocked.clients().collect()
+    }
+
+    fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
+        let shard = self.cx.map.as_ref()?.owner(slot)?;
+        Some(self.shards.replicas.get(shard)?.machine()?.slot_key_count(slot))
+    }
+
+    fn changes_since_snapshots(&self) -> u64 {
+        self.shards.replicas.values().map(|replica| replica.table_figures().changes).sum()
+    }
+
+    fn script_counts(&self) -> [usize; 3] {
+        self.clients.scripts.counts(self.shards)
+    }
+
+    fn durability(&self) -> Durability {
+        self.cx.durable_disk
+    }
+
+    fn commands(&self) -> Vec<CommandCount> {
+        self.clients.stats.commands.by_name()
+    }
+
+    fn error_codes(&self) -> Vec<(Vec<u8>, u64)> {
+        let codes = self.clients.stats.commands.errors_by_code().iter();
+        codes.map(|(code, count)| (code.clone(), *count)).collect()
+    }
+
+    fn traffic(&self) -> (Traffic, Traffic) {
+        let (activity, commands) =
+            (&self.clients.stats.activity, self.clients.stats.commands.total());
+        (activity.traffic(commands), activity.per_second(self.now.time, commands))
+    }
+
+    fn channels(&self) -> [usize; 3] {
+        self.clients.pubsub.local_counts()
+    }
+
+    fn timing(&self) -> &Timing {
+        &self.clients.stats.timing
+    }
+
+    fn process(&self) -> Process {
+        self.clients.stats.process
+    }
+}

@@ -1,0 +1,135 @@
+//! Starts the commands for the shards that do not take the fast path.
+//!
+//! Order (P8): a write waits at its client's head of line while a read of the same client in the
+//! same shard is open; a read carries the last open write of its client in that shard.
+
+use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
+
+use crate::clients::Clients;
+use crate::clients::connection::{RequestKind, Start, Wait};
+use crate::clients::coordinator::batch::are_cross_shard;
+use crate::clients::coordinator::gather::Gather;
+use crate::clients::plan::{Plan, plan_command};
+use crate::clients::requests::{Intent, ReplyTo, Request, RequestList, positions_of};
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+use crate::shards::Shards;
+
+impl Clients {
+    /// Plans a command for the shards, and starts it.
+    pub(super) fn start_in_shards(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        conn: ConnId,
+        spec: &'static Spec,
+        now: Now,
+    ) -> Start {
+        let Some(caller) = self.connections.get(conn) else { return Start::Done };
+        let (requests, merge) = match plan_command(cx, shards, &caller.client, spec) {
+            Plan::Requests(requests, merge) => (requests, merge),
+            Plan::Reply(reply) => {
+                self.connections.reply(conn, &reply);
+                return Start::Done;
+            }
+        };
+        if let Some(why) = self.must_wait(cx, conn, spec.is_write(), &requests) {
+            return Start::Wait(why);
+        }
+        if cx.level > 0 && blocking_timeout(requests[0].args()).is_some() {
+            return self.start_blocking(cx, shards, conn, spec, now);
+        }
+        // A command that lists or counts all keys reads each shard at a different moment.
+        if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
+            return self.start_cross_shard(cx, shards, conn, spec, requests, merge);
+        }
+        if spec.route == Route::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
+            return self.start_scan(cx, conn, requests);
+        }
+        self.send_requests(cx, conn, spec, requests, merge);
+        Start::Done
+    }
+
+    /// The reason why requests must wait: a queue is full, or they are writes behind reads.
+    pub(super) fn must_wait(
+        &mut self,
+        cx: &mut Context,
+        conn: ConnId,
+        is_write: bool,
+        requests: &[Request],
+    ) -> Option<Wait> {
+        let bytes = requests.iter().map(|request| request.args().bytes().len()).sum();
+        let full = requests.iter().any(|request| self.requests.is_full(cx, request.shard))
+            || !self.requests.admits(bytes);
+        let caller = self.connections.get_mut(conn)?;
+        let has_short_replies = caller.client.expects_short_replies();
+        let mut behind_reads = false;
+        for shard in requests.iter().map(|request| request.shard).filter(|_| is_write) {
+            if let Some(open) =
+                caller.open.get_mut(&shard).filter(|open| open.blocks(RequestKind::Write))
+                && let Some(mut queue) = self.requests.queue(shard)
+            {
+                behind_reads |= !has_short_replies || !queue.move_reads_to_log(conn, open);
+            }
+        }
+        if full { Some(Wait::Capacity) } else { behind_reads.then_some(Wait::Replies) }
+    }
+
+    /// Queues the requests of a command that needs no coordination between shards.
+    fn send_requests(
+        &mut self,
+        cx: &mut Context,
+        conn: ConnId,
+        spec: &Spec,
+        requests: RequestList,
+        merge: Option<Merge>,
+    ) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        if requests.is_empty() {
+            let mut reply = Vec::new();
+            merge.unwrap_or(Merge::Combine(Combine::Concat)).replies(&[], &mut reply);
+            caller.client.reply(&reply);
+            return;
+        }
+        let intent = if spec.is_write() {
+            Intent::Write
+        } else if spec.route == Route::Keyed
+            && spec.has_keys()
+            && caller.client.expects_short_replies()
+        {
+            Intent::ShortRead
+        } else {
+            Intent::Read
+        };
+        let place = if merge.is_some() || caller.changes_documents {
+            caller.client.defer_with_command()
+        } else {
+            caller.client.defer()
+        };
+        let gather = if caller.changes_documents {
+            Some(Gather::of_request(place, true))
+        } else {
+            merge.map(|it| Gather::new(place, spec.is_write(), it, positions_of(&requests)))
+        };
+        if let Some(gather) = gather {
+            return self.submit_gathered(cx, conn, intent, requests, gather);
+        }
+        self.requests
+            .submit_for_client(cx, caller, requests, intent, |_| ReplyTo::Client { conn, place });
+    }
+
+    /// Queues one client's requests, whose replies `gather` combines.
+    pub(super) fn submit_gathered(
+        &mut self,
+        cx: &Context,
+        conn: ConnId,
+        intent: Intent,
+        requests: RequestList,
+        gather: Gather,
+    ) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let gather = self.gathers.insert(gather);
+        let reply_to = |part| ReplyTo::Part { conn, gather, part };
+        self.requests.submit_for_client(cx, caller, requests, intent, reply_to);
+    }
+}
