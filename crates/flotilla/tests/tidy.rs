@@ -7,6 +7,8 @@
 mod command_table;
 #[path = "tidy/layers.rs"]
 mod layers;
+#[path = "tidy/clients.rs"]
+mod clients;
 #[path = "tidy/simulator.rs"]
 mod simulator;
 

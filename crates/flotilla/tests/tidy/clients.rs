@@ -1,0 +1,68 @@
+//! The parts of a node's client side; `ARCHITECTURE.md` describes them.
+
+use std::path::{Path, PathBuf};
+
+use super::{at, code_lines, none, root, rust_files};
+
+/// The parts of each layer, from the bottom. A part may use only the parts of earlier layers.
+const LAYERS: [&str; 8] = [
+    "settings",
+    "stats",
+    "connection",
+    "requests",
+    "documents plan pubsub",
+    "coordinator users",
+    "blocking local scripts",
+    "exec",
+];
+
+fn source() -> PathBuf {
+    root().join("crates/node/src/clients")
+}
+
+fn layer_of(module: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.split_whitespace().any(|name| name == module))
+}
+
+/// The first name in a module path or a file's path.
+fn first_name(path: &str) -> &str {
+    path.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or_default()
+}
+
+/// The modules of `clients` that a line of code names. `depth` is 1 in the top file of a part.
+fn modules_in(line: &str, depth: usize) -> Vec<&str> {
+    let relative = "super::".repeat(depth);
+    let paths = line.split("crate::clients::").skip(1).chain(line.split(&relative).skip(1));
+    paths.map(first_name).collect()
+}
+
+fn is_test(file: &Path) -> bool {
+    file.iter().any(|name| name == "tests" || name == "tests.rs")
+}
+
+/// A part cannot name `Clients` either, so only the root adds methods to that type.
+#[test]
+fn parts_use_only_lower_layers() {
+    let mut wrong = Vec::new();
+    for file in rust_files(&source()) {
+        let path = file.strip_prefix(source()).expect("the file is in the folder");
+        let (name, levels) = (path.to_string_lossy(), path.iter().count());
+        let part = first_name(&name);
+        let Some(own) = layer_of(part) else {
+            if levels > 1 {
+                wrong.push(format!("{name}: a new part; add {part} to LAYERS"));
+            }
+            continue;
+        };
+        let depth = levels - usize::from(path.ends_with("mod.rs"));
+        let lines = if is_test(path) { Vec::new() } else { code_lines(&file) };
+        for (number, line) in lines.iter().take_while(|(_, line)| line != "mod tests {") {
+            for used in modules_in(line, depth) {
+                if used != part && layer_of(used).is_none_or(|layer| layer >= own) {
+                    wrong.push(format!("{}: {part} must not use {used}", at(&file, *number)));
+                }
+            }
+        }
+    }
+    none(&wrong);
+}
