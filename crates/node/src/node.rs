@@ -49,7 +49,7 @@ impl Node {
             Event::Closed { conn } => self.on_closed(conn, now),
             Event::Ended { conn } => clients.on_ended(cx, shards, conn),
             Event::Congested { conn, congested } => {
-                clients.connections_mut().on_congested(conn, congested)
+                clients.connections_mut().on_congested(conn, congested);
             }
             Event::Unsent { conn, bytes, has_progressed } => {
                 clients.connections_mut().on_unsent(cx, conn, bytes, has_progressed, now.time);

@@ -79,49 +79,59 @@ impl Clients {
         let (client, mut reply) = (&self.connections.get(conn)?.client, Vec::new());
         let view = Overview { cx, shards, cluster, clients: self, now };
         let mut change = local::answer(client, spec, &view, &mut reply);
-        match change.action.take() {
-            Some(NodeAction::ChangeCluster) => {
-                let request = change_request(client.args());
-                match request.and_then(|it| cluster.on_request(cx, shards, it, now.time)) {
-                    Ok(moves) => encode::bulk(&mut reply, moves.join("\n")),
-                    Err(refusal) => encode::error(&mut reply, refusal.as_bytes()),
-                }
-            }
-            Some(NodeAction::DescribeScripts(verb)) => {
-                reply = self.scripts.answer(shards, verb, client.args())
-            }
-            Some(NodeAction::DescribeChannels(verb)) => {
-                reply = self.pubsub.introspect(verb, client.args())
-            }
-            Some(NodeAction::RequestNextLevel) => cluster.request_next_level(cx, now),
-            Some(NodeAction::Reconfigure(changes)) => self.reconfigure(cx, shards, changes, now),
-            Some(NodeAction::Unblock { id, is_error }) => {
-                self.unblock(cx, shards, ConnId(id), is_error)
-            }
-            Some(NodeAction::Close(conns)) => self.close_all(cx, shards, conns, Closing::Orderly),
-            Some(NodeAction::Pause { until, paused }) => {
-                self.connections.begin_pause(until, paused)
-            }
-            Some(NodeAction::EndPause) => self.connections.end_pause(),
-            Some(NodeAction::Monitor) => self.connections.set_monitor(conn, true),
-            Some(NodeAction::StopListening) => {
-                self.pubsub.unsubscribe_all(self.connections.get_mut(conn)?);
-                self.connections.set_monitor(conn, false);
-            }
-            Some(NodeAction::PurgeMemory) => {
-                self.connections.release_all_buffers();
-                cx.pool = BufferPool::default();
-            }
-            Some(NodeAction::ResetStats) => self.stats.reset(),
-            Some(NodeAction::ResetSlowLog) => self.stats.timing.slow_log.reset(),
-            Some(NodeAction::ResetSpikes(events)) => {
-                events.into_iter().for_each(|event| self.stats.timing.spikes.reset(event));
-            }
-            Some(NodeAction::ResetAclLog) => self.acl.reset_log(),
-            None => {}
+        if let Some(action) = change.action.take() {
+            self.perform(cx, shards, cluster, conn, action, &mut reply);
         }
         self.connections.charge_local_reply(reply.len());
         Some((change, reply))
+    }
+
+    /// Performs the action of a client's current command. Some actions write the command's reply.
+    fn perform(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        action: NodeAction,
+        reply: &mut Vec<u8>,
+    ) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        let (args, now) = (caller.client.args(), cx.last_now);
+        match action {
+            NodeAction::ChangeCluster => {
+                let request = change_request(args);
+                match request.and_then(|it| cluster.on_request(cx, shards, it, now.time)) {
+                    Ok(moves) => encode::bulk(reply, moves.join("\n")),
+                    Err(refusal) => encode::error(reply, refusal.as_bytes()),
+                }
+            }
+            NodeAction::DescribeScripts(verb) => *reply = self.scripts.answer(shards, verb, args),
+            NodeAction::DescribeChannels(verb) => *reply = self.pubsub.introspect(verb, args),
+            NodeAction::RequestNextLevel => cluster.request_next_level(cx, now),
+            NodeAction::Reconfigure(changes) => self.reconfigure(cx, shards, changes, now),
+            NodeAction::Unblock { id, is_error } => self.unblock(cx, shards, ConnId(id), is_error),
+            NodeAction::Close(conns) => self.close_all(cx, shards, conns, Closing::Orderly),
+            NodeAction::Pause { until, paused } => self.connections.begin_pause(until, paused),
+            NodeAction::EndPause => self.connections.end_pause(),
+            NodeAction::Monitor => self.connections.set_monitor(conn, true),
+            NodeAction::StopListening => {
+                self.pubsub.unsubscribe_all(caller);
+                self.connections.set_monitor(conn, false);
+            }
+            NodeAction::PurgeMemory => {
+                self.connections.release_all_buffers();
+                cx.pool = BufferPool::default();
+            }
+            NodeAction::ResetStats => self.stats.reset(),
+            NodeAction::ResetSlowLog => self.stats.timing.slow_log.reset(),
+            NodeAction::ResetSpikes(events) => {
+                for event in events {
+                    self.stats.timing.spikes.reset(event);
+                }
+            }
+            NodeAction::ResetAclLog => self.acl.reset_log(),
+        }
     }
 
     /// Applies `CONFIG SET`.

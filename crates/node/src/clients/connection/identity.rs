@@ -134,7 +134,7 @@ impl Identity {
         let (place, error) = match occasion {
             Occasion::StaleRights => return Err(UNKNOWN_RIGHTS.to_owned()),
             Occasion::Request(place) => (place, denied.error(spec)),
-            Occasion::Exec => (Place::Multi, denied.error_of_exec().into()),
+            Occasion::Exec => (Place::Multi, denied.error_of_exec()),
         };
         let object = denied.object(spec, args).to_vec();
         add(denials, place, reason_of(denied), object, self.user.name());

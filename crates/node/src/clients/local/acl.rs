@@ -38,7 +38,7 @@ pub(super) fn reply(client: &Client, verb: AclVerb, view: &dyn View, out: &mut V
             strings(&names, out);
         }
         (AclVerb::List, []) => {
-            strings(&users.iter().map(|user| line(user)).collect::<Vec<_>>(), out)
+            strings(&users.iter().map(|user| line(user)).collect::<Vec<_>>(), out);
         }
         (AclVerb::GetUser, [name]) => match users.find(name) {
             Some(user) => describe(user, out),

@@ -88,7 +88,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Script(verb) => return NodeAction::DescribeScripts(verb).into(),
         Local::SlowLog(verb) => return slow_log::reply(client, verb, view, out),
         Local::Help | Local::Container => {
-            command::help_reply(spec.container().unwrap_or(spec), out)
+            command::help_reply(spec.container().unwrap_or(spec), out);
         }
     }
     Change::default()
