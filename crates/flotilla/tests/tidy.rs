@@ -3,12 +3,12 @@
 //! Each says in its failure what to do. They read sources only, so they are quick, and what they
 //! forbid they forbid for a reason that stands beside it.
 
+#[path = "tidy/clients.rs"]
+mod clients;
 #[path = "tidy/command_table.rs"]
 mod command_table;
 #[path = "tidy/layers.rs"]
 mod layers;
-#[path = "tidy/clients.rs"]
-mod clients;
 #[path = "tidy/simulator.rs"]
 mod simulator;
 

@@ -25,15 +25,9 @@ impl Node {
         }
     }
 
-    pub(crate) fn on_accepted(
-        &mut self,
-        conn: ConnId,
-        port_kind: PortKind,
-        (remote, local): (String, String),
-        now: Now,
-    ) {
-        let connected = Connected { id: conn.0, port_kind, remote, local };
-        match port_kind {
+    pub(crate) fn on_accepted(&mut self, connected: Connected, now: Now) {
+        let conn = ConnId(connected.id);
+        match connected.port_kind {
             PortKind::Plain => {
                 let newcomer = NewConnection { connected, buffer: Vec::new() };
                 self.cx.links.new_connections.insert(conn, newcomer);

@@ -11,6 +11,7 @@
 use flotilla_raft::Input;
 use flotilla_shard::NodeId;
 
+use crate::Connected;
 use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -40,7 +41,7 @@ impl Node {
         let Self { cx, shards, clients, .. } = self;
         match event {
             Event::Accepted { conn, port_kind, remote, local } => {
-                self.on_accepted(conn, port_kind, (remote, local), now);
+                self.on_accepted(Connected { id: conn.0, port_kind, remote, local }, now);
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
             Event::Received { conn, bytes } => self.on_received(conn, bytes, now),

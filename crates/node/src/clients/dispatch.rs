@@ -196,8 +196,8 @@ enum Verdict {
     WatchEnded,
 }
 
-/// Decides whether this node may run a command now: it may be paused or leaving, or lack a change
-/// of the documents. In that last case the caller passes them as `stale`.
+/// Decides whether this node may run a command now: the node may be paused or leaving. `stale`
+/// holds the documents if the node may lack a change of them.
 #[inline(always)]
 fn check_node(
     cx: &Context,

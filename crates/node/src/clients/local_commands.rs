@@ -79,10 +79,12 @@ impl Clients {
         let (client, mut reply) = (&self.connections.get(conn)?.client, Vec::new());
         let view = Overview { cx, shards, cluster, clients: self, now };
         let mut change = local::answer(client, spec, &view, &mut reply);
+        if !change.action.as_ref().is_some_and(NodeAction::writes_reply) {
+            self.connections.charge_local_reply(reply.len());
+        }
         if let Some(action) = change.action.take() {
             self.perform(cx, shards, cluster, conn, action, &mut reply);
         }
-        self.connections.charge_local_reply(reply.len());
         Some((change, reply))
     }
 

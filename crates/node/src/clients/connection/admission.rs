@@ -20,7 +20,6 @@ const EXEC_ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 impl Client {
     /// Looks up and checks the request just decoded. Returns `None` after replying to it here.
     /// Nearly every request passes all checks, so this function only asks whether any applies.
-    #[inline]
     pub(super) fn admit(&mut self, options: &Options, level: u8) -> Option<&'static Spec> {
         let args = self.args.as_args();
         // If the total is within the limit, so is each argument.

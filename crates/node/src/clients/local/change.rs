@@ -93,3 +93,10 @@ pub(crate) enum NodeAction {
     /// `SCRIPT EXISTS` and `SCRIPT KILL`. The scripts' part produces the reply.
     DescribeScripts(ScriptVerb),
 }
+
+impl NodeAction {
+    /// Whether another part of the node produces the command's reply.
+    pub(crate) fn writes_reply(&self) -> bool {
+        matches!(self, Self::ChangeCluster | Self::DescribeChannels(_) | Self::DescribeScripts(_))
+    }
+}
