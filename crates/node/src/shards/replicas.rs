@@ -68,7 +68,7 @@ pub(crate) struct Summary {
     pub(crate) has_garbage: bool,
     /// The snapshot on disk is unreadable.
     pub(crate) lacks_snapshot: bool,
-    /// The leader takes part in open cross-shard transactions.
+    /// The shard takes part in open cross-shard transactions.
     pub(crate) has_transactions: bool,
     /// The leader has changed keys that blocked clients wait for.
     pub(crate) has_wakeups: bool,
@@ -120,6 +120,7 @@ impl Summary {
             is_partial: !replica.has_table() || is_loading,
             has_garbage: replica.has_garbage(),
             lacks_snapshot: replica.snapshot_damaged,
+            has_transactions: machine.is_some_and(Machine::has_open_transactions),
             records_events: machine.is_some_and(Machine::has_listeners),
             ..Self::NOTHING
         };
@@ -132,7 +133,6 @@ impl Summary {
             in_flight: lead.in_flight.commands(),
             has_blocked_reads: lead.has_blocked_reads(),
             expires: machine.next_expiry_ms().is_some(),
-            has_transactions: machine.has_open_transactions(),
             has_wakeups: machine.has_pending_events() || lead.wakeups.has_unchecked(),
             has_reservations: !lead.wakeups.reservations.is_empty(),
             wakeups_at: lead.wakeups.deadline(),

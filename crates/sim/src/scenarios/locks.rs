@@ -23,10 +23,11 @@ const WITHIN: Micros = 2 * SECOND;
 pub(super) fn run_locks(world: &mut World) -> Result<(), String> {
     await_step(world, "the cluster is founded", Cluster::is_intact)?;
     world.run_for(SECOND)?;
-    match world.cluster.random.below(4) {
+    match world.cluster.random.below(5) {
         0 => read_busy_keys(world)?,
         1 => fill_disks_under_locks(world)?,
         2 => lose_a_shard(world)?,
+        3 => lose_the_primary(world)?,
         _ => borrow_with_a_wrong_clock(world)?,
     }
     await_reply(world, 0, &[&[&b"DEL"[..]], &KEYS[..]].concat(), Shape::Count)
@@ -68,13 +69,7 @@ fn lose_a_shard(world: &mut World) -> Result<(), String> {
     if near == far {
         return Ok(());
     }
-    let owned = world.cluster.checkers.shard_clocks.owned();
-    let key_of = |shard| {
-        let owns =
-            |slot| owned[&shard].iter().any(|(first, last)| (*first..=*last).contains(&slot));
-        KEYS.into_iter().find(|key| owns(slot_of(key).0)).expect("every shard has a key")
-    };
-    let (near_key, far_key) = (key_of(ShardId(1)), key_of(ShardId(2)));
+    let (near_key, far_key) = (key_of(world, ShardId(1)), key_of(world, ShardId(2)));
     world.cluster.set_cut([(near, far), (far, near)]);
     let write = world.clients.basic.add_single_auditor(
         &mut world.cluster,
@@ -98,6 +93,34 @@ fn lose_a_shard(world: &mut World) -> Result<(), String> {
     world.cluster.set_cut([]);
     await_answers(world, write, world.now() + 2 * WITHIN)?;
     world.run_for(WITHIN)
+}
+
+/// The leader of shard 1 prepares a transaction, and then reaches neither the coordinator nor the
+/// primary, shard 2. The third node reaches both leaders.
+fn lose_the_primary(world: &mut World) -> Result<(), String> {
+    let (secondary, primary) = (await_leader(world, ShardId(1))?, await_leader(world, ShardId(2))?);
+    if secondary == primary {
+        return Ok(());
+    }
+    let third = (0..).find(|at| ![secondary, primary].contains(at)).expect("numbers do not end");
+    let key = key_of(world, ShardId(1));
+    let words = [&b"MSET"[..], key, b"x", key_of(world, ShardId(2)), b"x"];
+    world.cluster.set_cut([(secondary, primary)]);
+    let both =
+        world.clients.basic.add_single_auditor(&mut world.cluster, primary, &words, Shape::Ok);
+    world.clients.basic.allow_errors(both);
+    world.run_for(2 * WITHIN + world.cluster.config.node.request_timeout_ms * 1_000)?;
+    let written = await_reply(world, third, &[b"SET", key, b"y"], Shape::Ok);
+    written.map_err(|late| format!("a key stays locked for a primary out of reach: {late}"))?;
+    world.cluster.set_cut([]);
+    world.run_for(2 * WITHIN)
+}
+
+/// One of [`KEYS`] that lies in `shard`.
+fn key_of(world: &World, shard: ShardId) -> &'static [u8] {
+    let ranges = &world.cluster.checkers.shard_clocks.owned()[&shard];
+    let owns = |slot| ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+    KEYS.into_iter().find(|key| owns(slot_of(key).0)).expect("every shard has a key")
 }
 
 /// A script over all shards runs on a node whose clock is wrong by more than its keys live.

@@ -2,7 +2,8 @@
 //!
 //! Several times a second, each leader checks its shard for transactions whose coordinator is gone
 //! or too slow. The primary shard decides their outcome. A live coordinator that is mistaken for
-//! dead loses only one attempt.
+//! dead loses only one attempt. Followers do the same for locks that have outlived every timeout,
+//! because a follower may reach the primary when its leader does not.
 //!
 //! A leader with a full disk rejects the coordinators' decisions like other writes. So the leader
 //! itself ends all transactions that hold locks in its shard, using the log's reserved space, and
@@ -23,7 +24,7 @@ use crate::transport::peers::Peer;
 /// The interval between checks, microseconds.
 const CHECK_MICROS: u64 = 100_000;
 
-/// A transaction that a shard's leader must end.
+/// A transaction that a shard's replica must end.
 struct Orphan {
     shard: ShardId,
     transaction: OpenTransaction,
@@ -32,7 +33,7 @@ struct Orphan {
 }
 
 impl Coordinator {
-    /// Resolves orphaned transactions in the shards led here.
+    /// Resolves orphaned transactions in this node's shards.
     pub(crate) fn recover(&mut self, io: &mut CoordinatorIo<'_>, shards: &mut Shards, now: Now) {
         if now.time < self.next_recovery_at(shards) {
             return;
@@ -59,7 +60,7 @@ impl Coordinator {
         }
     }
 
-    /// The open transactions of the shards led here whose coordinators will not end them.
+    /// The open transactions of this node's shards whose coordinators will not end them.
     fn orphans(&self, cx: &Context, shards: &mut Shards, now: Now) -> Vec<Orphan> {
         // By then the coordinator has given up, but a deaf one can't find the leader to tell.
         let age_ms_max = cx.options.request_timeout_ms + cx.options.election_timeout_ms;
@@ -67,13 +68,20 @@ impl Coordinator {
         for shard in shards.replicas.shards_of(|it| it.has_transactions) {
             let Some(replica) = shards.replicas.get(shard) else { continue };
             let Some(machine) = replica.machine() else { continue };
+            let leads = replica.lead.is_some() && replica.is_open();
             let is_full = replica.lead.as_ref().is_some_and(LeaderState::is_refusing);
             for open in machine.open_transactions() {
                 let age_ms = machine.clock_ms().saturating_sub(open.since_ms);
                 let is_silent =
                     age_ms >= cx.options.election_timeout_ms && cx.is_silent(open.id.node, now);
-                let is_stuck = is_full && matches!(open.role, TransactionRole::Prepared(_));
-                if age_ms >= age_ms_max || is_silent || is_stuck || self.is_gone(cx, open.id) {
+                let holds_locks = matches!(open.role, TransactionRole::Prepared(_));
+                let (is_old, is_stuck) = (age_ms >= age_ms_max, is_full && holds_locks);
+                let is_orphan = if leads {
+                    is_old || is_silent || is_stuck || self.is_gone(cx, open.id)
+                } else {
+                    is_old && holds_locks
+                };
+                if is_orphan {
                     orphans.push(Orphan { shard, transaction: open, is_stuck });
                 }
             }

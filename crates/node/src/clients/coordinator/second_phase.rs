@@ -34,7 +34,7 @@ pub(super) struct SecondPhase {
     decision: Decision,
     /// The shards that have not acknowledged the decision.
     shards: Vec<ShardId>,
-    /// Whether a participant's leader resolves the transaction for its own shard only. Other shards
+    /// Whether a participant resolves the transaction for its own shard only. Other shards
     /// may then still need the primary's commit record.
     is_for_participant: bool,
     /// Whether the primary has dropped its commit record.
@@ -102,7 +102,7 @@ impl SecondPhase {
         self.id
     }
 
-    /// Whether a participant's leader resolves the transaction for its own shard.
+    /// Whether a participant resolves the transaction for its own shard.
     pub(super) fn is_for_participant(&self) -> bool {
         self.is_for_participant
     }
