@@ -244,6 +244,7 @@ impl ArgsBuf {
 
     /// Turns off the command's keyspace events, because its sender publishes others instead. Needs
     /// feature level 2.
+    #[doc(hidden)]
     pub fn set_quiet(&mut self) {
         self.set_bits(QUIET, QUIET);
     }

@@ -350,6 +350,7 @@ impl Spec {
 /// The table entry of a request, or of its subcommand. Checks nothing else, and also finds the
 /// packs that only nodes send.
 #[inline]
+#[doc(hidden)]
 pub fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
     let spec = args.name().and_then(find)?;
     if spec.subcommands.is_empty() { Some(spec) } else { subcommand_of(spec, args) }

@@ -10,6 +10,7 @@
 
 pub(crate) mod number;
 pub(crate) mod options;
+#[doc(hidden)]
 pub mod pack;
 pub(crate) mod pages;
 pub(crate) mod random;

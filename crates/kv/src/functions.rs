@@ -75,6 +75,7 @@ impl Functions {
     }
 
     /// The number of functions.
+    #[doc(hidden)]
     pub fn count(&self) -> usize {
         self.by_name.len()
     }
@@ -104,6 +105,7 @@ pub fn script_flushes(documents: &Documents) -> u64 {
 }
 
 /// The documents that a command of the meta shard would leave at this feature level.
+#[doc(hidden)]
 pub fn documents_after(documents: Documents, args: Args<'_>, level: u8) -> Documents {
     let mut state = ShardState::new(0);
     state.set_level(level);

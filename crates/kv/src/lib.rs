@@ -61,6 +61,7 @@ pub mod keyspace;
 #[doc(hidden)]
 pub mod limits;
 pub mod machine;
+#[doc(hidden)]
 pub mod permissions;
 pub mod scope;
 pub mod scripts;

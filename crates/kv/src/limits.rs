@@ -83,6 +83,7 @@ pub const WATCH_LIFETIME_MS: u64 = 60 * 60 * 1_000;
 ///
 /// The script fails and changes nothing. An empty loop takes 40 s to get there: four to a hundred
 /// times the work after which Redis calls a script busy.
+#[doc(hidden)]
 pub const LONG_INSTRUCTIONS_MAX: u64 = 10_000_000_000;
 
 /// Lua instructions of `FUNCTION LOAD`, and of a script below feature level 2.
@@ -95,6 +96,7 @@ pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
 ///
 /// The script starts again on the job thread. The limit takes 4 ms in an empty loop, and up to 100
 /// ms in a script that makes many strings.
+#[doc(hidden)]
 pub const SHORT_INSTRUCTIONS_MAX: u64 = 1_000_000;
 
 /// Elements that a command of a script processes on the event loop.

@@ -216,6 +216,7 @@ impl Machine {
     }
 
     /// Number of changes to keys since this replica began its last snapshot. Not replicated state.
+    #[doc(hidden)]
     pub fn changes_since_snapshot(&self) -> u64 {
         self.state.keyspace.changes
     }

@@ -135,6 +135,7 @@ impl super::Keyspace {
     }
 
     /// Starts recording keyspace events, `new` among them.
+    #[doc(hidden)]
     pub fn record_events(&mut self) {
         self.set_listeners(true);
         self.set_new_key_events(true);
@@ -153,6 +154,7 @@ impl super::Keyspace {
     }
 
     /// Takes the keyspace events since the last call.
+    #[doc(hidden)]
     pub fn take_events(&mut self) -> Vec<KeyEvent> {
         let events = self.observers.as_mut().and_then(|observers| observers.events.as_mut());
         events.map(std::mem::take).unwrap_or_default()

@@ -43,11 +43,13 @@ impl Machine {
     }
 
     /// Whether the recorded events include `new`, for each key that a command creates.
+    #[doc(hidden)]
     pub fn has_new_key_events(&self) -> bool {
         self.state.keyspace.has_new_key_events()
     }
 
     /// Adds `new` to the events that are being recorded, or leaves that event out.
+    #[doc(hidden)]
     pub fn set_new_key_events(&mut self, are_wanted: bool) {
         self.state.keyspace.set_new_key_events(are_wanted);
     }

@@ -37,6 +37,7 @@ impl Machine {
     /// Whether joined reads of several keys could see a write and miss an earlier transaction: the
     /// transaction holds one of the keys, and one of the keys has changed since it was prepared.
     /// Reads with a mark are validated later, and never count.
+    #[doc(hidden)]
     pub fn may_miss_transaction<'a>(&self, reads: impl Iterator<Item = Args<'a>>) -> bool {
         let keyspace = &self.state.keyspace;
         let Some(lock_queue) = self.state.lock_queue() else { return false };

@@ -51,6 +51,7 @@ impl<'a> ScriptCall<'a> {
     }
 
     /// Encodes the call with its setting, which needs feature level 2.
+    #[doc(hidden)]
     pub fn to_args_with(&self, setting: &ScriptSetting<'_>) -> ArgsBuf {
         let mut how = vec![self.mode()];
         setting.write_to(&mut how);

@@ -21,6 +21,7 @@ const CODE_BYTES_MAX: usize = 32;
 
 /// The notes that a node wants about a script's commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum CallReport {
     /// No notes.
     #[default]
@@ -34,6 +35,7 @@ pub enum CallReport {
 /// The commands that scripts have called.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ScriptCalls {
     /// The counts of each command.
     pub counts: Vec<CallCount>,
@@ -47,6 +49,7 @@ pub struct ScriptCalls {
 /// The counts of one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct CallCount {
     /// The command's full name.
     pub name: &'static str,

@@ -24,6 +24,7 @@ const DENIALS: [(Denied, &[u8]); 3] =
 /// The notes of one run of a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ScriptNotes {
     /// The node-local commands whose replies the script lacks. With any, the run does not count.
     pub questions: Vec<ArgsBuf>,

@@ -77,6 +77,7 @@ pub trait ScriptAccess {
     fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool;
 
     /// Whether [`ScriptAccess::admits`] has to be asked about each key.
+    #[doc(hidden)]
     fn checks_keys(&self) -> bool {
         true
     }
@@ -116,6 +117,7 @@ pub struct ScriptHost<'a> {
 /// The results of one run of a script.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ScriptRun {
     /// The script's reply in RESP3.
     pub reply: Vec<u8>,
@@ -129,6 +131,7 @@ pub struct ScriptRun {
 
 /// The reason why a script did not run to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Stop {
     /// The script is long, and must run again with [`ScriptSetting::is_long`].
     IsLong,
