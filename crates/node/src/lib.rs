@@ -50,10 +50,10 @@ mod offload;
 mod options;
 mod quorum_checks;
 mod shards;
-#[cfg(test)]
-mod single_node;
 mod small_map;
 mod status;
+#[cfg(test)]
+mod testing;
 mod timers;
 mod transport;
 

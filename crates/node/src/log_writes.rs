@@ -107,7 +107,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     /// Regression: while a long frame waited for its file, the entries that a follower received
     /// made the next frame longer still.

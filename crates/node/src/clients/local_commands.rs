@@ -161,7 +161,7 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     /// Without a limit per turn, a quarter of a megabyte of local commands takes minutes in one
     /// turn.

@@ -280,7 +280,7 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::single_node::{Host, PEER};
+    use crate::testing::{Host, PEER};
 
     /// Returns the logged node state, and the first byte of each entry of meta.
     fn written(host: &Host) -> (String, Vec<u8>) {

@@ -430,7 +430,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     /// Ignoring the second id would cost a restart for each replica, seconds apart.
     #[test]

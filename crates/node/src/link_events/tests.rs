@@ -4,7 +4,7 @@ use flotilla_shard::{ShardId, StorageId};
 
 use super::HELLO_BYTES_MAX;
 use crate::event::{ConnId, Event};
-use crate::single_node::{Host, PEER};
+use crate::testing::{Host, PEER};
 use crate::transport::codec::{FrameNumber, FrameWriter, Hello, PacketKind, Purpose};
 use crate::transport::peers::{DIAL_MICROS_MAX, REDIAL_MICROS_MAX, SILENT_MICROS};
 

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
     use crate::event::ConnId;
     use crate::node::Node;
-    use crate::single_node::{Host, PEER};
+    use crate::testing::{Host, PEER};
     use crate::transport::codec::{FORMAT, Hello, Levels, OLDEST_FORMAT, Purpose, RequestEncoder};
 
     /// A peer whose cluster map is newer than this node's, or that is wrong.

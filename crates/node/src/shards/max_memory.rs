@@ -51,7 +51,7 @@ mod tests {
 
     use super::*;
     use crate::event::Event;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     #[test]
     fn sizes_of_memory_are_read_as_redis_reads_them() {

@@ -152,7 +152,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::FIRST_PAUSE_MICROS;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     /// The peers that might have the state have the same fault, or, as here, do not exist.
     #[test]

@@ -316,7 +316,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     #[test]
     fn among_many_shards_the_busy_ones_are_found() {

@@ -49,7 +49,7 @@ impl Node {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     #[test]
     fn a_write_is_counted_everywhere() {

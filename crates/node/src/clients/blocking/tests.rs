@@ -7,7 +7,7 @@ use flotilla_shard::ShardId;
 use super::*;
 use crate::event::Event;
 use crate::event::Output;
-use crate::single_node::{CLIENT, Host, PEER};
+use crate::testing::{CLIENT, Host, PEER};
 use crate::transport::codec::{WakeupMessage, put_wakeup};
 
 const OTHERS: [ConnId; 3] = [ConnId(2), ConnId(3), ConnId(4)];

@@ -72,7 +72,7 @@ mod tests {
 
     use crate::event::Event;
     use crate::options::Options;
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     /// Starts two shards, one without a leader. Returns a key of that shard and one of the other.
     fn half_dead() -> (Host, &'static str, &'static str) {

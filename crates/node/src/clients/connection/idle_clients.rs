@@ -112,7 +112,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use crate::event::{ConnId, Event, PortKind};
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     #[test]
     fn only_idle_clients_time_out() {

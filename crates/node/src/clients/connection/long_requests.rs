@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
     use crate::event::{Event, Output, PortKind};
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     const VALUE: usize = 8 << 20;
     const CLIENTS: u64 = 64;

@@ -143,7 +143,7 @@ mod tests {
 
     use super::*;
     use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     const MONITOR: ConnId = ConnId(2);
 

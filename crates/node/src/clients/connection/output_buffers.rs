@@ -225,7 +225,7 @@ impl Connections {
 mod tests {
     use super::*;
     use crate::event::{Event, MemoryUse};
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     const READERS: [ConnId; 3] = [ConnId(2), ConnId(3), ConnId(4)];
 

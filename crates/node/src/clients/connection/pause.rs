@@ -68,7 +68,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use crate::event::ConnId;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     const OTHER: ConnId = ConnId(2);
 

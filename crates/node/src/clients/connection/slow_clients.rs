@@ -83,7 +83,7 @@ mod tests {
 
     use crate::event::Event;
     use crate::options::Options;
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     /// Client libraries send a whole pipeline before they read its first reply.
     #[test]

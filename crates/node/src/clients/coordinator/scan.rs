@@ -197,7 +197,7 @@ pub(crate) fn count_of(args: Args<'_>) -> Option<usize> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     /// The cursor and the elements of a page.
     fn page(host: &mut Host, line: &str) -> (u64, Vec<String>) {

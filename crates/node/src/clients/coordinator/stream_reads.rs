@@ -62,7 +62,7 @@ mod tests {
     use flotilla_shard::slot_of;
 
     use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     /// A node with this many data shards. With two, the keys `a`, `b` and `c` span both.
     fn host(shards: usize) -> Host {

@@ -6,7 +6,7 @@ use flotilla_shard::META;
 
 use super::Freshness;
 use crate::event::{ConnId, Event};
-use crate::single_node::Host;
+use crate::testing::Host;
 
 const ANN: ConnId = ConnId(2);
 const BOB: ConnId = ConnId(3);
@@ -157,7 +157,7 @@ fn a_pipeline_sees_its_own_changes_of_functions_and_scripts() {
         "{first}\nFCALL f 1 k\nMULTI\n{second}\nEXEC\nMULTI\nFCALL f 1 k\nEXEC\nFUNCTION FLUSH\n\
          FCALL f 1 k\n"
     );
-    host.tell(Event::Received { conn: crate::single_node::CLIENT, bytes: lines.as_bytes() });
+    host.tell(Event::Received { conn: crate::testing::CLIENT, bytes: lines.as_bytes() });
     let expected = "$1 l :1 +OK +QUEUED *1 $1 l +OK +QUEUED *1 :2 +OK -ERR Function not found ";
     assert_eq!(host.take_answer().replace("\r\n", " "), expected);
 }

@@ -66,7 +66,7 @@ mod tests {
 
     use super::*;
     use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     /// Sends lines, and returns the replies that follow those of `MULTI` and the queued commands.
     fn executed(host: &mut Host, lines: &str) -> String {

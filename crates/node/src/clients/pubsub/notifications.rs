@@ -178,7 +178,7 @@ mod tests {
 
     use super::*;
     use crate::event::{ConnId, Event, PortKind};
-    use crate::single_node::{CLIENT, Host, PEER};
+    use crate::testing::{CLIENT, Host, PEER};
     use crate::transport::codec::put_channel;
 
     const LISTENER: ConnId = ConnId(2);

@@ -7,7 +7,7 @@ use flotilla_kv::Machine;
 use super::delivery::BYTES_PER_TURN;
 use super::*;
 use crate::event::Event;
-use crate::single_node::{CLIENT, Host};
+use crate::testing::{CLIENT, Host};
 
 const LISTENER: ConnId = ConnId(2);
 

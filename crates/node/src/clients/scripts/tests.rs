@@ -6,7 +6,7 @@ use flotilla_kv::functions::loaded_script;
 
 use crate::clients::documents::documents;
 use crate::event::{ConnId, Event, MemoryUse};
-use crate::single_node::{CLIENT, Host};
+use crate::testing::{CLIENT, Host};
 
 const OTHER: ConnId = ConnId(2);
 

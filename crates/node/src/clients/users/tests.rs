@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::event::{ConnId, Event};
-use crate::single_node::Host;
+use crate::testing::Host;
 
 const ANN: ConnId = ConnId(2);
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::event::{ConnId, Event};
-use crate::single_node::Host;
+use crate::testing::Host;
 use crate::transport::codec::Purpose;
 
 const MIB: u64 = 1 << 20;
@@ -73,7 +73,7 @@ fn answers_keep_their_order_where_one_is_refused() {
     let mut host = host();
     host.tell(disk(0));
     let bytes = b"DEL a\r\nSET a 1\r\nGET a\r\nPING\r\n";
-    host.tell(Event::Received { conn: crate::single_node::CLIENT, bytes });
+    host.tell(Event::Received { conn: crate::testing::CLIENT, bytes });
     let said = host.take_answer();
     assert!(
         said.starts_with(":0\r\n-MISCONF ") && said.ends_with("\r\n$-1\r\n+PONG\r\n"),

@@ -83,7 +83,7 @@ fn bucket_of(key: &[u8]) -> usize {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     #[test]
     fn a_key_is_idle_until_a_command_may_have_used_it() {

@@ -296,7 +296,7 @@ fn monotonic_ms(now: Now) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 

@@ -225,7 +225,7 @@ mod tests {
 
     use super::*;
     use crate::event::Event;
-    use crate::single_node::{CLIENT, Host};
+    use crate::testing::{CLIENT, Host};
 
     const SHARD: ShardId = ShardId(1);
 

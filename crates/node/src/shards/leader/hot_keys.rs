@@ -106,7 +106,7 @@ mod tests {
     use flotilla_kv::ArgsBuf;
 
     use super::*;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     #[test]
     fn frequent_keys_stand_out_and_fade() {

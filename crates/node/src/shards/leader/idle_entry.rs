@@ -43,7 +43,7 @@ mod tests {
 
     use crate::event::Event;
     use crate::options::Options;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     /// Starts a node whose shards each have a snapshot and no later entry. Returns one shard.
     fn at_rest() -> (Host, ShardId) {

@@ -224,7 +224,7 @@ mod tests {
     use flotilla_raft::{Payload, Term};
 
     use super::*;
-    use crate::single_node::Host;
+    use crate::testing::Host;
 
     /// Regression: prefetching an entry that no leader would create ended the process.
     #[test]

@@ -301,7 +301,7 @@ mod tests {
 
     use super::*;
     use crate::node::Node;
-    use crate::single_node::{Host, PEER};
+    use crate::testing::{Host, PEER};
 
     /// The sender waits for an answer, and the replica may be about to start.
     #[test]

@@ -6,7 +6,7 @@ use flotilla_resp::{Value, encode_command, parse_value};
 use super::*;
 use crate::clients::local::NodeAction;
 use crate::event::{ConnId, Event};
-use crate::single_node::Host;
+use crate::testing::Host;
 
 /// Sends the request in both protocols, each on a fresh connection.
 fn both(port_kind: PortKind, request: &str, resp2: &str, resp3: &str) {

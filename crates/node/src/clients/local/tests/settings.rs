@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::event::Event;
-use crate::single_node::{CLIENT, Host};
+use crate::testing::{CLIENT, Host};
 
 /// Sends lines as one pipeline and returns the replies.
 fn answers(host: &mut Host, lines: &str) -> String {

@@ -4,7 +4,7 @@ use flotilla_resp::{Value, parse_value};
 
 use crate::event::Event;
 use crate::options::Options;
-use crate::single_node::{CLIENT, Host};
+use crate::testing::{CLIENT, Host};
 
 /// Sends these lines as one pipeline and returns the replies.
 fn answer(host: &mut Host, lines: &str) -> String {

@@ -9,7 +9,7 @@ use crate::event::ConnId;
 use crate::shards::snapshots::create::{LogSize, strip_entries};
 use crate::shards::snapshots::on_request::SnapshotAnswer;
 use crate::shards::snapshots::{KEPT_MICROS, Receiving, STALLED_MICROS};
-use crate::single_node::Host;
+use crate::testing::Host;
 use crate::transport::codec::Snapshot;
 
 const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];

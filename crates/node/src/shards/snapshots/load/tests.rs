@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use flotilla_shard::{META, ShardId};
 
 use super::{READ_AHEAD, REJECT_AFTER_MICROS};
-use crate::single_node::Host;
+use crate::testing::Host;
 
 const VALUE_BYTES: usize = 200 << 10;
 /// The number of values; each fills most of a chunk.
