@@ -279,6 +279,9 @@ fn write(tree: &Path, files: &Texts) -> anyhow::Result<()> {
         let name = path.strip_prefix(tree)?.to_string_lossy().into_owned();
         if !files.contains_key(&name) {
             fs::remove_file(&path)?;
+            // Cargo would take the empty folder of a renamed crate for a broken member.
+            let mut folders = path.ancestors().skip(1).take_while(|folder| *folder != tree);
+            while folders.next().is_some_and(|folder| fs::remove_dir(folder).is_ok()) {}
         }
     }
     for (name, content) in files {
