@@ -33,7 +33,7 @@ pub(crate) struct Job {
     conn: ConnId,
     /// The client, unless the call is pipelined.
     client: Option<WaitingClient>,
-    pub(super) commands: ScriptCommands,
+    commands: ScriptCommands,
     /// The shards in which the client watches keys.
     watched: Vec<ShardId>,
     /// The replies of the present run. A transaction's first part says whether its commands ran.

@@ -14,6 +14,9 @@
 //! | declares no keys, and uses those of one other shard | sent to that shard |
 //! | uses locked keys or keys of several shards | run here, with those keys borrowed too |
 //!
+//! A restart runs the same script as the first run, also if a client has since replaced or deleted
+//! that script: the call is concurrent with that change (P19).
+//!
 //! The client waits for the reply of a script that may need a restart; other scripts are pipelined
 //! like any write ([`history`]). If a pipelined script does need a restart and has commands behind
 //! it, the client gets an error.
@@ -139,14 +142,13 @@ impl Scripts {
         }
         match job.restart(env.view.cx.map.as_ref()) {
             Restart::Fail(error) => Some(Outcome::Finished(job.end_with(error.to_vec()))),
-            Restart::Resend => self.resend(env, job),
+            Restart::Resend => self.submit(env, job),
             Restart::CallNode(commands) => {
                 let suspended = Suspended::InShard(Box::new(job));
                 self.call_node(env.connections, NodeCalls { conn, commands, suspended });
                 None
             }
             Restart::Relocate(keys) => {
-                self.resolve_again(env.view.shards, &mut job);
                 job.relocate(&env.view, &self.history, keys).map(Outcome::Relocated)
             }
         }
@@ -160,17 +162,7 @@ impl Scripts {
         replies: Answers,
     ) -> Option<Outcome> {
         job.add_node_replies(replies);
-        self.resend(env, job)
-    }
-
-    fn resend(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
-        self.resolve_again(env.view.shards, &mut job);
         self.submit(env, job)
-    }
-
-    fn resolve_again(&mut self, shards: &Shards, job: &mut Job) {
-        self.refresh(shards);
-        job.commands.resolve_again(&self.catalog, documents(shards));
     }
 
     /// Queues node-local commands of a client's scripts for the next pass of this turn.

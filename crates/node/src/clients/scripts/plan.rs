@@ -1,7 +1,7 @@
 //! Decides where a script runs: in the shard of its keys, or on this node.
 
 use flotilla_access::User;
-use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::command::Spec;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::functions::documents_after;
 use flotilla_kv::scripts::{Named, ScriptCall};
@@ -189,25 +189,6 @@ impl ScriptCommands {
             self.requests[*index] = request_to(None, call.with_context_of(args));
         }
         self.requests
-    }
-
-    /// Resolves each call anew. Replaces a call whose script was deleted with a script that returns
-    /// the call's error, so that the other commands of a transaction still run.
-    pub(super) fn resolve_again(&mut self, catalog: &Catalog, documents: Option<&Documents>) {
-        let find = |args: Args<'_>| {
-            catalog.resolve(documents, resolve(args).expect("the command is a call"), args, None)
-        };
-        for (index, script) in &mut self.scripts {
-            let request = &mut self.requests[*index];
-            *script = find(request.args()).unwrap_or_else(|why| {
-                let reply = why.into_reply();
-                let words =
-                    [b"EVAL", &b"return {err = ARGV[1]}"[..], b"0", reply[1..].trim_ascii()];
-                let args = ArgsBuf::from_slices(&words).with_context_of(request.args());
-                *request = Request::whole(request.shard, WHOLE_SHARD, args);
-                find(request.args()).expect("the call has its text")
-            });
-        }
     }
 }
 

@@ -75,7 +75,8 @@ fn a_transaction_runs_although_its_script_is_deleted_before_a_restart() {
         replies(&mut host);
         host.node.handle(host.now, Event::Received { conn: OTHER, bytes: b"SCRIPT FLUSH\n" });
         let reply = ask(&mut host, &transaction);
-        assert!(reply.contains(" *2 :1 -NOSCRIPT No matching script."), "{reply}");
+        assert!(reply.contains(" *2 :1 $") && reply.contains("# Server"), "{reply}");
+        assert!(ask(&mut host, &format!("EVALSHA {name} 0")).starts_with("-NOSCRIPT "));
     }
 }
 
