@@ -141,7 +141,7 @@ impl Clients {
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
                 // The command was rejected or needs no shard.
             } else if let Route::Publish(kind) = queued.spec.route {
-                is_provisional = !plan.requests.is_empty();
+                is_provisional |= !plan.requests.is_empty();
                 let message = message_of(kind, queued.args.as_args());
                 let reply = self.pubsub.publish_reply(message.is_sharded, &message.channel);
                 *member = Member::Answered(reply);

@@ -65,6 +65,15 @@ fn a_database_chosen_in_a_transaction_counts_from_there_on() {
 }
 
 #[test]
+fn a_transaction_with_a_broken_watch_chooses_no_database() {
+    for mut host in hosts() {
+        let lines = "WATCH a b c d\nSET a 1\nMULTI\nSELECT 1\nPUBLISH c m\nEXEC\nGET a";
+        let answer = answers(&mut host, lines);
+        assert!(answer.ends_with("*-1 $1 1 "), "{answer}");
+    }
+}
+
+#[test]
 fn a_transaction_is_done_only_if_what_it_watches_is_untouched() {
     for mut host in hosts() {
         let ends = |touch: &str| format!("WATCH k l\n{touch}\nMULTI\nINCR n\nEXEC");
