@@ -102,7 +102,8 @@ fn lose_the_primary(world: &mut World) -> Result<(), String> {
     if secondary == primary {
         return Ok(());
     }
-    let third = (0..).find(|at| ![secondary, primary].contains(at)).expect("numbers do not end");
+    let third =
+        (0..3).find(|at| ![secondary, primary].contains(at)).expect("there are three nodes");
     let key = key_of(world, ShardId(1));
     let words = [&b"MSET"[..], key, b"x", key_of(world, ShardId(2)), b"x"];
     world.cluster.set_cut([(secondary, primary)]);
