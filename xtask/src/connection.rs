@@ -1,22 +1,18 @@
 //! A blocking connection to a node, on which an error reply is an error.
-//!
-//! The client of `flotilla-cli` would bring TLS and the server into every build of the simulator.
 
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use flotilla_resp::{Value, encode_command, parse_value};
+use flotilla_client::Client;
+use flotilla_resp::{Value, encode_command};
 
 /// The longest wait for a reply.
 const TIMEOUT: Duration = Duration::from_mins(15);
 
 /// A client's connection.
-pub(crate) struct Connection {
-    stream: TcpStream,
-    received: Vec<u8>,
-}
+pub(crate) struct Connection(Client<TcpStream>);
 
 impl Connection {
     /// Connects to the node at a port of this machine.
@@ -24,29 +20,19 @@ impl Connection {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        Ok(Self { stream, received: Vec::new() })
+        Ok(Self(Client::over(stream)))
     }
 
     /// Sends encoded commands.
-    pub(crate) fn send(&mut self, request: &[u8]) -> io::Result<()> {
-        self.stream.write_all(request)
+    pub(crate) fn send(&mut self, request: &[u8]) -> anyhow::Result<()> {
+        self.0.send_encoded(request)
     }
 
     /// Returns the next reply. A closed connection is an [`io::Error`].
     pub(crate) fn reply(&mut self) -> anyhow::Result<Value> {
-        loop {
-            if let Some((value, len)) = parse_value(&self.received)? {
-                self.received.drain(..len);
-                if let Value::Error(text) = value {
-                    bail!("a client was answered '{text}'");
-                }
-                return Ok(value);
-            }
-            let mut buffer = [0; 16 << 10];
-            match self.stream.read(&mut buffer)? {
-                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-                len => self.received.extend_from_slice(&buffer[..len]),
-            }
+        match self.0.reply()? {
+            Value::Error(text) => bail!("a client was answered '{text}'"),
+            value => Ok(value),
         }
     }
 

@@ -15,7 +15,7 @@ use std::os::fd::AsRawFd as _;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use flotilla_cli::client::{Client, Stream};
+use flotilla_cli::client::{Client, Stream, connect_plain};
 use flotilla_cli::login::Login;
 use mio::unix::SourceFd;
 use mio::{Interest, Poll, Token};
@@ -201,7 +201,7 @@ impl Connection {
 fn connect(server: SocketAddr, login: Option<&Login>) -> anyhow::Result<Stream> {
     let server = server.to_string();
     let Some(login) = login else {
-        return Ok(Client::connect(&server, CONNECT_TIMEOUT)?.into_stream());
+        return Ok(connect_plain(&server, CONNECT_TIMEOUT)?.into_stream());
     };
     let mut client = Client::over(login.reach(&server, CONNECT_TIMEOUT)?);
     login.tell_any_server(&mut client)?;

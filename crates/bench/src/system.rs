@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use flotilla_cli::client::Client;
-use flotilla_cli::client::address;
+use flotilla_cli::client::{Client, address, connect_plain};
 use flotilla_cli::login::Login;
 use flotilla_resp::Value;
 use flotilla_server::Status;
@@ -183,7 +182,7 @@ pub(crate) fn tell_apart(systems: &mut [System]) {
 
 /// Connects and logs in.
 fn connect(address: &str, login: &Login) -> anyhow::Result<Client> {
-    let mut client = Client::connect(address, ANSWER_TIMEOUT)?;
+    let mut client = connect_plain(address, ANSWER_TIMEOUT)?;
     login.tell_any_server(&mut client).with_context(|| address.to_owned())?;
     Ok(client)
 }

@@ -1,25 +1,15 @@
-//! A blocking connection to a node, for single commands and for pipelines.
+//! Opens blocking connections to nodes, with or without TLS.
 
-use std::io::{self, Read as _, Write as _};
+use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
-use flotilla_resp::{Value, encode_command, parse_value};
+use anyhow::{Context as _, anyhow};
+pub use flotilla_client::is_late;
 use flotilla_server::{NodeStatus, TlsClient, TlsStream};
 
-/// The minimum read size. A long reply grows the buffer by half per read, because every read is
-/// followed by parsing from the start.
-const READ_BYTES: usize = 16 << 10;
-
 /// A connection to a node.
-#[derive(Debug)]
-pub struct Client {
-    stream: Stream,
-    unread: Vec<u8>,
-    /// The offset of the next reply in `unread`.
-    start: usize,
-}
+pub type Client = flotilla_client::Client<Stream>;
 
 /// The byte stream of a connection.
 #[derive(Debug)]
@@ -70,104 +60,9 @@ impl io::Write for Stream {
     }
 }
 
-impl Client {
-    /// Connects to `ip:port` without TLS; connecting and each reply may take `timeout`.
-    pub fn connect(address: &str, timeout: Duration) -> anyhow::Result<Self> {
-        connect(address, timeout).map(|socket| Self::over(Stream::Plain(socket)))
-    }
-
-    /// Wraps a newly opened stream.
-    pub fn over(stream: Stream) -> Self {
-        Self { stream, unread: Vec::new(), start: 0 }
-    }
-
-    /// Sends a command and waits for its reply. The connection is unusable after an error.
-    pub fn command(&mut self, args: &[&[u8]]) -> anyhow::Result<Value> {
-        self.send(args)?;
-        loop {
-            match self.reply()? {
-                Value::Push(_) => {}
-                reply => return Ok(reply),
-            }
-        }
-    }
-
-    /// Sends a command.
-    pub fn send(&mut self, args: &[&[u8]]) -> anyhow::Result<()> {
-        let mut bytes = Vec::new();
-        encode_command(args, &mut bytes);
-        self.send_encoded(&bytes)
-    }
-
-    /// Sends any number of encoded commands.
-    pub fn send_encoded(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        let sent = self.stream.write_all(bytes).and_then(|()| self.stream.flush());
-        sent.context("the connection broke")
-    }
-
-    /// Waits for the next reply or push message, without a timeout.
-    pub fn await_reply(&mut self) -> anyhow::Result<Value> {
-        loop {
-            match self.reply() {
-                Err(error) if is_late(&error) => {}
-                reply => return reply,
-            }
-        }
-    }
-
-    /// Returns the underlying stream. No reply may be outstanding.
-    pub fn into_stream(self) -> Stream {
-        self.stream
-    }
-
-    /// Waits for the next reply or push message, up to the read timeout.
-    pub fn reply(&mut self) -> anyhow::Result<Value> {
-        loop {
-            let unread = &self.unread[self.start..];
-            if unread.starts_with(b"HTTP/") {
-                bail!(
-                    "this is an HTTP port: use the node's client port, which by default is 20,000 \
-                     lower"
-                );
-            }
-            let parsed = parse_value(unread).map_err(|error| {
-                anyhow!("the reply is not valid Redis protocol (RESP): {error}")
-            })?;
-            if let Some((value, consumed)) = parsed {
-                self.start += consumed;
-                return Ok(value);
-            }
-            self.unread.drain(..std::mem::take(&mut self.start));
-            let end = self.unread.len();
-            self.unread.resize(end + READ_BYTES.max(end / 2), 0);
-            let read = self.stream.read(&mut self.unread[end..]);
-            self.unread.truncate(end + *read.as_ref().unwrap_or(&0));
-            match read {
-                Ok(0) => bail!("the node closed the connection"),
-                Ok(_) => {}
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut
-                    ) =>
-                {
-                    return Err(Late.into());
-                }
-                Err(error) => return Err(error).context("the connection broke"),
-            }
-        }
-    }
-}
-
-/// The node did not reply within the timeout.
-#[derive(Debug, thiserror::Error)]
-#[error("timed out waiting for the node; the command may or may not have been applied")]
-struct Late;
-
-/// Whether an error is a reply timeout.
-pub fn is_late(error: &anyhow::Error) -> bool {
-    error.is::<Late>()
+/// Connects to `ip:port` without TLS; connecting and each reply may take `timeout`.
+pub fn connect_plain(address: &str, timeout: Duration) -> anyhow::Result<Client> {
+    connect(address, timeout).map(|socket| Client::over(Stream::Plain(socket)))
 }
 
 /// Connects to `ip:port`; connecting, each read and each write may take `timeout`.

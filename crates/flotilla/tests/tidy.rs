@@ -21,7 +21,7 @@ use serde_json::Value;
 
 /// Which crates of ours a crate may need at run time. Arrows point one way: what decides knows
 /// nothing of what touches the world, and nothing knows the simulator.
-const EDGES: [(&str, &[&str]); 17] = [
+const EDGES: [(&str, &[&str]); 18] = [
     ("flotilla-raft", &[]),
     ("flotilla-resp", &[]),
     ("flotilla-shard", &[]),
@@ -79,7 +79,8 @@ const EDGES: [(&str, &[&str]); 17] = [
             "flotilla-shard",
         ],
     ),
-    ("flotilla-cli", &["flotilla-resp", "flotilla-server"]),
+    ("flotilla-client", &["flotilla-resp"]),
+    ("flotilla-cli", &["flotilla-client", "flotilla-resp", "flotilla-server"]),
     (
         "flotilla-bench",
         &[
@@ -92,7 +93,7 @@ const EDGES: [(&str, &[&str]); 17] = [
         ],
     ),
     ("flotilla-explore", &["flotilla-raft"]),
-    ("xtask", &["flotilla-resp", "flotilla-shard", "flotilla-sim"]),
+    ("xtask", &["flotilla-client", "flotilla-resp", "flotilla-shard", "flotilla-sim"]),
 ];
 
 /// Crates in which everything is a function of the inputs.

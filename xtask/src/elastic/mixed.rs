@@ -71,6 +71,6 @@ impl Mixed {
         let Value::Array(popped) = self.consumer.reply()? else { bail!("BLPOP returns no array") };
         let job = popped.last().map(number).transpose()?;
         ensure!(job == Some(round), "job {round} was pushed, and {job:?} was popped");
-        Ok(self.consumer.send(pop.as_bytes())?)
+        self.consumer.send(pop.as_bytes())
     }
 }
