@@ -52,6 +52,7 @@ fn values_are_shown_in_their_units() {
 
 /// Converts a constant with its comment to a row of the table.
 fn row(item: &str) -> String {
+    let item = item.replace("#[doc(hidden)]\n", "");
     let (comment, constant) = item.trim_end().rsplit_once('\n').expect("a comment, a constant");
     let text = comment.replace("\n///\n///", "\n").replace("\n///", "").replace("/// ", "");
     let (subject, reason) = text.split_once(".\n ").expect("a limit's comment has two paragraphs");

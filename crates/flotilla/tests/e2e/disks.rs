@@ -124,7 +124,7 @@ fn two_nodes_that_are_started_without_their_disks_take_them_back() {
             nodes.process(node).printed().contains("for lack of a leader").then_some(())
         });
         let says = wait_for("it says why it waits", || status(nodes.port(node)));
-        assert!(!says.ready && says.waiting_for[0].contains("not mounted"), "{says:?}");
+        assert!(!says.ready && says.waiting_for[0].contains("unmounted"), "{says:?}");
         nodes.kill(node);
     }
     for (data, away) in data.iter().zip(&away) {
