@@ -156,7 +156,8 @@ impl Peer {
     /// Whether all servers are ready.
     fn serves(&self) -> bool {
         self.servers.iter().all(|&(port, _)| match self.kind {
-            Kind::Redis | Kind::Etcd => {
+            Kind::Redis => TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok(),
+            Kind::Etcd => {
                 http_get(port, "/health").is_ok_and(|body| body.contains("\"health\":\"true\""))
             }
         })
