@@ -122,7 +122,7 @@ pub(crate) const FUNCTIONS_BYTES_MAX: usize = 8 << 20;
 
 /// All scripts from `SCRIPT LOAD` of a cluster.
 ///
-/// The change fails. Every node keeps all these scripts in memory.
+/// The cluster evicts the oldest scripts. Every node keeps all these scripts in memory.
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 8 << 20;
 
 /// All users of a cluster, with their rules.
