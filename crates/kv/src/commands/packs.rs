@@ -4,12 +4,14 @@
 use flotilla_shard::LEVEL_2;
 
 use super::NODE;
-use crate::command::{Cost, Run, Spec};
+use crate::command::{Cost, Role, Route, Run, Spec};
 use crate::compat::with_released_fields;
 use crate::execute::pack;
 
 const PACK: Spec = Spec {
     arity: -4,
+    route: Route::Keyed,
+    role: Role::Pack,
     first_key: 2,
     last_key: -1,
     key_step: 2,

@@ -96,3 +96,22 @@ impl Machine {
         keys.map(elements).sum()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::ArgsBuf;
+    use crate::execute::pack;
+
+    #[test]
+    fn a_pack_costs_more_than_its_arguments() {
+        for is_write in [false, true] {
+            let mut pack = pack::begin(is_write, 0);
+            for _ in 0..100 {
+                pack::add(&mut pack, b"k", ArgsBuf::from_slices(&[b"GET", b"k"]).as_args());
+            }
+            let cost = Machine::new(1, &[]).cost_of(pack.as_args());
+            assert!(cost > 200 * PACKED_ARGUMENT_ELEMENTS, "{cost}");
+        }
+    }
+}
