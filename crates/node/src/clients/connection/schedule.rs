@@ -88,6 +88,7 @@ impl Schedule {
     /// Forgets a client that has closed. The queues skip such a client by themselves.
     pub(super) fn remove(&mut self, conn: ConnId) {
         self.throttled.remove(&conn);
+        self.paused.remove(&conn);
     }
 
     /// Wakes the clients that wait for the next turn.
