@@ -1,5 +1,8 @@
 //! The parts of the released API that Flotilla itself does not use.
 
+pub(crate) mod commands;
+pub(crate) mod scripts;
+
 use crate::command::{Combine, Flag, Merge, Route, Spec};
 
 /// The routing of a command: the node or the shards that execute the command.

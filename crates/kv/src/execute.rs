@@ -19,15 +19,14 @@ pub(crate) mod timeout;
 mod call;
 mod events;
 mod failure;
-mod standalone;
 mod work;
 
 pub use crate::commands::generic::whole::cursor;
 pub use crate::commands::stream::with_trimming_block;
 pub use crate::commands::string::range::padding;
+pub use crate::compat::commands::{read, write};
 pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
-pub use standalone::{read, write};
 
 use crate::args::Args;
 use crate::command::{Rejected, Run, Spec, entry_of, find};
@@ -38,7 +37,6 @@ pub(crate) use call::{Lookup, ReadCall, WriteCall, argument, keyed_slot, null_ar
 pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
-pub(crate) use standalone::with_state;
 pub(crate) use work::{
     BYTES_PER_ELEMENT, check_lowered_limit, check_work, has_large_limit, record_work, reply_max,
     take_work, work_max,

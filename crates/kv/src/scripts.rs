@@ -26,8 +26,8 @@ mod node_commands;
 mod notes;
 mod run;
 mod setting;
-mod standalone;
 
+pub use crate::compat::scripts::{ScriptContext, run_script};
 pub use crate::limits::{INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX};
 pub(crate) use attempt::{Attempt, eval};
 pub(crate) use cache::ScriptCache;
@@ -42,4 +42,3 @@ pub use run::{ScriptAccess, ScriptRun, Stop, key_in_other_database, with_engine}
 pub use run::{ScriptHost, run_script_with};
 pub use setting::{Named, ScriptSetting, Subscription, SubscriptionKind};
 pub(crate) use setting::{is_long, level_of_call};
-pub use standalone::{ScriptContext, run_script};

@@ -295,7 +295,7 @@ impl Change<'_> {
 mod tests {
     use super::super::Keyspace;
     use crate::values::{ListEdit, SetEdit};
-    use crate::{ArgsBuf, Scope, SlotSet, execute};
+    use crate::{ArgsBuf, Scope, SlotSet};
     use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot, slot_of};
 
     /// Keys of all forms: short, long and appended strings, packed collections and trees.
@@ -381,7 +381,7 @@ mod tests {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         let scope = Scope { slot: Some(slot_of(b"k")), now_ms: 1, ttl_clock_ms: 1, owned: &owned };
         let mut reply = Vec::new();
-        execute::with_state(keyspace, |state| {
+        crate::compat::commands::with_state(keyspace, |state| {
             state.set_level(FEATURE_LEVEL);
             state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut reply);
         });

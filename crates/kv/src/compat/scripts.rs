@@ -2,10 +2,12 @@
 
 use flotilla_shard::LEVEL_2;
 
-use super::{Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, run_script_with};
-use crate::execute::with_state;
+use super::commands::with_state;
 use crate::keyspace::Keyspace;
 use crate::scope::SlotSet;
+use crate::scripts::{
+    Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, run_script_with,
+};
 
 /// The keyspace, time and feature level with which a script runs.
 #[derive(Debug)]
