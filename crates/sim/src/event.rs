@@ -76,7 +76,7 @@ pub(crate) enum ClientEvent {
     HangUp { session: usize, id: u64 },
     /// A client that does not read asks for large replies.
     LargeRead { client: usize, id: u64 },
-    /// That client reads again.
+    /// The client of a `LargeRead` resumes reading its replies.
     ReadsAgain { id: u64 },
 }
 

@@ -11,7 +11,7 @@ use crate::layout::PLAIN_PORT;
 pub(crate) struct Hosts {
     /// By machine.
     pub(crate) addresses: Vec<String>,
-    /// How many addresses were handed out.
+    /// The number of addresses assigned so far.
     given: usize,
     /// The machine that has or had each node id.
     pub(crate) machines: BTreeMap<NodeId, usize>,

@@ -27,7 +27,7 @@ const INTRUSIONS: [&str; 8] = [
     "FUNCTION LIST",
 ];
 
-/// What a session does.
+/// The role of a session, which selects its commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// Sends any command as the user `default`.

@@ -1,7 +1,7 @@
 //! Checks the clients' operations against their shard's committed log (P7, P8).
 //!
 //! Every write has a unique value, so the log shows where it took effect: at its first execution.
-//! That gives each key's value after every entry, and the positions at which each read can have
+//! The log thus gives each key's value after every entry, and the positions where a read can have
 //! been served. No search is needed. The checks are:
 //!
 //! - an acknowledged write was executed, and a refused one was not;

@@ -51,7 +51,7 @@ const LIVES_MAX: Micros = 2 * SECOND;
 
 /// A run with at least this many operations per second counts as busy.
 const BUSY: u64 = 50;
-/// How often the sessions are polled for their last replies.
+/// The interval between polls for the last replies of the sessions.
 const SESSION_POLL: Micros = 60 * MILLI;
 
 /// Runs all phases except the check of the histories.

@@ -26,7 +26,7 @@ pub(crate) struct Flushed {
     pub(crate) conn: ConnId,
     /// Whether the client has denials for the ACL log.
     pub(crate) has_denials: bool,
-    /// How to close the client, if it must be closed.
+    /// The kind of close that the client needs, if any.
     pub(crate) closing: Option<Closing>,
 }
 
