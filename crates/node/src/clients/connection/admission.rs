@@ -119,13 +119,8 @@ impl Client {
         level: u8,
         out: &mut Vec<u8>,
     ) -> bool {
-        let occasion = if self.has_stale_rights {
-            Occasion::StaleRights
-        } else {
-            Occasion::Request(self.place())
-        };
         let needed = spec.level_of(self.args());
-        if let Err(error) = self.authorize(spec, occasion) {
+        if let Err(error) = self.authorize(spec, self.occasion()) {
             self.deny(spec, &error, out);
         } else if needed > level {
             self.errors.add_rejected(spec);
@@ -172,7 +167,7 @@ impl Client {
         if self.has_started(spec) {
             return true;
         }
-        let Err(error) = self.authorize(spec, Occasion::Request(self.place())) else { return true };
+        let Err(error) = self.authorize(spec, self.occasion()) else { return true };
         let mut out = Vec::new();
         self.deny(spec, &error, &mut out);
         self.reply(&out);
@@ -189,6 +184,12 @@ impl Client {
     /// Whether the command is an `EXEC` that has started, and only holds back the next command.
     pub(crate) fn has_started(&self, spec: &Spec) -> bool {
         spec.route == Route::Exec && self.pending_session.is_some()
+    }
+
+    /// The occasion of a check of a command that has not started.
+    #[inline]
+    fn occasion(&self) -> Occasion {
+        if self.has_stale_rights { Occasion::StaleRights } else { Occasion::Request(self.place()) }
     }
 
     /// Rejects a command that the client's user may not execute.

@@ -58,7 +58,7 @@ enum Refusal {
 pub(super) enum Occasion {
     /// A request has arrived, or has waited while the user's rules changed.
     Request(Place),
-    /// A request has arrived while the node may lack a change of users (P19).
+    /// A request has arrived or waits while the node may lack a change of users (P19).
     StaleRights,
     /// `EXEC` starts a queued command.
     Exec,

@@ -102,6 +102,23 @@ fn a_node_with_stale_users_does_not_claim_that_a_right_is_missing() {
 }
 
 #[test]
+fn a_node_that_catches_up_does_not_claim_that_a_waiting_command_lacks_a_right() {
+    let mut host = with_ann();
+    let Host { node, now, .. } = &mut host;
+    node.handle(*now, Event::Received { conn: ANN, bytes: b"GET a\r\n" });
+    node.clients.documents.set_freshness(Freshness::CutOff);
+    node.clients.drain(&mut node.cx, &mut node.shards, &mut node.cluster, ANN, *now);
+    // The node applies a version that a later one has replaced.
+    let caller = node.clients.connections.get_mut(ANN).expect("ann is connected");
+    caller.client.set_rules(&flotilla_access::User::new(b"ann").into());
+    assert!(!caller.readmit_parked());
+    node.clients.connections.wake(ANN);
+    host.wait(10_000);
+    let reply = host.take_answer_of(ANN);
+    assert!(reply.starts_with("-UNAVAILABLE "), "{reply}");
+}
+
+#[test]
 fn a_paused_command_is_checked_again() {
     for (commands, error) in [
         (&["SET a 1"][..], "-NOPERM "),

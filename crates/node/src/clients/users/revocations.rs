@@ -53,9 +53,14 @@ impl Acl {
         revocations
     }
 
-    /// Checks the logins from the time when this node's users may have been stale.
+    /// Ends the time in which this node's users may have been stale, and checks its logins.
     #[must_use]
     pub(crate) fn confirm_logins(&self, connections: &mut Connections) -> Vec<Revocation> {
+        for conn in connections.ids_where(|caller| caller.client.has_stale_rights) {
+            if let Some(caller) = connections.get_mut(conn) {
+                caller.client.has_stale_rights = false;
+            }
+        }
         let conns = connections.ids_where(|caller| caller.client.has_unconfirmed_login());
         let confirm = |conn| {
             if connections.get_mut(conn)?.client.confirm_login(&self.users) {
