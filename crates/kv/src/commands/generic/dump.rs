@@ -57,6 +57,11 @@ pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     Ok(())
 }
 
+/// Whether a payload that `DUMP` has written is a hash of which a field has an expiry.
+pub fn has_expiring_fields(payload: &[u8]) -> bool {
+    payload.first() == Some(&(Type::ExpiringHash as u8))
+}
+
 /// Appends the version and the checksum.
 fn append_footer(bytes: &mut Vec<u8>, version: u16) {
     bytes.extend_from_slice(&version.to_le_bytes());

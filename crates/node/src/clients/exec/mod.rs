@@ -37,7 +37,7 @@ const SEVERAL_SHARDS: &[u8] =
     b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
     and nothing was done: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
 /// The error for a cross-shard transaction that mixes incompatible whole-keyspace commands.
-const MIXED_KEYSPACE_COMMANDS: &[u8] =
+pub(super) const MIXED_KEYSPACE_COMMANDS: &[u8] =
     b"-EXECABORT Transaction discarded because of: a cross-shard \
     transaction can do only one of these: list or count keys, flush or swap databases, or run a \
     command such as RENAME or SINTERSTORE with keys in two shards\r\n";

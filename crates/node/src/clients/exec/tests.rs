@@ -12,6 +12,16 @@ fn answers(host: &mut Host, lines: &str) -> String {
     host.take_answer().replace("\r\n", " ")
 }
 
+/// Runs turns that each take a millisecond, so that keys can expire within a transaction.
+fn run_slow_turns(host: &mut Host) {
+    for _ in 0..20 {
+        let mut outputs = Vec::new();
+        let write = host.node.end_turn(host.now, &mut outputs);
+        host.carry_out_all(outputs, write);
+        (host.now.time, host.now.wall_ms) = (host.now.time + 1_000, host.now.wall_ms + 1);
+    }
+}
+
 /// Command scripts with Redis's replies; other tests check those replies.
 const SCRIPTS: [&str; 12] = [
     include_str!("../../../../kv/tests/scripts/commands/bitmaps"),
@@ -136,6 +146,20 @@ fn a_key_that_a_transaction_creates_and_deletes_breaks_a_watch() {
 }
 
 #[test]
+fn a_hash_whose_fields_expire_before_the_commit_breaks_a_watch() {
+    let [_, mut host] = hosts();
+    host.ask_as(ConnId(2), "WATCH b");
+    let bytes = b"MULTI\nSUNION a b c d\nHSET b f 1\nHPEXPIRE b 1 FIELDS 1 f\nEXEC\n";
+    host.node.handle(host.now, Event::Received { conn: CLIENT, bytes });
+    run_slow_turns(&mut host);
+    assert!(host.take_answer().ends_with(":1\r\n*1\r\n:1\r\n"));
+    for command in ["MULTI", "EXEC"] {
+        host.ask_as(ConnId(2), command);
+    }
+    assert!(host.take_answer_of(ConnId(2)).ends_with("*-1\r\n"));
+}
+
+#[test]
 fn the_first_feature_level_has_no_transactions_over_several_shards() {
     let mut host = Host::knowing(0);
     let sets: Vec<String> = ('a'..'e').map(|key| format!("SET {key} 1")).collect();
@@ -153,6 +177,15 @@ fn a_transaction_can_list_keys_or_remove_all() {
         let answer = answers(&mut host, emptied);
         assert!(answer.ends_with("*4 $1 1 +OK $-1 +OK *1 $1 b "), "{answer}");
     }
+}
+
+#[test]
+fn a_scan_does_not_follow_a_script_to_borrowed_values() {
+    let [_, mut host] = hosts();
+    // The scan begins in the shard of `b`, which lacks some of the other keys.
+    let script = "EVAL \"redis.call('MSET', 'a', 1, 'c', 1, 'd', 1)\" 1 b";
+    let answer = answers(&mut host, &format!("MULTI\n{script}\nSCAN 0\nEXEC\nEXISTS a"));
+    assert!(answer.contains(" -EXECABORT ") && answer.ends_with(" :0 "), "{answer}");
 }
 
 #[test]
@@ -196,12 +229,7 @@ fn a_pop_goes_on_to_the_next_key_if_the_first_expires_meanwhile() {
         answers(&mut host, &format!("DEL a b\nRPUSH a x\nRPUSH b x\nPEXPIRE a {lives_ms}"));
         let pop = Event::Received { conn: CLIENT, bytes: b"LMPOP 2 a b LEFT\n" };
         host.node.handle(host.now, pop);
-        for _ in 0..20 {
-            let mut outputs = Vec::new();
-            let write = host.node.end_turn(host.now, &mut outputs);
-            host.carry_out_all(outputs, write);
-            (host.now.time, host.now.wall_ms) = (host.now.time + 1_000, host.now.wall_ms + 1);
-        }
+        run_slow_turns(&mut host);
         let reply = host.take_answer();
         assert!(reply.ends_with("$1\r\nx\r\n"), "{lives_ms} ms: {reply}");
     }

@@ -1,7 +1,7 @@
 //! Decides where a script runs: in the shard of its keys, or on this node.
 
 use flotilla_access::User;
-use flotilla_kv::command::Spec;
+use flotilla_kv::command::{Route, Spec, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::functions::documents_after;
 use flotilla_kv::scripts::{Named, ScriptCall};
@@ -163,6 +163,13 @@ impl ScriptCommands {
     /// The commands as the client sent them.
     pub(crate) fn requests(&self) -> &[Request] {
         &self.requests
+    }
+
+    /// Whether a command such as `SCAN` uses all keys of its shard, and so can't run on borrowed
+    /// values.
+    pub(super) fn need_whole_shard(&self) -> bool {
+        let mut specs = self.requests.iter().filter_map(|request| entry_of(request.args()));
+        specs.any(|spec| matches!(spec.route, Route::Scan | Route::EveryShard(_)))
     }
 
     /// Each command, with its script if the command is a call.

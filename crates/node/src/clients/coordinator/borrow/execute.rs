@@ -143,7 +143,7 @@ impl Executor<'_> {
                 || Some(&value) != borrowed.value.as_ref()
                 || Some(&expires_at) != borrowed.detail.as_ref()
             {
-                writes.extend(borrowed.touch(&expires_at, self.setting.level));
+                writes.extend(borrowed.touch(&value, &expires_at, self.setting.level));
                 writes.push(borrowed.write(&value, &expires_at, self.setting.records_events));
             }
         }

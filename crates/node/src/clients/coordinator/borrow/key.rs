@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::entry_of;
 use flotilla_kv::scripts::{ScriptCall, key_in_other_database};
+use flotilla_kv::{ArgsBuf, has_expiring_fields};
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{LEVEL_2, ShardId, SlotMap, slot_of};
 
@@ -54,9 +54,12 @@ impl BorrowedKey {
     }
 
     /// Builds a write that breaks the watches of an absent key, if writing the key back may not:
-    /// by this `PEXPIRETIME` reply the key was deleted again, or may expire before it arrives.
-    pub(super) fn touch(&self, expires_at: &[u8], level: u8) -> Option<Request> {
-        if self.detail.as_deref() != Some(b":-2\r\n") || expires_at == b":-1\r\n" {
+    /// by these replies to `DUMP` and `PEXPIRETIME` the key was deleted again, or the key or all
+    /// its fields may expire before they arrive.
+    pub(super) fn touch(&self, value: &[u8], expires_at: &[u8], level: u8) -> Option<Request> {
+        let payload = || value.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default();
+        let is_lasting = expires_at == b":-1\r\n" && !has_expiring_fields(payload());
+        if self.detail.as_deref() != Some(b":-2\r\n") || is_lasting {
             return None;
         }
         Some(self.request(ArgsBuf::from_slices(&[b"SET", &self.key, b""]), level >= LEVEL_2))
