@@ -4,7 +4,7 @@
 
 mod audit;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_node::PortKind;
 use flotilla_resp::{Value, encode_command, parse_value};
@@ -86,8 +86,8 @@ enum Asked {
     /// Takes jobs from this queue or its twin, perhaps without a timeout. Up to `may_lose` jobs are
     /// lost if the connection breaks.
     Take { from: &'static str, may_lose: usize, forever: bool },
-    /// Pops a list, and must get this element.
-    Element(String),
+    /// Pops a list, as the client with this place among the blocked clients.
+    Element(usize),
     /// Creates a consumer group.
     Group,
     /// Publishes a message.
@@ -129,6 +129,8 @@ pub(crate) struct Workers {
     messages: u64,
     /// The replies to the auditors' reads of queues.
     lists: Vec<Vec<Vec<u8>>>,
+    /// The element that each client of the line has got, by the client's place.
+    line: BTreeMap<usize, String>,
     /// The replies to `PUBLISH`: the numbers of receivers.
     listeners: Vec<i64>,
     /// Whether the run is ending, so that no new jobs or messages are produced.
@@ -337,12 +339,8 @@ impl Workers {
                 texts.iter().try_for_each(|text| jobs.taken(text))?;
                 cluster.counters.jobs_taken += texts.len() as u64;
             }
-            (Asked::Element(wanted), _) => {
-                if texts != [wanted.as_bytes()] {
-                    return Err(format!(
-                        "was number {wanted} among the blocked clients, but got {reply:?}"
-                    ));
-                }
+            (Asked::Element(place), _) if texts.len() == 1 => {
+                self.line.insert(*place, String::from_utf8_lossy(&texts[0]).into_owned());
             }
             (Asked::Publish, Value::Integer(count)) => self.listeners.push(*count),
             (Asked::List, Value::Array(_) | Value::Null) => self.lists.push(texts),

@@ -1,7 +1,11 @@
 //! The end of a run for its workers: no new jobs come, and all jobs and messages are counted.
 
+use flotilla_raft::Term;
+use flotilla_shard::slot_of;
+
 use crate::clients::workers::Workers;
 use crate::clock::{MILLI, Micros, SECOND};
+use crate::cluster::Cluster;
 use crate::world::World;
 
 /// The deadline of each wait.
@@ -13,6 +17,8 @@ const POLL_INTERVAL: Micros = 20 * MILLI;
 /// The number of clients that block one after the other, and the time between them.
 const IN_LINE: usize = 4;
 const BLOCK_GAP: Micros = 100 * MILLI;
+/// These clients block at most so many times.
+const LINE_ROUNDS_MAX: usize = 3;
 
 /// Lets the workers of a run finish, and checks their jobs and messages.
 pub(super) fn finish_work(world: &mut World) -> Result<(), String> {
@@ -90,19 +96,43 @@ fn await_empty_queues(world: &mut World) -> Result<(), String> {
     }
 }
 
-/// Clients on any nodes block one after the other, and get the elements of one push in order.
+/// Clients on any nodes block one after the other, and get the elements of one push in order. A new
+/// leader serves the clients in the order in which it hears of them (P17), so a round that meets a
+/// change of the leader may have to be repeated.
 fn serve_in_order(world: &mut World) -> Result<(), String> {
     let elements: Vec<String> = (0..IN_LINE).map(|number| number.to_string()).collect();
-    for element in &elements {
-        let worker = world.clients.workers.block_for(&mut world.cluster, element);
-        let until = world.now() + WITHIN;
-        while !world.clients.workers.has_asked(worker) && world.now() < until {
-            world.run_for(POLL_INTERVAL)?;
+    for _ in 0..LINE_ROUNDS_MAX {
+        let mut term = None;
+        for place in 0..IN_LINE {
+            let worker = world.clients.workers.block_at(&mut world.cluster, place);
+            let until = world.now() + WITHIN;
+            while !world.clients.workers.has_asked(worker) && world.now() < until {
+                world.run_for(POLL_INTERVAL)?;
+            }
+            term = term_of_line(&world.cluster);
+            world.run_for(BLOCK_GAP)?;
         }
-        world.run_for(BLOCK_GAP)?;
+        world.clients.workers.push_elements(&mut world.cluster, &elements);
+        await_auditors(world)?;
+        let got = world.clients.workers.take_line();
+        if got == elements {
+            return Ok(());
+        }
+        let is_same_leader = term.is_some() && term == term_of_line(&world.cluster);
+        if is_same_leader || !elements.iter().all(|element| got.contains(element)) {
+            return Err(format!("the blocked clients, in their order, got the elements {got:?}"));
+        }
     }
-    world.clients.workers.push_elements(&mut world.cluster, &elements);
-    await_auditors(world)
+    Err("the shard of the blocked clients keeps changing its leader".to_owned())
+}
+
+/// The term of the leader whose shard has the line's list, if there is a leader.
+fn term_of_line(cluster: &Cluster) -> Option<Term> {
+    let slot = slot_of(Workers::LINE.as_bytes()).0;
+    let owns = |(first, last): &(u16, u16)| (*first..=*last).contains(&slot);
+    let mut owned = cluster.checkers.shard_clocks.owned().into_iter();
+    let (shard, _) = owned.find(|(_, ranges)| ranges.iter().any(owns))?;
+    Some(cluster.replica(cluster.leader_of(shard)?, shard)?.term)
 }
 
 fn count_jobs(world: &mut World) -> Result<(), String> {

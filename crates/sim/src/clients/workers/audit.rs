@@ -21,6 +21,8 @@ pub(crate) struct LastMessage {
 impl Workers {
     /// The number of workers that a run starts with, if it has any.
     pub(crate) const COUNT: usize = ROLES.len();
+    /// The list on which clients block one after the other.
+    pub(crate) const LINE: &str = "line";
 
     /// Stops the producers and publishers.
     pub(crate) fn stop_producing(&mut self) {
@@ -76,16 +78,21 @@ impl Workers {
         Ok(())
     }
 
-    /// Adds a client that blocks on a list, and must get this element. Returns the client's index.
-    pub(crate) fn block_for(&mut self, cluster: &mut Cluster, element: &str) -> usize {
-        let pop = request("BLPOP line 0", Asked::Element(element.to_owned()));
+    /// Adds a client that blocks on [`Self::LINE`] at this place. Returns the client's index.
+    pub(crate) fn block_at(&mut self, cluster: &mut Cluster, place: usize) -> usize {
+        let pop = request(&format!("BLPOP {} 0", Self::LINE), Asked::Element(place));
         self.add_worker(cluster, Role::Audits, [pop].into())
     }
 
     /// Pushes these elements to that list with one command.
     pub(crate) fn push_elements(&mut self, cluster: &mut Cluster, elements: &[String]) {
-        let push = request(&format!("RPUSH line {}", elements.join(" ")), Asked::Change);
+        let push = request(&format!("RPUSH {} {}", Self::LINE, elements.join(" ")), Asked::Change);
         self.add_worker(cluster, Role::Audits, [push].into());
+    }
+
+    /// Takes the elements that those clients have got, in the order of their places.
+    pub(crate) fn take_line(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.line).into_values().collect()
     }
 
     /// Reads all queues, and then deletes them.
