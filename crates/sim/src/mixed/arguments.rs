@@ -22,7 +22,7 @@ pub(crate) const SHORT_LIFE_MAX_MS: u64 = 1_000;
 /// The unit of long times to live, milliseconds.
 pub(super) const LONG_LIFE_MS: u64 = 4 * 365 * 24 * 3_600_000;
 /// So many elements make a collection a tree.
-const TREE_ELEMENTS: u64 = 140;
+pub(crate) const TREE_ELEMENTS: u64 = 140;
 /// The timeouts of blocking commands, milliseconds.
 const TIMEOUTS_MS: [u64; 6] = [1, 10, 40, 40, 150, 600];
 const MEMBERS: [&str; 5] = ["1", "2", "ash", "elm", "oak"];

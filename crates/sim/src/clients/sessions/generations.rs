@@ -1,12 +1,13 @@
 //! The history of each generation of keys, and its preparation for [`crate::check::sequential`].
 
-use flotilla_shard::{FEATURE_LEVEL, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, LEVEL_2, slot_of};
 
 use super::Sessions;
 use crate::check::sequential::{self, Kind, Operation};
 use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::counters::Counters;
+use crate::mixed::arguments::TREE_ELEMENTS;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Theme;
 use crate::mixed::{KeySet, Keys, Step, members};
@@ -38,6 +39,23 @@ impl Generation {
         let watch = self.operations.iter().find(|(it, _)| it.call == id);
         let began = watch.map_or(0, |(it, _)| it.sent);
         self.group_reads.iter().any(|(from, to)| *from <= operation.returned && began <= *to)
+    }
+
+    /// When the first range by members was sent that may have met a once large sorted set below
+    /// level 2. If the scores differ, the result depends on a layout that the model lacks.
+    fn first_undefined_range(&self) -> Option<Micros> {
+        let with = |is_wanted: fn(&Step) -> bool| {
+            let all = self.operations.iter().map(|(it, _)| it);
+            all.filter(move |it| it.steps.iter().any(|(step, _)| is_wanted(step)))
+        };
+        let is_large = |step: &Step| {
+            matches!(step.spec.name, "zadd" | "geoadd" | "sadd")
+                && step.args.as_args().len() as u64 > TREE_ELEMENTS
+        };
+        let grown =
+            with(is_large).map(|it| it.sent).min().filter(|_| self.theme.level < LEVEL_2)?;
+        let ranges = with(|step| step.spec.name.contains("lex") || step.has_word("BYLEX"));
+        ranges.filter(|it| it.returned >= grown).map(|it| it.sent).min()
     }
 
     fn is_over(&self) -> bool {
@@ -123,6 +141,7 @@ impl Sessions {
         let shards = keys_by_shard(cluster, &theme.keys);
         let own = operations.iter().map(|(it, _)| it).filter(|it| !it.is_optional);
         let ended = own.map(|it| it.returned).max().unwrap_or(0).min(*known_until);
+        let ended = generation.first_undefined_range().map_or(ended, |sent| ended.min(sent - 1));
         let all = operations.iter().cloned().chain(self.foreign_flushes(number));
         let mut history = Vec::new();
         for (mut operation, is_split) in
