@@ -3,10 +3,9 @@
 //! The rules are stored because they carry more information than the set: `+@read` also applies to
 //! commands that a later version adds. A later rule replaces an earlier one with the same name.
 
-use flotilla_kv::command::{all, by_full_name};
+use flotilla_kv::command::{Category, all, by_full_name};
 use flotilla_kv::permissions::CommandSet;
 
-use crate::category::{category, is_of};
 use crate::error::RuleError;
 use crate::missing_commands::is_rule_of_redis;
 
@@ -81,12 +80,13 @@ impl Commands {
     /// Updates the set for a rule whose name is in lower case.
     fn change(&mut self, allows: bool, name: &[u8]) -> Result<(), RuleError> {
         if let Some(name) = name.strip_prefix(b"@") {
-            let category = category(name).ok_or(RuleError::UnknownCommand)?;
+            let category = Category::find(name).ok_or(RuleError::UnknownCommand)?;
             for spec in all() {
-                if is_of(spec, category) {
+                if spec.categories.contains(&category) {
                     self.allowed.set(spec, allows);
                 }
-                for sub in spec.subcommands.iter().filter(|sub| is_of(sub, category)) {
+                for sub in spec.subcommands.iter().filter(|sub| sub.categories.contains(&category))
+                {
                     self.allowed.set(sub, allows);
                 }
             }

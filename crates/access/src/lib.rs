@@ -42,7 +42,6 @@
 //! - `%~pattern`, which allows nothing, is a syntax error.
 //! - A user has at most 64 KiB of rules, and a pattern 1 KiB.
 
-mod category;
 mod commands;
 mod error;
 mod http;
@@ -57,7 +56,6 @@ mod selector;
 mod user;
 mod users;
 
-pub use category::{CATEGORIES, category, commands_of};
 pub use error::{RuleError, RulesError};
 pub use flotilla_kv::permissions::Denied;
 pub use http::{HttpDenial, HttpResource};

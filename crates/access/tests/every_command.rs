@@ -1,8 +1,8 @@
 //! Rules count for every command of the table, also for those that come later.
 
-use flotilla_access::{CATEGORIES, Denied, User};
+use flotilla_access::{Denied, User};
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{FurtherKeys, Spec, all};
+use flotilla_kv::command::{Category, Flag, FurtherKeys, Spec, all};
 
 /// What stands in each place of a request that is no name: also a count, and a key.
 const WORD: &[u8] = b"1";
@@ -36,13 +36,15 @@ fn user(rules: &str) -> User {
 
 #[test]
 fn each_has_categories() {
-    let nothing: Vec<String> = CATEGORIES.iter().map(|name| format!("-@{name}")).collect();
+    let nothing: Vec<String> = Category::ALL.iter().map(|it| format!("-@{}", it.name())).collect();
     let nothing = user(&format!("on nopass ~* &* +@all {}", nothing.join(" ")));
     for spec in every() {
-        let speeds = spec.acl_categories.iter().filter(|it| matches!(**it, "@fast" | "@slow"));
+        let speeds =
+            spec.categories.iter().filter(|it| matches!(it, Category::Fast | Category::Slow));
+        assert!(spec.categories.iter().all(|it| Category::ALL.contains(it)), "{}", spec.name);
         assert_eq!(speeds.count(), 1, "{}", spec.name);
         // Nobody could log in otherwise.
-        let expected = if spec.has_flag("no_auth") { Ok(()) } else { Err(Denied::Command) };
+        let expected = if spec.has(Flag::NoAuth) { Ok(()) } else { Err(Denied::Command) };
         assert_eq!(nothing.check(spec, request(spec).as_args()), expected, "{}", spec.name);
     }
 }

@@ -53,8 +53,9 @@ pub use combine::{Combine, Merge, PartReply};
 pub use compat_page::compat_markdown;
 pub use describe::{by_full_name, command_reply, help_reply};
 pub(crate) use events::{Event, Events};
+pub(crate) use flags::KeyFlag;
 #[doc(hidden)]
-pub use flags::{Family, Flag};
+pub use flags::{Category, Family, Flag};
 pub use keys::KeysError;
 #[doc(hidden)]
 pub use local::{
@@ -118,13 +119,14 @@ pub struct Spec {
     /// The location of the keys that are not at fixed positions.
     pub further_keys: FurtherKeys,
     /// The command's access to its keys, as flags of Redis's key specifications.
-    pub key_flags: &'static [&'static str],
+    pub(crate) key_flag_list: &'static [KeyFlag],
     /// The flags of the keys after the first, if the command accesses them differently.
-    pub other_key_flags: &'static [&'static str],
+    pub(crate) other_key_flag_list: &'static [KeyFlag],
     /// Computes the flags of the first key, if they depend on the arguments.
     pub(crate) key_flags_by_options: Option<KeyFlagsFn>,
-    /// Redis's access control categories.
-    pub acl_categories: &'static [&'static str],
+    /// The command's ACL categories.
+    #[doc(hidden)]
+    pub categories: &'static [Category],
     /// Hints for cluster clients, such as `request_policy:multi_shard`.
     pub tips: &'static [&'static str],
     /// The rule for merging the replies of the parts. Without a rule, a multi-key command needs
@@ -170,6 +172,12 @@ pub struct Spec {
     pub(crate) run: Run,
     /// Redis's flags, such as `write`, `denyoom` and `fast`.
     pub flags: &'static [&'static str],
+    /// The command's access to its keys, as flags of Redis's key specifications, such as `RW`.
+    pub key_flags: &'static [&'static str],
+    /// The flags of the keys after the first, if the command accesses them differently.
+    pub other_key_flags: &'static [&'static str],
+    /// Redis's ACL categories, such as `@write`.
+    pub acl_categories: &'static [&'static str],
     /// The command's routing: the node or the shards that execute the command.
     pub reach: Reach,
     /// Redis's command group, such as `string`, `sorted-set` or `server`.
@@ -227,8 +235,8 @@ pub(crate) enum Timeout {
 /// Returns the feature level that a command requires with these arguments.
 pub(crate) type LevelFn = fn(Args<'_>) -> u8;
 
-/// Returns the flags of a command's first key, as in [`Spec::key_flags`].
-pub(crate) type KeyFlagsFn = fn(Args<'_>) -> &'static [&'static str];
+/// Returns the flags of a command's first key.
+pub(crate) type KeyFlagsFn = fn(Args<'_>) -> &'static [KeyFlag];
 
 /// Returns the number of elements that a command processes in the value of its key.
 pub(crate) type WorkFn = fn(Args<'_>, Value<'_>) -> Option<usize>;

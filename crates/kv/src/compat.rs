@@ -1,9 +1,12 @@
 //! The parts of the released API that Flotilla itself does not use.
+//!
+//! The functions are deprecated. [`Reach`] and the fields of [`Spec`] that are derived here are
+//! not: their typed columns are hidden, so a user of the library has no replacement.
 
 pub(crate) mod commands;
 pub(crate) mod scripts;
 
-use crate::command::{Combine, Flag, Merge, Route, Spec};
+use crate::command::{Combine, Merge, Route, Spec};
 
 /// The routing of a command: the node or the shards that execute the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,28 +27,69 @@ pub enum Reach {
 
 impl Spec {
     /// Whether Redis's flag of this name is set, e.g. `denyoom`.
+    #[deprecated = "search `Spec::flags`"]
     pub fn has_flag(&self, flag: &str) -> bool {
         self.flags.contains(&flag)
     }
 }
 
-/// The names of a command's flags, padded with empty names.
-pub(crate) type FlagNames = [&'static str; 6];
-
-/// Returns the storage behind the field `flags` of a row.
-pub(crate) const fn flag_names(flags: &[Flag]) -> FlagNames {
-    let (mut names, mut at) = ([""; _], 0);
-    while at < flags.len() {
-        names[at] = flags[at].name();
-        at += 1;
-    }
-    names
+/// The storage behind the released fields of a row that are lists of names.
+#[derive(Clone, Copy)]
+pub(crate) struct Names {
+    flags: NameList,
+    key_flags: NameList,
+    other_key_flags: NameList,
+    categories: NameList,
 }
 
-/// Derives the fields `reach`, `flags` and `group` of a row from its typed columns.
-pub(crate) const fn with_released_fields(row: &Spec, names: &'static [&'static str]) -> Spec {
-    let flags = names.split_at(row.flag_list.len()).0;
-    Spec { reach: reach_of(row), flags, group: row.family.name(), ..*row }
+/// The names of one column, padded with empty names.
+type NameList = [&'static str; 6];
+
+impl Names {
+    /// The names of a row without flags and categories.
+    pub(crate) const NONE: Self =
+        Self { flags: [""; _], key_flags: [""; _], other_key_flags: [""; _], categories: [""; _] };
+
+    /// Collects the names of a row's typed columns.
+    pub(crate) const fn of(row: &Spec) -> Self {
+        let (mut names, mut at) = (Self::NONE, 0);
+        while at < names.flags.len() {
+            if at < row.flag_list.len() {
+                names.flags[at] = row.flag_list[at].name();
+            }
+            if at < row.key_flag_list.len() {
+                names.key_flags[at] = row.key_flag_list[at].name();
+            }
+            if at < row.other_key_flag_list.len() {
+                names.other_key_flags[at] = row.other_key_flag_list[at].name();
+            }
+            if at < row.categories.len() {
+                names.categories[at] = row.categories[at].tag();
+            }
+            at += 1;
+        }
+        names
+    }
+}
+
+/// Derives the released fields of a row from its typed columns.
+pub(crate) const fn with_released_fields(row: &Spec, names: &'static Names) -> Spec {
+    assert!(
+        row.flags.is_empty()
+            && row.key_flags.is_empty()
+            && row.other_key_flags.is_empty()
+            && row.acl_categories.is_empty(),
+        "a row sets the typed columns, not the lists of names"
+    );
+    Spec {
+        reach: reach_of(row),
+        group: row.family.name(),
+        flags: names.flags.split_at(row.flag_list.len()).0,
+        key_flags: names.key_flags.split_at(row.key_flag_list.len()).0,
+        other_key_flags: names.other_key_flags.split_at(row.other_key_flag_list.len()).0,
+        acl_categories: names.categories.split_at(row.categories.len()).0,
+        ..*row
+    }
 }
 
 const fn reach_of(row: &Spec) -> Reach {
@@ -85,5 +129,9 @@ mod tests {
             let spec = by_full_name(name.as_bytes()).expect("the command is in the table");
             assert_eq!((spec.reach, spec.flags, spec.group), (reach, flags, group), "{name}");
         }
+        let spec = by_full_name(b"lmove").expect("the command is in the table");
+        assert_eq!(spec.key_flags, ["RW", "access", "delete"]);
+        assert_eq!(spec.other_key_flags, ["RW", "insert"]);
+        assert_eq!(spec.acl_categories, ["@write", "@list", "@slow"]);
     }
 }

@@ -1,8 +1,8 @@
 //! Executing commands on a replica's tables.
 //!
-//! [`write()`] executes commands from the log, [`read()`] executes reads at a read index. Both take
-//! the function from the command table and append one reply as RESP3 bytes; the caller converts the
-//! reply for a RESP2 client.
+//! A [`Machine`](crate::Machine) executes commands from the log, and reads at a read index. Each
+//! call takes the function from the command table and appends one reply as RESP3 bytes; the caller
+//! converts the reply for a RESP2 client.
 //!
 //! Execution can't fail: an error is a reply, the same on every replica (P12). A function either
 //! changes the tables or returns a `Failure`, never both. The only time source is the entry's
@@ -24,6 +24,7 @@ mod work;
 pub use crate::commands::generic::whole::cursor;
 pub use crate::commands::stream::with_trimming_block;
 pub use crate::commands::string::range::padding;
+#[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::compat::commands::{read, write};
 pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
@@ -53,7 +54,7 @@ pub(crate) type ReadFn = fn(&ReadCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
 pub(crate) type WriteFn = fn(&mut WriteCall<'_>, &mut Vec<u8>) -> Result<(), Failure>;
 
 impl ShardState {
-    /// Executes a command from the log and appends its reply to `out`; see [`write()`].
+    /// Executes a command from the log and appends its reply to `out`.
     pub fn write(&mut self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
         self.write_hashed(scope, args, None, out);
     }

@@ -27,6 +27,7 @@ mod notes;
 mod run;
 mod setting;
 
+#[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::compat::scripts::{ScriptContext, run_script};
 pub use crate::limits::{INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX};
 pub(crate) use attempt::{Attempt, eval};

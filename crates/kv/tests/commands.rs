@@ -6,9 +6,11 @@
 //! `UPDATE_SCRIPTS=1` writes the replies that were given. Those of scripts without `now` are what
 //! Redis 7.0 answers, byte for byte, unless the script's first line says otherwise.
 
+#![expect(deprecated, reason = "runs commands on a bare keyspace")]
+
 mod lines;
 
-use flotilla_kv::command::{self, Combine, Merge, Part, PartReply, Reach, Spec};
+use flotilla_kv::command::{self, Combine, Flag, Merge, Part, PartReply, Reach, Spec};
 use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, execute};
 use flotilla_shard::{SLOTS, slot_of};
 use lines::request;
@@ -194,12 +196,12 @@ fn flags_reach_and_keys_agree() {
         );
         let keyed = (goes_to_one_shard && !spec.is_of_meta()) || spec.name == "watch" || is_script;
         assert_eq!(spec.has_keys(), keyed, "{}", spec.name);
-        assert_eq!(spec.has_flag("write"), spec.is_write(), "{}", spec.name);
+        assert_eq!(spec.has(Flag::Write), spec.is_write(), "{}", spec.name);
         let reads = matches!(spec.reach, Reach::Read | Reach::EveryShardRead(_) | Reach::Scan)
             && !spec.is_of_meta();
         // A script reads no key by itself, and LOLWUT reads nothing.
         let is_free = is_script || spec.name == "lolwut";
-        assert!(is_free || spec.has_flag("readonly") == reads, "{}", spec.name);
+        assert!(is_free || spec.has(Flag::ReadOnly) == reads, "{}", spec.name);
         if spec.combine.is_some() {
             assert_eq!(spec.last_key, -1, "{} is cut by slot to its end", spec.name);
         }

@@ -1,6 +1,8 @@
 //! What holds for every request: no input panics, every reply is one RESP3 value, parts add up to
 //! the whole, and patterns match as a slow twin says.
 
+#![expect(deprecated, reason = "runs commands on a bare keyspace")]
+
 mod laws;
 
 use flotilla_kv::command::{self, PartReply};

@@ -1,6 +1,8 @@
 //! A snapshot written while the machine goes on is the machine at the cut, and what is restored
 //! from it goes on like the machine itself.
 
+#![expect(deprecated, reason = "runs commands on a bare keyspace")]
+
 use std::io::Write;
 use std::time::{Duration, Instant};
 

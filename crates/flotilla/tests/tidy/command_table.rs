@@ -27,7 +27,15 @@ const COMPARISONS: [&str; 10] = [
 ];
 
 /// The released columns, which typed columns replace.
-const RELEASED: [&str; 5] = ["has_flag(", "spec.flags.", "spec.group", "spec.reach", "== Reach::"];
+const RELEASED: [&str; 7] = [
+    "has_flag(",
+    "spec.flags.",
+    "spec.key_flags",
+    ".acl_categories",
+    "spec.group",
+    "spec.reach",
+    "== Reach::",
+];
 
 /// A list of names outside the table would silently lack the next new command.
 #[test]

@@ -3,7 +3,7 @@
 //! Most commands always access their keys in the same way, as the table states. For `SET` and
 //! `BITFIELD`, whose keys are marked `variable_flags`, the options decide.
 
-use super::{Route, Spec, SubscriptionKind};
+use super::{KeyFlag, Route, Spec, SubscriptionKind};
 use crate::args::Args;
 
 /// A request's access to one of its keys. A request that checks only the key's existence or type
@@ -36,8 +36,11 @@ impl Spec {
         args: Args<'a>,
     ) -> impl Iterator<Item = (usize, &'a [u8], KeyUse)> + use<'a> {
         let first = key_use_of(self.flags_of_key(args, self.first_key as usize));
-        let others =
-            if self.other_key_flags.is_empty() { first } else { key_use_of(self.other_key_flags) };
+        let others = if self.other_key_flag_list.is_empty() {
+            first
+        } else {
+            key_use_of(self.other_key_flag_list)
+        };
         let first_key = self.first_key as usize;
         let keys = self.keys(args).into_iter().flatten();
         keys.map(move |(at, key)| (at, key, if at == first_key { first } else { others }))
@@ -58,23 +61,24 @@ impl Spec {
     }
 
     /// Redis's flags for a request's key at this argument number.
-    pub(super) fn flags_of_key(&self, args: Args<'_>, at: usize) -> &'static [&'static str] {
-        if at != self.first_key as usize && !self.other_key_flags.is_empty() {
-            return self.other_key_flags;
+    pub(super) fn flags_of_key(&self, args: Args<'_>, at: usize) -> &'static [KeyFlag] {
+        if at != self.first_key as usize && !self.other_key_flag_list.is_empty() {
+            return self.other_key_flag_list;
         }
-        self.key_flags_by_options.map_or(self.key_flags, |flags_of| flags_of(args))
+        self.key_flags_by_options.map_or(self.key_flag_list, |flags_of| flags_of(args))
     }
 
     /// Whether the command both reads and removes data.
     pub(crate) fn pops(&self) -> bool {
-        ["access", "delete"].iter().all(|flag| self.key_flags.contains(flag))
+        [KeyFlag::Access, KeyFlag::Delete].iter().all(|flag| self.key_flag_list.contains(flag))
     }
 }
 
 /// Converts Redis's key flags to a key access.
-fn key_use_of(flags: &[&str]) -> KeyUse {
-    let changes = |flag: &&str| matches!(*flag, "insert" | "update" | "delete");
-    KeyUse { reads: flags.contains(&"access"), writes: flags.iter().any(changes) }
+fn key_use_of(flags: &[KeyFlag]) -> KeyUse {
+    let changes =
+        |flag: &KeyFlag| matches!(flag, KeyFlag::Insert | KeyFlag::Update | KeyFlag::Delete);
+    KeyUse { reads: flags.contains(&KeyFlag::Access), writes: flags.iter().any(changes) }
 }
 
 #[cfg(test)]
@@ -131,7 +135,8 @@ mod tests {
         let every = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
         let is_of_data = |spec: &&Spec| spec.has_keys() && !spec.is_of_node();
         for spec in every.filter(is_of_data) {
-            let writes = [spec.key_flags, spec.other_key_flags].map(|it| key_use_of(it).writes);
+            let writes =
+                [spec.key_flag_list, spec.other_key_flag_list].map(|it| key_use_of(it).writes);
             let writes_only_metadata =
                 matches!(spec.name, "xreadgroup" | "flotilla|watch" | "flotilla|watchmore");
             let changes_key = spec.is_write() && !writes_only_metadata;

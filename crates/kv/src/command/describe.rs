@@ -2,7 +2,10 @@
 //!
 //! Replies are RESP3, with the maps and sets that Redis 7 returns; RESP2 clients get flat arrays.
 
-use super::{CommandVerb, FurtherKeys, Local, Rejected, Route, Spec, all, entry_of, find, resolve};
+use super::{
+    Category, CommandVerb, Flag, FurtherKeys, KeyFlag, Local, Rejected, Route, Spec, all, entry_of,
+    find, resolve,
+};
 use crate::args::{Args, ArgsBuf};
 use crate::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
 use crate::parse::Glob;
@@ -87,12 +90,11 @@ fn info(spec: &Spec, out: &mut Vec<u8>) {
     encode::array_header(out, 10);
     encode::bulk(out, spec.name);
     encode::integer(out, i64::from(spec.arity));
-    encode::set_header(out, spec.flag_list.len());
-    spec.flag_list.iter().for_each(|flag| encode::simple(out, flag.name()));
+    set_of_names(spec.flag_list, Flag::name, out);
     encode::integer(out, i64::from(spec.first_key));
     encode::integer(out, i64::from(spec.last_key));
     encode::integer(out, i64::from(spec.key_step));
-    set_of_words(spec.acl_categories, out);
+    set_of_names(spec.categories, Category::tag, out);
     encode::set_header(out, spec.tips.len());
     for tip in spec.tips {
         encode::bulk(out, tip);
@@ -108,18 +110,18 @@ fn info(spec: &Spec, out: &mut Vec<u8>) {
     }
 }
 
-fn set_of_words(words: &[&str], out: &mut Vec<u8>) {
-    encode::set_header(out, words.len());
-    for word in words {
-        encode::simple(out, word);
+fn set_of_names<T: Copy>(members: &[T], name: fn(T) -> &'static str, out: &mut Vec<u8>) {
+    encode::set_header(out, members.len());
+    for member in members {
+        encode::simple(out, name(*member));
     }
 }
 
 /// Writes the key specifications: a range from a fixed argument on, then the keys that follow a
 /// count or a keyword.
 fn key_specifications(spec: &Spec, out: &mut Vec<u8>) {
-    let has_others = !spec.other_key_flags.is_empty();
-    let other_flags = if has_others { spec.other_key_flags } else { spec.key_flags };
+    let has_others = !spec.other_key_flag_list.is_empty();
+    let other_flags = if has_others { spec.other_key_flag_list } else { spec.key_flag_list };
     // The first key gets its own specification if its flags differ.
     let is_split = has_others && spec.last_key != spec.first_key;
     let fixed = usize::from(spec.first_key > 0) + usize::from(is_split);
@@ -130,10 +132,10 @@ fn key_specifications(spec: &Spec, out: &mut Vec<u8>) {
     };
     encode::set_header(out, fixed + further);
     if is_split {
-        fixed_keys(spec.key_flags, spec.first_key, spec.first_key, spec.key_step, out);
+        fixed_keys(spec.key_flag_list, spec.first_key, spec.first_key, spec.key_step, out);
         fixed_keys(other_flags, spec.first_key + 1, spec.last_key, spec.key_step, out);
     } else if spec.first_key > 0 {
-        fixed_keys(spec.key_flags, spec.first_key, spec.last_key, spec.key_step, out);
+        fixed_keys(spec.key_flag_list, spec.first_key, spec.last_key, spec.key_step, out);
     }
     let one = [("lastkey", 0), ("keystep", 1), ("limit", 0)];
     match spec.further_keys {
@@ -175,13 +177,13 @@ fn keyword_search(word: &str, from: usize, out: &mut Vec<u8>) {
     encode::integer(out, from as i64);
 }
 
-fn begin_keys(flags: &[&str], out: &mut Vec<u8>) {
+fn begin_keys(flags: &[KeyFlag], out: &mut Vec<u8>) {
     encode::map_header(out, 3);
     encode::bulk(out, "flags");
-    set_of_words(flags, out);
+    set_of_names(flags, KeyFlag::name, out);
 }
 
-fn fixed_keys(flags: &[&str], first: i32, last: i32, step: i32, out: &mut Vec<u8>) {
+fn fixed_keys(flags: &[KeyFlag], first: i32, last: i32, step: i32, out: &mut Vec<u8>) {
     begin_keys(flags, out);
     key_search("begin_search", "index", &[("index", first)], out);
     // The last key counts from the first one here, unless it counts from the end.
@@ -256,7 +258,7 @@ fn get_keys(args: Args<'_>, has_flags: bool, out: &mut Vec<u8>) {
                 }
                 encode::bulk(out, key);
                 if has_flags {
-                    set_of_words(spec.flags_of_key(whole.as_args(), at), out);
+                    set_of_names(spec.flags_of_key(whole.as_args(), at), KeyFlag::name, out);
                 }
             }
         }
@@ -288,20 +290,20 @@ fn list(args: Args<'_>, out: &mut Vec<u8>) {
 const NAME_BYTES_MAX: usize = 64;
 
 /// A filter of `COMMAND LIST FILTERBY`.
-enum Filter<'a> {
+enum Filter {
     /// Commands of a module, of which there are none.
     Module,
-    /// Commands of an access control category, named without its `@`.
-    Category(&'a [u8]),
+    /// Commands of an ACL category; `None` if the category is unknown.
+    Category(Option<Category>),
     /// Commands whose name matches.
     Pattern(Option<Glob>),
 }
 
-impl<'a> Filter<'a> {
-    fn of(kind: &[u8], wanted: &'a [u8]) -> Option<Self> {
+impl Filter {
+    fn of(kind: &[u8], wanted: &[u8]) -> Option<Self> {
         match kind.to_ascii_lowercase().as_slice() {
             b"module" => Some(Self::Module),
-            b"aclcat" => Some(Self::Category(wanted)),
+            b"aclcat" => Some(Self::Category(Category::find(wanted))),
             b"pattern" => {
                 Some(Self::Pattern(Glob::new(&wanted.to_ascii_lowercase(), NAME_BYTES_MAX)))
             }
@@ -312,9 +314,7 @@ impl<'a> Filter<'a> {
     fn admits(&self, spec: &Spec) -> bool {
         match self {
             Self::Module => false,
-            Self::Category(wanted) => spec.acl_categories.iter().any(|category| {
-                category.trim_start_matches('@').as_bytes().eq_ignore_ascii_case(wanted)
-            }),
+            Self::Category(wanted) => wanted.is_some_and(|it| spec.categories.contains(&it)),
             Self::Pattern(glob) => {
                 glob.as_ref().is_some_and(|glob| glob.matches(spec.name.as_bytes()))
             }

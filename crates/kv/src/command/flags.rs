@@ -1,4 +1,4 @@
-//! The flags and the families of commands, as `COMMAND` reports them.
+//! The flags, key flags, ACL categories and families of commands, as `COMMAND` reports them.
 
 /// A command flag of Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +57,136 @@ impl Flag {
             Self::NoMandatoryKeys => "no_mandatory_keys",
             Self::AllowBusy => "allow_busy",
             Self::MovableKeys => "movablekeys",
+        }
+    }
+}
+
+/// A flag of Redis's key specifications: one way in which a command uses a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyFlag {
+    /// Reads the key and changes nothing.
+    ReadOnly,
+    /// Changes the value or its metadata.
+    ReadWrite,
+    /// Replaces the value.
+    Overwrite,
+    /// Deletes the key.
+    Remove,
+    /// Returns, copies or uses the data of the value.
+    Access,
+    /// Changes data in the value.
+    Update,
+    /// Only adds data to the value.
+    Insert,
+    /// Removes data from the value.
+    Delete,
+    /// The arguments decide which of the other flags apply.
+    Variable,
+}
+
+impl KeyFlag {
+    /// The name in replies.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::ReadOnly => "RO",
+            Self::ReadWrite => "RW",
+            Self::Overwrite => "OW",
+            Self::Remove => "RM",
+            Self::Access => "access",
+            Self::Update => "update",
+            Self::Insert => "insert",
+            Self::Delete => "delete",
+            Self::Variable => "variable_flags",
+        }
+    }
+}
+
+/// An ACL category.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Category {
+    Keyspace,
+    Read,
+    Write,
+    Set,
+    SortedSet,
+    List,
+    Hash,
+    String,
+    Bitmap,
+    HyperLogLog,
+    Geo,
+    Stream,
+    PubSub,
+    Admin,
+    Fast,
+    Slow,
+    Blocking,
+    Dangerous,
+    Connection,
+    Transaction,
+    Scripting,
+}
+
+impl Category {
+    /// All categories, in the order of `ACL CAT`.
+    pub const ALL: [Self; 21] = [
+        Self::Keyspace,
+        Self::Read,
+        Self::Write,
+        Self::Set,
+        Self::SortedSet,
+        Self::List,
+        Self::Hash,
+        Self::String,
+        Self::Bitmap,
+        Self::HyperLogLog,
+        Self::Geo,
+        Self::Stream,
+        Self::PubSub,
+        Self::Admin,
+        Self::Fast,
+        Self::Slow,
+        Self::Blocking,
+        Self::Dangerous,
+        Self::Connection,
+        Self::Transaction,
+        Self::Scripting,
+    ];
+
+    /// Looks up a category by its [name](Self::name), ignoring case.
+    pub fn find(name: &[u8]) -> Option<Self> {
+        Self::ALL.into_iter().find(|known| name.eq_ignore_ascii_case(known.name().as_bytes()))
+    }
+
+    /// The name without the leading `@`, as `ACL CAT` lists it.
+    pub fn name(self) -> &'static str {
+        &self.tag()[1..]
+    }
+
+    /// The name with the leading `@`, as `COMMAND` reports it.
+    pub(crate) const fn tag(self) -> &'static str {
+        match self {
+            Self::Keyspace => "@keyspace",
+            Self::Read => "@read",
+            Self::Write => "@write",
+            Self::Set => "@set",
+            Self::SortedSet => "@sortedset",
+            Self::List => "@list",
+            Self::Hash => "@hash",
+            Self::String => "@string",
+            Self::Bitmap => "@bitmap",
+            Self::HyperLogLog => "@hyperloglog",
+            Self::Geo => "@geo",
+            Self::Stream => "@stream",
+            Self::PubSub => "@pubsub",
+            Self::Admin => "@admin",
+            Self::Fast => "@fast",
+            Self::Slow => "@slow",
+            Self::Blocking => "@blocking",
+            Self::Dangerous => "@dangerous",
+            Self::Connection => "@connection",
+            Self::Transaction => "@transaction",
+            Self::Scripting => "@scripting",
         }
     }
 }

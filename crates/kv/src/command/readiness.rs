@@ -18,6 +18,6 @@ pub enum Readiness {
 /// The keys that a command waits for, in the order in which it checks them. Excludes destination
 /// keys.
 pub fn awaited_keys<'a>(spec: &Spec, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
-    let count = if spec.other_key_flags.is_empty() { usize::MAX } else { 1 };
+    let count = if spec.other_key_flag_list.is_empty() { usize::MAX } else { 1 };
     spec.keys(args).into_iter().flatten().map(|(_, key)| key).take(count)
 }

@@ -2,7 +2,7 @@
 
 use super::{Role, Spec};
 use crate::commands::{FAMILIES, NODE};
-use crate::compat::{FlagNames, flag_names, with_released_fields};
+use crate::compat::{Names, with_released_fields};
 use crate::hashing::{MIX_CONSTANTS, ends};
 
 /// The number of commands, and of subcommands; subcommands are numbered after all commands.
@@ -40,11 +40,11 @@ static ROWS: [&Spec; COMMAND_COUNT] = {
     rows
 };
 
-/// The names of each row's flags.
-static FLAG_NAMES: [FlagNames; COMMAND_COUNT] = {
-    let (mut names, mut number) = ([flag_names(&[]); COMMAND_COUNT], 0);
+/// The names of each row's flags and categories.
+static NAMES: [Names; COMMAND_COUNT] = {
+    let (mut names, mut number) = ([Names::NONE; COMMAND_COUNT], 0);
     while number < COMMAND_COUNT {
-        names[number] = flag_names(ROWS[number].flag_list);
+        names[number] = Names::of(ROWS[number]);
         number += 1;
     }
     names
@@ -52,7 +52,7 @@ static FLAG_NAMES: [FlagNames; COMMAND_COUNT] = {
 
 /// The row of this number, with its derived fields.
 const fn completed(number: usize) -> Spec {
-    Spec { number: number as u16, ..with_released_fields(ROWS[number], &FLAG_NAMES[number]) }
+    Spec { number: number as u16, ..with_released_fields(ROWS[number], &NAMES[number]) }
 }
 
 /// Every command of every family.

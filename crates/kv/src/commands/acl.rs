@@ -1,13 +1,13 @@
 //! The commands of users and their permissions.
 
 use super::NODE;
-use crate::command::{AclVerb, Family, Flag, Local, Route, Spec};
+use crate::command::{AclVerb, Category, Family, Flag, Local, Route, Spec};
 
 /// An `ACL` subcommand that reports on the client itself or on commands.
 const ACL: Spec = Spec {
     arity: 2,
     flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale],
-    acl_categories: &["@slow"],
+    categories: &[Category::Slow],
     since: "6.0.0",
     family: Family::Server,
     ..NODE
@@ -15,7 +15,7 @@ const ACL: Spec = Spec {
 
 const ACL_ADMIN: Spec = Spec {
     flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
-    acl_categories: &["@admin", "@slow", "@dangerous"],
+    categories: &[Category::Admin, Category::Slow, Category::Dangerous],
     complexity: "O(N) in the number of users",
     ..ACL
 };

@@ -1,12 +1,12 @@
 //! The commands of Redis Cluster, answered by the node from its copy of the slot map.
 
 use super::NODE;
-use crate::command::{ClusterVerb, Family, Flag, Local, Route, Spec};
+use crate::command::{Category, ClusterVerb, Family, Flag, Local, Route, Spec};
 
 const CLUSTER: Spec = Spec {
     arity: 2,
     flag_list: &[Flag::Stale],
-    acl_categories: &["@slow"],
+    categories: &[Category::Slow],
     family: Family::Cluster,
     ..NODE
 };
@@ -14,7 +14,7 @@ const CLUSTER: Spec = Spec {
 /// A command that sets a connection's mode.
 const MODE: Spec = Spec {
     flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
-    acl_categories: &["@fast", "@connection"],
+    categories: &[Category::Fast, Category::Connection],
     since: "3.0.0",
     family: Family::Cluster,
     ..NODE
@@ -142,7 +142,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         name: "cluster|replicas",
         arity: 3,
         flag_list: &[Flag::Admin, Flag::Stale],
-        acl_categories: &["@admin", "@slow", "@dangerous"],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
         tips: &["nondeterministic_output"],
         summary: "Describes the replicas of a master.",
         syntax: "node-id",

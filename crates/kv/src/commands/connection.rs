@@ -1,7 +1,7 @@
 //! The commands of a client's connection, answered by the node.
 
 use super::NODE;
-use crate::command::{ClientVerb, Family, Flag, Local, Route, Spec};
+use crate::command::{Category, ClientVerb, Family, Flag, Local, Route, Spec};
 
 /// A command that may run while data is loading, and in any connection state.
 const ALWAYS: Spec = Spec {
@@ -13,7 +13,7 @@ const ALWAYS: Spec = Spec {
         Flag::NoAuth,
         Flag::AllowBusy,
     ],
-    acl_categories: &["@fast", "@connection"],
+    categories: &[Category::Fast, Category::Connection],
     family: Family::Connection,
     ..NODE
 };
@@ -21,14 +21,14 @@ const ALWAYS: Spec = Spec {
 const CLIENT: Spec = Spec {
     arity: 2,
     flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale],
-    acl_categories: &["@slow", "@connection"],
+    categories: &[Category::Slow, Category::Connection],
     family: Family::Connection,
     ..NODE
 };
 
 const CLIENT_ADMIN: Spec = Spec {
     flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
-    acl_categories: &["@admin", "@slow", "@dangerous", "@connection"],
+    categories: &[Category::Admin, Category::Slow, Category::Dangerous, Category::Connection],
     ..CLIENT
 };
 
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "client",
         arity: -2,
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Inspects and configures client connections.",
         syntax: "subcommand [argument ...]",
         since: "2.4.0",

@@ -2,7 +2,9 @@
 
 use super::transactions::{two_phase, watch};
 use super::{NODE, READ, documents, functions, generic, stream};
-use crate::command::{Cost, Family, Flag, FlotillaVerb, Local, Role, Route, Run, Spec};
+use crate::command::{
+    Category, Cost, Family, Flag, FlotillaVerb, KeyFlag, Local, Role, Route, Run, Spec,
+};
 use crate::scripts::eval;
 
 /// The commands by which a node registers a client's `WATCH` with a shard.
@@ -11,11 +13,11 @@ const UNWATCH: Spec = Spec {
     arity: 5,
     flag_list: &[Flag::Admin, Flag::Write, Flag::NoScript],
     // Not in `@write`: these commands change users and run scripts without their permissions.
-    acl_categories: &["@admin", "@slow", "@dangerous"],
+    categories: &[Category::Admin, Category::Slow, Category::Dangerous],
     first_key: 0,
     last_key: 0,
     key_step: 0,
-    key_flags: &[],
+    key_flag_list: &[],
     summary: "Ends a watch on behalf of a node's client.",
     syntax: "node incarnation client",
     family: Family::Server,
@@ -33,7 +35,7 @@ const WATCH: Spec = Spec {
     first_key: 5,
     last_key: -1,
     key_step: 1,
-    key_flags: &["RO"],
+    key_flag_list: &[KeyFlag::ReadOnly],
     summary: "Watches keys on behalf of a node's client.",
     syntax: "node incarnation client key [key ...]",
     run: Run::Write(watch::watch),
@@ -65,7 +67,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         name: "flotilla|change",
         arity: -4,
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
-        acl_categories: &["@admin", "@slow", "@dangerous"],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
         family: Family::Server,
         summary: "Starts or cancels the removal of nodes, or changes a cluster setting, like \
                   `flotilla leave`, `stay` and `set`. Only the leader of shard 0 accepts this \
@@ -87,8 +89,8 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         flag_list: &[Flag::ReadOnly],
         first_key: 2,
         last_key: 2,
-        key_flags: &["RO", "access"],
-        acl_categories: &["@read", "@slow"],
+        key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
+        categories: &[Category::Read, Category::Slow],
         summary: "Returns a digest of a key's value.",
         family: Family::Server,
         level: 1,
@@ -134,7 +136,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         name: "flotilla|help",
         arity: 2,
         flag_list: &[Flag::Loading, Flag::Stale],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         family: Family::Server,
         summary: "Lists the subcommands.",
         difference: "Not in Redis.",
@@ -156,8 +158,8 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         flag_list: &[Flag::ReadOnly, Flag::Fast],
         first_key: 2,
         last_key: 2,
-        key_flags: &["RO"],
-        acl_categories: &["@read", "@fast"],
+        key_flag_list: &[KeyFlag::ReadOnly],
+        categories: &[Category::Read, Category::Fast],
         summary: "Returns the ID of the last entry that was added to a stream.",
         syntax: "key",
         family: Family::Server,
@@ -173,8 +175,8 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         first_key: 2,
         last_key: -1,
         key_step: 1,
-        key_flags: &["RO"],
-        acl_categories: &["@read", "@slow"],
+        key_flag_list: &[KeyFlag::ReadOnly],
+        categories: &[Category::Read, Category::Slow],
         summary: "Returns a number that changes whenever any of the keys changes.",
         syntax: "key [key ...]",
         family: Family::Server,
@@ -205,7 +207,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         name: "flotilla|status",
         arity: 2,
         flag_list: &[Flag::Loading, Flag::Stale],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         tips: &["nondeterministic_output"],
         family: Family::Server,
         summary: "Describes nodes, shards, leaders, terms, commit indexes and lag.",
@@ -226,7 +228,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         name: "flotilla|upgrade",
         arity: 2,
         flag_list: &[Flag::Admin, Flag::Loading, Flag::Stale],
-        acl_categories: &["@admin", "@slow", "@dangerous"],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
         family: Family::Server,
         summary: "Requests the next feature level, like `flotilla upgrade --finish`, and reports \
                   what the upgrade is waiting for. Repeat the command until the level has risen.",
@@ -247,7 +249,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         name: "flotilla|versions",
         arity: 2,
         flag_list: &[Flag::ReadOnly],
-        acl_categories: &["@read", "@slow"],
+        categories: &[Category::Read, Category::Slow],
         family: Family::Server,
         // A node with a new disk asks this before it knows the cluster's level.
         level: 0,

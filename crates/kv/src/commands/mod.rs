@@ -35,7 +35,8 @@ mod sorted_set;
 
 use crate::args::Args;
 use crate::command::{
-    Combine, Cost, Events, Family, Flag, FurtherKeys, Local, Reach, Role, Route, Run, Spec, Timeout,
+    Combine, Cost, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Reach, Role, Route, Run,
+    Spec, Timeout,
 };
 use crate::parse::parse_i64;
 use crate::values::Value;
@@ -77,9 +78,9 @@ pub(crate) const NODE: Spec = Spec {
     last_key: 0,
     key_step: 0,
     further_keys: FurtherKeys::None,
-    key_flags: &[],
-    other_key_flags: &[],
-    acl_categories: &[],
+    key_flag_list: &[],
+    other_key_flag_list: &[],
+    categories: &[],
     tips: &[],
     combine: None,
     summary: "",
@@ -100,6 +101,9 @@ pub(crate) const NODE: Spec = Spec {
     run: Run::Node,
     // The table derives these fields.
     flags: &[],
+    key_flags: &[],
+    other_key_flags: &[],
+    acl_categories: &[],
     group: "",
     reach: Reach::Node,
 };
@@ -111,15 +115,19 @@ const READ: Spec = Spec {
     first_key: 1,
     last_key: 1,
     key_step: 1,
-    key_flags: &["RO", "access"],
+    key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
     syntax: "key",
     route: Route::Keyed,
     ..NODE
 };
 
 /// A write of the key that is the first argument.
-const WRITE: Spec =
-    Spec { arity: 2, flag_list: &[Flag::Write, Flag::Fast], key_flags: &["RW", "update"], ..READ };
+const WRITE: Spec = Spec {
+    arity: 2,
+    flag_list: &[Flag::Write, Flag::Fast],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Update],
+    ..READ
+};
 
 /// A read of the keys in all arguments, split by slot.
 const READ_MANY: Spec = Spec {
@@ -133,8 +141,11 @@ const READ_MANY: Spec = Spec {
 };
 
 /// A write of the keys in all arguments, split by slot.
-const WRITE_MANY: Spec =
-    Spec { flag_list: &[Flag::Write], key_flags: &["RM", "delete"], ..READ_MANY };
+const WRITE_MANY: Spec = Spec {
+    flag_list: &[Flag::Write],
+    key_flag_list: &[KeyFlag::Remove, KeyFlag::Delete],
+    ..READ_MANY
+};
 
 /// Whether an argument from this index on is this word, in any case.
 fn has_word(args: Args<'_>, from: usize, word: &str) -> bool {

@@ -1,12 +1,14 @@
 //! The commands with which tools and operators monitor a node.
 
 use super::NODE;
-use crate::command::{DebugVerb, Family, Flag, LatencyVerb, Local, Route, SlowLogVerb, Spec};
+use crate::command::{
+    Category, DebugVerb, Family, Flag, LatencyVerb, Local, Route, SlowLogVerb, Spec,
+};
 
 const ADMIN: Spec = Spec {
     arity: 2,
     flag_list: &[Flag::Admin, Flag::Loading, Flag::Stale],
-    acl_categories: &["@admin", "@slow", "@dangerous"],
+    categories: &[Category::Admin, Category::Slow, Category::Dangerous],
     family: Family::Server,
     ..NODE
 };
@@ -23,7 +25,7 @@ const LATENCY: Spec = Spec {
 const HELP: Spec = Spec {
     arity: 2,
     flag_list: &[Flag::Loading, Flag::Stale],
-    acl_categories: &["@slow"],
+    categories: &[Category::Slow],
     summary: "Lists the subcommands.",
     family: Family::Server,
     ..NODE
@@ -46,7 +48,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "latency",
         arity: -2,
         flag_list: &[],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Inspects latency spikes and command latencies.",
         syntax: "subcommand [argument ...]",
         complexity: "Depends on the subcommand",
@@ -58,7 +60,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "lolwut",
         arity: -1,
         flag_list: &[Flag::ReadOnly, Flag::Fast],
-        acl_categories: &["@read", "@fast"],
+        categories: &[Category::Read, Category::Fast],
         summary: "Draws some ships and prints the version.",
         syntax: "[VERSION version] [ships]",
         since: "5.0.0",
@@ -82,7 +84,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "slowlog",
         arity: -2,
         flag_list: &[],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Inspects the slow log.",
         syntax: "subcommand [argument ...]",
         complexity: "Depends on the subcommand",

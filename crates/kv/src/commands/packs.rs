@@ -5,7 +5,7 @@ use flotilla_shard::LEVEL_2;
 
 use super::NODE;
 use crate::command::{Cost, Role, Route, Run, Spec};
-use crate::compat::with_released_fields;
+use crate::compat::{Names, with_released_fields};
 use crate::execute::pack;
 
 const PACK: Spec = Spec {
@@ -24,10 +24,10 @@ const PACK: Spec = Spec {
 pub(crate) static PACKS: [Spec; 2] = [
     with_released_fields(
         &Spec { name: "flotilla|pack", run: Run::Write(pack::write), ..PACK },
-        &[],
+        &Names::NONE,
     ),
     with_released_fields(
         &Spec { name: "flotilla|pack_ro", run: Run::Read(pack::read), ..PACK },
-        &[],
+        &Names::NONE,
     ),
 ];

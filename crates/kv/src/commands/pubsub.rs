@@ -1,7 +1,7 @@
 //! The pub/sub commands, answered by the nodes.
 
 use super::NODE;
-use crate::command::{Family, Flag, Local, PubSubVerb, Route, Spec, SubscriptionKind};
+use crate::command::{Category, Family, Flag, Local, PubSubVerb, Route, Spec, SubscriptionKind};
 
 const EVENTS: &str = "`notify-keyspace-events` configures keyspace notifications for the whole \
     cluster; `keymiss` is never sent. While the setting is empty, all notifications are sent as \
@@ -12,7 +12,7 @@ const EVENTS: &str = "`notify-keyspace-events` configures keyspace notifications
 
 const PUBSUB: Spec = Spec {
     flag_list: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale],
-    acl_categories: &["@pubsub", "@slow"],
+    categories: &[Category::PubSub, Category::Slow],
     family: Family::PubSub,
     level: 1,
     ..NODE
@@ -24,7 +24,7 @@ const LEAVE: Spec = Spec { arity: -1, ..LISTEN };
 const PUBLISH: Spec = Spec {
     arity: 3,
     flag_list: &[Flag::PubSub, Flag::Loading, Flag::Stale, Flag::Fast],
-    acl_categories: &["@pubsub", "@fast"],
+    categories: &[Category::PubSub, Category::Fast],
     complexity: "O(N) for N clients that listen",
     ..PUBSUB
 };
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "pubsub",
         arity: -2,
         flag_list: &[],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Inspects Pub/Sub channels and subscriptions.",
         since: "2.8.0",
         complexity: "Depends on subcommand.",
@@ -129,7 +129,7 @@ const STATE_COMMANDS: &[Spec] = &[
         name: "pubsub|help",
         arity: 2,
         flag_list: &[Flag::Loading, Flag::Stale],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Lists the subcommands.",
         since: "6.2.0",
         route: Route::Local(Local::Help),

@@ -3,7 +3,8 @@
 use super::{NODE, functions};
 use crate::args::Args;
 use crate::command::{
-    Family, Flag, FurtherKeys, Local, Role, Route, Run, ScriptSource, ScriptVerb, Spec,
+    Category, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run, ScriptSource,
+    ScriptVerb, Spec,
 };
 use crate::parse::parse_i64;
 
@@ -24,8 +25,8 @@ const EVAL: Spec = Spec {
         Flag::MovableKeys,
     ],
     further_keys: FurtherKeys::Counted(2),
-    key_flags: &["RW", "access", "update"],
-    acl_categories: &["@slow", "@scripting"],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
+    categories: &[Category::Slow, Category::Scripting],
     family: Family::Scripting,
     level: 1,
     complexity: "That of the script",
@@ -42,14 +43,14 @@ const EVAL_RO: Spec = Spec {
         Flag::NoMandatoryKeys,
         Flag::MovableKeys,
     ],
-    key_flags: &["RO", "access"],
+    key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
     since: "7.0.0",
     ..EVAL
 };
 
 const SCRIPT: Spec = Spec {
     flag_list: &[Flag::NoScript],
-    acl_categories: &["@slow", "@scripting"],
+    categories: &[Category::Slow, Category::Scripting],
     family: Family::Scripting,
     level: 1,
     ..NODE
@@ -67,7 +68,7 @@ const FUNCTION: Spec = Spec {
 /// A subcommand of `FUNCTION` that changes libraries.
 const FUNCTION_WRITE: Spec = Spec {
     flag_list: &[Flag::Write, Flag::NoScript],
-    acl_categories: &["@write", "@slow", "@scripting"],
+    categories: &[Category::Write, Category::Slow, Category::Scripting],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     difference: "Takes effect on all nodes as soon as the command is acknowledged.",
     ..FUNCTION
@@ -133,7 +134,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "function",
         arity: -2,
         flag_list: &[],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Manages function libraries.",
         syntax: "subcommand [argument ...]",
         since: "7.0.0",
@@ -144,7 +145,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "script",
         arity: -2,
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Manages the script cache.",
         syntax: "subcommand [argument ...]",
         since: "2.6.0",
@@ -261,7 +262,7 @@ const SCRIPT_COMMANDS: &[Spec] = &[
         name: "script|help",
         arity: 2,
         flag_list: &[Flag::Loading, Flag::Stale],
-        acl_categories: &["@slow", "@scripting"],
+        categories: &[Category::Slow, Category::Scripting],
         summary: "Lists the subcommands.",
         since: "5.0.0",
         route: Route::Local(Local::Help),

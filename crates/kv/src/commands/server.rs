@@ -3,14 +3,14 @@
 use super::generic::{self, whole};
 use super::{NODE, READ, flotilla};
 use crate::command::{
-    Combine, CommandVerb, ConfigVerb, Family, Flag, Local, MemoryVerb, Merge, Role, Route, Run,
-    Spec,
+    Category, Combine, CommandVerb, ConfigVerb, Family, Flag, KeyFlag, Local, MemoryVerb, Merge,
+    Role, Route, Run, Spec,
 };
 
 const COMMAND: Spec = Spec {
     arity: -2,
     flag_list: &[Flag::Loading, Flag::Stale],
-    acl_categories: &["@slow", "@connection"],
+    categories: &[Category::Slow, Category::Connection],
     family: Family::Server,
     ..NODE
 };
@@ -18,7 +18,7 @@ const COMMAND: Spec = Spec {
 const CONFIG: Spec = Spec {
     arity: 2,
     flag_list: &[Flag::Loading, Flag::Stale],
-    acl_categories: &["@slow"],
+    categories: &[Category::Slow],
     ..COMMAND
 };
 
@@ -26,7 +26,7 @@ const CONFIG: Spec = Spec {
 const FLUSH: Spec = Spec {
     arity: -1,
     flag_list: &[Flag::Write],
-    acl_categories: &["@keyspace", "@write", "@slow", "@dangerous"],
+    categories: &[Category::Keyspace, Category::Write, Category::Slow, Category::Dangerous],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     summary: "Deletes every key.",
     syntax: "[ASYNC | SYNC]",
@@ -68,7 +68,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "dbsize",
         flag_list: &[Flag::ReadOnly, Flag::Fast],
-        acl_categories: &["@keyspace", "@read", "@fast"],
+        categories: &[Category::Keyspace, Category::Read, Category::Fast],
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         summary: "Counts the keys in the current database.",
         since: "1.0.0",
@@ -85,7 +85,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "flotilla",
         arity: -2,
         flag_list: &[Flag::Loading, Flag::Stale],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Inspects and manages the Flotilla cluster.",
         syntax: "subcommand [argument ...]",
         family: Family::Server,
@@ -98,7 +98,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "info",
         arity: -1,
         flag_list: &[Flag::Loading, Flag::Stale],
-        acl_categories: &["@slow", "@dangerous"],
+        categories: &[Category::Slow, Category::Dangerous],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         summary: "Returns this node's state and statistics.",
         syntax: "[section [section ...]]",
@@ -113,7 +113,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "memory",
         arity: -2,
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Inspects memory usage.",
         syntax: "subcommand [argument ...]",
         since: "4.0.0",
@@ -125,7 +125,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "time",
         flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
-        acl_categories: &["@fast"],
+        categories: &[Category::Fast],
         tips: &["nondeterministic_output"],
         summary: "Returns the node's Unix time in seconds and microseconds.",
         difference: "Has millisecond resolution: the last three digits are always 0.",
@@ -211,7 +211,7 @@ const CONFIG_COMMANDS: &[Spec] = &[
         name: "config|get",
         arity: -3,
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
-        acl_categories: &["@admin", "@slow", "@dangerous"],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
         summary: "Returns the settings whose names match the patterns.",
         syntax: "parameter [parameter ...]",
         since: "2.0.0",
@@ -230,7 +230,7 @@ const CONFIG_COMMANDS: &[Spec] = &[
     Spec {
         name: "config|resetstat",
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
-        acl_categories: &["@admin", "@slow", "@dangerous"],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
         summary: "Resets the counters in `INFO` sections such as `stats` and `commandstats`.",
         since: "2.0.0",
         route: Route::Local(Local::Config(ConfigVerb::ResetStat)),
@@ -240,7 +240,7 @@ const CONFIG_COMMANDS: &[Spec] = &[
         name: "config|set",
         arity: -4,
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
-        acl_categories: &["@admin", "@slow", "@dangerous"],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
         summary: "Changes settings until the node restarts.",
         syntax: "parameter value [parameter value ...]",
         since: "2.0.0",
@@ -263,7 +263,7 @@ const CONFIG_COMMANDS: &[Spec] = &[
 
 const MEMORY: Spec = Spec {
     arity: 2,
-    acl_categories: &["@slow"],
+    categories: &[Category::Slow],
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     since: "4.0.0",
     family: Family::Server,
@@ -281,7 +281,7 @@ const MEMORY_COMMANDS: &[Spec] = &[
         name: "memory|help",
         arity: 2,
         flag_list: &[Flag::Loading, Flag::Stale],
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Lists the subcommands.",
         since: "4.0.0",
         family: Family::Server,
@@ -321,8 +321,8 @@ const MEMORY_COMMANDS: &[Spec] = &[
         flag_list: &[Flag::ReadOnly],
         first_key: 2,
         last_key: 2,
-        key_flags: &["RO"],
-        acl_categories: &["@read", "@slow"],
+        key_flag_list: &[KeyFlag::ReadOnly],
+        categories: &[Category::Read, Category::Slow],
         summary: "Returns the bytes of memory that a key uses on each node that stores it.",
         syntax: "key [SAMPLES count]",
         since: "4.0.0",

@@ -15,6 +15,7 @@ impl Attachment for ShardState {}
 
 impl Keyspace {
     /// Seeds the random choices of the following calls of [`write()`] with this number.
+    #[deprecated = "apply entries to a `Machine`"]
     pub fn set_random_seed(&mut self, number: u64) {
         with_state(self, |state| state.set_random_seed(number));
     }
@@ -25,11 +26,13 @@ impl Keyspace {
 /// The key of a single-key write is in the scope's slot: [`Chunk::parse`](crate::Chunk::parse) has
 /// checked that for all replicas. A read in the log is executed too: the meaning of a command does
 /// not depend on its path.
+#[deprecated = "apply entries to a `Machine`"]
 pub fn write(keyspace: &mut Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
     with_state(keyspace, |state| state.write(scope, args, out));
 }
 
 /// Executes a read at its read index and appends its reply to `out`; a write is refused.
+#[deprecated = "read from a `Machine`"]
 pub fn read(keyspace: &Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
     let attached = keyspace.attachment.as_deref().and_then(|it| (it as &dyn Any).downcast_ref());
     let initial = ShardView { keyspace, documents: None, context: &EntryContext::default() };
@@ -50,6 +53,7 @@ pub(crate) fn with_state<R>(keyspace: &mut Keyspace, run: impl FnOnce(&mut Shard
 }
 
 #[cfg(test)]
+#[expect(deprecated, reason = "tests the released API")]
 mod tests {
     use super::*;
     use crate::args::ArgsBuf;

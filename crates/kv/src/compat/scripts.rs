@@ -11,6 +11,7 @@ use crate::scripts::{
 
 /// The keyspace, time and feature level with which a script runs.
 #[derive(Debug)]
+#[deprecated = "apply an entry with `EVAL` to a `Machine`"]
 pub struct ScriptContext<'a> {
     /// The keys.
     pub keyspace: &'a mut Keyspace,
@@ -25,6 +26,8 @@ pub struct ScriptContext<'a> {
 }
 
 /// Runs a script whose source is in `call`; returns its RESP3 reply and its published messages.
+#[deprecated = "apply an entry with `EVAL` to a `Machine`"]
+#[expect(deprecated, reason = "the context is deprecated with this function")]
 pub fn run_script(
     context: ScriptContext<'_>,
     call: &ScriptCall<'_>,

@@ -136,6 +136,7 @@ fn events_of(
 }
 
 #[cfg(test)]
+#[expect(deprecated, reason = "runs commands on a bare keyspace")]
 mod tests {
     use flotilla_shard::{SLOTS, Slot};
 

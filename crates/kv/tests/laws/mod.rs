@@ -1,5 +1,7 @@
 //! What must hold whatever the bytes of a dumped value are: the same law for tests and for fuzzing.
 
+#![expect(deprecated, reason = "runs commands on a bare keyspace")]
+
 use flotilla_kv::{ArgsBuf, Keyspace, Scope, Slot, SlotSet, execute};
 use flotilla_shard::slot_of;
 

@@ -4,6 +4,7 @@
 //! was sent before the call's reply, unless a later change was acknowledged before the call was
 //! sent.
 
+use flotilla_kv::command::Flag;
 use std::collections::BTreeMap;
 
 use crate::clock::Micros;
@@ -53,7 +54,7 @@ impl Rights {
     pub(crate) fn allows(self, step: &Step) -> bool {
         match self {
             Self::All => true,
-            Self::NoWrites => !step.spec.has_flag("write"),
+            Self::NoWrites => !step.spec.has(Flag::Write),
             Self::SomeKeys => step.keys >> (KEYS - 1) == 0,
             Self::NoChannels => !is_publish(step.spec),
         }

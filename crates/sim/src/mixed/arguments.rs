@@ -8,7 +8,7 @@
 use std::sync::LazyLock;
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::command::{Flag, Spec, resolve};
 
 use super::model::Model;
 use super::syntax::is_keyword;
@@ -121,7 +121,7 @@ impl Arguments {
                 return fitting.unwrap_or(&PAYLOADS[0]).1.clone();
             }
             "milliseconds" if before == "BLOCK" => self.random.pick(&TIMEOUTS_MS).to_string(),
-            "timeout" if draft.spec.has_flag("blocking") => {
+            "timeout" if draft.spec.has(Flag::Blocking) => {
                 format!("0.{:03}", self.random.pick(&TIMEOUTS_MS))
             }
             "seconds" if before == "IDLETIME" => "1".to_owned(),

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use flotilla_kv::command::{Spec, blocking_timeout};
+use flotilla_kv::command::{Flag, Spec, blocking_timeout};
 use flotilla_shard::LEVEL_2;
 
 use super::arguments::Arguments;
@@ -118,7 +118,7 @@ impl Composer {
                 _ if is_typed && !types.contains(&spec.group) => (2, 1),
                 _ if spec.level > level => (5, 1),
                 "del" | "pexpire" | "publish" => (100, 4),
-                _ if spec.has_flag("blocking") => (70, 4),
+                _ if spec.has(Flag::Blocking) => (70, 4),
                 _ if is_typed => (60, if spec.is_write() { 3 } else { 2 }),
                 _ if spec.is_of_node() => (if spec.name == "spublish" { 50 } else { 6 }, 1),
                 _ => (40, if spec.is_write() { 2 } else { 1 }),
@@ -233,7 +233,7 @@ impl Composer {
         let is_allowed = |spec: &Spec| {
             let is_known = spec.has_keys() || (is_of_keyspace(spec) && sees_all_keys);
             let is_known = is_known || (is_publish(spec) && !is_read_only);
-            is_known && !spec.has_flag("noscript") && (may_write || !spec.is_write())
+            is_known && !spec.has(Flag::NoScript) && (may_write || !spec.is_write())
         };
         let mut steps: Vec<Step> = Vec::new();
         for _ in 0..self.random().between(1, 3) {
@@ -337,7 +337,7 @@ impl Composer {
 fn focus_of(spec: &Spec) -> Option<Focus> {
     match spec.name {
         "pexpire" | "psetex" | "hpexpire" | "persist" => Some(Focus::Expiry),
-        _ if spec.has_flag("blocking") || is_among(spec, "xread xreadgroup") => {
+        _ if spec.has(Flag::Blocking) || is_among(spec, "xread xreadgroup") => {
             Some(Focus::Blocking)
         }
         _ if is_of_keyspace(spec) && spec.is_write() => Some(Focus::Flushes),

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use flotilla_kv::command::{self, Spec};
+use flotilla_kv::command::{self, Flag, Spec};
 
 use super::syntax::Syntax;
 use crate::features::{Feature, Features};
@@ -88,7 +88,7 @@ pub(super) fn is_enabled(spec: &Spec, features: Features) -> bool {
         "move" => Feature::Databases,
         "publish" | "spublish" => Feature::Channels,
         "xread" | "xreadgroup" => Feature::Streams,
-        _ if spec.has_flag("blocking") => Feature::Blocking,
+        _ if spec.has(Flag::Blocking) => Feature::Blocking,
         _ => Feature::Commands,
     };
     features.has(feature)

@@ -1,7 +1,7 @@
 //! The bitmap commands, which treat strings as arrays of bits.
 
 use crate::args::Args;
-use crate::command::{Event, Events, Family, Flag, Run, Spec};
+use crate::command::{Category, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::string::range::{copy_padding, offset_padding};
 use crate::commands::{READ, WRITE, bitmap};
 use crate::limits::MAX_VALUE_BYTES;
@@ -11,17 +11,17 @@ const READ_BITS: Spec = Spec {
     flag_list: &[Flag::ReadOnly],
     family: Family::Bitmap,
     level: 1,
-    acl_categories: &["@read", "@bitmap", "@slow"],
+    categories: &[Category::Read, Category::Bitmap, Category::Slow],
     complexity: "O(N) in the length of the part",
     ..READ
 };
 
 const WRITE_BITS: Spec = Spec {
     flag_list: &[Flag::Write, Flag::DenyOom],
-    key_flags: &["RW", "access", "update"],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
     family: Family::Bitmap,
     level: 1,
-    acl_categories: &["@write", "@bitmap", "@slow"],
+    categories: &[Category::Write, Category::Bitmap, Category::Slow],
     difference: "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).",
     ..WRITE
 };
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "bitfield",
         arity: -2,
-        key_flags: &["RW", "access", "update", "variable_flags"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update, KeyFlag::Variable],
         summary: "Reads and modifies integers of any bit width inside a string.",
         syntax: "key [GET encoding offset | [OVERFLOW WRAP | SAT | FAIL] \
                  SET encoding offset value | INCRBY encoding offset increment ...]",
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "bitfield_ro",
         flag_list: &[Flag::ReadOnly, Flag::Fast],
-        acl_categories: &["@read", "@bitmap", "@fast"],
+        categories: &[Category::Read, Category::Bitmap, Category::Fast],
         summary: "Reads integers of any bit width inside a string.",
         syntax: "key [GET encoding offset [GET encoding offset ...]]",
         since: "6.0.0",
@@ -68,8 +68,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -4,
         first_key: 2,
         last_key: -1,
-        key_flags: &["OW", "update"],
-        other_key_flags: &["RO", "access"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
+        other_key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
         summary: "Combines strings with a bitwise operation and stores the result.",
         syntax: "AND | OR | XOR | NOT destkey key [key ...]",
         since: "2.6.0",
@@ -93,7 +93,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "getbit",
         arity: 3,
         flag_list: &[Flag::ReadOnly, Flag::Fast],
-        acl_categories: &["@read", "@bitmap", "@fast"],
+        categories: &[Category::Read, Category::Bitmap, Category::Fast],
         summary: "Returns the bit at an offset in a string.",
         syntax: "key offset",
         since: "2.2.0",
@@ -119,8 +119,12 @@ fn bitfield_padding(args: Args<'_>) -> usize {
     bitmap::written_end(args).min(MAX_VALUE_BYTES)
 }
 
-fn bitfield_key_flags(args: Args<'_>) -> &'static [&'static str] {
-    if only_gets(args) { &["RO", "access"] } else { &["RW", "access", "update"] }
+fn bitfield_key_flags(args: Args<'_>) -> &'static [KeyFlag] {
+    if only_gets(args) {
+        &[KeyFlag::ReadOnly, KeyFlag::Access]
+    } else {
+        &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update]
+    }
 }
 
 /// Whether a `BITFIELD` has only `GET` operations. A malformed request counts as a write.

@@ -304,6 +304,7 @@ impl SortItem {
 }
 
 #[cfg(test)]
+#[expect(deprecated, reason = "runs commands on a bare keyspace")]
 mod tests {
     use super::*;
     use crate::values::SetEdit;

@@ -3,29 +3,33 @@
 use super::{dump, expiry, object, rename_copy, sort, whole};
 use crate::args::Args;
 use crate::command::{
-    Combine, Cost, Event, Events, Family, Flag, FurtherKeys, Local, Merge, Role, Route, Run, Spec,
+    Category, Combine, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Merge, Role,
+    Route, Run, Spec,
 };
 use crate::commands::string::range::copy_padding;
 use crate::commands::{NODE, READ, READ_MANY, WRITE, WRITE_MANY, generic};
 
 const READ_KEY: Spec = Spec {
     family: Family::Generic,
-    key_flags: &["RO"],
-    acl_categories: &["@keyspace", "@read", "@fast"],
+    key_flag_list: &[KeyFlag::ReadOnly],
+    categories: &[Category::Keyspace, Category::Read, Category::Fast],
     ..READ
 };
 
-const READ_EXPIRY: Spec = Spec { key_flags: &["RO", "access"], ..READ_KEY };
+const READ_EXPIRY: Spec = Spec { key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access], ..READ_KEY };
 
 const READ_KEYS: Spec = Spec {
     family: Family::Generic,
-    key_flags: &["RO"],
-    acl_categories: &["@keyspace", "@read", "@fast"],
+    key_flag_list: &[KeyFlag::ReadOnly],
+    categories: &[Category::Keyspace, Category::Read, Category::Fast],
     ..READ_MANY
 };
 
-const WRITE_EXPIRY: Spec =
-    Spec { family: Family::Generic, acl_categories: &["@keyspace", "@write", "@fast"], ..WRITE };
+const WRITE_EXPIRY: Spec = Spec {
+    family: Family::Generic,
+    categories: &[Category::Keyspace, Category::Write, Category::Fast],
+    ..WRITE
+};
 
 /// A write of an expiry with the conditions of Redis 7.
 const SET_EXPIRY: Spec =
@@ -36,8 +40,8 @@ const WRITE_PAIR: Spec = Spec {
     arity: 3,
     flag_list: &[Flag::Write],
     last_key: 2,
-    other_key_flags: &["OW", "update"],
-    acl_categories: &["@keyspace", "@write", "@slow"],
+    other_key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
+    categories: &[Category::Keyspace, Category::Write, Category::Slow],
     syntax: "key newkey",
     level: 1,
     ..WRITE_EXPIRY
@@ -48,9 +52,16 @@ const SORT: Spec = Spec {
     arity: -2,
     flag_list: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     further_keys: FurtherKeys::After(2, &["store"]),
-    key_flags: &["RO", "access"],
-    other_key_flags: &["OW", "update"],
-    acl_categories: &["@write", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
+    key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
+    other_key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
+    categories: &[
+        Category::Write,
+        Category::Set,
+        Category::SortedSet,
+        Category::List,
+        Category::Slow,
+        Category::Dangerous,
+    ],
     summary: "Sorts the elements of a list, set or sorted set, and returns or stores them.",
     syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
              [ASC | DESC] [ALPHA] [STORE destination]",
@@ -75,7 +86,7 @@ const OBJECT: Spec = Spec {
     flag_list: &[Flag::ReadOnly],
     first_key: 2,
     last_key: 2,
-    acl_categories: &["@keyspace", "@read", "@slow"],
+    categories: &[Category::Keyspace, Category::Read, Category::Slow],
     tips: &["nondeterministic_output"],
     since: "2.2.3",
     level: 1,
@@ -109,7 +120,7 @@ const OBJECT_COMMANDS: &[Spec] = &[
         name: "object|help",
         arity: 2,
         flag_list: &[Flag::Loading, Flag::Stale],
-        acl_categories: &["@keyspace", "@slow"],
+        categories: &[Category::Keyspace, Category::Slow],
         summary: "Lists the subcommands.",
         since: "6.2.0",
         family: Family::Generic,
@@ -143,7 +154,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "copy",
         arity: -3,
         flag_list: &[Flag::Write, Flag::DenyOom],
-        key_flags: &["RO", "access"],
+        key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
         summary: "Copies a key's value to another key, optionally in another database.",
         syntax: "source destination [DB destination-db] [REPLACE]",
         since: "6.2.0",
@@ -160,7 +171,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Deletes keys.",
         since: "1.0.0",
         family: Family::Generic,
-        acl_categories: &["@keyspace", "@write", "@slow"],
+        categories: &[Category::Keyspace, Category::Write, Category::Slow],
         run: Run::Write(generic::del),
         role: Role::Delete,
         events: Events::Each(Event::Removal("del")),
@@ -169,8 +180,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "dump",
         flag_list: &[Flag::ReadOnly],
-        key_flags: &["RO", "access"],
-        acl_categories: &["@keyspace", "@read", "@slow"],
+        key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
+        categories: &[Category::Keyspace, Category::Read, Category::Slow],
         tips: &["nondeterministic_output"],
         summary: "Serializes a key's value for RESTORE in Flotilla or Redis.",
         since: "2.6.0",
@@ -220,7 +231,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "keys",
         arity: 2,
         flag_list: &[Flag::ReadOnly],
-        acl_categories: &["@keyspace", "@read", "@slow", "@dangerous"],
+        categories: &[Category::Keyspace, Category::Read, Category::Slow, Category::Dangerous],
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
         summary: "Lists all keys that match a pattern.",
         syntax: "pattern",
@@ -236,7 +247,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "move",
         arity: 3,
-        key_flags: &["RW", "access", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
         summary: "Moves a key to another database, unless the key already exists there.",
         syntax: "key db",
         since: "1.0.0",
@@ -250,7 +261,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "object",
         arity: -2,
-        acl_categories: &["@slow"],
+        categories: &[Category::Slow],
         summary: "Inspects a key's encoding and access statistics.",
         syntax: "subcommand [argument ...]",
         since: "2.2.3",
@@ -306,7 +317,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "randomkey",
         flag_list: &[Flag::ReadOnly],
-        acl_categories: &["@keyspace", "@read", "@slow"],
+        categories: &[Category::Keyspace, Category::Read, Category::Slow],
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         summary: "Returns a key chosen uniformly at random.",
         since: "1.0.0",
@@ -318,7 +329,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rename",
-        key_flags: &["RW", "access", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         summary: "Renames a key, overwriting any key with the new name.",
         since: "1.0.0",
         cost: Cost::Values,
@@ -331,9 +342,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "renamenx",
         flag_list: &[Flag::Write, Flag::Fast],
-        key_flags: &["RW", "access", "delete"],
-        other_key_flags: &["OW", "insert"],
-        acl_categories: &["@keyspace", "@write", "@fast"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
+        other_key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Insert],
+        categories: &[Category::Keyspace, Category::Write, Category::Fast],
         summary: "Renames a key, unless a key with the new name exists.",
         since: "1.0.0",
         cost: Cost::Values,
@@ -347,8 +358,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "restore",
         arity: -4,
         flag_list: &[Flag::Write, Flag::DenyOom],
-        key_flags: &["OW", "update"],
-        acl_categories: &["@keyspace", "@write", "@slow", "@dangerous"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
+        categories: &[Category::Keyspace, Category::Write, Category::Slow, Category::Dangerous],
         summary: "Creates a key from the output of DUMP in Flotilla or Redis 5.0 to 7.4.",
         syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         since: "2.6.0",
@@ -365,7 +376,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "scan",
         arity: -2,
         flag_list: &[Flag::ReadOnly],
-        acl_categories: &["@keyspace", "@read", "@slow"],
+        categories: &[Category::Keyspace, Category::Read, Category::Slow],
         tips: &["nondeterministic_output", "request_policy:special"],
         summary: "Returns one page of keys and the cursor for the next page.",
         syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
@@ -384,8 +395,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "sort_ro",
         flag_list: &[Flag::ReadOnly, Flag::MovableKeys],
         further_keys: FurtherKeys::None,
-        other_key_flags: &[],
-        acl_categories: &["@read", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
+        other_key_flag_list: &[],
+        categories: &[
+            Category::Read,
+            Category::Set,
+            Category::SortedSet,
+            Category::List,
+            Category::Slow,
+            Category::Dangerous,
+        ],
         summary: "Sorts the elements of a list, set or sorted set, and returns them.",
         syntax: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] \
                  [ASC | DESC] [ALPHA]",
@@ -399,7 +417,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "swapdb",
         arity: 3,
         flag_list: &[Flag::Write, Flag::Fast],
-        acl_categories: &["@keyspace", "@write", "@fast", "@dangerous"],
+        categories: &[Category::Keyspace, Category::Write, Category::Fast, Category::Dangerous],
         summary: "Exchanges the contents of two databases.",
         syntax: "index1 index2",
         since: "4.0.0",
@@ -441,7 +459,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Deletes keys.",
         since: "4.0.0",
         family: Family::Generic,
-        acl_categories: &["@keyspace", "@write", "@fast"],
+        categories: &[Category::Keyspace, Category::Write, Category::Fast],
         difference: "Behaves exactly like `DEL`.",
         run: Run::Write(generic::del),
         role: Role::Delete,
@@ -477,7 +495,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
 /// A command that reports on acknowledged writes.
 const WAIT: Spec = Spec {
     flag_list: &[Flag::NoScript],
-    acl_categories: &["@slow", "@connection"],
+    categories: &[Category::Slow, Category::Connection],
     tips: &["request_policy:all_shards", "response_policy:agg_min"],
     family: Family::Generic,
     ..NODE

@@ -1,14 +1,16 @@
 //! The geospatial commands.
 
 use super::search;
-use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Run, Spec};
+use crate::command::{
+    Category, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Run, Spec,
+};
 use crate::commands::{READ, WRITE, geo};
 
 const READ_GEO: Spec = Spec {
     family: Family::Geo,
     level: 1,
     flag_list: &[Flag::ReadOnly],
-    acl_categories: &["@read", "@geo", "@slow"],
+    categories: &[Category::Read, Category::Geo, Category::Slow],
     ..READ
 };
 
@@ -16,15 +18,15 @@ const GROW: Spec = Spec {
     family: Family::Geo,
     level: 1,
     flag_list: &[Flag::Write, Flag::DenyOom],
-    acl_categories: &["@write", "@geo", "@slow"],
+    categories: &[Category::Write, Category::Geo, Category::Slow],
     ..WRITE
 };
 
 /// A search that may name a key to store its result in.
 const STORE_RADIUS: Spec = Spec {
     flag_list: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
-    key_flags: &["RO", "access"],
-    other_key_flags: &["OW", "update"],
+    key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
+    other_key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
     ..GROW
 };
 
@@ -142,8 +144,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "geosearchstore",
         arity: -8,
         last_key: 2,
-        key_flags: &["OW", "update"],
-        other_key_flags: &["RO", "access"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
+        other_key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
         summary: "Stores the members in a circle or a rectangle.",
         syntax: "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
                  <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> \

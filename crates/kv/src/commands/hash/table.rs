@@ -1,15 +1,19 @@
 //! The commands of hashes.
 
-use crate::command::{Cost, Event, Events, Family, Flag, Run, Spec};
+use crate::command::{Category, Cost, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::string::counter;
 use crate::commands::{READ, WRITE, hash, page_work};
 
-const READ_HASH: Spec =
-    Spec { family: Family::Hash, level: 1, acl_categories: &["@read", "@hash", "@fast"], ..READ };
+const READ_HASH: Spec = Spec {
+    family: Family::Hash,
+    level: 1,
+    categories: &[Category::Read, Category::Hash, Category::Fast],
+    ..READ
+};
 
 const READ_WHOLE: Spec = Spec {
     flag_list: &[Flag::ReadOnly],
-    acl_categories: &["@read", "@hash", "@slow"],
+    categories: &[Category::Read, Category::Hash, Category::Slow],
     complexity: "O(N) in the number of fields",
     ..READ_HASH
 };
@@ -18,14 +22,14 @@ const GROW_HASH: Spec = Spec {
     family: Family::Hash,
     level: 1,
     flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    acl_categories: &["@write", "@hash", "@fast"],
+    categories: &[Category::Write, Category::Hash, Category::Fast],
     ..WRITE
 };
 
 /// A write of the expiry of fields.
 const SET_EXPIRY: Spec = Spec {
     arity: -6,
-    key_flags: &["RW", "update"],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Update],
     since: "7.4.0",
     complexity: "O(N) in the number of fields named",
     run: Run::Write(hash::hexpire),
@@ -34,7 +38,7 @@ const SET_EXPIRY: Spec = Spec {
 
 const READ_EXPIRY: Spec = Spec {
     arity: -5,
-    key_flags: &["RO", "access"],
+    key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
     syntax: "key FIELDS count field [field ...]",
     since: "7.4.0",
     complexity: "O(N) in the number of fields named",
@@ -48,7 +52,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "hdel",
         arity: -3,
         flag_list: &[Flag::Write, Flag::Fast],
-        key_flags: &["RW", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
         summary: "Deletes fields from a hash.",
         syntax: "key field [field ...]",
         since: "2.0.0",
@@ -60,7 +64,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hexists",
         arity: 3,
-        key_flags: &["RO"],
+        key_flag_list: &[KeyFlag::ReadOnly],
         summary: "Checks whether a hash has a field.",
         syntax: "key field",
         since: "2.0.0",
@@ -109,7 +113,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hincrby",
         arity: 4,
-        key_flags: &["RW", "access", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
         summary: "Adds an integer to a hash field; a missing field counts as 0.",
         syntax: "key field increment",
         since: "2.0.0",
@@ -120,7 +124,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hincrbyfloat",
         arity: 4,
-        key_flags: &["RW", "access", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
         summary: "Adds a floating-point number to a hash field; a missing field counts as 0.",
         syntax: "key field increment",
         since: "2.6.0",
@@ -139,7 +143,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hlen",
-        key_flags: &["RO"],
+        key_flag_list: &[KeyFlag::ReadOnly],
         summary: "Counts the fields of a hash.",
         since: "2.0.0",
         run: Run::Read(hash::hlen),
@@ -170,7 +174,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "hpersist",
         arity: -5,
         flag_list: &[Flag::Write, Flag::Fast],
-        key_flags: &["RW", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Update],
         syntax: "key FIELDS count field [field ...]",
         summary: "Removes the time to live of hash fields, so that they never expire.",
         run: Run::Write(hash::hpersist),
@@ -234,7 +238,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hset",
         arity: -4,
-        key_flags: &["RW", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Update],
         summary: "Sets fields of a hash and returns the number of new fields.",
         syntax: "key field value [field value ...]",
         since: "2.0.0",
@@ -246,7 +250,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hsetnx",
         arity: 4,
-        key_flags: &["RW", "insert"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
         summary: "Sets a hash field, unless the field already exists.",
         syntax: "key field value",
         since: "2.0.0",
@@ -257,7 +261,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hstrlen",
         arity: 3,
-        key_flags: &["RO"],
+        key_flag_list: &[KeyFlag::ReadOnly],
         summary: "Returns the length in bytes of a hash field's value.",
         syntax: "key field",
         since: "3.2.0",

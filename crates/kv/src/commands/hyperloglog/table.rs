@@ -1,6 +1,6 @@
 //! The HyperLogLog commands, which estimate the number of distinct elements.
 
-use crate::command::{Event, Events, Family, Flag, Run, Spec};
+use crate::command::{Category, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::{READ, WRITE, hyperloglog};
 
 const GROW_SKETCH: Spec = Spec {
@@ -8,7 +8,7 @@ const GROW_SKETCH: Spec = Spec {
     flag_list: &[Flag::Write, Flag::DenyOom],
     family: Family::HyperLogLog,
     level: 1,
-    acl_categories: &["@write", "@hyperloglog", "@slow"],
+    categories: &[Category::Write, Category::HyperLogLog, Category::Slow],
     ..WRITE
 };
 
@@ -17,8 +17,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "pfadd",
         flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-        key_flags: &["RW", "insert"],
-        acl_categories: &["@write", "@hyperloglog", "@fast"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
+        categories: &[Category::Write, Category::HyperLogLog, Category::Fast],
         summary: "Adds elements to a HyperLogLog, which estimates the number of distinct elements.",
         syntax: "key [element [element ...]]",
         since: "2.8.9",
@@ -32,10 +32,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -2,
         flag_list: &[Flag::ReadOnly],
         last_key: -1,
-        key_flags: &["RW", "access"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access],
         family: Family::HyperLogLog,
         level: 1,
-        acl_categories: &["@read", "@hyperloglog", "@slow"],
+        categories: &[Category::Read, Category::HyperLogLog, Category::Slow],
         summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
         syntax: "key [key ...]",
         since: "2.8.9",
@@ -47,8 +47,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "pfmerge",
         last_key: -1,
-        key_flags: &["RW", "access", "insert"],
-        other_key_flags: &["RO", "access"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Insert],
+        other_key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
         summary: "Stores the union of several HyperLogLogs.",
         syntax: "destkey [sourcekey [sourcekey ...]]",
         since: "2.8.9",

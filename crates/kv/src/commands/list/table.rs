@@ -1,7 +1,9 @@
 //! The commands of lists.
 
 use crate::args::Args;
-use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Role, Run, Spec, Timeout};
+use crate::command::{
+    Category, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec, Timeout,
+};
 use crate::commands::{READ, WRITE, has_word, list};
 use crate::execute::timeout;
 use crate::parse::parse_i64;
@@ -12,7 +14,7 @@ const READ_LIST: Spec = Spec {
     family: Family::List,
     level: 1,
     flag_list: &[Flag::ReadOnly],
-    acl_categories: &["@read", "@list", "@slow"],
+    categories: &[Category::Read, Category::List, Category::Slow],
     ..READ
 };
 
@@ -21,15 +23,15 @@ const GROW_LIST: Spec = Spec {
     family: Family::List,
     level: 1,
     flag_list: &[Flag::Write, Flag::DenyOom],
-    key_flags: &["RW", "insert"],
-    acl_categories: &["@write", "@list", "@slow"],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
+    categories: &[Category::Write, Category::List, Category::Slow],
     ..WRITE
 };
 
 const PUSH: Spec = Spec {
     arity: -3,
     flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    acl_categories: &["@write", "@list", "@fast"],
+    categories: &[Category::Write, Category::List, Category::Fast],
     syntax: "key element [element ...]",
     complexity: "O(N) in the number of elements named",
     ..GROW_LIST
@@ -38,7 +40,7 @@ const PUSH: Spec = Spec {
 const POP: Spec = Spec {
     arity: -2,
     flag_list: &[Flag::Write, Flag::Fast],
-    key_flags: &["RW", "access", "delete"],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
     syntax: "key [count]",
     since: "1.0.0",
     complexity: "O(N) in the number of elements given",
@@ -49,8 +51,8 @@ const POP: Spec = Spec {
 /// Moves an element from the first key to the second.
 const MOVE: Spec = Spec {
     last_key: 2,
-    key_flags: &["RW", "access", "delete"],
-    other_key_flags: &["RW", "insert"],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
+    other_key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
     ..GROW_LIST
 };
 
@@ -59,7 +61,7 @@ const BLOCKING_POP: Spec = Spec {
     arity: -3,
     flag_list: &[Flag::Write, Flag::Blocking],
     last_key: -2,
-    acl_categories: &["@write", "@list", "@slow", "@blocking"],
+    categories: &[Category::Write, Category::List, Category::Slow, Category::Blocking],
     syntax: "key [key ...] timeout",
     since: "2.0.0",
     complexity: "O(N) in the number of keys",
@@ -70,7 +72,7 @@ const BLOCKING_POP: Spec = Spec {
 
 const BLOCKING_MOVE: Spec = Spec {
     flag_list: &[Flag::Write, Flag::DenyOom, Flag::Blocking],
-    acl_categories: &["@write", "@list", "@slow", "@blocking"],
+    categories: &[Category::Write, Category::List, Category::Slow, Category::Blocking],
     timeout: Timeout::Last,
     ..MOVE
 };
@@ -162,8 +164,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "llen",
         flag_list: &[Flag::ReadOnly, Flag::Fast],
-        key_flags: &["RO"],
-        acl_categories: &["@read", "@list", "@fast"],
+        key_flag_list: &[KeyFlag::ReadOnly],
+        categories: &[Category::Read, Category::List, Category::Fast],
         summary: "Returns the length of a list.",
         since: "1.0.0",
         run: Run::Read(list::llen),
@@ -188,7 +190,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         last_key: 0,
         key_step: 0,
         further_keys: FurtherKeys::Counted(1),
-        acl_categories: &["@write", "@list", "@slow"],
+        categories: &[Category::Write, Category::List, Category::Slow],
         summary: "Removes and returns elements from the first non-empty list.",
         syntax: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
         since: "7.0.0",
@@ -250,7 +252,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "lrem",
         arity: 4,
         flag_list: &[Flag::Write],
-        key_flags: &["RW", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
         summary: "Removes occurrences of a value from a list.",
         syntax: "key count element",
         since: "1.0.0",
@@ -263,7 +265,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "lset",
         arity: 4,
-        key_flags: &["RW", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Update],
         summary: "Replaces the list element at an index.",
         syntax: "key index element",
         since: "1.0.0",
@@ -278,7 +280,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "ltrim",
         arity: 4,
         flag_list: &[Flag::Write],
-        key_flags: &["RW", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
         summary: "Keeps the list elements between two indexes and removes the rest.",
         syntax: "key start stop",
         since: "1.0.0",

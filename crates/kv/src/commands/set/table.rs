@@ -1,21 +1,31 @@
 //! The commands of sets.
 
 use crate::args::Args;
-use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Role, Run, Spec};
+use crate::command::{
+    Category, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
+};
 use crate::commands::{READ, WRITE, page_work, set};
 
-const READ_SET: Spec =
-    Spec { family: Family::Set, level: 1, acl_categories: &["@read", "@set", "@fast"], ..READ };
+const READ_SET: Spec = Spec {
+    family: Family::Set,
+    level: 1,
+    categories: &[Category::Read, Category::Set, Category::Fast],
+    ..READ
+};
 
 const READ_WHOLE: Spec = Spec {
     flag_list: &[Flag::ReadOnly],
-    acl_categories: &["@read", "@set", "@slow"],
+    categories: &[Category::Read, Category::Set, Category::Slow],
     complexity: "O(N) in the number of members",
     ..READ_SET
 };
 
-const WRITE_SET: Spec =
-    Spec { family: Family::Set, level: 1, acl_categories: &["@write", "@set", "@fast"], ..WRITE };
+const WRITE_SET: Spec = Spec {
+    family: Family::Set,
+    level: 1,
+    categories: &[Category::Write, Category::Set, Category::Fast],
+    ..WRITE
+};
 
 /// Reads several sets.
 const READ_SETS: Spec = Spec {
@@ -32,9 +42,9 @@ const STORE: Spec = Spec {
     arity: -3,
     flag_list: &[Flag::Write, Flag::DenyOom],
     last_key: -1,
-    key_flags: &["OW", "update"],
-    other_key_flags: &["RO", "access"],
-    acl_categories: &["@write", "@set", "@slow"],
+    key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
+    other_key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
+    categories: &[Category::Write, Category::Set, Category::Slow],
     syntax: "destination key [key ...]",
     since: "1.0.0",
     ..WRITE_SET
@@ -53,7 +63,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "sadd",
         arity: -3,
         flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-        key_flags: &["RW", "insert"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
         summary: "Adds members to a set and returns the number of new members.",
         syntax: "key member [member ...]",
         since: "1.0.0",
@@ -64,7 +74,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "scard",
-        key_flags: &["RO"],
+        key_flag_list: &[KeyFlag::ReadOnly],
         summary: "Counts the members of a set.",
         since: "1.0.0",
         run: Run::Read(set::scard),
@@ -124,7 +134,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "sismember",
         arity: 3,
-        key_flags: &["RO"],
+        key_flag_list: &[KeyFlag::ReadOnly],
         summary: "Checks whether a set contains a member.",
         syntax: "key member",
         since: "1.0.0",
@@ -154,8 +164,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "smove",
         arity: 4,
         last_key: 2,
-        key_flags: &["RW", "access", "delete"],
-        other_key_flags: &["RW", "insert"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
+        other_key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
         summary: "Moves a member from one set to another.",
         syntax: "source destination member",
         since: "1.0.0",
@@ -167,7 +177,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "spop",
         arity: -2,
-        key_flags: &["RW", "access", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         tips: &["nondeterministic_output"],
         summary: "Removes and returns random members of a set.",
         syntax: "key [count]",
@@ -193,7 +203,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "srem",
         arity: -3,
-        key_flags: &["RW", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
         summary: "Removes members from a set.",
         syntax: "key member [member ...]",
         since: "1.0.0",

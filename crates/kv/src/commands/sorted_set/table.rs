@@ -2,20 +2,22 @@
 
 use super::{blocking, combine, range};
 use crate::args::Args;
-use crate::command::{Cost, Event, Events, Family, Flag, FurtherKeys, Role, Run, Spec, Timeout};
+use crate::command::{
+    Category, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec, Timeout,
+};
 use crate::commands::{READ, WRITE, has_word, page_work, sorted_set};
 use crate::execute::timeout;
 
 const READ_SET: Spec = Spec {
     family: Family::SortedSet,
     level: 1,
-    acl_categories: &["@read", "@sortedset", "@fast"],
+    categories: &[Category::Read, Category::SortedSet, Category::Fast],
     ..READ
 };
 
 const READ_RANGE: Spec = Spec {
     flag_list: &[Flag::ReadOnly],
-    acl_categories: &["@read", "@sortedset", "@slow"],
+    categories: &[Category::Read, Category::SortedSet, Category::Slow],
     ..READ_SET
 };
 
@@ -34,12 +36,15 @@ const GROW: Spec = Spec {
     family: Family::SortedSet,
     level: 1,
     flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    acl_categories: &["@write", "@sortedset", "@fast"],
+    categories: &[Category::Write, Category::SortedSet, Category::Fast],
     ..WRITE
 };
 
-const POP: Spec =
-    Spec { flag_list: &[Flag::Write, Flag::Fast], key_flags: &["RW", "access", "delete"], ..GROW };
+const POP: Spec = Spec {
+    flag_list: &[Flag::Write, Flag::Fast],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
+    ..GROW
+};
 
 const POP_MANY: Spec = Spec {
     flag_list: &[Flag::Write, Flag::MovableKeys],
@@ -47,7 +52,7 @@ const POP_MANY: Spec = Spec {
     last_key: 0,
     key_step: 0,
     further_keys: FurtherKeys::Counted(1),
-    acl_categories: &["@write", "@sortedset", "@slow"],
+    categories: &[Category::Write, Category::SortedSet, Category::Slow],
     argument_error: Some(sorted_set::zmpop_error),
     ..POP
 };
@@ -57,7 +62,7 @@ const BLOCKING_POP: Spec = Spec {
     arity: -3,
     flag_list: &[Flag::Write, Flag::Blocking, Flag::Fast],
     last_key: -2,
-    acl_categories: &["@write", "@sortedset", "@fast", "@blocking"],
+    categories: &[Category::Write, Category::SortedSet, Category::Fast, Category::Blocking],
     syntax: "key [key ...] timeout",
     since: "5.0.0",
     complexity: "O(log N) in the number of members",
@@ -69,17 +74,17 @@ const BLOCKING_POP: Spec = Spec {
 
 const REMOVE: Spec = Spec {
     flag_list: &[Flag::Write],
-    key_flags: &["RW", "delete"],
-    acl_categories: &["@write", "@sortedset", "@slow"],
+    key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
+    categories: &[Category::Write, Category::SortedSet, Category::Slow],
     ..GROW
 };
 
 const STORE_RANGE: Spec = Spec {
     flag_list: &[Flag::Write, Flag::DenyOom],
     last_key: 2,
-    key_flags: &["OW", "update"],
-    other_key_flags: &["RO", "access"],
-    acl_categories: &["@write", "@sortedset", "@slow"],
+    key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
+    other_key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
+    categories: &[Category::Write, Category::SortedSet, Category::Slow],
     ..GROW
 };
 
@@ -97,7 +102,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "bzmpop",
         arity: -5,
         flag_list: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
-        acl_categories: &["@write", "@sortedset", "@slow", "@blocking"],
+        categories: &[Category::Write, Category::SortedSet, Category::Slow, Category::Blocking],
         further_keys: FurtherKeys::Counted(2),
         summary: "Pops members like `ZMPOP`, blocking while all the sorted sets are empty.",
         syntax: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
@@ -144,7 +149,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zcard",
-        key_flags: &["RO"],
+        key_flag_list: &[KeyFlag::ReadOnly],
         summary: "Counts the members of a sorted set.",
         since: "1.2.0",
         run: Run::Read(sorted_set::zcard),
@@ -187,7 +192,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "zincrby",
         arity: 4,
-        key_flags: &["RW", "access", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
         summary: "Adds a number to a member's score; a missing member counts as 0.",
         syntax: "key increment member",
         since: "1.2.0",
@@ -372,7 +377,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "zrem",
         arity: -3,
         flag_list: &[Flag::Write, Flag::Fast],
-        acl_categories: &["@write", "@sortedset", "@fast"],
+        categories: &[Category::Write, Category::SortedSet, Category::Fast],
         summary: "Removes members from a sorted set and returns the number removed.",
         syntax: "key member [member ...]",
         since: "1.2.0",

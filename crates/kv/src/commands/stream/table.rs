@@ -3,7 +3,8 @@
 use super::{claiming, group, info, reading};
 use crate::args::Args;
 use crate::command::{
-    Cost, Events, Family, Flag, FurtherKeys, Local, Role, Route, Run, Spec, Timeout,
+    Category, Cost, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run, Spec,
+    Timeout,
 };
 use crate::commands::{NODE, READ, WRITE, page_work, stream};
 use crate::values::Value;
@@ -13,7 +14,7 @@ const READ_STREAM: Spec = Spec {
     family: Family::Stream,
     level: 1,
     flag_list: &[Flag::ReadOnly],
-    acl_categories: &["@read", "@stream", "@slow"],
+    categories: &[Category::Read, Category::Stream, Category::Slow],
     since: "5.0.0",
     ..READ
 };
@@ -21,7 +22,7 @@ const READ_STREAM: Spec = Spec {
 const CHANGE: Spec = Spec {
     family: Family::Stream,
     level: 1,
-    acl_categories: &["@write", "@stream", "@fast"],
+    categories: &[Category::Write, Category::Stream, Category::Fast],
     since: "5.0.0",
     ..WRITE
 };
@@ -48,7 +49,7 @@ const READ_MANY: Spec = Spec {
     last_key: 0,
     key_step: 0,
     further_keys: FurtherKeys::Streams(1),
-    acl_categories: &["@read", "@stream", "@slow", "@blocking"],
+    categories: &[Category::Read, Category::Stream, Category::Slow, Category::Blocking],
     complexity: "O(log N + M) for each stream with M entries given",
     difference: "Returns up to about 32 MiB per call; call again from the last ID for the rest. A \
                  cross-shard read returns up to about 32 MiB per stream and fails above 64 MiB in \
@@ -67,14 +68,14 @@ const GROUP: Spec = Spec {
     flag_list: &[Flag::Write],
     first_key: 2,
     last_key: 2,
-    acl_categories: &["@write", "@stream", "@slow"],
+    categories: &[Category::Write, Category::Stream, Category::Slow],
     ..CHANGE
 };
 
 const HELP: Spec = Spec {
     arity: 2,
     flag_list: &[Flag::Loading, Flag::Stale],
-    acl_categories: &["@stream", "@slow"],
+    categories: &[Category::Stream, Category::Slow],
     summary: "Lists the subcommands.",
     since: "5.0.0",
     family: Family::Stream,
@@ -85,7 +86,7 @@ const HELP: Spec = Spec {
 const CONTAINER: Spec = Spec {
     arity: -2,
     flag_list: &[],
-    acl_categories: &["@slow"],
+    categories: &[Category::Slow],
     syntax: "subcommand [argument ...]",
     complexity: "Depends on the subcommand",
     ..HELP
@@ -96,7 +97,7 @@ const GROUP_COMMANDS: &[Spec] = &[
         name: "xgroup|create",
         arity: -5,
         flag_list: &[Flag::Write, Flag::DenyOom],
-        key_flags: &["RW", "insert"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
         summary: "Creates a consumer group that reads the entries after an ID.",
         syntax: "key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]",
         run: Run::Write(group::create),
@@ -106,7 +107,7 @@ const GROUP_COMMANDS: &[Spec] = &[
     Spec {
         name: "xgroup|createconsumer",
         flag_list: &[Flag::Write, Flag::DenyOom],
-        key_flags: &["RW", "insert"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
         summary: "Adds a consumer to a consumer group.",
         syntax: "key group consumer",
         since: "6.2.0",
@@ -116,7 +117,7 @@ const GROUP_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "xgroup|delconsumer",
-        key_flags: &["RW", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
         summary: "Removes a consumer and its pending entries, and returns the number of entries.",
         syntax: "key group consumer",
         complexity: "O(N) in the number of its pending entries",
@@ -128,7 +129,7 @@ const GROUP_COMMANDS: &[Spec] = &[
     Spec {
         name: "xgroup|destroy",
         arity: 4,
-        key_flags: &["RW", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
         summary: "Deletes a consumer group.",
         syntax: "key group",
         run: Run::Write(group::destroy),
@@ -208,7 +209,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "xautoclaim",
-        key_flags: &["RW", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
         summary: "Transfers idle pending entries to a consumer, one page at a time.",
         syntax: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         since: "6.2.0",
@@ -233,7 +234,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "xdel",
         arity: -3,
-        key_flags: &["RW", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
         summary: "Removes entries from a stream and returns the number removed.",
         syntax: "key id [id ...]",
         complexity: "O(log N) for each id",
@@ -256,8 +257,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "xlen",
         flag_list: &[Flag::ReadOnly, Flag::Fast],
-        key_flags: &["RO"],
-        acl_categories: &["@read", "@stream", "@fast"],
+        key_flag_list: &[KeyFlag::ReadOnly],
+        categories: &[Category::Read, Category::Stream, Category::Fast],
         summary: "Counts the entries of a stream.",
         run: Run::Read(stream::xlen),
         ..READ_STREAM
@@ -296,7 +297,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -7,
         flag_list: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
         further_keys: FurtherKeys::Streams(4),
-        acl_categories: &["@write", "@stream", "@slow", "@blocking"],
+        categories: &[Category::Write, Category::Stream, Category::Slow, Category::Blocking],
         summary: "Returns a consumer group's undelivered entries to a consumer, optionally \
                   blocking for new ones, or returns the consumer's pending entries.",
         syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key \
@@ -333,8 +334,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "xtrim",
         arity: -4,
         flag_list: &[Flag::Write],
-        key_flags: &["RW", "delete"],
-        acl_categories: &["@write", "@stream", "@slow"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
+        categories: &[Category::Write, Category::Stream, Category::Slow],
         tips: &["nondeterministic_output"],
         summary: "Removes the oldest entries from a stream and returns the number removed.",
         syntax: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",

@@ -2,28 +2,34 @@
 
 use super::{counter, lcs, range};
 use crate::args::Args;
-use crate::command::{Combine, Event, Events, Family, Flag, FurtherKeys, Role, Run, Spec};
+use crate::command::{
+    Category, Combine, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
+};
 use crate::commands::{READ, READ_MANY, WRITE, WRITE_MANY, has_word, string};
 
-const READ_STRING: Spec =
-    Spec { family: Family::String, acl_categories: &["@read", "@string", "@fast"], ..READ };
+const READ_STRING: Spec = Spec {
+    family: Family::String,
+    categories: &[Category::Read, Category::String, Category::Fast],
+    ..READ
+};
 
 /// A write that may allocate memory.
 const GROW_STRING: Spec = Spec {
     family: Family::String,
     flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-    acl_categories: &["@write", "@string", "@fast"],
+    categories: &[Category::Write, Category::String, Category::Fast],
     ..WRITE
 };
 
 /// A write that may allocate memory and that Redis does not flag as fast.
 const GROW_SLOWLY: Spec = Spec {
     flag_list: &[Flag::Write, Flag::DenyOom],
-    acl_categories: &["@write", "@string", "@slow"],
+    categories: &[Category::Write, Category::String, Category::Slow],
     ..GROW_STRING
 };
 
-const COUNTER: Spec = Spec { key_flags: &["RW", "access", "update"], ..GROW_STRING };
+const COUNTER: Spec =
+    Spec { key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update], ..GROW_STRING };
 
 /// The limit for a string that grows in place.
 const VALUE_LIMIT: &str = "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).";
@@ -33,7 +39,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "append",
         arity: 3,
-        key_flags: &["RW", "insert"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Insert],
         summary: "Adds bytes to the end of a string, creating the key if needed.",
         syntax: "key value",
         since: "2.0.0",
@@ -65,7 +71,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "delex",
         arity: -2,
         flag_list: &[Flag::Write, Flag::Fast],
-        key_flags: &["RW", "delete", "variable_flags"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete, KeyFlag::Variable],
         summary: "Deletes a key if its string value meets a condition.",
         syntax: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
         since: "8.4.0",
@@ -94,7 +100,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "getdel",
         flag_list: &[Flag::Write, Flag::Fast],
-        key_flags: &["RW", "access", "delete"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         summary: "Returns the string stored at a key and deletes the key.",
         since: "6.2.0",
         run: Run::Write(string::getdel),
@@ -105,7 +111,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "getex",
         arity: -2,
         flag_list: &[Flag::Write, Flag::Fast],
-        key_flags: &["RW", "access", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
         summary: "Returns the string stored at a key and sets or removes its time to live.",
         syntax: "key [EX seconds | PX milliseconds | EXAT unix-seconds | \
                  PXAT unix-milliseconds | PERSIST]",
@@ -119,7 +125,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "getrange",
         arity: 4,
         flag_list: &[Flag::ReadOnly],
-        acl_categories: &["@read", "@string", "@slow"],
+        categories: &[Category::Read, Category::String, Category::Slow],
         summary: "Returns a substring; negative offsets count from the end.",
         syntax: "key start end",
         since: "2.4.0",
@@ -130,7 +136,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "getset",
         arity: 3,
-        key_flags: &["RW", "access", "update"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
         summary: "Sets a key and returns the string that it held before.",
         syntax: "key value",
         since: "1.0.0",
@@ -173,7 +179,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -3,
         flag_list: &[Flag::ReadOnly],
         last_key: 2,
-        acl_categories: &["@read", "@string", "@slow"],
+        categories: &[Category::Read, Category::String, Category::Slow],
         summary: "Returns the longest common subsequence of two strings.",
         syntax: "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
         since: "7.0.0",
@@ -189,7 +195,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns the strings stored at several keys.",
         since: "1.0.0",
         family: Family::String,
-        acl_categories: &["@read", "@string", "@fast"],
+        categories: &[Category::Read, Category::String, Category::Fast],
         run: Run::Read(string::mget),
         ..READ_MANY
     },
@@ -198,14 +204,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -3,
         flag_list: &[Flag::Write, Flag::DenyOom],
         key_step: 2,
-        key_flags: &["OW", "update"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         combine: Some(Combine::AllOk),
         summary: "Sets several keys.",
         syntax: "key value [key value ...]",
         since: "1.0.1",
         family: Family::String,
-        acl_categories: &["@write", "@string", "@slow"],
+        categories: &[Category::Write, Category::String, Category::Slow],
         run: Run::Write(string::mset),
         role: Role::MultiSet,
         events: Events::Each(Event::Change("set")),
@@ -219,7 +225,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         last_key: 0,
         key_step: 0,
         further_keys: FurtherKeys::CountedPairs(1),
-        key_flags: &["OW", "update"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         summary: "Atomically sets several keys with the same time to live.",
         syntax: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
@@ -237,7 +243,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -3,
         last_key: -1,
         key_step: 2,
-        key_flags: &["OW", "insert"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Insert],
         summary: "Sets several keys, if none of them exists.",
         syntax: "key value [key value ...]",
         since: "1.0.1",
@@ -250,7 +256,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "psetex",
         arity: 4,
-        key_flags: &["OW", "update"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
         summary: "Sets a key with a time to live in milliseconds.",
         syntax: "key milliseconds value",
         since: "2.6.0",
@@ -261,7 +267,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "set",
         arity: -3,
-        key_flags: &["RW", "access", "update", "variable_flags"],
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update, KeyFlag::Variable],
         summary: "Stores a string at a key, replacing any value; takes an optional condition and \
                   time to live.",
         syntax: "key value \
@@ -280,7 +286,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "setex",
         arity: 4,
-        key_flags: &["OW", "update"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
         summary: "Sets a key with a time to live in seconds.",
         syntax: "key seconds value",
         since: "2.0.0",
@@ -291,7 +297,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "setnx",
         arity: 3,
-        key_flags: &["OW", "insert"],
+        key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Insert],
         summary: "Sets a key, unless the key already exists.",
         syntax: "key value",
         since: "1.0.0",
@@ -314,7 +320,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "strlen",
-        key_flags: &["RO"],
+        key_flag_list: &[KeyFlag::ReadOnly],
         summary: "Returns the length of a string in bytes.",
         since: "2.2.0",
         run: Run::Read(range::strlen),
@@ -324,7 +330,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "substr",
         arity: 4,
         flag_list: &[Flag::ReadOnly],
-        acl_categories: &["@read", "@string", "@slow"],
+        categories: &[Category::Read, Category::String, Category::Slow],
         summary: "Returns a substring; the old name of GETRANGE.",
         syntax: "key start end",
         since: "1.0.0",
@@ -345,11 +351,15 @@ fn getex_event(args: Args<'_>, _: usize) -> Event {
 }
 
 /// A `SET` reads its key if the reply reveals anything about the old value.
-fn set_key_flags(args: Args<'_>) -> &'static [&'static str] {
+fn set_key_flags(args: Args<'_>) -> &'static [KeyFlag] {
     let options = ["get", "ifeq", "ifne", "ifdeq", "ifdne"];
     let reads = args
         .iter()
         .skip(3)
         .any(|word| options.iter().any(|option| word.eq_ignore_ascii_case(option.as_bytes())));
-    if reads { &["RW", "access", "update"] } else { &["OW", "update"] }
+    if reads {
+        &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update]
+    } else {
+        &[KeyFlag::Overwrite, KeyFlag::Update]
+    }
 }

@@ -4,11 +4,11 @@ pub(crate) mod two_phase;
 pub(crate) mod watch;
 
 use super::NODE;
-use crate::command::{Family, Flag, Local, Route, Spec};
+use crate::command::{Category, Family, Flag, KeyFlag, Local, Route, Spec};
 
 const TRANSACTION: Spec = Spec {
     flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
-    acl_categories: &["@fast", "@transaction"],
+    categories: &[Category::Fast, Category::Transaction],
     family: Family::Transactions,
     ..NODE
 };
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "exec",
         flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowLog],
-        acl_categories: &["@slow", "@transaction"],
+        categories: &[Category::Slow, Category::Transaction],
         summary: "Atomically runs the commands queued since MULTI.",
         since: "1.2.0",
         route: Route::Exec,
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         first_key: 1,
         last_key: -1,
         key_step: 1,
-        key_flags: &["RO"],
+        key_flag_list: &[KeyFlag::ReadOnly],
         summary: "Makes the next EXEC fail if any of the keys is modified first.",
         syntax: "key [key ...]",
         since: "2.2.0",

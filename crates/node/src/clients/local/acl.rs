@@ -1,12 +1,10 @@
 //! `ACL`: users, their permissions and the log of denials.
 
 use flotilla_access::{
-    AccessLog, CATEGORIES, DEFAULT, Place, Reason, SelectorDescription, User, category,
-    commands_of, is_name, line,
+    AccessLog, DEFAULT, Place, Reason, SelectorDescription, User, is_name, line,
 };
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::AclVerb;
-use flotilla_kv::command::{Rejected, resolve};
+use flotilla_kv::command::{AclVerb, Category, Rejected, all, resolve};
 use flotilla_resp::encode;
 
 use crate::clients::users::UserChange;
@@ -44,7 +42,7 @@ pub(super) fn reply(client: &Client, verb: AclVerb, view: &dyn View, out: &mut V
             Some(user) => describe(user, out),
             None => encode::null(out),
         },
-        (AclVerb::Cat, []) => strings(&CATEGORIES, out),
+        (AclVerb::Cat, []) => strings(&Category::ALL.map(Category::name), out),
         (AclVerb::Cat, [name]) => list_category(name, out),
         (AclVerb::GenPass, [] | [_]) => generate_password(words.first().copied(), view, out),
         (AclVerb::DryRun, [name, request @ ..]) => reply_dry_run(name, request, view, out),
@@ -72,9 +70,11 @@ fn strings(all: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
 }
 
 fn list_category(name: &[u8], out: &mut Vec<u8>) {
-    match category(name) {
+    match Category::find(name) {
         Some(category) => {
-            let names: Vec<&str> = commands_of(category).map(|spec| spec.name).collect();
+            let every = all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
+            let members = every.filter(|spec| spec.categories.contains(&category));
+            let names: Vec<&str> = members.map(|spec| spec.name).collect();
             strings(&names, out);
         }
         None => encode::error(out, error_about("ERR Unknown category '", name, "'")),

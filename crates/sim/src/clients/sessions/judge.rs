@@ -3,6 +3,7 @@
 //! A *refusal* is an error that the model knows nothing of, such as `OOM` or `NOPERM`. Each refusal
 //! needs a cause in the run, and each command that ran needs the absence of such causes.
 
+use flotilla_kv::command::Flag;
 use flotilla_resp::Value;
 use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
 
@@ -205,7 +206,7 @@ impl<'a> Judge<'a> {
         is_in_script: bool,
     ) -> Result<(), String> {
         let is_alone = matches!(self.pending.call, Call::Single(Item::Command(_)));
-        let may_grow = step.spec.has_flag("denyoom");
+        let may_grow = step.spec.has(Flag::DenyOom);
         if is_alone && !may_grow && reply.as_error().map(code) == Some("OOM") {
             return Err("a command that needs no memory is refused".to_owned());
         }
@@ -242,7 +243,7 @@ impl<'a> Judge<'a> {
         let Some((step, reply)) = ran.filter(|_| self.pending.level >= level) else {
             return Ok(());
         };
-        let grows = step.spec.has_flag("denyoom") && reply.as_error().is_none();
+        let grows = step.spec.has(Flag::DenyOom) && reply.as_error().is_none();
         let is_full = !self.cluster.config.changes_membership()
             && self.cluster.lacks_memory_since(self.machine, self.pending.sent);
         if grows && is_full { Err("data grows above the memory limit".to_owned()) } else { Ok(()) }
