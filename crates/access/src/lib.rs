@@ -57,7 +57,7 @@ mod user;
 mod users;
 
 pub use error::{RuleError, RulesError};
-pub use flotilla_kv::permissions::Denied;
+pub use flotilla_kv::permissions::{Denied, Refusal};
 pub use http::{HttpDenial, HttpResource};
 pub use limits::{ENTRIES_MAX, RULES_BYTES_MAX};
 pub use link_secrets::{LinkSecrets, PROOF_BYTES};

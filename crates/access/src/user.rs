@@ -2,7 +2,7 @@
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{KeyUse, Spec};
-use flotilla_kv::permissions::{Denied, Permissions};
+use flotilla_kv::permissions::{Denied, Permissions, Refusal};
 use flotilla_kv::scripts::Named;
 
 use crate::commands::Unknown;
@@ -173,14 +173,16 @@ impl User {
         self.may_everything
     }
 
-    /// Authorizes a request. A denial carries the most specific reason.
+    /// Checks the command, keys and channels that a request names. A denial carries the most
+    /// specific reason.
     pub fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
         if self.may_everything { Ok(()) } else { self.permissions.check(spec, args) }
     }
 
-    /// The error of a `SORT` that reads keys by a pattern, if the user may not read all keys.
-    pub fn sort_error(&self, spec: &Spec, args: Args<'_>) -> Option<String> {
-        if self.may_everything { None } else { self.permissions.sort_error(spec, args) }
+    /// Decides whether a request may run: like [`User::check`], and also rejects a `SORT` that
+    /// would read forbidden keys by a pattern.
+    pub fn authorize(&self, spec: &Spec, args: Args<'_>) -> Result<(), Refusal> {
+        if self.may_everything { Ok(()) } else { self.permissions.authorize(spec, args) }
     }
 
     /// Whether the user may run the request and also read every key.

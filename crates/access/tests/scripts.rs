@@ -2,7 +2,7 @@
 //!
 //! `setuser`, `getuser`, `deluser`, `list`, `dryrun` and `auth` take the arguments of Redis.
 
-use flotilla_access::{SelectorDescription, User, Users, line};
+use flotilla_access::{Refusal, SelectorDescription, User, Users, line};
 use flotilla_golden::Command;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::resolve;
@@ -27,12 +27,11 @@ fn answer(users: &mut Users, command: &Command) -> Result<String, String> {
             let user = users.find(name).ok_or("no such user")?;
             let request = ArgsBuf::from_slices(words);
             let spec = resolve(request.as_args()).map_err(|rejected| text(rejected.text()))?;
-            if let Some(error) = user.sort_error(spec, request.as_args()) {
-                return Ok(error);
-            }
-            let checked = user.check(spec, request.as_args());
-            let denied = |denied: flotilla_access::Denied| denied.dry_run(spec, request.as_args());
-            Ok(checked.map_or_else(|it| text(denied(it)), |()| "OK".to_owned()))
+            Ok(match user.authorize(spec, request.as_args()) {
+                Ok(()) => "OK".to_owned(),
+                Err(Refusal::Denied(denied)) => text(denied.dry_run(spec, request.as_args())),
+                Err(Refusal::Sort(error)) => error,
+            })
         }
         ("auth", [name, password]) => Ok(users.authenticate(name, password).is_some().to_string()),
         (other, _) => Err(format!("no command {other} with these arguments")),

@@ -10,7 +10,7 @@ mod denied;
 mod pattern;
 
 pub use command_set::CommandSet;
-pub use denied::Denied;
+pub use denied::{Denied, Refusal};
 pub use pattern::{KeyPattern, Pattern};
 
 use crate::args::Args;
@@ -45,7 +45,15 @@ impl Permissions {
         Self { grants }
     }
 
-    /// Checks a request. Of several reasons for a denial, returns the most specific one.
+    /// Decides whether a request may run. Every command passes this check, whether a client or a
+    /// script sends the command.
+    pub fn authorize(&self, spec: &Spec, args: Args<'_>) -> Result<(), Refusal> {
+        self.check(spec, args).map_err(Refusal::Denied)?;
+        self.sort_error(spec, args).map_or(Ok(()), |error| Err(Refusal::Sort(error)))
+    }
+
+    /// Checks the command, keys and channels that a request names, as `ACL DRYRUN` does. Of several
+    /// reasons for a denial, returns the most specific one.
     pub fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
         let mut reason = Denied::Command;
         for grant in &self.grants {
@@ -58,7 +66,7 @@ impl Permissions {
     }
 
     /// The error of a `SORT` that reads keys by a pattern, unless all keys may be read.
-    pub fn sort_error(&self, spec: &Spec, args: Args<'_>) -> Option<String> {
+    fn sort_error(&self, spec: &Spec, args: Args<'_>) -> Option<String> {
         if spec.role != Role::Sort {
             return None;
         }

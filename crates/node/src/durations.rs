@@ -1,4 +1,7 @@
-//! A histogram of durations, for monitoring.
+//! Counts of durations in the fixed buckets of the Prometheus metrics.
+//!
+//! Dashboards name these decimal bounds. The log-linear histogram behind `LATENCY` has binary
+//! bounds, so the exact counts can't be derived from that histogram.
 
 /// The upper bounds of the buckets, microseconds. One more bucket holds longer durations.
 const BOUNDS_MICROS: [u64; 17] = [

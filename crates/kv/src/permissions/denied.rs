@@ -4,6 +4,15 @@ use crate::args::Args;
 use crate::command::Spec;
 use crate::parse::until_nul;
 
+/// The reason why a request may not run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The rules forbid the command, a key or a channel.
+    Denied(Denied),
+    /// `SORT` would read keys by a pattern, and not all keys may be read; this is the error.
+    Sort(String),
+}
+
 /// The part of a request that is not allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {

@@ -22,7 +22,7 @@ use crate::commands::generic::sort;
 use crate::execute::take_work;
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::limits::{GROWTH_BYTES_MAX, PUBLISHED_BYTES_MAX, SHORT_ELEMENTS_MAX};
-use crate::permissions::Permissions;
+use crate::permissions::{Permissions, Refusal};
 use crate::scope::{Scope, SlotSet};
 use crate::state::ShardState;
 
@@ -364,12 +364,10 @@ impl<'a, 'b> Runner<'a, 'b> {
 
     /// The error for a command that the user may not run; `is_question` marks a mere check.
     fn denial(&mut self, spec: &Spec, args: Args<'_>, is_question: bool) -> Option<String> {
-        let Some(permissions) = &self.permissions else {
-            return self.access.denied(spec, args, is_question);
-        };
-        let Err(denied) = permissions.check(spec, args) else {
-            let sort_error = permissions.sort_error(spec, args).filter(|_| !is_question);
-            return sort_error.or_else(|| self.access.denied(spec, args, is_question));
+        let denied = match self.permissions.as_ref().map(|it| it.authorize(spec, args)) {
+            Some(Err(Refusal::Denied(denied))) => denied,
+            Some(Err(Refusal::Sort(error))) if !is_question => return Some(error),
+            _ => return self.access.denied(spec, args, is_question),
         };
         if !is_question {
             self.run.notes.deny(denied, denied.object(spec, args));

@@ -195,7 +195,7 @@ impl Clients {
         if let Some(shard) = shard {
             caller.complete(shard, kind);
         }
-        caller.has_written |= kind == RequestKind::Write && !is_refusal(reply);
+        caller.note_reply(kind == RequestKind::Write && !is_refusal(reply));
         let mut needs_args = false;
         if let ReplyTo::Client { place, .. } = to {
             needs_args = self.stats.timing.note(caller.fill(place, reply));
@@ -208,10 +208,10 @@ impl Clients {
     pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
         self.pubsub.on_final_reply(conn, place, reply);
         let Some(caller) = self.connections.get_mut(conn) else { return };
-        if caller.changes_documents && !reply.starts_with(b"-") {
+        if caller.changes_documents() && !reply.starts_with(b"-") {
             return self.documents.delay_reply(conn, place, reply);
         }
-        caller.changes_documents = false;
+        caller.end_document_change();
         caller.client.resolve_session_change(place, reply);
         if self.stats.timing.note(caller.fill(place, reply))
             && let Some(args) = caller.client.take_command(place)

@@ -1,15 +1,27 @@
 //! Dispatch: the path from a client's next command to the part that runs it.
 //!
-//! Every command passes the same steps, also when it resumes after a wait:
+//! A command passes these steps:
 //!
 //! 1. The connection decodes and admits the request: size, arity, rights, feature level.
 //! 2. [`check_node`] asks whether this node may run the command now.
 //! 3. A command with one key takes the [`FastPath`]: its arguments move from the connection into
 //!    its shard's queue. Any other command starts by its [`Route`] in [`Clients::start_command`].
 //!
-//! A step that cannot go on returns a [`Wait`], and the client is parked with its command.
+//! A step that cannot go on returns a [`Wait`], and the client is parked with its command, which
+//! later resumes at step 2.
+//!
+//! `Permissions::authorize` alone decides on rights, and `Growth::shortage_error` on the room for
+//! more data. They are asked at these moments:
+//!
+//! | command | rights | room |
+//! |---|---|---|
+//! | alone | on arrival | when planned; the fast path yields to the planner if a shard is full |
+//! | in `MULTI` | on arrival, and at `EXEC` | when planned at `EXEC` |
+//! | in a script | at each call, by the rights sent with the script | likewise, until it writes |
+//! | parked | on arrival, and when the user changes | when planned after the wait |
+//! | blocked on a key | on arrival, and when the user changes | before it blocks |
 
-use flotilla_kv::command::{AclVerb, ConfigVerb, Flag, Local, Route, Spec};
+use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Route, Spec};
 use flotilla_raft::Time;
 use flotilla_shard::slot_of;
 
@@ -121,10 +133,12 @@ impl Clients {
         if caller.client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
-        caller.changes_documents = true;
+        caller.begin_document_change();
         let start = self.start_command(cx, shards, cluster, conn, spec, now);
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        caller.changes_documents &= caller.client.pending() > 0;
+        if caller.client.pending() == 0 {
+            caller.end_document_change();
+        }
         start
     }
 
@@ -209,7 +223,7 @@ fn check_node(
         return Verdict::Wait(Wait::Pause);
     }
     if cx.is_draining && needs_cluster(spec) && !caller.client.has_started(spec) {
-        caller.is_refused = true;
+        caller.note_refusal();
         caller.client.reject(spec, LEAVING);
         return Verdict::Rejected;
     }
@@ -257,7 +271,7 @@ impl<'a> FastPath<'a> {
         spec: &Spec,
     ) -> Option<Start> {
         let (key, map) = (single_key(caller, spec)?, cx.map.as_ref()?);
-        if self.shards.growth.is_short() && spec.has(Flag::DenyOom) {
+        if self.shards.growth.may_refuse(spec) {
             return None;
         }
         let slot = slot_of(key);

@@ -75,7 +75,7 @@ impl Clients {
                     "closing client {remote}, which has not read {bytes} bytes: {why}"
                 )));
             }
-            if let Some(number) = caller.blocked_id {
+            if let Some(number) = caller.blocked_id() {
                 self.blocked.remove(cx, shards, number);
             }
             let (watch, watched) = caller.client.watch.end();
@@ -127,9 +127,9 @@ impl Clients {
     /// key, or are subscribers, once they have their replies. Their clients try another node.
     #[cold]
     pub(super) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
-        let conns = self.connections.ids_where(|caller| match caller.blocked_id {
+        let conns = self.connections.ids_where(|caller| match caller.blocked_id() {
             Some(number) => self.blocked.is_waiting(number),
-            None => (caller.is_refused || caller.subscriptions.has_any()) && !self.waits(caller),
+            None => (caller.is_refused() || caller.subscriptions.has_any()) && !self.waits(caller),
         });
         self.close_all(cx, shards, conns, Closing::Orderly);
     }
@@ -142,7 +142,7 @@ impl Clients {
 
     /// Whether a client waits for a reply. A client that is blocked on a key does not count.
     fn waits(&self, caller: &Caller) -> bool {
-        let is_blocked = caller.blocked_id.is_some_and(|number| self.blocked.is_waiting(number));
+        let is_blocked = caller.blocked_id().is_some_and(|number| self.blocked.is_waiting(number));
         (caller.client.pending() > 0 && !is_blocked) || caller.is_waiting()
     }
 }

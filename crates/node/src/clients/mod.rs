@@ -28,6 +28,8 @@ mod scripts;
 pub(crate) mod settings;
 pub(crate) mod stats;
 mod submit;
+#[cfg(test)]
+mod tests;
 mod transactions;
 mod turn;
 pub(crate) mod users;

@@ -130,7 +130,8 @@ impl Clients {
     /// Sends the delayed reply to a change of documents, and lets the client go on.
     fn answer_change(&mut self, ChangeReply { conn, place, reply }: &ChangeReply) {
         let Some(caller) = self.connections.get_mut(*conn) else { return };
-        (caller.changes_documents, caller.has_written) = (false, true);
+        caller.end_document_change();
+        caller.note_reply(true);
         self.answer_combined(*conn, *place, reply);
         self.connections.schedule_flush(*conn);
         self.connections.wake(*conn);

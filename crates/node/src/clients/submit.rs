@@ -101,12 +101,12 @@ impl Clients {
         } else {
             Intent::Read
         };
-        let place = if merge.is_some() || caller.changes_documents {
+        let place = if merge.is_some() || caller.changes_documents() {
             caller.client.defer_with_command()
         } else {
             caller.client.defer()
         };
-        let gather = if caller.changes_documents {
+        let gather = if caller.changes_documents() {
             Some(Gather::of_request(place, true))
         } else {
             merge.map(|it| Gather::new(place, spec.is_write(), it, positions_of(&requests)))

@@ -81,6 +81,9 @@ impl Clients {
 
     /// Adds the client's next commands to a batch. Returns the first decoded command that has not
     /// joined.
+    ///
+    /// Each command is admitted and planned like any other. The node's verdict on the batch's first
+    /// command holds for all: only reads of keys join a read, and only writes of keys join a write.
     fn fill_batch(
         &mut self,
         cx: &mut Context,
@@ -168,13 +171,13 @@ impl Clients {
         self.requests.unwatch(cx, watch, watched);
         self.pubsub.on_final_reply(conn, places[0], replies[0].as_ref());
         let Some(caller) = self.connections.get_mut(conn) else { return };
-        if self.blocked.take_reply(caller.blocked_id, replies[0].as_ref()) {
+        if self.blocked.take_reply(caller.blocked_id(), replies[0].as_ref()) {
             return;
         }
         for (place, reply) in places.iter().zip(replies.iter().map(AsRef::as_ref).cycle()) {
             self.answer_combined(conn, *place, reply);
             if let Some(caller) = self.connections.get_mut(conn) {
-                caller.has_written |= is_write && !is_refusal(reply);
+                caller.note_reply(is_write && !is_refusal(reply));
             }
         }
         let Some(caller) = self.connections.get_mut(conn) else { return };

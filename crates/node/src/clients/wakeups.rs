@@ -102,7 +102,7 @@ impl Clients {
         shards: &mut Shards,
         conn: ConnId,
     ) -> bool {
-        let number = self.connections.get(conn).and_then(|caller| caller.blocked_id);
+        let number = self.connections.get(conn).and_then(|caller| caller.blocked_id());
         let is_waiting = number.is_some_and(|number| self.blocked.is_waiting(number));
         if is_waiting {
             self.close(cx, shards, conn, Closing::Orderly);

@@ -114,10 +114,11 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// Whether any shard can't grow, so that commands must be checked by [`Growth::refusal`].
+    /// Whether the command can grow the data while any shard can't grow. Only then can
+    /// [`Growth::refusal`] refuse the command.
     #[inline]
-    pub(crate) fn is_short(&self) -> bool {
-        !self.short.is_empty()
+    pub(crate) fn may_refuse(&self, spec: &Spec) -> bool {
+        !self.short.is_empty() && spec.has(Flag::DenyOom)
     }
 
     /// The error for a command that can grow, if one of its shards can't.
@@ -126,7 +127,7 @@ impl Growth {
         spec: &Spec,
         shards: impl Iterator<Item = ShardId>,
     ) -> Option<Vec<u8>> {
-        if !self.is_short() || !spec.has(Flag::DenyOom) {
+        if !self.may_refuse(spec) {
             return None;
         }
         self.shortage_error(shards, false)

@@ -98,7 +98,7 @@ impl BlockedClients {
             }
         };
         let (number, places) = (env.requests.next_number(), vec![caller.client.defer()]);
-        caller.blocked_id = Some(number);
+        caller.block(number);
         let waiting = WaitingClient::pause(&mut caller.client, conn, places, spec.is_write());
         let id = BlockedId { at_ms: now.wall_ms, number };
         let mut client = Box::new(BlockedClient::new(env.cx, id, waiting, spec, args));
@@ -108,7 +108,7 @@ impl BlockedClients {
         client.ends.request(env.cx, env.requests, number, client.args.as_args().database());
         self.all.insert(number, client);
         // A client whose input has ended may be gone: it gets what is there, and does not wait.
-        let step = if caller.ended { Step::Attempt } else { Step::Register };
+        let step = if caller.has_ended() { Step::Attempt } else { Step::Register };
         self.take_step(env, number, step)
     }
 
@@ -155,7 +155,7 @@ impl BlockedClients {
         conn: ConnId,
         error: Option<Vec<u8>>,
     ) -> Option<Outcome> {
-        let number = env.connections.get(conn)?.blocked_id?;
+        let number = env.connections.get(conn)?.blocked_id()?;
         let end = error.unwrap_or_else(|| null_reply(env.connections, conn));
         let step = self.all.get_mut(&number)?.progress.interrupt(end);
         self.take_step(env, number, step)
@@ -207,7 +207,8 @@ impl BlockedClients {
             Step::Attempt => self.attempt(env, number),
             Step::Register => {
                 let client = self.all.get(&number)?;
-                if env.connections.get(client.client.conn).is_some_and(|caller| caller.ended) {
+                if env.connections.get(client.client.conn).is_some_and(|caller| caller.has_ended())
+                {
                     return Some(Outcome::Close(client.client.conn));
                 }
                 self.registrations.register(env.cx, env.shards, client, &client.shards);
@@ -216,7 +217,7 @@ impl BlockedClients {
             Step::Reply(reply) => {
                 let client = self.remove(env.cx, env.shards, number)?;
                 if let Some(caller) = env.connections.get_mut(client.conn) {
-                    caller.blocked_id = None;
+                    caller.unblock();
                 }
                 Some(Outcome::Reply(client, reply))
             }

@@ -11,6 +11,10 @@ use crate::event::Now;
 use crate::options::Options;
 
 /// A client connection and its scheduling state.
+///
+/// `wait` alone says why the client's next command cannot start. The other fields are facts from
+/// which [`Caller::obstacle`] and the parts of the node derive that reason. An open field is a part
+/// with its own methods, or state that only `documents` uses.
 #[derive(Debug)]
 pub(crate) struct Caller {
     /// The connection's protocol state.
@@ -22,17 +26,17 @@ pub(crate) struct Caller {
     /// The client's open requests, by shard.
     pub(crate) open: OpenByShard,
     /// Whether a command was refused because the node leaves the cluster.
-    pub(crate) is_refused: bool,
+    is_refused: bool,
     /// Whether the node lets the driver read from the socket.
     is_reading: bool,
     /// Whether the client has closed its sending side.
-    pub(crate) ended: bool,
+    pub(super) ended: bool,
     /// Whether unread replies are piling up.
     pub(super) is_congested: bool,
     /// Whether a write was applied, or may have been, since the client was last idle.
-    pub(crate) has_written: bool,
+    pub(super) has_written: bool,
     /// Whether the client waits for the reply to a change of users, functions or scripts.
-    pub(crate) changes_documents: bool,
+    changes_documents: bool,
     /// The client's last wait for the node's lease.
     pub(crate) lease_wait: Option<LeaseWait>,
     /// The client's last read of the documents' version.
@@ -40,7 +44,7 @@ pub(crate) struct Caller {
     /// The state of the client's long request, if any.
     pub(super) long_request: LongRequest,
     /// The client's number among the blocked clients, while blocked on a key.
-    pub(crate) blocked_id: Option<u64>,
+    blocked_id: Option<u64>,
     pub(crate) subscriptions: Subscriptions,
 }
 
@@ -85,6 +89,38 @@ impl Caller {
         if let Some(open) = self.open.get_mut(&shard) {
             open.complete(kind);
         }
+    }
+
+    /// Records a reply; `has_written` if the command has changed data, or may have.
+    #[inline]
+    pub(crate) fn note_reply(&mut self, has_written: bool) {
+        self.has_written |= has_written;
+    }
+
+    /// Records that a command was refused because the node leaves the cluster.
+    pub(crate) fn note_refusal(&mut self) {
+        self.is_refused = true;
+    }
+
+    /// Holds back the next commands until the current one, a change of documents, has its reply.
+    pub(crate) fn begin_document_change(&mut self) {
+        self.changes_documents = true;
+    }
+
+    /// Ends the client's change of documents, if any.
+    #[inline]
+    pub(crate) fn end_document_change(&mut self) {
+        self.changes_documents = false;
+    }
+
+    /// Records that the client is blocked on a key under this number.
+    pub(crate) fn block(&mut self, number: u64) {
+        self.blocked_id = Some(number);
+    }
+
+    /// Records that the client is no longer blocked.
+    pub(crate) fn unblock(&mut self) {
+        self.blocked_id = None;
     }
 
     /// Frees an idle client's buffers. A client with a parked command is never idle, because the
@@ -137,6 +173,27 @@ impl Caller {
     #[inline]
     pub(crate) fn is_waiting(&self) -> bool {
         self.wait.is_some()
+    }
+
+    /// The client's number among the blocked clients, while blocked on a key.
+    pub(crate) fn blocked_id(&self) -> Option<u64> {
+        self.blocked_id
+    }
+
+    /// Whether the client waits for the reply to a change of users, functions or scripts.
+    #[inline]
+    pub(crate) fn changes_documents(&self) -> bool {
+        self.changes_documents
+    }
+
+    /// Whether a command was refused because the node leaves the cluster.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.is_refused
+    }
+
+    /// Whether the client has closed its sending side.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended
     }
 
     /// Whether the client has sent bytes whose command has not started.

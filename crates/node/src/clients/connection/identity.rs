@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_access::{Denial, Denied, PasswordHash, Place, Reason, User, Users};
+use flotilla_access::{Denial, Denied, PasswordHash, Place, Reason, Refusal, User, Users};
 use flotilla_kv::command::{Flag, Spec, find};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Limits, encode};
@@ -41,16 +41,6 @@ enum Login {
     UnconfirmedDefault,
     /// This password seemed to be right.
     Unconfirmed(PasswordHash),
-}
-
-/// The reason why a client may not execute a request.
-#[derive(Debug)]
-enum Refusal {
-    NotLoggedIn,
-    /// The user's rules forbid the command, a key or a channel.
-    Denied(Denied),
-    /// `SORT` would read keys by a pattern; this is the error.
-    Sort(String),
 }
 
 /// The occasion of a check of rights, which decides on the error and its entry in the ACL log.
@@ -111,7 +101,7 @@ impl Identity {
     /// Whether the client may execute a request.
     #[inline]
     pub(super) fn may(&self, spec: &Spec, args: Args<'_>) -> bool {
-        self.may_everything || self.refusal(spec, args).is_none()
+        self.may_everything || (!self.must_log_in(spec) && self.user.authorize(spec, args).is_ok())
     }
 
     /// Checks the rights to a request. Returns the error, and adds a denial for the ACL log.
@@ -125,11 +115,13 @@ impl Identity {
         occasion: Occasion,
         denials: &mut Vec<Denial>,
     ) -> Result<(), String> {
-        let denied = match self.refusal(spec, args) {
-            None => return Ok(()),
-            Some(Refusal::NotLoggedIn) => return Err(NOT_LOGGED_IN.to_owned()),
-            Some(Refusal::Sort(error)) => return Err(error),
-            Some(Refusal::Denied(denied)) => denied,
+        if self.must_log_in(spec) {
+            return Err(NOT_LOGGED_IN.to_owned());
+        }
+        let denied = match self.user.authorize(spec, args) {
+            Ok(()) => return Ok(()),
+            Err(Refusal::Sort(error)) => return Err(error),
+            Err(Refusal::Denied(denied)) => denied,
         };
         let (place, error) = match occasion {
             Occasion::StaleRights => return Err(UNKNOWN_RIGHTS.to_owned()),
@@ -141,14 +133,8 @@ impl Identity {
         Err(error)
     }
 
-    fn refusal(&self, spec: &Spec, args: Args<'_>) -> Option<Refusal> {
-        if !self.is_authenticated() && !spec.has(Flag::NoAuth) {
-            return Some(Refusal::NotLoggedIn);
-        }
-        match self.user.check(spec, args) {
-            Ok(()) => self.user.sort_error(spec, args).map(Refusal::Sort),
-            Err(denied) => Some(Refusal::Denied(denied)),
-        }
+    fn must_log_in(&self, spec: &Spec) -> bool {
+        !self.is_authenticated() && !spec.has(Flag::NoAuth)
     }
 }
 

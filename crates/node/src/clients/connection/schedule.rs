@@ -1,8 +1,8 @@
 //! Scheduling: which client runs next, and why the others wait.
 //!
-//! A client runs until it has no more commands or must wait. [`Connection::wait`] is the only way
-//! to make a client wait, and registers the client for the event that ends its [`Wait`]. A client
-//! may be woken early: it then checks its command again, and waits anew.
+//! A client runs until it has no more commands or must wait. Only this module sets a client's
+//! [`Wait`], and [`Connection::wait`] registers the client for the event that ends the wait. A
+//! client may be woken early: it then checks its command again, and waits anew.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};

@@ -23,7 +23,7 @@ impl Connections {
     /// Redis, those commands still run. Returns false if the client can be dropped at once.
     pub(crate) fn outlives_connection(&mut self, conn: ConnId, now: Time) -> bool {
         let Some(caller) = self.callers.get_mut(conn) else { return false };
-        if !caller.has_input() || caller.is_congested || caller.blocked_id.is_some() {
+        if !caller.has_input() || caller.is_congested || caller.blocked_id().is_some() {
             return false;
         }
         caller.ended = true;

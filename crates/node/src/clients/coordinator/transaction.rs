@@ -69,7 +69,7 @@ impl Transaction {
     fn commit(&self, io: &mut CoordinatorIo<'_>) {
         // A blocked client must learn the primary's outcome, or a popped element could be lost.
         let caller = io.connections.get(self.commands.client.conn);
-        let is_blocked = caller.is_some_and(|caller| caller.blocked_id.is_some());
+        let is_blocked = caller.is_some_and(|caller| caller.blocked_id().is_some());
         let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
         let primary = self.attempt.primary();
         let run = self.attempt.run(self.commands.watch_in(primary));

@@ -66,14 +66,14 @@ impl Acl {
         let refusal = if cx.map.is_none() {
             NOT_FOUNDED
         } else if cx.is_draining {
-            caller.is_refused = true;
+            caller.note_refusal();
             LEAVING
         } else if cx.level == 0 {
             NEEDS_LEVEL
         } else {
             let (conn, place) = (ConnId(caller.client.id()), caller.client.defer_with_command());
             let client = WaitingClient::pause(&mut caller.client, conn, vec![place], true);
-            caller.changes_documents = true;
+            caller.begin_document_change();
             return self.write(cx, requests, client, change);
         };
         caller.client.reply(refusal);

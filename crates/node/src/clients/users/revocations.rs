@@ -94,7 +94,7 @@ fn recheck(connections: &mut Connections, conn: ConnId) -> Option<Revocation> {
     if !caller.client.may_listen() || !caller.subscriptions.all().iter().all(may_hear) {
         return Some(Revocation::Disconnect(conn));
     }
-    if caller.blocked_id.is_some() {
+    if caller.blocked_id().is_some() {
         return caller.client.recheck().err().map(|error| Revocation::Unblock(conn, error));
     }
     if !caller.readmit_parked() {
