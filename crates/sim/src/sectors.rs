@@ -143,7 +143,7 @@ fn heal(world: &mut World, healing: &mut Healing) -> Result<(), String> {
         let delay = world.cluster.random.below(SECOND / 50);
         world.cluster.after(delay, ClusterEvent::PowerOn { at });
     }
-    world.cluster.in_fault_phase = false;
+    world.cluster.end_fault_phase();
     let until = world.now() + HEALED_WITHIN;
     while let Some(lacks) = lacking_replica(world) {
         if world.now() >= until {

@@ -205,7 +205,7 @@ impl Sessions {
 
     fn session_dials(&mut self, cluster: &mut Cluster, at: usize) {
         let (role, audited) = (self.all[at].role, self.all[at].audited);
-        let out = if cluster.in_fault_phase { Vec::new() } else { cluster.lost_machines() };
+        let out = if cluster.is_in_fault_phase() { Vec::new() } else { cluster.lost_machines() };
         let is_there = |at: &usize| !out.contains(at) && !cluster.hosts.spare.contains(at);
         let machines: Vec<usize> = (0..cluster.machines.len()).filter(is_there).collect();
         let machine = *cluster.random.pick(&machines);
@@ -423,7 +423,7 @@ fn step_session_later(cluster: &mut Cluster, session: usize, usual: Micros) {
 /// Sessions work in bursts that begin together, so that few calls meet often.
 fn session_rest(cluster: &mut Cluster, role: Role) -> Micros {
     let usual = cluster.config.workload.session_rest;
-    let is_busy = cluster.in_fault_phase && role != Role::Administrator;
+    let is_busy = cluster.is_in_fault_phase() && role != Role::Administrator;
     let period = if is_busy { usual } else { usual * LONG_REST.div_ceil(usual) };
     let until_burst = if is_busy && cluster.random.chance(BURST_PERCENT) {
         0

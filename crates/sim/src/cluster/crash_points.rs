@@ -68,7 +68,7 @@ impl Cluster {
 
     /// Schedules the crash of a machine that has reached an armed crash point.
     pub(super) fn reach_crash_point(&mut self, at: usize, point: CrashPoint) {
-        let may = self.in_fault_phase && !self.are_faults_suspended();
+        let may = self.may_begin_fault();
         let Some(crash) = self.armed_crashes[point as usize].as_mut().filter(|_| may) else {
             return;
         };

@@ -86,11 +86,6 @@ impl Cluster {
         (0..self.machines.len()).filter(gone).collect()
     }
 
-    /// Whether new faults are suspended.
-    pub(crate) fn are_faults_suspended(&self) -> bool {
-        self.now < self.faults_suspended_until
-    }
-
     /// Whether only an operator's actions, and no failures, happen from this time on.
     pub(crate) fn is_orderly_at(&self, moment: Micros) -> bool {
         self.config.is_orderly() && moment > BEGIN + SETTLED_AFTER

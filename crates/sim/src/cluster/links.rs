@@ -329,7 +329,7 @@ impl Cluster {
             }
         }
         // The scheduled heal of an earlier partition must not end this one.
-        self.partition += 1;
+        self.next_partition();
         self.release();
     }
 
@@ -343,7 +343,7 @@ impl Cluster {
     /// Partitions a node and the leader of shard 0, which has just heard the node, from the rest.
     pub(super) fn pair_off(&mut self, at: usize, lasts: Micros) {
         let Some(leader) = self.leads(META, Term(0)).filter(|leader| *leader != at) else { return };
-        if !self.in_fault_phase || self.are_faults_suspended() {
+        if !self.may_begin_fault() {
             return;
         }
         self.trace_line(|| format!("only node {} hears node {}", leader + 1, at + 1));

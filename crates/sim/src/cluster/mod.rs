@@ -10,6 +10,7 @@
 //! | `disks.rs`, `maintenance.rs` | write the log; run background disk work |
 //! | `links.rs` | dials, sends and delivers bytes |
 //! | `crash_points.rs` | cuts the power at a chosen step of the storage |
+//! | `fault_phase.rs` | says when faults may begin, and which of them last |
 //! | `observe.rs`, `trace_lines.rs` | report to the checkers and to the trace |
 //! | `operator.rs` | sends an operator's requests |
 //! | `queries.rs`, `health.rs` | answer questions of the layers above |
@@ -17,6 +18,7 @@
 mod boot;
 mod crash_points;
 mod disks;
+mod fault_phase;
 mod health;
 mod links;
 mod maintenance;
@@ -63,7 +65,8 @@ pub(crate) const BEGIN: Micros = 1_000_000;
 /// All machines are powered on within this time.
 const POWERED_ON_WITHIN: Micros = 300_000;
 
-/// The simulated machines and their surroundings.
+/// The simulated machines and their surroundings. Clients and faults borrow the open fields side by
+/// side, which methods would not allow.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) config: Config,
@@ -77,13 +80,13 @@ pub(crate) struct Cluster {
     pub(crate) checkers: Checkers,
     pub(crate) counters: Counters,
     /// Numbers the partitions, so that a scheduled heal ends only its own.
-    pub(crate) partition: u64,
+    partition: u64,
     /// Machines that stay off.
-    pub(crate) dead: BTreeSet<usize>,
+    dead: BTreeSet<usize>,
     /// Whether the run is in its phase of faults.
-    pub(crate) in_fault_phase: bool,
+    in_fault_phase: bool,
     /// No new fault begins before this time.
-    pub(crate) faults_suspended_until: Micros,
+    faults_suspended_until: Micros,
     queue: Queue<Event>,
     armed_crashes: crash_points::ArmedCrashes,
     /// The highest feature level that a node has used.

@@ -70,7 +70,7 @@ impl Faults {
     /// Takes the next step if its condition holds.
     pub(super) fn advance_figure_8(&mut self, cluster: &mut Cluster) {
         let Some(state) = self.figure_8 else { return };
-        if !cluster.in_fault_phase || cluster.now > state.since + STEP_MAX {
+        if !cluster.is_in_fault_phase() || cluster.now > state.since + STEP_MAX {
             return self.end_figure_8(cluster);
         }
         let next = match state.step {

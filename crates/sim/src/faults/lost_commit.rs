@@ -36,7 +36,7 @@ pub(super) fn begin(cluster: &mut Cluster, at: usize, random: &mut Random) -> bo
 
 /// Damages the disk once its log is sealed, and cuts the leader off.
 pub(super) fn forget(cluster: &mut Cluster, at: usize, word: u64, tries: u32) {
-    if !cluster.in_fault_phase || cluster.are_faults_suspended() {
+    if !cluster.may_begin_fault() {
         return;
     }
     if tries > 0 && !cluster.is_at_rest(at) {
@@ -49,7 +49,7 @@ pub(super) fn forget(cluster: &mut Cluster, at: usize, word: u64, tries: u32) {
     if let Some(leader) = cluster.leader(&mut random).filter(|leader| *leader != at) {
         cluster.partition_into(&[&[at, 3 - at - leader]]);
     }
-    let partition = cluster.partition;
+    let partition = cluster.partition();
     let timeout = cluster.config.node.election_timeout_ms * 1_000;
     let lasts = random.between(TIMEOUTS.0 * timeout, TIMEOUTS.1 * timeout);
     cluster.after(lasts, FaultEvent::Heal { partition });

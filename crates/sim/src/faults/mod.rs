@@ -68,7 +68,7 @@ impl Faults {
             }
             FaultEvent::DiskRecovers { at } => cluster.machines[at].disk_slowness = 1,
             FaultEvent::PowerOff { at, boot } => {
-                let may = cluster.in_fault_phase && !cluster.are_faults_suspended();
+                let may = cluster.may_begin_fault();
                 if may && cluster.machines[at].process_of(boot).is_some() {
                     cluster.power_off(at);
                 }
@@ -86,7 +86,7 @@ impl Faults {
     fn fault(&mut self, cluster: &mut Cluster, clients: &Clients, number: usize) {
         let planned = cluster.config.plan[number];
         schedule_fault(cluster, number + 1);
-        if cluster.in_fault_phase && !cluster.are_faults_suspended() {
+        if cluster.may_begin_fault() {
             self.cause(cluster, clients, planned);
         }
     }

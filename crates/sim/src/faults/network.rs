@@ -67,7 +67,7 @@ fn isolate(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
 
 /// Cuts a node off or reconnects it, and schedules the next change.
 pub(super) fn flap(cluster: &mut Cluster, at: usize, times: u64, every: u64) {
-    if times == 0 || !cluster.in_fault_phase || cluster.are_faults_suspended() {
+    if times == 0 || !cluster.may_begin_fault() {
         return;
     }
     let nodes = cluster.machines.len();
@@ -78,8 +78,7 @@ pub(super) fn flap(cluster: &mut Cluster, at: usize, times: u64, every: u64) {
         cluster.network.cut.insert((other, at));
     }
     cluster.note_unhealthy();
-    cluster.partition += 1;
-    let partition = cluster.partition;
+    let partition = cluster.next_partition();
     cluster.after(every, FaultEvent::Heal { partition });
     cluster.after(every, FaultEvent::Flap { at, times: times - 1, every });
     cluster.release();
@@ -109,8 +108,7 @@ fn partition(
             break_connection(cluster, id, random);
         }
     }
-    cluster.partition += 1;
-    let partition = cluster.partition;
+    let partition = cluster.next_partition();
     let lasts = cluster.fault_duration_from(random);
     cluster.after(lasts, FaultEvent::Heal { partition });
     cluster.release();
@@ -118,7 +116,7 @@ fn partition(
 }
 
 pub(super) fn heal_partition(cluster: &mut Cluster, partition: u64) {
-    if cluster.partition == partition {
+    if cluster.partition() == partition {
         cluster.trace_line(|| "the partition is over".to_string());
         cluster.network.cut.clear();
         cluster.release();

@@ -18,7 +18,7 @@ impl Faults {
     pub(crate) fn repair_all(&mut self, cluster: &mut Cluster) {
         mounts::mount(cluster);
         cluster.trace_line(|| "all is repaired".to_string());
-        cluster.dead.clear();
+        cluster.allow_all_boots();
         self.repair(cluster);
         for at in cluster.lost_machines() {
             cluster.reset_half_open(at);
@@ -88,7 +88,7 @@ impl Faults {
     /// Ends all network faults.
     pub(super) fn clear_network(&mut self, cluster: &mut Cluster) {
         // Scheduled heals of earlier partitions become void.
-        cluster.partition += 1;
+        cluster.next_partition();
         self.figure_8 = None;
         self.torn_transfer = None;
         cluster.network.cut.clear();
@@ -104,7 +104,7 @@ impl Faults {
     }
 
     fn repair(&mut self, cluster: &mut Cluster) {
-        cluster.in_fault_phase = false;
+        cluster.end_fault_phase();
         self.clear_network(cluster);
         for at in 0..cluster.machines.len() {
             let machine = &mut cluster.machines[at];
@@ -159,8 +159,7 @@ fn cut_off(cluster: &mut Cluster, out: &[usize], how: u64) {
     let nodes = cluster.machines.len();
     for &at in out {
         if how == 0 {
-            cluster.dead.insert(at);
-            cluster.power_off(at);
+            cluster.keep_off(at);
         }
         for other in (0..nodes).filter(|other| *other != at) {
             if how == 1 || how == 2 {

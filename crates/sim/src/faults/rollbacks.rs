@@ -75,7 +75,7 @@ impl Faults {
     /// receives nothing for as long as an announcement takes; no other node relies on the writes of
     /// that time.
     pub(super) fn lose_unsynced_writes(&mut self, cluster: &mut Cluster, at: usize) {
-        if !cluster.machines[at].lying || !cluster.in_fault_phase {
+        if !cluster.machines[at].lying || !cluster.is_in_fault_phase() {
             return;
         }
         if cluster.are_faults_suspended() {
@@ -139,7 +139,7 @@ impl Faults {
     /// Ends and suspends all faults for a while, before the rollback of `at`.
     fn suspend_faults(&mut self, cluster: &mut Cluster, at: usize) {
         let timeout = cluster.config.node.election_timeout_ms * 1_000;
-        cluster.faults_suspended_until = cluster.now + 3 * timeout + CALM;
+        cluster.suspend_faults(3 * timeout + CALM);
         self.clear_network(cluster);
         for machine in &mut cluster.machines {
             machine.disk_fault = None;

@@ -79,7 +79,7 @@ pub(super) fn stop_some(cluster: &mut Cluster, at: usize, random: &mut Random) -
     if !cluster.network.cut.is_empty() || !cluster.is_intact() || !cluster.is_known_everywhere(at) {
         return false;
     }
-    cluster.faults_suspended_until = cluster.now + 2 * STOP_WAIT;
+    cluster.suspend_faults(2 * STOP_WAIT);
     let other = random.position(cluster.machines.len());
     for at in BTreeSet::from([at, other]) {
         let (boot, delay) = (cluster.machines[at].boots, random.below(2 * cluster.config.latency));

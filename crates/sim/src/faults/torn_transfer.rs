@@ -84,7 +84,7 @@ impl Faults {
     /// Takes the next step if its condition holds.
     pub(super) fn advance_torn_transfer(&mut self, cluster: &mut Cluster) {
         let Some(mut state) = self.torn_transfer.take() else { return };
-        if !cluster.in_fault_phase
+        if !cluster.is_in_fault_phase()
             || cluster.are_faults_suspended()
             || cluster.now > state.since + DURATION_MAX
         {
