@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_shard::slot_of;
+
 use crate::event::{ConnId, Event, MemoryUse};
 use crate::testing::Host;
 
@@ -25,9 +27,11 @@ enum Path {
 const PATHS: [Path; 5] =
     [Path::Alone, Path::Transaction, Path::Script, Path::AfterWait, Path::Batched];
 
-/// A node with two shards, and with Ann logged in.
+/// A node that has the keys `a` and `b` in different shards, and Ann logged in.
 fn host() -> Host {
     let mut host = Host::start(None, BTreeMap::new());
+    let map = host.node.cx.map.as_ref().expect("a single node founds its cluster at once");
+    assert_ne!(map.owner(slot_of(b"a")), map.owner(slot_of(b"b")));
     host.may_warn = true;
     host.ask("ACL SETUSER ann on nopass allkeys allcommands");
     host.ask("SADD source 1");

@@ -14,7 +14,7 @@ const INTERPRETER: &str = "local r, i = {}, 2 while i <= #ARGV do local n = 0 + 
     if ARGV[1] == 'Limit' then string.rep('x', 2e9) end \
     if ARGV[1] == 'Long' then for _ = 1, 3.1e6 do end end";
 
-/// What a session sends.
+/// One request of a session.
 #[derive(Clone, Debug)]
 pub(crate) enum Call {
     /// A command or a script on the keys of a generation.
