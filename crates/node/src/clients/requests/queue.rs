@@ -6,9 +6,10 @@
 //! ended without a reply: only the shard's session record shows whether the write was applied. If
 //! such a write times out, the client gets `UNCERTAIN`.
 //!
-//! Invariants: `writes` ascends by seq; exactly the first `sent` writes were sent in this epoch; a
-//! batch never ends between a write and the successor that the write is joined to. Completed writes
-//! remain in `writes` only within `gap`, which lies among the sent writes and behind the first.
+//! Invariants: `writes` ascends by seq; exactly the first `sent` writes were sent in this epoch,
+//! apart from urgent writes that overtook the others; a batch never ends between a write and the
+//! successor that the write is joined to. Completed writes remain in `writes` only within `gap`,
+//! which lies among the sent writes and behind the first.
 
 mod completion;
 mod pending;
@@ -62,8 +63,10 @@ pub(crate) struct RequestQueue {
     /// Whether the queue had no leader to send to when it last had requests.
     is_lost: bool,
     not_before: Time,
-    /// The target's disk was full: the queue sends no writes before this time.
+    /// The target's disk was full: the queue sends only urgent writes before this time.
     disk_full_until: Time,
+    /// The seq of the last urgent write that overtook the others in this epoch.
+    last_urgent: u64,
     progress_at: Time,
     /// The job that has the local replica's table, and when the queue first saw that job.
     job: Option<(u64, Time)>,
@@ -107,6 +110,7 @@ impl RequestQueue {
             is_lost: false,
             not_before: Time(0),
             disk_full_until: Time(0),
+            last_urgent: 0,
             progress_at: Time(0),
             job: None,
             timeouts_from: Time(0),
@@ -282,6 +286,7 @@ impl RequestQueue {
             self.started = false;
             self.announced = false;
         }
+        self.last_urgent = 0;
         self.sent = 0;
         self.unsent_bytes = self.writes.iter().map(Write::bytes).sum();
         self.unsent_reads = self.reads.keys().copied().collect();

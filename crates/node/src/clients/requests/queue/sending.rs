@@ -9,9 +9,14 @@ use crate::shards::forwarded::EncodedBatch;
 impl RequestQueue {
     /// The earliest time for sending writes. An urgent write does not wait for disk space.
     pub(super) fn writes_at(&self) -> Time {
-        let waits = self.disk_full_until > self.not_before
-            && !self.writes.range(self.sent..).any(Write::is_urgent);
+        let waits = self.disk_full_until > self.not_before && self.next_urgent().is_none();
         if waits { self.disk_full_until } else { self.not_before }
+    }
+
+    /// The position in `writes` of the first urgent write that was not sent in this epoch.
+    fn next_urgent(&self) -> Option<usize> {
+        let is_next = |write: &Write| write.is_urgent() && write.seq > self.last_urgent;
+        Some(self.sent + self.writes.range(self.sent..).position(is_next)?)
     }
 
     /// Returns the next batch of writes, if one may be sent now. `names_senders` is false at the
@@ -30,6 +35,9 @@ impl RequestQueue {
         let unsettled =
             (!self.announced).then(|| self.writes.iter().map(|write| write.seq).collect());
         let head = ChunkHead { origin, epoch: self.epoch, acked: self.acked(), floor, unsettled };
+        if now < self.disk_full_until {
+            return self.urgent_batch(&head, names_senders);
+        }
         if self.nothing_in_flight() {
             self.progress_at = now;
         }
@@ -60,6 +68,23 @@ impl RequestQueue {
         self.announced = true;
         let commands = chunk.count();
         Some(EncodedBatch { epoch, begins, first_seq, commands, is_urgent, bytes: chunk.finish() })
+    }
+
+    /// Returns a batch with only the next urgent write. The writes ahead may be uncertain and stay
+    /// queued, and a leader with a full disk would reject them and all that follow. The urgent
+    /// write stays among the unsent ones; the session answers a second copy from its record.
+    #[cold]
+    fn urgent_batch(&mut self, head: &ChunkHead, names_senders: bool) -> Option<EncodedBatch> {
+        let at = self.next_urgent()?;
+        let write = &mut self.writes[at];
+        write.uncertain = true;
+        let Write { seq, slot, generation, .. } = *write;
+        let sender = if names_senders { write.reply_to.sender() } else { 0 };
+        let mut chunk = ChunkWriter::with_room(head, 1, write.bytes());
+        chunk.push_from_sender(sender, seq, slot, generation, false, write.args.as_args());
+        let (epoch, begins, bytes) = (self.epoch, !self.announced, chunk.finish());
+        (self.last_urgent, self.started, self.announced) = (seq, true, true);
+        Some(EncodedBatch { epoch, begins, first_seq: seq, commands: 1, is_urgent: true, bytes })
     }
 
     /// The position in `writes` at which the next batch must end, since an attempt travels alone.

@@ -110,6 +110,21 @@ fn a_write_that_releases_locks_does_not_wait_for_disk_space() {
     assert!(queue.next_batch(ORIGIN, 0, true, Time(10)).is_some_and(|chunk| chunk.is_urgent));
 }
 
+#[test]
+fn a_write_that_releases_locks_overtakes_uncertain_writes_on_a_full_disk() {
+    let mut queue = started();
+    queue.restart(Time(0));
+    queue.on_disk_full(2, 1, Time(0), 10);
+    let recovery = of_transaction(CoordinatorRequest::Recovery);
+    push(&mut queue, 3, RequestKind::Write, false, &[b"FLOTILLA", b"FINISH"], recovery);
+    assert!(queue.fail_unapplied(Time::NEVER).is_empty());
+    assert_eq!(sent(&mut queue, 10), Some((2, Some(vec![1, 2, 3]), vec![3])));
+    assert_eq!(sent(&mut queue, 10), None);
+    assert_eq!(queue.deadline(), Time(DISK_FULL_MICROS));
+    assert!(queue.complete_write(3, Time(11)).is_some());
+    assert_eq!(sent(&mut queue, DISK_FULL_MICROS), Some((2, None, vec![1, 2])));
+}
+
 /// A leader under back pressure holds batches for long.
 #[test]
 fn a_batch_has_no_more_memory_than_it_needs() {
