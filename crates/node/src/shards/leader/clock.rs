@@ -3,7 +3,9 @@
 //! The shard clock follows the median of the voters' wall clocks. Every frame between nodes carries
 //! the sender's wall clock. The receiver stores the offset to its own monotonic clock, so the
 //! estimate advances between frames. The median needs the clocks of a quorum; with fewer, one wrong
-//! clock could decide alone.
+//! clock could decide alone. A late frame, such as one that waited while the receiver was paused,
+//! looks like a clock that was set back. But its reading is not below the previous one, so the
+//! receiver ignores such frames for a while.
 //!
 //! The median jumps when wall clocks are set, but the shard clock cannot go back. The leader
 //! detects a jump against its monotonic clock. The shard clock follows a forward jump. After a
@@ -38,20 +40,42 @@ const DRIFT_PART: u64 = 1_000;
 /// A new leader cannot know whether clocks were set since the last timestamp. It assumes so if the
 /// shard clock was more than this many milliseconds ahead and the median has caught up.
 const CERTAIN_MS: u64 = 60_000;
+/// A frame may be late if its reading is this far behind the estimate, milliseconds.
+const LATE_MS: i64 = 50;
+/// If all frames seem late for this long, the sender's clock was set back, microseconds.
+const LATE_FOR_MICROS: u64 = 1_000_000;
 
 /// Estimates of the other nodes' wall clocks.
 #[derive(Debug, Default)]
 pub(crate) struct Clock {
-    /// Each node's wall clock minus this node's monotonic clock, milliseconds.
-    offsets_ms: SmallMap<NodeId, i64>,
+    estimates: SmallMap<NodeId, Estimate>,
     /// When the shard clocks were last checked for jumps.
     checked_at: Time,
+}
+
+/// The estimate of one node's wall clock.
+#[derive(Debug)]
+struct Estimate {
+    /// The node's wall clock minus this node's monotonic clock, milliseconds.
+    offset_ms: i64,
+    /// The reading that the estimate is based on, milliseconds since 1970.
+    wall_ms: u64,
+    /// Since when all frames have seemed late.
+    late_since: Option<Time>,
 }
 
 impl Clock {
     /// Records the wall clock that `node` has reported.
     pub(crate) fn record(&mut self, node: NodeId, wall_ms: u64, now: Now) {
-        self.offsets_ms.insert(node, (wall_ms as i64).wrapping_sub(monotonic_ms(now)));
+        let offset_ms = (wall_ms as i64).wrapping_sub(monotonic_ms(now));
+        if let Some(known) = self.estimates.get_mut(&node)
+            && known.offset_ms.wrapping_sub(offset_ms) > LATE_MS
+            && wall_ms >= known.wall_ms
+            && now.time.since(*known.late_since.get_or_insert(now.time)) < LATE_FOR_MICROS
+        {
+            return;
+        }
+        self.estimates.insert(node, Estimate { offset_ms, wall_ms, late_since: None });
     }
 
     /// The median of the voters' wall clocks, milliseconds since 1970; the lower median for an even
@@ -68,8 +92,8 @@ impl Clock {
             count += 1;
             if node == me {
                 known.push(now.wall_ms as i64);
-            } else if let Some(offset) = self.offsets_ms.get(&node) {
-                known.push(offset.wrapping_add(monotonic_ms(now)));
+            } else if let Some(estimate) = self.estimates.get(&node) {
+                known.push(estimate.offset_ms.wrapping_add(monotonic_ms(now)));
             }
         }
         if known.len() < count / 2 + 1 {
@@ -318,6 +342,21 @@ mod tests {
         clock.record(NodeId(3), 999_999, at(0, 1_001));
         assert_eq!(clock.median_ms(NODES.into_iter(), NodeId(1), at(0, 1_001)), Some(1_001));
         assert_eq!(clock.median_ms(NODES.into_iter(), NodeId(1), at(50, 1_051)), Some(1_051));
+    }
+
+    #[test]
+    fn late_frames_do_not_move_the_median_but_clocks_that_are_set_back_do() {
+        let mut clock = Clock::default();
+        let mut median_after = |wall_ms, ms| {
+            clock.record(NodeId(2), wall_ms, at(ms, 0));
+            clock.median_ms([NodeId(2)].into_iter(), NodeId(1), at(ms, 0))
+        };
+        assert_eq!(median_after(10_000, 0), Some(10_000));
+        assert_eq!(median_after(10_040, 5_000), Some(15_000), "the frame waited during a pause");
+        assert_eq!(median_after(15_001, 5_001), Some(15_001));
+        assert_eq!(median_after(14_000, 5_040), Some(14_000), "the reading has decreased");
+        assert_eq!(median_after(16_000, 9_040), Some(18_000), "set back between two frames");
+        assert_eq!(median_after(17_000, 10_040), Some(17_000), "a second later");
     }
 
     const HOUR_MS: i64 = 3_600_000;
