@@ -109,15 +109,16 @@ impl Planning {
         Some(Survey { nodes, shards: shards.into_iter().collect() })
     }
 
-    /// Returns the node that has joined at the address of a silent node, and runs there.
+    /// Returns the running node that has joined at the address of a silent node. If that node has
+    /// moved on, the silent node must have joined there too, or it may have come there later.
     fn successor_of(&self, cx: &Context, node: NodeId, now: Time) -> Option<NodeId> {
         let silence = SILENT_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
         let is_heard =
             |node: &NodeId| self.heard_at.get(node).is_some_and(|at| now.since(*at) < silence);
         let address = Some(cx.address_of(node)).filter(|_| !is_heard(&node))?;
+        let has_joined_there = |id| cx.members.member(id).is_some_and(|it| it.address == address);
         cx.members.node_ids().filter(|later| *later > node && is_heard(later)).find(|later| {
-            cx.address_of(*later) == address
-                && cx.members.member(*later).is_some_and(|member| member.address == address)
+            has_joined_there(*later) && (cx.address_of(*later) == address || has_joined_there(node))
         })
     }
 }
