@@ -19,6 +19,8 @@ pub(crate) struct Hosts {
     pub(crate) spare: BTreeSet<usize>,
     /// The machines that have left once, and so found no cluster.
     pub(crate) have_left: BTreeSet<usize>,
+    /// The seeds with which each machine was last started.
+    pub(crate) seeds: BTreeMap<usize, Vec<String>>,
 
     /// The id of the cluster that was founded first.
     pub(crate) cluster: Option<String>,
@@ -37,6 +39,7 @@ impl Hosts {
             machines: layout.node_ids().zip(0..).collect(),
             spare: (founders..all).collect(),
             have_left: BTreeSet::new(),
+            seeds: BTreeMap::new(),
 
             cluster: None,
             links_lost: BTreeSet::new(),

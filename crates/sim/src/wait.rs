@@ -4,7 +4,7 @@ use flotilla_shard::{MemberState, NodeId, Request, ShardId};
 
 use crate::check::{balance, convergence, locks};
 use crate::clock::{MILLI, Micros, SECOND};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Loss};
 use crate::world::World;
 
 /// The planner has this long to come to rest.
@@ -93,6 +93,9 @@ pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
         if world.cluster.level() == Some(0) {
             world.cluster.raise_level(0, 0);
         }
+        if let Some(at) = member_that_needs_new_seeds(&world.cluster) {
+            world.cluster.process_ends(at, Loss::Nothing);
+        }
         let mut pending_work = balance::pending_work(world.view());
         for at in 0..world.cluster.machines.len() {
             let members = world.cluster.members_of(at);
@@ -118,4 +121,17 @@ pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
         }
         world.run_for(200_000)?;
     }
+}
+
+/// A member that the operator must restart with the seeds' present addresses: all seeds have left
+/// and are blank, and no member knows where they are, so no machine can join (P21).
+fn member_that_needs_new_seeds(cluster: &Cluster) -> Option<usize> {
+    let seeds = &cluster.hosts.addresses[..cluster.config.layout.nodes.len()];
+    let is_member = |at: &usize| cluster.members_of(*at).is_some();
+    let is_blank = |at| cluster.hosts.have_left.contains(&at) && !is_member(&at);
+    let knows_a_seed = |at| cluster.hosts.seeds[&at].iter().any(|seed| seeds.contains(seed));
+    let mut members = (0..cluster.machines.len()).filter(is_member);
+    let all_run = cluster.machines.iter().all(|machine| machine.process.is_some());
+    let is_stuck = all_run && (0..seeds.len()).all(is_blank) && !members.clone().any(knows_a_seed);
+    members.next().filter(|_| is_stuck)
 }

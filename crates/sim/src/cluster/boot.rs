@@ -96,6 +96,7 @@ impl Cluster {
         let known_level = self.machines[at].known_level;
         let (layout, me, options) =
             self.command_line(at, Options { known_level, ..self.config.node.clone() });
+        self.hosts.seeds.extend(options.serve.as_ref().map(|serve| (at, serve.seeds.clone())));
         Boot {
             layout,
             me,
