@@ -20,13 +20,19 @@ pub(super) fn copy_to_slow_disk(world: &mut World) -> Result<(), String> {
     world.cluster.machines[at].disk_slowness = world.cluster.random.between(5, 60);
     world.cluster.after(SLOW_FOR, FaultEvent::DiskRecovers { at });
     let (mut installed, mut repeated) = (BTreeSet::new(), None);
+    // The learners that have had a snapshot from this leader, or have needed none. A new leader may
+    // have compacted its log as a follower, so its first snapshot is no repetition.
+    let mut served = BTreeSet::new();
     await_step(world, "the wiped node votes everywhere", |it| {
         for (shard, core) in it.leaders() {
-            let followers = core.status().followers;
-            for one in followers.iter().filter(|it| !core.configuration().is_voter(it.id)) {
+            let status = core.status();
+            for one in status.followers.iter().filter(|it| !core.configuration().is_voter(it.id)) {
                 let copy = (shard, core.term(), one.id);
+                if one.state == FollowerState::Snapshot || one.matched >= status.snapshot_index {
+                    served.insert(copy);
+                }
                 if one.state != FollowerState::Snapshot && one.matched.0 > 0 {
-                    installed.insert(copy);
+                    installed.extend(served.get(&copy).copied());
                 } else if installed.contains(&copy) && !it.hosts.gave_up_a_copy {
                     repeated = Some(shard);
                 }
