@@ -9,8 +9,9 @@ use crate::testing::Host;
 
 const ANN: ConnId = ConnId(2);
 
-/// Commands that add data: on the fast path, split by shard, and on borrowed values.
-const GROWING: [&str; 3] = ["SET a 1", "MSET a 1 b 1", "SUNIONSTORE a source b"];
+/// Commands that add data: on the fast path, split by shard, and on borrowed values. `far` stands
+/// for a key in another shard than `a`.
+const GROWING: [&str; 3] = ["SET a 1", "MSET a 1 far 1", "SUNIONSTORE a source far"];
 
 /// The way in which a command reaches its shards.
 #[derive(Clone, Copy, Debug)]
@@ -27,11 +28,9 @@ enum Path {
 const PATHS: [Path; 5] =
     [Path::Alone, Path::Transaction, Path::Script, Path::AfterWait, Path::Batched];
 
-/// A node that has the keys `a` and `b` in different shards, and Ann logged in.
+/// A node that has two shards, and Ann logged in.
 fn host() -> Host {
     let mut host = Host::start(None, BTreeMap::new());
-    let map = host.node.cx.map.as_ref().expect("a single node founds its cluster at once");
-    assert_ne!(map.owner(slot_of(b"a")), map.owner(slot_of(b"b")));
     host.may_warn = true;
     host.ask("ACL SETUSER ann on nopass allkeys allcommands");
     host.ask("SADD source 1");
@@ -40,12 +39,21 @@ fn host() -> Host {
     host
 }
 
+/// A key in another shard than `a`.
+fn far_key(host: &Host) -> String {
+    let map = host.node.cx.map.as_ref().expect("a single node founds its cluster at once");
+    let owner = |key: &str| map.owner(slot_of(key.as_bytes()));
+    ('b'..='z').map(String::from).find(|key| owner(key) != owner("a")).expect("two shards")
+}
+
 /// Sends Ann's command down a path, and lets `forbid` act at the last moment before the command
 /// would start. Returns Ann's replies, and whether the command has written.
 fn send(path: Path, command: &str, forbid: impl Fn(&mut Host)) -> (String, bool) {
     let mut host = host();
+    let far = far_key(&host);
+    let command = &command.replace("far", &far);
     let last = match path {
-        Path::Alone => command.to_owned(),
+        Path::Alone => command.clone(),
         Path::Transaction => {
             host.ask_as(ANN, "MULTI");
             host.ask_as(ANN, command);
@@ -59,7 +67,7 @@ fn send(path: Path, command: &str, forbid: impl Fn(&mut Host)) -> (String, bool)
             assert_eq!(host.take_answer_of(ANN), "");
             "PING".to_owned()
         }
-        Path::Batched => format!("DEL a b\r\n{command}"),
+        Path::Batched => format!("DEL a {far}\r\n{command}"),
     };
     forbid(&mut host);
     host.tell(Event::Received { conn: ANN, bytes: format!("{last}\r\n").as_bytes() });
