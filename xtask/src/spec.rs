@@ -23,9 +23,10 @@ const MODELS: [&str; 8] =
 const NARROW_MODELS: [&str; 7] =
     ["durability", "conflicts", "rivals", "compaction", "succession", "terms", "stale"];
 /// The models of transactions over several shards, searched exhaustively.
-const TRANSACTIONS: [&str; 2] = ["transactions", "watches"];
+const TRANSACTIONS: [&str; 3] = ["transactions", "watches", "calls"];
 /// The additional models of a long run.
-const MORE_TRANSACTIONS: [&str; 3] = ["contention", "peeks", "retries"];
+const MORE_TRANSACTIONS: [&str; 6] =
+    ["contention", "peeks", "retries", "homes", "further_keys", "suspected_calls"];
 /// The models of nodes that join, leave and stop, searched exhaustively.
 const ELASTIC: [&str; 3] = ["moves", "resizes", "stops"];
 /// The additional models of a long run.

@@ -163,7 +163,7 @@ const MUTANTS: [Mutant; 22] = [
 
 /// The rules that `Transactions.tla` omits if its constant `Mut` names them, each with the model
 /// that exposes the omission.
-const TRANSACTION_RULES: [Rule; 12] = [
+const TRANSACTION_RULES: [Rule; 16] = [
     ("any_home", "watches"),
     ("wait_all", "contention"),
     ("early_run", "transactions"),
@@ -176,6 +176,10 @@ const TRANSACTION_RULES: [Rule; 12] = [
     ("no_check", "peeks"),
     ("check_locked", "peeks"),
     ("no_touch", "watches"),
+    ("no_values", "calls"),
+    ("low_home_waits", "calls"),
+    ("home_unlocked", "calls"),
+    ("more_waits", "further_keys"),
 ];
 
 /// The same for `Elastic.tla`.
