@@ -34,7 +34,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
          separately, so they are atomic across shards only inside `MULTI`/`EXEC`. A cross-shard \
          transaction may contain only one of these three kinds of command: commands that list or \
          count keys; `FLUSHALL`, `FLUSHDB` and `SWAPDB`; commands such as `RENAME` or \
-         `SINTERSTORE` with keys in different shards.",
+         `SINTERSTORE` with keys in different shards, and scripts. A script that uses an \
+         undeclared key of another shard makes its transaction a cross-shard one.",
     ),
     (
         "Transactions",
@@ -48,9 +49,10 @@ const DIFFERENCES: &[(&str, &str)] = &[
          one shard, that pop runs before any command sent after the reply to the push, unless the \
          client's node is unresponsive for 100 ms. A command sent earlier, such as an `LPOP` \
          pipelined after the `RPUSH`, may take the element; the woken client then keeps its \
-         position in the queue. When more than 32 elements are available, clients of different \
-         nodes may receive them in a different order. A timeout returns null only if the shards' \
-         leaders are reachable, and `CLUSTERDOWN` otherwise.",
+         position in the queue. When more than 32 elements are available, or while the shard \
+         changes its leader, clients of different nodes may receive them in a different order. A \
+         timeout returns null only if the shards' leaders are reachable, and `CLUSTERDOWN` \
+         otherwise.",
     ),
     (
         "SCAN",
