@@ -23,7 +23,7 @@ use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::coordinator::scan::count_of;
 use crate::clients::coordinator::shards_of;
 use crate::clients::plan::{Plan, Planner};
-use crate::clients::requests::errors::SEVERAL_SLOTS;
+use crate::clients::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
 use crate::clients::requests::{Request, RequestList, commands, positions_of};
 use crate::clients::scripts::{NodeView, Scripts, TransactionScripts, is_script};
 use crate::context::Context;
@@ -36,11 +36,6 @@ pub(super) use watch::plan_watch;
 const SEVERAL_SHARDS: &[u8] =
     b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
     and nothing was done: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
-/// The error for a cross-shard transaction that mixes incompatible whole-keyspace commands.
-pub(super) const MIXED_KEYSPACE_COMMANDS: &[u8] =
-    b"-EXECABORT Transaction discarded because of: a cross-shard \
-    transaction can do only one of these: list or count keys, flush or swap databases, or run a \
-    command such as RENAME or SINTERSTORE with keys in two shards\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
 const WATCH_FAILED: &[u8] = b"_\r\n";
 /// The prefix of the error for a transaction that is rejected for lack of space.

@@ -22,6 +22,12 @@ pub(crate) const NOT_SERVED: &[u8] = b"-CLUSTERDOWN Hash slot not served\r\n";
 pub(crate) const SEVERAL_SLOTS: &[u8] =
     b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
 
+/// The error for a cross-shard transaction that mixes incompatible whole-keyspace commands.
+pub(crate) const MIXED_KEYSPACE_COMMANDS: &[u8] =
+    b"-EXECABORT Transaction discarded because of: a cross-shard \
+    transaction can do only one of these: list or count keys, flush or swap databases, or run a \
+    command such as RENAME or SINTERSTORE with keys in two shards\r\n";
+
 /// The reply of a write over several shards of which only some have applied their part.
 pub(crate) const PARTLY_APPLIED: &[u8] = b"-UNCERTAIN only a part of the command was applied, \
     because a shard was unreachable\r\n";

@@ -15,7 +15,7 @@ use super::plan::{ScriptCommands, common_shard};
 use crate::clients::connection::WaitingClient;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::coordinator::{Answers, Commands, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
-use crate::clients::exec::MIXED_KEYSPACE_COMMANDS;
+use crate::clients::requests::errors::MIXED_KEYSPACE_COMMANDS;
 use crate::clients::requests::{ReplyKind, Request, RequestList, commands};
 use crate::event::ConnId;
 use crate::limits::RESTARTS_MAX;
