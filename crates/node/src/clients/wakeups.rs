@@ -5,7 +5,7 @@ use flotilla_raft::Time;
 
 use crate::clients::Clients;
 use crate::clients::blocking::{BlockedClients, Env, Outcome};
-use crate::clients::connection::{Closing, Start, Wait};
+use crate::clients::connection::{Caller, Closing, Start, Wait};
 use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::requests::RequestList;
@@ -102,7 +102,7 @@ impl Clients {
         shards: &mut Shards,
         conn: ConnId,
     ) -> bool {
-        let number = self.connections.get(conn).and_then(|caller| caller.blocked_id());
+        let number = self.connections.get(conn).and_then(Caller::blocked_id);
         let is_waiting = number.is_some_and(|number| self.blocked.is_waiting(number));
         if is_waiting {
             self.close(cx, shards, conn, Closing::Orderly);

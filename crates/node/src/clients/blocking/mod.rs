@@ -30,7 +30,7 @@ use flotilla_raft::Time;
 use flotilla_resp::encode;
 use flotilla_shard::NodeId;
 
-use crate::clients::connection::{Connections, Protocol, WaitingClient};
+use crate::clients::connection::{Caller, Connections, Protocol, WaitingClient};
 use crate::clients::plan::whole_request;
 use crate::clients::requests::{Request, Requests};
 use crate::context::Context;
@@ -207,8 +207,7 @@ impl BlockedClients {
             Step::Attempt => self.attempt(env, number),
             Step::Register => {
                 let client = self.all.get(&number)?;
-                if env.connections.get(client.client.conn).is_some_and(|caller| caller.has_ended())
-                {
+                if env.connections.get(client.client.conn).is_some_and(Caller::has_ended) {
                     return Some(Outcome::Close(client.client.conn));
                 }
                 self.registrations.register(env.cx, env.shards, client, &client.shards);
