@@ -73,7 +73,7 @@ pub use stream_reads::{StreamRead, StreamReads, stream_reads};
 use flotilla_shard::FEATURE_LEVEL;
 
 use crate::args::Args;
-use crate::commands::packs::PACKS;
+use crate::commands::internal::INTERNAL;
 use crate::execute::{ReadFn, WriteFn};
 use crate::values::Value;
 
@@ -283,6 +283,14 @@ impl Spec {
         matches!(self.run, Run::Node)
     }
 
+    /// Whether the command may add an element that a worker takes from a collection.
+    #[doc(hidden)]
+    #[inline]
+    pub fn may_feed_queue(&self) -> bool {
+        matches!(self.family, Family::List | Family::Set | Family::SortedSet | Family::Stream)
+            && self.has(Flag::DenyOom)
+    }
+
     /// Whether the command is a subcommand of `FLOTILLA`, which Redis lacks.
     #[doc(hidden)]
     pub fn is_own(&self) -> bool {
@@ -367,8 +375,8 @@ pub fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
 #[cold]
 fn subcommand_of(container: &Spec, args: Args<'_>) -> Option<&'static Spec> {
     let verb = args.get(1)?;
-    let is_named = |pack: &&Spec| container.name == "flotilla" && pack.verb().as_bytes() == verb;
-    container.subcommand(verb).or_else(|| PACKS.iter().find(is_named))
+    let is_named = |spec: &&Spec| container.name == "flotilla" && spec.verb().as_bytes() == verb;
+    container.subcommand(verb).or_else(|| INTERNAL.iter().find(is_named))
 }
 
 /// The entry of a command by its name in any case, without allocating.

@@ -8,6 +8,10 @@
 //! changes the tables or returns a `Failure`, never both. The only time source is the entry's
 //! timestamp (P9): relative expiries count from it, and keys that expired by then are absent.
 
+#[doc(hidden)]
+pub mod home_call;
+#[doc(hidden)]
+pub mod lending;
 pub(crate) mod number;
 pub(crate) mod options;
 #[doc(hidden)]
@@ -21,6 +25,8 @@ mod events;
 mod failure;
 mod work;
 
+#[doc(hidden)]
+pub use crate::commands::generic::sort::may_leave_slot;
 pub use crate::commands::generic::whole::cursor;
 pub use crate::commands::stream::with_trimming_block;
 pub use crate::commands::string::range::padding;
@@ -39,8 +45,8 @@ pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 pub(crate) use work::{
-    BYTES_PER_ELEMENT, check_lowered_limit, check_work, has_large_limit, record_work, reply_max,
-    take_work, work_max,
+    BYTES_PER_ELEMENT, ELEMENT_BYTES, check_lowered_limit, check_work, has_large_limit,
+    record_work, reply_max, set_level, take_work, with_limit, work_max,
 };
 
 /// The RESP error that replaces a reply above the limit.
@@ -180,7 +186,8 @@ impl ShardView<'_> {
 /// Whether the reply of a logged command can be as long as a value; all other replies are short.
 #[cold]
 pub(crate) fn may_have_long_reply(args: Args<'_>) -> bool {
-    let Some(spec) = args.name().and_then(find) else { return false };
+    let internal = entry_of(args).filter(|spec| spec.is_own() && spec.has_long_reply.is_some());
+    let Some(spec) = internal.or_else(|| args.name().and_then(find)) else { return false };
     let by_default = || {
         // A command that reads and removes data replies with that data.
         spec.pops() || matches!(spec.run, Run::Read(_))

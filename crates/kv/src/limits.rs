@@ -99,6 +99,11 @@ pub const INSTRUCTIONS_MAX: u64 = 20_000_000;
 #[doc(hidden)]
 pub const SHORT_INSTRUCTIONS_MAX: u64 = 1_000_000;
 
+/// Size of a value that travels to another shard in any case.
+///
+/// A script or command with keys in several shards runs in the shard of its larger values.
+pub const SMALL_VALUE_BYTES_MAX: u64 = 4 << 10;
+
 /// Elements that a command of a script processes on the event loop.
 ///
 /// The script starts again on the job thread, so that heartbeats go on.

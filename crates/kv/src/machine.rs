@@ -16,6 +16,7 @@ mod batch;
 mod cost;
 mod expiring;
 mod groups;
+mod home;
 mod locks;
 mod reads;
 mod scripts;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::LazyLock;
 
 use flotilla_shard::{SLOTS, Slot};
 
@@ -38,6 +39,13 @@ impl SlotSet {
     /// An empty set.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// All slots.
+    pub(crate) fn all() -> &'static Self {
+        static ALL: LazyLock<SlotSet> =
+            LazyLock::new(|| SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]));
+        &ALL
     }
 
     /// The slots of these ranges, both ends included.

@@ -1,8 +1,8 @@
 //! Lua scripts and functions on the tables of a keyspace.
 //!
 //! A script whose keys are all in one shard is one command in that shard's log, [`ScriptCall`], and
-//! every replica runs it ([`flotilla_lua`] is deterministic). For keys in several shards, a node
-//! runs the script on a temporary keyspace with values fetched from these shards.
+//! every replica runs it ([`flotilla_lua`] is deterministic). A script with keys in several
+//! shards runs in one of them, on values that the others [lend](crate::execute::lending).
 //!
 //! The keys that a script uses are known only after the script has run. So a script runs as an
 //! *attempt*: if the script needs unavailable keys, all its changes are rolled back, and the reply
@@ -32,14 +32,15 @@ pub use crate::compat::scripts::{ScriptContext, run_script};
 pub use crate::limits::{INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX};
 pub(crate) use attempt::{Attempt, eval};
 pub(crate) use cache::ScriptCache;
-pub use call::ScriptCall;
 pub(crate) use call::is_script;
+pub use call::{ScriptCall, declared_keys};
 pub use calls::{CallCount, CallReport, ScriptCalls};
 pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};
 pub use node_commands::{is_question, receivers_question};
 pub use notes::ScriptNotes;
+pub(crate) use run::ELEMENT_WORK;
 pub use run::{ScriptAccess, ScriptRun, Stop, key_in_other_database, with_engine};
 #[doc(hidden)]
-pub use run::{ScriptHost, run_script_with};
+pub use run::{ScriptHost, pattern_keys, run_script_with};
 pub use setting::{Named, ScriptSetting, Subscription, SubscriptionKind};
 pub(crate) use setting::{is_long, level_of_call};

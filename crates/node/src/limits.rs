@@ -41,8 +41,8 @@ pub const FORWARDED_REPLY_BYTES_MAX: usize = 96 << 20;
 
 /// Values that one command, transaction or script copies from several shards.
 ///
-/// The command fails and changes nothing. The client's node holds the copies in memory while the
-/// keys are locked.
+/// The command fails and changes nothing. The values in the shard that runs the call don't count.
+/// The client's node holds the copies in memory while the keys are locked.
 pub(crate) const BORROWED_BYTES_MAX: usize = 64 << 20;
 
 /// Restarts of a script that needs undeclared keys of other shards, or replies of its node.

@@ -19,13 +19,15 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Ordering",
         "A connection's commands for the same shard take effect in the order sent. Commands for \
-         different shards run concurrently.",
+         different shards run concurrently. But a command that adds to a list, set, sorted set or \
+         stream waits for the connection's earlier writes, so a worker that pops an id finds the \
+         data. A script waits likewise if it names such a command.",
     ),
     (
         "Multi-key commands",
-        "A command is atomic even if its keys are in different shards. In that case, commands such \
-         as `SINTERSTORE` copy the values to one node, up to 64 MiB. `SORT` with `BY` or `GET` \
-         needs all keys in one shard. Keys with the same hash tag (`{tag}`) are in the same shard, \
+        "A command is atomic even if its keys are in different shards. In that case, a script or a \
+         command such as `SINTERSTORE` runs in the shard of its largest values, and the other \
+         values are copied there, up to 64 MiB. Keys with the same hash tag (`{tag}`) are in the same shard, \
          which is fastest.",
     ),
     (

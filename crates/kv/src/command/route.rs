@@ -107,6 +107,10 @@ pub enum Role {
     Pack,
     /// Between nodes: carries a call of a script.
     RunScript,
+    /// Between nodes: asks for values that a call uses in another shard.
+    Lend,
+    /// Between nodes: carries a call over several shards to its home.
+    Compute,
     /// Between nodes: marks reads for a later validation.
     Mark,
     /// Between nodes: asks for the outcome of a cross-shard transaction.

@@ -10,8 +10,8 @@
 )]
 
 pub(crate) mod generic;
+pub(crate) mod internal;
 pub(crate) mod list;
-pub(crate) mod packs;
 pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod transactions;

@@ -210,6 +210,12 @@ impl Keyspace {
         self.drop_idle_observers();
     }
 
+    /// The keys that the current attempt has changed, some of them more than once.
+    pub(crate) fn touched_by_attempt(&self) -> impl Iterator<Item = Watched> {
+        let undo = self.observers.as_ref().and_then(|it| it.undo.as_ref());
+        undo.into_iter().flat_map(|undo| undo.touched.iter().copied())
+    }
+
     /// Whether an attempt is in progress that also covers flushes and swaps of databases.
     pub(crate) fn undoes_flushes(&self) -> bool {
         let undo = self.observers.as_ref().and_then(|it| it.undo.as_ref());

@@ -7,13 +7,12 @@ use super::Machine;
 use crate::args::Args;
 use crate::command::{Cost, Role, Spec, entry_of};
 use crate::entry::{Chunk, EntryView};
+use crate::execute::ELEMENT_BYTES;
+use crate::execute::home_call::{HomeCall, is_long_call};
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
 use crate::values::Value;
-
-/// An argument or a serialized element takes at least about this many bytes of an entry.
-const ELEMENT_BYTES: usize = 5;
 
 /// Two arguments of a pack are a whole command, which a dry run also saves and undoes.
 const PACKED_ARGUMENT_ELEMENTS: usize = 16;
@@ -67,6 +66,14 @@ impl Machine {
                     _ => 0,
                 },
                 Cost::Payload => args.bytes().len() / ELEMENT_BYTES,
+                Cost::Script if spec.role == Role::Compute && is_long_call(args) => {
+                    LONG_SCRIPT_ELEMENTS
+                }
+                Cost::Script if spec.role == Role::Compute => {
+                    let commands = HomeCall::of(args).into_iter().flat_map(|call| call.commands);
+                    args.bytes().len() / ELEMENT_BYTES
+                        + commands.map(|it| self.cost_of(it)).sum::<usize>()
+                }
                 Cost::Script if is_long(args) => LONG_SCRIPT_ELEMENTS,
                 // The machine itself finds out whether such a script is long.
                 Cost::Script if level_of_call(args) >= LEVEL_2 => 0,

@@ -15,6 +15,7 @@ use super::scripts::has_scripts;
 use crate::commands::transactions::two_phase;
 use crate::commands::transactions::two_phase::{Finish, Hold};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin};
+use crate::execute::home_call::{HomeCall, HomeReply, is_home_call};
 use crate::keyspace::{Keyspace, LOOKED_AT};
 use crate::session::Position;
 use crate::transactions::{LockSet, Place, State};
@@ -57,6 +58,7 @@ impl Execution<'_> {
         if self.state.lock_queue().is_none()
             && Hold::of(group[0].args).is_none()
             && !has_scripts(group)
+            && !is_home_call(group[0].args)
         {
             // Nothing is locked here, and the group locks nothing.
             return self.execute_all(group, sink);
@@ -64,13 +66,16 @@ impl Execution<'_> {
         if self.state.lock_queue().is_some_and(|lock_queue| lock_queue.has_waiting(origin, last)) {
             return;
         }
-        let locks = locks_of(self.state, origin.node, sender, group, self.clock_ms);
+        let locks = locks_of(
+            self.state,
+            &self.ownership.owned,
+            (origin.node, sender),
+            group,
+            self.clock_ms,
+        );
         let id = two_phase::begun_by(group[0].args);
         if let Some(place) = id.and_then(|id| self.state.lock_queue()?.place_of(id)) {
-            // The transaction already holds its locks here and sends more commands for these keys.
-            let held = self.state.transactions.lock_queue_mut().remove(place);
-            let locks = held.map_or(locks, |held| held.locks);
-            return self.run_group(group, LockRequest { place, locks }, None, sink);
+            return self.continue_transaction(group, LockRequest { place, locks }, sink);
         }
         let place = self.state.next_place();
         if self.state.lock_queue().is_none_or(|queue| !queue.has_lock_conflict(&locks, u64::MAX)) {
@@ -82,11 +87,42 @@ impl Execution<'_> {
             self.run_group(group, LockRequest { place, locks }, Some(sender), sink);
         } else if Hold::of(group[0].args).is_some_and(|hold| !hold.waits) {
             self.refuse(group, |out| encode::error(out, BUSY), sink);
+        } else if HomeCall::of(group[0].args).is_some_and(|call| !call.waits) {
+            self.refuse(group, |out| HomeReply::Busy(Vec::new()).write_to(out), sink);
         } else {
             let state = State::Waits(id);
             let group = bytes_of(sink.head, sender, group);
             self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
         }
+    }
+
+    /// Executes further commands of a transaction that has its place in the lock queue. Only a
+    /// `HOLD` that extends the transaction needs the locks of `request`; it never waits for them.
+    fn continue_transaction(
+        &mut self,
+        group: &Group<'_>,
+        request: LockRequest,
+        sink: &mut AnswerSink<'_>,
+    ) {
+        let (LockRequest { place, locks: further }, first) = (request, group[0].args);
+        let extends = Hold::of(first).is_some_and(|hold| hold.extends);
+        let lock_queue = self.state.transactions.lock_queue_mut();
+        let Some(mut held) = lock_queue.remove(place) else { return };
+        if extends {
+            if further.keys().iter().any(|key| lock_queue.is_taken(*key, place)) {
+                lock_queue.add(place, held);
+                return self.refuse(group, |out| encode::error(out, BUSY), sink);
+            }
+            held.locks.extend(further.keys().iter().copied());
+        }
+        let locks = held.locks;
+        if is_home_call(first) && self.is_deferred(group) {
+            let state = State::Waits(two_phase::begun_by(first));
+            let group = bytes_of(sink.head, 0, group);
+            let lock_queue = self.state.transactions.lock_queue_mut();
+            return lock_queue.defer(place, Place { locks, state, group });
+        }
+        self.run_group(group, LockRequest { place, locks }, None, sink);
     }
 
     /// Executes a group that has no lock conflict. A group that takes locks holds them at `place`
@@ -105,6 +141,8 @@ impl Execution<'_> {
             self.try_scripts(group, request, sender, sink);
         } else if let Some(hold) = Hold::of(group[0].args) {
             self.hold(group, hold, request, sink);
+        } else if let Some(call) = HomeCall::of(group[0].args) {
+            self.compute(group, &call, request, sink);
         } else if let Some(finish) = Finish::of(group[0].args) {
             self.finish(finish);
             self.execute_all(group, sink);
@@ -114,7 +152,7 @@ impl Execution<'_> {
     }
 
     /// Executes a group; once a command aborts the transaction, the rest get null replies.
-    fn execute_all(&mut self, group: &Group<'_>, sink: &mut AnswerSink<'_>) {
+    pub(super) fn execute_all(&mut self, group: &Group<'_>, sink: &mut AnswerSink<'_>) {
         let mut is_aborted = false;
         for (at, command) in group.iter().enumerate() {
             prefetch(&self.state.keyspace, group, at);
@@ -183,7 +221,7 @@ impl Machine {
 /// The reply to a transaction that would have to wait for locks but asked not to wait.
 const BUSY: &[u8] = b"BUSY its keys are locked";
 
-/// Nodes never send such a request: a node runs the scripts of a cross-shard transaction itself.
+/// Nodes never send such a request: the scripts of a cross-shard transaction are in a `HomeCall`.
 const NO_SCRIPTS: &[u8] = b"ERR a transaction over several shards has no scripts in a shard";
 
 /// Prefetches the keys of a group's next commands, once for each [`LOOKED_AT`] commands.

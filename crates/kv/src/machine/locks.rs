@@ -9,10 +9,12 @@ use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::commands::transactions::two_phase;
 use crate::entry::{ChunkCommand, WHOLE_SHARD};
+use crate::execute::home_call::{HomeCall, Parcels};
 use crate::keyspace::Watcher;
-use crate::scripts::{ScriptCall, is_script};
+use crate::scope::SlotSet;
+use crate::scripts::{ScriptCall, declared_keys, is_script};
 use crate::state::ShardState;
-use crate::transactions::{LockQueue, LockSet, OpenTransaction};
+use crate::transactions::{LockQueue, LockSet, OpenTransaction, TransactionId};
 
 /// A pseudo slot without keys: with a sender number, it names a connection in the lock queue.
 const SENDERS: u16 = WHOLE_SHARD;
@@ -30,7 +32,13 @@ impl Machine {
         let Some(lock_queue) = self.state.lock_queue() else { return false };
         let read = ChunkCommand { seq: 0, slot, generation: 0, joined: false, args };
         let (node, sender) = from;
-        let locks = locks_of(&self.state, node, sender, &smallvec![read], self.clock_ms);
+        let locks = locks_of(
+            &self.state,
+            &self.ownership.owned,
+            (node, sender),
+            &smallvec![read],
+            self.clock_ms,
+        );
         lock_queue.has_lock_conflict(&locks, before)
     }
 
@@ -69,6 +77,12 @@ impl Machine {
         held.chain(self.state.transactions.outcomes.committed())
     }
 
+    /// The lent values that a committed call has changed in this shard, its home.
+    #[doc(hidden)]
+    pub fn results_of(&self, id: TransactionId) -> Parcels {
+        self.state.transactions.outcomes.results(id).cloned().unwrap_or_default()
+    }
+
     /// Whether the shard participates in any unfinished cross-shard transaction.
     pub fn has_open_transactions(&self) -> bool {
         self.state.lock_queue().is_some() || self.state.transactions.outcomes.has_committed()
@@ -79,8 +93,8 @@ impl Machine {
 /// connection's earlier commands.
 pub(super) fn locks_of(
     state: &ShardState,
-    node: u32,
-    sender: u8,
+    owned: &SlotSet,
+    (node, sender): (u32, u8),
     group: &Group<'_>,
     now_ms: u64,
 ) -> LockSet {
@@ -106,6 +120,12 @@ pub(super) fn locks_of(
             continue;
         }
         let Some(spec) = entry_of(*args) else { continue };
+        if spec.role == Role::Compute {
+            let commands = HomeCall::of(*args).into_iter().flat_map(|call| call.commands);
+            let declared =
+                commands.flat_map(declared_keys).filter(|it| owned.contains(slot_of(it)));
+            keys.extend(declared.map(|key| keyspace.locked_key(slot_of(key).0, key)));
+        }
         if spec.reads_pattern_keys(*args) {
             whole = true;
         } else if let Some(key) = spec.only_key(*args).filter(|_| *slot != WHOLE_SHARD) {

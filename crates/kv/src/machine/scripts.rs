@@ -19,6 +19,7 @@ use super::batch::{Execution, REPLY_CACHE_FULL, scope_of};
 use super::groups::{Group, LockRequest, bytes_of};
 use crate::args::{Args, ArgsBuf};
 use crate::entry::ChunkCommand;
+use crate::execute::home_call::is_home_call;
 use crate::limits::SHORT_ELEMENTS_MAX;
 use crate::scripts::{
     Attempt, INSTRUCTIONS_MAX, Named, SHORT_INSTRUCTIONS_MAX, ScriptCall, ScriptSetting, Stop,
@@ -28,15 +29,16 @@ use crate::session::Position;
 use crate::transactions::{Place, State};
 
 impl Execution<'_> {
-    /// Whether a group must wait for the next entry: the group contains a script, and this entry
-    /// has used up its script budget.
+    /// Whether a group must wait for the next entry: the group is a call at home or contains a
+    /// script, and this entry has used up its script budget.
     pub(super) fn is_deferred(&self, group: &Group<'_>) -> bool {
         let budget = if self.state.context.level < LEVEL_2 {
             INSTRUCTIONS_MAX
         } else {
             SHORT_INSTRUCTIONS_MAX
         };
-        self.state.context.script_work >= budget && has_scripts(group)
+        self.state.context.script_work >= budget
+            && (has_scripts(group) || is_home_call(group[0].args))
     }
 
     /// Executes a group with scripts atomically. A newly arrived group that needs locked keys waits

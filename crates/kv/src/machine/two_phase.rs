@@ -12,6 +12,7 @@ use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::commands::transactions::two_phase::{Finish, Hold};
 use crate::entry::Chunk;
+use crate::execute::lending::is_too_large;
 use crate::limits::DRY_RUN_BYTES_MAX;
 use crate::transactions::{Place, Prepared, State};
 
@@ -34,6 +35,10 @@ impl Execution<'_> {
         if hold.watcher.is_some_and(is_broken) {
             return self.refuse(group, encode::null, sink);
         }
+        if group.iter().any(|command| is_too_large(&self.state.keyspace, command.args, now_ms)) {
+            // The call will run in another home, and a lock would only delay others.
+            return self.execute_all(group, sink);
+        }
         let context = self.state.replay_context(now_ms);
         let prepared = Prepared { id: hold.id, primary: hold.primary, context };
         let all = |is: fn(Args<'_>) -> bool| group[1..].iter().all(|command| is(command.args));
@@ -50,8 +55,9 @@ impl Execution<'_> {
         let empties = specs.filter(|spec| !spec.has_keys()).any(Spec::is_write);
         let before = changes.then(|| self.state.begin_dry_run(&request.locks, empties));
         let mut done = Group::new();
+        let is_loan = |args| entry_of(args).is_some_and(|spec| spec.role == Role::Lend);
         for command in group {
-            if !self.is_reply_cache_full(command) {
+            if !self.is_reply_cache_full(command) && !is_loan(command.args) {
                 done.push(*command);
             }
             let outcome = self.execute(command, None, &mut sink.answers.bytes);
@@ -99,7 +105,7 @@ impl Execution<'_> {
     }
 
     /// Ends a transaction that holds or awaits locks; on commit, applies its prepared commands.
-    pub(super) fn finish(&mut self, finish: Finish) {
+    pub(super) fn finish(&mut self, finish: Finish<'_>) {
         let Some(number) =
             self.state.lock_queue().and_then(|lock_queue| lock_queue.place_of(finish.id))
         else {
@@ -123,6 +129,9 @@ impl Execution<'_> {
                 self.state.write(&scope, command.args, &mut replies);
                 replies.clear();
             }
+        }
+        if let Some(results) = finish.results {
+            self.store_results(results, held.context.now_ms);
         }
         self.state.switch_to(present);
     }

@@ -1,7 +1,8 @@
 //! The commands of a script that concern all keys, such as `KEYS`, `SCAN` and `FLUSHDB`.
 //!
-//! In a cluster of one shard they run like any other command. Otherwise the script runs on a node,
-//! which asks all shards for the names of their keys just before the script.
+//! In a cluster of one shard they run like any other command. Otherwise the client's node asks all
+//! shards for the names of their keys just before the script. A script that flushes runs on that
+//! node.
 
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{LEVEL_2, slot_of};
@@ -62,6 +63,9 @@ impl Runner<'_, '_> {
         databases: std::ops::Range<u8>,
         out: &mut Vec<u8>,
     ) -> Option<()> {
+        if !self.access.admits_flush() {
+            return None;
+        }
         for database in databases {
             let listed = self.keys_of_all_shards(&keys_query(b"*", database))?;
             let Some(keys) = elements_or_error(&listed, out) else { return Some(()) };

@@ -5,22 +5,20 @@
 
 use std::collections::BTreeSet;
 use std::mem;
-use std::sync::LazyLock;
 
-use flotilla_shard::{LEVEL_2, SLOTS, Slot, slot_of};
+use flotilla_shard::{LEVEL_2, slot_of};
 
 use super::{
     ScriptAccess, ScriptCall, ScriptHost, ScriptNeeds, ScriptNotes, ScriptOutput, ScriptReply,
     ScriptSetting, Stop, run_script_with,
 };
+use crate::args::{Args, ArgsBuf};
+use crate::command::Spec;
 use crate::execute::{Failure, WriteCall};
 use crate::keyspace::Keyspace;
 use crate::scope::SlotSet;
+use crate::state::ShardState;
 use crate::transactions::{LockQueue, LockSet};
-
-/// All slots: a script sees the keys of other shards as absent, and requests them.
-static EVERY_SLOT: LazyLock<SlotSet> =
-    LazyLock::new(|| SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]));
 
 /// The state of one attempt to run a group with scripts.
 #[derive(Debug)]
@@ -45,6 +43,10 @@ pub(crate) struct Attempt {
     pub(crate) questions: Option<ScriptNotes>,
     /// Set if a limit has stopped the group, with the error.
     pub(crate) stop: Option<(Stop, Vec<u8>)>,
+    /// For a call at home, the keys that other shards have lent, each with its database.
+    lent: Option<BTreeSet<(u8, Vec<u8>)>>,
+    /// Whether all scripts run as long ones.
+    is_long: bool,
 }
 
 impl Attempt {
@@ -61,7 +63,24 @@ impl Attempt {
             others: BTreeSet::new(),
             questions: None,
             stop: None,
+            lent: None,
+            is_long: false,
         }
+    }
+
+    /// Begins an attempt of a call over several shards, which may also use the `lent` keys.
+    pub(crate) fn at_home(
+        place: u64,
+        locks: LockSet,
+        lent: BTreeSet<(u8, Vec<u8>)>,
+        is_long: bool,
+    ) -> Self {
+        Self { lent: Some(lent), is_long, ..Self::new(LEVEL_2, true, place, locks) }
+    }
+
+    /// Whether the commands use keys of other shards that were not lent.
+    pub(crate) fn is_cross_shard(&self) -> bool {
+        self.is_cross_shard
     }
 
     /// Whether the attempt must be rolled back.
@@ -80,6 +99,21 @@ struct Access<'a> {
     attempt: &'a mut Attempt,
     owned: &'a SlotSet,
     lock_queue: Option<&'a LockQueue>,
+    /// The replies of the client's node, and of all shards.
+    answers: &'a [(Args<'a>, &'a [u8])],
+    /// The first command for all shards that has no reply among the answers.
+    query: Option<ArgsBuf>,
+}
+
+impl ShardState {
+    /// Reports a key that a command of the current attempt uses without declaring it.
+    pub(crate) fn admit_to_attempt(&mut self, owned: &SlotSet, database: u8, key: &[u8]) {
+        if let Some(attempt) = &mut self.context.attempt {
+            let lock_queue = self.transactions.lock_queue();
+            let mut access = Access { attempt, owned, lock_queue, answers: &[], query: None };
+            access.admits(&self.keyspace, database, key);
+        }
+    }
 }
 
 impl ScriptAccess for Access<'_> {
@@ -87,13 +121,16 @@ impl ScriptAccess for Access<'_> {
         let attempt = &mut *self.attempt;
         let slot = slot_of(key);
         let locked = keyspace.locked_key(slot.0, key);
-        if attempt.locks.has(locked) {
+        let is_own = self.owned.contains(slot);
+        if is_own && attempt.locks.has(locked) {
             return !attempt.must_wait;
         }
-        attempt.others.insert((database, key.to_vec()));
-        if !self.owned.contains(slot) {
-            attempt.is_cross_shard = true;
-            return false;
+        let named = (database, key.to_vec());
+        let is_lent = attempt.lent.as_ref().is_some_and(|lent| lent.contains(&named));
+        attempt.others.insert(named);
+        if !is_own {
+            attempt.is_cross_shard |= !is_lent;
+            return is_lent;
         }
         let is_taken =
             self.lock_queue.is_some_and(|lock_queue| lock_queue.is_taken(locked, attempt.place));
@@ -111,7 +148,7 @@ impl ScriptAccess for Access<'_> {
     fn admits_all(&mut self, keyspace: &mut Keyspace) -> bool {
         let attempt = &mut *self.attempt;
         if !self.owned.is_full() {
-            attempt.needs.all = true;
+            attempt.needs.all |= attempt.lent.is_none();
             return false;
         }
         if self.lock_queue.is_some_and(|lock_queue| lock_queue.is_any_taken(attempt.place)) {
@@ -126,6 +163,25 @@ impl ScriptAccess for Access<'_> {
         }
         true
     }
+
+    fn admits_flush(&mut self) -> bool {
+        let is_at_home = self.attempt.lent.is_some();
+        self.attempt.needs.all |= is_at_home;
+        !is_at_home
+    }
+
+    fn reply_of_all_shards(&mut self, spec: &Spec, args: Args<'_>) -> Option<Vec<u8>> {
+        self.attempt.lent.as_ref()?;
+        if spec.is_write() || spec.merge_of_shards().is_none() {
+            self.attempt.needs.all = true;
+            return None;
+        }
+        let known = self.answers.iter().find(|(asked, _)| *asked == args);
+        if known.is_none() {
+            self.query.get_or_insert_with(|| args.into());
+        }
+        known.map(|(_, reply)| reply.to_vec())
+    }
 }
 
 /// `FLOTILLA EVAL how sha1 text function numkeys [key ...] [arg ...]`: runs a script as part of the
@@ -133,22 +189,26 @@ impl ScriptAccess for Access<'_> {
 pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     const MALFORMED: Failure = Failure::Text(b"ERR this is no call of a script");
     let script = ScriptCall::of(call.args()).ok_or(MALFORMED)?;
-    let setting = ScriptSetting::of(call.args());
+    let mut setting = ScriptSetting::of(call.args());
     let (scope, database) = (call.scope(), call.args().database());
     let state = &mut *call.state;
     let mut attempt = state.context.attempt.take().ok_or(Failure::NotExecutableHere)?;
+    setting.is_long |= attempt.is_long;
     let text = state.scripts.take(&script.sha1, script.text, scope.now_ms);
     if let Some(text) = text {
         let script = ScriptCall { text: Some(&text), ..script };
         let level = attempt.level;
-        let (slots, now_ms) = (&*EVERY_SLOT, scope.now_ms);
+        // The script sees the keys of other shards as absent, and requests them.
+        let (slots, now_ms) = (SlotSet::all(), scope.now_ms);
         // The access reads the locks while the script has the state. No command that a script may
         // call uses the transactions.
         let transactions = mem::take(&mut state.transactions);
         let lock_queue = transactions.lock_queue();
-        let mut access = Access { attempt: &mut attempt, owned: scope.owned, lock_queue };
+        let (owned, answers) = (scope.owned, &setting.answers[..]);
+        let mut access = Access { attempt: &mut attempt, owned, lock_queue, answers, query: None };
         let host = ScriptHost { state, slots, now_ms, database, level };
-        let run = run_script_with(host, &script, &setting, &mut access);
+        let mut run = run_script_with(host, &script, &setting, &mut access);
+        run.notes.questions.extend(access.query);
         state.transactions = transactions;
         let (reply, to_publish) = (run.reply, run.to_publish);
         if !run.notes.questions.is_empty() {

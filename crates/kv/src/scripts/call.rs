@@ -13,7 +13,7 @@ use flotilla_lua::sha1;
 
 use super::ScriptSetting;
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Role, find};
+use crate::command::{Role, entry_of, find};
 use crate::parse::parse_i64;
 
 /// Index of the argument `how`.
@@ -88,6 +88,16 @@ impl<'a> ScriptCall<'a> {
         let (keys, args) = (keys.to_vec(), args.to_vec());
         Some(Self { sha1, text, function, is_read_only, keys, args })
     }
+}
+
+/// The keys of a command, or the declared keys of a call of a script.
+#[doc(hidden)]
+pub fn declared_keys(args: Args<'_>) -> Vec<&[u8]> {
+    let named = || {
+        let keys = entry_of(args).and_then(|spec| spec.keys(args).ok());
+        keys.into_iter().flatten().map(|(_, key)| key).collect()
+    };
+    ScriptCall::of(args).map_or_else(named, |script| script.keys)
 }
 
 /// Whether a command is a call of a script.

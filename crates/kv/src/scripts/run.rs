@@ -16,10 +16,10 @@ use super::{
 };
 use crate::args::{Args, ArgsBuf};
 use crate::command::{
-    Combine, Cost, Family, Flag, PartReply, Rejected, Role, Spec, find, resolve, split,
+    Combine, Cost, Family, Flag, PartReply, Rejected, Role, Spec, entry_of, find, resolve, split,
 };
 use crate::commands::generic::sort;
-use crate::execute::take_work;
+use crate::execute::{set_level, take_work, with_limit};
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::limits::{GROWTH_BYTES_MAX, PUBLISHED_BYTES_MAX, SHORT_ELEMENTS_MAX};
 use crate::permissions::{Permissions, Refusal};
@@ -27,7 +27,7 @@ use crate::scope::{Scope, SlotSet};
 use crate::state::ShardState;
 
 /// The cost, in instructions, of each element that a command examines.
-const ELEMENT_WORK: u64 = 20;
+pub(crate) const ELEMENT_WORK: u64 = 20;
 
 /// This many bytes of a reply, and from level 2 on of a command, count as one instruction.
 const BYTES_PER_INSTRUCTION: u64 = 4;
@@ -85,6 +85,12 @@ pub trait ScriptAccess {
     /// Whether this keyspace holds all keys and the script may use them all. After `true`, the
     /// script can't be rolled back.
     fn admits_all(&mut self, keyspace: &mut Keyspace) -> bool;
+
+    /// Whether a flush may empty this keyspace, although it does not hold all keys.
+    #[doc(hidden)]
+    fn admits_flush(&mut self) -> bool {
+        true
+    }
 
     /// The error for a command that the script's user may not run; `_is_question` marks a mere
     /// permission check. The permissions in a call's [`ScriptSetting`] are checked as well.
@@ -385,7 +391,8 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.admit(database, key);
         }
         if spec.reads_pattern_keys(args) {
-            for key in sort::named_keys(&self.host.state.keyspace, args, self.host.now_ms) {
+            let keys = pattern_keys(self.host.state, args, self.host.now_ms, usize::MAX);
+            for key in keys.into_iter().flatten() {
                 self.admit(database, &key);
             }
         }
@@ -443,6 +450,21 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.limit_error = Some(text.trim_end().to_owned());
         }
     }
+}
+
+/// The keys that a command names by patterns; `None` if their search would process more than
+/// `elements` elements.
+pub fn pattern_keys(
+    state: &ShardState,
+    args: Args<'_>,
+    now_ms: u64,
+    elements: usize,
+) -> Option<Vec<Vec<u8>>> {
+    if !entry_of(args).is_some_and(|spec| spec.reads_pattern_keys(args)) {
+        return Some(Vec::new());
+    }
+    set_level(state.context.level);
+    with_limit(elements, || sort::named_keys(&state.keyspace, args, now_ms))
 }
 
 /// The key of another database that a command writes: `COPY` with `DB`, and `MOVE`.

@@ -57,6 +57,12 @@ impl LockSet {
             self.keys.insert(at, key);
         }
     }
+
+    /// Adds keys, which may repeat.
+    pub(crate) fn extend(&mut self, keys: impl Iterator<Item = LockedKey>) {
+        self.keys.extend(keys);
+        *self = Self::new(std::mem::take(&mut self.keys), self.whole);
+    }
 }
 
 /// The numbers of the places that need one lock, in ascending order. Most locks have one.

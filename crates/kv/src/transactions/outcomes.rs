@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{OpenTransaction, TransactionId, TransactionRole};
 use crate::args::{Malformed, Reader};
+use crate::execute::home_call::{Parcels, encode_parcels, owned_parcels};
 
 /// The decisions that may still be queried.
 ///
@@ -14,6 +15,8 @@ use crate::args::{Malformed, Reader};
 pub(crate) struct Outcomes {
     committed: BTreeMap<TransactionId, Committed>,
     aborted: BTreeSet<TransactionId>,
+    /// The lent values that committed calls have changed in this shard, their home.
+    results: BTreeMap<TransactionId, Parcels>,
 }
 
 /// A transaction that is committed here, and that other shards may still have to apply.
@@ -33,6 +36,28 @@ impl Outcomes {
         may_commit
     }
 
+    /// Keeps the results of a committed call, until the decision is forgotten.
+    pub(crate) fn keep_results(&mut self, id: TransactionId, results: Parcels) {
+        if !results.is_empty() {
+            self.results.insert(id, results);
+        }
+    }
+
+    /// The results of a committed call, if it has changed lent values.
+    pub(crate) fn results(&self, id: TransactionId) -> Option<&Parcels> {
+        self.results.get(&id)
+    }
+
+    /// Like `results`, encoded.
+    pub(crate) fn encoded_results(&self, id: TransactionId) -> Option<Vec<u8>> {
+        Some(encode_parcels(self.results(id)?.iter().map(|(shard, it)| (*shard, &it[..]))))
+    }
+
+    /// Whether recovery has aborted a transaction.
+    pub(crate) fn is_aborted(&self, id: TransactionId) -> bool {
+        self.aborted.contains(&id)
+    }
+
     /// Forces a decision: aborts the transaction unless it is committed. Returns whether it is
     /// committed.
     pub(crate) fn resolve(&mut self, id: TransactionId) -> bool {
@@ -46,6 +71,7 @@ impl Outcomes {
     /// Forgets a committed transaction once all its shards know the decision.
     pub(crate) fn close(&mut self, id: TransactionId) {
         self.committed.remove(&id);
+        self.results.remove(&id);
     }
 
     /// Forgets aborted transactions that are `over`.
@@ -88,6 +114,13 @@ impl Outcomes {
         }
         out.extend_from_slice(&(self.aborted.len() as u64).to_le_bytes());
         self.aborted.iter().for_each(|id| id.write_to(out));
+        // Results exist from feature level 2 on, and reach to the end of the record.
+        for id in self.results.keys() {
+            let results = self.encoded_results(*id).unwrap_or_default();
+            id.write_to(out);
+            out.extend_from_slice(&(results.len() as u32).to_le_bytes());
+            out.extend(results);
+        }
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -102,6 +135,11 @@ impl Outcomes {
         }
         for _ in 0..reader.u64("number of aborted transactions")? {
             outcomes.aborted.insert(TransactionId::read(reader)?);
+        }
+        while !reader.is_empty() {
+            let (id, length) = (TransactionId::read(reader)?, reader.u32("length of results")?);
+            let results = owned_parcels(reader.take(length as usize, "results")?);
+            outcomes.results.insert(id, results.ok_or(Malformed::new("results"))?);
         }
         Ok(outcomes)
     }

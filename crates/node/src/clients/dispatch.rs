@@ -21,7 +21,7 @@
 //! | parked | on arrival, and when the user changes | when planned after the wait |
 //! | blocked on a key | on arrival, and when the user changes | before it blocks |
 
-use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Route, Spec};
+use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Role, Route, Spec};
 use flotilla_raft::Time;
 use flotilla_shard::slot_of;
 
@@ -275,9 +275,12 @@ impl<'a> FastPath<'a> {
             return None;
         }
         let slot = slot_of(key);
+        let shard = map.owner(slot)?;
+        if spec.may_feed_queue() && caller.needs_order(shard) {
+            return None;
+        }
         let Caller { client, open, .. } = caller;
         let is_admitted = requests.admits(client.args().bytes().len());
-        let shard = map.owner(slot)?;
         let mut queue = requests.queue(shard)?;
         let open = open.get_or_insert(shard, OpenRequests::default);
         let has_short_replies = client.expects_short_replies();
@@ -299,6 +302,7 @@ impl<'a> FastPath<'a> {
 fn single_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
     let is_fast_path = matches!(spec.route, Route::Keyed)
         && spec.has_one_key()
+        && spec.role != Role::Sort
         && caller.client.port_kind() == PortKind::Plain;
     if is_fast_path { caller.client.args().get(1) } else { None }
 }

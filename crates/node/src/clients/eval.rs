@@ -5,16 +5,20 @@ use flotilla_kv::command::{Route, Spec, SubscriptionKind, find, resolve};
 use flotilla_kv::scripts::ScriptNotes;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Queued, Start, Wait, WaitingClient};
-use crate::clients::coordinator::gather::Gather;
+use crate::clients::connection::{Next, Queued, Start, Wait, WaitingClient};
+use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::scripts::{
-    Env, Finished, Job, NodeCalls, NodeView, Outcome, ScriptCommands, ScriptError, Scripts,
-    Suspended,
+    Env, Finished, Job, NodeCalls, NodeView, Outcome, Pipelining, ScriptCommands, ScriptError,
+    Scripts, Suspended, is_script,
 };
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
+
+/// The most calls of a batch, and the most bytes behind its first call.
+const BATCH_CALLS_MAX: usize = 64;
+const BATCH_BYTES_MAX: usize = 256 << 10;
 
 const CLIENT_IS_GONE: &[u8] = b"-ERR the script's client has closed its connection\r\n";
 
@@ -30,7 +34,7 @@ impl Clients {
         let Self { scripts, documents, requests, connections, pubsub, stats, .. } = self;
         let Some(client) = connections.get(conn).map(|it| &it.client) else { return Start::Done };
         let view = NodeView::new(cx, shards, pubsub, connections, stats);
-        let (call, may_pipeline) = match scripts.plan(&view, client, spec) {
+        let (call, pipelining) = match scripts.plan(&view, client, spec) {
             Ok(planned) => planned,
             Err(ScriptError::Unknown(_)) if documents.look_up(cx, shards, requests, conn) => {
                 return Start::Wait(Wait::Documents);
@@ -41,7 +45,16 @@ impl Clients {
             }
         };
         documents.end_lookup(conn);
-        if !may_pipeline && client.pending() > 0 {
+        let must_be_idle = match pipelining {
+            Pipelining::Free { feeds_queue } => {
+                feeds_queue
+                    && connections
+                        .get(conn)
+                        .is_some_and(|it| it.has_writes_outside(call.requests()[0].shard))
+            }
+            Pipelining::Batched | Pipelining::Alone => true,
+        };
+        if must_be_idle && client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
         if call.requests()[0].spans_shards {
@@ -51,10 +64,65 @@ impl Clients {
         if let Some(why) = self.must_wait(cx, conn, true, call.requests()) {
             return Start::Wait(why);
         }
-        if let Some(job) = self.new_job(conn, call, may_pipeline) {
+        self.start_job(cx, shards, conn, call, pipelining)
+    }
+
+    /// Reserves the place of a call's reply, and sends the call with those that join its batch.
+    fn start_job(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        mut calls: ScriptCommands,
+        pipelining: Pipelining,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let mut places = vec![caller.client.defer_with_command()];
+        if let Pipelining::Free { .. } = pipelining {
+            let job = Job::pipelined(conn, calls, Gather::of_request(places[0], true));
             self.submit_job(cx, shards, job);
+            return Start::Done;
         }
-        Start::Done
+        let is_batched = pipelining == Pipelining::Batched;
+        let next = is_batched.then(|| self.add_calls(cx, shards, conn, &mut calls, &mut places));
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let members = places.iter().map(|_| Member::Parts(1, None)).collect();
+        let gather = Gather::of_batch(places[0], true, members, vec![Vec::new(); places.len()]);
+        let client = WaitingClient::pause(&mut caller.client, conn, places, true);
+        self.submit_job(cx, shards, Job::awaited(client, calls, gather, Vec::new()));
+        next.flatten().map_or(Start::Done, Start::Next)
+    }
+
+    /// Adds the client's next calls in the same shard to a batch, and reserves their places.
+    /// Returns the first decoded command that has not joined.
+    fn add_calls(
+        &mut self,
+        cx: &Context,
+        shards: &Shards,
+        conn: ConnId,
+        calls: &mut ScriptCommands,
+        places: &mut Vec<u64>,
+    ) -> Option<&'static Spec> {
+        let Self { scripts, connections, pubsub, stats, .. } = self;
+        let (shard, mut bytes) = (calls.requests()[0].shard, 0);
+        while places.len() < BATCH_CALLS_MAX {
+            let mut caller = connections.connection(conn)?;
+            let next = caller.decode(&cx.options, cx.level_for_clients(), stats, cx.last_now);
+            let Next::Command(spec) = next else { break };
+            bytes += caller.client.args().bytes().len();
+            if !is_script(spec) || caller.is_paused(spec) || bytes > BATCH_BYTES_MAX {
+                return Some(spec);
+            }
+            let view = NodeView::new(cx, shards, pubsub, connections, stats);
+            let planned = scripts.plan(&view, &connections.get(conn)?.client, spec).ok();
+            let joins = |(call, how): &(ScriptCommands, Pipelining)| {
+                *how != Pipelining::Alone && call.requests()[0].shard == shard
+            };
+            let Some((call, _)) = planned.filter(joins) else { return Some(spec) };
+            places.push(connections.get_mut(conn)?.client.defer_with_command());
+            calls.push(call);
+        }
+        None
     }
 
     /// Sends commands with scripts to the one shard that has all their keys.
@@ -116,25 +184,13 @@ impl Clients {
         }
     }
 
-    /// Reserves the place of a call's reply, and makes the client wait unless it `may_pipeline`.
-    fn new_job(&mut self, conn: ConnId, call: ScriptCommands, may_pipeline: bool) -> Option<Job> {
-        let client = &mut self.connections.get_mut(conn)?.client;
-        let place = client.defer_with_command();
-        let gather = Gather::of_request(place, true);
-        if may_pipeline {
-            return Some(Job::pipelined(conn, call, gather));
-        }
-        let client = WaitingClient::pause(client, conn, vec![place], true);
-        Some(Job::awaited(client, call, gather, Vec::new()))
-    }
-
     fn finish_job(&mut self, cx: &mut Context, finished: Finished) {
-        let Finished { conn, place, client, watched, reply, notes, messages } = finished;
+        let Finished { conn, place, client, watched, replies, notes, messages } = finished;
         self.record_notes(conn, notes, cx.last_now);
         self.pubsub.publish(cx, &mut self.connections, messages);
         match client {
-            Some(client) => self.answer_waiting(cx, &client, &watched, &[reply]),
-            None => self.answer_combined(conn, place, &reply),
+            Some(client) => self.answer_waiting(cx, &client, &watched, &replies),
+            None => self.answer_combined(conn, place, &replies[0]),
         }
     }
 

@@ -4,7 +4,7 @@ use flotilla_kv::command::{Combine, Merge, Route};
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Queued, Start, Wait, WaitingClient};
+use crate::clients::connection::{Caller, Queued, Start, Wait, WaitingClient};
 use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::exec::{ExecPath, ExecPlan, ExecPlanner, plan_watch};
@@ -39,9 +39,15 @@ impl Clients {
         if let Some(why) = self.must_wait(cx, conn, plan.is_write, &plan.requests) {
             return Start::Wait(why);
         }
-        if plan.needs_idle_client(cx)
-            && self.connections.get(conn).is_some_and(|it| it.client.pending() > 0)
-        {
+        let must_wait = |caller: &Caller| {
+            let mut queued = caller.client.queued().unwrap_or_default().iter();
+            let overtakes =
+                plan.requests.first().is_some_and(|it| caller.has_writes_outside(it.shard));
+            caller.client.pending() > 0
+                && (plan.needs_idle_client(cx)
+                    || overtakes && queued.any(|it| it.spec.may_feed_queue()))
+        };
+        if self.connections.get(conn).is_some_and(must_wait) {
             return Start::Wait(Wait::Replies);
         }
         self.connections.show_transaction(conn, cx.last_now);

@@ -8,9 +8,9 @@
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_kv::command::{Merge, Part, Route, Spec, split};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::execute::cursor as parse_cursor;
+use flotilla_kv::execute::{cursor as parse_cursor, may_leave_slot};
 use flotilla_kv::keyspace::ScanPosition;
-use flotilla_shard::{META, SLOTS, ShardId, Slot, SlotMap, slot_of};
+use flotilla_shard::{LEVEL_2, META, SLOTS, ShardId, Slot, SlotMap, slot_of};
 use smallvec::smallvec;
 
 use crate::buffer_pool::BufferPool;
@@ -25,7 +25,8 @@ use crate::shards::Shards;
 const SEVERAL_SHARDS: &[u8] = b"-CROSSSLOT the keys are in several shards, and this command needs \
     them in one: use the same {tag} in all keys\r\n";
 
-/// The error for a `SORT` that has `BY` or `GET` patterns and keys in several shards.
+/// The error for a `SORT` that has `BY` or `GET` patterns and keys in several shards, below
+/// feature level 2.
 const PATTERNS: &[u8] = b"-CROSSSLOT BY or GET of SORT may name keys of any shard, so this \
     command needs all its keys in one shard: use the same {tag} in all keys\r\n";
 
@@ -164,6 +165,9 @@ impl<'a> Planner<'a> {
             Ok(one_slot) => one_slot,
             Err(error) => return Plan::Reply(format!("-{error}\r\n").into_bytes()),
         };
+        if port_kind == PortKind::Plain && self.may_sort_over_shards(spec, args) {
+            return self.plan_whole(spec, args, map, pool);
+        }
         if let Some(slot) = one_slot {
             let Some(shard) = map.owner(slot) else { return Plan::Reply(NOT_SERVED.to_vec()) };
             // A replica forwards a `READONLY` client's read to the leader, so it is never stale.
@@ -196,12 +200,20 @@ impl<'a> Planner<'a> {
         if !is_common && self.cx.level == 0 {
             return Plan::Reply(SEVERAL_SHARDS.to_vec());
         }
-        if !is_common && spec.reads_pattern_keys(args) {
+        if !is_common && self.cx.level < LEVEL_2 && spec.reads_pattern_keys(args) {
             return Plan::Reply(PATTERNS.to_vec());
         }
         let mut request = Request::whole(shard, slot.0, pool.copy(args));
-        request.spans_shards = !is_common;
+        request.spans_shards = !is_common || self.may_sort_over_shards(spec, args);
         Plan::Requests(smallvec![request], None)
+    }
+
+    /// Whether a command is a `SORT` whose patterns may name keys of other shards.
+    fn may_sort_over_shards(self, spec: &Spec, args: Args<'_>) -> bool {
+        spec.reads_pattern_keys(args)
+            && self.cx.level >= LEVEL_2
+            && self.cx.data_shards.len() > 1
+            && may_leave_slot(args)
     }
 
     /// The `MOVED` reply, if the shard's leader is known, remote and reachable. Otherwise this node

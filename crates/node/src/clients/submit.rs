@@ -1,7 +1,9 @@
 //! Starts the commands for the shards that do not take the fast path.
 //!
 //! Order (P8): a write waits at its client's head of line while a read of the same client in the
-//! same shard is open; a read carries the last open write of its client in that shard.
+//! same shard is open; a read carries the last open write of its client in that shard. A command
+//! that may add to a queue also waits for its client's writes in other shards, so that a worker
+//! finds the data of the id that it pops.
 
 use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
 
@@ -12,7 +14,7 @@ use crate::clients::coordinator::gather::Gather;
 use crate::clients::plan::{Plan, plan_command};
 use crate::clients::requests::{Intent, ReplyTo, Request, RequestList, positions_of};
 use crate::context::Context;
-use crate::event::{ConnId, Now};
+use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
 
 impl Clients {
@@ -42,6 +44,19 @@ impl Clients {
         // A command that lists or counts all keys reads each shard at a different moment.
         if (spec.is_write() || spec.has_keys()) && are_cross_shard(cx, &requests) {
             return self.start_cross_shard(cx, shards, conn, spec, requests, merge);
+        }
+        if spec.may_feed_queue()
+            && let Some(caller) = self.connections.get_mut(conn).filter(|_| cx.level > 0)
+        {
+            let waits = caller.has_writes_outside(requests[0].shard);
+            let has_waited = caller.await_writes(waits) && caller.client.unread() > 0;
+            if waits {
+                return Start::Wait(Wait::Replies);
+            } else if has_waited && caller.client.port_kind() == PortKind::Plain {
+                // As one transaction, the rest of the pipeline need not wait again at each push.
+                caller.await_writes(caller.client.pending() > 0);
+                return self.start_cross_shard(cx, shards, conn, spec, requests, merge);
+            }
         }
         if spec.route == Route::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
             return self.start_scan(cx, conn, requests);

@@ -5,7 +5,7 @@ use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
 use crate::clients::connection::error_codes::is_refusal;
-use crate::clients::connection::{Next, Start, Wait, WaitingClient};
+use crate::clients::connection::{Caller, Next, Start, Wait, WaitingClient};
 use crate::clients::coordinator::batch::Batch;
 use crate::clients::coordinator::scan::Scan;
 use crate::clients::coordinator::{Commands, ComputationJob, Coordinator, CoordinatorIo, Effect};
@@ -29,8 +29,10 @@ impl Clients {
             connections: &self.connections,
             wants_key_events: self.pubsub.wants_key_events(),
             effects: Vec::new(),
+            ended: Vec::new(),
         };
         work(&mut self.coordinator, &mut io);
+        self.coordinator.begin_waiting(&mut io);
         for effect in io.effects {
             self.carry_out(cx, effect);
         }
@@ -145,7 +147,7 @@ impl Clients {
         self.coordinate(cx, |coordinator, io| coordinator.finish_job(io, job));
     }
 
-    /// Resends undelivered decisions, and resolves orphaned transactions, if that is due.
+    /// Resends undelivered decisions, ends overdue waits, and resolves orphaned transactions.
     pub(super) fn run_coordinator_timers(
         &mut self,
         cx: &mut Context,
@@ -154,6 +156,7 @@ impl Clients {
     ) {
         self.coordinate(cx, |coordinator, io| {
             coordinator.retry_second_phases(io, now.time);
+            coordinator.expire_waiting(io, now.time);
             coordinator.recover(io, shards, now);
         });
     }
@@ -170,9 +173,14 @@ impl Clients {
         let WaitingClient { conn, ref places, watch, usual_bytes, is_write, .. } = *client;
         self.requests.unwatch(cx, watch, watched);
         self.pubsub.on_final_reply(conn, places[0], replies[0].as_ref());
-        let Some(caller) = self.connections.get_mut(conn) else { return };
-        if self.blocked.take_reply(caller.blocked_id(), replies[0].as_ref()) {
+        let blocked_id = self.connections.get(conn).and_then(Caller::blocked_id);
+        if self.blocked.take_reply(blocked_id, replies[0].as_ref()) {
             return;
+        }
+        let has_next_call = self.scripts.continue_batch(&mut self.connections, conn);
+        if let Some(caller) = self.connections.get_mut(conn) {
+            // No error may invite the client to repeat a pipeline whose next call still runs.
+            caller.note_reply(has_next_call);
         }
         for (place, reply) in places.iter().zip(replies.iter().map(AsRef::as_ref).cycle()) {
             self.answer_combined(conn, *place, reply);
@@ -183,6 +191,9 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let longest = replies.iter().map(|reply| reply.as_ref().len()).max().unwrap_or_default();
         caller.client.resume_pipeline(usual_bytes.max(longest));
+        if has_next_call {
+            caller.client.pause_pipeline();
+        }
         self.connections.on_reply(conn);
     }
 }

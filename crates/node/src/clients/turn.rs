@@ -96,6 +96,7 @@ impl Clients {
         self.requests
             .deadline()
             .min(self.coordinator.next_second_phase_at())
+            .min(self.coordinator.next_expiry_at())
             .min(self.coordinator.next_recovery_at(shards))
             .min(self.blocked.deadline())
             .min(self.pubsub.deadline(cx, self.documents.may_deliver_messages()))

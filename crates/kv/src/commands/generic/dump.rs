@@ -50,16 +50,21 @@ pub(crate) fn dump(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         encode::null(out);
         return Ok(());
     };
-    let mut bytes = Vec::new();
-    let version = write_value(call, entry.value, &mut bytes)?;
-    append_footer(&mut bytes, version);
-    encode::bulk(out, bytes);
+    encode::bulk(out, payload_of(call, entry.value)?);
     Ok(())
 }
 
 /// Whether a payload that `DUMP` has written is a hash of which a field has an expiry.
 pub fn has_expiring_fields(payload: &[u8]) -> bool {
     payload.first() == Some(&(Type::ExpiringHash as u8))
+}
+
+/// Serializes a value.
+pub(crate) fn payload_of(call: &ReadCall<'_>, value: Value<'_>) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    let version = write_value(call, value, &mut bytes)?;
+    append_footer(&mut bytes, version);
+    Ok(bytes)
 }
 
 /// Appends the version and the checksum.

@@ -1,7 +1,7 @@
 //! `SORT` and `SORT_RO`.
 //!
 //! `BY` and `GET` build key names from the elements, so these keys are unknown until the command is
-//! executed. The command then fails if this shard does not own one of them.
+//! executed. The command fails if this shard neither owns nor has borrowed one of them.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -277,21 +277,40 @@ fn key_of(pattern: &[u8], element: &[u8]) -> Option<(Vec<u8>, Option<usize>)> {
     Some((key.concat(), arrow))
 }
 
-/// The keys that the patterns of a `SORT` name.
-pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Vec<Vec<u8>> {
+/// Whether the patterns of a `SORT` can name keys outside the slot of the sorted key.
+pub fn may_leave_slot(args: Args<'_>) -> bool {
+    let (Ok(order), Some(key)) = (Order::parse(args, true), args.get(1)) else { return false };
+    order
+        .by
+        .into_iter()
+        .chain(order.get)
+        .filter_map(|pattern| key_of(pattern, b"").map(|_| pattern))
+        .any(|pattern| {
+            // The slot is fixed if a tag ends before the star.
+            let head = pattern.split(|byte| *byte == b'*').next().unwrap_or_default();
+            let tag = head.iter().skip_while(|byte| **byte != b'{').position(|byte| *byte == b'}');
+            tag.is_none_or(|end| end < 2) || slot_of(head) != slot_of(key)
+        })
+}
+
+/// The keys that the patterns of a `SORT` name; `None` if the sorted key is above the work limit.
+pub(crate) fn named_keys(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> Option<Vec<Vec<u8>>> {
     let (Ok(order), Some(key)) = (Order::parse(args, true), args.get(1)) else {
-        return Vec::new();
+        return Some(Vec::new());
     };
     let owned = SlotSet::new();
     let scope = Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned: &owned };
     let source = Source { keyspace, scope: &scope, database: args.database(), is_in_script: false };
     let entry = keyspace.find(keyspace.table(slot_of(key), args.database()), key, now_ms);
-    let elements = entry.and_then(|entry| source.elements(entry.value).ok()).unwrap_or_default();
+    let elements = match entry.map(|entry| source.elements(entry.value)) {
+        Some(Err(Failure::TooMuchWork)) => return None,
+        elements => elements.and_then(Result::ok).unwrap_or_default(),
+    };
     let patterns: Vec<&[u8]> = order.by.into_iter().chain(order.get).collect();
     let named = elements
         .iter()
         .flat_map(|element| patterns.iter().filter_map(move |pattern| key_of(pattern, element)));
-    named.map(|(key, _)| key).collect()
+    Some(named.map(|(key, _)| key).collect())
 }
 
 impl SortItem {

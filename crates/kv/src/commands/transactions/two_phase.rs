@@ -2,6 +2,7 @@
 //! commands identify a transaction by its node, that node's incarnation, and a number.
 
 use crate::args::Args;
+use crate::execute::home_call::is_home_call;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 use crate::hashing::hash_words;
 use crate::keyspace::Watcher;
@@ -10,8 +11,8 @@ use flotilla_resp::encode;
 
 const INVALID_ID: Failure = Failure::Text(b"ERR no transaction has such a name");
 
-/// `FLOTILLA HOLD node incarnation number primary WAIT|TRY client`: the prepare phase. Computes the
-/// replies of the joined commands, and locks their keys until `FINISH`.
+/// `FLOTILLA HOLD node incarnation number primary WAIT|TRY|MORE client`: the prepare phase.
+/// Computes the replies of the joined commands, and locks their keys until `FINISH`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hold {
     /// The transaction's id.
@@ -20,6 +21,8 @@ pub(crate) struct Hold {
     pub(crate) primary: u32,
     /// Whether the transaction waits for locked keys.
     pub(crate) waits: bool,
+    /// Whether the keys join those that the transaction has locked here before.
+    pub(crate) extends: bool,
     /// The client, if the client watches keys in this shard.
     pub(crate) watcher: Option<Watcher>,
 }
@@ -33,32 +36,40 @@ impl Hold {
             id,
             primary,
             waits: has_keyword_at(args, 6, b"wait"),
+            extends: has_keyword_at(args, 6, b"more"),
             watcher: watcher_in(args),
         })
     }
 }
 
 /// `FLOTILLA FINISH node incarnation number COMMIT|ABORT`: applies or discards the prepared
-/// commands of a transaction, and releases its locks.
+/// commands of a transaction, and releases its locks. `FLOTILLA deliver node incarnation number
+/// parcel` commits, and stores the values that a call has changed in its home.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Finish {
+pub(crate) struct Finish<'a> {
     /// The transaction's id.
     pub(crate) id: TransactionId,
     /// Whether the transaction is committed.
     pub(crate) is_committed: bool,
+    /// The changed values.
+    pub(crate) results: Option<&'a [u8]>,
 }
 
-impl Finish {
-    /// Reads a `FINISH`; `None` for any other command.
-    pub(crate) fn of(args: Args<'_>) -> Option<Self> {
+impl<'a> Finish<'a> {
+    /// Reads a `FINISH` or a `deliver`; `None` for any other command.
+    pub(crate) fn of(args: Args<'a>) -> Option<Self> {
+        if is_subcommand(args, b"deliver") {
+            let id = TransactionId::of(args, 2)?;
+            return Some(Self { id, is_committed: true, results: args.get(5) });
+        }
         let id = is_subcommand(args, b"finish").then(|| TransactionId::of(args, 2))??;
-        Some(Self { id, is_committed: has_keyword_at(args, 5, b"commit") })
+        Some(Self { id, is_committed: has_keyword_at(args, 5, b"commit"), results: None })
     }
 }
 
-/// The transaction that a `HOLD` or `RUN` begins in this shard.
+/// The transaction that a `HOLD`, a `RUN` or a call at home begins in this shard.
 pub(crate) fn begun_by(args: Args<'_>) -> Option<TransactionId> {
-    let begins = is_subcommand(args, b"hold") || is_subcommand(args, b"run");
+    let begins = is_subcommand(args, b"hold") || is_subcommand(args, b"run") || is_home_call(args);
     begins.then(|| TransactionId::of(args, 2))?
 }
 
@@ -117,11 +128,16 @@ pub(crate) fn attempt(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 }
 
 /// `FLOTILLA RESOLVE node incarnation number`: replies whether a transaction is committed, and
-/// aborts an uncommitted one. Releases the transaction's locks in this shard.
+/// aborts an uncommitted one. Releases the transaction's locks in this shard. For a call that has
+/// changed lent values, the reply is these values.
 pub(crate) fn resolve(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = TransactionId::of(call.args, 2).ok_or(INVALID_ID)?;
     call.state.transactions.unlock(id);
-    encode::integer(out, i64::from(call.state.transactions.outcomes.resolve(id)));
+    let outcomes = &mut call.state.transactions.outcomes;
+    match outcomes.encoded_results(id) {
+        Some(results) => encode::bulk(out, results),
+        None => encode::integer(out, i64::from(outcomes.resolve(id))),
+    }
     Ok(())
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Caller {
     pub(crate) open: OpenByShard,
     /// Whether a command was refused because the node leaves the cluster.
     is_refused: bool,
+    /// Whether the next command has waited for writes in other shards, so as not to overtake them.
+    has_awaited_writes: bool,
     /// Whether the node lets the driver read from the socket.
     is_reading: bool,
     /// Whether the client has closed its sending side.
@@ -57,6 +59,7 @@ impl Caller {
             open: OpenByShard::default(),
             wait: None,
             is_refused: false,
+            has_awaited_writes: false,
             is_reading: true,
             ended: false,
             is_congested: false,
@@ -81,6 +84,24 @@ impl Caller {
     pub(super) fn waiting_bytes(&self) -> usize {
         let parked = if self.parked.is_some() { self.client.args().bytes().len() } else { 0 };
         self.client.unread() + parked
+    }
+
+    /// Whether the client has open writes in another shard than this one.
+    pub(crate) fn has_writes_outside(&self, shard: ShardId) -> bool {
+        self.open.iter().any(|(of, open)| *of != shard && open.logged > open.logged_reads)
+    }
+
+    /// Whether a command that may add to a queue in `shard` could overtake an earlier write, or has
+    /// had to wait for one.
+    #[inline]
+    pub(crate) fn needs_order(&self, shard: ShardId) -> bool {
+        self.has_awaited_writes || self.has_writes_outside(shard)
+    }
+
+    /// Records whether the client's command waits for its writes in other shards. Returns the
+    /// previous value.
+    pub(crate) fn await_writes(&mut self, waits: bool) -> bool {
+        std::mem::replace(&mut self.has_awaited_writes, waits)
     }
 
     /// Records that a request to `shard` has completed.

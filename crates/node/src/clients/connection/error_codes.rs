@@ -54,8 +54,9 @@ impl Caller {
 
     /// Whether the client can safely repeat everything it has sent since it was last idle.
     fn may_retry(&self) -> bool {
-        // Undecoded requests will still be executed.
-        self.has_changed_nothing() && self.client.unread() == 0
+        // Requests that have not started will still be executed.
+        let has_started_all = self.parked.is_none_or(|spec| self.client.has_started(spec));
+        self.has_changed_nothing() && self.client.unread() == 0 && has_started_all
     }
 
     /// Whether no write since the client was last idle was applied, or still may be.

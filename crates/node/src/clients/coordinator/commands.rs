@@ -1,10 +1,14 @@
 //! A client's commands on their way through the coordinator, with the state that outlives a retry.
 
 use flotilla_kv::ArgsBuf;
+use flotilla_kv::execute::home_call::Keys;
+use flotilla_kv::scripts::{declared_keys, key_in_other_database};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use super::gather::Gather;
+use super::home::HomeHistory;
+use super::sharing::Sharing;
 use crate::clients::connection::WaitingClient;
 use crate::clients::requests::{Request, RequestList};
 use crate::context::Context;
@@ -25,13 +29,20 @@ pub(crate) struct Commands {
     /// Whether the shards lock their keys one at a time.
     pub(super) is_sequential: bool,
     pub(super) scripts: ScriptInput,
+    pub(super) home: HomeHistory,
+    /// Set if other commands on the same keys wait for the end of these.
+    pub(super) sharing: Option<Sharing>,
+    /// The commands of other clients that run behind these, in the same transaction.
+    pub(super) riders: Vec<Commands>,
+    /// Whether the commands are a pop from a key that had an element when it was locked.
+    pub(super) expects_element: bool,
 }
 
 /// The input that earlier runs of the commands' scripts have lacked.
 #[derive(Debug, Default)]
 pub(super) struct ScriptInput {
     /// Undeclared keys, with their databases.
-    pub(super) extra_keys: Vec<(u8, Vec<u8>)>,
+    pub(super) extra_keys: Keys,
     /// The results of whole-keyspace queries and of questions to this node.
     pub(super) answers: Answers,
     /// The number of restarts for undeclared keys or for questions.
@@ -56,6 +67,10 @@ impl Commands {
             deadline: cx.request_deadline(),
             is_sequential: false,
             scripts: ScriptInput::default(),
+            home: HomeHistory::default(),
+            sharing: None,
+            riders: Vec::new(),
+            expects_element: false,
         }
     }
 
@@ -65,7 +80,7 @@ impl Commands {
     }
 
     /// Lets the scripts use these undeclared keys, each with its database.
-    pub(crate) fn with_extra_keys(mut self, keys: Vec<(u8, Vec<u8>)>) -> Self {
+    pub(crate) fn with_extra_keys(mut self, keys: Keys) -> Self {
         self.scripts.extra_keys = keys;
         self
     }
@@ -73,6 +88,50 @@ impl Commands {
     /// Adds replies that the scripts have lacked.
     pub(crate) fn add_answers(&mut self, answers: Answers) {
         self.scripts.answers.extend(answers);
+    }
+
+    /// These commands, and then their riders.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.riders)
+    }
+
+    /// Like `all`, by value.
+    pub(super) fn into_all(mut self) -> impl Iterator<Item = Self> {
+        let riders = std::mem::take(&mut self.riders);
+        std::iter::once(self).chain(riders)
+    }
+
+    /// Discards the replies of these commands and of their riders before an attempt.
+    pub(super) fn reset(&mut self) {
+        self.gather.reset();
+        self.riders.iter_mut().for_each(Self::reset);
+    }
+
+    /// Stores the reply to a part. The parts of the riders follow those of these commands.
+    pub(super) fn store_reply(&mut self, mut part: usize, reply: &[u8]) {
+        let riders = self.riders.iter_mut().map(|rider| &mut rider.gather);
+        for gather in std::iter::once(&mut self.gather).chain(riders) {
+            let Some(later) = part.checked_sub(gather.len()) else {
+                gather.answer(part, reply);
+                return;
+            };
+            part = later;
+        }
+    }
+
+    /// The keys that the commands name, in the order of their use.
+    pub(super) fn declared_keys(&self) -> Keys {
+        let mut keys = Keys::new();
+        for args in self.requests.iter().map(Request::args) {
+            keys.extend(declared_keys(args).iter().map(|key| (args.database(), key.to_vec())));
+            keys.extend(key_in_other_database(args).map(|(other, key)| (other, key.to_vec())));
+        }
+        keys
+    }
+
+    /// Whether enough time is left to learn whether the primary commits.
+    pub(super) fn has_time_to_commit(&self, cx: &Context) -> bool {
+        self.deadline.since(cx.last_now.time) >= cx.options.request_timeout_ms * 1_000 / 8
     }
 
     /// The number of the watch that `shard` must check, or 0.

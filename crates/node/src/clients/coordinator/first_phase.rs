@@ -2,16 +2,19 @@
 //!
 //! A *split* transaction locks its keys in the secondaries (`HOLD`); then the primary executes its
 //! part (`RUN`), which commits. A transaction on *borrowed* values locks its keys in all shards.
-//! The node computes the writes, and *writes back* with the same two steps.
+//! The node computes the writes, and *writes back* with the same two steps. A call at [home](super::home)
+//! locks the lent keys in the secondaries, and then the primary executes the whole call.
 //!
 //! There are no deadlocks, because a transaction waits only in a shard above all shards where it
 //! holds locks. The first attempt asks the shards in parallel, and none waits. If one is busy, the
 //! coordinator releases all locks, and the next attempt asks one shard at a time, ascending.
 
+use flotilla_kv::execute::home_call::Parcels;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_shard::ShardId;
 
 use super::second_phase::{Decision, SecondPhase};
+use crate::clients::requests::commands::Locking;
 use crate::clients::requests::{ReplyKind, ShardReply, commands};
 
 /// One attempt of a transaction, up to its decision.
@@ -29,12 +32,14 @@ pub(super) struct FirstPhase {
     locked: usize,
     /// Shards that certainly did not get the request, and so hold no locks.
     refused: Vec<ShardId>,
-    /// Whether the shards are asked one at a time, and wait for locked keys.
-    is_sequential: bool,
-    /// Whether all participants hold locks from an earlier round, in which they lent their values.
+    /// Shards that may wait for locked keys are asked one at a time.
+    locking: Locking,
+    /// Whether all participants may hold locks from an earlier round.
     is_write_back: bool,
     /// The decision if the attempt ended now.
     decision: Decision,
+    /// The lent values that a committed call has changed.
+    results: Parcels,
 }
 
 /// The coordinator's next action. After each of the last three steps the attempt is over.
@@ -81,17 +86,47 @@ impl FirstPhase {
             asked: 0,
             locked: 0,
             refused: Vec::new(),
-            is_sequential,
+            locking: locking_of(is_sequential),
             is_write_back: false,
             decision: Decision::Abort,
+            results: Parcels::new(),
         }
     }
 
     /// Continues an attempt that has borrowed its values. Only secondaries with writes prepare.
     pub(super) fn write_back(self, has_writes: impl Fn(ShardId) -> bool) -> Self {
         let to_lock = self.secondaries.iter().copied().filter(|it| has_writes(*it)).collect();
-        let is_sequential = self.secondaries.len() == 1;
-        Self { to_lock, asked: 0, locked: 0, is_sequential, is_write_back: true, ..self }
+        let locking = locking_of(self.secondaries.len() == 1);
+        Self { to_lock, asked: 0, locked: 0, locking, is_write_back: true, ..self }
+    }
+
+    /// Records that the primary gets a call, in which it may take locks too.
+    pub(super) fn call_primary(&mut self) {
+        self.is_write_back = true;
+    }
+
+    /// Whether the primary may wait for locked keys: the attempt holds none in a higher shard.
+    pub(super) fn may_primary_wait(&self) -> bool {
+        self.secondaries.iter().all(|shard| *shard < self.primary)
+    }
+
+    /// Begins a round that locks further keys in `shards`, ascending, without waiting.
+    pub(super) fn extend(&mut self, shards: Vec<ShardId>) -> Step<'static> {
+        self.secondaries.extend(&shards);
+        self.secondaries.sort_unstable();
+        self.secondaries.dedup();
+        (self.to_lock, self.asked, self.locked, self.locking) = (shards, 0, 0, Locking::More);
+        self.advance()
+    }
+
+    /// Records that the primary has committed a call, with the lent values that have changed.
+    pub(super) fn commit(&mut self, results: Parcels) {
+        (self.decision, self.results) = (Decision::Commit, results);
+    }
+
+    /// Records that the primary may have committed a call.
+    pub(super) fn doubt(&mut self) {
+        self.decision = Decision::Unknown;
     }
 
     /// Returns the first step of a round, or the step after all asked shards have granted.
@@ -100,7 +135,7 @@ impl FirstPhase {
             return Step::Locked;
         }
         let from = self.asked;
-        self.asked = if self.is_sequential { from + 1 } else { self.to_lock.len() };
+        self.asked = if self.locking == Locking::Wait { from + 1 } else { self.to_lock.len() };
         Step::Lock(self.to_lock[from..self.asked].to_vec())
     }
 
@@ -143,16 +178,21 @@ impl FirstPhase {
             asked.filter(|shard| !self.refused.contains(shard)).collect()
         };
         SecondPhase::new(self.id, self.primary, self.decision, shards)
+            .with_results(self.results.clone())
     }
 
     /// The `HOLD` command, which also checks the watch with this number unless that is 0.
     pub(super) fn hold(&self, watch: u64) -> ArgsBuf {
-        commands::hold(self.id, self.primary, self.is_sequential, watch)
+        commands::hold(self.id, self.primary, self.locking, watch)
     }
 
     /// The `RUN` command, which also checks the watch with this number unless that is 0.
     pub(super) fn run(&self, watch: u64) -> ArgsBuf {
         commands::run(self.id, watch, &self.secondaries)
+    }
+
+    pub(super) fn id(&self) -> TransactionId {
+        self.id
     }
 
     /// The attempt's number on this node.
@@ -182,6 +222,10 @@ impl FirstPhase {
     pub(super) fn is_committed(&self) -> bool {
         self.decision == Decision::Commit
     }
+}
+
+fn locking_of(is_sequential: bool) -> Locking {
+    if is_sequential { Locking::Wait } else { Locking::Try }
 }
 
 #[cfg(test)]

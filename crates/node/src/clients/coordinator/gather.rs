@@ -162,6 +162,11 @@ impl Gather {
         }
     }
 
+    /// The number of parts.
+    pub(crate) fn len(&self) -> usize {
+        self.parts.len()
+    }
+
     /// Whether all parts have their replies.
     pub(crate) fn is_complete(&self) -> bool {
         self.missing == 0

@@ -4,7 +4,9 @@
 //! |---|---|---|
 //! | reads | two rounds without locks | [`optimistic_read`] |
 //! | writes that split by key, such as `MSET` | a two-phase commit | [`transaction`] |
-//! | others, such as `RENAME` | the same, after this node has computed the writes | [`borrow`] |
+//! | scripts, and others such as `RENAME` | the same, in one shard, on lent values | [`home`] |
+//! | moves of one element, such as `LMOVE` | the same, planned by this node | [`borrow`] |
+//! | writes and pops on the keys of a running one | one shared commit | [`sharing`] |
 //! | `SCAN` | rounds of reads until the page is full | [`scan`] |
 //!
 //! [`first_phase`] and [`second_phase`] are the commit protocol, as state machines without IO. The
@@ -17,14 +19,18 @@ mod commands;
 
 mod first_phase;
 pub(crate) mod gather;
+mod home;
 mod optimistic_read;
 mod query;
 mod reachability;
 mod recovery;
 pub(crate) mod scan;
 mod second_phase;
+mod sharing;
 
 mod stream_reads;
+#[cfg(test)]
+mod tests;
 mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -44,11 +50,13 @@ use crate::shards::Shards;
 use borrow::Computation;
 pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 pub(crate) use commands::{Answers, Commands, shards_of};
+use home::{CallAtHome, HomeRead, Sizes};
 use optimistic_read::OptimisticRead;
 use query::PendingQuery;
 use reachability::Delayed;
 use scan::Scan;
 use second_phase::SecondPhase;
+use sharing::Sharing;
 use stream_reads::split_xread;
 use transaction::Transaction;
 
@@ -58,6 +66,10 @@ use transaction::Transaction;
 pub(crate) struct Coordinator {
     /// Transactions that are not decided yet.
     transactions: BTreeMap<u64, Transaction>,
+    /// Calls that run in their home, and are not decided yet.
+    calls: BTreeMap<u64, CallAtHome>,
+    home_reads: BTreeMap<u64, HomeRead>,
+    sizes: Sizes,
     /// Commands that wait for borrowed values.
     computations: BTreeMap<u64, Computation>,
     /// The numbers of the computations that are in jobs.
@@ -68,6 +80,8 @@ pub(crate) struct Coordinator {
     scans: BTreeMap<u64, Scan>,
     /// Whole-keyspace queries of scripts.
     queries: BTreeMap<u64, PendingQuery>,
+    /// Commands that wait to share the next transaction on their keys.
+    waiting: BTreeMap<Sharing, VecDeque<Commands>>,
     /// Commands that wait for an unreachable shard before they take locks.
     delayed: BTreeMap<u64, Delayed>,
     /// Transactions whose decision must still reach some shards.
@@ -87,6 +101,8 @@ pub(crate) struct CoordinatorIo<'a> {
     pub(crate) wants_key_events: bool,
     /// The effects so far, to be carried out in this order.
     pub(crate) effects: Vec<Effect>,
+    /// The keys of the transactions that have ended, for [`Coordinator::begin_waiting`].
+    pub(crate) ended: Vec<Sharing>,
 }
 
 /// Work that the coordinator leaves to its caller.
@@ -114,6 +130,10 @@ impl Coordinator {
                 return self.begin_read(io, commands);
             }
         }
+        self.begin_or_queue(io, commands);
+    }
+
+    fn begin_now(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
         if commands.requests.iter().any(|request| request.spans_shards) {
             self.begin_computation(io, commands);
         } else {
@@ -136,6 +156,14 @@ impl Coordinator {
             Request::Borrow | Request::KeyValue(_) | Request::KeyDetail(_) => {
                 self.on_borrow_reply(io, shards, number, request, reply);
             }
+            Request::Loan(_) if self.home_reads.contains_key(&number) => {
+                self.on_home_read_reply(io, number, request, reply);
+            }
+            Request::HomeRead | Request::HomeMark(_) => {
+                self.on_home_read_reply(io, number, request, reply);
+            }
+            Request::Lend | Request::Loan(_) => self.on_lender_reply(io, number, request, reply),
+            Request::Compute => self.on_home_reply(io, number, reply),
             Request::Prepare | Request::Commit => self.on_vote(io, number, reply),
             Request::Command(part) => self.on_command_reply(io, number, part, reply),
             Request::Decision | Request::Recovery => self.on_decision_reply(io, number, reply),
@@ -155,19 +183,24 @@ impl Coordinator {
     /// The lowest number of an undecided transaction or computation.
     pub(crate) fn lowest(&self) -> Option<u64> {
         let transaction = self.transactions.keys().next();
-        let computation = self.computations.keys().next();
-        transaction.into_iter().chain(computation).chain(self.offloaded.first()).min().copied()
+        let (call, computation) = (self.calls.keys().next(), self.computations.keys().next());
+        [transaction, call, computation, self.offloaded.first()]
+            .into_iter()
+            .flatten()
+            .min()
+            .copied()
     }
 
     /// Whether no transaction, computation or second phase is in progress.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        self.lowest().is_none() && self.second_phases.is_empty()
+        self.lowest().is_none() && self.second_phases.is_empty() && self.waiting.is_empty()
     }
 
     /// Whether this node still tracks its transaction `number`.
     fn knows(&self, number: u64) -> bool {
         self.transactions.contains_key(&number)
+            || self.calls.contains_key(&number)
             || self.computations.contains_key(&number)
             || self.offloaded.contains(&number)
             || self.second_phases.contains_key(&number)
@@ -177,13 +210,15 @@ impl Coordinator {
 impl CoordinatorIo<'_> {
     /// Answers the client of these commands, one reply for each command.
     fn answer(&mut self, commands: Commands, replies: Vec<Vec<u8>>) {
-        let Commands { client, watched, .. } = commands;
+        let Commands { client, watched, sharing, .. } = commands;
+        self.ended.extend(sharing);
         self.effects.push(Effect::Reply { client, watched, replies });
     }
 
-    /// Answers each of these commands with the same error.
+    /// Answers each of these commands and of their riders with the same error.
     fn fail(&mut self, commands: Commands, error: impl Into<Vec<u8>>) {
-        self.answer(commands, vec![error.into()]);
+        let error = error.into();
+        commands.into_all().for_each(|commands| self.answer(commands, vec![error.clone()]));
     }
 
     /// Queues one shard's requests for the work `number`. The shard executes them atomically.

@@ -16,7 +16,7 @@ use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, ReplyKind, RequestList, ShardReply, commands};
 
 /// The number of optimistic attempts before the keys are locked.
-const ATTEMPTS_MAX: u32 = 3;
+pub(super) const ATTEMPTS_MAX: u32 = 3;
 
 /// A read over several shards.
 #[derive(Debug)]

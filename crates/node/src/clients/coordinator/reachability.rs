@@ -7,7 +7,7 @@
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_shard::ShardId;
 
-use super::{Commands, Coordinator, CoordinatorIo};
+use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
 use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
 
@@ -37,8 +37,19 @@ impl Coordinator {
         commands: Commands,
         begin: Begin,
     ) {
-        let number = io.requests.next_number();
         let read = (CoordinatorRequest::Reachability, WHOLE_SHARD, commands::quorum_read());
+        self.delay_until(io, (shard, read), commands, begin);
+    }
+
+    /// Calls `begin` once a shard has answered this read.
+    pub(super) fn delay_until(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        (shard, read): (ShardId, Outgoing),
+        commands: Commands,
+        begin: Begin,
+    ) {
+        let number = io.requests.next_number();
         io.submit(RequestKind::Read, shard, number, [read], commands.deadline);
         self.delayed.insert(number, Delayed { commands, begin });
     }

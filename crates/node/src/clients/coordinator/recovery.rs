@@ -50,9 +50,11 @@ impl Coordinator {
                 TransactionRole::Prepared(primary) => {
                     SecondPhase::for_participant(id, ShardId(primary), shard)
                 }
-                TransactionRole::Committed(shards) => {
-                    let shards = shards.into_iter().map(ShardId).collect();
-                    SecondPhase::new(id, shard, Decision::Commit, shards)
+                TransactionRole::Committed(secondaries) => {
+                    let machine = shards.replicas.get(shard).and_then(|it| it.machine());
+                    let results = machine.map(|it| it.results_of(id)).unwrap_or_default();
+                    let shards = secondaries.into_iter().map(ShardId).collect();
+                    SecondPhase::new(id, shard, Decision::Commit, shards).with_results(results)
                 }
             };
             let number = io.requests.next_number();

@@ -1,6 +1,7 @@
 //! The second phase of two-phase commit: sends the decision to the participants (P16).
 
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::home_call::{Parcels, read_decision};
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -8,7 +9,7 @@ use flotilla_shard::ShardId;
 use super::first_phase::FirstPhase;
 use super::{Coordinator, CoordinatorIo};
 use crate::clients::connection::RequestKind;
-use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply, commands};
+use crate::clients::requests::{CoordinatorRequest, ShardReply, commands};
 
 /// The delay before a retry to a shard that has not answered, microseconds.
 const PAUSE_MICROS: u64 = 50_000;
@@ -16,6 +17,9 @@ const PAUSE_MICROS: u64 = 50_000;
 /// Above this many pending decisions, the node stops retrying undelivered aborts. The shards'
 /// leaders resolve those transactions themselves.
 const PENDING_MAX: usize = 1_000;
+
+/// A decision with longer values can't use the reserve of a full disk, and waits for room.
+const RECOVERY_BYTES_MAX: usize = 1 << 10;
 
 /// The outcome of a transaction, as far as this node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +36,8 @@ pub(super) struct SecondPhase {
     id: TransactionId,
     primary: ShardId,
     decision: Decision,
+    /// The lent values that a committed call has changed.
+    results: Parcels,
     /// The shards that have not acknowledged the decision.
     shards: Vec<ShardId>,
     /// Whether a participant resolves the transaction for its own shard only. Other shards
@@ -54,7 +60,23 @@ impl SecondPhase {
         shards: Vec<ShardId>,
     ) -> Self {
         let (is_for_participant, is_closed, asked, next_at) = (false, false, Vec::new(), Time(0));
-        Self { id, primary, decision, shards, is_for_participant, is_closed, asked, next_at }
+        let results = Parcels::new();
+        Self {
+            id,
+            primary,
+            decision,
+            results,
+            shards,
+            is_for_participant,
+            is_closed,
+            asked,
+            next_at,
+        }
+    }
+
+    /// Makes a commit carry the values that its call has changed.
+    pub(super) fn with_results(self, results: Parcels) -> Self {
+        Self { results, ..self }
     }
 
     /// Resolves a transaction for a single participant.
@@ -78,14 +100,21 @@ impl SecondPhase {
         Some((args, shards))
     }
 
+    /// The command that takes the place of a round's `FINISH` in a shard with changed values.
+    fn delivery(&self, shard: ShardId) -> Option<ArgsBuf> {
+        let (_, parcel) = self.results.iter().find(|(of, _)| *of == shard.0)?;
+        Some(commands::deliver(self.id, parcel))
+    }
+
     /// Handles a shard's acknowledgement, or an error if the shard was unreachable.
     pub(super) fn on_reply(&mut self, reply: ShardReply<'_>, now: Time) {
         self.asked.retain(|shard| *shard != reply.shard);
         if reply.is_error() {
             self.next_at = now + PAUSE_MICROS;
         } else if self.decision == Decision::Unknown {
-            let is_committed = reply.kind == ReplyKind::Integer(1);
-            self.decision = if is_committed { Decision::Commit } else { Decision::Abort };
+            let results = read_decision(reply.bytes);
+            self.decision = if results.is_some() { Decision::Commit } else { Decision::Abort };
+            self.results = results.unwrap_or_default();
         } else if self.shards.is_empty() {
             self.is_closed = true;
         } else {
@@ -131,14 +160,16 @@ impl Coordinator {
             self.second_phases.remove(&number);
             return;
         };
-        let request = if second_phase.is_for_participant {
-            CoordinatorRequest::Recovery
-        } else {
-            CoordinatorRequest::Decision
-        };
         let deadline = io.cx.request_deadline();
         for shard in shards {
-            let requests = [(request, WHOLE_SHARD, args.clone())];
+            let args = second_phase.delivery(shard).unwrap_or_else(|| args.clone());
+            let is_short = args.as_args().bytes().len() <= RECOVERY_BYTES_MAX;
+            let request = if second_phase.is_for_participant && is_short {
+                CoordinatorRequest::Recovery
+            } else {
+                CoordinatorRequest::Decision
+            };
+            let requests = [(request, WHOLE_SHARD, args)];
             io.submit(RequestKind::Write, shard, number, requests, deadline);
         }
     }

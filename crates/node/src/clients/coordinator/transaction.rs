@@ -28,8 +28,6 @@ pub(super) struct Transaction {
 pub(super) struct Results {
     /// The client's replies, unless the shards supply them.
     pub(super) replies: Option<Vec<Vec<u8>>>,
-    /// Whether the commands are a pop from a key that had a value when it was locked.
-    pub(super) expects_element: bool,
     /// The messages of scripts.
     pub(super) to_publish: Vec<Message>,
     pub(super) events: Vec<KeyEvent>,
@@ -68,18 +66,12 @@ impl Transaction {
     /// Asks the primary to commit.
     fn commit(&self, io: &mut CoordinatorIo<'_>) {
         // A blocked client must learn the primary's outcome, or a popped element could be lost.
-        let caller = io.connections.get(self.commands.client.conn);
-        let is_blocked = caller.is_some_and(|caller| caller.blocked_id().is_some());
+        let mut callers = self.commands.all().filter_map(|it| io.connections.get(it.client.conn));
+        let is_blocked = callers.any(|caller| caller.blocked_id().is_some());
         let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
         let primary = self.attempt.primary();
         let run = self.attempt.run(self.commands.watch_in(primary));
         self.send(io, primary, (CoordinatorRequest::Commit, WHOLE_SHARD, run), deadline);
-    }
-
-    /// Whether enough time is left to learn whether the primary commits.
-    fn has_time_to_commit(&self, io: &CoordinatorIo<'_>) -> bool {
-        let left_micros = self.commands.deadline.since(io.cx.last_now.time);
-        left_micros >= io.cx.options.request_timeout_ms * 1_000 / 8
     }
 }
 
@@ -90,7 +82,9 @@ impl Coordinator {
         if let Some(shard) = io.unreachable_among(&shards) {
             return self.delay(io, shard, commands, Self::begin_split);
         }
-        let parts = (0..).zip(std::mem::take(&mut commands.requests)).collect();
+        let mut requests = std::mem::take(&mut commands.requests);
+        requests.extend(commands.riders.iter_mut().flat_map(|it| std::mem::take(&mut it.requests)));
+        let parts = (0..).zip(requests).collect();
         self.attempt_split(io, &shards, commands, parts);
     }
 
@@ -104,7 +98,7 @@ impl Coordinator {
     ) {
         let id = io.cx.transaction_id(io.requests.next_number());
         let attempt = FirstPhase::split(id, shards, commands.is_sequential);
-        commands.gather.reset();
+        commands.reset();
         self.begin_transaction(io, Transaction::new(attempt, commands, parts, None));
     }
 
@@ -141,7 +135,7 @@ impl Coordinator {
         reply: ShardReply<'_>,
     ) {
         if let Some(transaction) = self.transactions.get_mut(&number) {
-            transaction.commands.gather.answer(part as usize, reply.bytes);
+            transaction.commands.store_reply(part as usize, reply.bytes);
             self.conclude(io, number);
         }
     }
@@ -151,7 +145,9 @@ impl Coordinator {
         let error = match step {
             Step::Wait => return,
             Step::Lock(shards) => return shards.iter().for_each(|it| transaction.prepare(io, *it)),
-            Step::Locked if transaction.has_time_to_commit(io) => return transaction.commit(io),
+            Step::Locked if transaction.commands.has_time_to_commit(io.cx) => {
+                return transaction.commit(io);
+            }
             Step::Committed => return self.conclude(io, number),
             Step::Retry => return self.retry(io, number),
             Step::Locked => errors::not_locked(io.cx, transaction.attempt.primary()).into_bytes(),
@@ -165,25 +161,40 @@ impl Coordinator {
 
     /// Answers the client once the transaction is committed and all commands have replies.
     fn conclude(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        let Some(Transaction { attempt, commands, results, .. }) = self.transactions.get(&number)
-        else {
+        let Some(Transaction { attempt, commands, .. }) = self.transactions.get(&number) else {
             return;
         };
-        if !attempt.is_committed() || !commands.gather.is_complete() {
+        // The replies arrive in the order of the commands, so the last rider's is missing longest.
+        let is_complete = |it: &Commands| it.gather.is_complete();
+        if !attempt.is_committed()
+            || !commands.riders.iter().rev().chain([commands]).all(is_complete)
+        {
             return;
         }
-        if results.as_ref().is_some_and(|it| it.expects_element) && commands.gather.is_null() {
-            // The key has expired under its lock, and a later key may have an element.
-            return self.retry(io, number);
-        }
-        let Some(Transaction { commands, results, .. }) = self.end_attempt(io, number) else {
+        let Some(Transaction { mut commands, results, .. }) = self.end_attempt(io, number) else {
             return;
         };
-        let Results { replies, to_publish, events, .. } = results.unwrap_or_default();
+        let Results { mut replies, to_publish, events } = results.unwrap_or_default();
         io.cx.notifications.key_events.extend(events);
         io.effects.push(Effect::Publish(to_publish));
-        let replies = replies.unwrap_or_else(|| commands.gather.answers());
-        io.answer(commands, replies);
+        let (sharing, mut again) = (commands.sharing.take(), Vec::new());
+        for commands in commands.into_all() {
+            if commands.expects_element && commands.gather.is_null() {
+                // The key has expired under its lock, and a later key may have an element.
+                again.push(Commands { is_sequential: true, ..commands });
+            } else {
+                let replies = replies.take().unwrap_or_else(|| commands.gather.answers());
+                io.answer(commands, replies);
+            }
+        }
+        if let Some(sharing) = &sharing {
+            self.queue_again(sharing, again);
+        } else {
+            for commands in again {
+                self.begin_computation(io, commands);
+            }
+        }
+        io.ended.extend(sharing);
     }
 
     /// Releases all locks and retries in shard order, which cannot deadlock.

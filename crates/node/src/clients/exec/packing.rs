@@ -72,6 +72,8 @@ mod tests {
     fn executed(host: &mut Host, lines: &str) -> String {
         host.take_answer();
         host.tell(Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
+        // A shard defers a long call to its next entry.
+        host.wait(30_000);
         let answer = host.take_answer();
         answer.rsplit("+QUEUED\r\n").next().unwrap_or_default().to_owned()
     }

@@ -3,10 +3,11 @@
 //!
 //! | `FLOTILLA …` | arguments | asks the shard to |
 //! |---|---|---|
-//! | `HOLD` | transaction, primary, `WAIT` or `TRY`, watch | lock the joined commands' keys |
+//! | `HOLD` | transaction, primary, [`Locking`], watch | lock the joined commands' keys |
 //! | `RUN` | transaction, watch, secondaries | execute the joined commands, and commit |
 //! | `RESOLVE` | transaction | report a commit, or else record an abort |
 //! | `FINISH` | transaction, `COMMIT` or `ABORT` | apply the decision, and unlock |
+//! | `deliver` | transaction, changed values | commit, store the values, and unlock |
 //! | `CLOSE` | transaction | forget the decision |
 //! | `WATCH`, `WATCHMORE` | watch, keys | begin or extend a watch |
 //! | `UNWATCH` | watch | end a watch |
@@ -21,11 +22,25 @@
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_shard::ShardId;
 
-/// Builds `HOLD`. If the keys are locked, the shard queues the request if `waits`, and otherwise
-/// replies `BUSY`. `watch` is the number of a watch to check, or 0.
-pub(crate) fn hold(id: TransactionId, primary: ShardId, waits: bool, watch: u64) -> ArgsBuf {
-    let waits = if waits { "WAIT" } else { "TRY" };
-    with_id("HOLD", id, &[&primary.0.to_string(), waits, &watch.to_string()])
+/// The way in which `HOLD` takes its locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Locking {
+    /// If the keys are locked, the shard queues the request.
+    Wait,
+    /// If the keys are locked, the shard replies `BUSY`.
+    Try,
+    /// Like `Try`, and the transaction keeps the locks that it has in the shard.
+    More,
+}
+
+/// Builds `HOLD`. `watch` is the number of a watch to check, or 0.
+pub(crate) fn hold(id: TransactionId, primary: ShardId, locking: Locking, watch: u64) -> ArgsBuf {
+    let locking = match locking {
+        Locking::Wait => "WAIT",
+        Locking::Try => "TRY",
+        Locking::More => "MORE",
+    };
+    with_id("HOLD", id, &[&primary.0.to_string(), locking, &watch.to_string()])
 }
 
 /// Builds `RUN`. `watch` is the number of a watch to check, or 0.
@@ -43,6 +58,11 @@ pub(crate) fn resolve(id: TransactionId) -> ArgsBuf {
 /// Builds `FINISH`.
 pub(crate) fn finish(id: TransactionId, is_committed: bool) -> ArgsBuf {
     with_id("FINISH", id, &[if is_committed { "COMMIT" } else { "ABORT" }])
+}
+
+/// Builds `deliver`, the commit of a call that has changed this parcel of a shard's values.
+pub(crate) fn deliver(id: TransactionId, parcel: &[u8]) -> ArgsBuf {
+    with_id("deliver", id, &[parcel])
 }
 
 /// Builds `CLOSE`.

@@ -38,6 +38,16 @@ pub(crate) enum CoordinatorRequest {
     KeyValue(u32),
     /// The second query about the borrowed key with this index, such as `PEXPIRETIME`.
     KeyDetail(u32),
+    /// `HOLD`: the shard locks the keys of a call that runs in its home.
+    Lend,
+    /// The request for the values of the call's group of keys with this index.
+    Loan(u32),
+    /// The call itself, whose entry in the home commits.
+    Compute,
+    /// A read that the home answers on lent values.
+    HomeRead,
+    /// The mark of the group of lent keys with this index.
+    HomeMark(u32),
     /// A request of the second phase.
     Decision,
     /// A request of the second phase, with which a leader ends a transaction in its own shard.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::command::{Route, find};
+use flotilla_kv::command::{Route, Spec, find};
 use flotilla_kv::scripts::{Named, ScriptCall};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -32,7 +32,7 @@ pub(super) struct History {
 
 #[derive(Debug, Default)]
 struct TextHistory {
-    /// The number of runs without a restart.
+    /// The number of runs since the script last needed keys of another shard.
     clean_runs: u32,
     /// Whether the script has ever used undeclared keys.
     uses_undeclared_keys: bool,
@@ -43,13 +43,15 @@ struct TextHistory {
     used: BTreeMap<ShardId, (Time, bool)>,
 }
 
-/// The node-local commands that a script may call, by its text and its runs.
+/// The commands that a script may call, by its text and its runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Habits {
     /// `PUBLISH` or `SPUBLISH`.
     pub(super) publishes: bool,
     /// A command that only the node can answer, such as `INFO`.
     pub(super) calls_node: bool,
+    /// A command that may add to a queue, such as `LPUSH`.
+    pub(super) feeds_queue: bool,
 }
 
 /// The way in which a call names a text.
@@ -84,6 +86,11 @@ impl History {
         self.texts.get(name).is_some_and(stays)
     }
 
+    /// Whether a script's recent runs have stayed in their shard, with whatever keys.
+    pub(super) fn has_stayed_in_shard(&self, name: &[u8; 20]) -> bool {
+        self.texts.get(name).is_some_and(|it| it.clean_runs >= RUNS_BEFORE_PIPELINING)
+    }
+
     /// The shard that has last run a script.
     pub(super) fn last_shard(&self, name: &[u8; 20]) -> Option<ShardId> {
         self.texts.get(name)?.last_shard
@@ -94,6 +101,7 @@ impl History {
         let known = self.texts.get(&call.sha1).map(|text| text.habits);
         let mut habits = known.unwrap_or_else(|| Habits::of(call.text.unwrap_or_default()));
         habits.publishes |= call.args.iter().any(|arg| is_publish(arg));
+        habits.feeds_queue |= call.args.iter().any(|arg| feeds_queue(arg));
         habits
     }
 
@@ -102,6 +110,7 @@ impl History {
         let known = &mut self.entry(name).habits;
         known.publishes |= habits.publishes;
         known.calls_node |= habits.calls_node;
+        known.feeds_queue |= habits.feeds_queue;
     }
 
     /// Records a run without a restart, which was sent at `at`.
@@ -122,6 +131,12 @@ impl History {
         self.entry(name).uses_undeclared_keys = true;
     }
 
+    /// Records that a script has needed keys of another shard.
+    pub(super) fn record_other_shard(&mut self, name: [u8; 20]) {
+        self.record_undeclared_keys(name);
+        self.entry(name).clean_runs = 0;
+    }
+
     fn entry(&mut self, name: [u8; 20]) -> &mut TextHistory {
         if self.texts.len() >= TEXTS_MAX && !self.texts.contains_key(&name) {
             self.texts.clear();
@@ -131,7 +146,7 @@ impl History {
 }
 
 impl Habits {
-    /// Looks for the names of node-local commands among a script's string literals.
+    /// Looks for the names of commands among a script's string literals.
     fn of(text: &[u8]) -> Self {
         let pieces = || text.split(|byte| matches!(byte, b'\'' | b'"'));
         let mut first_arguments = pieces()
@@ -139,6 +154,7 @@ impl Habits {
             .filter(|(before, _)| before.trim_ascii_end().ends_with(b"("));
         Self {
             publishes: pieces().any(is_publish),
+            feeds_queue: pieces().any(feeds_queue),
             calls_node: first_arguments.any(|(_, name)| is_node_command(name)),
         }
     }
@@ -146,6 +162,10 @@ impl Habits {
 
 fn is_publish(name: &[u8]) -> bool {
     find(name).is_some_and(|spec| matches!(spec.route, Route::Publish(_)))
+}
+
+fn feeds_queue(name: &[u8]) -> bool {
+    find(name).is_some_and(Spec::may_feed_queue)
 }
 
 fn is_node_command(name: &[u8]) -> bool {
@@ -159,7 +179,7 @@ mod tests {
     #[test]
     fn habits_are_read_from_string_literals() {
         let of = |text: &str| {
-            let Habits { publishes, calls_node } = Habits::of(text.as_bytes());
+            let Habits { publishes, calls_node, .. } = Habits::of(text.as_bytes());
             (publishes, calls_node)
         };
         assert_eq!(of("return redis.call('hget', KEYS[1], 'info')"), (false, false));

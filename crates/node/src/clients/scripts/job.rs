@@ -1,8 +1,13 @@
-//! A job: a lone call, or a transaction with calls, that runs in one shard. The job collects the
+//! A job: a lone call, a batch of pipelined calls, or a transaction with calls, in one shard.
+//!
+//! The job collects the
 //! replies of each run, and decides whether and where its commands run again.
+
+use std::collections::VecDeque;
 
 use flotilla_access::User;
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::scripts::{Message, Named, ScriptNeeds, ScriptNotes, ScriptReply};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
@@ -24,9 +29,6 @@ use crate::limits::RESTARTS_MAX;
 /// this error.
 const BEHIND_OTHERS: &[u8] = b"-UNAVAILABLE the script was not executed: it uses keys of another \
     shard that KEYS does not name, and the client has sent other commands behind it\r\n";
-
-/// Keys, each with its database.
-type Keys = Vec<(u8, Vec<u8>)>;
 
 /// Commands with scripts that run in one shard.
 #[derive(Debug)]
@@ -53,6 +55,8 @@ struct Run {
     /// The SHA-1 of each script and of the user's permissions, and how each was sent.
     texts: Vec<([u8; 20], Sending)>,
     sent_at: Time,
+    /// Whether the shard has rolled back a batch, since one of its calls has reached a limit.
+    is_at_limit: bool,
     /// The input that a script lacked.
     needs: ScriptNeeds,
     notes: ScriptNotes,
@@ -84,7 +88,8 @@ pub(crate) struct Finished {
     /// The client, unless the call was pipelined.
     pub(crate) client: Option<WaitingClient>,
     pub(crate) watched: Vec<ShardId>,
-    pub(crate) reply: Vec<u8>,
+    /// One reply for each call of a batch, and otherwise one.
+    pub(crate) replies: Vec<Vec<u8>>,
     pub(crate) notes: ScriptNotes,
     pub(crate) messages: Vec<Message>,
 }
@@ -124,7 +129,7 @@ impl Job {
         user: &User,
     ) -> RequestList {
         let (shard, mut requests) = (self.shard(), RequestList::new());
-        if self.gather.begins_with_check() {
+        if self.gather.begins_with_check() || self.is_batch() {
             let watcher = self.client.as_ref().filter(|_| !self.watched.is_empty());
             let watch = view.cx.transaction_id(watcher.map_or(0, |client| client.watch));
             requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(watch)));
@@ -146,24 +151,28 @@ impl Job {
     pub(super) fn store_reply(&mut self, part: usize, reply: &[u8]) -> bool {
         let unwrapped =
             (ReplyKind::of(reply) == ReplyKind::Push).then(|| self.run.unwrap_reply(reply));
+        let Some(part) = part.checked_sub(usize::from(self.is_batch())) else {
+            self.run.is_at_limit = ReplyKind::of(reply) == ReplyKind::Error;
+            return false;
+        };
         self.gather.answer(part, unwrapped.as_deref().unwrap_or(reply))
     }
 
     /// Ends a job whose run needs no restart, and records that run in the history.
     pub(super) fn finish(self, history: &mut History) -> Finished {
-        let (run, reply) = (&self.run, self.gather.answers().swap_remove(0));
-        if !matches!(ReplyKind::of(&reply), ReplyKind::Refused | ReplyKind::Uncertain) {
+        let (run, replies) = (&self.run, self.gather.answers());
+        if !matches!(ReplyKind::of(&replies[0]), ReplyKind::Refused | ReplyKind::Uncertain) {
             for &(name, sending) in &run.texts {
                 history.record_run(name, self.shard(), run.sent_at, sending);
                 if run.used_undeclared_keys {
                     history.record_undeclared_keys(name);
                 }
                 if !run.messages.is_empty() {
-                    history.record_habits(name, Habits { publishes: true, calls_node: false });
+                    history.record_habits(name, Habits { publishes: true, ..Habits::default() });
                 }
             }
         }
-        self.end_with(reply)
+        self.end_with(replies)
     }
 
     /// Records in the history why the run needs a restart.
@@ -172,9 +181,9 @@ impl Job {
             if self.run.needs.text {
                 history.record_missing(name, self.shard());
             } else if !self.run.needs.is_empty() {
-                history.record_undeclared_keys(name);
+                history.record_other_shard(name);
             } else if self.is_pipelined() {
-                history.record_habits(name, Habits { publishes: false, calls_node: true });
+                history.record_habits(name, Habits { calls_node: true, ..Habits::default() });
             }
         }
     }
@@ -198,6 +207,21 @@ impl Job {
         }
     }
 
+    /// Splits a batch into one job for each call.
+    pub(super) fn into_calls(self) -> VecDeque<Self> {
+        let Some(client) = self.client else { return VecDeque::new() };
+        let job = |(call, &place)| {
+            let client = WaitingClient { places: vec![place], ..client.clone() };
+            Self::awaited(client, call, Gather::of_request(place, true), Vec::new())
+        };
+        self.commands.into_calls().zip(&client.places).map(job).collect()
+    }
+
+    /// Whether the job has several calls that are no transaction.
+    pub(super) fn is_batch(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| client.places.len() > 1)
+    }
+
     /// Ends pipelining: the client now waits for this job.
     pub(super) fn set_client(&mut self, client: WaitingClient) {
         self.client = Some(client);
@@ -207,21 +231,33 @@ impl Job {
         self.node_replies.extend(replies);
     }
 
-    /// Ends the job with this reply.
-    pub(super) fn end_with(self, reply: Vec<u8>) -> Finished {
+    /// Ends the job with these replies.
+    pub(super) fn end_with(self, replies: Vec<Vec<u8>>) -> Finished {
         let Self { conn, client, watched, gather, run: Run { notes, messages, .. }, .. } = self;
-        Finished { conn, place: gather.place, client, watched, reply, notes, messages }
+        Finished { conn, place: gather.place, client, watched, replies, notes, messages }
     }
 
-    /// Rewrites the job for this node. A pipelined job never restarts, and gives `None`.
+    /// Rewrites the job for the coordinator. A pipelined job never restarts, and gives `None`.
+    ///
+    /// A call at home finds the keys of other shards anew, while its own keys stay locked. The keys
+    /// of this run are often outdated by then, and their locks would delay other calls.
     pub(super) fn relocate(
         self,
         view: &NodeView<'_>,
         history: &History,
-        extra_keys: Keys,
+        mut extra_keys: Keys,
     ) -> Option<Commands> {
+        let shard = self.shard();
         let Self { client, commands, watched, mut gather, .. } = self;
         let client = client?;
+        let is_own = |(_, key): &(u8, Vec<u8>)| {
+            common_shard(view.cx.map.as_ref(), [&key[..]].into_iter()) == Some(shard)
+        };
+        if view.cx.level >= LEVEL_2 && extra_keys.iter().any(is_own) {
+            extra_keys.retain(is_own);
+        } else if view.cx.level >= LEVEL_2 && commands.declares_keys() {
+            extra_keys.clear();
+        }
         let requests = commands.for_node(view, history, &client.user);
         gather.remove_leading_check();
         let commands = Commands::new(view.cx, client, requests, gather).watching(watched);
@@ -244,7 +280,7 @@ impl Job {
 
     /// Whether a script of the run has lacked something, so that the run has had no effect.
     pub(super) fn needs_restart(&self) -> bool {
-        !self.run.needs.is_empty() || !self.run.notes.questions.is_empty()
+        !self.run.needs.is_empty() || !self.run.notes.questions.is_empty() || self.run.is_at_limit
     }
 
     pub(super) fn is_pipelined(&self) -> bool {

@@ -3,8 +3,8 @@
 //! The [`catalog`] resolves a call into its script, and [`plan`] picks the shard. A script whose
 //! keys are all in one shard runs on every replica of that shard, as one command of the log (P16);
 //! a [`job`] follows such a run. A script without declared keys first tries the shard that ran it
-//! last. The [`coordinator`](super::coordinator) runs a cross-shard script on this node, on values
-//! borrowed from the shards. If the shard finds that a script lacks something, the script has no
+//! last. The [`coordinator`](super::coordinator) runs a cross-shard script, on values that the
+//! other shards lend. If the shard finds that a script lacks something, the script has no
 //! effect and this node restarts it:
 //!
 //! | the script | is |
@@ -12,14 +12,16 @@
 //! | is not cached in the shard | resent with its text |
 //! | calls node-local commands such as `INFO` | resent with this node's replies |
 //! | declares no keys, and uses those of one other shard | sent to that shard |
-//! | uses locked keys or keys of several shards | run here, with those keys borrowed too |
+//! | uses locked keys or keys of several shards | passed to the coordinator |
 //!
 //! A restart runs the same script as the first run, also if a client has since replaced or deleted
 //! that script: the call is concurrent with that change (P19).
 //!
 //! The client waits for the reply of a script that may need a restart; other scripts are pipelined
 //! like any write ([`history`]). If a pipelined script does need a restart and has commands behind
-//! it, the client gets an error.
+//! it, the client gets an error. A script with undeclared keys is never pipelined in that way. Once
+//! it has a record of staying in its shard, its calls form *batches*. If one call of a batch needs
+//! a restart or reaches a limit, the shard undoes the batch, and the calls run one by one.
 
 mod catalog;
 mod environment;
@@ -29,7 +31,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::command::{Route, ScriptVerb, Spec};
 use flotilla_kv::{Args, ArgsBuf};
@@ -46,7 +48,7 @@ pub(crate) use environment::NodeView;
 use history::History;
 use job::Restart;
 pub(crate) use job::{Finished, Job};
-pub(crate) use plan::{ScriptCommands, TransactionScripts};
+pub(crate) use plan::{Pipelining, ScriptCommands, TransactionScripts};
 
 /// A node's scripts, and the calls that are under way in the shards.
 #[derive(Debug, Default)]
@@ -57,6 +59,8 @@ pub(crate) struct Scripts {
     running: BTreeMap<u64, Job>,
     last_run: u64,
     node_calls: Vec<NodeCalls>,
+    /// The calls of batches that were split, each behind its client's running call.
+    behind: BTreeMap<ConnId, VecDeque<Job>>,
 }
 
 /// The lower layers of the node, borrowed for one call.
@@ -131,8 +135,14 @@ impl Scripts {
     }
 
     fn restart(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
-        job.record_restart(&mut self.history);
         let conn = job.conn();
+        if job.is_batch() {
+            let mut calls = job.into_calls();
+            let first = calls.pop_front()?;
+            self.behind.insert(conn, calls);
+            return self.submit(env, first);
+        }
+        job.record_restart(&mut self.history);
         // A pipelined call may restart only if no later command could overtake the call.
         if job.is_pipelined()
             && let Some(caller) = env.connections.get_mut(conn)
@@ -141,7 +151,7 @@ impl Scripts {
             job.set_client(WaitingClient::pause(&mut caller.client, conn, vec![job.place()], true));
         }
         match job.restart(env.view.cx.map.as_ref()) {
-            Restart::Fail(error) => Some(Outcome::Finished(job.end_with(error.to_vec()))),
+            Restart::Fail(error) => Some(Outcome::Finished(job.end_with(vec![error.to_vec()]))),
             Restart::Resend => self.submit(env, job),
             Restart::CallNode(commands) => {
                 let suspended = Suspended::InShard(Box::new(job));
@@ -163,6 +173,18 @@ impl Scripts {
     ) -> Option<Outcome> {
         job.add_node_replies(replies);
         self.submit(env, job)
+    }
+
+    /// Schedules the next call of a client's split batch, once the call before it has its reply.
+    /// Returns whether there is such a call.
+    pub(crate) fn continue_batch(&mut self, connections: &mut Connections, conn: ConnId) -> bool {
+        let Some(job) = self.behind.get_mut(&conn).and_then(VecDeque::pop_front) else {
+            self.behind.remove(&conn);
+            return false;
+        };
+        let suspended = Suspended::InShard(Box::new(job));
+        self.call_node(connections, NodeCalls { conn, commands: Vec::new(), suspended });
+        true
     }
 
     /// Queues node-local commands of a client's scripts for the next pass of this turn.

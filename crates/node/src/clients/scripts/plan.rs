@@ -32,6 +32,18 @@ pub(crate) struct ScriptCommands {
     scripts: SmallVec<[(usize, Script); 1]>,
 }
 
+/// The way in which a call shares the way to its shard with its client's other commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pipelining {
+    /// The call is pipelined like any write. If it may add to a queue, it must not overtake the
+    /// client's writes in other shards.
+    Free { feeds_queue: bool },
+    /// The call forms one job with the calls behind it in the same shard. The client waits for it.
+    Batched,
+    /// The client waits for the call.
+    Alone,
+}
+
 /// The scripts of a transaction, while the node plans its commands in order.
 #[derive(Debug, Default)]
 pub(crate) struct TransactionScripts {
@@ -41,23 +53,31 @@ pub(crate) struct TransactionScripts {
 }
 
 impl Scripts {
-    /// Plans a client's call outside a transaction. Also says whether the call may be pipelined.
+    /// Plans a client's call outside a transaction. Also says how the call may be pipelined.
     pub(crate) fn plan(
         &mut self,
         view: &NodeView<'_>,
         client: &Client,
         spec: &Spec,
-    ) -> Result<(ScriptCommands, bool), ScriptError> {
+    ) -> Result<(ScriptCommands, Pipelining), ScriptError> {
         self.refresh(view.shards);
         let (args, sent) = (client.args(), self.catalog.cache(spec, client.args()));
         check_founded(view)?;
         let script = self.catalog.resolve(documents(view.shards), spec, args, sent)?;
         let call = script.call(args);
         let shard = self.place(view, client, &call, script.flags)?;
-        let may_pipeline =
-            shard.is_some_and(|it| self.may_pipeline(view, &call, client.user(), it));
+        let pipelining = match shard {
+            Some(shard) if self.may_pipeline(view, &call, client.user(), shard) => {
+                let is_sharded = view.cx.data_shards.len() > 1;
+                Pipelining::Free {
+                    feeds_queue: is_sharded && self.history.habits(&call).feeds_queue,
+                }
+            }
+            Some(_) if self.may_batch(view, &call) => Pipelining::Batched,
+            _ => Pipelining::Alone,
+        };
         let requests = RequestList::from_iter([request_to(shard, args.into())]);
-        Ok((ScriptCommands { requests, scripts: [(0, script)].into() }, may_pipeline))
+        Ok((ScriptCommands { requests, scripts: [(0, script)].into() }, pipelining))
     }
 
     /// Caches the scripts of a transaction, since a later command may call one by its SHA-1.
@@ -98,6 +118,14 @@ impl Scripts {
         };
         let concerned = shard.as_ref().map_or(&cx.data_shards[..], std::slice::from_ref);
         check_flags(view, client, flags, concerned).map(|()| shard)
+    }
+
+    /// Whether a call with undeclared keys will probably run in its shard without a restart.
+    fn may_batch(&self, view: &NodeView<'_>, call: &ScriptCall<'_>) -> bool {
+        view.cx.level >= LEVEL_2
+            && view.cx.data_shards.len() > 1
+            && self.history.has_stayed_in_shard(&call.sha1)
+            && !view.may_be_called(self.history.habits(call))
     }
 
     /// Whether a call will run in its shard without a restart.
@@ -170,6 +198,30 @@ impl ScriptCommands {
     pub(super) fn need_whole_shard(&self) -> bool {
         let mut specs = self.requests.iter().filter_map(|request| entry_of(request.args()));
         specs.any(|spec| matches!(spec.route, Route::Scan | Route::EveryShard(_)))
+    }
+
+    /// Appends a lone call.
+    pub(crate) fn push(&mut self, call: Self) {
+        let at = self.requests.len();
+        self.scripts.extend(call.scripts.into_iter().map(|(_, script)| (at, script)));
+        self.requests.extend(call.requests);
+    }
+
+    /// Splits a batch into its calls.
+    pub(super) fn into_calls(self) -> impl Iterator<Item = Self> {
+        let call = |(request, (_, script))| Self {
+            requests: RequestList::from_iter([request]),
+            scripts: [(0, script)].into(),
+        };
+        self.requests.into_iter().zip(self.scripts).map(call)
+    }
+
+    /// Whether any call declares a key.
+    pub(super) fn declares_keys(&self) -> bool {
+        let declares = |(request, script): (&Request, Option<&Script>)| {
+            script.is_some_and(|script| !script.call(request.args()).keys.is_empty())
+        };
+        self.iter().any(declares)
     }
 
     /// Each command, with its script if the command is a call.

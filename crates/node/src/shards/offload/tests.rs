@@ -74,5 +74,5 @@ fn a_command_over_two_shards_takes_a_job_for_each_step() {
         jobs += 1;
     }
     assert_eq!(host.take_answer(), ":1000\r\n");
-    assert!(jobs >= 3, "the dump, the union and the restore, and not {jobs}");
+    assert_eq!(jobs, 2, "the union in the shard of the set, and the restore of the result");
 }

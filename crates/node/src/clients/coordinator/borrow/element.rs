@@ -1,6 +1,6 @@
 //! Cross-shard commands that move or pop elements without borrowing the whole collection.
 
-use flotilla_kv::command::{FurtherKeys, Role, blocking_timeout, entry_of, resolve};
+use flotilla_kv::command::{Family, FurtherKeys, Role, blocking_timeout, entry_of, resolve};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
 
@@ -95,10 +95,10 @@ impl Move {
     }
 }
 
-/// Whether the requests are a single command that pops from its first non-empty key.
-pub(super) fn pops_first_nonempty(requests: &RequestList) -> bool {
-    let [request] = requests.as_slice() else { return false };
-    entry_of(request.args()).is_some_and(|spec| spec.role == Role::PopFirst)
+/// The family of requests that are a single command that pops from its first non-empty key.
+pub(super) fn family_of_pop(requests: &RequestList) -> Option<Family> {
+    let [request] = requests.as_slice() else { return None };
+    entry_of(request.args()).filter(|spec| spec.role == Role::PopFirst).map(|spec| spec.family)
 }
 
 /// Rewrites a command to use only `key`.

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::scripts::{Message, ScriptCall, ScriptHost, ScriptSetting, run_script_with};
+use flotilla_kv::scripts::{
+    Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, pattern_keys, run_script_with,
+};
 use flotilla_kv::{Args, KeyEvent, Scope, ShardState, Slot, SlotSet};
 use flotilla_shard::{SLOTS, slot_of};
 
@@ -106,6 +108,9 @@ impl Executor<'_> {
         let (args, now_ms) = (request.args(), self.setting.now_ms);
         if let Some(script) = ScriptCall::of(args) {
             return self.run_script(&script, args);
+        }
+        for key in pattern_keys(&self.state, args, now_ms, usize::MAX).into_iter().flatten() {
+            self.access.admits(&self.state.keyspace, args.database(), &key);
         }
         let slot = (request.slot != WHOLE_SHARD).then_some(Slot(request.slot));
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: &self.slots };

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_kv::command::entry_of;
-use flotilla_kv::scripts::{ScriptCall, key_in_other_database};
 use flotilla_kv::{ArgsBuf, has_expiring_fields};
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{LEVEL_2, ShardId, SlotMap, slot_of};
@@ -27,6 +25,11 @@ impl BorrowedKey {
     /// Whether the key exists, by the reply to `TYPE`.
     pub(super) fn exists(&self) -> bool {
         self.value.as_deref() != Some(b"+none\r\n")
+    }
+
+    /// The number of the key's elements, by the reply to `LLEN` or `ZCARD`.
+    pub(super) fn length(&self) -> Option<u64> {
+        number(self.detail.as_ref()?)
     }
 
     /// The key's expiry, in Unix milliseconds.
@@ -81,32 +84,13 @@ impl BorrowedKey {
 
 /// The distinct keys of the commands and their scripts, in the order of their first use.
 pub(super) fn keys_of(commands: &Commands, map: &SlotMap) -> Vec<BorrowedKey> {
-    let (mut keys, mut known) = (Vec::new(), BTreeSet::new());
-    let mut add_key = |database: u8, key: &[u8]| {
-        let owner = map.owner(slot_of(key));
-        if let Some(shard) = owner.filter(|_| known.insert((database, key.to_vec()))) {
-            keys.push(BorrowedKey {
-                shard,
-                database,
-                key: key.to_vec(),
-                value: None,
-                detail: None,
-            });
-        }
+    let mut known = BTreeSet::new();
+    let named = commands.declared_keys().into_iter().chain(commands.scripts.extra_keys.clone());
+    let borrowed = |(database, key): (u8, Vec<u8>)| {
+        let shard = map.owner(slot_of(&key))?;
+        Some(BorrowedKey { shard, database, key, value: None, detail: None })
     };
-    for request in &commands.requests {
-        let args = request.args();
-        if let Some(script) = ScriptCall::of(args) {
-            script.keys.iter().for_each(|key| add_key(args.database(), key));
-        }
-        let named = entry_of(args).and_then(|spec| spec.keys(args).ok());
-        named.into_iter().flatten().for_each(|(_, key)| add_key(args.database(), key));
-        if let Some((database, key)) = key_in_other_database(args) {
-            add_key(database, key);
-        }
-    }
-    commands.scripts.extra_keys.iter().for_each(|(database, key)| add_key(*database, key));
-    keys
+    named.filter(|key| known.insert(key.clone())).filter_map(borrowed).collect()
 }
 
 /// Parses a non-negative integer reply.

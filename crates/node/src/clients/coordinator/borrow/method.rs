@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::command::Merge;
-use flotilla_shard::slot_of;
+use flotilla_kv::command::{Family, Merge};
+use flotilla_kv::scripts::declared_keys;
+use flotilla_shard::{ShardId, slot_of};
 
-use super::element::{Move, pops_first_nonempty, with_single_key};
+use super::element::{Move, family_of_pop, with_single_key};
 use super::key::BorrowedKey;
 use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::Gather;
@@ -20,8 +21,8 @@ pub(super) enum Method {
     Execute,
     /// A single command that moves one element.
     Move(Move),
-    /// A single command that pops from its first non-empty key.
-    Pop,
+    /// Single commands that pop from their first non-empty key of this family.
+    Pop(Family),
     /// A single `XREADGROUP`.
     GroupRead(GroupRead),
 }
@@ -29,8 +30,8 @@ pub(super) enum Method {
 impl Method {
     /// The cheapest method for these requests.
     pub(super) fn of(requests: &RequestList) -> Self {
-        if pops_first_nonempty(requests) {
-            return Self::Pop;
+        if let Some(family) = family_of_pop(requests) {
+            return Self::Pop(family);
         }
         let group_read = || GroupRead::of(requests).map(Self::GroupRead);
         Move::of(requests).map(Self::Move).or_else(group_read).unwrap_or(Self::Execute)
@@ -49,7 +50,8 @@ impl Method {
         let queries = match self {
             Self::Execute => [vec![b"DUMP", key], vec![b"PEXPIRETIME", key]],
             Self::Move(moves) => moves.key_queries(index == 0, key),
-            Self::Pop => [vec![b"TYPE", key], vec![b"EXISTS", key]],
+            Self::Pop(Family::List) => [vec![b"TYPE", key], vec![b"LLEN", key]],
+            Self::Pop(_) => [vec![b"TYPE", key], vec![b"ZCARD", key]],
             Self::GroupRead(read) => read.key_queries(key),
         };
         queries.map(|words| borrowed.command(&words))
@@ -58,7 +60,7 @@ impl Method {
     /// Whether the reply to a query ends the computation. Some errors only describe the key.
     pub(super) fn is_failure(&self, reply: ShardReply<'_>) -> bool {
         match self {
-            Self::Move(_) if reply.bytes.starts_with(b"-WRONGTYPE ") => false,
+            Self::Move(_) | Self::Pop(_) if reply.bytes.starts_with(b"-WRONGTYPE ") => false,
             Self::GroupRead(_) if is_without_group(reply.bytes) => false,
             _ => reply.is_error(),
         }
@@ -73,7 +75,7 @@ impl Method {
         match self {
             Self::Execute => None,
             Self::Move(moves) => plan_move(moves, keys, &mut commands.gather),
-            Self::Pop => plan_pop(commands.requests.first()?, keys),
+            Self::Pop(_) => plan_pops(commands, keys),
             Self::GroupRead(read) => plan_group_read(read, keys, &mut commands.gather),
         }
     }
@@ -89,12 +91,30 @@ fn plan_move(moves: &Move, keys: &[BorrowedKey], gather: &mut Gather) -> Option<
     Some(writes.map(|(borrowed, args)| borrowed.request(args, false)).collect())
 }
 
-/// Reduces a pop over several keys to the same command on the first non-empty key.
-fn plan_pop(pop: &Request, keys: &[BorrowedKey]) -> Option<Vec<Request>> {
+/// Reduces the pop of the commands, and of each rider, to the same command on one key.
+fn plan_pops(commands: &mut Commands, keys: &[BorrowedKey]) -> Option<Vec<Request>> {
+    // A key of another type never runs out: each pop gets its error.
+    let elements =
+        |key: &BorrowedKey| if key.exists() { key.length().unwrap_or(u64::MAX) } else { 0 };
+    let mut left = keys.iter().map(|it| (&it.key[..], (it.shard, elements(it)))).collect();
+    let mut writes = vec![plan_pop(commands, &mut left)?];
+    for rider in &mut commands.riders {
+        writes.push(plan_pop(rider, &mut left)?);
+    }
+    Some(writes)
+}
+
+/// Chooses the first key of a pop that has an element `left`, and counts that element.
+fn plan_pop(pop: &mut Commands, left: &mut BTreeMap<&[u8], (ShardId, u64)>) -> Option<Request> {
+    let args = pop.requests.first()?.args();
+    let keys = declared_keys(args);
+    let found = keys.iter().find(|key| left.get(**key).is_some_and(|(_, count)| *count > 0));
+    pop.expects_element = found.is_some();
     // A shard checks the arguments also if all keys are empty.
-    let borrowed = keys.iter().find(|key| key.exists()).or(keys.first())?;
-    let args = with_single_key(pop.args(), &borrowed.key)?;
-    Some(vec![Request::whole(borrowed.shard, slot_of(&borrowed.key).0, args)])
+    let key = found.or(keys.first())?;
+    let (shard, count) = left.get_mut(*key)?;
+    *count = count.saturating_sub(1);
+    Some(Request::whole(*shard, slot_of(key).0, with_single_key(args, key)?))
 }
 
 /// Splits an `XREADGROUP` into one command per stream.

@@ -1,4 +1,6 @@
-//! Cross-shard commands that cannot be split, such as `RENAME` or `SUNIONSTORE` (P16).
+//! Cross-shard commands that can't be split and don't run at [home](super::home) (P16): moves and
+//! pops of single elements, scripts that flush, transactions that include the meta shard, and all
+//! such commands below feature level 2.
 //!
 //! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
 //! on a small temporary keyspace, then writes the changed keys back in a transaction that already
@@ -27,7 +29,7 @@ use crate::shards::Shards;
 use execute::{Computed, Setting, execute};
 use key::{BorrowedKey, keys_of};
 use method::Method;
-use script_access::MissingInput;
+pub(super) use script_access::MissingInput;
 
 /// After this many restarts, a message to a further channel counts no receivers.
 pub(crate) const RESTARTS_FOR_RECEIVERS: u32 = 3;
@@ -37,8 +39,8 @@ pub(crate) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed:
     many different commands such as INFO, which only a node can answer; pass their results as \
     arguments\r\n";
 
-const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB of values \
-    from several shards\r\n";
+pub(super) const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB \
+    of values from several shards: use the same {tag} in its keys\r\n";
 
 /// A serialized element takes at least about this many bytes.
 const ELEMENT_BYTES: usize = 5;
@@ -46,7 +48,7 @@ const ELEMENT_BYTES: usize = 5;
 const ALL_KEYS: &[u8] =
     b"-ERR the script was not executed: it swaps databases, which a script can \
     do only if one shard has all keys\r\n";
-const TOO_MANY_KEYS: &[u8] =
+pub(super) const TOO_MANY_KEYS: &[u8] =
     b"-ERR the script was not executed: it uses too many keys that KEYS does \
     not name\r\n";
 
@@ -132,12 +134,11 @@ impl Computation {
     /// The transaction that commits the writes and the meta shard's commands. That transaction runs
     /// even without writes: the primary confirms that all locks were held throughout.
     fn into_transaction(self, computed: Computed) -> Transaction {
-        let Self { attempt, commands, method, keys, .. } = self;
+        let Self { attempt, commands, method, .. } = self;
         let Computed { writes, to_publish, events, .. } = computed;
         // The replies to a pop, an `XREADGROUP` or the meta shard's commands come from the shards.
         let replies = commands.gather.is_complete().then(|| commands.gather.answers());
-        let expects_element = matches!(method, Method::Pop) && keys.iter().any(BorrowedKey::exists);
-        let is_split = matches!(method, Method::GroupRead(_));
+        let is_split = matches!(method, Method::GroupRead(_) | Method::Pop(_));
         let computed_part = commands.requests.iter().take_while(|it| is_of_meta(it)).count() as u32;
         let writes = (0..).zip(writes);
         let writes = writes.map(|(at, write)| (if is_split { at } else { computed_part }, write));
@@ -145,14 +146,33 @@ impl Computation {
         let of_meta = of_meta.map(|(at, it)| (at, Request::whole(META, it.slot, it.args().into())));
         let parts: Vec<(u32, Request)> = writes.chain(of_meta).collect();
         let attempt = attempt.write_back(|shard| parts.iter().any(|(_, it)| it.shard == shard));
-        let results = Results { replies, expects_element, to_publish, events };
+        let results = Results { replies, to_publish, events };
         Transaction::new(attempt, commands, parts, Some(results))
+    }
+}
+
+impl Commands {
+    /// Whether commands that can't be split run in their home, and not on this node.
+    pub(super) fn runs_at_home(&self, level: u8) -> bool {
+        level >= LEVEL_2
+            && !self.home.runs_on_node
+            && matches!(Method::of(&self.requests), Method::Execute)
+            && !self.requests.iter().any(is_of_meta)
     }
 }
 
 impl Coordinator {
     /// Begins a computation: commands of which at least one has keys in several shards.
-    pub(crate) fn begin_computation(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+    pub(crate) fn begin_computation(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        if commands.runs_at_home(io.cx.level) {
+            self.begin_at_home(io, commands);
+        } else {
+            self.begin_on_node(io, commands);
+        }
+    }
+
+    /// Begins a computation on this node.
+    pub(super) fn begin_on_node(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
         let keys = io.cx.map.as_ref().map(|map| keys_of(&commands, map)).unwrap_or_default();
         let mut shards: Vec<ShardId> = keys.iter().map(|borrowed| borrowed.shard).collect();
         let method = Method::of(&commands.requests);
@@ -164,7 +184,7 @@ impl Coordinator {
         if let Some(shard) = io.unreachable_among(&shards) {
             return self.delay(io, shard, commands, Self::begin_computation);
         }
-        commands.gather.reset();
+        commands.reset();
         let id = io.cx.transaction_id(io.requests.next_number());
         let attempt = FirstPhase::borrow(id, primary, shards, commands.is_sequential);
         let records_events = io.cx.level >= LEVEL_2 && io.wants_key_events;
@@ -267,7 +287,7 @@ impl Coordinator {
 
     /// Fetches the input that a run has lacked, and begins the commands again. A run that lacked
     /// nothing was stopped at a limit.
-    fn restart(
+    pub(super) fn restart(
         &mut self,
         io: &mut CoordinatorIo<'_>,
         mut commands: Commands,

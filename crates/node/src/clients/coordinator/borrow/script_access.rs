@@ -23,17 +23,17 @@ pub(super) struct BorrowedKeys<'a> {
 
 /// Input that scripts need and do not have yet, and the other findings of a run.
 #[derive(Debug, Default)]
-pub(super) struct MissingInput {
+pub(in crate::clients::coordinator) struct MissingInput {
     /// Keys that were not borrowed, with their databases.
-    pub(super) keys: BTreeSet<(u8, Vec<u8>)>,
+    pub(in crate::clients::coordinator) keys: BTreeSet<(u8, Vec<u8>)>,
     /// The first whole-keyspace query without a result.
-    pub(super) query: Option<KeyspaceQuery>,
+    pub(in crate::clients::coordinator) query: Option<KeyspaceQuery>,
     /// Whether a script used a whole-keyspace command that cannot run here, such as `SWAPDB`.
-    pub(super) all_keys: bool,
+    pub(in crate::clients::coordinator) all_keys: bool,
     /// The limit that has stopped a script, with the error.
-    pub(super) stop: Option<(Stop, Vec<u8>)>,
+    pub(in crate::clients::coordinator) stop: Option<(Stop, Vec<u8>)>,
     /// The scripts' questions to this node, and their denials.
-    pub(super) notes: ScriptNotes,
+    pub(in crate::clients::coordinator) notes: ScriptNotes,
 }
 
 impl MissingInput {

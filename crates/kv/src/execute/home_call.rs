@@ -1,0 +1,260 @@
+//! The command with which a call over several shards runs in its home, and its reply (P16).
+//!
+//! `FLOTILLA compute node incarnation number home WAIT|TRY watch flags parcels command ...`
+//!
+//! The arguments up to `watch` are those of `HOLD`. `flags` has `L` for a long call, and `W` if the
+//! client watches keys in any shard. `parcels` has the [lent values](super::lending) of each
+//! secondary. Each command is encoded as [`Args`].
+
+use flotilla_resp::{Value, encode, parse_value};
+
+use super::{ELEMENT_BYTES, Failure, WriteCall};
+use crate::args::{Args, ArgsBuf};
+use crate::command::{Role, entry_of};
+use crate::limits::SHORT_ELEMENTS_MAX;
+use crate::transactions::{TransactionId, number};
+
+const FLAGS_AT: usize = 8;
+const PARCELS_AT: usize = 9;
+
+/// Parcels of values, each with the number of the shard that owns their keys.
+pub type Parcels = Vec<(u32, Vec<u8>)>;
+
+/// Keys, each with its database.
+pub type Keys = Vec<(u8, Vec<u8>)>;
+
+/// Commands that run in their home, on its keys and on lent values. Their entry commits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HomeCall<'a> {
+    /// The transaction.
+    pub id: TransactionId,
+    /// The home shard.
+    pub home: u32,
+    /// Whether the call waits for locked keys.
+    pub waits: bool,
+    /// The number of the client's watch in the home, or 0.
+    pub watch: u64,
+    /// Whether the client watches keys in any shard.
+    pub is_watched: bool,
+    /// Whether the call runs off the event loop, under the full limits. Only the home sets this.
+    pub is_long: bool,
+    /// One parcel for each secondary.
+    pub parcels: Vec<(u32, &'a [u8])>,
+    /// The commands and the calls of scripts.
+    pub commands: Vec<Args<'a>>,
+}
+
+impl<'a> HomeCall<'a> {
+    /// Encodes the call.
+    pub fn to_args(&self) -> ArgsBuf {
+        let TransactionId { node, incarnation, number } = self.id;
+        let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", b"compute"]);
+        for number in [node.into(), incarnation, number, self.home.into()] {
+            args.push(number.to_string().as_bytes());
+        }
+        args.push(if self.waits { b"WAIT" } else { b"TRY" });
+        args.push(self.watch.to_string().as_bytes());
+        let flags = [self.is_long.then_some(b'L'), self.is_watched.then_some(b'W')];
+        args.push(&flags.into_iter().flatten().collect::<Vec<_>>());
+        args.push(&encode_parcels(self.parcels.iter().copied()));
+        self.commands.iter().for_each(|command| args.push(command.bytes()));
+        args
+    }
+
+    /// The bytes of the parcels and the commands.
+    pub fn bytes(&self) -> usize {
+        let parcels = self.parcels.iter().map(|(_, parcel)| parcel.len());
+        parcels.chain(self.commands.iter().map(|command| command.bytes().len())).sum()
+    }
+
+    /// Whether the call has too much input for a short run. A pack would hide a lowered limit.
+    pub(crate) fn is_bulky(&self) -> bool {
+        let is_pack = |it: &Args<'_>| entry_of(*it).is_some_and(|spec| spec.role == Role::Pack);
+        self.bytes() / ELEMENT_BYTES > SHORT_ELEMENTS_MAX || self.commands.iter().any(is_pack)
+    }
+
+    /// Parses a call; `None` for another command or a malformed call.
+    pub(crate) fn of(args: Args<'a>) -> Option<Self> {
+        if !is_home_call(args) {
+            return None;
+        }
+        let commands = args.iter().skip(PARCELS_AT + 1).map(|it| Args::parse(it).ok());
+        Some(Self {
+            id: TransactionId::of(args, 2)?,
+            home: u32::try_from(number(args, 5)?).ok()?,
+            waits: args.get(6)? == b"WAIT",
+            watch: number(args, 7)?,
+            is_watched: args.get(FLAGS_AT)?.contains(&b'W'),
+            is_long: is_long_call(args),
+            parcels: decode_parcels(args.get(PARCELS_AT)?)?,
+            commands: commands.collect::<Option<_>>()?,
+        })
+    }
+}
+
+/// Whether a command is an encoded [`HomeCall`].
+#[inline]
+pub(crate) fn is_home_call(args: Args<'_>) -> bool {
+    args.len() > PARCELS_AT && entry_of(args).is_some_and(|spec| spec.role == Role::Compute)
+}
+
+/// Whether an encoded [`HomeCall`] is marked as long.
+pub(crate) fn is_long_call(args: Args<'_>) -> bool {
+    args.get(FLAGS_AT).is_some_and(|flags| flags.contains(&b'L'))
+}
+
+/// The row's function: the machine itself executes every well-formed call.
+pub(crate) fn refuse(_: &mut WriteCall<'_>, _: &mut Vec<u8>) -> Result<(), Failure> {
+    Err(Failure::NotExecutableHere)
+}
+
+/// The outcome of a [`HomeCall`]. Only a commit changes data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HomeReply {
+    /// The call is committed.
+    Committed {
+        /// The reply of each command.
+        replies: Vec<Vec<u8>>,
+        /// The lent values that have changed.
+        results: Parcels,
+    },
+    /// The call needs these keys of other shards. The home now holds the call's locks.
+    Lacks(Keys),
+    /// The call may not wait for a locked key. It has used these undeclared keys so far.
+    Busy(Keys),
+    /// A script needs the replies of its node, or of all shards, to these commands.
+    Asks(Vec<ArgsBuf>),
+    /// A script flushes or swaps databases.
+    NeedsAllKeys,
+    /// Recovery has aborted the transaction.
+    Aborted,
+    /// The client gets this reply: an error, or null for a broken watch.
+    Failed(Vec<u8>),
+}
+
+impl HomeReply {
+    /// Appends the reply: one bulk string of a tag and further words.
+    pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
+        let mut words = ArgsBuf::new();
+        match self {
+            Self::Committed { replies, results } => {
+                words.push(b"C");
+                words.push(&encode_parcels(results.iter().map(|(shard, it)| (*shard, &it[..]))));
+                for reply in replies {
+                    words.push(reply);
+                }
+            }
+            Self::Lacks(keys) | Self::Busy(keys) => {
+                words.push(if matches!(self, Self::Lacks(_)) { b"L" } else { b"B" });
+                for (database, key) in keys {
+                    words.push(&[&[*database], &key[..]].concat());
+                }
+            }
+            Self::Asks(questions) => {
+                words.push(b"Q");
+                for question in questions {
+                    words.push(question.as_args().bytes());
+                }
+            }
+            Self::NeedsAllKeys => words.push(b"N"),
+            Self::Aborted => words.push(b"A"),
+            Self::Failed(reply) => words = ArgsBuf::from_slices(&[b"F", reply]),
+        }
+        encode::bulk(out, words.as_args().bytes());
+    }
+
+    /// Decodes a reply; `None` for an error of the request itself.
+    pub fn read(reply: &[u8]) -> Option<Self> {
+        let Value::Bulk(bytes) = parse_value(reply).ok()??.0 else { return None };
+        let mut words = Args::parse(&bytes).ok()?.iter();
+        let key = |word: &[u8]| word.split_first().map(|(database, key)| (*database, key.to_vec()));
+        Some(match words.next()? {
+            b"C" => {
+                let results = owned_parcels(words.next()?)?;
+                Self::Committed { replies: words.map(<[u8]>::to_vec).collect(), results }
+            }
+            b"L" => Self::Lacks(words.filter_map(key).collect()),
+            b"B" => Self::Busy(words.filter_map(key).collect()),
+            b"Q" => {
+                Self::Asks(words.filter_map(|it| Args::parse(it).ok()).map(Into::into).collect())
+            }
+            b"N" => Self::NeedsAllKeys,
+            b"A" => Self::Aborted,
+            b"F" => Self::Failed(words.next()?.to_vec()),
+            _ => return None,
+        })
+    }
+}
+
+/// Decodes the reply to `RESOLVE`: the results of a committed transaction, or `None` for an abort.
+pub fn read_decision(reply: &[u8]) -> Option<Parcels> {
+    match parse_value(reply).ok()??.0 {
+        Value::Integer(1) => Some(Parcels::new()),
+        Value::Bulk(results) => owned_parcels(&results),
+        _ => None,
+    }
+}
+
+/// Encodes parcels as words: each shard's number, and then its parcel.
+pub(crate) fn encode_parcels<'a>(parcels: impl Iterator<Item = (u32, &'a [u8])>) -> Vec<u8> {
+    let mut words = ArgsBuf::new();
+    for (shard, parcel) in parcels {
+        words.push(&shard.to_le_bytes());
+        words.push(parcel);
+    }
+    if words.as_args().is_empty() { Vec::new() } else { words.into_bytes() }
+}
+
+fn decode_parcels(bytes: &[u8]) -> Option<Vec<(u32, &[u8])>> {
+    let mut parcels = Vec::new();
+    if !bytes.is_empty() {
+        let mut words = Args::parse(bytes).ok()?.iter();
+        while let Some(shard) = words.next() {
+            parcels.push((u32::from_le_bytes(shard.try_into().ok()?), words.next()?));
+        }
+    }
+    Some(parcels)
+}
+
+/// Decodes parcels, and copies them.
+pub(crate) fn owned_parcels(bytes: &[u8]) -> Option<Parcels> {
+    Some(decode_parcels(bytes)?.into_iter().map(|(shard, it)| (shard, it.to_vec())).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_and_replies_are_read_as_they_were_written() {
+        let command = ArgsBuf::from_slices(&[b"RENAME", b"a", b"b"]);
+        for parcels in [vec![], vec![(3, &b""[..]), (7, b"values")]] {
+            let call = HomeCall {
+                id: TransactionId { node: 1, incarnation: 2, number: 3 },
+                home: 4,
+                waits: parcels.is_empty(),
+                watch: 5,
+                is_watched: parcels.is_empty(),
+                is_long: !parcels.is_empty(),
+                parcels,
+                commands: vec![command.as_args(); 2],
+            };
+            assert_eq!(HomeCall::of(call.to_args().as_args()), Some(call));
+        }
+        let keys = vec![(0, b"a".to_vec()), (15, Vec::new())];
+        for reply in [
+            HomeReply::Committed { replies: vec![b":1\r\n".to_vec()], results: vec![(2, vec![9])] },
+            HomeReply::Committed { replies: Vec::new(), results: Vec::new() },
+            HomeReply::Lacks(keys.clone()),
+            HomeReply::Busy(keys),
+            HomeReply::Asks(vec![command.clone()]),
+            HomeReply::NeedsAllKeys,
+            HomeReply::Aborted,
+            HomeReply::Failed(b"_\r\n".to_vec()),
+        ] {
+            let mut out = Vec::new();
+            reply.write_to(&mut out);
+            assert_eq!(HomeReply::read(&out), Some(reply));
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Values that a shard *lends* to a call in another shard, the call's *home* (P16).
+//!
+//! `FLOTILLA lend limit key [key ...]` replies with a *parcel* of the keys' values. Only shards
+//! look into a parcel. It has one record for each key, with little-endian numbers:
+//!
+//! | bytes | field |
+//! |---|---|
+//! | 1 | the database |
+//! | 8 | the expiry in Unix milliseconds, or 0 |
+//! | 4 + n | the key |
+//! | 4 + n | the value as `DUMP` writes it; empty if the key is absent |
+//!
+//! If the large values among the keys have more than `limit` bytes, the shard lends nothing. The
+//! reply then has the size of each key's value, or 0 for a small one.
+
+use flotilla_resp::{Value as Reply, encode, parse_value};
+use flotilla_shard::slot_of;
+
+use super::{ELEMENT_BYTES, Failure, Lookup, ReadCall, check_work, reply_max};
+use crate::args::{Args, ArgsBuf, Reader};
+use crate::command::{Role, entry_of};
+use crate::commands::generic::dump;
+use crate::keyspace::{DATABASES, Keyspace};
+use crate::limits::SMALL_VALUE_BYTES_MAX;
+use crate::scope::{Scope, SlotSet};
+use crate::state::ShardState;
+use crate::transactions::number;
+
+/// The index of the first key of `lend` and of `compute_ro`.
+pub(crate) const KEYS_AT: usize = 3;
+
+/// A shard's reply to [`request`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum Loan {
+    /// The values.
+    Parcel(Vec<u8>),
+    /// The values are above the limit. Each key's size in bytes, or 0 if its value is small.
+    TooLarge(Vec<u64>),
+}
+
+impl Loan {
+    /// Decodes a reply; `None` for an error.
+    pub fn read(reply: &[u8]) -> Option<Self> {
+        let size = |it: &Reply| if let Reply::Integer(size) = it { *size as u64 } else { 0 };
+        match parse_value(reply).ok()??.0 {
+            Reply::Bulk(parcel) => Some(Self::Parcel(parcel)),
+            Reply::Array(sizes) => Some(Self::TooLarge(sizes.iter().map(size).collect())),
+            _ => None,
+        }
+    }
+}
+
+/// Builds the request for the values of keys of one shard and database.
+pub fn request<'a>(database: u8, limit: u64, keys: impl Iterator<Item = &'a [u8]>) -> ArgsBuf {
+    with_keys([b"lend", limit.to_string().as_bytes()], database, keys)
+}
+
+/// Builds `FLOTILLA compute_ro input key [key ...]`, which answers a read on lent values and on
+/// these keys of the home. The input is the command and the parcels.
+pub fn read_at_home<'a>(
+    command: Args<'_>,
+    parcels: &[u8],
+    keys: impl Iterator<Item = &'a [u8]>,
+) -> ArgsBuf {
+    let input = ArgsBuf::from_slices(&[command.bytes(), parcels]);
+    with_keys([b"compute_ro", input.as_args().bytes()], command.database(), keys)
+}
+
+fn with_keys<'a>(
+    [verb, first]: [&[u8]; 2],
+    database: u8,
+    keys: impl Iterator<Item = &'a [u8]>,
+) -> ArgsBuf {
+    let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", verb, first]);
+    keys.for_each(|key| args.push(key));
+    args.set_database(database);
+    args
+}
+
+/// One record of a parcel.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LentValue<'a> {
+    pub(crate) database: u8,
+    pub(crate) key: &'a [u8],
+    expires_at_ms: u64,
+    payload: &'a [u8],
+}
+
+impl<'a> LentValue<'a> {
+    /// The records of a parcel.
+    pub(crate) fn all(parcel: &'a [u8]) -> impl Iterator<Item = Self> {
+        let mut reader = Reader::new(parcel);
+        std::iter::from_fn(move || {
+            let database = reader.u8("database").ok().filter(|it| *it < DATABASES)?;
+            let expires_at_ms = reader.u64("expiry").ok()?;
+            let mut text = || {
+                let length = reader.u32("length").ok()?;
+                reader.take(length as usize, "text").ok()
+            };
+            Some(Self { database, expires_at_ms, key: text()?, payload: text()? })
+        })
+    }
+
+    fn write_to(self, out: &mut Vec<u8>) {
+        out.push(self.database);
+        out.extend_from_slice(&self.expires_at_ms.to_le_bytes());
+        for text in [self.key, self.payload] {
+            out.extend_from_slice(&(text.len() as u32).to_le_bytes());
+            out.extend_from_slice(text);
+        }
+    }
+
+    /// Whether the key has a value.
+    pub(crate) fn exists(self) -> bool {
+        !self.payload.is_empty()
+    }
+
+    /// Gives the key this value, without keyspace events. Returns false at a limit.
+    pub(crate) fn store(self, state: &mut ShardState, now_ms: u64) -> bool {
+        let (slot, keyspace) = (slot_of(self.key), &mut state.keyspace);
+        if !self.exists() {
+            keyspace.remove(keyspace.table(slot, self.database), self.key, now_ms);
+            return true;
+        }
+        let at = self.expires_at_ms.to_string();
+        let words = [b"RESTORE", self.key, at.as_bytes(), self.payload, b"REPLACE", b"ABSTTL"];
+        let mut restore = ArgsBuf::from_slices(&words);
+        restore.set_database(self.database);
+        restore.set_quiet();
+        let scope = Scope { slot: Some(slot), now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
+        let mut reply = Vec::new();
+        state.write(&scope, restore.as_args(), &mut reply);
+        reply == encode::OK
+    }
+}
+
+/// `FLOTILLA lend limit key [key ...]`
+pub(crate) fn lend(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    if let Some(sizes) = sizes_above_limit(call.keyspace, call.args, call.now_ms()) {
+        encode::array_header(out, sizes.len());
+        for size in sizes {
+            encode::integer(out, size as i64);
+        }
+        return Ok(());
+    }
+    check_work(call.args.len())?;
+    let (database, mut parcel) = (call.args.database(), Vec::new());
+    for key in call.args.iter().skip(KEYS_AT) {
+        let entry = call.keyspace.find(call.table_of(key), key, call.now_ms());
+        let payload = entry.map_or(Ok(Vec::new()), |entry| dump::payload_of(call, entry.value))?;
+        let expires_at_ms = entry.and_then(|it| it.expires_at_ms).map_or(0, |at| call.wall_ms(at));
+        LentValue { database, key, expires_at_ms, payload: &payload }.write_to(&mut parcel);
+        if parcel.len() > reply_max() {
+            return Err(Failure::ReplyTooLong);
+        }
+    }
+    encode::bulk(out, parcel);
+    Ok(())
+}
+
+/// Whether a command is a request that the shard answers with [`Loan::TooLarge`].
+pub(crate) fn is_too_large(keyspace: &Keyspace, args: Args<'_>, now_ms: u64) -> bool {
+    entry_of(args).is_some_and(|spec| spec.role == Role::Lend)
+        && sizes_above_limit(keyspace, args, now_ms).is_some()
+}
+
+fn sizes_above_limit(keyspace: &Keyspace, lend: Args<'_>, now_ms: u64) -> Option<Vec<u64>> {
+    let size_of = |key| {
+        let entry = keyspace.find(keyspace.table(slot_of(key), lend.database()), key, now_ms);
+        entry.map(|it| it.value.bytes()).filter(|it| *it > SMALL_VALUE_BYTES_MAX).unwrap_or(0)
+    };
+    let sizes = lend.iter().skip(KEYS_AT).map(size_of);
+    (sizes.clone().sum::<u64>() > number(lend, 2)?).then(|| sizes.collect())
+}
+
+/// `FLOTILLA compute_ro input key [key ...]`: reads in a temporary keyspace, which shares the large
+/// collections of this shard.
+pub(crate) fn compute_read_only(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    const MALFORMED: Failure = Failure::NotExecutableHere;
+    let input = Args::parse(call.arg(2)).map_err(|_| MALFORMED)?;
+    let command = input.get(0).and_then(|it| Args::parse(it).ok()).ok_or(MALFORMED)?;
+    let parcels = input.get(1).ok_or(MALFORMED)?;
+    check_work(parcels.len() / ELEMENT_BYTES)?;
+    let mut state = ShardState::new(call.keyspace.hash_seed());
+    state.set_level(call.level());
+    state.keyspace.ahead_ms = call.keyspace.ahead_ms;
+    for value in LentValue::all(parcels) {
+        // The lenders decide whether their keys have expired, and a read changes no expiry.
+        if !(LentValue { expires_at_ms: 0, ..value }).store(&mut state, call.now_ms()) {
+            return Err(Failure::TooMuchWork);
+        }
+    }
+    for key in call.args.iter().skip(KEYS_AT) {
+        if let Some(entry) = call.entry(key) {
+            let at = state.keyspace.table(slot_of(key), command.database());
+            state.keyspace.set_value(at, key, entry.value, entry.expires_at_ms);
+        }
+    }
+    let first = entry_of(command).and_then(|spec| spec.keys(command).ok()?.next());
+    let slot = first.map(|(_, key)| slot_of(key));
+    let scope = Scope { slot, owned: SlotSet::all(), ..*call.scope };
+    state.view().admit_and_read(&scope, command, out)
+}

@@ -1,0 +1,264 @@
+//! The home's part in a call over several shards (P16).
+//!
+//! The home stores the lent values beside its own keys, runs the commands as one attempt, and
+//! removes the lent values again, all in one entry. That entry is the commit. The home keeps the
+//! changed lent values with its decision, until their shards have them.
+
+use std::collections::BTreeSet;
+
+use flotilla_resp::encode;
+use flotilla_shard::{LEVEL_2, slot_of};
+
+use super::answers::AnswerSink;
+use super::batch::{Execution, REPLY_CACHE_FULL};
+use super::groups::{Group, LockRequest, bytes_of};
+use crate::args::Args;
+use crate::command::entry_of;
+use crate::commands::transactions::two_phase::watcher_in;
+use crate::entry::ChunkCommand;
+use crate::execute::home_call::{HomeCall, HomeReply, Parcels};
+use crate::execute::lending::{self, LentValue, Loan};
+use crate::execute::{MAX_REPLY_BYTES, take_work};
+use crate::keyspace::TableId;
+use crate::limits::SHORT_ELEMENTS_MAX;
+use crate::scope::{Scope, SlotSet};
+use crate::scripts::{
+    Attempt, ELEMENT_WORK, SHORT_INSTRUCTIONS_MAX, Stop, is_script, pattern_keys,
+};
+use crate::transactions::{Place, Prepared, State};
+
+const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it would send more than 64 MiB of \
+    values and replies between shards: use the same {tag} in its keys\r\n";
+
+impl Execution<'_> {
+    /// Executes a call whose keys in this shard are not locked by others.
+    pub(super) fn compute(
+        &mut self,
+        group: &Group<'_>,
+        call: &HomeCall<'_>,
+        request: LockRequest,
+        sink: &mut AnswerSink<'_>,
+    ) {
+        // A leader may not know yet that the cluster has reached the level of a call.
+        self.state.context.level = self.state.context.level.max(LEVEL_2);
+        let reply = self.refusal(&group[0], call).or_else(|| {
+            let keys = lent_to(call).map(|value| (value.database, value.key.to_vec())).collect();
+            let mut attempt = Attempt::at_home(request.place, request.locks, keys, call.is_long);
+            if call.is_bulky() && !call.is_long {
+                return self.end_without_commit(group, call, attempt, sink);
+            }
+            self.state.context.note_script(call.bytes() as u64);
+            let mut committed = None;
+            if !lent_to(call).all(|value| value.store(self.state, self.clock_ms)) {
+                attempt.stop = Some((Stop::AtLimit, TOO_MUCH.to_vec()));
+            } else if call.is_watched && lent_to(call).any(|value| self.has_expired(value)) {
+                // Only the lender can tell whether that breaks the watch.
+                attempt.must_wait = true;
+            } else {
+                (attempt, committed) = self.attempt_call(call, attempt);
+            }
+            for value in lent_to(call) {
+                self.state.keyspace.remove(self.table_of(value), value.key, 0);
+            }
+            committed.or_else(|| self.end_without_commit(group, call, attempt, sink))
+        });
+        if let Some(reply) = reply {
+            self.refuse(group, |out| reply.write_to(out), sink);
+        }
+    }
+
+    /// The reason why a call does not begin.
+    fn refusal(&self, command: &ChunkCommand<'_>, call: &HomeCall<'_>) -> Option<HomeReply> {
+        let is_broken = |watcher| self.state.keyspace.untouched(watcher, self.clock_ms).is_none();
+        let mut reply = Vec::new();
+        if self.state.transactions.outcomes.is_aborted(call.id) {
+            return Some(HomeReply::Aborted);
+        } else if watcher_in(command.args).is_some_and(is_broken) {
+            encode::null(&mut reply);
+        } else if self.is_reply_cache_full(command) {
+            encode::error(&mut reply, REPLY_CACHE_FULL);
+        }
+        (!reply.is_empty()).then_some(HomeReply::Failed(reply))
+    }
+
+    /// Runs the commands, and either commits them or rolls them back.
+    fn attempt_call(
+        &mut self,
+        call: &HomeCall<'_>,
+        attempt: Attempt,
+    ) -> (Attempt, Option<HomeReply>) {
+        let expired: Vec<_> = lent_to(call).filter(|value| self.has_expired(*value)).collect();
+        self.state.keyspace.begin_attempt(true);
+        for value in expired {
+            // The key's own shard must not show it again.
+            let at = self.table_of(value);
+            self.state.keyspace.set(at, value.key, b"", None);
+            self.state.keyspace.remove(at, value.key, 0);
+            self.state.keyspace.emit_event(at, value.key, "expired");
+        }
+        self.state.context.attempt = Some(Box::new(attempt));
+        let replies = self.run_commands(call);
+        let mut attempt = *self.state.context.attempt.take().expect("the attempt was set above");
+        let reply_bytes: usize = replies.iter().map(Vec::len).sum();
+        let fits = |results: &Parcels| {
+            reply_bytes + results.iter().map(|(_, it)| it.len()).sum::<usize>() <= MAX_REPLY_BYTES
+        };
+        if !attempt.has_failed() {
+            if let Some(results) = self.changed_values(call).filter(fits) {
+                self.state.keyspace.keep_attempt();
+                let shards = call.parcels.iter().map(|(shard, _)| *shard).collect();
+                let outcomes = &mut self.state.transactions.outcomes;
+                outcomes.commit(call.id, shards, self.clock_ms);
+                outcomes.keep_results(call.id, results.clone());
+                return (attempt, Some(HomeReply::Committed { replies, results }));
+            }
+            attempt.stop = Some((Stop::AtLimit, TOO_MUCH.to_vec()));
+        }
+        self.state.keyspace.undo_attempt();
+        (attempt, None)
+    }
+
+    /// Runs the commands until the attempt fails, and returns their replies.
+    fn run_commands(&mut self, call: &HomeCall<'_>) -> Vec<Vec<u8>> {
+        let work_max = self.state.context.script_work + SHORT_INSTRUCTIONS_MAX;
+        let (mut replies, mut bytes) = (Vec::with_capacity(call.commands.len()), 0);
+        for args in call.commands.iter().copied() {
+            let mut reply = Vec::new();
+            let has_budget = call.is_long || self.state.context.script_work <= work_max;
+            let fits = has_budget && self.run_command(args, call.is_long, &mut reply);
+            bytes += reply.len();
+            replies.push(reply);
+            let Some(attempt) = &mut self.state.context.attempt else { break };
+            if !fits && !call.is_long {
+                attempt.stop = Some((Stop::IsLong, Vec::new()));
+            }
+            if attempt.has_failed() || bytes > MAX_REPLY_BYTES {
+                break;
+            }
+        }
+        replies
+    }
+
+    /// Runs one command. Returns false if the command has failed at a limit.
+    fn run_command(&mut self, args: Args<'_>, is_long: bool, out: &mut Vec<u8>) -> bool {
+        let now_ms = self.clock_ms;
+        if is_script(args) {
+            let owned = &self.ownership.owned;
+            self.state.write(&Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned }, args, out);
+            return true;
+        }
+        take_work();
+        let keys = pattern_keys(self.state, args, now_ms, elements_max(is_long));
+        let Some(keys) = keys else { return is_long && self.write_anywhere(args, true, out) };
+        for key in keys {
+            self.state.admit_to_attempt(&self.ownership.owned, args.database(), &key);
+        }
+        let fits = self.write_anywhere(args, is_long, out);
+        self.state.context.note_script(take_work() * ELEMENT_WORK);
+        fits
+    }
+
+    /// Executes a command on own and lent keys. Returns false at a limit.
+    fn write_anywhere(&mut self, args: Args<'_>, is_long: bool, out: &mut Vec<u8>) -> bool {
+        let first = entry_of(args).and_then(|spec| spec.keys(args).ok()?.next());
+        let (slot, now_ms) = (first.map(|(_, key)| slot_of(key)), self.clock_ms);
+        let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
+        self.state.write_within(&scope, args, elements_max(is_long), out)
+    }
+
+    /// The lent values that the attempt has written; `None` at a limit.
+    fn changed_values(&mut self, call: &HomeCall<'_>) -> Option<Parcels> {
+        let touched: BTreeSet<_> = self.state.keyspace.touched_by_attempt().collect();
+        let mut results = Parcels::new();
+        for (shard, lent) in &call.parcels {
+            let mut parcel = Vec::new();
+            for value in LentValue::all(lent) {
+                let hash = self.state.keyspace.hasher().hash(value.key);
+                if touched.contains(&(self.table_of(value), hash)) {
+                    let lend = lending::request(value.database, u64::MAX, [value.key].into_iter());
+                    let mut reply = Vec::new();
+                    self.write_anywhere(lend.as_args(), call.is_long, &mut reply);
+                    let Loan::Parcel(record) = Loan::read(&reply)? else { return None };
+                    self.state.context.note_script(record.len() as u64);
+                    parcel.extend(record);
+                }
+                if parcel.len() > MAX_REPLY_BYTES {
+                    return None;
+                }
+            }
+            results.extend((!parcel.is_empty()).then_some((*shard, parcel)));
+        }
+        Some(results)
+    }
+
+    /// Returns the reply to a call that was rolled back, or queues the call to run as a long one.
+    fn end_without_commit(
+        &mut self,
+        group: &Group<'_>,
+        call: &HomeCall<'_>,
+        attempt: Attempt,
+        sink: &AnswerSink<'_>,
+    ) -> Option<HomeReply> {
+        let is_cross_shard = attempt.is_cross_shard();
+        let Attempt { place, mut locks, must_wait, needs, others, questions, stop, .. } = attempt;
+        if needs.all || locks.whole {
+            return Some(HomeReply::NeedsAllKeys);
+        }
+        if must_wait {
+            return Some(HomeReply::Busy(others.into_iter().collect()));
+        }
+        if is_cross_shard {
+            // The next run must find the same keys, so what this run has read stays as it is.
+            let keyspace = &self.state.keyspace;
+            let own = others.iter().filter(|(_, key)| self.ownership.owned.contains(slot_of(key)));
+            locks.extend(own.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
+            let context = self.state.replay_context(self.clock_ms);
+            let state = State::Holds(Prepared { id: call.id, primary: call.home, context });
+            let group = bytes_of(sink.head, 0, &Group::new());
+            self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
+            return Some(HomeReply::Lacks(others.into_iter().collect()));
+        }
+        if let Some(notes) = questions {
+            return Some(HomeReply::Asks(notes.questions));
+        }
+        if call.is_long {
+            return Some(HomeReply::Failed(stop.map_or(TOO_MUCH.to_vec(), |(_, error)| error)));
+        }
+        let long = HomeCall { is_long: true, ..call.clone() }.to_args();
+        let group = [ChunkCommand { args: long.as_args(), ..group[0] }].into_iter().collect();
+        let (state, group) = (State::Waits(Some(call.id)), bytes_of(sink.head, 0, &group));
+        self.state.transactions.lock_queue_mut().defer(place, Place { locks, state, group });
+        // Later scripts wait too, so none meets the locks of this call.
+        self.state.context.note_script(SHORT_INSTRUCTIONS_MAX);
+        None
+    }
+
+    /// Stores the values that a committed call has changed in its home.
+    pub(super) fn store_results(&mut self, parcel: &[u8], now_ms: u64) {
+        self.state.context.level = self.state.context.level.max(LEVEL_2);
+        for value in LentValue::all(parcel) {
+            // A write breaks watches, also if the key was absent before and is absent afterwards.
+            self.state.keyspace.set(self.table_of(value), value.key, b"", None);
+            let is_stored = value.store(self.state, now_ms);
+            assert!(is_stored, "a shard restores every value that a home has dumped");
+        }
+    }
+
+    /// Whether a stored lent value has expired by this shard's clock.
+    fn has_expired(&self, value: LentValue<'_>) -> bool {
+        let found = self.state.keyspace.find(self.table_of(value), value.key, self.clock_ms);
+        value.exists() && found.is_none()
+    }
+
+    fn table_of(&self, value: LentValue<'_>) -> TableId {
+        self.state.keyspace.table(slot_of(value.key), value.database)
+    }
+}
+
+fn lent_to<'a>(call: &HomeCall<'a>) -> impl Iterator<Item = LentValue<'a>> {
+    call.parcels.iter().flat_map(|(_, parcel)| LentValue::all(parcel))
+}
+
+fn elements_max(is_long: bool) -> usize {
+    if is_long { usize::MAX } else { SHORT_ELEMENTS_MAX }
+}
