@@ -253,7 +253,15 @@ impl Sessions {
         let pinned = self.all[at].connection.pinned;
         let generation = pinned.unwrap_or_else(|| self.present_generation(cluster));
         let Self { all, composer, generations, .. } = self;
-        let call = composer.call(all[at].role, &generations[generation].theme, pinned.is_some());
+        let (role, theme) = (all[at].role, &generations[generation].theme);
+        if let Some(calls) = composer.batch(role, theme) {
+            generations[generation].calls += calls.len();
+            for call in calls {
+                self.send_call(cluster, at, call, generation, bytes);
+            }
+            return;
+        }
+        let call = composer.call(role, theme, pinned.is_some());
         generations[generation].calls += usize::from(call.steps().any(|step| step.keys != 0));
         all[at].connection.pinned = match &call {
             Call::Watch(_) => Some(generation),

@@ -9,10 +9,12 @@ use std::sync::LazyLock;
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Flag, Spec, resolve};
+use flotilla_kv::limits::SMALL_VALUE_BYTES_MAX;
+use flotilla_shard::LEVEL_2;
 
 use super::model::Model;
 use super::syntax::is_keyword;
-use super::vocabulary::{Entry, is_excluded_option};
+use super::vocabulary::{Entry, is_among, is_excluded_option};
 use super::{ALL_KEYS, Keys, PREFIX, Step, is_of_keyspace};
 use crate::features::{Feature, Features, VALUE_BYTES_MAX};
 use crate::random::Random;
@@ -25,7 +27,10 @@ pub(super) const LONG_LIFE_MS: u64 = 4 * 365 * 24 * 3_600_000;
 pub(crate) const TREE_ELEMENTS: u64 = 140;
 /// The timeouts of blocking commands, milliseconds.
 const TIMEOUTS_MS: [u64; 6] = [1, 10, 40, 40, 150, 600];
-const MEMBERS: [&str; 5] = ["1", "2", "ash", "elm", "oak"];
+/// The letters complete the names of keys, for the patterns of `SORT`.
+const MEMBERS: [&str; 5] = ["1", "2", "a", "c", "d"];
+/// The chance of a large value or member where those are wanted, percent.
+const LARGE_PERCENT: u64 = 20;
 
 /// Serialized values for `RESTORE`, each with its group in the command table.
 static PAYLOADS: LazyLock<[(&str, Vec<u8>); 6]> = LazyLock::new(|| {
@@ -51,6 +56,18 @@ pub(super) struct Arguments {
     last_id: u64,
 }
 
+/// The keys and values that a command is drawn for.
+pub(super) struct Target<'a> {
+    pub(super) keys: &'a Keys,
+    /// The positions of the keys that the command mostly uses.
+    pub(super) preferred: &'a [usize],
+    /// The type of value that these keys usually have.
+    pub(super) group: &'a str,
+    /// The feature level of the cluster.
+    pub(super) level: u8,
+    pub(super) has_large_values: bool,
+}
+
 /// The command whose placeholders are being filled.
 struct Draft<'a> {
     spec: &'static Spec,
@@ -60,6 +77,8 @@ struct Draft<'a> {
     group: &'a str,
     /// The length of the command's lists.
     width: u64,
+    /// Whether the command's values and members are large.
+    is_large: bool,
     lives_ms: Option<u64>,
 }
 
@@ -74,14 +93,10 @@ impl Arguments {
         Self { random, features, filler, last_number: 0, last_long_life: 0, last_id: 0 }
     }
 
-    /// Draws one form of a command, mostly on the `preferred` keys, whose values are of `group`.
-    /// Returns `None` if the form is excluded or a node would reject it unread.
-    pub(super) fn fill(
-        &mut self,
-        entry: &Entry,
-        keys: &Keys,
-        (group, preferred): (&str, &[usize]),
-    ) -> Option<Step> {
+    /// Draws one form of a command. Returns `None` if the form is excluded or a node would reject
+    /// it unread.
+    pub(super) fn fill(&mut self, entry: &Entry, target: &Target<'_>) -> Option<Step> {
+        let Target { keys, preferred, group, level, has_large_values } = *target;
         let spec = entry.spec;
         let width = match spec.name {
             "hset" | "rpush" | "sadd" | "zadd" if self.random.chance(3) => TREE_ELEMENTS,
@@ -94,12 +109,19 @@ impl Arguments {
         if has_other_database || words.iter().any(|word| is_excluded_option(spec, word)) {
             return None;
         }
-        let mut draft = Draft { spec, words: &words, keys, group, width, lives_ms: None };
+        // Below level 2, the patterns of `SORT` reach only the shard of the sorted key.
+        let has_key_patterns = is_among(spec, "sort sort_ro") && words.contains(&"pattern");
+        if has_key_patterns && level < LEVEL_2 {
+            return None;
+        }
+        let is_large =
+            has_large_values && width < TREE_ELEMENTS && self.random.chance(LARGE_PERCENT);
+        let mut draft = Draft { spec, words: &words, keys, group, width, is_large, lives_ms: None };
         let mut filled: Vec<Vec<u8>> = spec.name.split('|').map(Vec::from).collect();
         filled.extend((0..words.len()).map(|at| self.argument(&mut draft, at)));
         let without_keys = encode(&filled);
         resolve(without_keys.as_args()).ok()?;
-        let mut used = if is_of_keyspace(spec) { ALL_KEYS } else { 0 };
+        let mut used = if is_of_keyspace(spec) || has_key_patterns { ALL_KEYS } else { 0 };
         if spec.has_keys() {
             for (at, _) in spec.keys(without_keys.as_args()).ok()? {
                 let any = self.random.position(keys.names.len());
@@ -133,10 +155,16 @@ impl Arguments {
             "member" | "field" | "element" if draft.width == TREE_ELEMENTS => format!("m{at}"),
             "value" if draft.spec.group == "bitmap" => self.pick(&["0", "1"]),
             "value" | "element" if draft.width == TREE_ELEMENTS => self.pick(&MEMBERS),
+            "value" | "element" | "member" if draft.is_large => {
+                self.pick(&MEMBERS) + &"x".repeat(SMALL_VALUE_BYTES_MAX as usize)
+            }
             "value" | "element" => self.value(),
             "message" => format!("m{}", self.unique()),
             "channel" | "shardchannel" => format!("{PREFIX}news"),
             "pattern" if !draft.spec.has_keys() => format!("{}*", draft.keys.prefix),
+            "pattern" if is_among(draft.spec, "sort sort_ro") => {
+                format!("{}{}", draft.keys.prefix, self.random.pick(&["*", "*", "*->1"]))
+            }
             _ if draft.spec.group == "stream" => self.of_stream(draft, word),
             _ => self.pick(choices(draft, word)),
         };
@@ -212,8 +240,8 @@ fn choices(draft: &Draft<'_>, word: &str) -> &'static [&'static str] {
     let is_lexical = draft.spec.name.contains("lex") || draft.has("BYLEX");
     match word {
         "member" | "member1" | "member2" | "field" | "pivot" => &MEMBERS,
-        "min" | "start" if is_lexical => &["-", "[2", "(ash"],
-        "max" | "stop" if is_lexical => &["+", "[elm", "(oak"],
+        "min" | "start" if is_lexical => &["-", "[2", "(a"],
+        "max" | "stop" if is_lexical => &["+", "[c", "(d"],
         "min" => &["-inf", "0", "1", "(2"],
         "max" => &["+inf", "2", "4", "(3"],
         "start" | "index" => &["0", "0", "1", "-2"],
@@ -223,7 +251,7 @@ fn choices(draft: &Draft<'_>, word: &str) -> &'static [&'static str] {
         "db" | "destination-db" | "index1" | "index2" | "bit" => &["0", "1"],
         "offset" => &["0", "0", "1", "9"],
         "cursor" => &["0"],
-        "pattern" => &["*", "[a-e]*"],
+        "pattern" => &["*", "[a-c]*"],
         "type" => &["string", "list", "hash", "zset"],
         "encoding" => &["u4", "i8", "u16"],
         "digest" => &["0123456789abcdef"],

@@ -1,15 +1,19 @@
 //! A call: commands that a session sends together, and that have one outcome.
 
 use flotilla_kv::scripts::ScriptCall;
-use flotilla_resp::encode_command;
+use flotilla_resp::{Value, encode_command};
 
 use super::{Keys, Step, members};
 use crate::check::documents::Document;
 
 /// The body of every script and function. `ARGV` has the ending, then each command behind its
 /// number of words.
-const INTERPRETER: &str = "local r, i = {}, 2 while i <= #ARGV do local n = 0 + ARGV[i] \
-    r[#r + 1] = redis.pcall(unpack(ARGV, i + 1, i + n)) i = i + n + 1 end \
+const INTERPRETER: &str = "local r, i, at, skip = {}, 2, 0 while i <= #ARGV do \
+    local n = 0 + ARGV[i] \
+    if at ~= skip then r[#r + 1] = redis.pcall(unpack(ARGV, i + 1, i + n)) end \
+    if ARGV[1] == 'Branch' then \
+    local v = r[1] or 0 skip = 2 - (type(v) == 'number' and v or #v) % 2 end \
+    i, at = i + n + 1, at + 1 end \
     if ARGV[1] == 'Error' then error('on purpose') end \
     if ARGV[1] == 'Limit' then string.rep('x', 2e9) end \
     if ARGV[1] == 'Long' then for _ = 1, 3.1e6 do end end";
@@ -69,6 +73,8 @@ pub(crate) enum Source {
     /// `EVAL`. Each kind is another script to the node, with its own history of runs. A tidy
     /// script nearly always declares its keys.
     Text { has_shebang: bool, is_tidy: bool },
+    /// `EVAL` of a script that is sent only in long pipelines, and rarely leaves its shard.
+    Batched,
     /// `EVALSHA`
     Loaded,
     /// `FCALL`
@@ -79,6 +85,9 @@ pub(crate) enum Source {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     Return,
+    /// With only one of its last two commands: the first command's reply decides which, and so the
+    /// data decides which keys the script uses.
+    Branch,
     /// After so many instructions that the shard runs the script as a job.
     Long,
     /// With a Lua error. The script's writes stay.
@@ -188,6 +197,20 @@ impl Script {
         members(set).map(|at| keys.names[at].clone()).collect()
     }
 
+    /// The commands that the script runs if its first command has this reply.
+    pub(crate) fn steps_after(&self, first: Option<&Value>) -> Vec<&Step> {
+        if self.ending != Ending::Branch {
+            return self.steps.iter().collect();
+        }
+        let is_odd = match first {
+            Some(Value::Integer(number)) => number % 2 != 0,
+            Some(Value::Bulk(bytes)) => bytes.len() % 2 != 0,
+            Some(Value::Array(parts)) => parts.len() % 2 != 0,
+            _ => false,
+        };
+        vec![&self.steps[0], &self.steps[1 + usize::from(is_odd)]]
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         let suffix = if self.is_read_only { "_ro" } else { "" };
         let (verb, code) = match self.source {
@@ -197,6 +220,7 @@ impl Script {
                 let tail = if is_tidy { " -- tidy" } else { "" };
                 ("eval", format!("{head}{INTERPRETER} return {{1, r}}{tail}").into_bytes())
             }
+            Source::Batched => ("eval", format!("{INTERPRETER} return {{1, r}} -- batched").into()),
             Source::Loaded => {
                 let sha1 = ScriptCall::new(&loaded_text()).sha1;
                 ("evalsha", sha1.map(|byte| format!("{byte:02x}")).concat().into_bytes())

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use flotilla_kv::command::{Flag, Spec, blocking_timeout};
 use flotilla_shard::LEVEL_2;
 
-use super::arguments::Arguments;
+use super::arguments::{Arguments, Target};
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
 use super::focus::{Foci, Focus};
 use super::model::Model;
@@ -210,6 +210,36 @@ impl Composer {
         }
     }
 
+    /// Now and then, a long pipeline of one script on an undeclared key. A node sends such calls in
+    /// batches once 16 of them have stayed in their shard.
+    pub(crate) fn batch(&mut self, role: Role, theme: &Theme) -> Option<Vec<Call>> {
+        let is_wanted = role == Role::Default && theme.foci.has(Focus::Scripts);
+        if !is_wanted || self.has_one_shard || theme.level < LEVEL_2 || !self.random().chance(1) {
+            return None;
+        }
+        let key = self.random().position(KEYS);
+        let count = self.random().between(20, 32);
+        Some((0..count).map(|_| Call::Single(self.batched_script(theme, key))).collect())
+    }
+
+    fn batched_script(&mut self, theme: &Theme, key: usize) -> Item {
+        // Most calls only read: each write of a lost pipeline has an unknown outcome.
+        let may_write = self.random().chance(30);
+        let is_allowed = |spec: &Spec| {
+            let is_callable = !spec.has(Flag::NoScript) && !spec.has(Flag::Blocking);
+            spec.has_one_key() && is_callable && (may_write || !spec.is_write())
+        };
+        let step = self.step_on(theme, Some(key), is_allowed);
+        let is_stopped = !step.has_random_effect() && self.random().chance(4);
+        Item::Script(Script {
+            source: Source::Batched,
+            steps: vec![step],
+            declared: vec![theme.keys.neighbor(key)],
+            is_read_only: false,
+            ending: if is_stopped { Ending::Limit } else { Ending::Return },
+        })
+    }
+
     fn item(&mut self, role: Role, theme: &Theme, is_queued: bool) -> Item {
         if self.uses(Feature::Scripts, theme.foci.percent(Focus::Scripts, 12)) {
             let (has_shebang, is_tidy) = (self.random().chance(25), self.random().chance(30));
@@ -242,9 +272,15 @@ impl Composer {
         }
         let used = steps.iter().filter(|it| it.spec.has_keys()).fold(0, |all, it| all | it.keys);
         // A node pipelines a script that has always declared its keys; the tidy ones nearly do.
-        let hides_percent =
-            if matches!(source, Source::Text { is_tidy: true, .. }) { 2 } else { 30 };
-        let hides = self.random().chance(hides_percent);
+        let is_tidy = matches!(source, Source::Text { is_tidy: true, .. });
+        if !is_tidy && steps.len() == 3 && self.random().chance(30) {
+            let declared = Script::names(&theme.keys, used & steps[0].keys);
+            let ending = Ending::Branch;
+            return Item::Script(Script { source, steps, declared, is_read_only, ending });
+        }
+        // The checker orders a pipeline by the keys of its steps, and patterns may name fewer.
+        let may_hide = !is_tidy || !steps.iter().any(Step::has_key_patterns);
+        let hides = may_hide && self.random().chance(if is_tidy { 2 } else { 30 });
         let declared = if hides { used & self.random().below(ALL_KEYS.into()) as u8 } else { used };
         let fails = self.random().chance(theme.foci.percent(Focus::Failures, 8));
         let ending = match self.random().below(100) {
@@ -262,15 +298,34 @@ impl Composer {
 
     /// Draws one of the theme's commands that `is_allowed` accepts.
     pub(crate) fn step(&mut self, theme: &Theme, is_allowed: impl Fn(&Spec) -> bool) -> Step {
+        self.step_on(theme, None, is_allowed)
+    }
+
+    /// Like [`Self::step`]. With a key, the command mostly uses that key.
+    fn step_on(
+        &mut self,
+        theme: &Theme,
+        key: Option<usize>,
+        is_allowed: impl Fn(&Spec) -> bool,
+    ) -> Step {
+        let Theme { keys, level, .. } = theme;
+        // With low limits, a node refuses large values.
+        let has_large_values = theme.foci.has(Focus::LargeValues)
+            && *level >= LEVEL_2
+            && !self.has_one_shard
+            && !self.features.has(Feature::Limits);
         loop {
             let entry = *self.random().pick(&theme.commands);
             // Every theme has a write; `TYPE` stands in if a theme has no read.
             let entry = if self.random().chance(1) { type_entry() } else { entry };
             let is_typed = theme.types.contains(&entry.spec.group);
             let group = if is_typed { entry.spec.group } else { *self.random().pick(&theme.types) };
-            let preferred: Vec<usize> = (0..KEYS).filter(|at| theme.types[*at] == group).collect();
+            let fits = |at: &usize| theme.types[*at] == group && key.is_none_or(|key| key == *at);
+            let preferred: &Vec<usize> = &(0..KEYS).filter(fits).collect();
+            let target = Target { keys, preferred, group, level: *level, has_large_values };
             if is_allowed(entry.spec)
-                && let Some(step) = self.arguments.fill(entry, &theme.keys, (group, &preferred))
+                && !preferred.is_empty()
+                && let Some(step) = self.arguments.fill(entry, &target)
             {
                 return step;
             }

@@ -23,10 +23,12 @@ pub(super) enum Focus {
     Expiry,
     /// Reads in place of most writes, so that a single change is noticed.
     Reads,
+    /// Values so large that a call over several shards runs in their shard.
+    LargeValues,
 }
 
 /// Each focus, the feature that it needs, and its chance in percent.
-const CHANCES: [(Focus, Feature, u64); 8] = [
+const CHANCES: [(Focus, Feature, u64); 9] = [
     (Focus::Watches, Feature::Transactions, 40),
     (Focus::Scripts, Feature::Scripts, 35),
     (Focus::Failures, Feature::Commands, 25),
@@ -35,11 +37,12 @@ const CHANCES: [(Focus, Feature, u64); 8] = [
     (Focus::Flushes, Feature::Flushes, 40),
     (Focus::Expiry, Feature::Expiry, 20),
     (Focus::Reads, Feature::Commands, 25),
+    (Focus::LargeValues, Feature::Commands, 20),
 ];
 
 /// A set of [`Focus`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Foci(u8);
+pub(super) struct Foci(u16);
 
 impl Foci {
     pub(super) fn draw(features: Features, random: &mut Random) -> Self {

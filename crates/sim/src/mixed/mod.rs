@@ -67,6 +67,15 @@ impl Keys {
         Self { names: ["a", "b", "c", "d"].map(|name| format!("{prefix}{name}").into()), prefix }
     }
 
+    /// The name of an unused key in the slot of the key at this position.
+    fn neighbor(&self, at: usize) -> Vec<u8> {
+        if self.prefix.contains('{') {
+            self.prefix.clone().into()
+        } else {
+            [PREFIX.as_bytes(), b"{", &self.names[at], b"}"].concat()
+        }
+    }
+
     /// The position of a key; `None` for a key of another generation or another client.
     pub(crate) fn position(&self, key: &[u8]) -> Option<usize> {
         self.names.iter().position(|name| name == key)
@@ -78,7 +87,7 @@ impl Keys {
 pub(crate) struct Step {
     pub(crate) spec: &'static Spec,
     pub(crate) args: ArgsBuf,
-    /// The keys that the command uses.
+    /// The keys that the command uses, or may use by a pattern.
     pub(crate) keys: KeySet,
     /// The time to live that the command sets, if that can end during the run, milliseconds.
     pub(crate) lives_ms: Option<u64>,
@@ -103,6 +112,11 @@ impl Step {
 
     pub(crate) fn is_of_keyspace(&self) -> bool {
         is_of_keyspace(self.spec)
+    }
+
+    /// Whether the command is a `SORT` with `BY` or `GET`.
+    fn has_key_patterns(&self) -> bool {
+        self.spec.reads_pattern_keys(self.args.as_args())
     }
 
     /// Whether only the reply tells the command's effect.

@@ -29,9 +29,7 @@ const EXCLUDED: [(&str, &str); 6] = [
 ];
 
 /// Options that are never sent: command, keyword and reason.
-const EXCLUDED_OPTIONS: [(&str, &str, &str); 4] = [
-    ("sort sort_ro", "BY", "the model must know all keys of a command from its arguments"),
-    ("sort sort_ro", "GET", "as for BY"),
+const EXCLUDED_OPTIONS: [(&str, &str, &str); 2] = [
     ("debug|protocol", "PUSH", "it sends two replies"),
     ("debug|protocol", "ATTRIB", "it sends two replies"),
 ];

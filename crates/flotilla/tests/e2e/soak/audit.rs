@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::ledger::{Counts, Ledger};
 use super::session::{Outcome, Session, claim, elements, number, text};
-use super::workloads::TOKENS;
+use super::workloads::{PLAYERS, TOKENS};
 
 /// Each sum: its name, the commands whose replies are added, and what they come to.
-const SUMS: [(&str, &[&str], Total); 7] = [
+const SUMS: [(&str, &[&str], Total); 9] = [
     (
         "the balances",
         &[
@@ -29,6 +29,8 @@ const SUMS: [(&str, &[&str], Total); 7] = [
         &["XLEN events", "BITCOUNT events:done"],
         Total::Count("events"),
     ),
+    ("the players and their fees", &["ZCARD ranking", "GET fees"], Total::Constant(PLAYERS)),
+    ("the players with points", &["ZCOUNT ranking 1 +inf"], Total::Count("ranking")),
     ("the bytes of the trail", &["STRLEN trail"], Total::Count("types")),
     ("the tokens", &["SCARD tokens:left", "SCARD tokens:right"], Total::Constant(TOKENS)),
     ("the keys that only strangers write", &["EXISTS forbidden"], Total::Constant(0)),

@@ -172,7 +172,8 @@ impl Session {
         self.judge(reply)
     }
 
-    fn judge(&mut self, reply: Value) -> Outcome<Value> {
+    /// Turns an error reply into its setback.
+    pub(super) fn judge(&mut self, reply: Value) -> Outcome<Value> {
         let Value::Error(error) = &reply else { return Ok(reply) };
         self.close();
         let text = format!("{} answers '{error}'", self.address);

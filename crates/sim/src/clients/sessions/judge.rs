@@ -22,8 +22,8 @@ use crate::mixed::replies::code;
 const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 
 /// Parts of the errors for a user who lacks a right, or no longer exists.
-const DENIALS: [&str; 4] =
-    ["NOPERM", "user executing the script", "ACL failure", "UNBLOCKED the user"];
+const DENIALS: [&str; 5] =
+    ["NOPERM", "user executing the script", "ACL failure", "UNBLOCKED the user", "of SORT denied"];
 
 /// The judgement of one call.
 pub(super) struct Judge<'a> {
@@ -152,7 +152,7 @@ impl<'a> Judge<'a> {
 
     fn judge_script(&mut self, script: &'a Script, reply: &'a Value) -> Result<(), String> {
         let document = match script.source {
-            Source::Text { .. } => None,
+            Source::Text { .. } | Source::Batched => None,
             Source::Loaded => Some(Document::Script),
             Source::Function => Some(Document::Library),
         };
@@ -177,16 +177,17 @@ impl<'a> Judge<'a> {
                 self.ran.extend(script.steps.iter().filter(may_run).map(|step| (step, None, true)));
                 Ok(())
             }
-            (Value::Array(parts), Ending::Return | Ending::Long) => {
+            (Value::Array(parts), Ending::Return | Ending::Branch | Ending::Long) => {
                 let [Value::Integer(version), Value::Array(replies)] = parts.as_slice() else {
                     return Err("the script has a wrong reply".to_owned());
                 };
                 sees(self, &|it| it == *version as u64)?;
-                if replies.len() != script.steps.len() {
+                let steps = script.steps_after(replies.first());
+                if replies.len() != steps.len() {
                     return Err("the script has a wrong number of replies".to_owned());
                 }
                 self.check_memory(script.steps.first().filter(may_run).zip(replies.first()), 2)?;
-                for (step, reply) in script.steps.iter().zip(replies) {
+                for (step, reply) in steps.into_iter().zip(replies) {
                     if may_run(&step) {
                         self.judge_step(step, reply, true)?;
                     } else if reply.as_error().is_none() {
@@ -285,6 +286,7 @@ impl<'a> Judge<'a> {
                 self.role == Role::Restricted
             }
             _ if has("feature level") => *level < FEATURE_LEVEL,
+            _ if has("BY or GET of SORT") => *level < LEVEL_2,
             _ if has("exceeds maximum allowed size") => self.is_oversized(steps),
             _ if has("a cross-shard transaction can do only") => {
                 (!self.sessions.composer.has_one_shard || *level < LEVEL_2)

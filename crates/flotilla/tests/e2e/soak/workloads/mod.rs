@@ -1,6 +1,7 @@
 //! The clients of the soak. Each repeats one step, and checks the replies that it can predict.
 
 mod bank;
+mod cross_shard;
 mod keys;
 mod queues;
 
@@ -8,6 +9,7 @@ use super::audit;
 use super::ledger::Ledger;
 use super::session::{Outcome, Session};
 
+pub(super) use self::cross_shard::PLAYERS;
 pub(super) use self::keys::{TOKENS, deliver_all};
 pub(super) use self::queues::drain;
 
@@ -35,15 +37,22 @@ pub(super) fn all() -> Vec<Workload> {
     let audit = Workload::new("audits", 3, |session, ledger| {
         audit::check(session, ledger, &ledger.counts())
     });
-    [bank::workloads(), queues::workloads(), keys::workloads(), vec![audit]]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        bank::workloads(),
+        queues::workloads(),
+        keys::workloads(),
+        cross_shard::workloads(),
+        vec![audit],
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Creates the keys, users, scripts and functions that the workloads expect. May be repeated.
 pub(super) fn prepare(session: &mut Session) -> Outcome {
     bank::prepare(session)?;
     queues::prepare(session)?;
+    cross_shard::prepare(session)?;
     keys::prepare(session)
 }
