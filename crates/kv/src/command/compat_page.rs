@@ -27,8 +27,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "Multi-key commands",
         "A command is atomic even if its keys are in different shards. In that case, a script or a \
          command such as `SINTERSTORE` runs in the shard of its largest values, and the other \
-         values are copied there, up to 64 MiB. Keys with the same hash tag (`{tag}`) are in the same shard, \
-         which is fastest.",
+         values are copied there, up to 64 MiB. Keys with the same hash tag (`{tag}`) are in \
+         the same shard, which is fastest.",
     ),
     (
         "Whole-keyspace commands",

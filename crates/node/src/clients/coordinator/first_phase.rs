@@ -2,8 +2,8 @@
 //!
 //! A *split* transaction locks its keys in the secondaries (`HOLD`); then the primary executes its
 //! part (`RUN`), which commits. A transaction on *borrowed* values locks its keys in all shards.
-//! The node computes the writes, and *writes back* with the same two steps. A call at [home](super::home)
-//! locks the lent keys in the secondaries, and then the primary executes the whole call.
+//! The node computes the writes, and *writes back* with the same two steps. A call at
+//! [home](super::home) locks the lent keys in the secondaries; then the primary executes it all.
 //!
 //! There are no deadlocks, because a transaction waits only in a shard above all shards where it
 //! holds locks. The first attempt asks the shards in parallel, and none waits. If one is busy, the
