@@ -122,7 +122,7 @@ fn metrics_say_what_clients_and_shards_do() {
         texts.map(of).sum::<f64>().ceil() as u64
     };
     for (name, expected) in [
-        ("redis_up", 3),
+        ("redis_up ", 3),
         ("redis_commands_total{cmd=\"set\"}", 2),
         ("redis_commands_total{cmd=\"get\"}", 2),
         ("redis_keyspace_hits_total", 1),
