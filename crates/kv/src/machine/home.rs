@@ -132,7 +132,9 @@ impl Execution<'_> {
             if !fits && !call.is_long {
                 attempt.stop = Some((Stop::IsLong, Vec::new()));
             }
-            if attempt.has_failed() || bytes > MAX_REPLY_BYTES {
+            // A call that lacks keys goes on, so that one run finds the keys of all its commands.
+            let goes_on = attempt.is_cross_shard() && attempt.stop.is_none();
+            if (attempt.has_failed() && !goes_on) || bytes > MAX_REPLY_BYTES {
                 break;
             }
         }
@@ -207,7 +209,7 @@ impl Execution<'_> {
         if must_wait {
             return Some(HomeReply::Busy(others.into_iter().collect()));
         }
-        if is_cross_shard {
+        if is_cross_shard && !matches!(stop, Some((Stop::IsLong, _))) {
             // The next run must find the same keys, so what this run has read stays as it is.
             let keyspace = &self.state.keyspace;
             let own = others.iter().filter(|(_, key)| self.ownership.owned.contains(slot_of(key)));

@@ -135,6 +135,14 @@ fn workers_whose_script_finds_its_second_key_get_no_error() {
 }
 
 #[test]
+fn one_run_finds_the_keys_of_all_scripts_of_a_transaction() {
+    let mut host = host();
+    let call = "EVAL \"return redis.call('INCR', 'job:' .. redis.call('INCR', KEYS[1]))\" 1 id\n";
+    let reply = ask(&mut host, &format!("MULTI\n{}EXEC", call.repeat(100)));
+    assert!(reply.ends_with(&format!("*100{}", " :1".repeat(100))), "{reply}");
+}
+
+#[test]
 fn sort_finds_the_keys_of_its_patterns_in_all_shards() {
     let mut host = host();
     for (id, weight) in [3, 1, 4, 0, 2].into_iter().enumerate() {
