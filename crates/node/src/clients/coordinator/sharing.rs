@@ -23,7 +23,7 @@ const REQUESTS_MAX: usize = 512;
 const OWN_REQUESTS_MAX: usize = 64;
 const OWN_BYTES_MAX: usize = 4 << 10;
 
-/// What commands must have in common to share a transaction.
+/// The kind and the keys of commands. Commands with equal values may share a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sharing {
     /// Each shard executes its own commands, on keys of these slots.

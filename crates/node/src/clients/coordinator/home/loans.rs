@@ -98,7 +98,7 @@ pub(super) struct Loans {
 pub(super) enum NoLoan {
     /// Its values are larger than those of the home.
     TooLarge,
-    /// The request has failed.
+    /// The request has failed, or the lent values are above the limit of a call.
     Error,
 }
 
@@ -181,17 +181,14 @@ impl Loans {
                 return Err(NoLoan::TooLarge);
             }
         }
-        Ok(())
+        let parcels = self.groups.iter().filter_map(|group| group.parcel.as_ref());
+        let bytes: usize = parcels.map(Vec::len).sum();
+        if bytes <= BORROWED_BYTES_MAX { Ok(()) } else { Err(NoLoan::Error) }
     }
 
     /// Whether the shards were asked for as much as a call may borrow.
     pub(super) fn is_unlimited(&self) -> bool {
         self.limit == BORROWED_BYTES_MAX as u64
-    }
-
-    /// The bytes that are lent so far.
-    pub(super) fn bytes(&self) -> usize {
-        self.groups.iter().filter_map(|group| group.parcel.as_ref()).map(Vec::len).sum()
     }
 
     /// The values that the shards selected by `is_wanted` have lent, as one parcel.

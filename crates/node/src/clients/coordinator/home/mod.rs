@@ -45,11 +45,11 @@ const REFUSALS_MAX: u32 = 3;
 pub(super) struct HomeHistory {
     /// Whether the commands can't run at home, so that this node executes them.
     pub(super) runs_on_node: bool,
-    /// How often a shard has refused to lend large values.
+    /// The number of attempts in which a shard has refused to lend large values.
     moves: u32,
-    /// How often the home's keys were locked.
+    /// The number of attempts that have found the home's keys locked.
     refusals: u32,
-    /// How often values have changed during a read.
+    /// The number of optimistic reads during which a lent value has changed.
     failed_reads: u32,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct CallAtHome {
     attempt: FirstPhase,
     commands: Commands,
     loans: Loans,
-    /// How often the home has asked for further keys.
+    /// The number of times that the home has asked for further keys.
     extensions: u32,
 }
 
@@ -155,9 +155,8 @@ impl Coordinator {
             let step = call.attempt.on_reply(reply);
             return self.take_home_step(io, number, step);
         };
-        let lent = call.loans.on_reply(index, reply.bytes, (&mut self.sizes, io.cx.last_now.time));
-        let fits = call.loans.bytes() <= BORROWED_BYTES_MAX;
-        if let Err(why) = lent.and(fits.then_some(()).ok_or(NoLoan::Error)) {
+        let sizes = (&mut self.sizes, io.cx.last_now.time);
+        if let Err(why) = call.loans.on_reply(index, reply.bytes, sizes) {
             let CallAtHome { attempt, commands, loans, .. } = entry.remove();
             self.send_decision(io, &attempt);
             self.without_loan(io, commands, &loans, &why, reply);

@@ -8,12 +8,11 @@ use std::collections::btree_map::Entry;
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::lending::read_at_home;
 
-use super::loans::{Loans, NoLoan};
+use super::loans::Loans;
 use crate::clients::connection::RequestKind;
 use crate::clients::coordinator::optimistic_read::ATTEMPTS_MAX;
 use crate::clients::coordinator::{Commands, Coordinator, CoordinatorIo};
 use crate::clients::requests::{CoordinatorRequest, ReplyKind, ShardReply};
-use crate::limits::BORROWED_BYTES_MAX;
 
 /// One attempt of a read.
 #[derive(Debug)]
@@ -87,9 +86,7 @@ impl Coordinator {
         match request {
             CoordinatorRequest::Loan(index) => {
                 let sizes = (&mut self.sizes, io.cx.last_now.time);
-                let lent = read.loans.on_reply(index, reply.bytes, sizes);
-                let fits = read.loans.bytes() <= BORROWED_BYTES_MAX;
-                if let Err(why) = lent.and(fits.then_some(()).ok_or(NoLoan::Error)) {
+                if let Err(why) = read.loans.on_reply(index, reply.bytes, sizes) {
                     let HomeRead { commands, loans, .. } = entry.remove();
                     return self.without_loan(io, commands, &loans, &why, reply);
                 }
