@@ -1,0 +1,43 @@
+//! The two encodings of a score: a sort word in the tree by score, and an element elsewhere.
+
+use crate::values::element::Element;
+
+/// Above this value, doubles can't represent every integer.
+const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+
+/// Encodes a score as an integer (a sort word) that preserves the order of scores.
+pub(super) fn word_of_score(score: f64) -> u64 {
+    // Normalize -0 to 0.
+    let bits = (score + 0.0).to_bits();
+    if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
+}
+
+/// Decodes a sort word to its score.
+pub(crate) fn score_of_word(word: u64) -> f64 {
+    f64::from_bits(if word >> 63 == 1 { word & !(1 << 63) } else { !word })
+}
+
+/// A score as an element: an integer if the score is integral, else its eight bytes.
+pub(super) fn element_of(score: f64, bits: &mut [u8; 8]) -> Element<'_> {
+    *bits = score.to_bits().to_le_bytes();
+    element_of_bits(bits)
+}
+
+/// Like `element_of`, for a score that is given as its eight bytes.
+pub(super) fn element_of_bits(bits: &[u8; 8]) -> Element<'_> {
+    let score = f64::from_bits(u64::from_le_bytes(*bits));
+    if score.fract() == 0.0 && score.abs() < EXACT_MAX {
+        return Element::Integer(score as i64);
+    }
+    Element::Text(bits)
+}
+
+/// Decodes a score from an element of a packed string.
+pub(crate) fn score_of(element: Element<'_>) -> f64 {
+    match element {
+        Element::Integer(value) => value as f64,
+        Element::Text(bits) => {
+            f64::from_bits(u64::from_le_bytes(bits.try_into().expect("a score has eight bytes")))
+        }
+    }
+}
