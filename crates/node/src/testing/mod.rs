@@ -35,6 +35,28 @@ impl StoredShard {
     }
 }
 
+/// The boot of a cluster's only node on a blank disk, with this many data shards.
+pub(crate) fn first_boot(shards: usize, known_level: u8) -> Boot {
+    Boot {
+        layout: Layout::local(&["127.0.0.1:7001".to_owned()], shards, 1).expect("a layout"),
+        me: NodeId(1),
+        node_state: None,
+        shards: BTreeMap::new(),
+        stateless: BTreeSet::new(),
+        lost: BTreeMap::new(),
+        incomplete: false,
+        durable_through: 0,
+        storage_id: [1; 16],
+        nonce: 1,
+        secrets: Secrets::new([0; 32]),
+        seed: 1,
+        cluster_port: 0,
+        http_port: 0,
+        durable: Durability::Yes,
+        options: Options { snapshot_log_bytes: 1 << 20, known_level, ..Options::default() },
+    }
+}
+
 /// The machine a node runs on.
 pub(crate) struct Host {
     pub(crate) node: Node,
@@ -94,7 +116,6 @@ impl Host {
         state: Option<Vec<u8>>,
         disk: BTreeMap<ShardId, StoredShard>,
     ) -> Self {
-        let layout = Layout::local(&["127.0.0.1:7001".to_owned()], shards, 1).expect("a layout");
         let recovered = |kept: &StoredShard| Recovered {
             hard_state: kept.hard_state,
             snapshot: kept.snapshot.clone(),
@@ -102,22 +123,9 @@ impl Host {
             damaged: Vec::new(),
         };
         let boot = Boot {
-            layout,
-            me: NodeId(1),
             node_state: state.clone(),
             shards: disk.iter().map(|(shard, kept)| (*shard, recovered(kept))).collect(),
-            stateless: BTreeSet::new(),
-            lost: BTreeMap::new(),
-            incomplete: false,
-            durable_through: 0,
-            storage_id: [1; 16],
-            nonce: 1,
-            secrets: Secrets::new([0; 32]),
-            seed: 1,
-            cluster_port: 0,
-            http_port: 0,
-            durable: Durability::Yes,
-            options: Options { snapshot_log_bytes: 1 << 20, known_level, ..Options::default() },
+            ..first_boot(shards, known_level)
         };
         let node = Node::new(boot, now).expect("the state is the node's own");
         let mut host = Self {

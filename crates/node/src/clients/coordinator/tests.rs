@@ -1,5 +1,8 @@
 //! Calls over several shards: their results, and their cost in log entries and bytes.
 
+mod alone;
+mod rig;
+
 use std::collections::BTreeMap;
 
 use flotilla_shard::{ShardId, slot_of};
