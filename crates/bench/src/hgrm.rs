@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::histogram::Histogram;
+use super::distribution::Distribution;
 
 /// Formats the distribution with one line per observed latency, in microseconds.
-pub(crate) fn lines(histogram: &Histogram) -> String {
+pub(crate) fn lines(histogram: &Distribution) -> String {
     let total = histogram.count();
     let micros = |time: std::time::Duration| time.as_nanos() as f64 / 1_000.0;
     let mut out = format!(
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn every_latency_is_a_line() {
-        let mut histogram = Histogram::default();
+        let mut histogram = Distribution::default();
         for nanos in [1_000, 1_000, 2_000, 4_000] {
             histogram.record(Duration::from_nanos(nanos), 1);
         }

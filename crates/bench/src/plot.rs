@@ -7,7 +7,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::histogram::Histogram;
+use super::distribution::Distribution;
 use super::report::micros;
 
 const PANEL_WIDTH: f64 = 520.0;
@@ -29,7 +29,7 @@ const NINES_MAX: f64 = 6.0;
 #[derive(Debug)]
 pub(crate) struct Line<'a> {
     pub(crate) system: &'a str,
-    pub(crate) histogram: &'a Histogram,
+    pub(crate) histogram: &'a Distribution,
 }
 
 /// The lines of one workload.
@@ -77,9 +77,9 @@ struct Frame {
 impl Frame {
     fn around(panels: &[Panel<'_>]) -> Self {
         let all = || panels.iter().flat_map(|panel| &panel.lines).map(|line| line.histogram);
-        let most = all().map(Histogram::count).max().unwrap_or_default().max(10);
+        let most = all().map(Distribution::count).max().unwrap_or_default().max(10);
         let least = all().map(|one| one.quantile(0.0)).min().unwrap_or_default();
-        let longest = all().map(Histogram::max).max().unwrap_or_default();
+        let longest = all().map(Distribution::max).max().unwrap_or_default();
         let low = height(least).floor();
         let high = height(longest).ceil().max(low + 1.0);
         Self { nines: (most as f64).log10().ceil().min(NINES_MAX), low, high }
@@ -131,7 +131,7 @@ impl Frame {
     }
 
     /// Returns a staircase with one step per observed latency.
-    fn points(&self, histogram: &Histogram) -> Vec<(f64, f64)> {
+    fn points(&self, histogram: &Distribution) -> Vec<(f64, f64)> {
         let total = histogram.count() as f64;
         let mut points = Vec::new();
         let mut from = 0.0;
@@ -187,8 +187,8 @@ fn escaped(words: &str) -> String {
 mod tests {
     use super::*;
 
-    fn histogram(micros: impl Iterator<Item = u64>) -> Histogram {
-        let mut histogram = Histogram::default();
+    fn histogram(micros: impl Iterator<Item = u64>) -> Distribution {
+        let mut histogram = Distribution::default();
         micros.for_each(|micros| histogram.record(Duration::from_micros(micros), 1));
         histogram
     }
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn nothing_measured_is_drawn_empty() {
-        let none = Histogram::default();
+        let none = Distribution::default();
         let lines = vec![Line { system: "a", histogram: &none }];
         assert!(!figure("t", &[Panel { title: "set", lines }]).contains("NaN"));
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::histogram::Histogram;
+use super::distribution::Distribution;
 use super::processes::Sample;
 use super::ratio::Ratios;
 use super::requests::Kind;
@@ -77,7 +77,7 @@ pub(crate) struct Row {
     pub(crate) ratios: Option<Ratios>,
     /// The latencies of all rounds.
     #[serde(skip)]
-    pub(crate) histogram: Histogram,
+    pub(crate) histogram: Distribution,
 }
 
 /// Latency percentiles, in microseconds.
@@ -108,7 +108,7 @@ pub(crate) struct Cpu {
 
 impl Latency {
     /// Summarizes a histogram.
-    pub(crate) fn of(histogram: &Histogram) -> Self {
+    pub(crate) fn of(histogram: &Distribution) -> Self {
         let quantile = |share| micros(histogram.quantile(share));
         Self {
             requests: histogram.count(),
@@ -209,7 +209,7 @@ impl Row {
         row.steal_percent = rows.iter().map(|row| row.steal_percent).fold(0.0, f64::max);
         row.disturbed_by = rows.iter().find_map(|row| row.disturbed_by.clone());
         row.disturbed_rounds = rows.iter().filter(|row| row.disturbed_by.is_some()).count();
-        row.histogram = Histogram::default();
+        row.histogram = Distribution::default();
         for one in rows {
             row.histogram.add(&one.histogram);
         }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::histogram::Histogram;
+use super::distribution::Distribution;
 use super::requests::Kind;
 
 /// The counters and latencies of one run.
@@ -25,9 +25,9 @@ pub(crate) struct Tally {
     /// The longest time without a completed operation.
     pub(crate) longest_gap: Duration,
     /// Latencies from due time to completion, by kind, of the operations due after the start.
-    latencies: [Histogram; Kind::ALL.len()],
+    latencies: [Distribution; Kind::ALL.len()],
     /// Latencies from the sending of the first request; `None` if that is always the due time.
-    pub(crate) service: Option<Histogram>,
+    pub(crate) service: Option<Distribution>,
     start: Instant,
     last_answer: Instant,
 }
@@ -45,7 +45,7 @@ impl Tally {
             elapsed: Duration::ZERO,
             longest_gap: Duration::ZERO,
             latencies: Default::default(),
-            service: is_open.then(Histogram::default),
+            service: is_open.then(Distribution::default),
             start,
             last_answer: start,
         }
@@ -97,13 +97,13 @@ impl Tally {
     }
 
     /// The latencies of one kind of operation.
-    pub(crate) fn latencies_of(&self, kind: Kind) -> &Histogram {
+    pub(crate) fn latencies_of(&self, kind: Kind) -> &Distribution {
         &self.latencies[kind as usize]
     }
 
     /// The latencies of all operations.
-    pub(crate) fn latencies(&self) -> Histogram {
-        let mut all = Histogram::default();
+    pub(crate) fn latencies(&self) -> Distribution {
+        let mut all = Distribution::default();
         for one in &self.latencies {
             all.add(one);
         }

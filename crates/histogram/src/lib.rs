@@ -1,23 +1,29 @@
-//! A log-linear histogram, for the latencies of nodes and of the load generator.
+//! A histogram with a choice of bucket bounds, for the latencies of nodes and the load generator.
 
 #![forbid(unsafe_code)]
 
-/// Counts of values, in `2^BITS` buckets between two powers of two.
+mod bounds;
+
+use std::marker::PhantomData;
+
+pub use bounds::{Bounds, Decimal, LogLinear};
+
+/// Counts of values in the buckets that `B` defines, and the exact sum of the values.
 ///
-/// A bucket stands for its largest value, which exceeds a recorded value by at most a share of
-/// `2^-BITS`. Memory use grows with the logarithm of the largest recorded value.
+/// A bucket stands for its largest value. Memory use grows with the highest bucket in use.
 #[derive(Clone, Debug, Default)]
-pub struct LogLinear<const BITS: u32> {
+pub struct Histogram<B> {
     counts: Vec<u64>,
     count: u64,
+    sum: u64,
+    bounds: PhantomData<B>,
 }
 
-impl<const BITS: u32> LogLinear<BITS> {
-    const PER_POWER: u64 = 1 << BITS;
-
+impl<B: Bounds> Histogram<B> {
     /// Records `value` the given number of times.
     pub fn record(&mut self, value: u64, times: u64) {
-        self.add_to_bucket(Self::bucket_of(value), times);
+        self.add_to_bucket(B::bucket_of(value), times);
+        self.sum = self.sum.saturating_add(value.saturating_mul(times));
     }
 
     /// Adds the counts of another histogram.
@@ -25,6 +31,7 @@ impl<const BITS: u32> LogLinear<BITS> {
         for (bucket, &times) in other.counts.iter().enumerate() {
             self.add_to_bucket(bucket, times);
         }
+        self.sum = self.sum.saturating_add(other.sum);
     }
 
     fn add_to_bucket(&mut self, bucket: usize, times: u64) {
@@ -40,10 +47,21 @@ impl<const BITS: u32> LogLinear<BITS> {
         self.count
     }
 
-    /// The largest value and the count of each non-empty bucket, in ascending order.
+    /// The sum of the recorded values, at most `u64::MAX`.
+    pub fn sum(&self) -> u64 {
+        self.sum
+    }
+
+    /// The largest value and the count of every bucket, in ascending order. The last bucket ends at
+    /// `u64::MAX`.
+    pub fn all_buckets(&self) -> impl Iterator<Item = (u64, u64)> {
+        let count = |bucket| self.counts.get(bucket).copied().unwrap_or(0);
+        (0..=B::bucket_of(u64::MAX)).map(move |bucket| (B::largest_in(bucket), count(bucket)))
+    }
+
+    /// Like [`Self::all_buckets`], without the empty buckets.
     pub fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
-        let filled = self.counts.iter().enumerate().filter(|&(_, &times)| times > 0);
-        filled.map(|(bucket, &times)| (Self::largest_in(bucket), times))
+        self.all_buckets().take(self.counts.len()).filter(|&(_, times)| times > 0)
     }
 
     /// Like [`Self::buckets`], but each count includes those of all lower buckets.
@@ -58,43 +76,24 @@ impl<const BITS: u32> LogLinear<BITS> {
     pub fn value_at(&self, rank: u64) -> Option<u64> {
         self.cumulative().find(|&(_, seen)| seen >= rank).map(|(value, _)| value)
     }
-
-    fn bucket_of(value: u64) -> usize {
-        if value < Self::PER_POWER {
-            return value as usize;
-        }
-        let shift = value.ilog2() - BITS;
-        // The highest bit selects the power of two, and the next bits select the bucket within it.
-        (u64::from(shift) * Self::PER_POWER + (value >> shift)) as usize
-    }
-
-    fn largest_in(bucket: usize) -> u64 {
-        let bucket = bucket as u64;
-        let shift = (bucket / Self::PER_POWER).saturating_sub(1);
-        ((bucket - shift * Self::PER_POWER) << shift) | ((1 << shift) - 1)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn check_buckets<const BITS: u32>() {
-        let around = (0..64).flat_map(|power| {
-            let number = 1_u64 << power;
-            [number - 1, number, number + 1, number + number / 3, number + (number - 1)]
-        });
-        for number in around.chain(0..5_000) {
-            let at = LogLinear::<BITS>::bucket_of(number);
-            let end = LogLinear::<BITS>::largest_in(at);
-            assert!(end >= number && end - number <= number >> BITS, "{number} {end}");
-            assert!(at == 0 || LogLinear::<BITS>::largest_in(at - 1) < number, "{number}");
-        }
-    }
-
     #[test]
-    fn every_number_lies_in_its_bucket_and_near_its_end() {
-        check_buckets::<4>();
-        check_buckets::<7>();
+    fn a_bound_is_part_of_its_bucket() {
+        let (mut low, mut all) = (Histogram::<Decimal>::default(), Histogram::default());
+        for (value, times) in [(0, 1), (50, 2), (51, 4)] {
+            low.record(value, times);
+        }
+        assert_eq!(low.all_buckets().count(), 18, "the buckets above the values are listed too");
+        all.record(10_000_000, 8);
+        all.record(10_000_001, 16);
+        all.merge(&low);
+        let filled: Vec<_> = all.buckets().collect();
+        assert_eq!(filled, [(50, 3), (100, 4), (10_000_000, 8), (u64::MAX, 16)]);
+        assert_eq!((all.count(), all.sum()), (31, 240_000_320));
     }
 }

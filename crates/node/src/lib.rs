@@ -40,7 +40,6 @@ mod clients;
 mod cluster;
 mod cluster_events;
 mod context;
-mod durations;
 mod event;
 pub mod limits;
 mod link_events;
@@ -77,7 +76,6 @@ pub use clients::documents::Freshness;
 pub use clients::stats::activity::Traffic;
 pub use clients::stats::command_counts::CommandCount;
 pub use cluster::requests::setting;
-pub use durations::Durations;
 pub use event::*;
 pub use flotilla_access::{HttpDenial, HttpResource, LinkSecrets, PasswordHash, Secrets, Users};
 pub use node::Node;
@@ -89,3 +87,6 @@ pub use status::figures::Figures;
 pub use status::inspect::Inspection;
 pub use status::{MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus, Status};
 pub use transport::codec::{PREFACE as LINK_PREFACE, describe_link};
+
+/// Counts of durations in microseconds, in the buckets of the Prometheus metrics.
+pub type Durations = flotilla_histogram::Histogram<flotilla_histogram::Decimal>;

@@ -291,7 +291,7 @@ impl Frames {
         outcome.result.map_err(fatal)?;
         self.log.reuse(outcome.data);
         self.smoothed_micros = smoothed(self.smoothed_micros, outcome.micros);
-        self.sync_times.add(outcome.micros, 1);
+        self.sync_times.record(outcome.micros, 1);
         self.log.written(in_flight.frame);
         self.written.extend(in_flight.batch);
         self.last_write = Instant::now();

@@ -92,10 +92,10 @@ impl Families<'_> {
 
     /// Writes a histogram of durations, in seconds.
     fn histogram(&mut self, name: &str, help: &str, times: &Durations) -> fmt::Result {
-        let bound = |micros: Option<u64>| micros.map_or(f64::INFINITY, seconds);
+        let bound = |micros| if micros == u64::MAX { f64::INFINITY } else { seconds(micros) };
         let buckets: Vec<_> =
-            times.buckets().map(|(micros, count)| (bound(micros), count)).collect();
-        let (sum, count) = (seconds(times.sum_micros()), times.count());
+            times.all_buckets().map(|(micros, count)| (bound(micros), count)).collect();
+        let (sum, count) = (seconds(times.sum()), times.count());
         let mut family = self.family(name, help, MetricType::Histogram)?;
         family.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::thread::{self, JoinHandle};
 
 use super::*;
-use crate::histogram::Histogram;
+use crate::distribution::Distribution;
 use crate::requests::Kind;
 use crate::sizes::Sizes;
 use crate::workload::{Mix, Workload};
@@ -151,7 +151,7 @@ fn an_open_loop_asks_for_what_is_due_and_no_more() {
     let tally = generator.run_open(&mut requests, arrivals, &mut ignore).expect("it replies");
     assert_eq!((tally.answered, tally.unanswered), (200, 0));
     assert_eq!(tally.latencies().count(), 200);
-    assert_eq!(tally.service.as_ref().map(Histogram::count), Some(200));
+    assert_eq!(tally.service.as_ref().map(Distribution::count), Some(200));
     assert!(tally.elapsed >= Duration::from_millis(50), "{:?}", tally.elapsed);
     generator.finish().expect("nothing is open");
     assert_eq!(thread.join().expect("the server ends"), 200);

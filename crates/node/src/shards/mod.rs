@@ -25,8 +25,8 @@ use flotilla_raft::{
 use flotilla_shard::{FoundingRecord, META, ShardId};
 
 use crate::Boot;
+use crate::Durations;
 use crate::context::Context;
-use crate::durations::Durations;
 use crate::event::Now;
 use crate::shards::growth::Growth;
 use crate::shards::leader::clock::Clock;

@@ -1,6 +1,6 @@
 //! A node's counters since its start, for monitoring; they complement [`Status`](crate::Status).
 
-use crate::durations::Durations;
+use crate::Durations;
 use crate::node::Node;
 use crate::{CommandCount, Process, Traffic};
 

@@ -39,7 +39,7 @@ fn report() -> Report {
     report.figures.errors = vec![("ERR".to_owned(), 2)];
     report.figures.process =
         Process { resident_bytes: 700, user_micros: 1_500_000, ..Process::default() };
-    report.sync_times.add(70, 3);
+    report.sync_times.record(70, 3);
     report
 }
 

@@ -9,7 +9,7 @@ use flotilla_resp::encode;
 
 use super::{Change, NodeAction, View, error_about, text};
 use crate::clients::connection::Client;
-use crate::clients::stats::timing::{Histogram, Sample, Series, Timing};
+use crate::clients::stats::timing::{Distribution, Sample, Series, Timing};
 
 /// The number of samples per line of a graph.
 const COLUMNS: usize = 80;
@@ -180,7 +180,7 @@ fn histograms(client: &Client, timing: &Timing, out: &mut Vec<u8>) {
     }
 }
 
-fn distribution(histogram: &Histogram, out: &mut Vec<u8>) {
+fn distribution(histogram: &Distribution, out: &mut Vec<u8>) {
     let below = histogram.cumulative_counts();
     encode::map_header(out, 2);
     encode::bulk(out, "calls");

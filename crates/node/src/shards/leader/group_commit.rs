@@ -11,8 +11,8 @@ use flotilla_kv::Machine;
 use flotilla_raft::{Index, Input, Payload, Time};
 use flotilla_shard::ShardId;
 
+use crate::Durations;
 use crate::context::Context;
-use crate::durations::Durations;
 use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::disk_full::Shortage;
@@ -65,7 +65,7 @@ impl InFlight {
             if entry.index > self.given_up {
                 self.commands -= entry.commands;
             }
-            times.add(now.since(entry.at), 1);
+            times.record(now.since(entry.at), 1);
         }
     }
 

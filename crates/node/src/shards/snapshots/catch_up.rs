@@ -188,7 +188,7 @@ impl Shards {
 
     fn adapt_rate(&mut self, now: Time) {
         let rate = &mut self.catch_up.rate;
-        let counted = (self.commit_times.count(), self.commit_times.sum_micros());
+        let counted = (self.commit_times.count(), self.commit_times.sum());
         let (count, micros) = std::mem::replace(&mut rate.counted, counted);
         rate.counted_at = now;
         let mean = (counted.1 - micros).checked_div(counted.0 - count);

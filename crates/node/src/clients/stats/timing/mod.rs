@@ -5,7 +5,7 @@
 //! the same latency. Such commands with the same name form one group, which costs a few
 //! instructions per command. The groups' statistics are computed at the end of the turn.
 
-mod histogram;
+mod distribution;
 mod shown;
 mod slow_log;
 mod spikes;
@@ -14,11 +14,11 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Flag, Route, Spec};
 use flotilla_raft::Time;
 
+use crate::Durations;
 use crate::clients::settings::Settings;
-use crate::durations::Durations;
 use crate::event::{ConnId, Now};
 
-pub(crate) use histogram::Histogram;
+pub(crate) use distribution::Distribution;
 pub(crate) use shown::{line_of, redacted_args, shortened};
 pub(crate) use slow_log::SlowLog;
 pub(crate) use spikes::{Sample, Series, Spikes};
@@ -60,7 +60,7 @@ pub(crate) struct Timing {
     at: usize,
     /// The groups of this turn.
     groups: Vec<Group>,
-    histograms: Vec<(&'static Spec, Histogram)>,
+    histograms: Vec<(&'static Spec, Distribution)>,
     /// The latencies of all commands since the start; `CONFIG RESETSTAT` does not clear them.
     all: Durations,
     pub(crate) slow_log: SlowLog,
@@ -197,7 +197,7 @@ impl Timing {
         for Group { spec, since, count, example } in groups.drain(..) {
             let waited = end.since(since);
             self.histogram(spec).add(waited, count);
-            self.all.add(waited, count);
+            self.all.record(waited, count);
             self.spikes.note_command(now, spec, waited);
             if (1..waited).contains(&self.slow_script_micros)
                 && matches!(spec.route, Route::Script(_))
@@ -214,10 +214,10 @@ impl Timing {
         self.groups = groups;
     }
 
-    fn histogram(&mut self, spec: &'static Spec) -> &mut Histogram {
+    fn histogram(&mut self, spec: &'static Spec) -> &mut Distribution {
         let known = self.histograms.iter().position(|(known, _)| std::ptr::eq(*known, spec));
         let at = known.unwrap_or_else(|| {
-            self.histograms.push((spec, Histogram::default()));
+            self.histograms.push((spec, Distribution::default()));
             self.histograms.len() - 1
         });
         &mut self.histograms[at].1
@@ -229,7 +229,7 @@ impl Timing {
     }
 
     /// The histogram of each answered command, sorted by name.
-    pub(crate) fn by_name(&self) -> Vec<(&'static Spec, &Histogram)> {
+    pub(crate) fn by_name(&self) -> Vec<(&'static Spec, &Distribution)> {
         let mut all: Vec<_> = self.histograms.iter().map(|(spec, it)| (*spec, it)).collect();
         all.sort_unstable_by_key(|(spec, _)| spec.name);
         all

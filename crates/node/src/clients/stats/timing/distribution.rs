@@ -1,15 +1,15 @@
 //! The latencies of one command, as `LATENCY HISTOGRAM` and `INFO` report them.
 
-use flotilla_histogram::LogLinear;
+use flotilla_histogram::{Histogram, LogLinear};
 
 /// Longer latencies are clamped to this one, microseconds: a day.
 const MICROS_MAX: u64 = 86_400_000_000;
 
 /// Counts of latencies in microseconds, accurate to a sixteenth.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Histogram(LogLinear<4>);
+pub(crate) struct Distribution(Histogram<LogLinear<4>>);
 
-impl Histogram {
+impl Distribution {
     /// Records `count` commands that took `micros`.
     pub(crate) fn add(&mut self, micros: u64, count: u64) {
         self.0.record(micros.min(MICROS_MAX), count);
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn percentiles_and_powers_of_two() {
-        let mut times = Histogram::default();
+        let mut times = Distribution::default();
         assert_eq!((times.percentile(500), times.cumulative_counts()), (0, Vec::new()));
         for (micros, count) in [(0, 1), (3, 8), (5, 90), (900, 1)] {
             times.add(micros, count);

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use flotilla_histogram::LogLinear;
+use flotilla_histogram::{Histogram, LogLinear};
 
 /// The number of requests per latency bucket, and the exact maximum.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Histogram {
-    nanos: LogLinear<7>,
+pub(crate) struct Distribution {
+    nanos: Histogram<LogLinear<7>>,
     max_nanos: u64,
 }
 
-impl Histogram {
+impl Distribution {
     /// Records a latency for this number of requests.
     pub(crate) fn record(&mut self, latency: Duration, requests: u64) {
         let nanos = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn quantiles_are_those_of_the_sorted_list() {
-        let mut histogram = Histogram::default();
+        let mut histogram = Distribution::default();
         for micros in 1..=10_000 {
             histogram.record(Duration::from_micros(micros), 1);
         }
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn two_added_are_one() {
         let (mut even, mut odd, mut all) =
-            (Histogram::default(), Histogram::default(), Histogram::default());
+            (Distribution::default(), Distribution::default(), Distribution::default());
         for micros in 1..=1_000 {
             let latency = Duration::from_micros(micros * 7);
             if micros % 2 == 0 { &mut even } else { &mut odd }.record(latency, 1);
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_reply_to_many_counts_as_many_and_none_is_zero() {
-        let mut histogram = Histogram::default();
+        let mut histogram = Distribution::default();
         assert_eq!(histogram.quantile(0.5), Duration::ZERO);
         histogram.record(Duration::from_nanos(10), 99);
         histogram.record(Duration::from_millis(1), 1);
