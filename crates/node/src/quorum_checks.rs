@@ -33,8 +33,8 @@ pub(crate) struct QuorumChecks {
 
 impl QuorumChecks {
     /// Records a shard's reply, or the error that ends a read without one.
-    pub(crate) fn on_reply(&mut self, shard: ShardId, reply: &[u8]) {
-        if let Some(sent_at) = self.pending.remove(&shard).filter(|_| !reply.starts_with(b"-")) {
+    pub(crate) fn on_reply(&mut self, shard: ShardId, is_error: bool) {
+        if let Some(sent_at) = self.pending.remove(&shard).filter(|_| !is_error) {
             self.confirmed.insert(shard, sent_at);
         }
     }

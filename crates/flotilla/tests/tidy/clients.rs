@@ -6,7 +6,7 @@ use super::{at, code_lines, none, root, rust_files};
 
 /// The parts of each layer, from the bottom. A part may use only the parts of earlier layers.
 const LAYERS: [&str; 8] = [
-    "settings",
+    "settings shard_reply",
     "stats",
     "connection",
     "requests",
@@ -65,4 +65,43 @@ fn parts_use_only_lower_layers() {
         }
     }
     none(&wrong);
+}
+
+/// The files that read RESP: one decodes the shards' replies, and one converts replies to RESP2.
+const DECODERS: [&str; 2] = ["clients/shard_reply.rs", "clients/connection/replies.rs"];
+
+/// Whether a line compares bytes with the beginning of a reply, or matches on one.
+fn compares_reply(line: &str) -> bool {
+    let operators = ["== ", "!= ", "= Some(", "= Some(&", "starts_with(", "strip_prefix("];
+    line.match_indices("b\"").chain(line.match_indices("b'-")).any(|(at, _)| {
+        let (before, text) = (&line[..at], &line[at + 2..]);
+        let is_pattern = before.trim().is_empty() && text.contains(" => ");
+        (text.starts_with(['-', '+', ':', '$', '*', '>']) || text.starts_with("_\\r"))
+            && (is_pattern || operators.iter().any(|operator| before.ends_with(operator)))
+    })
+}
+
+/// A comparison with a reply's text would silently miss a reworded reply, or match a longer code.
+#[test]
+fn one_module_decodes_replies() {
+    let mut wrong = Vec::new();
+    for file in rust_files(&source()) {
+        if is_test(&file) || DECODERS.iter().any(|decoder| file.ends_with(decoder)) {
+            continue;
+        }
+        let lines = code_lines(&file);
+        let code = lines.iter().take_while(|(_, line)| line != "mod tests {");
+        for (number, _) in code.filter(|(_, line)| compares_reply(line)) {
+            wrong.push(format!("{}: use a type of shard_reply.rs", at(&file, *number)));
+        }
+    }
+    none(&wrong);
+}
+
+#[test]
+fn comparisons_of_replies_are_recognized() {
+    for line in ["it.starts_with(b\"-NOGROUP \")", "it != Some(b\":1\")", "  b\"+none\" => 0,"] {
+        assert!(compares_reply(line), "{line}");
+    }
+    assert!(!compares_reply("const ERROR: &[u8] = b\"-ERR no\";"));
 }

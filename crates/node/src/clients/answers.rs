@@ -7,6 +7,7 @@ use crate::clients::connection::error_codes::is_refusal;
 use crate::clients::connection::{OpenRequests, RequestKind};
 use crate::clients::requests::errors::NOT_SERVED;
 use crate::clients::requests::{Due, Failure, ReplyTo, ShardReply, to_answer};
+use crate::clients::shard_reply::is_error;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
@@ -208,7 +209,7 @@ impl Clients {
     pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
         self.pubsub.on_final_reply(conn, place, reply);
         let Some(caller) = self.connections.get_mut(conn) else { return };
-        if caller.changes_documents() && !reply.starts_with(b"-") {
+        if caller.changes_documents() && !is_error(reply) {
             return self.documents.delay_reply(conn, place, reply);
         }
         caller.end_document_change();
@@ -254,7 +255,7 @@ impl Clients {
             ReplyTo::Users { number } => {
                 self.on_users_reply(cx, number, ShardReply::parse(shard, reply));
             }
-            ReplyTo::QuorumCheck => cx.quorum_checks.on_reply(shard, reply),
+            ReplyTo::QuorumCheck => cx.quorum_checks.on_reply(shard, is_error(reply)),
         }
     }
 }

@@ -26,6 +26,7 @@ pub(crate) mod requests;
 mod rights;
 mod scripts;
 pub(crate) mod settings;
+mod shard_reply;
 pub(crate) mod stats;
 mod submit;
 #[cfg(test)]

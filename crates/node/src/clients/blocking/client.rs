@@ -11,7 +11,8 @@ use super::stream_ends::StreamEnds;
 use crate::clients::connection::error_codes::is_unreachable;
 use crate::clients::connection::{RequestKind, WaitingClient};
 use crate::clients::requests::queue::Submission;
-use crate::clients::requests::{BlockedRequest, ReplyKind, ReplyTo, Request, Requests};
+use crate::clients::requests::{BlockedRequest, ReplyTo, Request, Requests};
+use crate::clients::shard_reply::{KeyType, is_error};
 use crate::context::Context;
 use crate::transport::codec::BlockedId;
 
@@ -90,19 +91,19 @@ impl BlockedClient {
 
     /// Classifies the reply to a probe: only a value of the command's own type counts as data.
     pub(super) fn finding_of_probe(&self, reply: &[u8]) -> Finding {
-        let awaited_type: &[u8] = match self.spec.family {
-            Family::List => b"+list\r\n",
-            Family::SortedSet => b"+zset\r\n",
-            _ => b"+stream\r\n",
+        let awaited_type = match self.spec.family {
+            Family::List => KeyType::List,
+            Family::SortedSet => KeyType::SortedSet,
+            _ => KeyType::Stream,
         };
-        finding(reply, reply == awaited_type)
+        finding(reply, KeyType::of(reply) == awaited_type)
     }
 }
 
 fn finding(reply: &[u8], has_data: bool) -> Finding {
     if is_unreachable(reply) {
         Finding::Unreachable
-    } else if ReplyKind::of(reply).is_error() {
+    } else if is_error(reply) {
         Finding::Error
     } else if has_data {
         Finding::Data

@@ -3,7 +3,8 @@
 use std::mem::take;
 
 use super::{BlockedClients, Env, Outcome};
-use crate::clients::requests::{BlockedRequest, ReplyKind};
+use crate::clients::requests::BlockedRequest;
+use crate::clients::shard_reply::is_error;
 use crate::context::Context;
 use crate::shards::Shards;
 
@@ -38,9 +39,7 @@ impl BlockedClients {
             BlockedRequest::Attempt => self.inbox.attempts.push(stored()),
             BlockedRequest::Probe => self.inbox.probes.push(stored()),
             // An unresolved `$` ends the wait like a failed probe.
-            BlockedRequest::StreamEnd(_)
-                if ReplyKind::of(reply).is_error() && !client.progress.is_attempting() =>
-            {
+            BlockedRequest::StreamEnd(_) if is_error(reply) && !client.progress.is_attempting() => {
                 client.progress.on_probe_sent();
                 self.inbox.probes.push(stored());
             }

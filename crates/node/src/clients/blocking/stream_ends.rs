@@ -5,12 +5,12 @@
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{stream_ends, with_args_replaced};
-use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::clients::connection::RequestKind;
 use crate::clients::requests::queue::Submission;
 use crate::clients::requests::{BlockedRequest, ReplyTo, Requests, commands};
+use crate::clients::shard_reply::bulk_in;
 use crate::context::Context;
 
 /// The `$` ids of a command, resolved or not.
@@ -43,10 +43,8 @@ impl StreamEnds {
 
     /// Records a shard's reply. Returns the rewritten command once all ids are resolved.
     pub(super) fn learn(&mut self, index: u32, reply: &[u8], args: &ArgsBuf) -> Option<ArgsBuf> {
-        if let (Some(end), Ok(Some((Value::Bulk(id), _)))) =
-            (self.0.get_mut(index as usize), parse_value(reply))
-        {
-            end.id = Some(id);
+        if let (Some(end), Some(id)) = (self.0.get_mut(index as usize), bulk_in(reply)) {
+            end.id = Some(id.to_vec());
         }
         let ids = self.0.iter().map(|end| Some((end.id_at, end.id.as_deref()?)));
         let ids = ids.collect::<Option<Vec<_>>>()?;

@@ -7,35 +7,30 @@
 //! `UNAVAILABLE`, which no library retries automatically.
 
 use crate::clients::connection::Caller;
+use crate::clients::shard_reply::{ErrorCode, is_error, split_code};
 use crate::clients::stats::timing::TimedCommand;
 
-/// The error codes on which client libraries resend the whole pipeline.
-const RETRYABLE: [&[u8]; 2] = [b"-CLUSTERDOWN ", b"-LOADING "];
-/// The other error codes that mean "not applied".
-const FINAL: [&[u8]; 2] = [b"-MISCONF ", UNAVAILABLE];
-const UNAVAILABLE: &[u8] = b"-UNAVAILABLE ";
-
 /// Whether a reply says that its command was not applied and will not be.
+#[inline]
 pub(crate) fn is_refusal(reply: &[u8]) -> bool {
-    reply.first() == Some(&b'-')
-        && RETRYABLE.iter().chain(&FINAL).any(|code| reply.starts_with(code))
+    ErrorCode::of(reply).is_some_and(ErrorCode::is_refusal)
 }
 
 /// Whether a reply says that its command may or may not have been applied.
 pub(crate) fn is_uncertain(reply: &[u8]) -> bool {
-    reply.starts_with(b"-UNCERTAIN ")
+    ErrorCode::of(reply) == Some(ErrorCode::Uncertain)
 }
 
 /// Whether a reply says that a shard was unreachable, so that a retry may succeed.
 pub(crate) fn is_unreachable(reply: &[u8]) -> bool {
-    RETRYABLE.iter().any(|code| reply.starts_with(code))
+    ErrorCode::of(reply).is_some_and(ErrorCode::is_retryable)
 }
 
 impl Caller {
     /// Sets the reply at `place` and returns the command that it belongs to.
     #[inline(always)]
     pub(crate) fn fill(&mut self, place: u64, reply: &[u8]) -> TimedCommand {
-        if reply.first() == Some(&b'-') {
+        if is_error(reply) {
             return self.fill_error(place, reply);
         }
         self.client.answer(place, reply)
@@ -43,13 +38,10 @@ impl Caller {
 
     #[cold]
     fn fill_error(&mut self, place: u64, error: &[u8]) -> TimedCommand {
-        let code = RETRYABLE.iter().find(|code| error.starts_with(code));
-        match code {
-            Some(code) if !self.may_retry() => {
-                self.client.answer(place, &[UNAVAILABLE, &error[code.len()..]].concat())
-            }
-            _ => self.client.answer(place, error),
+        if is_unreachable(error) && !self.may_retry() {
+            return self.client.answer(place, &[b"-UNAVAILABLE", split_code(error).1].concat());
         }
+        self.client.answer(place, error)
     }
 
     /// Whether the client can safely repeat everything it has sent since it was last idle.

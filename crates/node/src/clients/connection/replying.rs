@@ -6,6 +6,7 @@ use flotilla_resp::encode;
 use super::replies::Encoding;
 use super::{Client, Conversion};
 use crate::Options;
+use crate::clients::shard_reply::is_error;
 use crate::clients::stats::errors::Errors;
 use crate::clients::stats::timing::{TimedCommand, line_of, shortened};
 
@@ -34,7 +35,7 @@ const QUEUED_SHOWN_MAX: usize = 30;
 impl Client {
     /// Replies to the current command; the reply is given in RESP3.
     pub fn reply(&mut self, resp3: &[u8]) {
-        if resp3.starts_with(b"-") {
+        if is_error(resp3) {
             self.errors.add_code(resp3);
         }
         let encoding = self.next_encoding();
@@ -124,7 +125,7 @@ impl Client {
         let decayed = self.expected_bytes - self.expected_bytes / 4;
         self.expected_bytes = resp3.len().max(decayed).max(EXPECTED_MIN_BYTES);
         let timed_command = self.replies.fill(place, resp3);
-        if resp3.starts_with(b"-") {
+        if is_error(resp3) {
             self.errors.add_code(resp3);
             timed_command.spec.inspect(|spec| self.errors.add_failed(spec));
         }

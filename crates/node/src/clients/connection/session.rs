@@ -7,6 +7,7 @@ use super::Client;
 use super::identity::{self, Identity};
 use super::replies::Encoding;
 use super::transaction::Transaction;
+use crate::clients::shard_reply::{ReplyKind, is_error};
 
 /// The version of the Redis protocol that a connection uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,7 +107,7 @@ impl Client {
             && self
                 .last
                 .is_some_and(|it| matches!(it.route, Route::Subscribe(_) | Route::Unsubscribe(_)))
-            && resp3.starts_with(b">")
+            && ReplyKind::of(resp3) == ReplyKind::Push
         {
             // `CLIENT REPLY` does not suppress the confirmations of subscriptions.
             self.replies.push(self.session.protocol, resp3);
@@ -132,7 +133,7 @@ impl Client {
         if change.skips_reply && !self.session.is_silent {
             (self.skipped, self.encoding) = (1, Encoding::Silent);
         }
-        if resp3.starts_with(b"-")
+        if is_error(resp3)
             && let Some(spec) = self.last
         {
             self.errors.add_failed(spec);
@@ -172,7 +173,7 @@ impl Client {
             && matches!(**pending_session, PendingSession::Waiting(waited, _) if waited == place)
             && let PendingSession::Waiting(_, after) =
                 std::mem::replace(&mut **pending_session, PendingSession::Resolved)
-            && resp3.starts_with(b"*")
+            && ReplyKind::of(resp3) == ReplyKind::Array
         {
             self.set_session(after);
         }

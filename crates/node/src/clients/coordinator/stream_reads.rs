@@ -8,6 +8,7 @@ use flotilla_kv::command::{StreamRead, StreamReads, stream_reads};
 use flotilla_shard::{SlotMap, slot_of};
 
 use crate::clients::requests::{Request, RequestList};
+use crate::clients::shard_reply::ErrorCode;
 
 /// Splits requests that consist of a single cross-shard `XREAD` into one request per stream.
 pub(super) fn split_xread(requests: &RequestList, map: &SlotMap) -> Option<RequestList> {
@@ -52,7 +53,7 @@ impl GroupRead {
 
 /// Whether the reply to a query says that the key is no stream or lacks the group.
 pub(super) fn is_without_group(reply: &[u8]) -> bool {
-    reply.starts_with(b"-NOGROUP ") || reply.starts_with(b"-WRONGTYPE ")
+    matches!(ErrorCode::of(reply), Some(ErrorCode::NoGroup | ErrorCode::WrongType))
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use flotilla_shard::{LEVEL_2, META, NodeId};
 
 use crate::clients::connection::{Connections, RequestKind};
 use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply, VersionRead, commands};
+use crate::clients::shard_reply::version_in;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -296,12 +297,6 @@ pub(crate) fn documents(shards: &Shards) -> Option<&Documents> {
 fn stored_version(shards: &Shards) -> u64 {
     let kinds = [DocumentKind::Functions, DocumentKind::Scripts, DocumentKind::Users];
     documents(shards).map_or(0, |stored| kinds.into_iter().map(|kind| stored.version(kind)).sum())
-}
-
-/// Parses the reply of `FLOTILLA VERSIONS`, which has a number for each kind, into their sum.
-fn version_in(reply: &[u8]) -> Option<u64> {
-    let text = str::from_utf8(reply).ok()?.strip_prefix('+')?;
-    text.trim_end().split(' ').map(|number| number.parse::<u64>().ok()).sum()
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use crate::clients::plan::{Plan, Planner};
 use crate::clients::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
 use crate::clients::requests::{Request, RequestList, commands, positions_of};
 use crate::clients::scripts::{NodeView, Scripts, TransactionScripts, is_script};
+use crate::clients::shard_reply::ErrorCode;
 use crate::context::Context;
 use crate::event::PortKind;
 use crate::shards::Shards;
@@ -267,5 +268,6 @@ fn may_grow(
 
 /// Whether one command's reply rejects or redirects the whole transaction.
 fn fails_transaction(reply: &[u8]) -> bool {
-    is_refusal(reply) || reply.starts_with(b"-MOVED ") || reply.starts_with(b"-CROSSSLOT ")
+    is_refusal(reply)
+        || matches!(ErrorCode::of(reply), Some(ErrorCode::Moved | ErrorCode::CrossSlot))
 }

@@ -13,7 +13,6 @@ mod queues;
 
 mod reply_to;
 mod request;
-mod shard_reply;
 mod window;
 
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -22,6 +21,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::clients::connection::{Caller, OpenRequests, RequestKind};
+pub(crate) use crate::clients::shard_reply::{ReplyKind, ShardReply};
 use crate::context::Context;
 use crate::event::ConnId;
 
@@ -31,7 +31,6 @@ use queue::{RequestQueue, Submission};
 use queues::RequestQueues;
 pub(crate) use reply_to::{BlockedRequest, CoordinatorRequest, ReplyTo, VersionRead};
 pub(crate) use request::{Request, RequestList, positions_of};
-pub(crate) use shard_reply::{ReplyKind, ShardReply};
 use window::{LONG_BYTES, Window};
 
 /// This node's pending requests to all shards.

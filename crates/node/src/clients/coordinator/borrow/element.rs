@@ -2,12 +2,13 @@
 
 use flotilla_kv::command::{Family, FurtherKeys, Role, blocking_timeout, entry_of, resolve};
 use flotilla_kv::{Args, ArgsBuf};
-use flotilla_resp::{Value, encode, parse_value};
+use flotilla_resp::encode;
 
 use crate::clients::requests::RequestList;
+use crate::clients::shard_reply::{KeyType, bulk_in, count_in};
 
 /// The error for a value of the wrong type.
-const WRONG_KIND: &[u8] = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+const WRONG_TYPE: &[u8] = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
 
 /// A command that moves one element between two keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,31 +53,31 @@ impl Move {
         [vec![b"TYPE", key], about]
     }
 
-    /// Computes the reply and the writes to both keys, if any. `kinds` holds the types of both
+    /// Computes the reply and the writes to both keys, if any. `types` holds the types of both
     /// keys, and `found` is the result of the element query on the source.
     pub(super) fn plan(
         &self,
         [from, to]: [&[u8]; 2],
-        kinds: [&[u8]; 2],
+        types: [KeyType; 2],
         found: &[u8],
     ) -> (Vec<u8>, Option<[ArgsBuf; 2]>) {
-        let own: &[u8] = if matches!(self, Self::Member(_)) { b"+set\r\n" } else { b"+list\r\n" };
+        let own = if matches!(self, Self::Member(_)) { KeyType::Set } else { KeyType::List };
         let mut reply = Vec::new();
-        if kinds[0] == b"+none\r\n" {
+        if types[0] == KeyType::NoKey {
             match self {
                 Self::List { .. } => encode::null(&mut reply),
                 Self::Member(_) => encode::integer(&mut reply, 0),
             }
             return (reply, None);
         }
-        if kinds[0] != own || (kinds[1] != own && kinds[1] != b"+none\r\n") {
-            return (WRONG_KIND.to_vec(), None);
+        if types[0] != own || (types[1] != own && types[1] != KeyType::NoKey) {
+            return (WRONG_TYPE.to_vec(), None);
         }
         let (take, give, element): (&[u8], &[u8], _) = match self {
-            Self::Member(_) if found != b":1\r\n" => return (found.to_vec(), None),
-            Self::Member(member) => (b"SREM", b"SADD", member.clone()),
+            Self::Member(_) if count_in(found) != Some(1) => return (found.to_vec(), None),
+            Self::Member(member) => (b"SREM", b"SADD", &member[..]),
             Self::List { from_left, to_left } => {
-                let Ok(Some((Value::Bulk(element), _))) = parse_value(found) else {
+                let Some(element) = bulk_in(found) else {
                     return (found.to_vec(), None);
                 };
                 let (take, give) = (
@@ -88,9 +89,9 @@ impl Move {
         };
         let mut taken = vec![take, from];
         if matches!(self, Self::Member(_)) {
-            taken.push(&element);
+            taken.push(element);
         }
-        let writes = [taken, vec![give, to, &element]].map(|words| ArgsBuf::from_slices(&words));
+        let writes = [taken, vec![give, to, element]].map(|words| ArgsBuf::from_slices(&words));
         (found.to_vec(), Some(writes))
     }
 }

@@ -55,7 +55,7 @@ struct Executor<'a> {
 pub(super) fn execute(commands: &mut Commands, keys: &[BorrowedKey], setting: Setting) -> Computed {
     let Commands { requests, gather, scripts, .. } = commands;
     // The shards have already decided which keys expired, so none may expire here.
-    let expiries = keys.iter().filter_map(BorrowedKey::expires_at_ms);
+    let expiries = keys.iter().filter_map(|key| key.expiry()?.at_ms());
     let now_ms = expiries.map(|at_ms| at_ms.saturating_sub(1)).fold(setting.now_ms, u64::min);
     let borrowed: BTreeSet<_> = keys.iter().map(|it| (it.database, it.key.as_slice())).collect();
     let (known, missing) = (&scripts.answers[..], MissingInput::default());

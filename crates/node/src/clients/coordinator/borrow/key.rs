@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::{ArgsBuf, has_expiring_fields};
-use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{LEVEL_2, ShardId, SlotMap, slot_of};
 
 use crate::clients::coordinator::Commands;
 use crate::clients::requests::Request;
+use crate::clients::shard_reply::{Expiry, KeyType, bulk_in, count_in};
 
 /// A borrowed key, with the replies to the two queries about it.
 #[derive(Debug)]
@@ -22,19 +22,19 @@ pub(super) struct BorrowedKey {
 }
 
 impl BorrowedKey {
-    /// Whether the key exists, by the reply to `TYPE`.
-    pub(super) fn exists(&self) -> bool {
-        self.value.as_deref() != Some(b"+none\r\n")
+    /// The key's type, by the reply to `TYPE`.
+    pub(super) fn key_type(&self) -> Option<KeyType> {
+        self.value.as_deref().map(KeyType::of)
     }
 
     /// The number of the key's elements, by the reply to `LLEN` or `ZCARD`.
     pub(super) fn length(&self) -> Option<u64> {
-        number(self.detail.as_ref()?)
+        count_in(self.detail.as_ref()?)
     }
 
-    /// The key's expiry, in Unix milliseconds.
-    pub(super) fn expires_at_ms(&self) -> Option<u64> {
-        number(self.detail.as_ref()?)
+    /// The key's expiry, by the reply to `PEXPIRETIME`.
+    pub(super) fn expiry(&self) -> Option<Expiry> {
+        Expiry::of(self.detail.as_ref()?)
     }
 
     /// Builds a command on this key, with its slot and database.
@@ -60,9 +60,9 @@ impl BorrowedKey {
     /// by these replies to `DUMP` and `PEXPIRETIME` the key was deleted again, or the key or all
     /// its fields may expire before they arrive.
     pub(super) fn touch(&self, value: &[u8], expires_at: &[u8], level: u8) -> Option<Request> {
-        let payload = || value.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default();
-        let is_lasting = expires_at == b":-1\r\n" && !has_expiring_fields(payload());
-        if self.detail.as_deref() != Some(b":-2\r\n") || is_lasting {
+        let is_lasting = Expiry::of(expires_at) == Some(Expiry::Never)
+            && !bulk_in(value).is_some_and(has_expiring_fields);
+        if self.expiry() != Some(Expiry::NoKey) || is_lasting {
             return None;
         }
         Some(self.request(ArgsBuf::from_slices(&[b"SET", &self.key, b""]), level >= LEVEL_2))
@@ -70,13 +70,13 @@ impl BorrowedKey {
 
     /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply.
     pub(super) fn write(&self, value: &[u8], expires_at: &[u8], is_quiet: bool) -> Request {
-        let args = match parse_value(value) {
-            Ok(Some((Value::Bulk(payload), _))) => {
-                let at = number(expires_at).unwrap_or(0).to_string();
+        let args = match bulk_in(value) {
+            Some(payload) => {
+                let at = Expiry::of(expires_at).and_then(Expiry::at_ms).unwrap_or(0).to_string();
                 let at = at.as_bytes();
-                ArgsBuf::from_slices(&[b"RESTORE", &self.key, at, &payload, b"REPLACE", b"ABSTTL"])
+                ArgsBuf::from_slices(&[b"RESTORE", &self.key, at, payload, b"REPLACE", b"ABSTTL"])
             }
-            _ => ArgsBuf::from_slices(&[b"DEL", &self.key]),
+            None => ArgsBuf::from_slices(&[b"DEL", &self.key]),
         };
         self.request(args, is_quiet)
     }
@@ -91,9 +91,4 @@ pub(super) fn keys_of(commands: &Commands, map: &SlotMap) -> Vec<BorrowedKey> {
         Some(BorrowedKey { shard, database, key, value: None, detail: None })
     };
     named.filter(|key| known.insert(key.clone())).filter_map(borrowed).collect()
-}
-
-/// Parses a non-negative integer reply.
-fn number(reply: &[u8]) -> Option<u64> {
-    str::from_utf8(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?).ok()?.parse().ok()
 }

@@ -13,6 +13,7 @@ use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::coordinator::stream_reads::{GroupRead, is_without_group};
 use crate::clients::requests::{Request, RequestList, ShardReply};
+use crate::clients::shard_reply::{ErrorCode, KeyType};
 
 /// The way in which a computation finds its writes.
 #[derive(Debug)]
@@ -59,8 +60,9 @@ impl Method {
 
     /// Whether the reply to a query ends the computation. Some errors only describe the key.
     pub(super) fn is_failure(&self, reply: ShardReply<'_>) -> bool {
+        let code = ErrorCode::of(reply.bytes);
         match self {
-            Self::Move(_) | Self::Pop(_) if reply.bytes.starts_with(b"-WRONGTYPE ") => false,
+            Self::Move(_) | Self::Pop(_) if code == Some(ErrorCode::WrongType) => false,
             Self::GroupRead(_) if is_without_group(reply.bytes) => false,
             _ => reply.is_error(),
         }
@@ -84,8 +86,8 @@ impl Method {
 /// Computes the reply and the writes of a single-element move.
 fn plan_move(moves: &Move, keys: &[BorrowedKey], gather: &mut Gather) -> Option<Vec<Request>> {
     let [from, to] = keys else { return None };
-    let kinds = [from.value.as_deref()?, to.value.as_deref()?];
-    let (reply, writes) = moves.plan([&from.key, &to.key], kinds, from.detail.as_deref()?);
+    let types = [from.key_type()?, to.key_type()?];
+    let (reply, writes) = moves.plan([&from.key, &to.key], types, from.detail.as_deref()?);
     gather.answer(0, &reply);
     let writes = keys.iter().zip(writes.into_iter().flatten());
     Some(writes.map(|(borrowed, args)| borrowed.request(args, false)).collect())
@@ -94,8 +96,10 @@ fn plan_move(moves: &Move, keys: &[BorrowedKey], gather: &mut Gather) -> Option<
 /// Reduces the pop of the commands, and of each rider, to the same command on one key.
 fn plan_pops(commands: &mut Commands, keys: &[BorrowedKey]) -> Option<Vec<Request>> {
     // A key of another type never runs out: each pop gets its error.
-    let elements =
-        |key: &BorrowedKey| if key.exists() { key.length().unwrap_or(u64::MAX) } else { 0 };
+    let elements = |key: &BorrowedKey| match key.key_type() {
+        Some(KeyType::NoKey) => 0,
+        _ => key.length().unwrap_or(u64::MAX),
+    };
     let mut left = keys.iter().map(|it| (&it.key[..], (it.shard, elements(it)))).collect();
     let mut writes = vec![plan_pop(commands, &mut left)?];
     for rider in &mut commands.riders {
