@@ -6,7 +6,6 @@
 /// The full names of the missing commands and subcommands.
 const MISSING: &[&str] = &[
     "bgrewriteaof",
-    "bgsave",
     "cluster|addslots",
     "cluster|addslotsrange",
     "cluster|bumpepoch",
@@ -16,7 +15,6 @@ const MISSING: &[&str] = &[
     "cluster|failover",
     "cluster|flushslots",
     "cluster|forget",
-    "cluster|getkeysinslot",
     "cluster|meet",
     "cluster|replicate",
     "cluster|reset",
@@ -26,11 +24,7 @@ const MISSING: &[&str] = &[
     "cluster|slaves",
     "config|rewrite",
     "failover",
-    "lastsave",
     "migrate",
-    "module",
-    "module|help",
-    "module|list",
     "module|load",
     "module|loadex",
     "module|unload",
@@ -40,8 +34,6 @@ const MISSING: &[&str] = &[
     "replconf",
     "replicaof",
     "restore-asking",
-    "role",
-    "save",
     "script|debug",
     "shutdown",
     "slaveof",
@@ -54,11 +46,8 @@ pub(crate) fn is_rule_of_redis(allows: bool, name: &[u8]) -> bool {
     let parts: Vec<&[u8]> = name.split(|byte| *byte == b'|').collect();
     match parts[..] {
         _ if is_missing(name) => true,
-        // A rule may allow a first argument of a command without subcommands. In Redis, `MODULE`
-        // has subcommands and `DEBUG` has none.
-        [command, [_, ..]] if allows => {
-            command == b"debug" || (is_missing(command) && command != b"module")
-        }
+        // A rule may allow a first argument of a command without subcommands, as `DEBUG` in Redis.
+        [command, [_, ..]] if allows => command == b"debug" || is_missing(command),
         _ => false,
     }
 }

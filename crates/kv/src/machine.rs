@@ -30,6 +30,7 @@ use flotilla_shard::{ClusterMap, Slot};
 use self::batch::small_batch_commands;
 use crate::cluster::map_in;
 use crate::command::TABLE_VERSION;
+use crate::commands::generic::whole;
 use crate::documents::Documents;
 use crate::entry::{EntryView, Origin};
 use crate::keyspace::DATABASES;
@@ -243,6 +244,12 @@ impl Machine {
     /// Number of keys of a slot, expired ones that were not purged yet included.
     pub fn slot_key_count(&self, slot: Slot) -> u64 {
         self.state.keyspace.slot_len(slot)
+    }
+
+    /// Appends the reply of `CLUSTER GETKEYSINSLOT`.
+    #[doc(hidden)]
+    pub fn list_slot_keys(&self, slot: Slot, count: usize, out: &mut Vec<u8>) {
+        whole::keys_in_slot(&self.state.keyspace, (slot, count), self.clock_ms, out);
     }
 
     /// Bytes of keys and values, including the per-key table overhead.

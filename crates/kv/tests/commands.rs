@@ -2,7 +2,8 @@
 //!
 //! A script in `scripts/commands` is a list of `> command` lines, each followed by its reply as
 //! RESP3 with a space in place of each line end but the last. `now N` sets the applied clock to N
-//! milliseconds. A word is written as it is, `''` is the empty one, and `\xNN` is a byte.
+//! milliseconds, and `level N` starts an empty shard at that feature level. A word is written as it
+//! is, `''` is the empty one, and `\xNN` is a byte.
 //! `UPDATE_SCRIPTS=1` writes the replies that were given. Those of scripts without `now` are what
 //! Redis 7.0 answers, byte for byte, unless the script's first line says otherwise.
 
@@ -11,7 +12,7 @@
 mod lines;
 
 use flotilla_kv::command::{self, Combine, Flag, Merge, Part, PartReply, Reach, Spec};
-use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, Slot, SlotSet, execute};
+use flotilla_kv::{Args, ArgsBuf, Keyspace, Scope, ShardState, Slot, SlotSet, execute};
 use flotilla_shard::{SLOTS, slot_of};
 use lines::request;
 use std::path::Path;
@@ -21,12 +22,14 @@ struct Shard {
     keyspace: Keyspace,
     owned: SlotSet,
     now_ms: u64,
+    /// The state that replaces the bare keyspace in a script with a feature level.
+    state: Option<ShardState>,
 }
 
 impl Shard {
     fn new() -> Self {
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
-        Self { keyspace: Keyspace::new(7), owned, now_ms: 1_000_000 }
+        Self { keyspace: Keyspace::new(7), owned, now_ms: 1_000_000, state: None }
     }
 
     /// The reply of a whole request, answered as a node answers it.
@@ -76,7 +79,9 @@ impl Shard {
     fn execute(&mut self, spec: &Spec, slot: Option<Slot>, args: Args<'_>, out: &mut Vec<u8>) {
         let scope =
             Scope { slot, now_ms: self.now_ms, ttl_clock_ms: self.now_ms, owned: &self.owned };
-        if spec.is_write() {
+        if let Some(state) = &mut self.state {
+            state.write(&scope, args, out);
+        } else if spec.is_write() {
             execute::write(&mut self.keyspace, &scope, args, out);
         } else {
             execute::read(&self.keyspace, &scope, args, out);
@@ -109,6 +114,9 @@ fn replayed(script: &str) -> String {
             given.push(shown(&reply));
         } else if let Some(now_ms) = line.strip_prefix("now ") {
             shard.now_ms = now_ms.parse().expect("now and milliseconds");
+            given.push(line.to_owned());
+        } else if let Some(level) = line.strip_prefix("level ") {
+            shard.state.insert(ShardState::new(7)).set_level(level.parse().expect("a level"));
             given.push(line.to_owned());
         } else if line.is_empty() || line.starts_with('#') {
             given.push(line.to_owned());

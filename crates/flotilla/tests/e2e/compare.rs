@@ -2,7 +2,7 @@
 //! same, in both protocols.
 //!
 //! `FLOTILLA_COMPARED=5000000` asks so many, and `FLOTILLA_REDIS=FILE` another Redis than the one
-//! that is installed.
+//! that is installed. `FLOTILLA_REDIS_8=FILE` names the `redis-server` of version 8.8.
 
 use std::process::{Child, Command, Stdio};
 
@@ -109,7 +109,7 @@ impl Drop for Redis {
 /// order.
 fn lines_for(version: &str) -> Vec<(&'static str, bool)> {
     let for_it = |line: &&'static str| match line.split_once(' ') {
-        Some((since, line)) if since.starts_with('7') => (since <= version).then_some(line),
+        Some((since, line)) if since.starts_with(['7', '8']) => (since <= version).then_some(line),
         _ => Some(*line),
     };
     let lines = COMMANDS.iter().filter_map(for_it);
@@ -127,8 +127,19 @@ struct Both {
 }
 
 impl Both {
-    fn start() -> Self {
-        let program = std::env::var("FLOTILLA_REDIS").unwrap_or("redis-server".to_owned());
+    /// Starts the installed Redis.
+    fn installed() -> Self {
+        Self::start(&std::env::var("FLOTILLA_REDIS").unwrap_or("redis-server".to_owned()))
+    }
+
+    fn with_redis_8() -> Self {
+        let both =
+            Self::start(&std::env::var("FLOTILLA_REDIS_8").expect("FLOTILLA_REDIS_8 is set"));
+        assert!(both.version.as_str() >= "8.8", "FLOTILLA_REDIS_8 is Redis {}", both.version);
+        both
+    }
+
+    fn start(program: &str) -> Self {
         let nodes = Nodes::start(1);
         let ports = PortRange::claim(1);
         let port = ports.first().to_string();
@@ -148,20 +159,39 @@ impl Both {
 #[test]
 #[ignore = "needs redis-server"]
 fn random_commands_are_answered_as_by_redis() {
+    compare(Both::installed(), &[""]);
+}
+
+/// A round has the commands of one theme, so that these meet each other's values.
+#[test]
+#[ignore = "needs Redis 8.8 in FLOTILLA_REDIS_8"]
+fn random_commands_are_answered_as_by_redis_8() {
+    let themes = ["H MULTI EXEC", "INCR SET GET EXPIRE BIT APPEND"];
+    compare(Both::with_redis_8(), &themes);
+}
+
+/// Compares rounds of commands. A theme lists how the names of its commands begin.
+fn compare(both: Both, themes: &[&str]) {
     let count = std::env::var("FLOTILLA_COMPARED").map_or(Ok(48_000), |count| count.parse());
     let count: usize = count.expect("FLOTILLA_COMPARED is a number");
     let rounds = count.div_ceil(ROUND);
-    let Both { mut reference, mut ours, version, _nodes, _redis } = Both::start();
-    let lines = lines_for(&version);
+    let Both { mut reference, mut ours, version, _nodes, _redis } = both;
+    let lines_of = |theme: &&str| {
+        let mut lines = lines_for(&version);
+        lines.retain(|(line, _)| theme.split(' ').any(|start| line.starts_with(start)));
+        lines
+    };
+    let themes: Vec<_> = themes.iter().map(lines_of).collect();
     let mut random = Random::new(26);
     let fixed = |words: &str| words.split(' ').map(|word| word.as_bytes().to_vec()).collect();
     let mut differences = Vec::new();
     for round in 0..rounds {
+        let lines = &themes[round / 2 % themes.len()];
         let protocol = if round % 2 == 0 { "HELLO 2" } else { "HELLO 3" };
         let mut asked: Vec<(bool, Vec<Vec<u8>>)> =
             ["SELECT 0", "FLUSHALL"].map(|words| (true, fixed(words))).into();
         asked.extend((0..ROUND).map(|_| {
-            let (line, has_order) = *random.pick(&lines);
+            let (line, has_order) = *random.pick(lines);
             (has_order, for_version(command(line, &mut random), &version))
         }));
         let mut bytes = b"RESET\r\n".to_vec();
@@ -220,7 +250,7 @@ fn format_of(dumped: &[u8]) -> u16 {
 #[test]
 #[ignore = "needs redis-server"]
 fn redis_takes_our_dumps_and_we_take_those_of_redis() {
-    let Both { mut reference, mut ours, version, _nodes, _redis } = Both::start();
+    let Both { mut reference, mut ours, version, _nodes, _redis } = Both::installed();
     let (lines, mut random) = (lines_for(&version), Random::new(5));
     let mut exchanged = 0;
     for round in 0..400 {

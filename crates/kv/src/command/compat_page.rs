@@ -7,7 +7,8 @@ use std::fmt::Write;
 const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Version",
-        "`DELEX`, `DIGEST`, `MSETEX` and `SET` conditions such as `IFEQ` follow Redis 8.4.",
+        "Commands and options that Redis 7.4 lacks, such as `HSETEX`, `INCREX`, `MSETEX` and \
+         `SET` with `IFEQ`, follow Redis 8.8.",
     ),
     (
         "Guarantees",
@@ -92,15 +93,13 @@ const LIMITS: &str = "[Limits](limits.md) lists the maximum sizes of values, req
 
 /// The Redis commands that Flotilla lacks. A test in `flotilla-access` compares the names with the
 /// ones that ACL rules accept.
-const MISSING: &str = "Not implemented: `BGREWRITEAOF`, `BGSAVE`, `CLUSTER ADDSLOTS`, \
+const MISSING: &str = "Not implemented: `BGREWRITEAOF`, `CLUSTER ADDSLOTS`, \
     `CLUSTER ADDSLOTSRANGE`, `CLUSTER BUMPEPOCH`, `CLUSTER COUNT-FAILURE-REPORTS`, \
     `CLUSTER DELSLOTS`, `CLUSTER DELSLOTSRANGE`, `CLUSTER FAILOVER`, `CLUSTER FLUSHSLOTS`, \
-    `CLUSTER FORGET`, `CLUSTER GETKEYSINSLOT`, `CLUSTER MEET`, `CLUSTER REPLICATE`, \
-    `CLUSTER RESET`, `CLUSTER SAVECONFIG`, `CLUSTER SET-CONFIG-EPOCH`, `CLUSTER SETSLOT`, \
-    `CLUSTER SLAVES`, `CONFIG REWRITE`, `FAILOVER`, `LASTSAVE`, `MIGRATE`, `MODULE`, \
-    `MODULE HELP`, `MODULE LIST`, `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD`, `PFDEBUG`, \
-    `PFSELFTEST`, `PSYNC`, `REPLCONF`, `REPLICAOF`, `RESTORE-ASKING`, `ROLE`, `SAVE`, \
-    `SCRIPT DEBUG`, `SHUTDOWN`, `SLAVEOF`, `SYNC`.";
+    `CLUSTER FORGET`, `CLUSTER MEET`, `CLUSTER REPLICATE`, `CLUSTER RESET`, `CLUSTER SAVECONFIG`, \
+    `CLUSTER SET-CONFIG-EPOCH`, `CLUSTER SETSLOT`, `CLUSTER SLAVES`, `CONFIG REWRITE`, `FAILOVER`, \
+    `MIGRATE`, `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD`, `PFDEBUG`, `PFSELFTEST`, `PSYNC`, \
+    `REPLCONF`, `REPLICAOF`, `RESTORE-ASKING`, `SCRIPT DEBUG`, `SHUTDOWN`, `SLAVEOF`, `SYNC`.";
 
 /// The text after the list of missing commands.
 const MISSING_NOTES: &str = "These commands return an error, but ACL rules may still name them. \

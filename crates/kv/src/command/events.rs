@@ -15,6 +15,8 @@ pub(crate) enum Events {
     Transfer(EventFn),
     /// One change, for the key at this argument index. A source may be the same key.
     Destination(usize, &'static str),
+    /// The command's function reports the events of its one key.
+    Reported,
     /// An event of a stream; a stream is never removed for being empty.
     Stream(&'static str),
     /// `xadd`, then `xtrim` if the stream has not grown.

@@ -9,7 +9,9 @@ pub enum Local {
     Echo,
     Hello,
     Info,
+    LastSave,
     Lolwut,
+    ModuleList,
     Monitor,
     Multi,
     Ping,
@@ -17,6 +19,9 @@ pub enum Local {
     ReadOnly,
     ReadWrite,
     Reset,
+    Role,
+    /// `SAVE` and `BGSAVE`.
+    Save,
     Select,
     Time,
     Unwatch,
@@ -83,6 +88,7 @@ pub enum ClientVerb {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterVerb {
     CountKeysInSlot,
+    GetKeysInSlot,
     Info,
     KeySlot,
     Links,

@@ -1,5 +1,7 @@
 //! The commands of Redis Cluster, answered by the node from its copy of the slot map.
 
+use flotilla_shard::LEVEL_2;
+
 use super::NODE;
 use crate::command::{Category, ClusterVerb, Family, Flag, Local, Route, Spec};
 
@@ -71,6 +73,20 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         difference: "Counts the keys in this node's replica, which may lag. Returns 0 if the node \
                      has no replica of the slot's shard.",
         route: Route::Local(Local::Cluster(ClusterVerb::CountKeysInSlot)),
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|getkeysinslot",
+        arity: 4,
+        tips: &["nondeterministic_output"],
+        summary: "Lists keys of a hash slot.",
+        syntax: "slot count",
+        since: "3.0.0",
+        level: LEVEL_2,
+        complexity: "O(N) in the number of keys given",
+        difference: "Lists keys of this node's replica, which may lag, and none if the node has no \
+                     replica of the slot's shard. Fails instead of listing over a million keys.",
+        route: Route::Local(Local::Cluster(ClusterVerb::GetKeysInSlot)),
         ..CLUSTER
     },
     Spec {

@@ -1,5 +1,7 @@
 //! The commands of the server as a whole.
 
+use flotilla_shard::LEVEL_2;
+
 use super::generic::{self, whole};
 use super::{NODE, READ, flotilla};
 use crate::command::{
@@ -40,8 +42,26 @@ const FLUSH: Spec = Spec {
     ..NODE
 };
 
+/// A command for operators and their tools.
+const ADMIN: Spec = Spec {
+    flag_list: &[Flag::Admin, Flag::NoScript],
+    categories: &[Category::Admin, Category::Slow, Category::Dangerous],
+    since: "1.0.0",
+    level: LEVEL_2,
+    ..NODE
+};
+
+const SAVE: Spec = Spec {
+    summary: "Fails, since Flotilla writes no RDB file.",
+    difference: "Always fails: Flotilla writes no `dump.rdb`. Use `flotilla backup`. After the \
+                 first attempt, the node's `INFO` has `rdb_last_bgsave_status:err`.",
+    route: Route::Local(Local::Save),
+    ..ADMIN
+};
+
 /// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[
+    Spec { name: "bgsave", arity: -1, syntax: "[SCHEDULE]", ..SAVE },
     Spec {
         name: "command",
         arity: -1,
@@ -111,6 +131,18 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ..NODE
     },
     Spec {
+        name: "lastsave",
+        flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
+        categories: &[Category::Admin, Category::Fast, Category::Dangerous],
+        tips: &["nondeterministic_output"],
+        summary: "Returns 0, the time of a save that has never happened.",
+        difference: "Always 0, like `rdb_last_save_time` in `INFO`. \
+                     `rdb_changes_since_last_save` counts the changes since the node's own \
+                     snapshots, which are no RDB files.",
+        route: Route::Local(Local::LastSave),
+        ..ADMIN
+    },
+    Spec {
         name: "memory",
         arity: -2,
         categories: &[Category::Slow],
@@ -122,6 +154,30 @@ pub(crate) const COMMANDS: &[Spec] = &[
         subcommands: MEMORY_COMMANDS,
         ..NODE
     },
+    Spec {
+        name: "module",
+        arity: -2,
+        flag_list: &[],
+        categories: &[Category::Slow],
+        summary: "Lists the loaded modules.",
+        syntax: "subcommand [argument ...]",
+        since: "4.0.0",
+        complexity: "Depends on the subcommand",
+        subcommands: MODULE_COMMANDS,
+        ..ADMIN
+    },
+    Spec {
+        name: "role",
+        flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
+        categories: &[Category::Admin, Category::Fast, Category::Dangerous],
+        summary: "Returns the node's role in the terms of Redis's replication.",
+        since: "2.8.12",
+        difference: "Agrees with `INFO replication`: a node is a master without replicas, except \
+                     on the cluster port of a node that leads no shard.",
+        route: Route::Local(Local::Role),
+        ..ADMIN
+    },
+    Spec { name: "save", ..SAVE },
     Spec {
         name: "time",
         flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
@@ -258,6 +314,28 @@ const CONFIG_COMMANDS: &[Spec] = &[
                      value.",
         route: Route::Local(Local::Config(ConfigVerb::Set)),
         ..CONFIG
+    },
+];
+
+const MODULE_COMMANDS: &[Spec] = &[
+    Spec {
+        name: "module|help",
+        arity: 2,
+        flag_list: &[Flag::Loading, Flag::Stale],
+        categories: &[Category::Slow],
+        summary: "Lists the subcommands.",
+        since: "5.0.0",
+        route: Route::Local(Local::Help),
+        ..ADMIN
+    },
+    Spec {
+        name: "module|list",
+        arity: 2,
+        tips: &["nondeterministic_output_order"],
+        summary: "Returns an empty list, since Flotilla has no modules.",
+        since: "4.0.0",
+        route: Route::Local(Local::ModuleList),
+        ..ADMIN
     },
 ];
 

@@ -272,6 +272,11 @@ impl<'a> WriteCall<'a> {
         Random::new(self.state.next_seed())
     }
 
+    /// Reports a keyspace event, for a command whose row has `Events::Reported`.
+    pub(crate) fn report(&mut self, event: &'static str) {
+        self.state.keyspace.report(event);
+    }
+
     /// Removes a key; returns whether it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         self.state.keyspace.remove(self.table_of(key), key, self.scope.now_ms)

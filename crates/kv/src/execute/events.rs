@@ -66,7 +66,7 @@ pub(super) fn write_and_notify(
     keyspace.note_touched();
     let is_within_limits = state.write_without_events(scope, args, out);
     let keyspace = &mut state.keyspace;
-    let mut touched = keyspace.take_touched();
+    let (mut touched, reported) = (keyspace.take_touched(), keyspace.take_reported());
     touched.sort_unstable();
     let mut seen = BTreeSet::new();
     named.retain(|it| {
@@ -74,7 +74,8 @@ pub(super) fn write_and_notify(
         // A command may name a key twice, and `DEL` removes the key only once.
         let is_repeated = spec.role == Role::Delete && !seen.insert(key);
         let is_source = matches!(spec.events, Events::Destination(at, _) if at != it.arg_index);
-        touched.binary_search(&key).is_ok() && !is_repeated && !is_source
+        let is_changed = touched.binary_search(&key).is_ok() || !reported.is_empty();
+        is_changed && !is_repeated && !is_source
     });
     for it in named.iter().filter(|it| it.had_expired) {
         keyspace.emit_event(it.at, it.key, "expired");
@@ -87,10 +88,8 @@ pub(super) fn write_and_notify(
         if keyspace.has_new_key_events() && is_new() {
             keyspace.emit_event(it.at, it.key, "new");
         }
-        for event in events_of(spec, args, &it, keyspace.find(it.at, it.key, scope.now_ms))
-            .into_iter()
-            .flatten()
-        {
+        let events = events_of(spec, args, &it, keyspace.find(it.at, it.key, scope.now_ms));
+        for event in events.into_iter().flatten().chain(reported.iter().copied()) {
             keyspace.emit_event(it.at, it.key, event);
         }
         if spec.role == Role::Move {
@@ -110,7 +109,7 @@ fn events_of(
     after: Option<Entry<'_>>,
 ) -> [Option<&'static str>; 2] {
     let event = match spec.events {
-        Events::None => return [None, None],
+        Events::None | Events::Reported => return [None, None],
         Events::Each(event) => event,
         Events::ByArguments(choose) | Events::Transfer(choose) => choose(args, before.arg_index),
         Events::Destination(_, name) => Event::Change(name),
@@ -138,15 +137,16 @@ fn events_of(
 #[cfg(test)]
 #[expect(deprecated, reason = "runs commands on a bare keyspace")]
 mod tests {
-    use flotilla_shard::{SLOTS, Slot};
+    use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot};
 
     use super::*;
     use crate::args::ArgsBuf;
     use crate::command::{all, split};
+    use crate::compat::commands::with_state;
     use crate::keyspace::Keyspace;
     use crate::scope::SlotSet;
 
-    /// Commands and the events that Redis 7.0 emits for them.
+    /// Commands and the events that Redis emits for them.
     const EVENTS: &str = include_str!("../../tests/events");
 
     #[test]
@@ -162,6 +162,7 @@ mod tests {
         let mut keyspace = Keyspace::new(1);
         let owned = SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]);
         keyspace.set_listeners(true);
+        with_state(&mut keyspace, |state| state.set_level(FEATURE_LEVEL));
         let mut wrong = Vec::new();
         for (number, line) in EVENTS.lines().enumerate() {
             let (command, expected) = line.split_once(" =").expect("a command and its events");

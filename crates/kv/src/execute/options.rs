@@ -19,6 +19,17 @@ pub(crate) enum Unit {
 }
 
 impl Unit {
+    /// The unit that an option names.
+    pub(crate) fn of(keyword: &Keyword) -> Option<Self> {
+        match keyword.as_slice() {
+            b"ex" => Some(Self::Seconds),
+            b"px" => Some(Self::Milliseconds),
+            b"exat" => Some(Self::SecondsAt),
+            b"pxat" => Some(Self::MillisecondsAt),
+            _ => None,
+        }
+    }
+
     /// Whether the number is milliseconds already.
     pub(crate) fn is_milliseconds(self) -> bool {
         matches!(self, Self::Milliseconds | Self::MillisecondsAt)

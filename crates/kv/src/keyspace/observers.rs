@@ -23,6 +23,8 @@ pub(super) struct Observers {
     has_new_key_events: bool,
     /// The keys that the current command has changed, while they are being recorded.
     touched: Option<Vec<Watched>>,
+    /// The events that the current command has reported meanwhile.
+    reported: Vec<&'static str>,
 }
 
 /// A key event, as in Redis's keyspace notifications.
@@ -176,6 +178,19 @@ impl super::Keyspace {
     /// Takes the changed keys and stops recording.
     pub(crate) fn take_touched(&mut self) -> Vec<Watched> {
         self.observers.as_mut().and_then(|it| it.touched.take()).unwrap_or_default()
+    }
+
+    /// Records an event of the current command, if changed keys are being recorded.
+    #[inline]
+    pub(crate) fn report(&mut self, event: &'static str) {
+        if let Some(observers) = self.observers.as_mut().filter(|it| it.touched.is_some()) {
+            observers.reported.push(event);
+        }
+    }
+
+    /// Takes the events that the current command has reported.
+    pub(crate) fn take_reported(&mut self) -> Vec<&'static str> {
+        self.observers.as_mut().map(|it| std::mem::take(&mut it.reported)).unwrap_or_default()
     }
 
     /// Drops the observers if none is active, so that most keyspaces pay nothing for them.

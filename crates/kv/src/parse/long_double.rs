@@ -21,12 +21,37 @@ const DIGITS_MAX: i32 = 5_000;
 const FRACTION_DIGITS: usize = 17;
 
 /// A finite number: `mantissa * 2^exponent`. The mantissa's highest bit is set, except for 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct LongDouble {
     is_negative: bool,
     mantissa: u64,
     exponent: i32,
 }
+
+/// Numerical order, in which both zeros are equal.
+impl Ord for LongDouble {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let key = |it: &Self| {
+            let sign = i32::from(it.mantissa != 0) * if it.is_negative { -1 } else { 1 };
+            (sign, sign * it.exponent, i128::from(sign) * i128::from(it.mantissa))
+        };
+        key(self).cmp(&key(other))
+    }
+}
+
+impl PartialOrd for LongDouble {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for LongDouble {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for LongDouble {}
 
 /// The result would be infinite or NaN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +59,12 @@ pub(crate) struct Infinite;
 
 impl LongDouble {
     pub(crate) const ZERO: Self = Self { is_negative: false, mantissa: 0, exponent: 0 };
+    pub(crate) const MAX: Self = Self { mantissa: u64::MAX, exponent: HIGHEST - 63, ..Self::ZERO };
+
+    /// The number with the other sign.
+    pub(crate) const fn negated(self) -> Self {
+        Self { is_negative: !self.is_negative && self.mantissa != 0, ..self }
+    }
 
     /// Parses a text; `None` if the text is not a number, or the number overflows or underflows.
     pub(crate) fn parse(text: &[u8]) -> Option<Result<Self, Infinite>> {

@@ -270,15 +270,16 @@ impl<'a, 'b> Runner<'a, 'b> {
         buffer: &mut ArgsBuf,
     ) -> Result<Value, &'static str> {
         let (args, level) = (buffer.as_args(), self.host.level);
-        let is_known = |spec: &&Spec| spec.level_of(args) <= level;
-        let spec = resolve(args).ok();
+        // A command rejects an option of a later level itself, as any unknown option.
+        let is_known = |spec: &&Spec| spec.level <= level;
+        let spec = resolve(args).ok().filter(is_known);
         if command.is_question {
-            let spec = spec.filter(|spec| level < LEVEL_2 || is_known(spec));
             let spec = spec.ok_or("ERR Invalid command passed to redis.acl_check_cmd()")?;
             return Ok(Value::Boolean(self.denial(spec, args, true).is_none()));
         }
-        let Some(spec) = spec.filter(is_known) else {
-            let is_known = command.args.first().is_some_and(|name| find(name).is_some());
+        let Some(spec) = spec else {
+            let named = command.args.first().and_then(|name| find(name));
+            let is_known = named.filter(is_known).is_some();
             return Err(match resolve(args) {
                 // The subcommands of Redis that are missing here would change the cluster.
                 Err(Rejected::UnknownSubcommand { container, .. })

@@ -126,6 +126,7 @@ impl Clients {
                 cx.pool = BufferPool::default();
             }
             NodeAction::ResetStats => self.stats.reset(),
+            NodeAction::NoteFailedSave => self.stats.has_failed_save = true,
             NodeAction::ResetSlowLog => self.stats.timing.slow_log.reset(),
             NodeAction::ResetSpikes(events) => {
                 for event in events {

@@ -1,6 +1,7 @@
 //! The node as its node-local commands see it.
 
 use flotilla_access::{AccessLog, Secrets, Users};
+use flotilla_resp::encode;
 use flotilla_shard::Slot;
 
 use crate::clients::connection::Client;
@@ -64,6 +65,19 @@ impl View for Overview<'_> {
     fn keys_in_slot(&self, slot: Slot) -> Option<u64> {
         let shard = self.cx.map.as_ref()?.owner(slot)?;
         Some(self.shards.replicas.get(shard)?.machine()?.slot_key_count(slot))
+    }
+
+    fn list_keys_in_slot(&self, slot: Slot, count: usize, out: &mut Vec<u8>) {
+        let shard = self.cx.map.as_ref().and_then(|map| map.owner(slot));
+        match shard.and_then(|shard| self.shards.replicas.get(shard)).map(|it| it.machine()) {
+            None => encode::array_header(out, 0),
+            Some(None) => encode::error(out, "TRYAGAIN this node's replica of the slot is busy"),
+            Some(Some(machine)) => machine.list_slot_keys(slot, count, out),
+        }
+    }
+
+    fn has_failed_save(&self) -> bool {
+        self.clients.stats.has_failed_save
     }
 
     fn changes_since_snapshots(&self) -> u64 {

@@ -249,6 +249,8 @@ fn choices(draft: &Draft<'_>, word: &str) -> &'static [&'static str] {
         "count" => &["1", "1", "2", "2", "3", "1000", "0", "-2"],
         "score" | "weight" | "increment" | "decrement" => &["1", "2", "3", "5", "-1", "1.5"],
         "db" | "destination-db" | "index1" | "index2" | "bit" => &["0", "1"],
+        "lowerbound" => &["0", "2", "-5"],
+        "upperbound" => &["1", "4", "100"],
         "offset" => &["0", "0", "1", "9"],
         "cursor" => &["0"],
         "pattern" => &["*", "[a-c]*"],

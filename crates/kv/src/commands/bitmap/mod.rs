@@ -5,6 +5,8 @@
 
 pub(super) mod table;
 
+mod combine;
+
 use std::ops::Range;
 
 use super::string::range::write_part;
@@ -14,7 +16,6 @@ use crate::execute::options::Keyword;
 use crate::execute::{
     BYTES_PER_ELEMENT, Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, record_work,
 };
-use crate::limits::SOURCE_BYTES_MAX;
 use crate::parse::until_nul;
 use flotilla_resp::encode;
 
@@ -24,10 +25,6 @@ const OFFSETS: u64 = 512 << 23;
 const NO_BIT: Failure = Failure::Text(b"ERR bit is not an integer or out of range");
 const NO_OFFSET: Failure = Failure::Text(b"ERR bit offset is not an integer or out of range");
 const NO_BIT_TO_FIND: Failure = Failure::Text(b"ERR The bit argument must be 1 or 0.");
-const NOT_OF_SEVERAL: Failure =
-    Failure::Text(b"ERR BITOP NOT must be called with a single source key.");
-const SOURCES_TOO_LONG: Failure =
-    Failure::Text(b"ERR the source keys have over 256 MiB together: name fewer at once");
 
 /// The bit at an offset, and the byte that contains it.
 fn bit_of(value: &[u8], offset: u64) -> (u8, u8) {
@@ -195,57 +192,6 @@ fn find_bit(value: &[u8], bits: Range<usize>, is_one: bool) -> Option<usize> {
         .map(|at| (at, flipped(at)))
         .find(|&(_, byte)| byte != 0)
         .map(|(at, byte)| at * 8 + byte.leading_zeros() as usize)
-}
-
-/// `BITOP AND | OR | XOR | NOT destkey key [key ...]`: shorter strings are padded with zeros.
-pub(crate) fn bitop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let combine: fn(u8, u8) -> u8 = match Keyword::of(call.arg(1)).as_slice() {
-        b"and" => |one, other| one & other,
-        b"or" => |one, other| one | other,
-        b"xor" => |one, other| one ^ other,
-        b"not" if call.args.len() == 4 => |one, _| !one,
-        b"not" => return Err(NOT_OF_SEVERAL),
-        _ => return Err(Failure::Syntax),
-    };
-    let keys = || call.args.iter().skip(3);
-    let (mut longest, mut total) = (0, 0);
-    for key in keys() {
-        let bytes = call.string(key)?.map_or(0, |found| found.value.len());
-        (longest, total) = (longest.max(bytes), total + bytes);
-        if total > SOURCE_BYTES_MAX {
-            return Err(SOURCES_TOO_LONG);
-        }
-    }
-    record_work(total / BYTES_PER_ELEMENT);
-    let mut result = Vec::with_capacity(longest);
-    for (number, key) in keys().enumerate() {
-        let found = call.string(key)?;
-        let value = found.map_or(&[][..], |found| found.value);
-        if number == 0 {
-            result.extend_from_slice(value);
-            result.resize(longest, 0);
-        } else {
-            let (within, beyond) = result.split_at_mut(value.len());
-            within.iter_mut().zip(value).for_each(|(one, other)| *one = combine(*one, *other));
-            for one in beyond {
-                *one = combine(*one, 0);
-            }
-        }
-    }
-    if call.args.len() == 4 {
-        // A single source is copied unchanged, except by NOT.
-        let is_not = combine(0, 0) != 0;
-        result.iter_mut().filter(|_| is_not).for_each(|byte| *byte = !*byte);
-    }
-    let destination = call.arg(2);
-    if result.is_empty() {
-        call.remove(destination);
-    } else {
-        call.state.context.generated_bytes += result.len();
-        call.set_string(destination, &result, None);
-    }
-    encode::integer(out, result.len() as i64);
-    Ok(())
 }
 
 /// The policy for a number that exceeds the range of its field.

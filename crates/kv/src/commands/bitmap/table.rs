@@ -1,5 +1,6 @@
 //! The bitmap commands, which treat strings as arrays of bits.
 
+use super::combine;
 use crate::args::Args;
 use crate::command::{Category, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::string::range::{copy_padding, offset_padding};
@@ -71,11 +72,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
         other_key_flag_list: &[KeyFlag::ReadOnly, KeyFlag::Access],
         summary: "Combines strings with a bitwise operation and stores the result.",
-        syntax: "AND | OR | XOR | NOT destkey key [key ...]",
+        syntax: "AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key ...]",
+        options_level: Some(combine::level_of_bitop),
         since: "2.6.0",
         complexity: "O(N) in the length of all sources",
         difference: "Fails if the source strings total more than 256 MiB.",
-        run: Run::Write(bitmap::bitop),
+        run: Run::Write(combine::bitop),
         events: Events::Destination(2, "set"),
         padding: Some(copy_padding),
         ..WRITE_BITS

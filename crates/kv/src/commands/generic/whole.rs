@@ -4,11 +4,11 @@ use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::pages::PageSize;
 use crate::execute::{Failure, ReadCall, WriteCall, check_lowered_limit, check_work, reply_max};
-use crate::keyspace::{DATABASES, KeyPage};
+use crate::keyspace::{DATABASES, KeyPage, Keyspace, cursor_at, cursor_slot};
 use crate::limits::LISTED_KEYS_MAX;
 use crate::parse::{Glob, until_nul};
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::{LEVEL_2, Slot};
 
 /// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;
@@ -116,6 +116,37 @@ pub(crate) fn scan(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     encode::bulk(out, next.to_string());
     listed.write_to(out);
     Ok(())
+}
+
+/// `CLUSTER GETKEYSINSLOT`: appends up to `count` keys that a slot has in database 0.
+pub(crate) fn keys_in_slot(
+    keyspace: &Keyspace,
+    (slot, count): (Slot, usize),
+    now_ms: u64,
+    out: &mut Vec<u8>,
+) {
+    let count = count.min(keyspace.slot_len(slot) as usize);
+    if count > LISTED_KEYS_MAX as usize {
+        return encode::error(
+            out,
+            "ERR over a million keys would hold up everybody: ask for fewer",
+        );
+    }
+    let (mut listed, cursor) = (KeyList::default(), cursor_at(slot));
+    let mut page = KeyPage { database: 0, cursor, count, level: 0 };
+    // Expired keys count against a page, so one page may be too short.
+    while listed.count < count && !listed.is_too_long() {
+        page.cursor = keyspace.scan_page(page, now_ms, |it| it == slot, &mut |key, _| {
+            if listed.count < count && !listed.is_too_long() {
+                listed.push(key);
+            }
+            true
+        });
+        if page.cursor == 0 || cursor_slot(page.cursor) != Some(slot) {
+            break;
+        }
+    }
+    if listed.is_too_long() { Failure::ReplyTooLong.write_to(out) } else { listed.write_to(out) }
 }
 
 /// Maximum number of draws that `RANDOMKEY` makes while it hits expired keys.

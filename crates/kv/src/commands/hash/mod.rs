@@ -2,6 +2,8 @@
 
 pub(super) mod table;
 
+mod with_expiry;
+
 use crate::args::Args;
 use crate::execute::number::integer;
 use crate::execute::options::{Keyword, Unit};
@@ -236,13 +238,7 @@ pub(crate) fn hpexpireat(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
 fn expire_fields(call: &mut WriteCall<'_>, unit: Unit, out: &mut Vec<u8>) -> Result<(), Failure> {
     // Redis looks at the key first.
     call.hash(call.arg(1))?;
-    let number = parse_i64(call.arg(2)).ok_or(Failure::NotInteger)?;
-    if number < 0 {
-        return Err(Failure::NegativeExpire);
-    }
-    let at_ms = call.shard_ms(unit, number).and_then(|at_ms| u64::try_from(at_ms).ok());
-    let at_ms = at_ms.filter(|&at_ms| at_ms < FIELD_EXPIRY_MAX_MS);
-    let at_ms = at_ms.ok_or(Failure::InvalidExpire(call.spec.name))?;
+    let at_ms = field_expiry_ms(call, unit, call.arg(2))?;
     let condition = Keyword::of(call.arg(3));
     let condition = condition.as_slice();
     let has_condition = matches!(condition, b"nx" | b"xx" | b"gt" | b"lt");
@@ -267,6 +263,16 @@ fn expire_fields(call: &mut WriteCall<'_>, unit: Unit, out: &mut Vec<u8>) -> Res
         hash.expire(field, at_ms);
         1
     })
+}
+
+/// Converts the expiry of fields, which may be in the past, to the shard's clock.
+fn field_expiry_ms(call: &WriteCall<'_>, unit: Unit, number: &[u8]) -> Result<u64, Failure> {
+    let number = integer(number)?;
+    if number < 0 {
+        return Err(Failure::NegativeExpire);
+    }
+    let at_ms = call.shard_ms(unit, number).and_then(|at_ms| u64::try_from(at_ms).ok());
+    at_ms.filter(|&at_ms| at_ms < FIELD_EXPIRY_MAX_MS).ok_or(Failure::InvalidExpire(call.spec.name))
 }
 
 /// `HPERSIST key FIELDS count field [field ...]`
@@ -363,7 +369,7 @@ impl<'a> Fields<'a> {
         Ok(Self { args, first })
     }
 
-    fn iter(&self) -> impl Iterator<Item = &'a [u8]> {
+    fn iter(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         self.args.iter().skip(self.first)
     }
 }

@@ -1,5 +1,8 @@
 //! The commands of hashes.
 
+use flotilla_shard::LEVEL_2;
+
+use super::with_expiry;
 use crate::command::{Category, Cost, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::string::counter;
 use crate::commands::{READ, WRITE, hash, page_work};
@@ -34,6 +37,17 @@ const SET_EXPIRY: Spec = Spec {
     complexity: "O(N) in the number of fields named",
     run: Run::Write(hash::hexpire),
     ..GROW_HASH
+};
+
+/// Reads fields, and may remove them at once or later.
+const GET_AND_CHANGE: Spec = Spec {
+    arity: -5,
+    flag_list: &[Flag::Write, Flag::Fast],
+    since: "8.0.0",
+    level: LEVEL_2,
+    has_long_reply: Some(|_| true),
+    events: Events::Reported,
+    ..SET_EXPIRY
 };
 
 const READ_EXPIRY: Spec = Spec {
@@ -109,6 +123,23 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Values,
         run: Run::Read(hash::hgetall),
         ..READ_WHOLE
+    },
+    Spec {
+        name: "hgetdel",
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
+        summary: "Returns the values of hash fields and deletes the fields.",
+        syntax: "key FIELDS count field [field ...]",
+        run: Run::Write(with_expiry::hgetdel),
+        ..GET_AND_CHANGE
+    },
+    Spec {
+        name: "hgetex",
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update],
+        summary: "Returns the values of hash fields and sets or removes their time to live.",
+        syntax: "key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | \
+                 PERSIST] FIELDS count field [field ...]",
+        run: Run::Write(with_expiry::hgetex),
+        ..GET_AND_CHANGE
     },
     Spec {
         name: "hincrby",
@@ -246,6 +277,17 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(hash::hset),
         events: Events::Each(Event::Change("hset")),
         ..GROW_HASH
+    },
+    Spec {
+        name: "hsetex",
+        summary: "Sets fields of a hash; takes an optional condition and time to live.",
+        syntax: "key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-seconds | \
+                 PXAT unix-milliseconds | KEEPTTL] FIELDS count field value [field value ...]",
+        since: "8.0.0",
+        level: LEVEL_2,
+        run: Run::Write(with_expiry::hsetex),
+        events: Events::Reported,
+        ..SET_EXPIRY
     },
     Spec {
         name: "hsetnx",

@@ -1,5 +1,6 @@
 //! Setting and getting whole strings.
 
+pub(crate) mod bounded;
 pub(crate) mod counter;
 pub(crate) mod lcs;
 pub(crate) mod range;
@@ -238,6 +239,13 @@ pub(crate) fn delex(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     };
     let is_deleted = is_admitted && call.remove(call.arg(1));
     encode::integer(out, i64::from(is_deleted));
+    Ok(())
+}
+
+/// `DELIFEQ key value`
+pub(crate) fn delifeq(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let is_equal = call.string(call.arg(1))?.is_some_and(|found| found.value == call.arg(2));
+    encode::integer(out, i64::from(is_equal && call.remove(call.arg(1))));
     Ok(())
 }
 

@@ -1,6 +1,8 @@
 //! The commands of string values.
 
-use super::{counter, lcs, range};
+use flotilla_shard::LEVEL_2;
+
+use super::{bounded, counter, lcs, range};
 use crate::args::Args;
 use crate::command::{
     Category, Combine, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
@@ -78,6 +80,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
         level: 1,
         complexity: "O(N) in the length of the string",
         run: Run::Write(string::delex),
+        events: Events::Each(Event::Removal("del")),
+        ..GROW_STRING
+    },
+    Spec {
+        name: "delifeq",
+        arity: 3,
+        flag_list: &[Flag::Write, Flag::Fast],
+        key_flag_list: &[KeyFlag::Remove, KeyFlag::Delete],
+        summary: "Deletes a key if its string equals a value.",
+        syntax: "key value",
+        since: "9.0.0",
+        level: LEVEL_2,
+        difference: "A command of Valkey 9, which Redis lacks.",
+        run: Run::Write(string::delifeq),
         events: Events::Each(Event::Removal("del")),
         ..GROW_STRING
     },
@@ -172,6 +188,19 @@ pub(crate) const COMMANDS: &[Spec] = &[
         level: 1,
         run: Run::Write(counter::incrbyfloat),
         events: Events::Each(Event::Change("incrbyfloat")),
+        ..COUNTER
+    },
+    Spec {
+        name: "increx",
+        arity: -2,
+        summary: "Adds to a key's number within bounds, and sets or removes its time to live.",
+        syntax: "key [BYFLOAT increment | BYINT increment] [SATURATE] [LBOUND lowerbound] \
+                 [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-seconds | \
+                 PXAT unix-milliseconds | PERSIST] [ENX]",
+        since: "8.8.0",
+        level: LEVEL_2,
+        run: Run::Write(bounded::increx),
+        events: Events::Reported,
         ..COUNTER
     },
     Spec {

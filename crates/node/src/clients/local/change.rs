@@ -69,6 +69,8 @@ pub(crate) enum NodeAction {
     PurgeMemory,
     /// `CONFIG RESETSTAT`.
     ResetStats,
+    /// `SAVE` or `BGSAVE`.
+    NoteFailedSave,
     /// `MONITOR`.
     Monitor,
     /// `ACL LOG RESET`.

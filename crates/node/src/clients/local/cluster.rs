@@ -35,6 +35,7 @@ pub(super) fn reply(client: &Client, verb: ClusterVerb, view: &dyn View, out: &m
     match verb {
         ClusterVerb::KeySlot => encode::integer(out, slot_of(word).0.into()),
         ClusterVerb::CountKeysInSlot => count_keys_in_slot(client, view, out),
+        ClusterVerb::GetKeysInSlot => list_keys_in_slot(client, view, out),
         ClusterVerb::Slots => topology().slots(out),
         ClusterVerb::Shards => topology().shards(out),
         ClusterVerb::Nodes => text(out, &topology().nodes()),
@@ -74,6 +75,17 @@ fn count_keys_in_slot(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             encode::integer(out, keys as i64);
         }
         _ => encode::error(out, b"ERR Invalid slot"),
+    }
+}
+
+/// `CLUSTER GETKEYSINSLOT slot count`
+fn list_keys_in_slot(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
+    let [Some(slot), Some(count)] = [2, 3].map(|at| client.args().get(at).and_then(integer)) else {
+        return encode::error(out, b"ERR value is not an integer or out of range");
+    };
+    match (u16::try_from(slot), usize::try_from(count)) {
+        (Ok(slot), Ok(count)) if slot < SLOTS => view.list_keys_in_slot(Slot(slot), count, out),
+        _ => encode::error(out, b"ERR Invalid slot or number of keys"),
     }
 }
 

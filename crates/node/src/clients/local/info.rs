@@ -6,8 +6,11 @@
 
 use std::fmt::Write;
 
+use flotilla_resp::encode;
+
 use super::View;
 use super::cluster::Topology;
+use super::saving::LAST_SAVE_TIME;
 use super::session::REDIS_VERSION;
 use crate::clients::connection::Client;
 use crate::{CommandCount, PortKind, ReplicaStatus, Status};
@@ -172,6 +175,11 @@ fn persistence(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("rdb_changes_since_last_save", inputs.view.changes_since_snapshots());
     // The node never forks a background save.
     lines.field("rdb_bgsave_in_progress", 0);
+    lines.field("rdb_last_save_time", LAST_SAVE_TIME);
+    if inputs.view.has_failed_save() {
+        lines.field("rdb_last_bgsave_status", "err");
+    }
+    lines.field("rdb_saves", 0);
     lines.field("aof_enabled", 1);
     lines.field("aof_rewrite_in_progress", 0);
     // Redis's field for a log that cannot be written; clients and monitoring tools know it.
@@ -252,7 +260,6 @@ fn latencystats(inputs: &Inputs<'_>, lines: &mut Lines) {
 }
 
 fn replication(inputs: &Inputs<'_>, lines: &mut Lines) {
-    let applied: u64 = inputs.status.data_replicas().map(|replica| replica.applied).sum();
     let topology = Topology::new(inputs.status, inputs.dialled);
     let master =
         topology.master_of(inputs.status.me).filter(|_| inputs.port_kind == PortKind::Cluster);
@@ -265,7 +272,32 @@ fn replication(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("connected_slaves", 0);
     lines.field("master_failover_state", "no-failover");
     lines.field("master_replid", format_args!("{:0<40.40}", inputs.status.cluster));
-    lines.field("master_repl_offset", applied);
+    lines.field("master_repl_offset", replication_offset(inputs.status));
+}
+
+/// The number of entries that the node's replicas have applied.
+fn replication_offset(status: &Status) -> u64 {
+    status.data_replicas().map(|replica| replica.applied).sum()
+}
+
+/// `ROLE`: the facts of `INFO replication`.
+pub(super) fn role(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
+    let status = view.status();
+    let (topology, offset) = (Topology::new(&status, client.local()), replication_offset(&status));
+    let master = topology.master_of(status.me).filter(|_| client.port_kind() == PortKind::Cluster);
+    if let Some(master) = master {
+        encode::array_header(out, 5);
+        encode::bulk(out, "slave");
+        encode::bulk(out, topology.ip(master));
+        encode::integer(out, master.cluster_port.into());
+        encode::bulk(out, if master.linked { "connected" } else { "connect" });
+        encode::integer(out, offset as i64);
+    } else {
+        encode::array_header(out, 3);
+        encode::bulk(out, "master");
+        encode::integer(out, offset as i64);
+        encode::array_header(out, 0);
+    }
 }
 
 fn cluster(inputs: &Inputs<'_>, lines: &mut Lines) {

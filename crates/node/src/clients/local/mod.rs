@@ -14,6 +14,7 @@ mod info;
 mod latency;
 mod listing;
 mod memory;
+mod saving;
 mod session;
 mod slow_log;
 #[cfg(test)]
@@ -68,6 +69,10 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Lolwut => debug::lolwut(client, out),
         Local::Monitor => return done(NodeAction::Monitor, out),
         Local::Info => info::reply(client, view, out),
+        Local::Role => info::role(client, view, out),
+        Local::Save => return saving::refuse(out),
+        Local::LastSave => encode::integer(out, saving::LAST_SAVE_TIME),
+        Local::ModuleList => encode::array_header(out, 0),
         Local::Acl(verb) => return acl::reply(client, verb, view, out),
         Local::Client(verb) => return client_command(client, verb, view, out),
         Local::Cluster(verb) => cluster::reply(client, verb, view, out),

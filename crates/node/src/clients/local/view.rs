@@ -50,6 +50,12 @@ pub(crate) trait View {
     /// The number of keys in a slot; `None` if this node has no replica of the slot's shard.
     fn keys_in_slot(&self, slot: Slot) -> Option<u64>;
 
+    /// Appends the reply with up to `count` keys that the local replica has in a slot.
+    fn list_keys_in_slot(&self, slot: Slot, count: usize, out: &mut Vec<u8>);
+
+    /// Whether a client has asked this node for an RDB file.
+    fn has_failed_save(&self) -> bool;
+
     /// The changes to keys in this node's replicas since their last snapshots.
     fn changes_since_snapshots(&self) -> u64;
 

@@ -17,6 +17,8 @@ use timing::Timing;
 pub(crate) struct Stats {
     /// Connections accepted since this boot.
     pub(crate) accepted: u64,
+    /// Whether a client has asked for an RDB file since this boot.
+    pub(crate) has_failed_save: bool,
     pub(crate) commands: CommandCounts,
     pub(crate) activity: Activity,
     pub(crate) timing: Timing,

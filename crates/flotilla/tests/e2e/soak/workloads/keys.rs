@@ -44,6 +44,7 @@ fn other_types(session: &mut Session, ledger: &Ledger) -> Outcome {
         "APPEND trail .",
         &format!("GEOADD places 13 {token} {token}"),
         "PFADD visitors one",
+        "DELIFEQ trail never",
     ];
     ledger.count("types", || Ok(session.transaction(&commands)?.remove(0)))?;
     let sets = session.random.pick(&["tokens:left tokens:right", "tokens:right tokens:left"]);
@@ -62,12 +63,16 @@ fn expire() -> impl FnMut(&mut Session, &Ledger) -> Outcome {
             &format!("SET {lease} taken PX {lease_ms}"),
             &format!("HSET account:hash {lease} taken"),
             &format!("HPEXPIRE account:hash {lease_ms} FIELDS 1 {lease}"),
+            &format!("HSETEX leases FNX PX {lease_ms} FIELDS 2 {lease} taken {lease}:x taken"),
+            &format!("HGETEX leases PX {lease_ms} FIELDS 1 {lease}"),
+            &format!("HGETDEL leases FIELDS 1 {lease}:x"),
+            &format!("INCREX uses:{lease} UBOUND 1 PX {lease_ms} ENX"),
         ])?;
         leases.push_back((lease, Instant::now()));
         while let Some((lease, _)) = leases.pop_front_if(|(_, taken)| taken.elapsed() > 2 * LEASE) {
-            for read in ["GET", "HGET account:hash"] {
-                let found = session.run(&format!("{read} {lease}"))?;
-                claim!(found == Value::Null, "{read} finds {lease} after its end");
+            for read in ["GET ", "GET uses:", "HGET account:hash ", "HGET leases "] {
+                let found = session.run(&format!("{read}{lease}"))?;
+                claim!(found == Value::Null, "{read}{lease} finds the lease after its end");
             }
         }
         Ok(())

@@ -91,6 +91,14 @@ impl View for World {
         self.keys.get(&slot.0).copied()
     }
 
+    fn list_keys_in_slot(&self, _: Slot, _: usize, out: &mut Vec<u8>) {
+        flotilla_resp::encode::array_header(out, 0);
+    }
+
+    fn has_failed_save(&self) -> bool {
+        false
+    }
+
     fn changes_since_snapshots(&self) -> u64 {
         0
     }

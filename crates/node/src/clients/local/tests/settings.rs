@@ -90,6 +90,39 @@ fn info_counts_changes_and_scripts() {
 }
 
 #[test]
+fn nothing_makes_a_backup_script_believe_in_a_dump() {
+    let mut host = host();
+    for save in ["BGSAVE", "BGSAVE SCHEDULE", "SAVE"] {
+        assert!(answers(&mut host, save).starts_with("-ERR Flotilla writes no dump.rdb"), "{save}");
+    }
+    assert_eq!(answers(&mut host, "CONFIG RESETSTAT\nLASTSAVE"), "+OK :0 ");
+    let info = answers(&mut host, "INFO persistence");
+    assert!(
+        info.contains(" rdb_last_save_time:0 rdb_last_bgsave_status:err rdb_saves:0 "),
+        "{info}"
+    );
+}
+
+#[test]
+fn tools_get_the_role_the_modules_and_the_keys_of_a_slot() {
+    let mut host = host();
+    let role = answers(&mut host, "ROLE");
+    assert!(role.starts_with("*3 $6 master :") && role.ends_with(" *0 "), "{role}");
+    assert_eq!(answers(&mut host, "MODULE LIST"), "*0 ");
+    answers(&mut host, "MSET {a}1 x {a}2 x {a}3 x b x");
+    let mut listed = |words: &str| answers(&mut host, &format!("CLUSTER GETKEYSINSLOT {words}"));
+    for (count, expected) in [(0, 0), (2, 2), (9, 3)] {
+        let keys = listed(&format!("15495 {count}"));
+        assert!(keys.starts_with(&format!("*{expected} ")), "{keys}");
+        assert_eq!(keys.matches("{a}").count(), expected);
+    }
+    assert_eq!(listed("15494 9"), "*0 ");
+    for wrong in ["16384 1", "1 -1"] {
+        assert_eq!(listed(wrong), "-ERR Invalid slot or number of keys ");
+    }
+}
+
+#[test]
 fn a_lower_time_limit_stops_an_endless_script_sooner() {
     let mut host = host();
     host.may_warn = true;

@@ -1,0 +1,131 @@
+//! `BITOP`: bitwise operations on whole strings.
+
+use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
+
+use crate::args::Args;
+use crate::execute::options::Keyword;
+use crate::execute::{BYTES_PER_ELEMENT, Failure, Lookup, WriteCall, record_work};
+use crate::limits::SOURCE_BYTES_MAX;
+
+const NOT_OF_SEVERAL: Failure =
+    Failure::Text(b"ERR BITOP NOT must be called with a single source key.");
+const SOURCES_TOO_LONG: Failure =
+    Failure::Text(b"ERR the source keys have over 256 MiB together: name fewer at once");
+
+/// An operation of `BITOP`. *The others* are the sources after the first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    And,
+    Or,
+    Xor,
+    Not,
+    /// The bits of the first source that none of the others has.
+    Diff,
+    /// The bits of the others that the first source lacks.
+    Diff1,
+    /// The bits of the first source that one of the others has too.
+    AndOr,
+    /// The bits that exactly one source has.
+    One,
+}
+
+impl Operation {
+    fn of(word: &[u8]) -> Option<Self> {
+        Some(match Keyword::of(word).as_slice() {
+            b"and" => Self::And,
+            b"or" => Self::Or,
+            b"xor" => Self::Xor,
+            b"not" => Self::Not,
+            b"diff" => Self::Diff,
+            b"diff1" => Self::Diff1,
+            b"andor" => Self::AndOr,
+            b"one" => Self::One,
+            _ => return None,
+        })
+    }
+
+    /// Combines strings of at most `len` bytes.
+    fn apply(self, first: &[u8], others: &[&[u8]], len: usize) -> Vec<u8> {
+        let padded = |source: &[u8]| {
+            let mut bytes = Vec::with_capacity(len);
+            bytes.extend_from_slice(source);
+            bytes.resize(len, 0);
+            bytes
+        };
+        let union = || merge(vec![0; len], others, |one, other| one | other);
+        match self {
+            Self::And => {
+                let shortest = others.iter().map(|other| other.len()).fold(first.len(), usize::min);
+                merge(padded(&first[..shortest]), others, |one, other| one & other)
+            }
+            Self::Or => merge(padded(first), others, |one, other| one | other),
+            Self::Xor => merge(padded(first), others, |one, other| one ^ other),
+            Self::Not => first.iter().map(|byte| !byte).collect(),
+            Self::Diff => merge(padded(first), others, |one, other| one & !other),
+            Self::Diff1 => merge(union(), &[first], |others, first| others & !first),
+            Self::AndOr => merge(padded(first), &[&union()], |first, others| first & others),
+            Self::One => {
+                let (mut seen, mut repeated) = (padded(first), vec![0; len]);
+                for other in others {
+                    for ((seen, repeated), byte) in seen.iter_mut().zip(&mut repeated).zip(*other) {
+                        (*repeated, *seen) = (*repeated | (*seen & byte), *seen | byte);
+                    }
+                }
+                merge(seen, &[&repeated], |seen, repeated| seen & !repeated)
+            }
+        }
+    }
+}
+
+/// Combines each source into `result`, as far as the source reaches.
+fn merge(mut result: Vec<u8>, sources: &[&[u8]], combine: impl Fn(u8, u8) -> u8) -> Vec<u8> {
+    for source in sources {
+        result.iter_mut().zip(*source).for_each(|(one, other)| *one = combine(*one, *other));
+    }
+    result
+}
+
+/// The feature level that the operation of a `BITOP` requires.
+pub(crate) fn level_of_bitop(args: Args<'_>) -> u8 {
+    match args.get(1).and_then(Operation::of) {
+        Some(Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One) => LEVEL_2,
+        _ => 0,
+    }
+}
+
+/// `BITOP operation destkey key [key ...]`: shorter strings are padded with zeros.
+pub(crate) fn bitop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let operation = Operation::of(call.arg(1));
+    let operation = operation.filter(|_| level_of_bitop(call.args) <= call.level());
+    let operation = operation.ok_or(Failure::Syntax)?;
+    match (operation, call.args.len() - 3) {
+        (Operation::Not, 2..) => return Err(NOT_OF_SEVERAL),
+        (Operation::Diff | Operation::Diff1 | Operation::AndOr, 1) => {
+            let name = String::from_utf8_lossy(call.arg(1)).to_ascii_uppercase();
+            let text = format!("ERR BITOP {name} must be called with at least two source keys.");
+            return Err(Failure::Rejected(text.into_bytes()));
+        }
+        _ => {}
+    }
+    let (mut sources, mut longest, mut total) = (Vec::new(), 0, 0);
+    for key in call.args.iter().skip(3) {
+        let source = call.string(key)?.map_or(&[][..], |found| found.value);
+        (longest, total) = (longest.max(source.len()), total + source.len());
+        if total > SOURCE_BYTES_MAX {
+            return Err(SOURCES_TOO_LONG);
+        }
+        sources.push(source);
+    }
+    record_work(total / BYTES_PER_ELEMENT);
+    let result = operation.apply(sources[0], &sources[1..], longest);
+    let destination = call.arg(2);
+    if result.is_empty() {
+        call.remove(destination);
+    } else {
+        call.state.context.generated_bytes += result.len();
+        call.set_string(destination, &result, None);
+    }
+    encode::integer(out, result.len() as i64);
+    Ok(())
+}
