@@ -16,6 +16,7 @@ mod batch;
 mod cost;
 mod expiring;
 mod groups;
+mod history;
 mod home;
 mod locks;
 mod reads;
@@ -43,6 +44,8 @@ use crate::transactions::LockQueue;
 pub use crate::keyspace::LOOKED_AT;
 pub use answers::{Answer, Answers, Outcome};
 pub use expiring::Expiring;
+#[doc(hidden)]
+pub use history::{Commit, Participation, Prepare, TransactionHistory};
 pub use reads::ReadOutcome;
 pub use state_hash::{CHECKPOINT_INTERVAL, Diverged};
 

@@ -144,6 +144,18 @@ impl Sessions {
         })
     }
 
+    /// Whether the node of a transaction has sent a batch after it had used this position.
+    pub(crate) fn has_request_after(&self, id: TransactionId, position: u64) -> bool {
+        let is_later = |session: &Session| {
+            session.records.back().map_or(session.acked, |(last, _)| *last) > position
+        };
+        self.nodes.get(&id.node).is_some_and(|node| match node.incarnation.cmp(&id.incarnation) {
+            Ordering::Less => false,
+            Ordering::Equal => node.lanes.values().any(is_later),
+            Ordering::Greater => true,
+        })
+    }
+
     /// A hash of all sessions.
     pub(crate) fn digest(&self) -> u64 {
         self.nodes.iter().fold(0, |sum, (&id, node)| {

@@ -48,6 +48,7 @@ mod node;
 mod offload;
 mod options;
 mod quorum_checks;
+pub mod salvage;
 mod shards;
 mod small_map;
 mod status;

@@ -298,13 +298,18 @@ impl LockQueue {
 
     /// The transactions that hold locks.
     pub(crate) fn held(&self) -> impl Iterator<Item = OpenTransaction> {
+        self.prepared().map(|(Prepared { id, primary, context }, _)| OpenTransaction {
+            id,
+            since_ms: context.now_ms,
+            role: TransactionRole::Prepared(primary),
+        })
+    }
+
+    /// The transactions that hold locks, each with its encoded group.
+    pub(crate) fn prepared(&self) -> impl Iterator<Item = (Prepared, &[u8])> {
         self.places.values().filter_map(|place| match place.state {
             State::Waits(_) => None,
-            State::Holds(Prepared { id, primary, context }) => Some(OpenTransaction {
-                id,
-                since_ms: context.now_ms,
-                role: TransactionRole::Prepared(primary),
-            }),
+            State::Holds(prepared) => Some((prepared, place.group.as_slice())),
         })
     }
 

@@ -18,7 +18,7 @@ use crate::shards::leader::LeaderState;
 use crate::shards::offload::{Offloaded, TableChange};
 use crate::shards::repair::Backoff;
 
-pub(crate) use apply::{Applied, Halt, apply_entry};
+pub(crate) use apply::{Applied, Halt, apply_entry, payload_of};
 
 /// One replica of the shard and its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

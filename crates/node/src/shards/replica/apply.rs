@@ -40,7 +40,7 @@ pub(crate) struct Applied {
     /// The bytes that the entry generated beyond its payload.
     generated_bytes: usize,
     /// The reason why the replica must halt, if any.
-    failure: Option<String>,
+    pub(crate) failure: Option<String>,
 }
 
 impl Replica {
@@ -168,7 +168,7 @@ pub(crate) fn apply_entry(
 }
 
 /// Raft's own entries have no payload for the machine, which still counts them.
-fn payload_of(entry: &Entry) -> &[u8] {
+pub(crate) fn payload_of(entry: &Entry) -> &[u8] {
     match entry.kind {
         EntryKind::Normal => entry.payload.bytes(),
         EntryKind::Empty | EntryKind::Configuration => &[],

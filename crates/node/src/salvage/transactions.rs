@@ -1,0 +1,222 @@
+//! Decides how each cross-shard transaction ends, from logs that may end at different times (P26).
+//!
+//! A transaction that one shard has executed is whole if each other shard has executed its part
+//! too, or has prepared that part. Otherwise the logs are cut back to before the transaction. That
+//! may take the prepare of another transaction away, so the check repeats until the ends of the
+//! logs are a consistent cut. If no such cut is within reach, the logs stay as they are.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_kv::TransactionId;
+use flotilla_kv::machine::{Commit, Participation, TransactionHistory};
+use flotilla_shard::ShardId;
+
+/// A log is cut back by at most this much of its shard's time, in milliseconds.
+pub const CUT_BACK_MS_MAX: u64 = 3_000;
+
+/// The transactions that a shard must commit, each with the shard's changed lent values.
+pub(super) type Commits = BTreeMap<TransactionId, Option<Vec<u8>>>;
+
+/// The index of each shard's last entry.
+type Ends = BTreeMap<ShardId, u64>;
+
+/// A transaction of which the tables may have only a part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartialTransaction {
+    /// The shards whose logs do not show that they have their parts.
+    pub lacking: Vec<ShardId>,
+    /// The keys that the other logs name, each with its database.
+    pub keys: BTreeSet<(u8, Vec<u8>)>,
+}
+
+/// The transactions of one shard's log.
+#[derive(Debug)]
+pub(super) struct ShardHistory {
+    pub(super) transactions: TransactionHistory,
+    /// The indexes of the snapshot and of the last entry.
+    pub(super) indexes: (u64, u64),
+    /// The shard's clock at these two indexes.
+    pub(super) clocks_ms: (u64, u64),
+    /// Whether the log has every committed entry.
+    pub(super) is_complete: bool,
+}
+
+/// The ends of the logs, and the decisions for the transactions that are prepared there.
+#[derive(Debug, Default)]
+pub(super) struct Resolution {
+    pub(super) ends: Ends,
+    pub(super) commits: BTreeMap<ShardId, Commits>,
+    pub(super) partial: Vec<PartialTransaction>,
+}
+
+/// A shard's part of a committed transaction, at some end of the shard's log.
+#[derive(Clone, Copy, Debug)]
+enum Status<'a> {
+    /// An entry has executed the part.
+    Executed(&'a Commit),
+    /// The snapshot has the part.
+    InSnapshot,
+    /// The snapshot may have the part.
+    Unknown,
+    /// The part is prepared, and can be executed.
+    Prepared,
+    Missing,
+}
+
+/// Decides all transactions. A shard without a history has lost all its keys, and does not count.
+pub(super) fn resolve(shards: &BTreeMap<ShardId, ShardHistory>, may_cut_back: bool) -> Resolution {
+    let mut parts: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+    for (shard, history) in shards {
+        for (id, part) in history.transactions.parts() {
+            parts.entry(*id).or_default().insert(*shard, part);
+        }
+    }
+    let all: Vec<_> =
+        parts.into_iter().map(|(id, parts)| Transaction { id, parts, shards }).collect();
+    let whole_logs: Ends = shards.iter().map(|(shard, it)| (*shard, it.indexes.1)).collect();
+    let cut = may_cut_back.then(|| consistent_cut(&all, whole_logs.clone())).flatten();
+    let mut resolution = Resolution { ends: cut.unwrap_or(whole_logs), ..Resolution::default() };
+    for transaction in &all {
+        transaction.decide(&mut resolution);
+    }
+    resolution
+}
+
+/// The latest ends at which no shard misses a part that belongs to an executed one.
+fn consistent_cut(all: &[Transaction<'_>], mut ends: Ends) -> Option<Ends> {
+    loop {
+        let before = ends.clone();
+        for transaction in all {
+            let statuses = transaction.statuses(&ends);
+            if !statuses.values().any(|status| matches!(status, Status::Missing)) {
+                continue;
+            }
+            for (shard, status) in statuses {
+                let ShardHistory { indexes, clocks_ms, .. } = &transaction.shards[&shard];
+                match status {
+                    Status::Prepared | Status::Missing => {}
+                    Status::Executed(Commit { index, clock_ms, .. })
+                        if *index > indexes.0 && clocks_ms.1 - clock_ms <= CUT_BACK_MS_MAX =>
+                    {
+                        ends.insert(shard, index - 1);
+                    }
+                    _ => return None,
+                }
+            }
+        }
+        if ends == before {
+            return Some(ends);
+        }
+    }
+}
+
+/// A transaction, as all logs together show it.
+struct Transaction<'a> {
+    id: TransactionId,
+    parts: BTreeMap<ShardId, &'a Participation>,
+    shards: &'a BTreeMap<ShardId, ShardHistory>,
+}
+
+impl<'a> Transaction<'a> {
+    /// Commits the prepared parts if any shard may have executed its part, and reports a
+    /// transaction that may stay partial.
+    fn decide(&self, resolution: &mut Resolution) {
+        let statuses = self.statuses(&resolution.ends);
+        let mut lacking = Vec::new();
+        if statuses.values().any(|it| !matches!(it, Status::Prepared | Status::Missing)) {
+            for (shard, status) in statuses {
+                if matches!(status, Status::Missing | Status::Unknown) {
+                    lacking.push(shard);
+                }
+                if matches!(status, Status::Missing | Status::Prepared) {
+                    let commits = resolution.commits.entry(shard).or_default();
+                    commits.insert(self.id, self.results_for(shard).cloned());
+                }
+            }
+        } else if statuses.is_empty() {
+            lacking.extend(self.parts.keys().filter(|shard| self.may_miss_commit(**shard)));
+        }
+        if !lacking.is_empty() {
+            let keys = self.parts.values().flat_map(|part| &part.keys).cloned().collect();
+            resolution.partial.push(PartialTransaction { lacking, keys });
+        }
+    }
+
+    /// The status of each participant at these ends; empty if no log has a commit.
+    fn statuses(&self, ends: &Ends) -> BTreeMap<ShardId, Status<'a>> {
+        if self.parts.values().all(|part| part.commit.is_none()) {
+            return BTreeMap::new();
+        }
+        let listed = self.decision().and_then(|(_, commit)| commit.secondaries.as_ref());
+        let others =
+            listed.into_iter().flatten().map(|shard| ShardId(*shard)).chain(self.primary());
+        let all = self.parts.keys().copied().chain(others);
+        all.filter_map(|shard| Some((shard, self.status(shard, *ends.get(&shard)?)))).collect()
+    }
+
+    fn status(&self, shard: ShardId, end: u64) -> Status<'a> {
+        let ShardHistory { transactions, is_complete, .. } = &self.shards[&shard];
+        let position = self.decision().and_then(|(part, _)| part.position);
+        let has_first_phase = *is_complete || transactions.has_first_phase(self.id, position);
+        let Some(part) = self.parts.get(&shard) else {
+            return match (*is_complete || transactions.may_be_in_snapshot(self.id), has_first_phase)
+            {
+                (false, _) => Status::Missing,
+                (true, false) => Status::Unknown,
+                (true, true) => Status::InSnapshot,
+            };
+        };
+        if let Some(commit) = part.commit.as_ref().filter(|commit| commit.index <= end) {
+            return Status::Executed(commit);
+        }
+        let prepare = part.prepare.filter(|it| it.index <= end && it.primary != shard.0);
+        // A part without writes may precede the real prepare, or need values from the decision.
+        let is_final = |has_writes| {
+            has_writes
+                || self.decision().is_some_and(|(decider, _)| {
+                    let results = self.results_for(shard);
+                    has_first_phase
+                        || decider.is_home && results.is_none_or(|it| part.has_locked(it))
+                })
+        };
+        match prepare {
+            Some(_) if part.commit.is_some() => Status::Prepared,
+            Some(it) if transactions.holds(self.id) && is_final(it.has_writes) => Status::Prepared,
+            _ => Status::Missing,
+        }
+    }
+
+    /// Whether a shard holds locks for a transaction that its primary may have committed and
+    /// forgotten, although no log has a commit.
+    fn may_miss_commit(&self, shard: ShardId) -> bool {
+        let history = &self.shards[&shard];
+        let Some(primary) = self.primary() else { return false };
+        let is_aborted = self.parts.keys().any(|it| !self.shards[it].transactions.holds(self.id));
+        let may_have_forgotten = |it: &ShardHistory| {
+            !self.parts.contains_key(&primary) && it.transactions.may_be_in_snapshot(self.id)
+        };
+        // A primary forgets a commit only after the other shards have logged it.
+        !is_aborted
+            && self
+                .shards
+                .get(&primary)
+                .is_none_or(|it| !history.is_complete && may_have_forgotten(it))
+    }
+
+    fn primary(&self) -> Option<ShardId> {
+        self.parts.values().find_map(|part| Some(ShardId(part.prepare?.primary)))
+    }
+
+    /// The primary's part and its commit.
+    fn decision(&self) -> Option<(&'a Participation, &'a Commit)> {
+        let mut commits = self.parts.values().filter_map(|it| Some((*it, it.commit.as_ref()?)));
+        commits.find(|(_, commit)| commit.secondaries.is_some())
+    }
+
+    /// The values of a shard that a call has changed in its home.
+    fn results_for(&self, shard: ShardId) -> Option<&'a Vec<u8>> {
+        let mut kept = self.decision().into_iter().flat_map(|(_, commit)| &commit.results);
+        let delivered = || self.parts.get(&shard)?.commit.as_ref()?.delivered.as_ref();
+        kept.find(|(of, _)| *of == shard.0).map(|(_, parcel)| parcel).or_else(delivered)
+    }
+}
