@@ -15,7 +15,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reaches no leader of {{ $value }} shards"
-          description: Their keys can't be used. Start the missing nodes, or look at the network.
+          description: >-
+            Their keys can't be used. Start the missing nodes, or look at the network. If a majority
+            is lost for good, see flotilla backup --from-data.
       - alert: FlotillaNotReady
         expr: flotilla_ready == 0
         for: 5m

@@ -220,6 +220,11 @@ impl Login {
         Ok(Stream::Tls(Box::new(covered)))
     }
 
+    /// The name of the user.
+    pub fn user(&self) -> &str {
+        self.user.as_deref().unwrap_or(DEFAULT_USER)
+    }
+
     /// Whether there is a password.
     pub fn has_password(&self) -> bool {
         self.password.is_some()
@@ -231,7 +236,7 @@ impl Login {
             return None;
         }
         let password = self.password.as_ref().map_or("", |Password(text)| text);
-        Some((self.user.as_deref().unwrap_or(DEFAULT_USER), password))
+        Some((self.user(), password))
     }
 
     /// Logs in on a new connection, if there are credentials.

@@ -51,7 +51,7 @@ pub(crate) enum Verb {
     Plan(Plan),
     /// Show the hash slot, shard and nodes of each given key
     Where(Where),
-    /// Back up a running cluster to a directory, or verify a backup
+    /// Back up a running cluster or the data of stopped nodes, or verify a backup
     Backup(Backup),
     /// Restore a backup into a new, empty cluster
     Restore(Restore),
@@ -392,6 +392,15 @@ pub(crate) struct Backup {
     /// is then overwritten
     #[arg(long, value_name = "DIR", required_unless_present = "verify")]
     pub(crate) to: Option<PathBuf>,
+    /// Read these data directories of stopped nodes instead of asking a cluster, for example after
+    /// a majority is lost. The directories stay unchanged
+    #[arg(long, value_name = "DIR", num_args = 1..)]
+    #[arg(conflicts_with_all = ["at", "verify", "mib_per_second"])]
+    pub(crate) from_data: Vec<PathBuf>,
+    /// With --from-data: keep the last seconds of every log, even if that leaves transactions
+    /// partial
+    #[arg(long, requires = "from_data")]
+    pub(crate) keep_all_writes: bool,
     /// Verify the backup in DIR instead of taking one; needs no cluster
     #[arg(long, value_name = "DIR", conflicts_with_all = ["at", "to", "mib_per_second"])]
     pub(crate) verify: Option<PathBuf>,
@@ -418,6 +427,9 @@ pub(crate) struct Restore {
     /// Restart an interrupted restore of this backup; the earlier restore must no longer be running
     #[arg(long)]
     pub(crate) again: bool,
+    /// Leave the new cluster's users and passwords as they are
+    #[arg(long)]
+    pub(crate) without_users: bool,
     /// Number of connections that write in parallel
     #[arg(long, default_value_t = 8, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -12,13 +11,11 @@ use flotilla_kv::Audit;
 use flotilla_storage::{
     HeaderView, RecoveredLane, SegmentView, SnapshotReader, examine, inspect_segment,
 };
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use crate::arguments::{Inspect, Thing};
 use crate::cluster_file::{CLUSTER_FILE, ClusterFile};
-use crate::read_only::ReadOnly;
+use crate::read_only::{ReadOnly, lock_out_nodes};
 use crate::status::table;
 
 /// Runs the subcommand. Exits with 1 if data is damaged or lost, or if there is no data.
@@ -220,7 +217,7 @@ fn directory(path: &Path) -> anyhow::Result<(Report, bool)> {
 }
 
 fn node_directory(path: &Path) -> anyhow::Result<(Report, bool)> {
-    if has_node(path).with_context(|| format!("can't read {}", path.display()))? {
+    if lock_out_nodes(path)?.is_none() {
         eprintln!(
             "a node is using this data directory, so its latest writes may appear lost; stop the \
              node for a reliable result"
@@ -231,12 +228,6 @@ fn node_directory(path: &Path) -> anyhow::Result<(Report, bool)> {
     let whole = lane.check_whole();
     let report = Report { json: lane_json(path, &lane), text: lane_text(path, &lane) };
     Ok((report, whole.is_ok() && !lane.fresh))
-}
-
-/// Whether a running node holds the lock on a data directory.
-fn has_node(path: &Path) -> io::Result<bool> {
-    let locked = flock(File::open(path)?, FlockOperation::NonBlockingLockShared);
-    Ok(locked == Err(Errno::WOULDBLOCK))
 }
 
 fn lane_json(path: &Path, lane: &RecoveredLane) -> Value {

@@ -13,7 +13,7 @@ use flotilla_cli::login::Login;
 
 use crate::arguments::{Leave, Nodes, Set};
 use crate::node::host_and_port;
-use crate::status::{ANSWER_TIMEOUT, joined, look_at_founded, progress};
+use crate::status::{ANSWER_TIMEOUT, IF_MAJORITY_IS_LOST, joined, look_at_founded, progress};
 use crate::units;
 use crate::view::ClusterView;
 
@@ -100,10 +100,7 @@ pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
 pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
     let name = set.name.to_lowercase().replace('_', "-");
     let plain = plain_value(&name, &set.value).map_err(|why| anyhow::anyhow!("{name}: {why}"))?;
-    let wanted = flotilla_server::setting(&name, &plain).map_err(refusal)?;
-    let mut cluster = Cluster::new(&set.at, set.login.read()?)?;
-    let words = ["SET".to_owned(), name.clone(), plain];
-    let moves = cluster.request_until(&words, |view| wanted.is_in(&view.settings))?;
+    let moves = change_setting(&set.at, set.login.read()?, &name, &plain)?;
     let (value, count) = (&set.value, moves.lines().count());
     let unit = match name.as_str() {
         _ if value.contains(char::is_alphabetic) => String::new(),
@@ -118,6 +115,18 @@ pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
     };
     writeln!(std::io::stdout(), "{name}: {value}{unit}{watch}")?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Changes a setting, and waits until the cluster has the value. Returns the resulting moves.
+pub(crate) fn change_setting(
+    at: &str,
+    login: Login,
+    name: &str,
+    value: &str,
+) -> anyhow::Result<String> {
+    let wanted = flotilla_server::setting(name, value).map_err(refusal)?;
+    let words = ["SET", name, value].map(str::to_owned);
+    Cluster::new(at, login)?.request_until(&words, |view| wanted.is_in(&view.settings))
 }
 
 /// Converts a setting's value to the form that nodes of every version accept: seconds, bytes or
@@ -190,18 +199,17 @@ impl Cluster {
         let mut command = vec![&b"FLOTILLA"[..], b"CHANGE"];
         command.extend(words.iter().map(String::as_bytes));
         let began = Instant::now();
+        let no_leader =
+            || format!("shard 0 has no leader: start more nodes; {IF_MAJORITY_IS_LOST}");
         let may_pass = |text: &str| {
             text.starts_with("TRYAGAIN")
                 || (text.contains("can't leave now") && began.elapsed() < REPORTED_WITHIN)
         };
         loop {
             let leader = self.view.shards.first().and_then(|meta| meta.leader);
-            let reply =
-                leader.context("shard 0 has no leader: start more nodes").and_then(|node| {
-                    self.login
-                        .connect(&self.view.address(node), 5 * ANSWER_TIMEOUT)?
-                        .command(&command)
-                });
+            let reply = leader.with_context(no_leader).and_then(|node| {
+                self.login.connect(&self.view.address(node), 5 * ANSWER_TIMEOUT)?.command(&command)
+            });
             let hindrance = match reply {
                 Ok(reply) => match reply.as_error() {
                     None => {

@@ -4,7 +4,18 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 use flotilla_storage::{Disk, DiskError};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+
+/// Keeps nodes from starting in a data directory while the result lives. Returns `None` if a
+/// running node holds the directory.
+pub(crate) fn lock_out_nodes(path: &Path) -> anyhow::Result<Option<File>> {
+    let directory = File::open(path).with_context(|| format!("can't read {}", path.display()))?;
+    let locked = flock(&directory, FlockOperation::NonBlockingLockShared);
+    Ok((locked != Err(Errno::WOULDBLOCK)).then_some(directory))
+}
 
 /// A read-only directory. Syncing does nothing, so the data that is read may not be durable yet.
 #[derive(Debug)]

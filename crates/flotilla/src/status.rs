@@ -28,6 +28,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The polling interval of `--wait` and `--watch`.
 const WAIT_EVERY: Duration = Duration::from_millis(300);
 
+/// The advice for a shard without a majority.
+pub(crate) const IF_MAJORITY_IS_LOST: &str = "if the other nodes are lost for good, stop the \
+    remaining ones, run `flotilla backup --from-data DIR… --to BACKUP` on their data directories, \
+    and restore that backup into a new cluster";
+
 /// Runs the subcommand. Exits with 0 only if any one node may be stopped. Exits with 1 if a node is
 /// unreachable, not ready or out of space, a shard has no leader, or a replica has not caught up.
 pub(crate) fn run(status: &Status) -> anyhow::Result<ExitCode> {
@@ -250,6 +255,13 @@ fn tables(view: &ClusterView) -> String {
     let _ = write!(out, "\n{}\n\n{}\n", nodes(view), shards(view));
     if !view.shards.is_empty() && view.shards.iter().all(|shard| shard.leader.is_some()) {
         let _ = write!(out, "\n{}\n", risks(view));
+    }
+    let stopped: Vec<_> = view.without_majority().map(shard_name).collect();
+    if !stopped.is_empty() && !view.cluster.is_empty() {
+        let word = if stopped.len() == 1 { "shard" } else { "shards" };
+        let shards = joined(stopped.iter());
+        let _ = writeln!(out, "\nno majority for {word} {shards}: start the missing nodes;");
+        let _ = writeln!(out, "{IF_MAJORITY_IS_LOST}");
     }
     for line in progress(view) {
         let _ = writeln!(out, "{line}");

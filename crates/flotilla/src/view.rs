@@ -179,6 +179,16 @@ impl ClusterView {
         self.shards.iter().filter_map(risk).collect()
     }
 
+    /// The shards of whose voters no majority answers with its data.
+    pub(crate) fn without_majority(&self) -> impl Iterator<Item = u32> {
+        let lacks_majority = |shard: &&ShardView| {
+            let voters = || shard.replicas.iter().filter(|replica| replica.voter);
+            let absent = voters().filter(|it| matches!(it.role.as_str(), "unknown" | "learner"));
+            2 * absent.count() >= voters().count()
+        };
+        self.shards.iter().filter(lacks_majority).map(|shard| shard.id)
+    }
+
     /// Marks the replicas that have reached their shard's index in `committed` as caught up.
     pub(crate) fn compare_with(&mut self, committed: &BTreeMap<u32, u64>) {
         for shard in &mut self.shards {

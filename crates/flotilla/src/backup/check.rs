@@ -51,7 +51,7 @@ pub(crate) fn read_through(
 /// Reads and verifies a whole backup. Each error names the file.
 pub(crate) fn check(directory: &Path, progress: &mut Progress) -> anyhow::Result<Manifest> {
     let manifest = Manifest::read(directory)?;
-    for shard in &manifest.shards {
+    for shard in manifest.copies() {
         let name = &shard.file;
         let mut on_chunk = |read, all| {
             progress.show(|| format!("{name}: chunk {read} of {all} is whole"));

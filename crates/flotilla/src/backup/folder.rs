@@ -68,6 +68,11 @@ impl Folder {
         self.sync()
     }
 
+    /// Removes a file that `keep` has added.
+    pub(crate) fn remove(&self, name: &str) -> anyhow::Result<()> {
+        std::fs::remove_file(self.path.join(name)).with_context(|| format!("can't remove {name}"))
+    }
+
     /// Completes the backup: writes the manifest and removes the marker file.
     pub(crate) fn finish(self, manifest: &str) -> anyhow::Result<()> {
         self.write(&part(manifest::FILE), manifest.as_bytes())?;

@@ -8,13 +8,15 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use flotilla_kv::{Audited, KeySums};
 use flotilla_server::utc;
+use flotilla_shard::Settings;
 use flotilla_storage::SnapshotFile;
 use serde::{Deserialize, Serialize};
 
 /// The manifest's file name.
 pub(crate) const FILE: &str = "manifest.json";
-/// The format version of the manifest and of the files that it lists.
-const FORMAT: u64 = 1;
+/// The format version of the manifest and of the files that it lists. Format 1 is the same without
+/// `users`, `settings` and `warnings`.
+const FORMAT: u64 = 2;
 
 /// The description of a backup. 64-bit values other than counts are in hex, because many JSON
 /// parsers round large numbers.
@@ -31,7 +33,8 @@ pub(crate) struct Manifest {
     pub(crate) cluster: String,
     /// The cluster's hash seed, from which digests are computed.
     pub(crate) hash_seed: String,
-    /// The start time. The backup contains every write acknowledged before this time.
+    /// The start time. Unless there are warnings, the backup contains every write acknowledged
+    /// before this time.
     pub(crate) began: String,
     /// The time at which the last shard had been copied.
     pub(crate) ended: String,
@@ -40,6 +43,15 @@ pub(crate) struct Manifest {
     /// The function libraries as `FUNCTION RESTORE` takes them, in hex; left out if there are none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) functions: String,
+    /// The copy of shard 0, if that shard has users.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) users: Option<ShardCopy>,
+    /// The settings of `flotilla set`; a cluster of feature level 0 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) settings: Option<Settings>,
+    /// For a backup from data directories: the data that may be missing or surplus, a line each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
     /// CRC-64/NVMe of this document without white space and with this field empty.
     pub(crate) checksum: String,
 }
@@ -68,7 +80,7 @@ pub(crate) struct ShardCopy {
     pub(crate) bytes: u64,
     /// The sum of the digests of these keys, covering their values and expiry times.
     pub(crate) digest: String,
-    /// The address of the node that sent the snapshot.
+    /// The address of the node that sent the snapshot, or the data directory that had the shard.
     pub(crate) node: String,
     /// The file name.
     pub(crate) file: String,
@@ -125,8 +137,16 @@ impl Manifest {
             ended: String::new(),
             shards: Vec::new(),
             functions: String::new(),
+            users: None,
+            settings: None,
+            warnings: Vec::new(),
             checksum: String::new(),
         }
+    }
+
+    /// All snapshot files.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = &ShardCopy> {
+        self.shards.iter().chain(&self.users)
     }
 
     /// The hash seed from which digests are computed.
@@ -186,14 +206,14 @@ impl Manifest {
     fn parse(text: &str) -> anyhow::Result<Self> {
         let value: serde_json::Value = serde_json::from_str(text)?;
         let format = value.get("format").and_then(serde_json::Value::as_u64);
-        if let Some(format) = format.filter(|&format| format != FORMAT) {
-            bail!("its format is {format}, but this version supports only format {FORMAT}");
+        if let Some(format) = format.filter(|format| !(1..=FORMAT).contains(format)) {
+            bail!("its format is {format}, but this version supports only formats 1 to {FORMAT}");
         }
         let manifest: Self = serde_json::from_value(value)?;
         if manifest.checksum != manifest.checksum_now()? {
             bail!("checksum mismatch");
         }
-        if let Some(shard) = manifest.shards.iter().find(|shard| shard.file.contains('/')) {
+        if let Some(shard) = manifest.copies().find(|shard| shard.file.contains('/')) {
             bail!("'{}' is not a file name within the backup directory", shard.file);
         }
         manifest.totals()?;
@@ -255,11 +275,20 @@ mod tests {
         assert_eq!(manifest().shards[0].slots().expect("ranges").len(), 16384);
         let totals = manifest().totals().expect("digests are in hex");
         assert_eq!(totals, KeySums { keys: 3, bytes: 77, digest: u64::MAX });
-        assert!(!text.contains("functions"), "earlier programs read it");
+        assert!(!text.contains("functions"), "the checksum of format 1 has no empty field");
         let mut with_functions = manifest();
         assert_eq!(with_functions.functions().expect("there are none"), None);
         with_functions.set_functions(b"\x00\xffx");
         assert_eq!(with_functions.functions().expect("it is hex"), Some(b"\x00\xffx".to_vec()));
+    }
+
+    /// The text is the output of commit `708b51f`.
+    #[test]
+    fn format_1_has_no_users_and_no_settings() {
+        let text = include_str!("../../tests/fixtures/manifest-by-708b51f.json");
+        let read = Manifest::parse(text).expect("format 1 is known");
+        assert_eq!((read.format, read.shards.len(), read.settings), (1, 16, None));
+        assert!(read.users.is_none() && read.warnings.is_empty());
     }
 
     #[test]
@@ -278,9 +307,9 @@ mod tests {
     #[test]
     fn another_format_and_another_directory_are_refused() {
         let mut other = manifest();
-        other.format = 2;
+        other.format = 3;
         let error = Manifest::parse(&sealed_text(other)).expect_err("a later version");
-        assert!(error.to_string().contains("format is 2"), "{error}");
+        assert!(error.to_string().contains("format is 3"), "{error}");
         let mut outside = manifest();
         outside.shards[0].file = "../x".into();
         let error = Manifest::parse(&sealed_text(outside)).expect_err("another place");

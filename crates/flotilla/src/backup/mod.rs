@@ -6,13 +6,18 @@
 //! is in the log of one of these voters, and therefore in the snapshot. Each snapshot is read back
 //! from disk and verified before the next shard is requested. If the snapshots may split a
 //! transaction, all shards are copied again from one point in time ([`consistent`]).
+//!
+//! Without a majority, [`from_data`] makes the same files from the directories of stopped nodes.
 
 mod check;
 mod consistent;
 mod fetch;
 mod folder;
+mod from_data;
 mod manifest;
+mod users;
 
+use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -21,20 +26,23 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use flotilla_cli::login::{self, Login};
 use flotilla_cli::progress::{Progress, mib};
+use flotilla_kv::Audited;
 use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
-use flotilla_shard::{Slot, slot_of};
+use flotilla_shard::{META, Slot, slot_of};
+use flotilla_storage::SnapshotFile;
 
 use self::consistent::{Cut, Indexes};
 use self::fetch::{Refused, SnapshotRequest, fetch};
 use self::folder::{Folder, settle};
 use crate::arguments::Backup;
 use crate::restore::Pipe;
-use crate::status::{look_at_founded, table};
+use crate::status::{IF_MAJORITY_IS_LOST, look_at_founded, table};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
 pub(crate) use self::check::{check, read_through};
 pub(crate) use self::manifest::{Manifest, ShardCopy};
+pub(crate) use self::users::{User, read_users};
 
 /// The backup fails if no replica of a shard supplies a snapshot within this time.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -46,6 +54,8 @@ const ATTEMPT_EVERY: Duration = Duration::from_millis(300);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time by which a node's HTTP port may lag behind an ACL change. A later denial is final.
 const USERS_LAG: Duration = Duration::from_secs(2);
+/// The most warnings that are printed; the manifest has all.
+const WARNINGS_SHOWN: usize = 300;
 /// The advice after a node has refused the user.
 const RIGHTS: &str = "a backup needs a user (--user, --password-file) with these ACL rules: \
                       +flotilla|status +dump %R~* +function|list +function|dump";
@@ -64,6 +74,10 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let to = backup.to.as_deref().context("--to is missing")?;
+    if !backup.from_data.is_empty() {
+        let (folder, manifest) = from_data::copy(backup, to, &mut progress)?;
+        return finish(folder, manifest, backup.json, &mut progress);
+    }
     let login = backup.login.read()?;
     let view = look_at_founded(&backup.at, &login).map_err(with_advice)?;
     check_function_rights(&view, &login)?;
@@ -80,11 +94,27 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     };
     let mut manifest = task.copy_consistently(&view, &mut progress)?;
     task.copy_functions(&mut manifest)?;
+    if view.level > 0 {
+        let (meta, _) = task.copy(META.0, &Cut::default(), &mut progress)?;
+        users::keep_if_any(&folder, meta, &mut manifest)?;
+        manifest.settings = Some(view.settings);
+    }
+    finish(folder, manifest, backup.json, &mut progress)
+}
+
+/// Writes the manifest, and prints a summary.
+fn finish(
+    folder: Folder,
+    manifest: Manifest,
+    as_json: bool,
+    progress: &mut Progress,
+) -> anyhow::Result<ExitCode> {
     // Finish the backup before printing, since the reader of the output may have gone.
-    let manifest = manifest.sealed()?;
+    let (manifest, to) = (manifest.sealed()?, folder.path().to_owned());
     folder.finish(&manifest.text()?)?;
-    progress.say(&format!("the backup in {} is whole", to.display()));
-    print(&manifest, to, backup.json)?;
+    let state = if manifest.warnings.is_empty() { "whole" } else { "written, with warnings" };
+    progress.say(&format!("the backup in {} is {state}", to.display()));
+    print(&manifest, &to, as_json)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -279,35 +309,45 @@ impl Task<'_> {
         if let Err(refused) = fetched {
             return Ok(Err(refused));
         }
-        let part = settle(&name, file)?;
-        let mut mark = None;
-        let mut on_chunk = |read, all| {
-            progress.show(|| format!("shard {shard}: chunk {read} of {all} is whole"));
-        };
-        let read = read_through(self.folder.path(), &part, &mut on_chunk, &mut |item| {
-            if item.key().starts_with(RESTORE_MARK) {
-                mark = Some(String::from_utf8_lossy(item.key()).into_owned());
-            }
-            Ok(())
-        });
-        let (mut file, audited) = match read {
+        let (file, audited) = match read_back(self.folder, &name, file, progress)? {
             Ok(read) => read,
             Err(error) => return Ok(Err(Refused::Failed(format!("{error:#}")))),
         };
-        if let Some(mark) = mark {
-            bail!(
-                "a restore into this cluster is unfinished: complete it first or, if the data is \
-                 correct as it is, delete the key '{mark}'"
-            );
-        }
         if file.shard.0 != shard || audited.applied_index < from {
             let other = format!("it sent shard {} at index {}", file.shard, audited.applied_index);
             return Ok(Err(Refused::Failed(other)));
         }
         self.folder.keep(&name)?;
-        file.name = name;
         Ok(Ok((ShardCopy::new(&file, &audited, address), audited.hash_seed)))
     }
+}
+
+/// Syncs the temporary file of `name`, and verifies its contents on disk. The inner error says why
+/// the file is damaged; the outer error is fatal.
+fn read_back(
+    folder: &Folder,
+    name: &str,
+    file: File,
+    progress: &mut Progress,
+) -> anyhow::Result<anyhow::Result<(SnapshotFile, Audited)>> {
+    let part = settle(name, file)?;
+    let mut mark = None;
+    let mut on_chunk = |read, all| {
+        progress.show(|| format!("{name}: chunk {read} of {all} is whole"));
+    };
+    let read = read_through(folder.path(), &part, &mut on_chunk, &mut |item| {
+        if item.key().starts_with(RESTORE_MARK) {
+            mark = Some(String::from_utf8_lossy(item.key()).into_owned());
+        }
+        Ok(())
+    });
+    if let Some(mark) = mark.filter(|_| read.is_ok()) {
+        bail!(
+            "a restore into this cluster is unfinished: complete it first or, if the data is \
+             correct as it is, delete the key '{mark}'"
+        );
+    }
+    Ok(read.map(|(file, audited)| (SnapshotFile { name: name.to_owned(), ..file }, audited)))
 }
 
 /// Fails before any shard is copied if the user lacks permission to copy the functions. Ignores
@@ -376,7 +416,9 @@ impl<'a> Sources<'a> {
         // A new replica on an empty disk is still a learner, and its log proves nothing.
         let heard = answering(found).filter(|it| it.voter && it.role != "learner").count();
         if heard <= voters.count() / 2 {
-            return Err(format!("only {heard} of the shard's voters answer, not a majority"));
+            return Err(format!(
+                "only {heard} of the shard's voters answer, not a majority; {IF_MAJORITY_IS_LOST}"
+            ));
         }
         let from = answering(found).map(|replica| replica.durable).max().unwrap_or(0);
         let mut nodes: Vec<_> = answering(found)
@@ -444,5 +486,19 @@ fn print(manifest: &Manifest, directory: &Path, as_json: bool) -> anyhow::Result
         mib(totals.bytes),
         manifest::hex(totals.digest),
     )?;
+    write!(out, "{}", warnings(manifest))?;
     Ok(())
+}
+
+/// The warnings of a backup as a paragraph; empty if there are none.
+pub(crate) fn warnings(manifest: &Manifest) -> String {
+    let mut lines: Vec<_> = manifest.warnings.iter().map(String::as_str).collect();
+    let rest = lines.len().saturating_sub(WARNINGS_SHOWN);
+    let more = format!("and {rest} more lines in {}", manifest::FILE);
+    lines.truncate(WARNINGS_SHOWN);
+    lines.extend((rest > 0).then_some(more.as_str()));
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!("\nThis backup was made from data directories:\n  {}\n", lines.join("\n  "))
 }

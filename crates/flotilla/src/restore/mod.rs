@@ -2,12 +2,15 @@
 //!
 //! The keys are sent as ordinary commands over many connections, so the new cluster may have any
 //! number of nodes and shards. The restore verifies the backup, sets a marker key in the cluster,
-//! writes the keys, reads every key back for comparison, and only then deletes the marker.
+//! writes the keys, reads every key back for comparison, and only then deletes the marker. The
+//! settings come before the keys, and the users after them.
 
 mod batch;
 mod mark;
 mod parts;
 mod pipe;
+mod settings;
+mod users;
 mod write;
 
 use std::io::Write as _;
@@ -27,9 +30,11 @@ use serde_json::json;
 use self::batch::Batch;
 use self::mark::{Mark, key_count};
 pub(crate) use self::pipe::Pipe;
+use self::users::Users;
+pub(crate) use self::write::shown;
 use self::write::{Tally, compare, write};
 use crate::arguments::Restore;
-use crate::backup::{Manifest, check, read_through};
+use crate::backup::{Manifest, check, read_through, read_users, warnings};
 use crate::status::look_at_founded;
 
 /// An operation on a batch: writing or comparing.
@@ -44,7 +49,13 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let login = restore.login.read()?;
     let addresses = addresses(&restore.at, &login)?;
     let mut pipe = Pipe::new(addresses.clone(), login.clone(), 0);
+    let users =
+        if restore.without_users { Vec::new() } else { read_users(&restore.from, &manifest)? };
+    let users = Users::check(users, &login, &mut pipe)?;
     let mark = Mark::set(&mut pipe, &manifest, restore.again)?;
+    if let Some(saved) = &manifest.settings {
+        settings::restore(saved, &addresses.join(","), &login, &mut progress)?;
+    }
     let task = Task {
         manifest: &manifest,
         directory: &restore.from,
@@ -66,7 +77,7 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     }
     mark.check(&mut pipe)?;
     check_count(&mut pipe, found)?;
-    mark.remove(&mut pipe)?;
+    users.restore(&mut pipe, &mut progress, |pipe| mark.remove(pipe))?;
     let mut out = std::io::stdout().lock();
     if restore.json {
         let done = json!({
@@ -75,6 +86,8 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
             "keys": found.there.keys,
             "bytes": found.there.bytes,
             "expired_keys": found.expired.keys,
+            "users": users.count(),
+            "warnings": manifest.warnings,
         });
         writeln!(out, "{}", serde_json::to_string_pretty(&done)?)?;
         return Ok(ExitCode::SUCCESS);
@@ -85,6 +98,7 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
          since",
         manifest.id, manifest.cluster, found.there.keys, found.expired.keys
     )?;
+    write!(out, "{}", warnings(&manifest))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -187,7 +187,7 @@ fn text(reply: &Value) -> String {
 }
 
 /// Formats a key for a message, truncating a long one.
-fn shown(key: &[u8]) -> String {
+pub(crate) fn shown(key: &[u8]) -> String {
     const MOST: usize = 100;
     let dots = if key.len() > MOST { "…" } else { "" };
     format!("'{}{dots}'", key[..key.len().min(MOST)].escape_ascii())

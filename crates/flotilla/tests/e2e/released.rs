@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
+use crate::backup::{from_data, manifest, manifest_keys, succeeded};
 use crate::support::{program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
@@ -250,4 +251,24 @@ fn a_backup_of_level_1_is_restored_in_namespaces_into_the_one_shard_of_a_new_clu
     let backup = backup.to_str().expect("the path is text");
     network.ask(program(), &["restore", "--from", backup, "--at", "127.0.0.1:5961"]);
     assert_eq!(network.digest(5962), CONTENTS_OF_708B51F);
+}
+
+#[test]
+#[ignore = "needs tar and xz"]
+fn one_data_directory_of_each_release_gives_a_backup() {
+    for (archive, keys, has_users) in [
+        ("written-by-5df4f5c.tar.xz", 1_838, false),
+        ("written-by-5df4f5c-with-snapshot.tar.xz", 1_938, false),
+        ("written-by-708b51f.tar.xz", CONTENTS_OF_708B51F.0, true),
+    ] {
+        let data = unpack(archive);
+        let backup = data.path().join("backup");
+        succeeded(from_data(&[data.path().join("n2")], &backup));
+        let manifest = manifest(&backup);
+        assert_eq!(manifest_keys(&manifest), keys, "{archive}");
+        assert_eq!(
+            [&manifest["users"], &manifest["functions"]].map(|it| !it.is_null()),
+            [has_users; 2]
+        );
+    }
 }

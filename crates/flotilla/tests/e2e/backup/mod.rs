@@ -2,6 +2,7 @@
 
 mod book;
 mod collections;
+mod from_data;
 mod load;
 
 use std::path::Path;
@@ -12,6 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use self::book::{Book, now_ms};
+pub(crate) use self::from_data::from_data;
 use self::load::Load;
 use crate::support::{Nodes, Process, client, flotilla, wait_for};
 
@@ -91,7 +93,7 @@ fn check_manifest(manifest: &Value, book: &Book) {
     assert!((least..=least + book.fleeting()).contains(&keys), "{keys}");
 }
 
-fn manifest_keys(manifest: &Value) -> usize {
+pub(crate) fn manifest_keys(manifest: &Value) -> usize {
     let shards = manifest["shards"].as_array().expect("a list");
     shards.iter().map(|shard| shard["keys"].as_u64().expect("a number") as usize).sum()
 }
@@ -303,7 +305,7 @@ fn failed(output: Output) -> String {
     error
 }
 
-fn manifest(directory: &Path) -> Value {
+pub(crate) fn manifest(directory: &Path) -> Value {
     let text = std::fs::read(directory.join("manifest.json")).expect("it is there");
     serde_json::from_slice(&text).expect("it is JSON")
 }

@@ -55,6 +55,11 @@ impl Cluster {
         later.insist("the first password is removed", |session| {
             session.run(&format!("CONFIG SET requirepass {LATER_PASSWORD}")).map(drop)
         });
+        self.use_later_password();
+    }
+
+    /// Has sessions and verbs log in with the password that has replaced the first one.
+    pub(super) fn use_later_password(&mut self) {
         self.password = LATER_PASSWORD;
         std::fs::write(self.nodes.file("client-password"), LATER_PASSWORD).expect("there is room");
     }

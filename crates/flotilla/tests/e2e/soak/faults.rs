@@ -1,5 +1,6 @@
 //! The operator of a soak, and the accidents: rounds in which each kind strikes once.
 
+use std::path::Path;
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
@@ -7,8 +8,9 @@ use flotilla_sim::Random;
 use rustix::process::Signal;
 
 use super::cluster::{Cluster, PLACES};
-use super::ledger::Ledger;
+use super::ledger::{Counts, Ledger};
 use super::{audit, strangers};
+use crate::backup::{from_data, succeeded};
 
 /// So many values of 16 KiB are written while a node is away, which then has to catch up.
 const BALLAST_KEYS: usize = 100;
@@ -33,6 +35,8 @@ enum Fault {
     Remove,
     /// A backup is restored into a second cluster, and audited there.
     Backup,
+    /// All nodes are killed, and a backup from one disk is restored and audited.
+    BackupFromData,
 }
 
 /// Strikes until a moment, but at least one whole round. The cluster is well afterwards.
@@ -61,7 +65,7 @@ fn round(random: &mut Random) -> Vec<Fault> {
     let mut faults = vec![Fault::Add, Fault::WipeAdded, Fault::Remove];
     let others =
         [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Restart, Fault::Wipe, Fault::Backup];
-    for fault in others {
+    for fault in others.into_iter().chain([Fault::BackupFromData]) {
         faults.insert(random.position(faults.len() + 1), fault);
     }
     faults
@@ -91,7 +95,7 @@ impl Operator<'_, '_> {
             _ => *self.random.pick(&running),
         };
         self.ledger.say(&match fault {
-            Fault::KillAll | Fault::Backup => format!("{fault:?}"),
+            Fault::KillAll | Fault::Backup | Fault::BackupFromData => format!("{fault:?}"),
             _ => format!("{fault:?} {}", self.cluster.nodes.address(place)),
         });
         match fault {
@@ -130,6 +134,7 @@ impl Operator<'_, '_> {
             }
             Fault::Remove => self.remove(place),
             Fault::Backup => self.back_up_and_restore(),
+            Fault::BackupFromData => self.restore_from_disks(&running),
         }
         self.ledger.saw(&format!("{fault:?}"));
         self.watch(500, 2_000);
@@ -174,11 +179,40 @@ impl Operator<'_, '_> {
         let path = directory.path().to_str().expect("a plain path");
         let before = self.ledger.counts();
         self.cluster.operate(self.cluster.nodes.verb(&["backup", "--to", path]));
-        let second = Cluster::found(1, self.random.between(1, 3), self.cluster.nodes.host);
+        self.restore_and_audit(directory.path(), &before);
+    }
+
+    /// Uses one disk of three, which may lack the last writes, or a majority of each shard's disks.
+    fn restore_from_disks(&mut self, running: &[usize]) {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let mut disks: Vec<_> = running.iter().map(|it| self.cluster.nodes.disk(*it)).collect();
+        let mut before = self.ledger.counts();
+        if running.len() == 3 {
+            (disks, before) = (vec![self.random.pick(&disks).clone()], Counts::new());
+        }
+        for place in running {
+            self.cluster.nodes.kill(*place);
+        }
+        let said = succeeded(from_data(&disks, directory.path()));
+        for place in running {
+            self.start(*place);
+        }
+        if said.to_lowercase().contains("may be partial") {
+            assert_eq!(disks.len(), 1, "all disks together have whole transactions: {said}");
+            self.ledger.say(&said);
+            return;
+        }
+        self.restore_and_audit(directory.path(), &before);
+    }
+
+    fn restore_and_audit(&mut self, backup: &Path, before: &Counts) {
+        let path = backup.to_str().expect("a plain path");
+        let mut second = Cluster::found(1, self.random.between(1, 3), self.cluster.nodes.host);
         self.cluster.operate(second.nodes.verb(&["restore", "--from", path]));
+        second.use_later_password();
         second.session(self.random.word()).insist("the audit of a restored backup", |session| {
             session.run("FCALL version 0")?;
-            audit::check(session, self.ledger, &before)
+            audit::check(session, self.ledger, before)
         });
     }
 }

@@ -11,7 +11,7 @@ use flotilla_raft::Time;
 
 use super::{DocumentState, Freshness};
 use crate::clients::connection::{Caller, Connections, LeaseWait};
-use crate::clients::requests::errors::NOT_FOUNDED;
+use crate::clients::requests::errors::{IF_NODES_ARE_LOST, NOT_FOUNDED};
 use crate::context::Context;
 use crate::event::ConnId;
 
@@ -75,7 +75,7 @@ impl DocumentState {
         let seconds = cx.options.request_timeout_ms as f64 / 1_000.0;
         let text = format!(
             "-{code} shard 0 has had no majority within reach for {seconds} s, or this node lacks \
-             its newest users and functions; the command was not applied\r\n"
+             its newest users and functions; the command was not applied. {IF_NODES_ARE_LOST}\r\n"
         );
         Decision::Reject(text.into_bytes())
     }

@@ -54,12 +54,16 @@ pub(super) fn uncertain(cx: &Context, shard: ShardId) -> String {
     )
 }
 
+/// The advice in errors that a lost majority causes.
+pub(crate) const IF_NODES_ARE_LOST: &str =
+    "If a majority is lost for good, see flotilla backup --from-data";
+
 /// The error for a request that has timed out without an effect.
 pub(super) fn no_leader(cx: &Context, shard: ShardId) -> String {
     let seconds = timeout_seconds(cx);
     format!(
         "-CLUSTERDOWN shard {shard} has had no leader within reach for {seconds} s; the command \
-         was not applied\r\n"
+         was not applied. {IF_NODES_ARE_LOST}\r\n"
     )
 }
 

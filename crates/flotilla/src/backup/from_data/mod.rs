@@ -1,0 +1,105 @@
+//! `flotilla backup --from-data`: makes a backup from the data directories of stopped nodes.
+//!
+//! [`Salvage`] chooses the replicas and ends their transactions (P26). This module reads the
+//! directories, and writes each resulting table as a snapshot file.
+
+mod directories;
+mod warnings;
+
+use std::io::Write as _;
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, ensure};
+use flotilla_cli::progress::Progress;
+use flotilla_kv::{ArgsBuf, Machine, WHOLE_SHARD};
+use flotilla_node::salvage::Salvage;
+use flotilla_resp::{Value, parse_value};
+use flotilla_server::{utc, wall_ms};
+use flotilla_shard::{META, ShardId};
+use flotilla_storage::SnapshotWriter;
+
+use self::directories::Directories;
+use super::folder::Folder;
+use super::{Manifest, ShardCopy, check, functions, random_id, read_back, users};
+use crate::arguments::Backup;
+
+/// The bytes of a table that are serialized at a time.
+const STEP_BYTES: usize = 64 << 10;
+
+/// Writes the files of a backup to `to`, and returns the manifest that is still to be written.
+pub(super) fn copy(
+    backup: &Backup,
+    to: &Path,
+    progress: &mut Progress,
+) -> anyhow::Result<(Folder, Manifest)> {
+    let began_ms = wall_ms();
+    let (mut directories, logs) = Directories::read(&backup.from_data, progress)?;
+    directories.check_outside(to)?;
+    progress.say("replaying the logs");
+    let mut salvage = Salvage::new(&logs, &mut directories, !backup.keep_all_writes)?;
+    drop(logs);
+    let folder = Folder::begin(to)?;
+    let (cluster, seed) = (salvage.record().cluster_id().to_string(), salvage.record().hash_seed);
+    let mut manifest = Manifest::new(&cluster, &random_id()?, seed, began_ms);
+    manifest.settings = salvage.settings();
+    let shards: Vec<ShardId> = salvage.shards().keys().copied().collect();
+    for shard in shards.into_iter().rev() {
+        progress.show(|| format!("shard {shard}: writing its snapshot"));
+        let table = salvage.table(shard, &mut directories);
+        let (end, mut table) = table.map_err(|reason| anyhow!("shard {shard}: {reason}"))?;
+        let (writer, _) = SnapshotWriter::new(shard, end, began_ms);
+        let source = salvage.shards()[&shard].directory.map(|it| directories.name(it));
+        let name = format!("shard-{shard}.snap");
+        let file = write_table(&folder, &name, &mut table, writer)?;
+        let (file, audited) = read_back(&folder, &name, file, progress)??;
+        folder.keep(&name)?;
+        let copy = ShardCopy::new(&file, &audited, &source.unwrap_or_default());
+        manifest.warnings.splice(..0, warnings::of_shard(&salvage.shards()[&shard], &copy));
+        if shard != META {
+            manifest.shards.insert(0, copy);
+            continue;
+        }
+        users::keep_if_any(&folder, copy, &mut manifest)?;
+        if table.documents().is_some()
+            && let Some(payload) = functions(&mut |words| read(&table, words))?
+        {
+            manifest.set_functions(&payload);
+        }
+    }
+    check::check_slots(&manifest.shards)?;
+    ensure!(
+        manifest.shards.iter().any(|copy| copy.index > 0),
+        "no shard with keys has a usable replica here: name other directories\n  {}",
+        manifest.warnings.join("\n  ")
+    );
+    manifest.warnings.extend(warnings::of_transactions(salvage.partial_transactions()));
+    manifest.ended = utc(wall_ms());
+    Ok((folder, manifest))
+}
+
+/// Writes a table as a snapshot to the temporary file of `name`.
+fn write_table(
+    folder: &Folder,
+    name: &str,
+    table: &mut Machine,
+    mut writer: SnapshotWriter,
+) -> anyhow::Result<std::fs::File> {
+    let (mut file, mut content) = (folder.create(name)?, Vec::new());
+    let mut append = |bytes: Vec<u8>| file.write_all(&bytes).context(format!("can't write {name}"));
+    table.start_snapshot();
+    while table.is_writing_snapshot() {
+        if let Some(part) = table.walk_snapshot(STEP_BYTES, &mut content).part {
+            append(writer.chunk(&content, part.slots))?;
+            content.clear();
+        }
+    }
+    append(writer.finish().0)?;
+    Ok(file)
+}
+
+/// Answers a read of shard 0.
+fn read(meta: &Machine, words: &[&[u8]]) -> anyhow::Result<Value> {
+    let mut reply = Vec::new();
+    meta.read(ArgsBuf::from_slices(words).as_args(), WHOLE_SHARD, 0, 0, &mut reply);
+    Ok(parse_value(&reply)?.context("shard 0 gave no reply")?.0)
+}

@@ -1,0 +1,76 @@
+//! Restores the settings of `flotilla set`.
+
+use flotilla_cli::login::Login;
+use flotilla_cli::progress::Progress;
+use flotilla_shard::Settings;
+
+use crate::members::change_setting;
+use crate::status::look_at_founded;
+
+/// Gives the cluster at `at` the saved settings. A setting that can't be restored is no reason to
+/// withhold the keys, so the operator gets its command instead.
+pub(super) fn restore(
+    saved: &Settings,
+    at: &str,
+    login: &Login,
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    let view = look_at_founded(at, login)?;
+    let nodes = view.nodes.iter().filter(|node| view.is_active(node.id)).count();
+    let voters =
+        view.shards.last().map_or(0, |it| it.replicas.iter().filter(|it| it.voter).count());
+    // The new cluster may have another shape, and a restore never makes it less redundant.
+    let fits = |count: u8| (voters..=nodes).contains(&count.into());
+    for (name, value) in differences(saved, &view.settings) {
+        let outcome = match saved.replicas.filter(|_| name == "replicas") {
+            Some(count) if usize::from(count) == voters => continue,
+            Some(count) if !fits(count) => {
+                Err(format!("this cluster has {voters} on {nodes} nodes"))
+            }
+            _ => change_setting(at, login.clone(), name, &value).map_err(|it| format!("{it:#}")),
+        };
+        progress.say(&match outcome {
+            Ok(_) => format!("restored the setting {name}: {value}"),
+            Err(reason) => format!("not restored: `flotilla set {name} {value}`: {reason}"),
+        });
+    }
+    Ok(())
+}
+
+/// The saved settings that the cluster lacks, by the names and values of `flotilla set`.
+fn differences(saved: &Settings, present: &Settings) -> Vec<(&'static str, String)> {
+    let words = |settings: &Settings| {
+        let either = |is, yes: &str, no: &str| Some(if is { yes } else { no }.to_owned());
+        [
+            ("replicas", settings.replicas.map(|count| count.to_string())),
+            ("replace-after", Some((settings.replace_after_ms / 1_000).to_string())),
+            ("copy-rate", settings.copy_rate.map(|rate| rate.to_string())),
+            ("moves", either(settings.moves, "on", "off")),
+            ("leaders", either(settings.spreads_leaders, "spread", "as-founded")),
+        ]
+    };
+    let mut saved = *saved;
+    // `run` and `up` begin without a planner. Nobody has chosen that, so it is not passed on.
+    if (saved.replicas, saved.moves, saved.spreads_leaders) == (None, false, false) {
+        (saved.moves, saved.spreads_leaders) = (present.moves, present.spreads_leaders);
+    }
+    let pairs = words(&saved).into_iter().zip(words(present));
+    let differing = pairs.filter(|(saved, present)| saved != present);
+    differing.filter_map(|((name, value), _)| Some((name, value?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_chosen_settings_that_differ_are_restored() {
+        let of_run = Settings { replace_after_ms: 300_000, ..Settings::default() };
+        let of_serve = Settings { replicas: Some(3), moves: true, spreads_leaders: true, ..of_run };
+        assert_eq!(differences(&of_serve, &of_serve), []);
+        assert_eq!(differences(&of_run, &of_serve), []);
+        let chosen = Settings { replace_after_ms: 60_000, moves: false, ..of_serve };
+        let expected = [("replace-after", "60".to_owned()), ("moves", "off".to_owned())];
+        assert_eq!(differences(&chosen, &of_serve), expected);
+    }
+}
