@@ -44,9 +44,11 @@ pub(crate) use call::{Lookup, ReadCall, WriteCall, argument, keyed_slot, null_ar
 pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
+#[doc(hidden)]
+pub use work::ELEMENT_BYTES;
 pub(crate) use work::{
-    BYTES_PER_ELEMENT, ELEMENT_BYTES, check_lowered_limit, check_work, has_large_limit,
-    record_work, reply_max, set_level, take_work, with_limit, work_max,
+    BYTES_PER_ELEMENT, check_lowered_limit, check_work, has_large_limit, record_work, reply_max,
+    set_level, take_work, with_limit, work_max,
 };
 
 /// The RESP error that replaces a reply above the limit.

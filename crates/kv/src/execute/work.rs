@@ -21,7 +21,8 @@ use crate::limits::{SMALL_WORK_MAX, WORK_MAX};
 pub(crate) const BYTES_PER_ELEMENT: usize = 1_024;
 
 /// An argument or a serialized element takes at least about this many bytes of an entry.
-pub(crate) const ELEMENT_BYTES: usize = 5;
+#[doc(hidden)]
+pub const ELEMENT_BYTES: usize = 5;
 
 /// Under a lowered limit, a reply may have this many bytes for each element allowed.
 const REPLY_BYTES_PER_ELEMENT: usize = 100;

@@ -12,6 +12,7 @@
 use flotilla_resp::{Value, encode, parse_value};
 
 use super::ScriptCalls;
+use super::ScriptReply;
 use crate::args::{Args, ArgsBuf};
 use crate::permissions::Denied;
 
@@ -52,6 +53,14 @@ impl ScriptNotes {
             }
         }
         Some((notes, inner))
+    }
+
+    /// Adds the notes in a shard's answer to these, and decodes the rest of the answer.
+    #[doc(hidden)]
+    pub fn take_from(&mut self, answer: &[u8]) -> ScriptReply {
+        let Some((notes, rest)) = Self::read(answer) else { return ScriptReply::read(answer) };
+        self.extend(notes);
+        ScriptReply::read(&rest)
     }
 
     /// Adds the notes of another run.

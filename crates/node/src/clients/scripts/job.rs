@@ -304,11 +304,7 @@ impl Job {
 impl Run {
     /// Takes the notes, needs and messages out of a script's reply. Returns the client's part.
     fn unwrap_reply(&mut self, reply: &[u8]) -> Vec<u8> {
-        let rest = ScriptNotes::read(reply).map(|(notes, rest)| {
-            self.notes.extend(notes);
-            rest
-        });
-        match ScriptReply::read(rest.as_deref().unwrap_or(reply)) {
+        match self.notes.take_from(reply) {
             ScriptReply::Done(mut done) => {
                 self.messages.append(&mut done.to_publish);
                 self.used_undeclared_keys |= done.used_undeclared_keys;

@@ -16,6 +16,7 @@ mod script_access;
 use std::collections::btree_map::Entry;
 
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::ELEMENT_BYTES;
 use flotilla_kv::scripts::Stop;
 use flotilla_shard::{LEVEL_2, META, NodeId, ShardId};
 
@@ -41,9 +42,6 @@ pub(crate) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed:
 
 pub(super) const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB \
     of values from several shards: use the same {tag} in its keys\r\n";
-
-/// A serialized element takes at least about this many bytes.
-const ELEMENT_BYTES: usize = 5;
 
 const ALL_KEYS: &[u8] =
     b"-ERR the script was not executed: it swaps databases, which a script can \

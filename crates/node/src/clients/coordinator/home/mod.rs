@@ -334,11 +334,7 @@ fn missing_replies(questions: Vec<ArgsBuf>) -> MissingInput {
 fn answer(io: &mut CoordinatorIo<'_>, mut commands: Commands, replies: &mut Iter<'_, Vec<u8>>) {
     let (mut notes, mut messages) = (ScriptNotes::default(), Vec::new());
     for (part, reply) in (0..commands.requests.len()).zip(replies) {
-        let rest = ScriptNotes::read(reply).map(|(more, rest)| {
-            notes.extend(more);
-            rest
-        });
-        if let ScriptReply::Done(done) = ScriptReply::read(rest.as_deref().unwrap_or(reply)) {
+        if let ScriptReply::Done(done) = notes.take_from(reply) {
             messages.extend(done.to_publish);
             commands.gather.answer(part, &done.reply);
         }
