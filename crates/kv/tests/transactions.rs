@@ -230,3 +230,15 @@ fn a_read_of_two_keys_may_miss_a_transaction_once_one_has_changed() {
     assert!(may_miss(&shard, "MGET a b"));
     assert!(!may_miss(&shard, "MGET b c") && !may_miss(&shard, "FLOTILLA MARK a b"));
 }
+
+#[test]
+fn a_lender_survives_a_result_that_it_can_not_restore() {
+    let mut shard = Shard::new();
+    shard.apply(1, &["SET a old"]);
+    shard.apply(1, &[HOLD, "FLOTILLA lend 0 a"]);
+    // The database, no expiry, the key, and a value without a checksum.
+    let parcel = format!(r"{}\x01\x00\x00\x00a\x03\x00\x00\x00bad", r"\x00".repeat(9));
+    let reply = shard.replies(1, &[&format!("FLOTILLA deliver 1 1 1 {parcel}")]).concat();
+    assert!(reply.starts_with("-ERR ") && reply.contains("keeps its old value"), "{reply}");
+    assert_eq!(shard.replies(2, &["GET a"]), ["$3 old "]);
+}

@@ -17,6 +17,10 @@ use crate::transactions::{TransactionId, number};
 const FLAGS_AT: usize = 8;
 const PARCELS_AT: usize = 9;
 
+/// A lender's reply to a decision with a malformed value. The lender has released its locks.
+pub const RESULT_NOT_STORED: &[u8] = b"-ERR a call over several shards has sent a value that \
+    can't be restored, so a key keeps its old value: please report this bug\r\n";
+
 /// Parcels of values, each with the number of the shard that owns their keys.
 pub type Parcels = Vec<(u32, Vec<u8>)>;
 
@@ -78,16 +82,19 @@ impl<'a> HomeCall<'a> {
         if !is_home_call(args) {
             return None;
         }
-        let commands = args.iter().skip(PARCELS_AT + 1).map(|it| Args::parse(it).ok());
+        let commands: Vec<_> = commands_of(args).collect();
+        if PARCELS_AT + 1 + commands.len() < args.len() {
+            return None;
+        }
         Some(Self {
             id: TransactionId::of(args, 2)?,
             home: u32::try_from(number(args, 5)?).ok()?,
-            waits: args.get(6)? == b"WAIT",
+            waits: may_wait(args),
             watch: number(args, 7)?,
             is_watched: args.get(FLAGS_AT)?.contains(&b'W'),
             is_long: is_long_call(args),
             parcels: decode_parcels(args.get(PARCELS_AT)?)?,
-            commands: commands.collect::<Option<_>>()?,
+            commands,
         })
     }
 }
@@ -96,6 +103,16 @@ impl<'a> HomeCall<'a> {
 #[inline]
 pub(crate) fn is_home_call(args: Args<'_>) -> bool {
     args.len() > PARCELS_AT && entry_of(args).is_some_and(|spec| spec.role == Role::Compute)
+}
+
+/// The commands of an encoded [`HomeCall`], up to a malformed one.
+pub(crate) fn commands_of(args: Args<'_>) -> impl Iterator<Item = Args<'_>> {
+    args.iter().skip(PARCELS_AT + 1).map_while(|it| Args::parse(it).ok())
+}
+
+/// Whether an encoded [`HomeCall`] waits for locked keys.
+pub(crate) fn may_wait(args: Args<'_>) -> bool {
+    args.get(6) == Some(b"WAIT")
 }
 
 /// Whether an encoded [`HomeCall`] is marked as long.

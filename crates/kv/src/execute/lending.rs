@@ -115,6 +115,11 @@ impl<'a> LentValue<'a> {
         !self.payload.is_empty()
     }
 
+    /// Whether [`LentValue::store`] will accept the value.
+    pub(crate) fn is_readable(self) -> bool {
+        !self.exists() || dump::is_readable(self.payload)
+    }
+
     /// Gives the key this value, without keyspace events. Returns false at a limit.
     pub(crate) fn store(self, state: &mut ShardState, now_ms: u64) -> bool {
         let (slot, keyspace) = (slot_of(self.key), &mut state.keyspace);

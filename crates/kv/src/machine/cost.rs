@@ -8,7 +8,7 @@ use crate::args::Args;
 use crate::command::{Cost, Role, Spec, entry_of};
 use crate::entry::{Chunk, EntryView};
 use crate::execute::ELEMENT_BYTES;
-use crate::execute::home_call::{HomeCall, is_long_call};
+use crate::execute::home_call::{commands_of, is_long_call};
 use crate::parse::parse_i64;
 use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
@@ -70,9 +70,8 @@ impl Machine {
                     LONG_SCRIPT_ELEMENTS
                 }
                 Cost::Script if spec.role == Role::Compute => {
-                    let commands = HomeCall::of(args).into_iter().flat_map(|call| call.commands);
                     args.bytes().len() / ELEMENT_BYTES
-                        + commands.map(|it| self.cost_of(it)).sum::<usize>()
+                        + commands_of(args).map(|it| self.cost_of(it)).sum::<usize>()
                 }
                 Cost::Script if is_long(args) => LONG_SCRIPT_ELEMENTS,
                 // The machine itself finds out whether such a script is long.

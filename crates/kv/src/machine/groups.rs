@@ -15,7 +15,7 @@ use super::scripts::has_scripts;
 use crate::commands::transactions::two_phase;
 use crate::commands::transactions::two_phase::{Finish, Hold};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin};
-use crate::execute::home_call::{HomeCall, HomeReply, is_home_call};
+use crate::execute::home_call::{HomeCall, HomeReply, RESULT_NOT_STORED, is_home_call, may_wait};
 use crate::keyspace::{Keyspace, LOOKED_AT};
 use crate::session::Position;
 use crate::transactions::{LockSet, Place, State};
@@ -87,7 +87,7 @@ impl Execution<'_> {
             self.run_group(group, LockRequest { place, locks }, Some(sender), sink);
         } else if Hold::of(group[0].args).is_some_and(|hold| !hold.waits) {
             self.refuse(group, |out| encode::error(out, BUSY), sink);
-        } else if HomeCall::of(group[0].args).is_some_and(|call| !call.waits) {
+        } else if is_home_call(group[0].args) && !may_wait(group[0].args) {
             self.refuse(group, |out| HomeReply::Busy(Vec::new()).write_to(out), sink);
         } else {
             let state = State::Waits(id);
@@ -144,7 +144,9 @@ impl Execution<'_> {
         } else if let Some(call) = HomeCall::of(group[0].args) {
             self.compute(group, &call, request, sink);
         } else if let Some(finish) = Finish::of(group[0].args) {
-            self.finish(finish);
+            if !self.finish(finish) {
+                return self.refuse(group, |out| out.extend_from_slice(RESULT_NOT_STORED), sink);
+            }
             self.execute_all(group, sink);
         } else {
             self.execute_all(group, sink);

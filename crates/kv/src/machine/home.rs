@@ -181,6 +181,10 @@ impl Execution<'_> {
                     let mut reply = Vec::new();
                     self.write_anywhere(lend.as_args(), call.is_long, &mut reply);
                     let Loan::Parcel(record) = Loan::read(&reply)? else { return None };
+                    // After the commit, the lender could no longer refuse the value.
+                    if !LentValue::all(&record).all(LentValue::is_readable) {
+                        return None;
+                    }
                     self.state.context.note_script(record.len() as u64);
                     parcel.extend(record);
                 }
@@ -235,15 +239,21 @@ impl Execution<'_> {
         None
     }
 
-    /// Stores the values that a committed call has changed in its home.
-    pub(super) fn store_results(&mut self, parcel: &[u8], now_ms: u64) {
+    /// Stores the values that a committed call has changed in its home. Returns false if one of
+    /// them is malformed; its key then keeps its value.
+    pub(super) fn store_results(&mut self, parcel: &[u8], now_ms: u64) -> bool {
         self.state.context.level = self.state.context.level.max(LEVEL_2);
+        let mut are_stored = true;
         for value in LentValue::all(parcel) {
+            let (at, is_stored) = (self.table_of(value), value.store(self.state, now_ms));
             // A write breaks watches, also if the key was absent before and is absent afterwards.
-            self.state.keyspace.set(self.table_of(value), value.key, b"", None);
-            let is_stored = value.store(self.state, now_ms);
-            assert!(is_stored, "a shard restores every value that a home has dumped");
+            if is_stored && self.state.keyspace.find(at, value.key, now_ms).is_none() {
+                self.state.keyspace.set(at, value.key, b"", None);
+                self.state.keyspace.remove(at, value.key, now_ms);
+            }
+            are_stored &= is_stored;
         }
+        are_stored
     }
 
     /// Whether a stored lent value has expired by this shard's clock.

@@ -9,7 +9,7 @@ use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::commands::transactions::two_phase;
 use crate::entry::{ChunkCommand, WHOLE_SHARD};
-use crate::execute::home_call::{HomeCall, Parcels};
+use crate::execute::home_call::{Parcels, commands_of};
 use crate::keyspace::Watcher;
 use crate::scope::SlotSet;
 use crate::scripts::{ScriptCall, declared_keys, is_script};
@@ -121,9 +121,8 @@ pub(super) fn locks_of(
         }
         let Some(spec) = entry_of(*args) else { continue };
         if spec.role == Role::Compute {
-            let commands = HomeCall::of(*args).into_iter().flat_map(|call| call.commands);
             let declared =
-                commands.flat_map(declared_keys).filter(|it| owned.contains(slot_of(it)));
+                commands_of(*args).flat_map(declared_keys).filter(|it| owned.contains(slot_of(it)));
             keys.extend(declared.map(|key| keyspace.locked_key(slot_of(key).0, key)));
         }
         if spec.reads_pattern_keys(*args) {

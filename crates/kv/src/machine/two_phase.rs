@@ -105,19 +105,20 @@ impl Execution<'_> {
     }
 
     /// Ends a transaction that holds or awaits locks; on commit, applies its prepared commands.
-    pub(super) fn finish(&mut self, finish: Finish<'_>) {
+    /// Returns false if a result of a call can't be stored.
+    pub(super) fn finish(&mut self, finish: Finish<'_>) -> bool {
         let Some(number) =
             self.state.lock_queue().and_then(|lock_queue| lock_queue.place_of(finish.id))
         else {
-            return;
+            return true;
         };
         let Some(Place { state: State::Holds(held), group, .. }) =
             self.state.transactions.lock_queue_mut().remove(number)
         else {
-            return;
+            return true;
         };
         if !finish.is_committed {
-            return;
+            return true;
         }
         let present = self.state.switch_to(held.context);
         let mut replies = Vec::new();
@@ -130,10 +131,9 @@ impl Execution<'_> {
                 replies.clear();
             }
         }
-        if let Some(results) = finish.results {
-            self.store_results(results, held.context.now_ms);
-        }
+        let is_stored = finish.results.is_none_or(|it| self.store_results(it, held.context.now_ms));
         self.state.switch_to(present);
+        is_stored
     }
 }
 

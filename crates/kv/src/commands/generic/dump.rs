@@ -220,6 +220,11 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     Ok(())
 }
 
+/// Whether `RESTORE` accepts a payload.
+pub(crate) fn is_readable(payload: &[u8]) -> bool {
+    read(payload).is_ok()
+}
+
 /// Checks version and checksum, and reads the value.
 fn read(bytes: &[u8]) -> Result<Content, Failure> {
     let content = payload::read(strip_footer(bytes).ok_or(BAD_CHECKSUM)?)?.ok_or(BAD_FORMAT)?;

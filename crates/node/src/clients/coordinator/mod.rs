@@ -88,6 +88,8 @@ pub(crate) struct Coordinator {
     second_phases: BTreeMap<u64, SecondPhase>,
     /// The time of the next check for orphaned transactions.
     check_at: Time,
+    /// The bytes of long decisions that recovery has sent since the disk last had room.
+    used_reserve_bytes: usize,
     /// The latest time that a script on this node may have seen, in microseconds.
     script_clock_micros: u64,
 }

@@ -39,6 +39,9 @@ impl Coordinator {
             return;
         }
         self.check_at = now.time + CHECK_MICROS;
+        if !shards.is_disk_full {
+            self.used_reserve_bytes = 0;
+        }
         for Orphan { shard, transaction, is_stuck } in self.orphans(io.cx, shards, now) {
             let OpenTransaction { id, role, .. } = transaction;
             let is_ending =

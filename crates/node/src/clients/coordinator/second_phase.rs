@@ -1,7 +1,7 @@
 //! The second phase of two-phase commit: sends the decision to the participants (P16).
 
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::execute::home_call::{Parcels, read_decision};
+use flotilla_kv::execute::home_call::{Parcels, RESULT_NOT_STORED, read_decision};
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -10,6 +10,7 @@ use super::first_phase::FirstPhase;
 use super::{Coordinator, CoordinatorIo};
 use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, ShardReply, commands};
+use crate::event::Notice;
 
 /// The delay before a retry to a shard that has not answered, microseconds.
 const PAUSE_MICROS: u64 = 50_000;
@@ -18,8 +19,12 @@ const PAUSE_MICROS: u64 = 50_000;
 /// leaders resolve those transactions themselves.
 const PENDING_MAX: usize = 1_000;
 
-/// A decision with longer values can't use the reserve of a full disk, and waits for room.
-const RECOVERY_BYTES_MAX: usize = 1 << 10;
+/// A decision up to this length may always use the reserve of a full disk.
+const SHORT_DECISION_BYTES: usize = 1 << 10;
+
+/// Longer decisions use at most this much of the reserve while the disk stays full; further ones
+/// wait for room. A log that has used up its reserve could not even store a vote.
+const RESERVE_BYTES_MAX: usize = 128 << 10;
 
 /// The outcome of a transaction, as far as this node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,8 +168,10 @@ impl Coordinator {
         let deadline = io.cx.request_deadline();
         for shard in shards {
             let args = second_phase.delivery(shard).unwrap_or_else(|| args.clone());
-            let is_short = args.as_args().bytes().len() <= RECOVERY_BYTES_MAX;
-            let request = if second_phase.is_for_participant && is_short {
+            let bytes = args.as_args().bytes().len();
+            let used = self.used_reserve_bytes + bytes.saturating_sub(SHORT_DECISION_BYTES);
+            let request = if second_phase.is_for_participant && used <= RESERVE_BYTES_MAX {
+                self.used_reserve_bytes = used;
                 CoordinatorRequest::Recovery
             } else {
                 CoordinatorRequest::Decision
@@ -183,6 +190,11 @@ impl Coordinator {
     ) {
         let (now, has_too_many) = (io.cx.last_now.time, self.second_phases.len() > PENDING_MAX);
         let Some(second_phase) = self.second_phases.get_mut(&number) else { return };
+        if reply.bytes == RESULT_NOT_STORED {
+            let text = String::from_utf8_lossy(RESULT_NOT_STORED);
+            let text = text.trim_start_matches("-ERR ").trim_end();
+            io.cx.notice(Notice::Warning(format!("shard {}: {text}", reply.shard)));
+        }
         second_phase.on_reply(reply, now);
         if reply.is_error() && second_phase.decision == Decision::Abort && has_too_many {
             self.second_phases.remove(&number);

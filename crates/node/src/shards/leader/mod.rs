@@ -37,7 +37,7 @@ use crate::transport::codec::RefusalReason;
 pub(crate) use reads::LeaderRead;
 use reads::{HeavyReads, ReadGroup};
 
-/// The longest batch that may use the reserve of a full disk to release locks.
+/// The longest batch of several writes that may use the reserve of a full disk to release locks.
 const URGENT_BYTES_MAX: usize = 16 << 10;
 /// Placeholder for the index of a clock entry that is not proposed yet.
 const PENDING_CLOCK_ENTRY: Index = Index(u64::MAX);
@@ -144,7 +144,8 @@ impl LeaderState {
         replies: &mut Replies,
     ) {
         let EncodedBatch { epoch, begins, first_seq, commands, is_urgent, bytes } = batch;
-        if self.is_refusing() && !(is_urgent && bytes.len() <= URGENT_BYTES_MAX) {
+        if self.is_refusing() && !(is_urgent && (commands == 1 || bytes.len() <= URGENT_BYTES_MAX))
+        {
             self.gate.refuse(origin, epoch);
             let reason = RefusalReason::DiskFull;
             replies.push(shard, origin, Answer::Refused { epoch, from_seq: first_seq, reason });
