@@ -220,6 +220,35 @@ fn calls_with_undeclared_keys_share_an_entry_and_survive_one_that_needs_another_
 }
 
 #[test]
+fn a_pipelined_script_gets_no_error_when_it_first_needs_another_shard() {
+    let mut host = host();
+    let (queue, job) = (key(&host, "queue", 1), key(&host, "job", 2));
+    let script = "local id = redis.call('LPOP', KEYS[1]) return id and redis.call('INCR', id) or 0";
+    let call = format!("EVAL \"{script}\" 1 {queue}\n");
+    assert_eq!(ask(&mut host, &call.repeat(40)), [":0"; 40].join(" "));
+    ask(&mut host, &format!("RPUSH {queue} {job} {job}"));
+    assert_eq!(ask(&mut host, &format!("{}INCR {job}", call.repeat(3))), ":1 :2 :0 :3");
+}
+
+#[test]
+fn a_lender_with_a_full_disk_takes_a_result_that_fits_into_its_reserve() {
+    for (bytes, fits) in [(100_000, true), (200_000, false)] {
+        let mut host = host();
+        (host.holds_jobs, host.may_warn) = (true, true);
+        let (lent, own) = (key(&host, "lent", 1), key(&host, "own", 2));
+        let script = "for i = 1, 2e6 do end redis.call('SETRANGE', KEYS[1], ARGV[1] - 1, 'x')";
+        assert_eq!(ask(&mut host, &format!("EVAL \"{script}\" 2 {lent} {own} {bytes}")), "");
+        host.tell(Event::DiskFull { is_full: true });
+        host.holds_jobs = false;
+        host.wait(500_000);
+        assert_eq!(host.node.lock_holders(ShardId(1)) == 0, fits, "{bytes} bytes");
+        host.tell(Event::DiskFull { is_full: false });
+        host.wait(500_000);
+        assert_eq!(ask(&mut host, &format!("STRLEN {lent}")), format!("$-1 :{bytes}"));
+    }
+}
+
+#[test]
 fn a_push_waits_for_earlier_writes_in_other_shards_and_a_set_does_not() {
     let mut host = host();
     let (data, other) = (key(&host, "data", 1), key(&host, "other", 2));

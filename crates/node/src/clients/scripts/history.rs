@@ -12,6 +12,8 @@ use flotilla_kv::scripts::{Named, ScriptCall};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
+use super::key_names::may_use_undeclared_keys;
+
 /// A text up to this many bytes is always sent.
 const SHORT_TEXT_BYTES: usize = 256;
 
@@ -34,8 +36,10 @@ pub(super) struct History {
 struct TextHistory {
     /// The number of runs since the script last needed keys of another shard.
     clean_runs: u32,
-    /// Whether the script has ever used undeclared keys.
+    /// Whether the script's text or any of its runs has shown undeclared keys.
     uses_undeclared_keys: bool,
+    /// Whether the text was searched for undeclared keys.
+    is_searched: bool,
     habits: Habits,
     /// The shard that has last run the script.
     last_shard: Option<ShardId>,
@@ -111,6 +115,14 @@ impl History {
         known.publishes |= habits.publishes;
         known.calls_node |= habits.calls_node;
         known.feeds_queue |= habits.feeds_queue;
+    }
+
+    /// Searches a script's text for undeclared keys, once.
+    pub(super) fn record_text(&mut self, call: &ScriptCall<'_>) {
+        let known = self.entry(call.sha1);
+        if !std::mem::replace(&mut known.is_searched, true) {
+            known.uses_undeclared_keys |= call.text.is_some_and(may_use_undeclared_keys);
+        }
     }
 
     /// Records a run without a restart, which was sent at `at`.

@@ -332,6 +332,9 @@ impl Encoder<'_> {
     fn encode(&mut self, script: &Script, command: Args<'_>) -> ArgsBuf {
         let (job, shard, mut call) = (self.job, self.job.shard(), script.call(command));
         let habits = self.history.habits(&call);
+        if self.view.cx.data_shards.len() > 1 {
+            self.history.record_text(&call);
+        }
         let environment = CallEnvironment::new(self.view, &call, habits, script.flags, &[shard]);
         let mut setting = environment.setting(self.user, &job.node_replies);
         setting.may_ask_for_receivers =

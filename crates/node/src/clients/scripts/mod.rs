@@ -19,14 +19,16 @@
 //!
 //! The client waits for the reply of a script that may need a restart; other scripts are pipelined
 //! like any write ([`history`]). If a pipelined script does need a restart and has commands behind
-//! it, the client gets an error. A script with undeclared keys is never pipelined in that way. Once
-//! it has a record of staying in its shard, its calls form *batches*. If one call of a batch needs
-//! a restart or reaches a limit, the shard undoes the batch, and the calls run one by one.
+//! it, the client gets an error. A script is never pipelined in that way if its runs or its text
+//! ([`key_names`]) show undeclared keys. Once it has a record of staying in its shard, its calls
+//! form *batches*. If one call of a batch needs a restart or reaches a limit, the shard undoes the
+//! batch, and the calls run one by one.
 
 mod catalog;
 mod environment;
 mod history;
 mod job;
+mod key_names;
 mod plan;
 #[cfg(test)]
 mod tests;
