@@ -205,7 +205,8 @@ impl Search<'_> {
         Ok(false)
     }
 
-    /// Whether an earlier operation of the same connection must be placed first (P8).
+    /// Whether an earlier operation of the same connection must be placed first (P8): one in the
+    /// same shard, or any write before a command that may add to a queue.
     fn waits(&self, at: usize) -> bool {
         let own = &self.operations[at];
         let precedes = |other: &Operation| {
@@ -213,8 +214,12 @@ impl Search<'_> {
                 (other.kind, own.kind),
                 (Kind::Watch(_), Kind::Exec(_) | Kind::Aborted(_))
             );
+            let is_data_of_id = || {
+                own.steps.iter().any(|(step, _)| step.spec.may_feed_queue())
+                    && other.steps.iter().any(|(step, _)| step.spec.is_write())
+            };
             (other.connection == own.connection && other.call < own.call && !other.is_optional)
-                && (is_own_watch || other.shard_keys & own.shard_keys != 0)
+                && (is_own_watch || other.shard_keys & own.shard_keys != 0 || is_data_of_id())
         };
         self.operations
             .iter()

@@ -50,6 +50,23 @@ fn a_connection_keeps_its_order() {
 }
 
 #[test]
+fn a_push_follows_the_earlier_writes_of_its_connection_in_all_shards() {
+    let elsewhere = |line: &str, reply, times| {
+        let mut operation = plain(&line.replace(" k", " mix:0:b"), reply, times);
+        operation.steps[0].0.keys = 2;
+        Operation { shard_keys: 2, ..operation }
+    };
+    let data = Operation { shard_keys: 1, ..plain("INCR k", ":1", (1, 9)) };
+    let (id_seen, data_missed) =
+        (elsewhere("EXISTS k", ":1", (3, 4)), plain("EXISTS k", ":0", (5, 6)));
+    let may_overtake = |line| {
+        let id = Operation { connection: data.connection, ..elsewhere(line, ":1", (2, 9)) };
+        has_order(&[&data, &id, &id_seen, &data_missed])
+    };
+    assert_eq!(["INCR k", "RPUSH k x"].map(may_overtake), [true, false]);
+}
+
+#[test]
 fn an_unknown_outcome_takes_effect_at_most_once() {
     let lost = plain("INCR k", "", (1, 0));
     let has_order = |reply| has_order(&[&lost, &plain("INCR k", reply, (7, 9))]);
