@@ -71,6 +71,8 @@ counters! {
     lost_sectors,
     /// New names, renames and removals that crashes lost.
     lost_names,
+    /// Bytes that have arrived on links between nodes.
+    link_bytes,
     /// Messages that took many times as long as usual.
     late_pieces,
     /// Sends that arrived in several pieces.

@@ -37,6 +37,11 @@ pub(crate) enum Party {
         /// The client's index.
         at: usize,
     },
+    /// A client that a scenario drives.
+    Scripted {
+        /// The client's index.
+        at: usize,
+    },
 }
 
 impl Party {
@@ -44,7 +49,7 @@ impl Party {
     pub(crate) fn machine(self) -> Option<usize> {
         match self {
             Self::Node { at, .. } => Some(at),
-            Self::Client { .. } | Self::Worker { .. } | Self::Session { .. } => None,
+            _ => None,
         }
     }
 }

@@ -35,7 +35,7 @@ impl Logins {
         id: u64,
     ) -> bool {
         let is_needed = cluster.config.features.has(Feature::Password)
-            && matches!(party, Party::Client { .. } | Party::Worker { .. });
+            && !matches!(party, Party::Session { .. });
         if is_needed {
             self.pending.insert(id, (dials, Vec::new()));
             let mut bytes = Vec::new();

@@ -5,9 +5,11 @@
 //! | [`basic`] | the commands of [`crate::workload`] | the linearizability of each key |
 //! | [`workers`] | blocking commands and messages | a count of all jobs and messages |
 //! | [`sessions`] | any command, from [`crate::mixed`] | a sequential model |
+//! | [`scripted`] | the commands of a scenario | that scenario |
 
 pub(crate) mod basic;
 mod logins;
+pub(crate) mod scripted;
 pub(crate) mod sessions;
 pub(crate) mod workers;
 
@@ -16,6 +18,7 @@ use crate::event::ClientEvent;
 use crate::network::{Party, Piece};
 use basic::BasicClients;
 use logins::{Login, Logins};
+use scripted::ScriptedClients;
 use sessions::Sessions;
 use workers::Workers;
 
@@ -25,6 +28,7 @@ pub(crate) struct Clients {
     pub(crate) basic: BasicClients,
     pub(crate) workers: Workers,
     pub(crate) sessions: Sessions,
+    pub(crate) scripted: ScriptedClients,
     logins: Logins,
 }
 
@@ -36,7 +40,8 @@ impl Clients {
         workers.start(cluster);
         let mut sessions = Sessions::new(seed, &cluster.config);
         sessions.open_sessions(cluster);
-        Self { basic, workers, sessions, logins: Logins::default() }
+        let (scripted, logins) = (ScriptedClients::default(), Logins::default());
+        Self { basic, workers, sessions, scripted, logins }
     }
 
     pub(crate) fn handle(&mut self, cluster: &mut Cluster, event: ClientEvent) {
@@ -94,7 +99,7 @@ impl Clients {
             }
             return;
         }
-        let Self { basic, workers, sessions, .. } = self;
+        let Self { basic, workers, sessions, scripted, .. } = self;
         match (party, piece) {
             (Party::Node { .. }, _) => unreachable!("the cluster delivers to nodes"),
             (_, Piece::Half) => {}
@@ -110,6 +115,7 @@ impl Clients {
                 sessions.session_reads(cluster, at, id, &bytes);
             }
             (Party::Session { at }, Piece::End) => sessions.session_loses(cluster, at, id),
+            (Party::Scripted { at }, piece) => scripted.receive(at, piece),
         }
     }
 
@@ -118,6 +124,7 @@ impl Clients {
             Party::Client { at } => self.basic.client_connected(cluster, at, dials, id),
             Party::Worker { at } => self.workers.worker_connected(cluster, at, dials, id),
             Party::Session { at } => self.sessions.session_connected(cluster, at, id),
+            Party::Scripted { at } => self.scripted.on_dialed(at, id),
             Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),
         }
     }

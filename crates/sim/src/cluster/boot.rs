@@ -339,7 +339,7 @@ impl Cluster {
         let silent = !killed && self.random.chance(50);
         let mine = |party: Party| match party {
             Party::Node { at: a, boot: b, .. } => (a, b) == (at, boot),
-            Party::Client { .. } | Party::Worker { .. } | Party::Session { .. } => false,
+            _ => false,
         };
         for id in self.network.select(|connection| connection.parties.iter().any(|p| mine(*p))) {
             let Some(connection) = self.network.connection(id) else { continue };

@@ -121,6 +121,9 @@ impl Cluster {
             };
             if let (Some(from), Piece::Bytes(bytes)) = (from, &piece) {
                 self.trace_message(from, party, bytes);
+                if from.machine().is_some() && party.machine().is_some() {
+                    self.counters.link_bytes += bytes.len() as u64;
+                }
             }
             match (party, piece) {
                 (Party::Node { at, boot, conn }, Piece::Bytes(bytes)) => {
@@ -187,7 +190,7 @@ impl Cluster {
         let Dial { party, dials, to, port_kind, attempts } = dial;
         let lost = match party {
             Party::Node { at, .. } => self.network.is_cut(at, to) || self.network.is_cut(to, at),
-            Party::Client { .. } | Party::Worker { .. } | Party::Session { .. } => false,
+            _ => false,
         };
         self.counters.dials_lost += u64::from(lost);
         if let Party::Node { at, .. } = party
@@ -221,6 +224,7 @@ impl Cluster {
             Party::Node { at, .. } => format!("10.0.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Client { at } => format!("10.1.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Worker { at } => format!("10.2.0.{}:{}", at + 1, 40_000 + id % 20_000),
+            Party::Scripted { at } => format!("10.4.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Session { at } => format!("10.3.0.{}:{}", at + 1, 40_000 + id % 20_000),
         };
         let local = match port_kind {

@@ -93,6 +93,7 @@ impl Cluster {
                 Party::Client { at } => format!("client-{at}"),
                 Party::Worker { at } => format!("worker-{at}"),
                 Party::Session { at } => format!("session-{at}"),
+                Party::Scripted { at } => format!("scripted-{at}"),
             };
             let link = from.machine().is_some() && to.machine().is_some();
             let what = if link {

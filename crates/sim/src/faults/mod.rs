@@ -11,7 +11,7 @@ mod lost_commit;
 mod membership;
 mod memory;
 pub(crate) mod mounts;
-mod network;
+pub(crate) mod network;
 mod processes;
 mod repair;
 mod rollbacks;

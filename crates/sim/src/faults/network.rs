@@ -138,6 +138,15 @@ pub(super) fn reset(cluster: &mut Cluster, between_nodes: bool, random: &mut Ran
     true
 }
 
+/// Resets the connections between two machines.
+pub(crate) fn reset_link(cluster: &mut Cluster, one: usize, other: usize) {
+    let ends = [Some((one, other)), Some((other, one))];
+    let mut random = cluster.random.fork();
+    for id in cluster.network.select(|connection| ends.contains(&machines_of(connection))) {
+        break_connection(cluster, id, &mut random);
+    }
+}
+
 /// Resets a connection on both sides. A suffix of the bytes in flight is lost.
 fn break_connection(cluster: &mut Cluster, id: u64, random: &mut Random) {
     if let Some(ends) = cluster.network.machines(id, 0) {

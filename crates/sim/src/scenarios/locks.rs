@@ -1,9 +1,11 @@
 //! Scenarios about locks (P16): a key that is always locked can be read; neither full disks nor an
 //! unreachable shard keep a key locked; and a node's wrong clock does not change the expiry of keys
-//! that it borrows.
+//! that it borrows. Each run also has the scenarios of [`super::delays`] and [`super::costs`].
 
 use flotilla_shard::{ShardId, slot_of};
 
+use super::costs::check_costs;
+use super::delays::run_delays;
 use crate::check::locks;
 use crate::clock::{Micros, SECOND};
 use crate::cluster::Cluster;
@@ -23,6 +25,8 @@ const WITHIN: Micros = 2 * SECOND;
 pub(super) fn run_locks(world: &mut World) -> Result<(), String> {
     await_step(world, "the cluster is founded", Cluster::is_intact)?;
     world.run_for(SECOND)?;
+    check_costs(world.cluster.random.word(), &world.cluster.config)?;
+    run_delays(world)?;
     match world.cluster.random.below(5) {
         0 => read_busy_keys(world)?,
         1 => fill_disks_under_locks(world)?,

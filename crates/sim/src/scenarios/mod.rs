@@ -2,11 +2,16 @@
 //! fault happens. A scenario is a function that drives the [`World`].
 
 mod addresses;
+mod conversation;
 mod copies;
+mod costs;
+mod delays;
 mod locks;
 mod membership;
 mod planning;
 mod steps;
+#[cfg(test)]
+mod tests;
 
 use crate::family::{COPIES, LATE, LOCKS, LOST_SEED};
 use crate::world::World;

@@ -1,0 +1,72 @@
+//! Scripted clients: a scenario decides what they send and when, and judges their replies.
+
+use flotilla_node::PortKind;
+use flotilla_resp::{Value, encode_command, parse_value};
+
+use crate::cluster::Cluster;
+use crate::network::{Link, Party, Piece};
+
+/// All scripted clients.
+#[derive(Debug, Default)]
+pub(crate) struct ScriptedClients(Vec<Client>);
+
+#[derive(Debug)]
+struct Client {
+    link: Link,
+    /// The bytes of an incomplete reply.
+    unread: Vec<u8>,
+    /// The replies that the scenario has not taken yet.
+    replies: Vec<Value>,
+    /// The number of commands without a reply.
+    missing: usize,
+}
+
+impl ScriptedClients {
+    /// Adds a client that dials a machine's plain port once. Returns the client's index.
+    pub(crate) fn dial(&mut self, cluster: &mut Cluster, machine: usize) -> usize {
+        let at = self.0.len();
+        let (unread, replies) = (Vec::new(), Vec::new());
+        self.0.push(Client { link: Link::Dialing, unread, replies, missing: 0 });
+        cluster.dial(Party::Scripted { at }, 0, machine, PortKind::Plain);
+        at
+    }
+
+    /// Sends commands as one pipeline.
+    pub(crate) fn send(&mut self, cluster: &mut Cluster, at: usize, commands: &[&[&str]]) {
+        let (client, mut bytes) = (&mut self.0[at], Vec::new());
+        let Link::Up(id) = client.link else {
+            return cluster.fail(format!("scripted client {at} has no connection"));
+        };
+        for command in commands {
+            let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
+            encode_command(&words, &mut bytes);
+        }
+        client.missing += commands.len();
+        cluster.send(id, 0, bytes);
+    }
+
+    /// Removes and returns a client's replies so far.
+    pub(crate) fn take_replies(&mut self, at: usize) -> Vec<Value> {
+        std::mem::take(&mut self.0[at].replies)
+    }
+
+    /// Whether a client is connected and has a reply to each command.
+    pub(crate) fn is_ready(&self, at: usize) -> bool {
+        matches!(self.0[at].link, Link::Up(_)) && self.0[at].missing == 0
+    }
+
+    pub(super) fn on_dialed(&mut self, at: usize, id: Option<u64>) {
+        self.0[at].link = id.map_or(Link::None, Link::Up);
+    }
+
+    pub(super) fn receive(&mut self, at: usize, piece: Piece) {
+        let client = &mut self.0[at];
+        let Piece::Bytes(bytes) = piece else { return client.link = Link::None };
+        client.unread.extend(bytes);
+        while let Some((reply, length)) = parse_value(&client.unread).expect("a node sends RESP") {
+            client.unread.drain(..length);
+            client.replies.push(reply);
+            client.missing = client.missing.checked_sub(1).expect("a reply has a command");
+        }
+    }
+}

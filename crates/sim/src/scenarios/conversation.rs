@@ -1,0 +1,57 @@
+//! A scenario's connection to a node, and keys for it in chosen shards.
+
+use flotilla_resp::Value;
+use flotilla_shard::{ShardId, slot_of};
+
+use crate::clock::{MILLI, Micros, SECOND};
+use crate::world::World;
+
+/// A node answers within this time, if only with the error of a timeout.
+const ANSWERED_WITHIN: Micros = 10 * SECOND;
+
+/// The connection of a scripted client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Conversation(usize);
+
+impl Conversation {
+    /// Connects to a machine.
+    pub(super) fn open(world: &mut World, machine: usize) -> Result<Self, String> {
+        let conversation = Self(world.clients.scripted.dial(&mut world.cluster, machine));
+        conversation.replies(world).map(|_| conversation)
+    }
+
+    /// Sends a pipeline. No time passes.
+    pub(super) fn send(self, world: &mut World, commands: &[&[&str]]) {
+        world.clients.scripted.send(&mut world.cluster, self.0, commands);
+    }
+
+    /// Waits for the replies to all commands so far.
+    pub(super) fn replies(self, world: &mut World) -> Result<Vec<Value>, String> {
+        let until = world.now() + ANSWERED_WITHIN;
+        while !world.clients.scripted.is_ready(self.0) {
+            if world.now() >= until {
+                return Err(format!("scripted client {} has no answer", self.0));
+            }
+            world.run_for(MILLI)?;
+        }
+        Ok(world.clients.scripted.take_replies(self.0))
+    }
+
+    /// Sends a pipeline and waits for its replies. An error among them fails the run.
+    pub(super) fn ask(self, world: &mut World, commands: &[&[&str]]) -> Result<Vec<Value>, String> {
+        self.send(world, commands);
+        let replies = self.replies(world)?;
+        match replies.iter().find_map(Value::as_error) {
+            Some(error) => Err(format!("a scenario's {} got {error}", commands[0][0])),
+            None => Ok(replies),
+        }
+    }
+}
+
+/// A key in `shard` that begins with `name`.
+pub(super) fn key_in(world: &World, shard: ShardId, name: &str) -> String {
+    let ranges = &world.cluster.checkers.shard_clocks.owned()[&shard];
+    let owns = |slot| ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+    let mut keys = (0..1_000).map(|number| format!("{name}{number}"));
+    keys.find(|key| owns(slot_of(key.as_bytes()).0)).expect("every shard has one of so many keys")
+}
