@@ -17,6 +17,8 @@ pub(crate) mod options;
 #[doc(hidden)]
 pub mod pack;
 pub(crate) mod pages;
+#[doc(hidden)]
+pub mod peek;
 pub(crate) mod random;
 pub(crate) mod timeout;
 

@@ -416,6 +416,17 @@ impl Keyspace {
         self.slots.get(at).map_or(0, SlotTable::changed_at).max(self.all_changed_at)
     }
 
+    /// A number that changes whenever a key does, for the validation of cross-shard reads.
+    pub(crate) fn mark_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
+        let entry = self.find(at, key, now_ms);
+        // Fields of a hash may expire at any time, and nothing else shows that.
+        let expires = entry.and_then(|entry| entry.due_ms()).is_some_and(|due| due <= now_ms);
+        let passes = if expires { now_ms } else { 0 };
+        // Include the table number, since databases may have been swapped.
+        let table = hash_words(at.number().into(), self.changed_at(at), passes);
+        hash_words(table, entry.is_some().into(), 0)
+    }
+
     /// Whether removed keys are waiting to be freed.
     pub(crate) fn has_garbage(&self) -> bool {
         !self.free_queue.is_empty()

@@ -45,6 +45,7 @@ pub(crate) struct ShardView<'a> {
     pub(crate) keyspace: &'a Keyspace,
     pub(crate) documents: Option<&'a Documents>,
     pub(crate) context: &'a EntryContext,
+    pub(crate) lock_queue: Option<&'a LockQueue>,
 }
 
 /// The state that a dry run may change, saved before the dry run.
@@ -144,6 +145,7 @@ impl ShardState {
             keyspace: &self.keyspace,
             documents: self.documents.as_deref(),
             context: &self.context,
+            lock_queue: self.lock_queue(),
         }
     }
 

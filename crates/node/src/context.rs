@@ -198,6 +198,12 @@ impl Context {
         self.last_now.time + self.options.request_timeout_ms * 1_000
     }
 
+    /// An eighth of the request timeout, microseconds: the least time that is left for a commit,
+    /// and the most by which the deadlines of commands in one transaction differ.
+    pub(crate) fn deadline_slack(&self) -> u64 {
+        self.options.request_timeout_ms * 1_000 / 8
+    }
+
     /// Returns a uniform random number below `bound`: splitmix64 over this boot's seed.
     pub(crate) fn jitter(&mut self, bound: u64) -> u64 {
         self.random.below(bound)

@@ -48,6 +48,8 @@ pub struct Options {
     pub max_append_bytes: usize,
     /// The approximate size limit of a request batch, bytes; a larger command is sent alone.
     pub max_batch_bytes: usize,
+    /// With this many cross-shard writes or reads in progress, new ones wait to share requests.
+    pub busy_commands: usize,
     /// An entry accepts no further batch from this size on, bytes.
     pub max_entry_bytes: usize,
     /// The bytes of entries that fill one write of the log; further entries wait for the next
@@ -129,6 +131,7 @@ impl Default for Options {
             catch_up_bytes: 256 << 20,
             max_append_bytes: 128 << 10,
             max_batch_bytes: 1 << 20,
+            busy_commands: 8,
             max_entry_bytes: 4 << 20,
             max_write_bytes: 2 << 20,
             max_inline_elements: 50_000,

@@ -157,6 +157,8 @@ impl Features {
 
     fn configure_nodes(self, config: &mut Config, seed: u64, random: &mut Random) {
         let node = &mut config.node;
+        // The few clients of a run would hardly ever make a node busy.
+        node.busy_commands = *Random::new(!seed).pick(&[1, 1, 2, node.busy_commands]);
         if self.has(Feature::Jobs) {
             let usual = node.max_inline_elements;
             node.max_inline_elements = *Random::new(seed).pick(&[0, 10, 300, usual, usual]);

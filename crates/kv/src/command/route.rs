@@ -113,6 +113,8 @@ pub enum Role {
     Compute,
     /// Between nodes: marks reads for a later validation.
     Mark,
+    /// Between nodes: carries parts of many cross-shard reads, and never waits for a lock.
+    Peek,
     /// Between nodes: asks for the outcome of a cross-shard transaction.
     Resolve,
     /// Between nodes: begins, extends or ends a client's watch.

@@ -1,5 +1,5 @@
-//! The rows of [packs](pack) and of [calls at home](home_call). They are in no family, so neither a
-//! client nor a script can name them.
+//! The rows of [packs](pack), [peeks](peek) and [calls at home](home_call). They are in no family,
+//! so neither a client nor a script can name them.
 
 use flotilla_shard::LEVEL_2;
 
@@ -7,7 +7,7 @@ use super::NODE;
 use super::transactions::two_phase;
 use crate::command::{Cost, Role, Route, Run, Spec};
 use crate::compat::{Names, with_released_fields};
-use crate::execute::{home_call, lending, pack};
+use crate::execute::{home_call, lending, pack, peek};
 
 const PACK: Spec = Spec {
     arity: -4,
@@ -20,6 +20,14 @@ const PACK: Spec = Spec {
     cost: Cost::Values,
     has_long_reply: Some(pack::has_long_reply),
     ..NODE
+};
+
+const PEEK: Spec = Spec {
+    name: "flotilla|peek",
+    role: Role::Peek,
+    has_long_reply: Some(|_| true),
+    run: Run::Read(peek::peek),
+    ..PACK
 };
 
 const LEND: Spec = Spec {
@@ -61,7 +69,8 @@ const DELIVER: Spec = Spec {
     ..COMPUTE
 };
 
-pub(crate) static INTERNAL: [Spec; 6] = [
+pub(crate) static INTERNAL: [Spec; 7] = [
+    with_released_fields(&PEEK, &Names::NONE),
     with_released_fields(&LEND, &Names::NONE),
     with_released_fields(&COMPUTE_READ_ONLY, &Names::NONE),
     with_released_fields(&COMPUTE, &Names::NONE),

@@ -35,7 +35,8 @@ pub fn write(keyspace: &mut Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &m
 #[deprecated = "read from a `Machine`"]
 pub fn read(keyspace: &Keyspace, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) {
     let attached = keyspace.attachment.as_deref().and_then(|it| (it as &dyn Any).downcast_ref());
-    let initial = ShardView { keyspace, documents: None, context: &EntryContext::default() };
+    let context = &EntryContext::default();
+    let initial = ShardView { keyspace, documents: None, context, lock_queue: None };
     let view =
         attached.map_or(initial, |state: &ShardState| ShardView { keyspace, ..state.view() });
     view.read(scope, args, out);

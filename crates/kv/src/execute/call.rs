@@ -14,6 +14,7 @@ use crate::documents::Documents;
 use crate::keyspace::{Entry, Flat, Found, Keyspace, TableId};
 use crate::scope::Scope;
 use crate::state::{EntryContext, ShardState, ShardView};
+use crate::transactions::LockQueue;
 use crate::values::{
     self, Collection, Element, Form, Hash, HashEdit, Rows, Set, SortedSet, StreamTree, Value,
 };
@@ -24,6 +25,7 @@ pub(crate) struct ReadCall<'a> {
     /// The cluster-wide documents that this shard stores.
     pub(crate) documents: Option<&'a Documents>,
     pub(crate) context: &'a EntryContext,
+    pub(super) lock_queue: Option<&'a LockQueue>,
     pub(crate) scope: &'a Scope<'a>,
     pub(crate) args: Args<'a>,
     pub(crate) spec: &'static Spec,
@@ -43,11 +45,12 @@ impl<'a> ReadCall<'a> {
         spec: &'static Spec,
         args: Args<'a>,
     ) -> Self {
-        let ShardView { keyspace, documents, context } = view;
+        let ShardView { keyspace, documents, context, lock_queue } = view;
         Self {
             keyspace,
             documents,
             context,
+            lock_queue,
             scope,
             args,
             spec,

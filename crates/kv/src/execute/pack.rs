@@ -50,17 +50,17 @@ pub fn next_reply<'a>(replies: &mut &'a [u8]) -> &'a [u8] {
     if replies.starts_with(b"-") {
         return replies;
     }
-    let split = |all: &'a [u8]| {
-        let digits = all.iter().position(|byte| *byte == b'\r')?;
-        let length: usize = str::from_utf8(all.get(1..digits)?).ok()?.parse().ok()?;
-        let (reply, rest) = all.get(digits + 2..)?.split_at_checked(length)?;
-        Some((reply, rest.get(2..)?))
-    };
-    let Some((reply, rest)) = split(replies) else {
-        return b"-ERR a shard gave a reply of an unexpected form\r\n";
-    };
-    *replies = rest;
-    reply
+    next_bulk(replies).unwrap_or(b"-ERR a shard gave a reply of an unexpected form\r\n")
+}
+
+/// Takes the bulk string with which `replies` begin.
+pub(super) fn next_bulk<'a>(replies: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let all = replies.strip_prefix(b"$")?;
+    let digits = all.iter().position(|byte| *byte == b'\r')?;
+    let length: usize = str::from_utf8(&all[..digits]).ok()?.parse().ok()?;
+    let (reply, rest) = all.get(digits + 2..)?.split_at_checked(length)?;
+    *replies = rest.get(2..)?;
+    Some(reply)
 }
 
 /// Whether the reply of any command of a pack can be as long as a value.

@@ -28,10 +28,19 @@ impl Keyspace {
         &self,
         commands: impl Iterator<Item = (u16, Args<'a>)>,
     ) -> [u64; LOOKED_AT] {
+        // Most commands have one key, in the first argument.
+        self.prefetch(commands.map(|(slot, args)| (slot, args.first())))
+    }
+
+    /// Like [`Keyspace::prefetch_keys`], for the keys themselves.
+    #[inline]
+    pub(crate) fn prefetch<'a>(
+        &self,
+        keys: impl Iterator<Item = (u16, Option<&'a [u8]>)>,
+    ) -> [u64; LOOKED_AT] {
         let (mut tables, mut hashes, mut count) = ([None; LOOKED_AT], [0; LOOKED_AT], 0);
-        for ((table, hash), (slot, args)) in tables.iter_mut().zip(&mut hashes).zip(commands) {
-            // Most commands have one key, in the first argument.
-            if let Some(key) = args.first() {
+        for ((table, hash), (slot, key)) in tables.iter_mut().zip(&mut hashes).zip(keys) {
+            if let Some(key) = key {
                 (*table, *hash) = (self.slots.get(Slot(slot).into()), self.hasher.hash(key));
             }
             count += 1;

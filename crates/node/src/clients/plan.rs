@@ -238,9 +238,12 @@ fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge
         }
         Some(request)
     };
-    let Some(mut requests) = parts.into_iter().map(request).collect::<Option<RequestList>>() else {
+    let count = parts.len();
+    let mut requests = RequestList::with_capacity(count);
+    requests.extend(parts.into_iter().map_while(request));
+    if requests.len() < count {
         return Plan::Reply(NOT_SERVED.to_vec());
-    };
+    }
     // Group the parts by shard, so that each shard's parts join into one entry.
     requests.sort_by_key(|request| request.shard);
     Plan::Requests(requests, Some(combine))

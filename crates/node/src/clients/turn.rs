@@ -3,6 +3,7 @@
 use flotilla_raft::Time;
 
 use crate::clients::Clients;
+use crate::clients::coordinator::Coordinator;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{Notice, Now};
@@ -32,6 +33,9 @@ impl Clients {
         self.pubsub.publish_committed(cx, &mut self.connections);
         self.process_wakeups(cx, shards);
         self.answer_scripts(cx, shards, cluster, now);
+        if self.coordinator.has_shared(cx) {
+            self.coordinate(cx, Coordinator::send_shared);
+        }
     }
 
     /// Whether another pass has work to do now.
@@ -39,6 +43,7 @@ impl Clients {
     pub(crate) fn has_work(&self, cx: &Context) -> bool {
         self.connections.has_ready()
             || self.blocked.has_work()
+            || self.coordinator.has_shared(cx)
             || self.documents.has_news()
             || !cx.notifications.woken.is_empty()
             || (!cx.notifications.key_events.is_empty() && self.documents.may_deliver_messages())
@@ -96,7 +101,7 @@ impl Clients {
         self.requests
             .deadline()
             .min(self.coordinator.next_second_phase_at())
-            .min(self.coordinator.next_expiry_at())
+            .min(self.coordinator.next_expiry_at(cx))
             .min(self.coordinator.next_recovery_at(shards))
             .min(self.blocked.deadline())
             .min(self.pubsub.deadline(cx, self.documents.may_deliver_messages()))

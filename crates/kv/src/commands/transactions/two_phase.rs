@@ -152,15 +152,7 @@ pub(crate) fn close(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 pub(crate) fn mark(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let mut mark = 0;
     for key in call.args.iter().skip(2) {
-        let (at, now_ms) = (call.table_of(key), call.now_ms());
-        let entry = call.entry(key);
-        // Fields of a hash may expire at any time, and nothing else shows that.
-        let expires = entry.and_then(|entry| entry.due_ms()).is_some_and(|due| due <= now_ms);
-        let passes = if expires { now_ms } else { 0 };
-        let exists = u64::from(entry.is_some());
-        // Include the table number, since databases may have been swapped.
-        let table = hash_words(at.number().into(), call.keyspace.changed_at(at), passes);
-        mark = hash_words(mark, table, exists);
+        mark = hash_words(mark, call.keyspace.mark_of(call.table_of(key), key, call.now_ms()), 0);
     }
     encode::integer(out, (mark >> 1) as i64);
     Ok(())

@@ -9,7 +9,7 @@ use flotilla_kv::command::{Flag, Merge, Route, Spec};
 use super::Commands;
 use super::gather::{Gather, Member};
 use crate::clients::connection::{Client, WaitingClient};
-use crate::clients::requests::{Request, RequestList, positions_of};
+use crate::clients::requests::{Request, RequestList};
 use crate::context::Context;
 use crate::event::ConnId;
 
@@ -51,13 +51,18 @@ impl Batch {
         self.members.push(Member::Parts(requests.len(), merge));
         self.spans_shards |= requests.iter().any(|request| request.spans_shards);
         self.bytes += requests.iter().map(|request| request.args().bytes().len()).sum::<usize>();
-        self.requests.extend(requests);
+        if self.requests.is_empty() {
+            self.requests = requests;
+        } else {
+            self.requests.extend(requests);
+        }
     }
 
     /// Pauses the client's pipeline until the batch has its replies.
     pub(crate) fn into_commands(self, cx: &Context, client: &mut Client, conn: ConnId) -> Commands {
-        let Self { requests, members, places, is_write, .. } = self;
-        let gather = Gather::of_batch(places[0], is_write, members, positions_of(&requests));
+        let Self { mut requests, members, places, is_write, .. } = self;
+        let positions = requests.iter_mut().map(|it| std::mem::take(&mut it.positions)).collect();
+        let gather = Gather::of_batch(places[0], is_write, members, positions);
         Commands::new(cx, WaitingClient::pause(client, conn, places, is_write), requests, gather)
     }
 

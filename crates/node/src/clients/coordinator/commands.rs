@@ -131,7 +131,7 @@ impl Commands {
 
     /// Whether enough time is left to learn whether the primary commits.
     pub(super) fn has_time_to_commit(&self, cx: &Context) -> bool {
-        self.deadline.since(cx.last_now.time) >= cx.options.request_timeout_ms * 1_000 / 8
+        self.deadline.since(cx.last_now.time) >= cx.deadline_slack()
     }
 
     /// The number of the watch that `shard` must check, or 0.

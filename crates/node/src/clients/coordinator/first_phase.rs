@@ -71,6 +71,11 @@ impl FirstPhase {
         Self::borrow(id, primary, secondaries.to_vec(), is_sequential || secondaries.len() == 1)
     }
 
+    /// A split attempt that never waits for a lock: the primary locks its keys beforehand too.
+    pub(super) fn joint(id: TransactionId, primary: ShardId, shards: Vec<ShardId>) -> Self {
+        Self { is_write_back: true, ..Self::borrow(id, primary, shards, false) }
+    }
+
     /// An attempt that first locks the keys in all of `shards`, ascending.
     pub(super) fn borrow(
         id: TransactionId,
@@ -217,6 +222,11 @@ impl FirstPhase {
     /// Whether all shards of this round have granted their locks.
     pub(super) fn is_locked(&self) -> bool {
         self.locked == self.to_lock.len()
+    }
+
+    /// Whether the attempt has no effect if it ends now.
+    pub(super) fn is_void(&self) -> bool {
+        self.decision == Decision::Abort
     }
 
     pub(super) fn is_committed(&self) -> bool {

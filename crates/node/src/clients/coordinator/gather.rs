@@ -2,6 +2,7 @@
 //! shards.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use flotilla_kv::command::{Merge, PartReply, is_null};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
@@ -21,6 +22,8 @@ pub(crate) struct Gather {
     whole: GatherKind,
     parts: Vec<Part>,
     missing: usize,
+    /// The replies so far, in the order of their arrival; none if they are too long to send.
+    replies: Vec<u8>,
     /// Bytes of the replies so far.
     bytes: usize,
 }
@@ -78,7 +81,8 @@ pub(crate) enum Member {
 
 #[derive(Debug)]
 struct Part {
-    reply: Option<Vec<u8>>,
+    /// The position in `replies`.
+    reply: Option<Range<usize>>,
     positions: Vec<u32>,
 }
 
@@ -126,7 +130,7 @@ impl Gather {
         let missing = positions.len();
         let part = |positions| Part { reply: None, positions };
         let parts = positions.into_iter().map(part).collect();
-        Self { place, write, whole, parts, missing, bytes: 0 }
+        Self { place, write, whole, parts, missing, replies: Vec::new(), bytes: 0 }
     }
 
     /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
@@ -145,6 +149,7 @@ impl Gather {
     /// Discards all replies before a retry.
     pub(crate) fn reset(&mut self) {
         self.parts.iter_mut().for_each(|part| part.reply = None);
+        self.replies.clear();
         (self.missing, self.bytes) = (self.parts.len(), 0);
     }
 
@@ -174,8 +179,7 @@ impl Gather {
 
     /// Whether the reply of the only part is null.
     pub(crate) fn is_null(&self) -> bool {
-        let [Part { reply: Some(reply), .. }] = &self.parts[..] else { return false };
-        is_null(reply)
+        matches!(&self.parts[..], [part] if self.reply_of(part).is_some_and(is_null))
     }
 
     /// Stores the reply of one part. Returns true if no reply is missing any more.
@@ -184,16 +188,18 @@ impl Gather {
             return self.missing == 0;
         }
         self.missing -= 1;
-        let was_long = self.is_too_long();
+        self.parts[part].reply = Some(self.bytes..self.bytes + reply.len());
         self.bytes += reply.len();
-        // Do not buffer a reply that is too long to send.
-        self.parts[part].reply = Some(if self.is_too_long() { Vec::new() } else { reply.to_vec() });
-        if self.is_too_long() && !was_long {
-            self.parts.iter_mut().filter_map(|part| part.reply.as_mut()).for_each(|reply| {
-                *reply = Vec::new();
-            });
+        if self.is_too_long() {
+            self.replies = Vec::new();
+        } else {
+            self.replies.extend_from_slice(reply);
         }
         self.missing == 0
+    }
+
+    fn reply_of(&self, part: &Part) -> Option<&[u8]> {
+        self.replies.get(part.reply.clone()?)
     }
 
     /// Whether a read's replies exceed the reply limit. Replies to writes are short.
@@ -205,8 +211,10 @@ impl Gather {
 
     fn answered(&self) -> Vec<PartReply<'_>> {
         let parts = self.parts.iter();
-        let answered = parts.filter_map(|part| Some((part.reply.as_deref()?, &part.positions)));
-        answered.map(|(reply, positions)| PartReply { reply, positions }).collect()
+        let answered = parts.filter_map(|part| Some((self.reply_of(part)?, &part.positions)));
+        let mut all = Vec::with_capacity(self.parts.len());
+        all.extend(answered.map(|(reply, positions)| PartReply { reply, positions }));
+        all
     }
 
     /// The combined replies: one per command for a batch, otherwise a single reply.
@@ -226,7 +234,7 @@ impl Gather {
         if self.is_too_long() {
             return REPLY_TOO_LONG.to_vec();
         }
-        let replies = || self.parts.iter().filter_map(|part| part.reply.as_deref());
+        let replies = || self.parts.iter().filter_map(|part| self.reply_of(part));
         if let Some(uncertain) = replies().find(|reply| is_uncertain(reply)) {
             return uncertain.to_vec();
         }
@@ -331,7 +339,7 @@ mod tests {
         assert!(!gather.answer(0, &half));
         assert!(!gather.answer(2, &half));
         assert!(gather.answer(1, &half));
-        assert!(gather.parts.iter().all(|part| part.reply.as_ref().is_some_and(Vec::is_empty)));
+        assert_eq!(gather.replies.capacity(), 0);
         assert_eq!(gather.combined(), REPLY_TOO_LONG);
     }
 

@@ -2,11 +2,12 @@
 //!
 //! | commands | run as | module |
 //! |---|---|---|
-//! | reads | two rounds without locks | [`optimistic_read`] |
+//! | reads | two rounds without locks | [`shared_read`], [`optimistic_read`] |
 //! | writes that split by key, such as `MSET` | a two-phase commit | [`transaction`] |
 //! | scripts, and others such as `RENAME` | the same, in one shard, on lent values | [`home`] |
 //! | moves of one element, such as `LMOVE` | the same, planned by this node | [`borrow`] |
 //! | writes and pops on the keys of a running one | one shared commit | [`sharing`] |
+//! | small writes while others run | one joint transaction | [`joint`] |
 //! | `SCAN` | rounds of reads until the page is full | [`scan`] |
 //!
 //! [`first_phase`] and [`second_phase`] are the commit protocol, as state machines without IO. The
@@ -20,14 +21,15 @@ mod commands;
 mod first_phase;
 pub(crate) mod gather;
 mod home;
+mod joint;
 mod optimistic_read;
 mod query;
 mod reachability;
 mod recovery;
 pub(crate) mod scan;
 mod second_phase;
+mod shared_read;
 mod sharing;
-
 mod stream_reads;
 #[cfg(test)]
 mod tests;
@@ -51,11 +53,13 @@ use borrow::Computation;
 pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 pub(crate) use commands::{Answers, Commands, shards_of};
 use home::{CallAtHome, HomeRead, Sizes};
+use joint::Joining;
 use optimistic_read::OptimisticRead;
 use query::PendingQuery;
 use reachability::Delayed;
 use scan::Scan;
 use second_phase::SecondPhase;
+use shared_read::SharedReads;
 use sharing::Sharing;
 use stream_reads::split_xread;
 use transaction::Transaction;
@@ -76,12 +80,14 @@ pub(crate) struct Coordinator {
     offloaded: BTreeSet<u64>,
     /// The jobs that the driver has not taken yet.
     jobs: VecDeque<ComputationJob>,
+    shared_reads: SharedReads,
     reads: BTreeMap<u64, OptimisticRead>,
     scans: BTreeMap<u64, Scan>,
     /// Whole-keyspace queries of scripts.
     queries: BTreeMap<u64, PendingQuery>,
     /// Commands that wait to share the next transaction on their keys.
     waiting: BTreeMap<Sharing, VecDeque<Commands>>,
+    joining: Joining,
     /// Commands that wait for an unreachable shard before they take locks.
     delayed: BTreeMap<u64, Delayed>,
     /// Transactions whose decision must still reach some shards.
@@ -139,7 +145,21 @@ impl Coordinator {
         if commands.requests.iter().any(|request| request.spans_shards) {
             self.begin_computation(io, commands);
         } else {
-            self.begin_split(io, commands);
+            self.join_or_begin(io, commands);
+        }
+    }
+
+    /// Whether [`Coordinator::send_shared`] has work to do.
+    #[inline]
+    pub(crate) fn has_shared(&self, cx: &Context) -> bool {
+        self.shared_reads.is_due() || self.members_due_at(cx) <= cx.last_now.time
+    }
+
+    /// Queues the requests that the reads and transactions of this pass share.
+    pub(crate) fn send_shared(&mut self, io: &mut CoordinatorIo<'_>) {
+        self.shared_reads.send(io);
+        if self.members_due_at(io.cx) <= io.cx.last_now.time {
+            self.begin_members(io);
         }
     }
 
@@ -171,6 +191,7 @@ impl Coordinator {
             Request::Decision | Request::Recovery => self.on_decision_reply(io, number, reply),
             Request::Reachability => self.on_reachability_reply(io, number, reply),
             Request::Read(_) | Request::Mark(_) => self.on_read_reply(io, number, request, reply),
+            Request::Peek => self.on_peek_reply(io, number, reply),
             Request::ScanPage => self.on_scan_reply(io, shards, number, reply),
             Request::Query(part) => self.on_query_reply(io, number, part, reply),
             Request::Ignored => {}
@@ -196,7 +217,10 @@ impl Coordinator {
     /// Whether no transaction, computation or second phase is in progress.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        self.lowest().is_none() && self.second_phases.is_empty() && self.waiting.is_empty()
+        self.lowest().is_none()
+            && self.joining.is_empty()
+            && self.second_phases.is_empty()
+            && self.waiting.is_empty()
     }
 
     /// Whether this node still tracks its transaction `number`.

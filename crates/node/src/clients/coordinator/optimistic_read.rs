@@ -122,8 +122,8 @@ fn marks_of(requests: &RequestList) -> Vec<Mark> {
 }
 
 impl Coordinator {
-    /// Begins a cross-shard read.
-    pub(crate) fn begin_read(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+    /// Begins a cross-shard read with requests of its own, which may wait for locks.
+    pub(super) fn begin_read_alone(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
         let marks = marks_of(&commands.requests);
         let read =
             OptimisticRead { commands, marks, missing: 0, is_validating: false, attempts: 0 };

@@ -84,6 +84,11 @@ impl SecondPhase {
         Self { results, ..self }
     }
 
+    /// Leaves the first round to the timer, at this time.
+    pub(super) fn not_before(self, next_at: Time) -> Self {
+        Self { next_at, ..self }
+    }
+
     /// Resolves a transaction for a single participant.
     pub(super) fn for_participant(id: TransactionId, primary: ShardId, shard: ShardId) -> Self {
         Self { is_for_participant: true, ..Self::new(id, primary, Decision::Unknown, vec![shard]) }
@@ -159,8 +164,10 @@ impl Coordinator {
         self.advance_second_phase(io, number);
     }
 
-    fn advance_second_phase(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        let Some(second_phase) = self.second_phases.get_mut(&number) else { return };
+    /// Begins a second phase's next round, unless one is in progress.
+    pub(super) fn advance_second_phase(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let second_phase = self.second_phases.get_mut(&number);
+        let Some(second_phase) = second_phase.filter(|it| it.asked.is_empty()) else { return };
         let Some((args, shards)) = second_phase.next_round() else {
             self.second_phases.remove(&number);
             return;

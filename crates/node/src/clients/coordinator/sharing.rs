@@ -16,9 +16,10 @@ use super::home::is_optimistic;
 use super::{Commands, Coordinator, CoordinatorIo};
 use crate::clients::connection::Caller;
 use crate::clients::requests::errors;
+use crate::context::Context;
 
 /// The most requests of one shared transaction.
-const REQUESTS_MAX: usize = 512;
+pub(super) const REQUESTS_MAX: usize = 512;
 /// Commands with more requests or bytes run alone.
 const OWN_REQUESTS_MAX: usize = 64;
 const OWN_BYTES_MAX: usize = 4 << 10;
@@ -107,7 +108,7 @@ impl Coordinator {
             };
             let mut requests = first.requests.len();
             // Riders time out with their leader, so they must be about as old.
-            let latest = first.deadline + io.cx.options.request_timeout_ms * 1_000 / 8;
+            let latest = first.deadline + io.cx.deadline_slack();
             while requests < REQUESTS_MAX
                 && let Some(rider) = waiting.pop_front_if(|it| it.deadline <= latest)
             {
@@ -131,10 +132,10 @@ impl Coordinator {
         }
     }
 
-    /// When [`Coordinator::expire_waiting`] next has work to do.
-    pub(crate) fn next_expiry_at(&self) -> Time {
+    /// When the next wait for other transactions ends.
+    pub(crate) fn next_expiry_at(&self, cx: &Context) -> Time {
         let firsts = self.waiting.values().filter_map(VecDeque::front);
-        firsts.map(|commands| commands.deadline).min().unwrap_or(Time::NEVER)
+        firsts.map(|commands| commands.deadline).fold(self.members_due_at(cx), Time::min)
     }
 
     /// Puts commands back at the head of their queue, in their order. Their leader has not ended.

@@ -173,6 +173,40 @@ fn transactions_on_the_same_keys_share_their_commits() {
 }
 
 #[test]
+fn concurrent_commands_on_different_keys_share_their_requests() {
+    let mut host = host();
+    let keys: Vec<[String; 3]> =
+        (0..40).map(|it| [1, 2, 3].map(|shard| key(&host, &format!("k{it}:"), shard))).collect();
+    let mut numbers_taken = |line: &dyn Fn(usize) -> String, reply: &dyn Fn(usize) -> String| {
+        let before = host.node.clients.requests.last_seq();
+        let replies = ask_all(&mut host, 40, |it| line(it as usize));
+        assert_eq!(replies, (0..40).map(reply).collect::<Vec<_>>());
+        assert!(host.node.clients.coordinator.is_idle());
+        host.node.clients.requests.last_seq() - before
+    };
+    let write = |it: usize| format!("MSET {} {it:02}", keys[it].join(&format!(" {it:02} ")));
+    // Each write has three parts, and the primary gets its part twice. Alone, each would take ten.
+    assert!(numbers_taken(&write, &|_| "+OK".to_owned()) < 40 * 4 + 10);
+    let read = |it: usize| format!("MGET {}", keys[it].join(" "));
+    let values = |it| format!("*3{}", format!(" $2 {it:02}").repeat(3));
+    // One number for each read, and for each peek of two rounds.
+    assert_eq!(numbers_taken(&read, &values), 40 + 2 * 3);
+}
+
+#[test]
+fn a_read_that_is_too_heavy_to_share_goes_on_alone() {
+    let mut host = host();
+    let (one, other, long) = (key(&host, "a", 1), key(&host, "b", 2), key(&host, "long", 1));
+    ask(&mut host, &format!("MSET {one} 1 {other} 2\nSETRANGE {long} 2000000 x"));
+    let replies = ask_all(&mut host, 3, |it| match it {
+        1 => format!("MGET {long} {other}"),
+        _ => format!("MGET {one} {other}"),
+    });
+    assert_eq!([&replies[0], &replies[2]], ["*2 $1 1 $1 2"; 2]);
+    assert!(replies[1].starts_with("*2 $2000001 ") && replies[1].ends_with("x $1 2"));
+}
+
+#[test]
 fn calls_on_the_same_keys_share_their_commits_and_only_the_one_at_a_limit_fails() {
     let mut host = host();
     let (one, other) = (key(&host, "a", 1), key(&host, "b", 2));

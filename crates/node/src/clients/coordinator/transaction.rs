@@ -1,5 +1,7 @@
 //! Drives a transaction whose writes are known through its [first phase](super::first_phase).
 
+use std::collections::BTreeSet;
+
 use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::Message;
@@ -21,6 +23,8 @@ pub(super) struct Transaction {
     parts: Vec<(u32, Request)>,
     /// Set if the transaction writes back the results of a computation.
     results: Option<Results>,
+    /// Whether the commands and their riders are the members of a [joint](super::joint) one.
+    is_joint: bool,
 }
 
 /// The results of a computation that count only once its writes are committed.
@@ -43,14 +47,28 @@ impl Transaction {
         // The watches end in the order of the participants.
         let watched = attempt.participants().filter(|shard| commands.watched.contains(shard));
         commands.watched = watched.collect();
-        Self { attempt, commands, parts, results }
+        Self { attempt, commands, parts, results, is_joint: false }
+    }
+
+    /// The number of members of a joint transaction; 1 for any other.
+    pub(super) fn members(&self) -> usize {
+        if self.is_joint { self.commands.all().count() } else { 1 }
     }
 
     /// Sends a shard its commands, behind `HOLD` or `RUN`.
     fn send(&self, io: &mut CoordinatorIo<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
         let own = self.parts.iter().filter(|(_, request)| request.shard == shard);
+        // A primary that has prepared executes its commands again, and those replies count.
+        let is_repeated = first.0 == CoordinatorRequest::Prepare
+            && self.is_joint
+            && shard == self.attempt.primary();
         let own = own.map(|(part, request)| {
-            (CoordinatorRequest::Command(*part), request.slot, request.args().into())
+            let purpose = if is_repeated {
+                CoordinatorRequest::Ignored
+            } else {
+                CoordinatorRequest::Command(*part)
+            };
+            (purpose, request.slot, request.args().into())
         });
         let requests = std::iter::once(first).chain(own);
         io.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
@@ -60,7 +78,9 @@ impl Transaction {
     fn prepare(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
         let hold = self.attempt.hold(self.commands.watch_in(shard));
         let hold = (CoordinatorRequest::Prepare, WHOLE_SHARD, hold);
-        self.send(io, shard, hold, self.commands.deadline);
+        // The members of a joint transaction need time to run alone.
+        let patience = io.cx.last_now.time + 2 * io.cx.deadline_slack();
+        self.send(io, shard, hold, if self.is_joint { patience } else { self.commands.deadline });
     }
 
     /// Asks the primary to commit.
@@ -75,6 +95,13 @@ impl Transaction {
     }
 }
 
+/// Moves the requests of commands and of their riders into one numbered list.
+fn take_parts(commands: &mut Commands) -> Vec<(u32, Request)> {
+    let mut requests = std::mem::take(&mut commands.requests);
+    requests.extend(commands.riders.iter_mut().flat_map(|it| std::mem::take(&mut it.requests)));
+    (0..).zip(requests).collect()
+}
+
 impl Coordinator {
     /// Begins a transaction in which each shard executes its own commands.
     pub(super) fn begin_split(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
@@ -82,10 +109,22 @@ impl Coordinator {
         if let Some(shard) = io.unreachable_among(&shards) {
             return self.delay(io, shard, commands, Self::begin_split);
         }
-        let mut requests = std::mem::take(&mut commands.requests);
-        requests.extend(commands.riders.iter_mut().flat_map(|it| std::mem::take(&mut it.requests)));
-        let parts = (0..).zip(requests).collect();
+        let parts = take_parts(&mut commands);
         self.attempt_split(io, &shards, commands, parts);
+    }
+
+    /// Begins the joint transaction of commands and their riders.
+    pub(super) fn begin_joint(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+        let parts = take_parts(&mut commands);
+        let shards: BTreeSet<ShardId> = parts.iter().map(|(_, request)| request.shard).collect();
+        // Any shard can decide, since none waits for a lock. A leader on this node saves two hops.
+        let is_led_here = |shard: &&ShardId| io.requests.leader_of(**shard) == Some(io.cx.me);
+        let primary = *shards.iter().max_by_key(is_led_here).expect("a transaction has a shard");
+        let id = io.cx.transaction_id(io.requests.next_number());
+        let attempt = FirstPhase::joint(id, primary, shards.into_iter().collect());
+        commands.reset();
+        let transaction = Transaction::new(attempt, commands, parts, None);
+        self.begin_transaction(io, Transaction { is_joint: true, ..transaction });
     }
 
     /// Begins an attempt of a split transaction, under a new number.
@@ -149,6 +188,9 @@ impl Coordinator {
                 return transaction.commit(io);
             }
             Step::Committed => return self.conclude(io, number),
+            _ if transaction.is_joint && transaction.attempt.is_void() => {
+                return self.retry(io, number);
+            }
             Step::Retry => return self.retry(io, number),
             Step::Locked => errors::not_locked(io.cx, transaction.attempt.primary()).into_bytes(),
             Step::TimedOut(shard) => errors::not_locked(io.cx, shard).into_bytes(),
@@ -197,10 +239,18 @@ impl Coordinator {
         io.ended.extend(sharing);
     }
 
-    /// Releases all locks and retries in shard order, which cannot deadlock.
+    /// Releases all locks and retries: in shard order, which cannot deadlock, or member by member.
     fn retry(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
         let Some(transaction) = self.end_attempt(io, number) else { return };
-        let Transaction { attempt, mut commands, parts, results } = transaction;
+        let Transaction { attempt, mut commands, parts, results, is_joint } = transaction;
+        if is_joint {
+            let mut requests = parts.into_iter().map(|(_, request)| request);
+            let members = commands.into_all().map(|member| {
+                let requests = requests.by_ref().take(member.gather.len()).collect();
+                Commands { requests, ..member }
+            });
+            return self.separate(io, members);
+        }
         commands.is_sequential = true;
         if results.is_some() {
             // The scripts may take another path on the next values.
@@ -214,7 +264,11 @@ impl Coordinator {
     /// Removes a transaction, and sends the decision of its attempt.
     fn end_attempt(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Option<Transaction> {
         let transaction = self.transactions.remove(&number)?;
-        self.send_decision(io, &transaction.attempt);
+        if transaction.is_joint {
+            self.end_joint(io, &transaction.attempt, transaction.members());
+        } else {
+            self.send_decision(io, &transaction.attempt);
+        }
         Some(transaction)
     }
 }

@@ -58,6 +58,8 @@ pub(crate) enum CoordinatorRequest {
     Read(u32),
     /// The mark with this index of an optimistic read.
     Mark(u32),
+    /// The parts of several cross-shard reads for one shard.
+    Peek,
     /// A shard's share of a `SCAN` page.
     ScanPage,
     /// A script's whole-keyspace query, sent to the data shard with this index.

@@ -6,7 +6,7 @@
 //! The times are not replicated and end with the term.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::{Role, Spec, resolve};
+use flotilla_kv::command::{Role, Spec, entry_of, resolve};
 use flotilla_kv::entry::Chunk;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -48,7 +48,7 @@ impl AccessTimes {
 
     #[cold]
     fn record(&mut self, args: Args<'_>, now: u32) {
-        let spec = resolve(args).ok();
+        let spec = entry_with_keys(args);
         if spec.is_some_and(|spec| !uses_keys(spec)) {
             return;
         }
@@ -62,6 +62,11 @@ impl AccessTimes {
             self.buckets[bucket_of(key)] = now;
         }
     }
+}
+
+/// The row of a client's command, or of a peek, which names the keys of clients' commands.
+pub(super) fn entry_with_keys(args: Args<'_>) -> Option<&'static Spec> {
+    resolve(args).ok().or_else(|| entry_of(args).filter(|spec| spec.role == Role::Peek))
 }
 
 /// Whether a command counts as a use. As in Redis, looking at a key from outside does not.

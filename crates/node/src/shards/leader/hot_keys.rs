@@ -6,9 +6,11 @@
 //! Moore, 1981]. Counts halve every minute. They are not replicated and end with the term.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::{Role, resolve};
+use flotilla_kv::command::Role;
 use flotilla_kv::entry::Chunk;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::access_times::entry_with_keys;
 
 /// The mean number of commands from one sample to the next.
 const MEAN_GAP: usize = 32;
@@ -67,7 +69,7 @@ impl HotKeys {
         self.samples += 1;
         // Irregular gaps: a client may repeat its commands with any period.
         self.gap = (self.samples.wrapping_mul(GOLDEN_RATIO) >> 32) as usize % (2 * MEAN_GAP - 1);
-        let Ok(spec) = resolve(args) else { return };
+        let Some(spec) = entry_with_keys(args) else { return };
         self.age(now_ms);
         let mut count = |key| self.count(xxh3_64_with_seed(key, args.database().into()));
         if spec.has_one_key() {

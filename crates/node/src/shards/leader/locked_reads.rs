@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::Machine;
+use flotilla_kv::command::{Role, entry_of};
 use flotilla_raft::Index;
 
 use crate::shards::leader::LeaderRead;
@@ -33,7 +34,7 @@ impl LockedReads {
             let is_new = joined[0].behind.is_none();
             let waits =
                 is_new && senders.contains(&joined[0].from()) || has_to_wait(joined, machine, end);
-            if waits {
+            if waits && !is_peek(&joined[0]) {
                 senders.insert(joined[0].from());
                 let held = reads.drain(at..next);
                 self.reads.extend(
@@ -89,6 +90,11 @@ impl LeaderRead {
 fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
     let last = reads[at..].iter().position(|read| !read.joined);
     last.map_or(reads.len(), |last| at + last + 1)
+}
+
+/// A peek skips the locked keys by itself, and belongs to no connection.
+fn is_peek(read: &LeaderRead) -> bool {
+    entry_of(read.args.as_args()).is_some_and(|spec| spec.role == Role::Peek)
 }
 
 fn has_to_wait(joined: &[LeaderRead], machine: &Machine, end: u64) -> bool {

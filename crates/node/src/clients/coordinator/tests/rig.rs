@@ -79,6 +79,7 @@ impl Rig {
     /// Asserts the coordinator's new writes to a shard, and gives a reply to each.
     #[track_caller]
     pub(super) fn exchange(&mut self, shard: u32, expected: &str, replies: &[&str]) {
+        self.drive(|coordinator, io, _| coordinator.send_shared(io));
         // The call only empties the queue: its errors go to nobody.
         let writes = self.requests.fail_writes(ShardId(shard));
         let lines: Vec<String> = writes.iter().map(|write| line_of(&write.request.args)).collect();
