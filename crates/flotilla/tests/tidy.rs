@@ -21,14 +21,15 @@ use serde_json::Value;
 
 /// Which crates of ours a crate may need at run time. Arrows point one way: what decides knows
 /// nothing of what touches the world, and nothing knows the simulator.
-const EDGES: [(&str, &[&str]); 18] = [
+const EDGES: [(&str, &[&str]); 19] = [
     ("flotilla-raft", &[]),
     ("flotilla-resp", &[]),
     ("flotilla-shard", &[]),
     ("flotilla-golden", &[]),
     ("flotilla-histogram", &[]),
     ("flotilla-lua", &["flotilla-resp"]),
-    ("flotilla-kv", &["flotilla-lua", "flotilla-resp", "flotilla-shard"]),
+    ("flotilla-rdb", &["flotilla-resp"]),
+    ("flotilla-kv", &["flotilla-lua", "flotilla-rdb", "flotilla-resp", "flotilla-shard"]),
     ("flotilla-access", &["flotilla-kv"]),
     ("flotilla-storage", &["flotilla-raft", "flotilla-shard"]),
     (
@@ -70,6 +71,7 @@ const EDGES: [(&str, &[&str]); 18] = [
         &[
             "flotilla-bench",
             "flotilla-cli",
+            "flotilla-rdb",
             "flotilla-server",
             "flotilla-node",
             "flotilla-storage",
@@ -97,7 +99,7 @@ const EDGES: [(&str, &[&str]); 18] = [
 ];
 
 /// Crates in which everything is a function of the inputs.
-const PURE: [&str; 8] = ["raft", "resp", "shard", "kv", "access", "storage", "node", "sim"];
+const PURE: [&str; 9] = ["raft", "resp", "rdb", "shard", "kv", "access", "storage", "node", "sim"];
 
 /// What pure crates may take from others: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.

@@ -72,6 +72,7 @@ mod commands;
 mod compat;
 mod hashing;
 mod parse;
+mod replay;
 mod state;
 mod transactions;
 mod values;
@@ -86,8 +87,12 @@ pub use entry::{
 pub use flotilla_shard::Slot;
 pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};
 pub use machine::{Answer, Answers, Diverged, Expiring, LOOKED_AT, Machine, Outcome, ReadOutcome};
+#[doc(hidden)]
+pub use replay::Replay;
 pub use scope::{Scope, SlotSet};
 pub use snapshot::{Audit, Audited, KeySums, Part, Restorer, SnapshotItem, SnapshotKey, Walked};
 #[doc(hidden)]
 pub use state::ShardState;
 pub use transactions::{OpenTransaction, TransactionId, TransactionRole};
+#[doc(hidden)]
+pub use values::serialize::{Loss, Server};

@@ -11,7 +11,7 @@ const KV: [&str; 7] = [
     "keyspace documents",
     "command commands compat entry execute functions permissions scripts state transactions",
     "session",
-    "cluster machine snapshot",
+    "cluster machine replay snapshot",
     "lib",
 ];
 

@@ -124,7 +124,7 @@ pub(crate) fn restore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
             return refuse(text, out);
         }
     };
-    let codes = match dump::read_functions(args.get(2).unwrap_or_default()) {
+    let codes = match dump::read_functions(args.get(2).unwrap_or_default(), call.level()) {
         Ok(codes) => codes,
         Err(text) => return refuse(text, out),
     };

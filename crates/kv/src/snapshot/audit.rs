@@ -197,7 +197,16 @@ impl Contents {
         let key_digest =
             |key: &SnapshotKey<'_>| self.digest.of_value(tables, key.key, value, key.expires_at_ms);
         let ahead_ms = machine.ahead_ms();
-        let item = SnapshotItem { key, value, database, key_digest: key_digest(&key), ahead_ms };
+        let (now_ms, hasher) = (machine.clock_ms, machine.state.keyspace.hasher());
+        let item = SnapshotItem {
+            key,
+            value,
+            database,
+            key_digest: key_digest(&key),
+            ahead_ms,
+            now_ms,
+            hasher,
+        };
         self.all.add_item(&item);
         if key.expires_at_ms.is_none_or(|at| at > machine.clock_ms) {
             let by_wall = |at: u64| at.saturating_sub(machine.ahead_ms());

@@ -3,8 +3,10 @@
 use flotilla_shard::Slot;
 
 use super::SnapshotKey;
+use crate::hashing::KeyHasher;
+use crate::values::serialize::{Loss, Serializer, Server};
 use crate::values::stream::stream_of;
-use crate::values::{Kind, Value, hash};
+use crate::values::{Hash, Kind, Value, hash};
 
 /// Maximum number of collection entries that one command adds.
 const ENTRIES_PER_COMMAND: usize = 1_000;
@@ -21,6 +23,9 @@ pub struct SnapshotItem<'a> {
     pub(super) key_digest: u64,
     /// Milliseconds by which the fields' expiry times are ahead of the wall clock.
     pub(super) ahead_ms: u64,
+    /// The shard's clock.
+    pub(super) now_ms: u64,
+    pub(super) hasher: &'a KeyHasher,
 }
 
 impl<'a> SnapshotItem<'a> {
@@ -67,6 +72,19 @@ impl<'a> SnapshotItem<'a> {
     /// The result of `FLOTILLA DIGEST` for this key.
     pub fn contents_digest(&self) -> u64 {
         self.value.contents_digest()
+    }
+
+    /// Appends the type and the value in the format of `server`, and returns what that format can't
+    /// hold. Returns `None` for a hash whose fields have all expired.
+    #[doc(hidden)]
+    pub fn serialize(&self, server: Server, out: &mut Vec<u8>) -> Option<Vec<Loss>> {
+        if Hash::of(self.hasher, self.value, self.now_ms).is_some_and(|hash| hash.len() == 0) {
+            return None;
+        }
+        let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
+        let mut serializer = Serializer::unlimited(server, self.hasher, self.now_ms, &wall_ms);
+        serializer.write(self.value, out).expect("there is no limit");
+        Some(serializer.losses)
     }
 
     /// Passes to `emit` the commands that create this key with its value, without its expiry. The

@@ -13,6 +13,7 @@ pub(crate) mod keyed;
 pub(crate) mod list;
 pub(crate) mod packed;
 pub(crate) mod rows;
+pub(crate) mod serialize;
 pub(crate) mod set_algebra;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;

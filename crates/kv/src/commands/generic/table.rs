@@ -360,12 +360,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
         flag_list: &[Flag::Write, Flag::DenyOom],
         key_flag_list: &[KeyFlag::Overwrite, KeyFlag::Update],
         categories: &[Category::Keyspace, Category::Write, Category::Slow, Category::Dangerous],
-        summary: "Creates a key from the output of DUMP in Flotilla or Redis 5.0 to 7.4.",
+        summary: "Creates a key from the output of DUMP in Flotilla, Redis or Valkey.",
         syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
         since: "2.6.0",
         level: 1,
         complexity: "O(N) in the size of the value",
-        difference: "Rejects module values. `IDLETIME` and `FREQ` are validated but ignored.",
+        difference: "Reads the values of Redis 5 to 8 and of Valkey 7 to 9, except for modules and \
+                     arrays. A stream loses the producers of `XADD IDMP`. `IDLETIME` and `FREQ` \
+                     are validated but ignored.",
         cost: Cost::Payload,
         run: Run::Write(dump::restore),
         events: Events::Each(Event::Change("restore")),

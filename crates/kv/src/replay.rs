@@ -1,0 +1,93 @@
+//! Replays the commands of an append-only file of Redis on a keyspace of its own.
+//!
+//! No key may expire during a replay: a later command may extend an expiry that is now in the past,
+//! and Redis logs the deletion of each key that did expire. So the clock stands at [`START_MS`],
+//! and absolute times are stored [`AHEAD_MS`] later. A smaller stored time comes from a relative
+//! expiry, and counts from the present.
+
+use std::io::{self, Write};
+
+use flotilla_rdb::Writer;
+use flotilla_shard::{FEATURE_LEVEL, slot_of};
+
+use crate::args::Args;
+use crate::command::{Family, Spec};
+use crate::functions::libraries;
+use crate::keyspace::DATABASES;
+use crate::machine::FREED_PER_ENTRY;
+use crate::scope::{Scope, SlotSet};
+use crate::state::ShardState;
+use crate::values::serialize::{Serializer, Server};
+
+const START_MS: u64 = 1;
+/// About 139 years.
+const AHEAD_MS: u64 = 1 << 42;
+
+/// The keys and functions that the commands so far have left.
+#[derive(Debug)]
+pub struct Replay {
+    state: ShardState,
+    /// The present, in Unix milliseconds.
+    wall_ms: u64,
+    reply: Vec<u8>,
+}
+
+impl Replay {
+    /// The format in which [`Replay::write_to`] loses nothing.
+    pub const SERVER: Server = Server::Valkey9;
+
+    /// Creates an empty keyspace; `wall_ms` is the present.
+    pub fn new(wall_ms: u64) -> Self {
+        let mut state = ShardState::new(0);
+        state.set_level(FEATURE_LEVEL);
+        state.keyspace.ahead_ms = AHEAD_MS;
+        Self { state, wall_ms, reply: Vec::new() }
+    }
+
+    /// Executes a write, and returns its error, if any.
+    pub fn apply(&mut self, spec: &Spec, args: Args<'_>) -> Option<&[u8]> {
+        let key = spec.keys(args).ok().and_then(|mut keys| keys.next()).map(|(_, key)| key);
+        let now_ms = match key {
+            Some(key) if spec.family == Family::Stream => self.stream_clock(args.database(), key),
+            _ => START_MS,
+        };
+        let slot = key.map(slot_of);
+        let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
+        self.reply.clear();
+        self.state.write(&scope, args, &mut self.reply);
+        self.state.keyspace.free(FREED_PER_ENTRY);
+        self.reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
+    }
+
+    /// Stream commands record the clock, and set no expiry. They run as late as their key allows.
+    fn stream_clock(&self, database: u8, key: &[u8]) -> u64 {
+        let keyspace = &self.state.keyspace;
+        let entry = keyspace.find(keyspace.table(slot_of(key), database), key, START_MS);
+        let last_ms = entry.and_then(|entry| entry.expires_at_ms).map_or(u64::MAX, |at| at - 1);
+        last_ms.min(AHEAD_MS + self.wall_ms)
+    }
+
+    /// Adds the functions and keys to a file for [`Replay::SERVER`], whether expired or not.
+    pub fn write_to(&self, file: &mut Writer<impl Write>) -> io::Result<()> {
+        for (_, (_, _, code)) in self.state.documents.as_deref().into_iter().flat_map(libraries) {
+            file.functions(code);
+        }
+        let keyspace = &self.state.keyspace;
+        let wall_ms = |at_ms: u64| {
+            at_ms.checked_sub(AHEAD_MS).unwrap_or_else(|| self.wall_ms + at_ms - START_MS)
+        };
+        let mut serializer =
+            Serializer::unlimited(Self::SERVER, keyspace.hasher(), START_MS, &wall_ms);
+        let (mut body, mut outcome) = (Vec::new(), Ok(()));
+        for database in 0..DATABASES {
+            keyspace.keys_of_database(database, START_MS, &mut |key| {
+                let entry = keyspace.find(keyspace.table(slot_of(key), database), key, START_MS);
+                let Some(entry) = entry.filter(|_| outcome.is_ok()) else { return };
+                body.clear();
+                serializer.write(entry.value, &mut body).expect("there is no limit");
+                outcome = file.key(database.into(), key, entry.expires_at_ms.map(wall_ms), &body);
+            });
+        }
+        outcome
+    }
+}

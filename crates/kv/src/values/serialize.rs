@@ -1,0 +1,163 @@
+//! Serializes a value in the format of Redis, for `DUMP` and for RDB files.
+
+mod stream;
+
+use flotilla_rdb::VALKEY_VERSION;
+use flotilla_rdb::write::{self, Type};
+
+use super::stream::stream_of;
+use super::{Element, Hash, Set, SortedSet, Value, list};
+use crate::hashing::KeyHasher;
+
+/// The format version of Redis 5.0, which has all plain types.
+const VERSION: u16 = 9;
+
+/// The oldest server that must read a serialized value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Server {
+    /// Redis 7.0. Later versions of Redis and of Valkey read the value too.
+    Redis7,
+    /// Redis 7.4 and 8.
+    Redis8,
+    /// Valkey 9.
+    Valkey9,
+}
+
+impl Server {
+    /// The format version of a file for this server.
+    pub fn version(self) -> u16 {
+        match self {
+            Self::Redis7 => 10,
+            Self::Redis8 => 12,
+            Self::Valkey9 => VALKEY_VERSION,
+        }
+    }
+}
+
+/// A property of a value that the server's format can't hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The expiry times of a hash's fields.
+    FieldExpiry,
+    /// The times at which the consumers of a stream last received entries.
+    ActiveTimes,
+    /// The stream has a text that later servers store differently than Redis 7.0.
+    Portability,
+}
+
+/// The limit that a value has exceeded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Excess {
+    Elements,
+    Bytes,
+}
+
+/// The settings for serializing a value.
+pub(crate) struct Serializer<'a> {
+    pub(crate) server: Server,
+    pub(crate) hasher: &'a KeyHasher,
+    /// The shard's clock, which decides which fields have expired.
+    pub(crate) now_ms: u64,
+    /// Converts the shard's clock to wall-clock time.
+    pub(crate) wall_ms: &'a dyn Fn(u64) -> u64,
+    pub(crate) elements_max: usize,
+    pub(crate) bytes_max: usize,
+    pub(crate) losses: Vec<Loss>,
+}
+
+impl<'a> Serializer<'a> {
+    /// Creates a serializer without limits.
+    pub(crate) fn unlimited(
+        server: Server,
+        hasher: &'a KeyHasher,
+        now_ms: u64,
+        wall_ms: &'a dyn Fn(u64) -> u64,
+    ) -> Self {
+        let (elements_max, bytes_max) = (usize::MAX, usize::MAX);
+        Self { server, hasher, now_ms, wall_ms, elements_max, bytes_max, losses: Vec::new() }
+    }
+
+    /// Writes type and value; returns the format version that the type requires.
+    pub(crate) fn write(&mut self, value: Value<'_>, out: &mut Vec<u8>) -> Result<u16, Excess> {
+        if let Value::String(text) = value {
+            out.push(Type::String as u8);
+            write::text(text, out);
+        } else if let Some(list) = list::rows_of(value) {
+            out.push(Type::List as u8);
+            self.each(list.len(), list.entries(0), out, |(_, [it]), out| element(it, out))?;
+        } else if let Some(set) = Set::of(self.hasher, value) {
+            out.push(Type::Set as u8);
+            self.each(set.len(), set.rows().entries(0), out, |(_, [it]), out| element(it, out))?;
+        } else if let Some(set) = SortedSet::of(self.hasher, value) {
+            out.push(Type::SortedSet as u8);
+            self.each(set.len(), set.entries(0), out, |(score, member), out| {
+                write::text(member, out);
+                out.extend_from_slice(&score.to_le_bytes());
+            })?;
+        } else if let Some(hash) = Hash::of(self.hasher, value, self.now_ms) {
+            return self.hash(hash, out);
+        } else if let Some(stream) = stream_of(value) {
+            return self.stream(stream, out);
+        }
+        Ok(VERSION)
+    }
+
+    fn hash(&mut self, hash: Hash<'_>, out: &mut Vec<u8>) -> Result<u16, Excess> {
+        let expiry = |field: Element<'_>| hash.expires_at_ms(field.text(&mut [0; 20]));
+        let pair = |[field, value]: [Element<'_>; 2], out: &mut Vec<u8>| {
+            element(field, out);
+            element(value, out);
+        };
+        let first_ms = hash.entries().filter_map(|[field, _]| expiry(field)).min();
+        match (first_ms, self.server) {
+            (None, _) | (_, Server::Redis7) => {
+                self.losses.extend(first_ms.map(|_| Loss::FieldExpiry));
+                out.push(Type::Hash as u8);
+                self.each(hash.len(), hash.entries(), out, pair)?;
+                return Ok(VERSION);
+            }
+            (Some(first_ms), Server::Redis8) => {
+                out.push(Type::ExpiringHash as u8);
+                out.extend_from_slice(&(self.wall_ms)(first_ms).to_le_bytes());
+                self.each(hash.len(), hash.entries(), out, |entry, out| {
+                    write::length(expiry(entry[0]).map_or(0, |at_ms| at_ms - first_ms + 1), out);
+                    pair(entry, out);
+                })?;
+            }
+            (Some(_), Server::Valkey9) => {
+                out.push(Type::ValkeyExpiringHash as u8);
+                self.each(hash.len(), hash.entries(), out, |entry, out| {
+                    pair(entry, out);
+                    let at_ms = expiry(entry[0]).map_or(u64::MAX, self.wall_ms);
+                    out.extend_from_slice(&at_ms.to_le_bytes());
+                })?;
+            }
+        }
+        Ok(self.server.version())
+    }
+
+    /// Writes a count, and then the entries, as long as they are within the limits.
+    fn each<E>(
+        &self,
+        count: usize,
+        entries: impl Iterator<Item = E>,
+        out: &mut Vec<u8>,
+        write: impl Fn(E, &mut Vec<u8>),
+    ) -> Result<(), Excess> {
+        if count > self.elements_max {
+            return Err(Excess::Elements);
+        }
+        write::length(count as u64, out);
+        for entry in entries {
+            write(entry, out);
+            if out.len() > self.bytes_max {
+                return Err(Excess::Bytes);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn element(element: Element<'_>, out: &mut Vec<u8>) {
+    write::text(element.text(&mut [0; 20]), out);
+}

@@ -1,0 +1,108 @@
+//! Append-only files: commands in the Redis protocol, and the manifest of a directory.
+
+use std::io::Read;
+
+use flotilla_resp::{Limits, RequestDecoder};
+
+use crate::{Error, Problem};
+
+/// The size of one read.
+const READ_BYTES: u64 = 64 << 10;
+/// The length of the marker in hexadecimal digits that `redis-cli --rdb -` leaves behind a
+/// snapshot.
+const MARKER_BYTES: usize = 40;
+
+/// A streaming reader of commands, within the limits of a request.
+pub struct Commands<'a> {
+    source: Box<dyn Read + 'a>,
+    decoder: RequestDecoder,
+    buffer: Vec<u8>,
+    /// The position of the next command in `buffer`, and in the file.
+    start: usize,
+    offset: u64,
+}
+
+impl<'a> Commands<'a> {
+    /// Reads the commands that begin at this offset of a file.
+    pub fn new(source: Box<dyn Read + 'a>, offset: u64) -> Self {
+        let decoder = RequestDecoder::new(Limits::default());
+        Self { source, decoder, buffer: Vec::new(), start: 0, offset }
+    }
+
+    /// Returns what `take` makes of the next command's words, or `None` if no whole command is
+    /// left. Skips annotations, which are lines that begin with `#`.
+    pub fn next_with<T>(&mut self, take: impl FnOnce(&[&[u8]]) -> T) -> Result<Option<T>, Error> {
+        loop {
+            let (rest, offset) = (&self.buffer[self.start..], self.offset);
+            let error = |problem| Error { offset, key: None, problem };
+            let is_command = rest.first() == Some(&b'*');
+            let request = match rest.first() {
+                Some(b'*' | b'#') => self.decoder.decode(rest).map_err(|_| error(UNREADABLE))?,
+                _ if rest.len() <= MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit) => None,
+                _ if offset == 0 => return Err(error(Problem::Foreign)),
+                _ => return Err(error(UNREADABLE)),
+            };
+            if let Some(request) = request {
+                self.start += request.consumed();
+                self.offset += request.consumed() as u64;
+                if is_command {
+                    return Ok(Some(take(&request.args().collect::<Vec<_>>())));
+                }
+                continue;
+            }
+            self.buffer.drain(..std::mem::take(&mut self.start));
+            let read = self.source.by_ref().take(READ_BYTES).read_to_end(&mut self.buffer);
+            if read.map_err(|cause| error(cause.into()))? > 0 {
+                continue;
+            }
+            return match self.buffer.first() {
+                Some(b'*' | b'#') => Ok(None),
+                _ if offset == 0 && !self.buffer.is_empty() => Err(error(Problem::Foreign)),
+                _ => Ok(None),
+            };
+        }
+    }
+
+    /// The offset behind the last whole command.
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Whether the file ends within a command; valid once no whole command is left.
+    pub fn is_torn(&self) -> bool {
+        self.buffer.first() == Some(&b'*')
+    }
+}
+
+const UNREADABLE: Problem = Problem::Damaged("command, or one with an argument above 16 MiB");
+
+/// The names of the files to load from a directory, in order: the base and the increments.
+///
+/// Each line of a manifest has pairs of words, among them `file NAME` and `type b|i|h`. Type `h`
+/// marks a file that a rewrite has replaced.
+pub fn manifest(text: &[u8]) -> Result<Vec<String>, Error> {
+    let (mut names, mut has_base, mut offset) = (Vec::new(), false, 0);
+    for line in text.split_inclusive(|&byte| byte == b'\n') {
+        let damaged = Error { offset, key: None, problem: Problem::Damaged("manifest line") };
+        offset += line.len() as u64;
+        if line.starts_with(b"#") || line.trim_ascii().is_empty() {
+            continue;
+        }
+        match manifest_line(line) {
+            Some((name, b'b')) if !std::mem::replace(&mut has_base, true) => names.insert(0, name),
+            Some((name, b'i')) => names.push(name),
+            Some((_, b'h')) => {}
+            _ => return Err(damaged),
+        }
+    }
+    Ok(names)
+}
+
+/// The file's name, which must not be a path, and its type. Words are quoted as in inline commands.
+fn manifest_line(line: &[u8]) -> Option<(String, u8)> {
+    let (line, mut decoder) = ([line, b"\n"].concat(), RequestDecoder::new(Limits::default()));
+    let words: Vec<&[u8]> = decoder.decode(&line).ok()??.args().collect();
+    let value = |name: &[u8]| words.chunks_exact(2).find(|pair| pair[0] == name).map(|it| it[1]);
+    let name = str::from_utf8(value(b"file")?).ok().filter(|name| !name.contains('/'))?;
+    Some((name.to_owned(), *value(b"type")?.first()?))
+}

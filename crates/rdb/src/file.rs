@@ -1,0 +1,248 @@
+//! RDB files.
+//!
+//! | bytes | field |
+//! |---|---|
+//! | 9 | `REDIS` and a version of four digits, or `VALKEY` and one of three |
+//! | … | records: an opcode and its data, or a type, a key and a value |
+//! | 1 | 255 |
+//! | 8 | from version 5 on, CRC-64 of all preceding bytes, little-endian; 0 if unchecked |
+
+use std::io::{self, Read, Write};
+
+use crate::input::Input;
+use crate::value::{Parser, kind_of};
+use crate::{
+    CHECKSUM, Dialect, Error, Kind, Omission, Piece, Problem, append_footer, opcode, write,
+};
+
+/// Whether a file with these first bytes begins with a snapshot.
+pub fn is_snapshot(start: &[u8]) -> bool {
+    start.starts_with(b"REDIS") || start.starts_with(b"VALKEY")
+}
+
+/// A streaming reader of a snapshot.
+pub struct Reader<'a> {
+    parser: Parser<'a>,
+    version: u16,
+    database: u64,
+    /// The last key, and the type of its value while that is unread.
+    key: Vec<u8>,
+    unread: Option<u8>,
+    has_metadata: bool,
+}
+
+/// A record of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Record {
+    /// A key, whose value [`Reader::value`] reads.
+    Key(Key),
+    /// The code of a function library.
+    Functions(Vec<u8>),
+    /// Data of the named module type outside the keys, which the reader has skipped.
+    ModuleData(String),
+}
+
+/// A key of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Key {
+    /// The number of the key's database.
+    pub database: u64,
+    /// The key itself.
+    pub name: Vec<u8>,
+    /// The type of the value.
+    pub kind: Kind,
+    /// When the key expires, in Unix milliseconds.
+    pub expires_at_ms: Option<u64>,
+}
+
+impl<'a> Reader<'a> {
+    /// Reads the header.
+    pub fn open(source: Box<dyn Read + 'a>) -> Result<Self, Error> {
+        let mut input = Input::of_file(source);
+        let header = input.array::<9>().and_then(|header| {
+            let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
+            let version = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+            version.ok_or(Problem::Foreign)
+        });
+        let version = header.map_err(|problem| Error { offset: 0, key: None, problem })?;
+        let parser = Parser::new(input, Dialect::of(version));
+        Ok(Self { parser, version, database: 0, key: vec![], unread: None, has_metadata: false })
+    }
+
+    /// Reads the next record, after skipping an unread value. Returns `None` at the end, once the
+    /// checksum is verified.
+    pub fn next_record(&mut self) -> Result<Option<Record>, Error> {
+        self.value(&mut |_| ())?;
+        self.record().map_err(|problem| self.error(problem))
+    }
+
+    /// Passes the value of the last key to `sink`, and returns the part that was skipped, if any.
+    pub fn value(&mut self, sink: &mut dyn FnMut(Piece<'_>)) -> Result<Option<Omission>, Error> {
+        let Some(code) = self.unread else { return Ok(None) };
+        let omission = self.parser.value(code, sink).map_err(|problem| self.error(problem))?;
+        self.unread = None;
+        Ok(omission.or(self.has_metadata.then_some(Omission::Metadata)))
+    }
+
+    /// Reads the value as [`Reader::value`] does, and returns it as a payload for `RESTORE`, unless
+    /// the value takes more than `bytes_max` bytes of the file.
+    pub fn payload(
+        &mut self,
+        bytes_max: usize,
+        sink: &mut dyn FnMut(Piece<'_>),
+    ) -> Result<Option<Vec<u8>>, Error> {
+        self.parser.input.begin_copy(self.unread.into_iter().collect(), bytes_max);
+        self.value(sink)?;
+        let mut payload = self.parser.input.end_copy();
+        if let Some(body) = &mut payload {
+            append_footer(body, self.version);
+        }
+        Ok(payload)
+    }
+
+    /// The bytes behind the snapshot, such as the commands of an append-only file.
+    pub fn into_rest(self) -> Box<dyn Read + 'a> {
+        self.parser.input.into_rest()
+    }
+
+    /// The number of bytes that were read.
+    pub fn offset(&self) -> u64 {
+        self.parser.input.offset()
+    }
+
+    fn record(&mut self) -> Result<Option<Record>, Problem> {
+        let mut expires_at_ms = None;
+        self.has_metadata = false;
+        loop {
+            let (dialect, input) = (self.parser.dialect, &mut self.parser.input);
+            match input.byte()? {
+                opcode::END => return self.verify().map(|()| None),
+                opcode::DATABASE => self.database = input.length()?,
+                opcode::EXPIRY_SECONDS => {
+                    expires_at_ms = Some(1000 * i64::from(i32::from_le_bytes(input.array()?)));
+                }
+                opcode::EXPIRY_MS => expires_at_ms = Some(input.time()? as i64),
+                opcode::TABLE_SIZES => input.skip_lengths(2)?,
+                opcode::SLOT_SIZES => input.skip_lengths(3)?,
+                opcode::IDLE_TIME => input.skip_lengths(1)?,
+                opcode::FREQUENCY => _ = input.byte()?,
+                opcode::PROPERTY => (0..2).try_for_each(|_| self.parser.text().map(drop))?,
+                opcode::MODULE_DATA => {
+                    return Ok(Some(Record::ModuleData(self.parser.skip_module()?)));
+                }
+                opcode::FUNCTIONS => return Ok(Some(Record::Functions(self.whole_text()?))),
+                opcode::KEY_METADATA if dialect == Dialect::Valkey => {
+                    return Err(Problem::SlotImport);
+                }
+                opcode::KEY_METADATA => {
+                    self.parser.skip_metadata()?;
+                    self.has_metadata = true;
+                }
+                code @ opcode::FIRST.. => return Err(Problem::Type(code)),
+                code => return self.key(code, expires_at_ms).map(|key| Some(Record::Key(key))),
+            }
+        }
+    }
+
+    fn key(&mut self, code: u8, expires_at_ms: Option<i64>) -> Result<Key, Problem> {
+        let name = self.whole_text()?;
+        self.key.clone_from(&name);
+        self.unread = Some(code);
+        let kind = kind_of(code, self.parser.dialect)?;
+        let expires_at_ms = expires_at_ms.map(|at_ms| at_ms.max(0) as u64);
+        Ok(Key { database: self.database, name, kind, expires_at_ms })
+    }
+
+    fn whole_text(&mut self) -> Result<Vec<u8>, Problem> {
+        let (input, mut text) = (&mut self.parser.input, Vec::new());
+        input.has_skipped = false;
+        input.text(&mut text)?;
+        if input.has_skipped { Err(Problem::TooLong) } else { Ok(text) }
+    }
+
+    fn verify(&mut self) -> Result<(), Problem> {
+        let computed = self.parser.input.checksum();
+        let stored = if self.version >= 5 { self.parser.input.array()? } else { [0; 8] };
+        if [0, computed].contains(&u64::from_le_bytes(stored)) {
+            return Ok(());
+        }
+        Err(Problem::Checksum)
+    }
+
+    fn error(&self, problem: Problem) -> Error {
+        Error { offset: self.offset(), key: self.unread.map(|_| self.key.clone()), problem }
+    }
+}
+
+/// A writer of a snapshot.
+pub struct Writer<W> {
+    out: W,
+    digest: crc_fast::Digest,
+    /// The bytes that are not in `out` and `digest` yet.
+    buffer: Vec<u8>,
+    database: Option<u64>,
+}
+
+impl<W: Write> Writer<W> {
+    /// The buffer is written at this size in bytes.
+    const BUFFER_BYTES: usize = 64 << 10;
+
+    /// Begins a file of this format version.
+    pub fn new(out: W, version: u16) -> Self {
+        let header = match Dialect::of(version) {
+            Dialect::Valkey => format!("VALKEY{version:03}"),
+            Dialect::Redis | Dialect::Frozen => format!("REDIS{version:04}"),
+        };
+        Self { out, digest: crc_fast::Digest::new(CHECKSUM), buffer: header.into(), database: None }
+    }
+
+    /// Adds a function library, which needs version 10.
+    pub fn functions(&mut self, code: &[u8]) {
+        write::functions(code, &mut self.buffer);
+    }
+
+    /// Adds a key. `body` has a type and a value, as the body of a payload does.
+    pub fn key(
+        &mut self,
+        database: u64,
+        name: &[u8],
+        expires_at_ms: Option<u64>,
+        body: &[u8],
+    ) -> io::Result<()> {
+        let Some((&code, value)) = body.split_first().filter(|(code, _)| **code < opcode::FIRST)
+        else {
+            return Err(io::Error::other("the value does not begin with a type"));
+        };
+        if self.database.replace(database) != Some(database) {
+            self.buffer.push(opcode::DATABASE);
+            write::length(database, &mut self.buffer);
+        }
+        if let Some(at_ms) = expires_at_ms {
+            self.buffer.push(opcode::EXPIRY_MS);
+            self.buffer.extend_from_slice(&at_ms.to_le_bytes());
+        }
+        self.buffer.push(code);
+        write::text(name, &mut self.buffer);
+        if self.buffer.len() + value.len() >= Self::BUFFER_BYTES {
+            return self.flush_with(value);
+        }
+        self.buffer.extend_from_slice(value);
+        Ok(())
+    }
+
+    /// Ends the file.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.flush_with(&[opcode::END])?;
+        self.out.write_all(&self.digest.finalize().to_le_bytes())?;
+        self.out.flush().map(|()| self.out)
+    }
+
+    fn flush_with(&mut self, more: &[u8]) -> io::Result<()> {
+        for bytes in [&self.buffer, more] {
+            self.digest.update(bytes);
+            self.out.write_all(bytes)?;
+        }
+        self.buffer.clear();
+        Ok(())
+    }
+}

@@ -1,0 +1,152 @@
+//! A value as the reader passes it on, independent of its encoding. Times are Unix milliseconds.
+
+use std::fmt;
+
+/// The type of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Kind {
+    /// One [`Piece::Text`].
+    String,
+    /// A [`Piece::Text`] per element.
+    List,
+    /// A [`Piece::Text`] per member.
+    Set,
+    /// A [`Piece::Scored`] per member.
+    SortedSet,
+    /// A [`Piece::Field`] per field.
+    Hash,
+    /// The entries, the head, and then each group with its consumers and pending entries.
+    Stream,
+    /// A type without pieces: see [`Omission`].
+    Other,
+}
+
+impl Kind {
+    /// The name that `TYPE` returns.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::Hash => "hash",
+            Self::Stream => "stream",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// A part of a value.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Piece<'a> {
+    /// A string, an element of a list, or a member of a set.
+    Text(&'a [u8]),
+    /// A member of a sorted set, and its score, which is never NaN.
+    Scored(&'a [u8], f64),
+    /// The name and value of a hash field, and the field's expiry.
+    Field([&'a [u8]; 2], Option<u64>),
+    /// A stream entry, with alternating names and values.
+    Entry(StreamId, &'a [&'a [u8]]),
+    /// The metadata of a stream.
+    Head(StreamHead),
+    /// A consumer group.
+    Group {
+        /// The group's name.
+        name: &'a [u8],
+        /// The id of the last delivered entry.
+        last_id: StreamId,
+        /// The number of entries that the group has read, if known.
+        entries_read: Option<u64>,
+    },
+    /// A consumer of the last group. The entries that `XNACK` has released belong to a consumer
+    /// with an empty name, as in the reply of `XPENDING`.
+    Consumer {
+        /// The consumer's name.
+        name: &'a [u8],
+        /// When the consumer last asked for entries.
+        seen_ms: u64,
+        /// When the consumer last received entries, if ever.
+        active_ms: Option<u64>,
+    },
+    /// A pending entry of the last consumer.
+    Pending(Delivery),
+}
+
+impl Piece<'_> {
+    /// The total length of the piece's texts, and the length of the longest.
+    pub fn lengths(&self) -> (usize, usize) {
+        let of = |texts: &[&[u8]]| {
+            texts.iter().fold((0, 0), |(sum, most), text| (sum + text.len(), text.len().max(most)))
+        };
+        match *self {
+            Self::Text(text)
+            | Self::Scored(text, _)
+            | Self::Group { name: text, .. }
+            | Self::Consumer { name: text, .. } => (text.len(), text.len()),
+            Self::Field(texts, _) => of(&texts),
+            Self::Entry(_, texts) => of(texts),
+            Self::Head(_) | Self::Pending(_) => (0, 0),
+        }
+    }
+}
+
+/// The id of a stream entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId {
+    /// The time at which the entry was added.
+    pub ms: u64,
+    /// The sequence number within the millisecond.
+    pub seq: u64,
+}
+
+impl fmt::Display for StreamId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.ms, self.seq)
+    }
+}
+
+/// The metadata of a stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StreamHead {
+    /// The id of the last entry that was added.
+    pub last_id: StreamId,
+    /// The highest id that `XDEL` has deleted.
+    pub max_deleted_id: StreamId,
+    /// The number of entries that were ever added.
+    pub entries_added: u64,
+    /// Whether the format stores the counters of the stream and its groups, as from Redis 7.0 on.
+    pub has_counters: bool,
+}
+
+/// An entry that a consumer has received and not acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// The entry's id.
+    pub id: StreamId,
+    /// The time of the last delivery.
+    pub at_ms: u64,
+    /// The number of deliveries.
+    pub count: u64,
+}
+
+/// A part of a value that the reader has skipped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Omission {
+    /// The whole value, which has this type of a module.
+    Module(String),
+    /// The whole value, which is an array.
+    Array,
+    /// The rest of the value, from a string above [`TEXT_BYTES_MAX`](crate::TEXT_BYTES_MAX) on.
+    LongText,
+    /// The ids by which a stream recognizes a repeated `XADD IDMP`.
+    Producers,
+    /// The metadata that a module has attached to the key.
+    Metadata,
+}
+
+impl Omission {
+    /// Whether the pieces still hold all contents of the value.
+    pub fn keeps_contents(&self) -> bool {
+        matches!(self, Self::Producers | Self::Metadata)
+    }
+}

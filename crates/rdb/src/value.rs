@@ -1,0 +1,264 @@
+//! The parser of values, which files and payloads share.
+
+use std::str::FromStr;
+
+use crate::compact::{Elements, Encoding};
+use crate::input::Input;
+use crate::{Dialect, Kind, Omission, Piece, Problem, stream};
+
+/// The kind of a value of this type, if the dialect has the type.
+pub(crate) fn kind_of(code: u8, dialect: Dialect) -> Result<Kind, Problem> {
+    use Dialect::{Frozen, Redis, Valkey};
+    Ok(match (code, dialect) {
+        (0, _) => Kind::String,
+        (1 | 10 | 14 | 18, _) => Kind::List,
+        (2 | 11 | 20, _) => Kind::Set,
+        (3 | 5 | 12 | 17, _) => Kind::SortedSet,
+        (4 | 13 | 16, _) | (9, Redis | Valkey) | (22, Valkey) | (24 | 25, Redis | Frozen) => {
+            Kind::Hash
+        }
+        (15 | 19 | 21, _) | (26 | 27, Redis) => Kind::Stream,
+        (7, Redis | Valkey) | (28, Redis) => Kind::Other,
+        _ => return Err(Problem::Type(code)),
+    })
+}
+
+/// The receiver of a value's pieces.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(Piece<'_>);
+
+/// Reads values from an input.
+pub(crate) struct Parser<'a> {
+    pub(crate) input: Input<'a>,
+    pub(crate) dialect: Dialect,
+    /// The strings that were read last.
+    pub(crate) texts: [Vec<u8>; 2],
+}
+
+impl<'a> Parser<'a> {
+    pub(crate) fn new(input: Input<'a>, dialect: Dialect) -> Self {
+        Self { input, dialect, texts: Default::default() }
+    }
+
+    /// Reads a value of a type that [`kind_of`] accepts.
+    pub(crate) fn value(&mut self, code: u8, sink: Sink<'_>) -> Result<Option<Omission>, Problem> {
+        self.input.has_skipped = false;
+        let mut omission = None;
+        match code {
+            0 => self.element(sink)?,
+            1 | 2 => self.repeat(|parser| parser.element(sink))?,
+            3 => self.repeat(|parser| parser.member(Self::text_score, sink))?,
+            4 => self.repeat(|parser| parser.field(|_| Ok(None), sink))?,
+            5 => self.repeat(|parser| parser.member(Self::binary_score, sink))?,
+            7 => omission = Some(Omission::Module(self.skip_module()?)),
+            9 => self.fields(Encoding::Zipmap, sink)?,
+            10 => self.elements(Encoding::Ziplist, sink)?,
+            11 => self.elements(Encoding::Intset, sink)?,
+            12 => self.members(Encoding::Ziplist, sink)?,
+            13 => self.fields(Encoding::Ziplist, sink)?,
+            14 => self.repeat(|parser| parser.elements(Encoding::Ziplist, sink))?,
+            15 | 19 | 21 | 26 | 27 => omission = stream::read(self, code, sink)?,
+            16 => self.fields(Encoding::Listpack, sink)?,
+            17 => self.members(Encoding::Listpack, sink)?,
+            18 => self.repeat(|parser| parser.list_node(sink))?,
+            20 => self.elements(Encoding::Listpack, sink)?,
+            22 => self.repeat(|parser| parser.field(Self::trailing_expiry, sink))?,
+            24 => self.expiring_fields(sink)?,
+            25 => self.packed_expiring_fields(sink)?,
+            28 => omission = Some(self.skip_array()?),
+            _ => return Err(Problem::Type(code)),
+        }
+        Ok(if self.input.has_skipped { Some(Omission::LongText) } else { omission })
+    }
+
+    /// Reads a count, and then that many items.
+    pub(crate) fn repeat(
+        &mut self,
+        mut item: impl FnMut(&mut Self) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
+        (0..self.input.count()?).try_for_each(|_| item(self))
+    }
+
+    /// Reads a string into the first of `texts`.
+    pub(crate) fn text(&mut self) -> Result<&[u8], Problem> {
+        self.input.text(&mut self.texts[0])?;
+        Ok(&self.texts[0])
+    }
+
+    /// Passes a piece on, unless a string before it was skipped.
+    pub(crate) fn emit(&self, piece: Piece<'_>, sink: Sink<'_>) {
+        if !self.input.has_skipped {
+            sink(piece);
+        }
+    }
+
+    /// Reads a string in a compact encoding; `None` if a string of this value was skipped.
+    pub(crate) fn packed(&mut self, encoding: Encoding) -> Result<Option<Elements<'_>>, Problem> {
+        self.text()?;
+        let elements = || Elements::new(encoding, self.dialect, &self.texts[0]);
+        (!self.input.has_skipped).then(elements).transpose()
+    }
+
+    /// Reads a string in a compact encoding, and calls `item` until no element is left.
+    fn each_packed(
+        &mut self,
+        encoding: Encoding,
+        mut item: impl FnMut(&mut Elements<'_>) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
+        let Some(mut elements) = self.packed(encoding)? else { return Ok(()) };
+        while !elements.is_at_end() {
+            item(&mut elements)?;
+        }
+        Ok(())
+    }
+
+    fn element(&mut self, sink: Sink<'_>) -> Result<(), Problem> {
+        self.text()?;
+        self.emit(Piece::Text(&self.texts[0]), sink);
+        Ok(())
+    }
+
+    fn elements(&mut self, encoding: Encoding, sink: Sink<'_>) -> Result<(), Problem> {
+        self.each_packed(encoding, |elements| elements.text().map(|it| sink(Piece::Text(&it))))
+    }
+
+    /// Reads a quicklist node: one long element, or many short ones.
+    fn list_node(&mut self, sink: Sink<'_>) -> Result<(), Problem> {
+        match self.input.length()? {
+            1 => self.element(sink),
+            2 => self.elements(Encoding::Listpack, sink),
+            _ => Err(Problem::Damaged("list node")),
+        }
+    }
+
+    fn member(
+        &mut self,
+        score: fn(&mut Self) -> Result<f64, Problem>,
+        sink: Sink<'_>,
+    ) -> Result<(), Problem> {
+        self.text()?;
+        let score = valid_score(score(self)?)?;
+        self.emit(Piece::Scored(&self.texts[0], score), sink);
+        Ok(())
+    }
+
+    fn members(&mut self, encoding: Encoding, sink: Sink<'_>) -> Result<(), Problem> {
+        self.each_packed(encoding, |elements| {
+            let member = elements.text()?;
+            sink(Piece::Scored(&member, valid_score(number(&elements.text()?)?)?));
+            Ok(())
+        })
+    }
+
+    fn binary_score(&mut self) -> Result<f64, Problem> {
+        self.input.array().map(f64::from_le_bytes)
+    }
+
+    fn text_score(&mut self) -> Result<f64, Problem> {
+        match self.input.byte()? {
+            255 => Ok(f64::NEG_INFINITY),
+            254 => Ok(f64::INFINITY),
+            253 => Ok(f64::NAN),
+            len => {
+                self.input.bytes(len.into(), &mut self.texts[1])?;
+                number(&self.texts[1])
+            }
+        }
+    }
+
+    fn field(
+        &mut self,
+        expiry: impl FnOnce(&mut Self) -> Result<Option<u64>, Problem>,
+        sink: Sink<'_>,
+    ) -> Result<(), Problem> {
+        self.texts.iter_mut().try_for_each(|text| self.input.text(text))?;
+        let expires_at_ms = expiry(self)?;
+        self.emit(Piece::Field([&self.texts[0], &self.texts[1]], expires_at_ms), sink);
+        Ok(())
+    }
+
+    fn fields(&mut self, encoding: Encoding, sink: Sink<'_>) -> Result<(), Problem> {
+        self.each_packed(encoding, |elements| {
+            sink(Piece::Field([&elements.text()?, &elements.text()?], None));
+            Ok(())
+        })
+    }
+
+    /// Reads the expiry that Valkey writes behind a value; -1 means never.
+    fn trailing_expiry(&mut self) -> Result<Option<u64>, Problem> {
+        Ok(Some(self.input.time()?).filter(|&at_ms| at_ms != u64::MAX))
+    }
+
+    /// Each expiry precedes its field, as the offset from the first expiry plus 1; 0 means never.
+    fn expiring_fields(&mut self, sink: Sink<'_>) -> Result<(), Problem> {
+        let first_ms = self.input.time()?;
+        self.repeat(|parser| {
+            let after = parser.input.length()?.checked_sub(1);
+            parser.field(|_| Ok(after.map(|after| first_ms.saturating_add(after))), sink)
+        })
+    }
+
+    /// The first expiry precedes a listpack with triples of field, value and expiry.
+    fn packed_expiring_fields(&mut self, sink: Sink<'_>) -> Result<(), Problem> {
+        self.input.time()?;
+        self.each_packed(Encoding::Listpack, |elements| {
+            let (field, value) = (elements.text()?, elements.text()?);
+            let at_ms: u64 = number(&elements.text()?)?;
+            sink(Piece::Field([&field, &value], Some(at_ms).filter(|&at_ms| at_ms > 0)));
+            Ok(())
+        })
+    }
+
+    /// Skips the data of a module, and returns the name of its type. The type's id has nine letters
+    /// of 6 bits, and a version of 10 bits.
+    pub(crate) fn skip_module(&mut self) -> Result<String, Problem> {
+        const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+        let id = self.input.length()?;
+        self.skip_module_items()?;
+        Ok((0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize])).collect())
+    }
+
+    /// Skips the metadata of a key: per class, 4 bytes and the items of a module.
+    pub(crate) fn skip_metadata(&mut self) -> Result<(), Problem> {
+        self.repeat(|parser| parser.input.array::<4>().and_then(|_| parser.skip_module_items()))
+    }
+
+    /// Each item has a tag: the end, two kinds of integer, a float, a double, or a string.
+    fn skip_module_items(&mut self) -> Result<(), Problem> {
+        loop {
+            match self.input.length()? {
+                0 => return Ok(()),
+                1 | 2 => _ = self.input.length()?,
+                3 => _ = self.input.array::<4>()?,
+                4 => _ = self.input.array::<8>()?,
+                5 => _ = self.text()?,
+                _ => return Err(Problem::Damaged("module data")),
+            }
+        }
+    }
+
+    /// An array has a count, an optional insert position, and per element an index, a tag, and a
+    /// string or a number of 8 bytes.
+    fn skip_array(&mut self) -> Result<Omission, Problem> {
+        let count = self.input.count()?;
+        if self.input.length()? != 0 {
+            self.input.length()?;
+        }
+        for _ in 0..count {
+            self.input.length()?;
+            match self.input.length()? {
+                0 | 3 => _ = self.text()?,
+                1 | 2 => _ = self.input.array::<8>()?,
+                _ => return Err(Problem::Damaged("array")),
+            }
+        }
+        Ok(Omission::Array)
+    }
+}
+
+fn number<T: FromStr>(text: &[u8]) -> Result<T, Problem> {
+    str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Problem::Damaged("number"))
+}
+
+fn valid_score(score: f64) -> Result<f64, Problem> {
+    if score.is_nan() { Err(Problem::Damaged("score")) } else { Ok(score) }
+}
