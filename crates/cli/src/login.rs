@@ -194,6 +194,17 @@ pub struct Login {
 }
 
 impl Login {
+    /// The credentials for another server than the cluster's nodes. An empty text means none; the
+    /// password may also come from a file, or else from the variable of `redis-cli`.
+    pub fn of_server(user: &str, password: &str, file: Option<&Path>) -> anyhow::Result<Self> {
+        let password = match file {
+            Some(_) => read(file)?,
+            None => (!password.is_empty()).then(|| password.into()),
+        };
+        let user = (!user.is_empty()).then(|| user.to_owned());
+        Ok(Self { user, password, tls: None }.or_of_redis())
+    }
+
     /// Falls back to the password variable of `redis-cli`, for use with any Redis server.
     pub fn or_of_redis(self) -> Self {
         let password = self.password.or_else(|| of_environment(VARIABLE_OF_REDIS));

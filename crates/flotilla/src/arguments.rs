@@ -12,6 +12,7 @@ use flotilla_cli::login::NodeLogin;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Rejected, resolve};
 
+use crate::migrate::{compare::Compare, export::Export, import::Import};
 use crate::tls::TlsFlags;
 use crate::units;
 
@@ -55,6 +56,12 @@ pub(crate) enum Verb {
     Backup(Backup),
     /// Restore a backup into a new, empty cluster
     Restore(Restore),
+    /// Copy the data of Redis or Valkey into a cluster, from files or from a running server
+    Import(Import),
+    /// Write a cluster's data to an RDB file that Redis and Valkey load
+    Export(Export),
+    /// Compare the keys, values and expiry times of a cluster with those of Redis or Valkey
+    Compare(Compare),
     /// Measure throughput, latency and CPU time per operation
     Bench(Box<Bench>),
     /// Examine a node's log, snapshot or data directory (read-only)
@@ -251,7 +258,7 @@ pub(crate) struct Sizes {
 }
 
 /// The addresses of the first three nodes of `flotilla up`, since any one node may be down.
-const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
+pub(crate) const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
 
 /// `flotilla shell`
 #[derive(Debug, Args)]

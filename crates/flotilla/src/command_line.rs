@@ -134,22 +134,43 @@ fn take_trailing_flags(
     Ok(())
 }
 
-/// Translates `redis://[[USER:]PASSWORD@]HOST[:PORT][/DATABASE]` into flags.
+/// The parts of `redis://[[USER:]PASSWORD@]HOST[:PORT][/DATABASE]`. A missing part is empty.
+pub(crate) struct Url {
+    /// Whether the scheme is `rediss`.
+    pub(crate) has_tls: bool,
+    pub(crate) user: String,
+    pub(crate) password: String,
+    /// The host and the port.
+    pub(crate) address: String,
+    pub(crate) database: String,
+}
+
+impl Url {
+    /// Splits a URL; `None` if its scheme is neither `redis` nor `rediss`.
+    pub(crate) fn parse(url: &str) -> Option<Self> {
+        let (scheme @ ("redis" | "rediss"), rest) = url.split_once("://")? else { return None };
+        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (user, password) = login.split_once(':').unwrap_or(("", login));
+        let (node, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let node =
+            if is_like_address(node) { node.to_owned() } else { format!("{node}:{URL_PORT}") };
+        let [user, password, address, database] = [user, password, &node, database]
+            .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned());
+        Some(Self { has_tls: scheme == "rediss", user, password, address, database })
+    }
+}
+
+/// Translates a URL into flags.
 fn flags_of_url(verb: &Command, url: &str) -> Result<Vec<OsString>, Error> {
-    let Some((scheme @ ("redis" | "rediss"), rest)) = url.split_once("://") else {
+    let Some(url) = Url::parse(url) else {
         return Err(refusal("-u takes a URL such as redis://USER:PASSWORD@HOST:PORT/DATABASE"));
     };
-    let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-    let (user, password) = login.split_once(':').unwrap_or(("", login));
-    let (node, database) = rest.split_once('/').unwrap_or((rest, ""));
-    let node = if is_like_address(node) { node.to_owned() } else { format!("{node}:{URL_PORT}") };
     // All subcommands except `shell` apply to all databases.
-    let database = if flag_of(verb, "--db").is_some() { database } else { "" };
-    let parts = [("at", &*node), ("user", user), ("pass", password), ("db", database)];
+    let database = if flag_of(verb, "--db").is_some() { url.database } else { String::new() };
+    let parts = [("at", url.address), ("user", url.user), ("pass", url.password), ("db", database)];
     let given = parts.into_iter().filter(|(_, value)| !value.is_empty());
-    let flags = given
-        .map(|(name, value)| format!("--{name}={}", percent_decode_str(value).decode_utf8_lossy()));
-    let tls = (scheme == "rediss").then(|| "--tls".to_owned());
+    let flags = given.map(|(name, value)| format!("--{name}={value}"));
+    let tls = url.has_tls.then(|| "--tls".to_owned());
     Ok(flags.chain(tls).map(OsString::from).collect())
 }
 

@@ -9,6 +9,7 @@ mod command_line;
 mod inspect;
 mod locate;
 mod members;
+mod migrate;
 mod node;
 mod plan;
 mod print;
@@ -55,6 +56,9 @@ fn main() -> ExitCode {
         Verb::Upgrade(upgrade) => upgrade::run(&upgrade),
         Verb::Backup(backup) => backup::run(&backup),
         Verb::Restore(restore) => restore::run(&restore),
+        Verb::Import(import) => migrate::import::run(&import),
+        Verb::Export(export) => migrate::export::run(&export),
+        Verb::Compare(compare) => migrate::compare::run(&compare),
         Verb::Bench(bench) => flotilla_bench::run(&bench),
         Verb::Plan(plan) => plan::run(&plan),
         Verb::Where(asked) => locate::run(&asked),

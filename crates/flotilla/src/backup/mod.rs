@@ -82,16 +82,7 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     let view = look_at_founded(&backup.at, &login).map_err(with_advice)?;
     check_function_rights(&view, &login)?;
     let folder = Folder::begin(to)?;
-    let nodes = view.nodes.iter().map(|node| node.address.clone());
-    let others = nodes.filter(|address| *address != backup.at);
-    let task = Task {
-        cluster: &view.cluster,
-        nodes: std::iter::once(backup.at.clone()).chain(others).collect(),
-        login,
-        folder: &folder,
-        began: Instant::now(),
-        bytes_per_second: backup.mib_per_second << 20,
-    };
+    let task = Task::new(&view, &backup.at, login, &folder, backup.mib_per_second);
     let mut manifest = task.copy_consistently(&view, &mut progress)?;
     task.copy_functions(&mut manifest)?;
     if view.level > 0 {
@@ -118,6 +109,23 @@ fn finish(
     Ok(ExitCode::SUCCESS)
 }
 
+/// Copies the keys and functions of a running cluster into a directory, as a backup does.
+pub(crate) fn copy_data(
+    at: &str,
+    login: &Login,
+    to: &Path,
+    mib_per_second: u64,
+    progress: &mut Progress,
+) -> anyhow::Result<Manifest> {
+    let view = look_at_founded(at, login).map_err(with_advice)?;
+    check_function_rights(&view, login)?;
+    let folder = Folder::begin(to)?;
+    let task = Task::new(&view, at, login.clone(), &folder, mib_per_second);
+    let mut manifest = task.copy_consistently(&view, progress)?;
+    task.copy_functions(&mut manifest)?;
+    Ok(manifest)
+}
+
 /// A backup in progress.
 struct Task<'a> {
     /// The cluster's id.
@@ -130,7 +138,25 @@ struct Task<'a> {
     bytes_per_second: u64,
 }
 
-impl Task<'_> {
+impl<'a> Task<'a> {
+    fn new(
+        view: &'a ClusterView,
+        at: &str,
+        login: Login,
+        folder: &'a Folder,
+        mib_per_second: u64,
+    ) -> Self {
+        let others = view.nodes.iter().map(|node| node.address.clone()).filter(|it| it != at);
+        Self {
+            cluster: &view.cluster,
+            nodes: std::iter::once(at.to_owned()).chain(others).collect(),
+            login,
+            folder,
+            began: Instant::now(),
+            bytes_per_second: mib_per_second << 20,
+        }
+    }
+
     /// Copies all data shards until the copies split no transaction.
     fn copy_consistently(
         &self,

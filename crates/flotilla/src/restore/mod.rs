@@ -28,10 +28,10 @@ use flotilla_resp::Value;
 use serde_json::json;
 
 use self::batch::Batch;
-use self::mark::{Mark, key_count};
+use self::mark::Mark;
+pub(crate) use self::mark::key_count;
 pub(crate) use self::pipe::Pipe;
 use self::users::Users;
-pub(crate) use self::write::shown;
 use self::write::{Tally, compare, write};
 use crate::arguments::Restore;
 use crate::backup::{Manifest, check, read_through, read_users, warnings};

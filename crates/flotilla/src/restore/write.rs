@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, bail};
 use flotilla_kv::KeySums;
+use flotilla_rdb::shown;
 use flotilla_resp::Value;
 use flotilla_server::wall_ms;
 
@@ -184,13 +185,6 @@ fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
 
 fn text(reply: &Value) -> String {
     crate::print::for_people(reply)
-}
-
-/// Formats a key for a message, truncating a long one.
-pub(crate) fn shown(key: &[u8]) -> String {
-    const MOST: usize = 100;
-    let dots = if key.len() > MOST { "…" } else { "" };
-    format!("'{}{dots}'", key[..key.len().min(MOST)].escape_ascii())
 }
 
 #[cfg(test)]

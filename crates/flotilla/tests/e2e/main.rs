@@ -23,6 +23,7 @@ mod inspect;
 mod interface;
 mod jobs;
 mod lanes;
+mod migrating;
 mod operating;
 mod passwords;
 mod placing;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_node::salvage::{PartialTransaction, SalvagedShard};
+use flotilla_rdb::shown;
 use flotilla_shard::{META, ShardId};
 
 use crate::backup::ShardCopy;
-use crate::restore::shown;
 
 /// The most keys in one line.
 const KEYS_PER_LINE: usize = 8;

@@ -1,0 +1,193 @@
+//! `flotilla compare`: compares the keys, values, expiry times and functions of a source and a
+//! cluster.
+//!
+//! Both sides become snapshots, and each key becomes a fingerprint. The fingerprints are
+//! partitioned by key, and matched one partition at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use clap::Args;
+use flotilla_cli::progress::Progress;
+use flotilla_kv::{ArgsBuf, Server};
+use flotilla_rdb::{Key, Kind, Piece, Reader, Record, shown};
+use flotilla_server::wall_ms;
+use serde_json::json;
+
+use super::buckets::Buckets;
+use super::dataset::Dataset;
+use super::export::Cluster;
+use super::filter::hash_of;
+use super::findings::Findings;
+use super::source::{SourceFile, Sources};
+use super::temporary_file;
+use crate::status::look_at_founded;
+
+/// The two sides, by their positions.
+const SIDES: [&str; 2] = ["the source", "the cluster"];
+
+/// `flotilla compare`
+#[derive(Debug, Args)]
+pub(crate) struct Compare {
+    #[command(flatten)]
+    from: Sources,
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The properties of a key that are compared.
+#[derive(Clone, Copy, Debug, Default)]
+struct Fingerprint {
+    kind: u64,
+    /// Hashes of the contents, and of the expiry times of fields.
+    contents: u64,
+    field_expiry: u64,
+    /// 0 means never.
+    expires_at_ms: u64,
+}
+
+/// The fingerprints and function libraries of both sides.
+struct Comparison {
+    /// Records of a key and of numbers: its side, its database and its fingerprint.
+    buckets: Buckets,
+    libraries: [BTreeSet<Vec<u8>>; 2],
+    /// Keys and fields that expire until this time count as absent.
+    now_ms: u64,
+}
+
+/// Runs the subcommand.
+pub(crate) fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
+    let mut progress = Progress::new();
+    let login = compare.cluster.login.read()?;
+    look_at_founded(&compare.cluster.at, &login)?;
+    let sources = compare.from.open(&mut progress)?;
+    let (file, directory) = (temporary_file()?, std::env::temp_dir());
+    compare.cluster.write(&login, Server::Valkey9, (&file, &directory), &mut progress)?;
+    let (now_ms, bytes) = (wall_ms(), file.metadata()?.len());
+    let dataset = Dataset::verify(&sources, Findings::new(None), &mut progress)?;
+    // The fingerprints of small keys take several times the keys' size.
+    let buckets = Buckets::for_bytes(4 * bytes.max(dataset.bytes))?;
+    let mut comparison = Comparison { buckets, libraries: Default::default(), now_ms };
+    let mut add = |side, record, reader: &mut Reader<'_>| {
+        progress.show(|| format!("reading the keys of {}", SIDES[side]));
+        comparison.add(side, record, reader)
+    };
+    dataset.read(&mut |record, reader| add(0, record, reader))?;
+    SourceFile::new(SIDES[1], file).read(&mut |record, reader| add(1, record, reader))?;
+    let (equal, differences) = comparison.finish(dataset.expiry_error_ms())?;
+    let unsupported = &dataset.unsupported.findings;
+    progress.clear();
+    let summary = if compare.json {
+        let summary =
+            json!({ "equal_keys": equal, "differences": differences, "unsupported": unsupported });
+        serde_json::to_string_pretty(&summary)?
+    } else {
+        let (differences, unsupported) = (differences.count, unsupported.count);
+        format!("{equal} keys are equal; {differences} differences, {unsupported} unsupported")
+    };
+    writeln!(std::io::stdout().lock(), "{summary}")?;
+    let is_equal = differences.count + unsupported.count == 0;
+    Ok(if is_equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+impl Comparison {
+    fn add(&mut self, side: usize, record: Record, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+        match record {
+            Record::Key(key) => {
+                let Some(it) = Fingerprint::of(&key, reader, self.now_ms)? else { return Ok(()) };
+                let Fingerprint { kind, contents, field_expiry, expires_at_ms } = it;
+                let numbers =
+                    [side as u64, key.database, kind, contents, field_expiry, expires_at_ms];
+                let numbers = numbers.map(u64::to_le_bytes);
+                let record = ArgsBuf::from_slices(&[&key.name, numbers.as_flattened()]);
+                self.buckets.push(self.buckets.of(&key.name), record.as_args())?;
+            }
+            Record::Functions(code) => _ = self.libraries[side].insert(code),
+            Record::ModuleData(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the number of equal keys, and the differences.
+    fn finish(self, expiry_error_ms: u64) -> anyhow::Result<(u64, Findings)> {
+        let (mut equal, mut differences) = (0, Findings::new(Some("difference")));
+        for bucket in self.buckets.into_buckets() {
+            let mut keys = BTreeMap::<_, [Option<Fingerprint>; 2]>::new();
+            bucket.read(|record| {
+                let [key, numbers] = [0, 1].map(|at| record.get(at).unwrap_or_default());
+                let [side, database, kind, contents, field_expiry, expires_at_ms] =
+                    std::array::from_fn(|at| u64::from_le_bytes(numbers.as_chunks().0[at]));
+                keys.entry((database, key.to_vec())).or_default()[side as usize] =
+                    Some(Fingerprint { kind, contents, field_expiry, expires_at_ms });
+            })?;
+            for ((database, key), sides) in keys {
+                match difference(sides, expiry_error_ms) {
+                    Some(reason) => differences.add(Some((database, &key)), reason),
+                    None => equal += 1,
+                }
+            }
+        }
+        for (side, name) in SIDES.iter().enumerate() {
+            for code in self.libraries[side].difference(&self.libraries[1 - side]) {
+                differences.add(None, &format!("only {name} has the library {}", shown(code)));
+            }
+        }
+        Ok((equal, differences))
+    }
+}
+
+fn difference(sides: [Option<Fingerprint>; 2], expiry_error_ms: u64) -> Option<&'static str> {
+    Some(match sides {
+        [_, None] => "the cluster lacks the key",
+        [None, _] => "the source lacks the key",
+        [Some(a), Some(b)] if a.kind != b.kind => "the types differ",
+        [Some(a), Some(b)] if a.contents != b.contents => "the values differ",
+        [Some(a), Some(b)] if a.field_expiry != b.field_expiry => "the fields' expiry times differ",
+        [Some(a), Some(b)] if a.expires_at_ms.abs_diff(b.expires_at_ms) > expiry_error_ms => {
+            "the expiry times differ"
+        }
+        _ => return None,
+    })
+}
+
+impl Fingerprint {
+    /// Reads a value; `None` if nothing is left of the key at `now_ms`. Of a stream, ignores the
+    /// times and counters that depend on a server's version.
+    fn of(key: &Key, reader: &mut Reader<'_>, now_ms: u64) -> anyhow::Result<Option<Self>> {
+        let is_live = |expires_at_ms: Option<u64>| expires_at_ms.is_none_or(|at| at > now_ms);
+        let expires_at_ms = key.expires_at_ms.unwrap_or(0);
+        let mut it = Self { kind: key.kind as u64, expires_at_ms, ..Self::default() };
+        let (mut count, mut group, mut consumer) = (0_u64, 0, 0);
+        reader.value(&mut |piece| {
+            let hash = match piece {
+                Piece::Text(text) => hash_of((text, (key.kind == Kind::List).then_some(count))),
+                // Adding zero turns -0 into 0.
+                Piece::Scored(member, score) => hash_of((member, (score + 0.0).to_bits())),
+                Piece::Field(_, at_ms) if !is_live(at_ms) => return,
+                Piece::Field(texts, at_ms) => {
+                    it.field_expiry ^= at_ms.map_or(0, |at_ms| hash_of((texts[0], at_ms)));
+                    hash_of(texts)
+                }
+                Piece::Entry(id, texts) => hash_of((id, texts)),
+                Piece::Head(head) => hash_of(head.last_id),
+                Piece::Group { name, last_id, .. } => {
+                    group = hash_of((name, last_id));
+                    group
+                }
+                Piece::Consumer { name, .. } => {
+                    consumer = hash_of((group, name));
+                    // The owner of released entries exists on some servers only.
+                    if name.is_empty() { 0 } else { consumer }
+                }
+                Piece::Pending(delivery) => hash_of((consumer, delivery.id, delivery.count)),
+            };
+            it.contents = it.contents.wrapping_add(hash);
+            count += 1;
+        })?;
+        Ok(Some(it).filter(|_| count > 0 && is_live(key.expires_at_ms)))
+    }
+}

@@ -1,0 +1,169 @@
+//! The keys and functions of all sources, verified before a cluster gets any of them.
+
+use anyhow::{Context as _, ensure};
+use flotilla_cli::progress::{Progress, mib};
+use flotilla_kv::command::resolve;
+use flotilla_kv::keyspace::DATABASES;
+use flotilla_kv::limits::MAX_VALUE_BYTES;
+use flotilla_kv::{ArgsBuf, Replay};
+use flotilla_rdb::{Key, Omission, Piece, Reader, Record};
+use flotilla_server::wall_ms;
+
+use super::encode::StreamSize;
+use super::filter::KeyFilter;
+use super::findings::{Findings, Unsupported};
+use super::replay::Log;
+use super::source::{Source, SourceFile, Visit};
+
+/// Verified snapshots.
+pub(super) struct Dataset {
+    snapshots: Vec<Snapshot>,
+    /// The keys and libraries that [`Dataset::read`] leaves out.
+    pub(super) unsupported: Unsupported,
+    /// The details that a cluster does not keep.
+    pub(super) warnings: Findings,
+    /// The number of commands that were replayed.
+    pub(super) commands: u64,
+    /// The uncompressed size of the snapshots.
+    pub(super) bytes: u64,
+}
+
+struct Snapshot {
+    file: SourceFile,
+    /// If commands follow the snapshot, the keys that a later snapshot supersedes. That snapshot
+    /// also has the functions.
+    superseded: Option<KeyFilter>,
+}
+
+impl Dataset {
+    /// Reads all sources once, and replays their commands.
+    pub(super) fn verify(
+        sources: &[Source],
+        warnings: Findings,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Self> {
+        let unsupported = Unsupported::new();
+        let mut dataset = Self { snapshots: vec![], unsupported, warnings, commands: 0, bytes: 0 };
+        for source in sources {
+            dataset.add(source, progress)?;
+        }
+        Ok(dataset)
+    }
+
+    fn add(&mut self, source: &Source, progress: &mut Progress) -> anyhow::Result<()> {
+        let mut log = Log::new();
+        for (number, file) in source.iter().enumerate() {
+            let mut commands = file.read(&mut |record, reader| {
+                progress.show(|| format!("verifying {}: {}", file.name, mib(reader.offset())));
+                self.check(record, reader)
+            })?;
+            let (name, start) = (&file.name, commands.offset());
+            ensure!(number == 0 || start == 0, "{name} has a snapshot, but is not the first file");
+            self.bytes += start;
+            let is_torn = log.survey(&mut commands, progress).with_context(|| name.clone())?;
+            ensure!(source.len() > 1 || commands.offset() > 0, "{name} has no data");
+            if is_torn {
+                let torn = format!("{name} ends within a command or a transaction");
+                ensure!(
+                    number + 1 == source.len(),
+                    "{torn}, and is not the last file: copy it again"
+                );
+                self.warnings.add(None, &format!("{torn}, which is left out, as Redis does"));
+            }
+        }
+        let base = source[0].clone();
+        if log.commands == 0 {
+            self.snapshots.push(Snapshot { file: base, superseded: None });
+            return Ok(());
+        }
+        self.commands += log.commands;
+        let (file, superseded) = log.replay(source, &mut self.unsupported, progress)?;
+        // Commands may have built values that a cluster takes only in part.
+        let replayed = file.read(&mut |record, reader| self.check(record, reader))?;
+        self.bytes += replayed.offset();
+        drop(replayed);
+        self.snapshots.push(Snapshot { file: base, superseded: Some(superseded) });
+        self.snapshots.push(Snapshot { file, superseded: None });
+        Ok(())
+    }
+
+    fn check(&mut self, record: Record, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+        match record {
+            Record::Key(key) => self.check_key(&key, reader)?,
+            Record::Functions(code) => {
+                let load = ArgsBuf::from_slices(&[b"FUNCTION", b"LOAD", &code]);
+                let spec = resolve(load.as_args()).expect("the command exists");
+                if let Some(error) = Replay::new(wall_ms()).apply(spec, load.as_args()) {
+                    self.unsupported.add_library(&code, &String::from_utf8_lossy(error));
+                }
+            }
+            Record::ModuleData(name) => {
+                self.warnings.add(None, &format!("the data of the module {name} is left out"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+        let (mut longest, mut size, mut has_consumers) =
+            (key.name.len(), StreamSize::of(key), false);
+        let omission = reader.value(&mut |piece| {
+            longest = longest.max(piece.lengths().1);
+            size.add(piece);
+            has_consumers |= matches!(piece, Piece::Consumer { .. });
+        })?;
+        let place = (key.database, &key.name[..]);
+        if key.database >= DATABASES.into() {
+            self.unsupported.add_key(place, &format!("a cluster has {DATABASES} databases"));
+        } else if longest > MAX_VALUE_BYTES {
+            self.unsupported.add_key(place, &reason(&Omission::LongText));
+        } else if let Some(omission) = omission {
+            if omission.keeps_contents() {
+                self.warnings.add(Some(place), &reason(&omission));
+            } else {
+                self.unsupported.add_key(place, &reason(&omission));
+            }
+        }
+        if has_consumers && size.is_large() {
+            let lost = "a large stream loses its consumers' idle times, and those pending entries \
+                        that were deleted from the stream";
+            self.warnings.add(Some(place), lost);
+        }
+        Ok(())
+    }
+
+    /// Passes all supported keys and libraries to `visit`.
+    pub(super) fn read(&self, visit: Visit<'_>) -> anyhow::Result<()> {
+        for Snapshot { file, superseded } in &self.snapshots {
+            file.read(&mut |record, reader| {
+                let is_left_out = match &record {
+                    Record::Key(key) => {
+                        superseded.as_ref().is_some_and(|keys| keys.contains(&key.name[..]))
+                            || self.unsupported.has_key((key.database, &key.name))
+                    }
+                    Record::Functions(code) => {
+                        superseded.is_some() || self.unsupported.has_library(code)
+                    }
+                    Record::ModuleData(_) => true,
+                };
+                if is_left_out { Ok(()) } else { visit(record, reader) }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The largest error of an expiry time, in milliseconds.
+    pub(super) fn expiry_error_ms(&self) -> u64 {
+        self.snapshots.iter().map(|snapshot| snapshot.file.expiry_error_ms).max().unwrap_or(0)
+    }
+}
+
+fn reason(omission: &Omission) -> String {
+    match omission {
+        Omission::Module(name) => format!("the value has the module type {name}"),
+        Omission::Array => "the value is an array".to_owned(),
+        Omission::LongText => "a string, element or entry is larger than 16 MiB".to_owned(),
+        Omission::Producers => "the stream loses the producers of XADD IDMP".to_owned(),
+        Omission::Metadata => "the key loses the metadata of a module".to_owned(),
+    }
+}

@@ -1,0 +1,44 @@
+//! A set of keys in constant memory.
+
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+
+/// A Bloom filter with one hash function: it may also contain keys that were not inserted.
+#[derive(Debug)]
+pub(super) struct KeyFilter {
+    words: Vec<u64>,
+}
+
+impl KeyFilter {
+    /// Creates an empty filter, which takes this many bytes.
+    pub(super) fn new(bytes: usize) -> Self {
+        Self { words: vec![0; bytes / 8] }
+    }
+
+    /// Adds a key, and returns whether the key is certainly new.
+    pub(super) fn insert(&mut self, key: impl Hash) -> bool {
+        let (word, bit) = self.place(key);
+        let is_new = self.words[word] & bit == 0;
+        self.words[word] |= bit;
+        is_new
+    }
+
+    /// Adds all keys.
+    pub(super) fn fill(&mut self) {
+        self.words = vec![u64::MAX];
+    }
+
+    pub(super) fn contains(&self, key: impl Hash) -> bool {
+        let (word, bit) = self.place(key);
+        self.words[word] & bit != 0
+    }
+
+    fn place(&self, key: impl Hash) -> (usize, u64) {
+        let hash = hash_of(key);
+        ((hash >> 6) as usize % self.words.len(), 1 << (hash & 63))
+    }
+}
+
+/// A hash that is the same throughout this process.
+pub(super) fn hash_of(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}

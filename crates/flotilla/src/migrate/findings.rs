@@ -1,0 +1,90 @@
+//! Names the keys that are not copied exactly. Every finding is printed at once.
+
+use std::collections::HashSet;
+
+use flotilla_cli::progress::Progress;
+use flotilla_rdb::shown;
+use serde::Serialize;
+
+use super::filter::hash_of;
+
+/// The number of findings of a kind that the JSON output lists.
+const LISTED_MAX: usize = 1_000;
+
+/// A key and its database.
+pub(super) type Place<'a> = (u64, &'a [u8]);
+
+/// The findings of one kind.
+#[derive(Debug, Serialize)]
+pub(super) struct Findings {
+    /// The word before each printed finding; `None` prints nothing.
+    #[serde(skip)]
+    label: Option<&'static str>,
+    pub(super) count: u64,
+    first: Vec<Finding>,
+}
+
+#[derive(Debug, Serialize)]
+struct Finding {
+    database: Option<u64>,
+    /// The key, with escapes for the bytes that are not printable ASCII.
+    key: Option<String>,
+    reason: String,
+}
+
+impl Findings {
+    pub(super) fn new(label: Option<&'static str>) -> Self {
+        Self { label, count: 0, first: Vec::new() }
+    }
+
+    /// Adds a finding about a key, or about something else.
+    pub(super) fn add(&mut self, place: Option<Place<'_>>, reason: &str) {
+        if let Some(label) = self.label {
+            let name = |(database, key)| format!("key {} in database {database}: ", shown(key));
+            Progress::new()
+                .say(&format!("{label}: {}{reason}", place.map(name).unwrap_or_default()));
+        }
+        self.count += 1;
+        if self.first.len() < LISTED_MAX {
+            let text = |key: &[u8]| key[..key.len().min(1 << 10)].escape_ascii().to_string();
+            let (database, key) = place.map(|(database, key)| (database, text(key))).unzip();
+            self.first.push(Finding { database, key, reason: reason.to_owned() });
+        }
+    }
+}
+
+/// The keys and libraries of a source that a cluster can't hold.
+#[derive(Debug)]
+pub(super) struct Unsupported {
+    pub(super) findings: Findings,
+    /// The hashes of the keys' places, and of the libraries' code.
+    hashes: HashSet<u64>,
+}
+
+impl Unsupported {
+    pub(super) fn new() -> Self {
+        Self { findings: Findings::new(Some("unsupported")), hashes: HashSet::new() }
+    }
+
+    /// Adds a key, unless it was added before.
+    pub(super) fn add_key(&mut self, place: Place<'_>, reason: &str) {
+        if self.hashes.insert(hash_of(place)) {
+            self.findings.add(Some(place), reason);
+        }
+    }
+
+    pub(super) fn add_library(&mut self, code: &[u8], error: &str) {
+        if self.hashes.insert(hash_of(code)) {
+            let head = shown(code.split(|&byte| byte == b'\n').next().unwrap_or_default());
+            self.findings.add(None, &format!("the function library {head} does not load: {error}"));
+        }
+    }
+
+    pub(super) fn has_key(&self, place: Place<'_>) -> bool {
+        !self.hashes.is_empty() && self.hashes.contains(&hash_of(place))
+    }
+
+    pub(super) fn has_library(&self, code: &[u8]) -> bool {
+        self.hashes.contains(&hash_of(code))
+    }
+}

@@ -1,0 +1,203 @@
+//! `flotilla import`: copies the keys and functions of Redis or Valkey into a cluster.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
+use flotilla_cli::login::NodeLogin;
+use flotilla_cli::progress::{Progress, mib};
+use flotilla_rdb::{Key, Kind, Piece, Reader, Record};
+use flotilla_server::wall_ms;
+use flotilla_shard::LEVEL_2;
+use serde_json::json;
+
+use super::dataset::Dataset;
+use super::findings::Findings;
+use super::load::Loader;
+use super::source::Sources;
+use crate::arguments::NODES_OF_UP;
+use crate::restore::{Pipe, key_count};
+use crate::status::{look_at_founded, table};
+
+/// The approximate bytes of a node's memory for a key, and for an element, besides their texts.
+const KEY_BYTES: usize = 8;
+const ELEMENT_BYTES: usize = 12;
+
+/// `flotilla import`
+#[derive(Debug, Args)]
+pub(crate) struct Import {
+    #[command(flatten)]
+    from: Sources,
+    /// Nodes to contact; the first reachable one is used to discover the rest
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
+    at: String,
+    #[command(flatten)]
+    login: NodeLogin,
+    /// Verify the sources, name the keys that would not fit, and estimate the memory; needs no
+    /// cluster
+    #[arg(long)]
+    check: bool,
+    /// Import into a cluster that has keys, as after an interrupted import. Keys of the sources
+    /// replace keys of the same name; other keys stay
+    #[arg(long)]
+    replace: bool,
+    /// Leave out the keys that a cluster can't hold, instead of importing nothing
+    #[arg(long)]
+    skip_unsupported: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The cluster that gets the data.
+struct Target {
+    loader: Loader,
+    pipe: Pipe,
+}
+
+/// The totals of an import.
+#[derive(Default)]
+struct Totals {
+    kinds: BTreeMap<Kind, u64>,
+    expired_keys: u64,
+    libraries: u64,
+    /// The estimated memory; only `--check` computes it.
+    memory_bytes: u64,
+}
+
+/// Runs the subcommand.
+pub(crate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
+    let mut progress = Progress::new();
+    // A cluster that is not ready must be known before a long copy, and may change during it.
+    let target = || (!import.check).then(|| Target::connect(import)).transpose();
+    target()?;
+    let sources = import.from.open(&mut progress)?;
+    let dataset = Dataset::verify(&sources, Findings::new(Some("warning")), &mut progress)?;
+    let unsupported = dataset.unsupported.findings.count;
+    let is_acceptable = unsupported == 0 || import.skip_unsupported;
+    ensure!(
+        is_acceptable || import.check,
+        "nothing was imported: {unsupported} keys or other items, named above, are unsupported. \
+         Remove them from the source, or pass --skip-unsupported"
+    );
+    let copied = copy(&dataset, target()?, &mut progress);
+    progress.clear();
+    let totals = copied.context("the import is incomplete; repeat it with --replace")?;
+    print(import, &dataset, &totals)?;
+    Ok(if is_acceptable { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+impl Target {
+    fn connect(import: &Import) -> anyhow::Result<Self> {
+        let login = import.login.read()?;
+        let view = look_at_founded(&import.at, &login)?;
+        ensure!(
+            view.level >= LEVEL_2,
+            "an import needs feature level {LEVEL_2}: run `flotilla upgrade --finish` first"
+        );
+        let up = view.nodes.iter().filter(|node| node.up).map(|node| node.address.clone());
+        let mut pipe = Pipe::new(up.collect(), login.clone(), 0);
+        let keys = if import.replace { 0 } else { key_count(&mut pipe)? };
+        ensure!(
+            keys == 0,
+            "the cluster holds {keys} keys. To add to them, or to repeat an interrupted import, \
+             pass --replace, which overwrites keys of the same name"
+        );
+        Ok(Self { loader: Loader::new(&view, &login, !import.replace), pipe })
+    }
+
+    fn library(&mut self, code: &[u8]) -> anyhow::Result<()> {
+        match self.pipe.ask(&[b"FUNCTION", b"LOAD", b"REPLACE", code])?.as_error() {
+            Some(error) => bail!("the cluster rejected a function library: {error}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Writes the dataset to the cluster, or else only measures it.
+fn copy(
+    dataset: &Dataset,
+    mut target: Option<Target>,
+    progress: &mut Progress,
+) -> anyhow::Result<Totals> {
+    let (mut totals, now_ms) = (Totals::default(), wall_ms());
+    let (mut bytes, mut offset) = (0, 0);
+    dataset.read(&mut |record, reader| {
+        bytes += reader.offset().saturating_sub(std::mem::replace(&mut offset, reader.offset()));
+        progress
+            .show(|| format!("{} keys, {} of {}", totals.keys(), mib(bytes), mib(dataset.bytes)));
+        match record {
+            Record::Key(key) if key.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms) => {
+                totals.expired_keys += 1;
+            }
+            Record::Key(key) => {
+                *totals.kinds.entry(key.kind).or_default() += 1;
+                match &mut target {
+                    Some(target) => target.loader.key(&key, reader)?,
+                    None => totals.memory_bytes += memory_bytes(&key, reader)? as u64,
+                }
+            }
+            Record::Functions(code) => {
+                totals.libraries += 1;
+                target.as_mut().map_or(Ok(()), |target| target.library(&code))?;
+            }
+            Record::ModuleData(_) => {}
+        }
+        Ok(())
+    })?;
+    target.map_or(Ok(()), |mut target| target.loader.finish())?;
+    Ok(totals)
+}
+
+/// Estimates the memory that a key takes in a replica. A sorted set stores its members twice.
+fn memory_bytes(key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<usize> {
+    let mut bytes = KEY_BYTES + key.name.len();
+    reader.value(&mut |piece| {
+        let copies = if matches!(piece, Piece::Scored(..)) { 2 } else { 1 };
+        bytes += copies * (ELEMENT_BYTES + piece.lengths().0);
+    })?;
+    Ok(bytes)
+}
+
+impl Totals {
+    fn keys(&self) -> u64 {
+        self.kinds.values().sum()
+    }
+}
+
+fn print(import: &Import, dataset: &Dataset, totals: &Totals) -> anyhow::Result<()> {
+    let mut out = std::io::stdout().lock();
+    let kinds = totals.kinds.iter().map(|(kind, count)| (kind.name(), *count));
+    let (keys, unsupported) = (totals.keys(), &dataset.unsupported.findings);
+    if import.json {
+        let summary = json!({
+            "keys": keys,
+            "types": kinds.collect::<BTreeMap<_, _>>(),
+            "expired_keys": totals.expired_keys,
+            "function_libraries": totals.libraries,
+            "replayed_commands": dataset.commands,
+            "memory_bytes": import.check.then_some(totals.memory_bytes),
+            "unsupported": unsupported,
+            "warnings": dataset.warnings,
+        });
+        return Ok(writeln!(out, "{}", serde_json::to_string_pretty(&summary)?)?);
+    }
+    let mut table = table(["type", "keys"]);
+    table.add_rows(kinds.map(|(name, count)| [name.to_owned(), count.to_string()]));
+    writeln!(
+        out,
+        "{table}\n\n{} {keys} keys and {} function libraries; {} expired keys, {} unsupported, {} \
+         warnings",
+        if import.check { "would import" } else { "imported" },
+        totals.libraries,
+        totals.expired_keys,
+        unsupported.count,
+        dataset.warnings.count
+    )?;
+    if import.check {
+        writeln!(out, "one copy of the data takes about {} of memory", mib(totals.memory_bytes))?;
+    }
+    Ok(())
+}

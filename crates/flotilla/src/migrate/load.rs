@@ -1,0 +1,238 @@
+//! Writes keys to a cluster in pipelined batches, over several connections.
+//!
+//! A key always uses the same connection, which has one batch in flight. If a node fails, any of a
+//! batch's commands may have been applied, so the connection repeats the whole batch through
+//! another node, after commands that undo the first attempt:
+//!
+//! | the batch has | a repetition |
+//! |---|---|
+//! | a string, or the start of a collection | overwrites the string, or first deletes the collection |
+//! | more elements of a list | first trims the list to the earlier elements |
+//! | more of a hash, set or sorted set | writes the same elements again |
+//! | more of a stream, as a transaction | finds all or none of these entries, and ignores duplicates |
+
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use anyhow::{Context as _, bail};
+use flotilla_cli::login::Login;
+use flotilla_rdb::{Key, Kind, Reader, shown};
+use flotilla_resp::{Value, encode_command, parse_value};
+use flotilla_shard::{SLOTS, slot_of};
+
+use super::encode::Encoder;
+use super::filter::KeyFilter;
+use crate::restore::Pipe;
+use crate::view::ClusterView;
+
+/// A batch ends between keys at this size in bytes, and within a key at four times the size.
+const BATCH_BYTES: usize = 256 << 10;
+/// The size of all batches that are queued or in flight. A single batch may be larger.
+const SENT_BYTES_MAX: usize = 8 << 20;
+/// The least and the greatest number of connections.
+const CONNECTIONS_MIN: usize = 4;
+const CONNECTIONS_MAX: usize = 32;
+/// The size of the filter of written collections: 7% false positives at 10 million keys.
+const FILTER_BYTES: usize = 16 << 20;
+/// The error of an `XADD` whose entry exists.
+const DUPLICATE_ID: &str = "is equal or smaller than the target stream top item";
+
+/// The connections to a cluster, with their unsent batches.
+pub(super) struct Loader {
+    encoder: Encoder,
+    connections: Connections,
+    /// The position of each slot's connection.
+    by_slot: Vec<u8>,
+    /// If the cluster was empty, the keys that were written. Other keys need no `DEL`.
+    written: Option<KeyFilter>,
+}
+
+struct Connections {
+    all: Vec<(Batch, Sender<Batch>)>,
+    /// The size of each completed batch, or an error.
+    completed: Receiver<anyhow::Result<usize>>,
+    sent_bytes: usize,
+}
+
+#[derive(Default)]
+struct Batch {
+    commands: Encoded,
+    /// The commands that precede a repetition.
+    undo: Encoded,
+}
+
+/// Commands that select their own databases.
+#[derive(Default)]
+struct Encoded {
+    /// The bytes, and the number of commands.
+    commands: (Vec<u8>, usize),
+    database: Option<u64>,
+}
+
+impl Loader {
+    /// Prepares connections to the shards' leaders. `is_empty` says that the cluster has no keys.
+    pub(super) fn new(view: &ClusterView, login: &Login, is_empty: bool) -> Self {
+        let addresses: Vec<_> = view.nodes.iter().map(|node| node.address.clone()).collect();
+        let shards: Vec<_> = view.shards.iter().filter(|shard| !shard.ranges.is_empty()).collect();
+        let per_shard = CONNECTIONS_MIN.div_ceil(shards.len().max(1));
+        let (mut all, mut by_slot) = (Vec::new(), vec![0; SLOTS.into()]);
+        let (report, completed) = channel();
+        for (number, shard) in shards.iter().enumerate() {
+            for slot in shard.ranges.iter().flat_map(|&(first, last)| first..=last) {
+                let at = number * per_shard + usize::from(slot) % per_shard;
+                by_slot[usize::from(slot)] = (at % CONNECTIONS_MAX) as u8;
+            }
+            let leader = view.nodes.iter().position(|node| Some(node.id) == shard.leader);
+            for _ in 0..per_shard.min(CONNECTIONS_MAX - all.len()) {
+                let mut pipe = Pipe::new(addresses.clone(), login.clone(), leader.unwrap_or(0));
+                let ((sender, batches), report) = (channel::<Batch>(), report.clone());
+                std::thread::spawn(move || {
+                    for batch in batches {
+                        let written = batch.write(&mut pipe).map(|()| batch.bytes());
+                        let has_failed = written.is_err();
+                        if report.send(written).is_err() || has_failed {
+                            break;
+                        }
+                    }
+                });
+                all.push((Batch::default(), sender));
+            }
+        }
+        let written = is_empty.then(|| KeyFilter::new(FILTER_BYTES));
+        let connections = Connections { all, completed, sent_bytes: 0 };
+        Self { encoder: Encoder::default(), connections, by_slot, written }
+    }
+
+    /// Reads a key's value, and replaces the key in the cluster, at the latest in `finish`.
+    pub(super) fn key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+        let (database, name) = (key.database, &key.name[..]);
+        let (at, connections) = (self.by_slot[usize::from(slot_of(name).0)], &mut self.connections);
+        let is_new = self.written.as_mut().is_some_and(|keys| keys.insert((database, name)));
+        if key.kind != Kind::String {
+            let Batch { commands, undo } = connections.batch(at);
+            (if is_new { undo } else { commands }).push(database, &[b"DEL", name]);
+        }
+        let (mut list_length, mut is_begun, mut is_in_transaction) = (0, false, false);
+        self.encoder.key(key, reader, &mut |words| {
+            if is_begun && connections.batch(at).bytes() >= 4 * BATCH_BYTES {
+                if is_in_transaction {
+                    connections.batch(at).commands.push(database, &[b"EXEC"]);
+                }
+                connections.send(at)?;
+                let Batch { commands, undo } = connections.batch(at);
+                if key.kind == Kind::List {
+                    let last = (list_length - 1).to_string();
+                    undo.push(database, &[b"LTRIM", name, b"0", last.as_bytes()]);
+                } else if key.kind == Kind::Stream {
+                    commands.push(database, &[b"MULTI"]);
+                    is_in_transaction = true;
+                }
+            }
+            is_begun = true;
+            list_length += words.len() - 2;
+            connections.batch(at).commands.push(database, words);
+            Ok(())
+        })?;
+        if is_in_transaction {
+            connections.batch(at).commands.push(database, &[b"EXEC"]);
+        }
+        if connections.batch(at).bytes() >= BATCH_BYTES { connections.send(at) } else { Ok(()) }
+    }
+
+    /// Sends all unsent keys, and waits until the cluster has acknowledged every key.
+    pub(super) fn finish(&mut self) -> anyhow::Result<()> {
+        let connections = &mut self.connections;
+        (0..connections.all.len() as u8).try_for_each(|at| connections.send(at))?;
+        connections.wait_until(0)
+    }
+}
+
+impl Connections {
+    fn batch(&mut self, at: u8) -> &mut Batch {
+        &mut self.all[usize::from(at)].0
+    }
+
+    fn send(&mut self, at: u8) -> anyhow::Result<()> {
+        let batch = std::mem::take(self.batch(at));
+        self.wait_until(SENT_BYTES_MAX.saturating_sub(batch.bytes()))?;
+        self.sent_bytes += batch.bytes();
+        // A thread that has ended has reported its error, which a later wait returns.
+        if batch.bytes() > 0 {
+            let _ = self.all[usize::from(at)].1.send(batch);
+        }
+        Ok(())
+    }
+
+    fn wait_until(&mut self, sent_bytes_max: usize) -> anyhow::Result<()> {
+        while self.sent_bytes > sent_bytes_max {
+            self.sent_bytes -= self.completed.recv().context("all connections have ended")??;
+        }
+        Ok(())
+    }
+}
+
+impl Batch {
+    fn write(&self, pipe: &mut Pipe) -> anyhow::Result<()> {
+        let mut attempts = 0;
+        let replies = pipe.ask_all(&mut |requests| {
+            if attempts > 0 {
+                requests.extend(&self.undo.commands);
+            }
+            attempts += 1;
+            requests.extend(&self.commands.commands);
+        })?;
+        let (undone, done) = replies.split_at(replies.len() - self.commands.commands.1);
+        self.undo.check(undone, false)?;
+        self.commands.check(done, attempts > 1)
+    }
+
+    fn bytes(&self) -> usize {
+        self.commands.commands.0.len()
+    }
+}
+
+impl Encoded {
+    fn push(&mut self, database: u64, words: &[&[u8]]) {
+        let (bytes, count) = &mut self.commands;
+        if self.database.replace(database) != Some(database) {
+            encode_command(&[b"SELECT", database.to_string().as_bytes()], bytes);
+            *count += 1;
+        }
+        encode_command(words, bytes);
+        *count += 1;
+    }
+
+    /// Fails if a command was rejected. A repeated transaction may find its entries and groups.
+    fn check(&self, replies: &[Value], is_repeated: bool) -> anyhow::Result<()> {
+        let is_duplicate =
+            |text: &str| text.starts_with("BUSYGROUP") || text.contains(DUPLICATE_ID);
+        for (at, reply) in replies.iter().enumerate() {
+            // The replies in that of `EXEC` belong to the commands just before it.
+            let failure = match reply {
+                Value::Error(text) => Some((at, text.as_str())),
+                Value::Array(inner) => (1..=at)
+                    .zip(inner.iter().rev())
+                    .filter_map(|(back, reply)| Some((at - back, reply.as_error()?)))
+                    .find(|(_, text)| !(is_repeated && is_duplicate(text))),
+                _ => None,
+            };
+            if let Some((at, text)) = failure {
+                bail!("the cluster rejected {}: {text}", self.shown(at).unwrap_or_default());
+            }
+        }
+        Ok(())
+    }
+
+    /// The name and the first argument of the command at a position.
+    fn shown(&self, position: usize) -> Option<String> {
+        let mut rest = &self.commands.0[..];
+        let mut commands = std::iter::from_fn(|| {
+            let (command, len) = parse_value(rest).ok()??;
+            rest = &rest[len..];
+            Some(command)
+        });
+        let Value::Array(words) = commands.nth(position)? else { return None };
+        let name = String::from_utf8_lossy(words.first()?.as_bytes()?);
+        let argument = words.get(1).and_then(Value::as_bytes).map(shown).unwrap_or_default();
+        Some(format!("{name} {argument}"))
+    }
+}

@@ -1,0 +1,39 @@
+//! Moves data between Redis or Valkey and a cluster: `flotilla import`, `export` and `compare`.
+//!
+//! | step | module |
+//! |---|---|
+//! | files, standard input and live servers become files that can be read several times | [`source`], [`live`] |
+//! | a first pass verifies the files, and names the keys that a cluster can't hold | [`dataset`], [`findings`] |
+//! | the commands of an append-only file become a snapshot | [`replay`] |
+//! | each key of the snapshots becomes commands, which are safe to repeat | [`encode`], [`load`] |
+//!
+//! An export converts a backup into a snapshot. A comparison reads the snapshots of both sides.
+
+pub(crate) mod compare;
+pub(crate) mod export;
+pub(crate) mod import;
+
+mod buckets;
+mod dataset;
+mod encode;
+mod filter;
+mod findings;
+mod live;
+mod load;
+mod replay;
+mod source;
+
+use std::fs::File;
+
+use anyhow::Context as _;
+
+/// Creates a file that the system deletes when the process ends.
+fn temporary_file() -> anyhow::Result<File> {
+    tempfile::tempfile().with_context(temporary_trouble)
+}
+
+/// The context of an error in writing a temporary file.
+fn temporary_trouble() -> String {
+    let directory = std::env::temp_dir();
+    format!("can't write a temporary file in {} (TMPDIR names another place)", directory.display())
+}

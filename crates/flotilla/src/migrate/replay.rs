@@ -1,0 +1,272 @@
+//! Turns the commands of an append-only file into a snapshot of the keys that they touch.
+//!
+//! The commands can't go to a cluster: a retry after a node's failure would apply an `INCR` twice,
+//! and a key would expire before the later command that extends its life. So this process executes
+//! them ([`Replay`]). To bound the memory, it partitions the touched keys and their commands into
+//! buckets, and replays one bucket at a time. All keys that depend on another key, as in `RENAME`,
+//! share the first bucket.
+
+use anyhow::Context as _;
+use flotilla_cli::progress::{Progress, mib};
+use flotilla_kv::command::{Route, resolve};
+use flotilla_kv::keyspace::DATABASES;
+use flotilla_kv::{Args, ArgsBuf, Replay};
+use flotilla_rdb::aof::Commands;
+use flotilla_rdb::{Reader, Record, Writer, shown};
+use flotilla_server::wall_ms;
+
+use super::buckets::Buckets;
+use super::encode::Encoder;
+use super::filter::KeyFilter;
+use super::findings::Unsupported;
+use super::source::{Source, SourceFile};
+use super::{temporary_file, temporary_trouble};
+
+/// The size of each filter. A false positive only sends a key through a bucket needlessly.
+const FILTER_BYTES: usize = 4 << 20;
+
+/// A summary of a source's commands.
+pub(super) struct Log {
+    /// The number of commands in all files, and in each. An unfinished transaction does not count.
+    pub(super) commands: u64,
+    counts: Vec<u64>,
+    /// The size of all files.
+    bytes: u64,
+    /// The keys that a command names, and those that depend on another key, in any database.
+    touched: KeyFilter,
+    linked: KeyFilter,
+}
+
+/// The role of a command in a replay.
+enum Step<'a> {
+    Select(u64),
+    Begin,
+    Commit,
+    /// The command changes neither keys nor functions.
+    Nothing,
+    Functions,
+    AllKeys,
+    /// The command treats each key separately, and has this many arguments per key.
+    EachKey(usize),
+    /// The command has one key, or its keys depend on each other.
+    Keys(Vec<&'a [u8]>),
+    /// The command finds further keys by patterns.
+    Patterns,
+}
+
+impl<'a> Step<'a> {
+    fn of(args: Args<'a>) -> Self {
+        let number = || str::from_utf8(args.get(1)?).ok()?.parse().ok();
+        match &args.get(0).unwrap_or_default().to_ascii_lowercase()[..] {
+            b"select" => return Self::Select(number().unwrap_or(u64::MAX)),
+            b"multi" => return Self::Begin,
+            b"exec" => return Self::Commit,
+            b"script" | b"ping" | b"publish" => return Self::Nothing,
+            _ => {}
+        }
+        // An unknown command fails in the replay. Its first argument is most likely its key.
+        let Ok(spec) = resolve(args) else { return Self::Keys(args.get(1).into_iter().collect()) };
+        let keys: Vec<_> = spec.keys(args).into_iter().flatten().map(|(_, key)| key).collect();
+        match spec.route {
+            Route::Meta => Self::Functions,
+            Route::EveryShard(_) => Self::AllKeys,
+            _ if spec.reads_pattern_keys(args) => Self::Patterns,
+            _ if spec.combine.is_some() && keys.len() > 1 => Self::EachKey(spec.key_step as usize),
+            _ => Self::Keys(keys),
+        }
+    }
+}
+
+impl Log {
+    pub(super) fn new() -> Self {
+        let [touched, linked] = [FILTER_BYTES; 2].map(KeyFilter::new);
+        Self { commands: 0, counts: Vec::new(), bytes: 0, touched, linked }
+    }
+
+    /// Notes the keys of the next file's commands. Returns whether the file has a torn end.
+    pub(super) fn survey(
+        &mut self,
+        commands: &mut Commands<'_>,
+        progress: &mut Progress,
+    ) -> anyhow::Result<bool> {
+        let (mut read, mut whole, mut is_in_transaction) = (0, 0, false);
+        while let Some(command) = commands.next_with(ArgsBuf::from_slices)? {
+            progress.show(|| format!("verifying commands: {}", mib(commands.offset())));
+            let args = command.as_args();
+            match Step::of(args) {
+                Step::Begin => is_in_transaction = true,
+                Step::Commit => is_in_transaction = false,
+                Step::Select(_) | Step::Nothing | Step::Functions => {}
+                Step::AllKeys => self.touched.fill(),
+                Step::Patterns => {
+                    self.touched.fill();
+                    self.linked.fill();
+                }
+                Step::EachKey(width) => {
+                    args.iter().skip(1).step_by(width).for_each(|key| _ = self.touched.insert(key));
+                }
+                Step::Keys(keys) => {
+                    for &key in &keys {
+                        self.touched.insert(key);
+                        if keys.len() > 1 {
+                            self.linked.insert(key);
+                        }
+                    }
+                }
+            }
+            read += 1;
+            if !is_in_transaction {
+                whole = read;
+            }
+        }
+        self.counts.push(whole);
+        self.commands += whole;
+        self.bytes += commands.offset();
+        Ok(is_in_transaction || commands.is_torn())
+    }
+
+    /// Returns the resulting snapshot, and the keys of the first file that it supersedes.
+    pub(super) fn replay(
+        self,
+        source: &Source,
+        unsupported: &mut Unsupported,
+        progress: &mut Progress,
+    ) -> anyhow::Result<(SourceFile, KeyFilter)> {
+        let mut sorter =
+            Sorter { log: &self, buckets: Buckets::for_bytes(self.bytes)?, unsupported };
+        for (file, &count) in source.iter().zip(&self.counts) {
+            sorter.add_file(file, count, progress)?;
+        }
+        let (buckets, now_ms) = (sorter.buckets, wall_ms());
+        let mut writer = Writer::new(temporary_file()?, Replay::SERVER.version());
+        let count = buckets.count();
+        for (number, bucket) in buckets.into_buckets().enumerate() {
+            progress.show(|| format!("replaying commands: part {} of {count}", number + 1));
+            let mut replay = Replay::new(now_ms);
+            bucket.read(|args| apply(&mut replay, args, unsupported))?;
+            replay.write_to(&mut writer).with_context(temporary_trouble)?;
+        }
+        let file = writer.finish().with_context(temporary_trouble)?;
+        Ok((SourceFile::new("the result of the commands", file), self.touched))
+    }
+}
+
+/// Executes a command. If the command fails, its keys are unsupported.
+fn apply(replay: &mut Replay, args: Args<'_>, unsupported: &mut Unsupported) {
+    let error = match resolve(args) {
+        Ok(spec) => replay.apply(spec, args).map(<[u8]>::to_vec),
+        Err(rejected) => Some(rejected.text()),
+    };
+    if let Some(error) = error {
+        let (name, error) = (shown(args.get(0).unwrap_or_default()), shown(&error));
+        let reason =
+            format!("the command {name} fails with {error}; an RDB file needs no commands");
+        reject(args, args.database().into(), &reason, unsupported);
+    }
+}
+
+fn reject(args: Args<'_>, database: u64, reason: &str, unsupported: &mut Unsupported) {
+    let keys = match Step::of(args) {
+        Step::Keys(keys) => keys,
+        Step::EachKey(width) => args.iter().skip(1).step_by(width).collect(),
+        _ => Vec::new(),
+    };
+    if keys.is_empty() {
+        unsupported.findings.add(None, reason);
+    }
+    for key in keys {
+        unsupported.add_key((database, key), reason);
+    }
+}
+
+/// Partitions a source into buckets.
+struct Sorter<'a> {
+    log: &'a Log,
+    buckets: Buckets,
+    unsupported: &'a mut Unsupported,
+}
+
+impl Sorter<'_> {
+    /// Adds the touched keys of a file's snapshot, and its first `count` commands.
+    fn add_file(
+        &mut self,
+        file: &SourceFile,
+        count: u64,
+        progress: &mut Progress,
+    ) -> anyhow::Result<()> {
+        let mut show = |at| progress.show(|| format!("partitioning {}: {}", file.name, mib(at)));
+        let (mut encoder, mut database) = (Encoder::default(), 0);
+        let mut commands = file.read(&mut |record, reader| {
+            show(reader.offset());
+            self.add_record(record, reader, &mut encoder)
+        })?;
+        for _ in 0..count {
+            show(commands.offset());
+            let command = commands.next_with(ArgsBuf::from_slices)?;
+            let command = command.with_context(|| format!("{} has shrunk", file.name))?;
+            self.add_command(command, &mut database)?;
+        }
+        Ok(())
+    }
+
+    fn add_record(
+        &mut self,
+        record: Record,
+        reader: &mut Reader<'_>,
+        encoder: &mut Encoder,
+    ) -> anyhow::Result<()> {
+        match record {
+            Record::Functions(code) if !self.unsupported.has_library(&code) => {
+                self.buckets.push(0, ArgsBuf::from_slices(&[b"FUNCTION", b"LOAD", &code]).as_args())
+            }
+            Record::Key(key)
+                if self.log.touched.contains(&key.name[..])
+                    && !self.unsupported.has_key((key.database, &key.name)) =>
+            {
+                let bucket = self.bucket_of(&key.name);
+                encoder.key(&key, reader, &mut |words| {
+                    let mut command = ArgsBuf::from_slices(words);
+                    command.set_database(key.database as u8);
+                    self.buckets.push(bucket, command.as_args())
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn add_command(&mut self, mut command: ArgsBuf, database: &mut u64) -> anyhow::Result<()> {
+        let exists = *database < DATABASES.into();
+        command.set_database(if exists { *database as u8 } else { 0 });
+        let args = command.as_args();
+        match Step::of(args) {
+            Step::Select(number) => *database = number,
+            Step::Begin | Step::Commit | Step::Nothing => {}
+            Step::Functions => self.buckets.push(0, args)?,
+            _ if !exists => {
+                let reason =
+                    format!("a cluster has {DATABASES} databases, and a command uses more");
+                reject(args, *database, &reason, self.unsupported);
+            }
+            Step::Patterns => self.buckets.push(0, args)?,
+            Step::AllKeys => {
+                (0..self.buckets.count()).try_for_each(|at| self.buckets.push(at, args))?;
+            }
+            Step::Keys(keys) => {
+                self.buckets.push(keys.first().map_or(0, |key| self.bucket_of(key)), args)?;
+            }
+            Step::EachKey(width) => {
+                let words: Vec<_> = args.iter().collect();
+                for part in words[1..].chunks(width) {
+                    let one = ArgsBuf::from_slices(&[&words[..1], part].concat());
+                    self.buckets
+                        .push(self.bucket_of(part[0]), one.with_context_of(args).as_args())?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn bucket_of(&self, key: &[u8]) -> usize {
+        if self.log.linked.contains(key) { 0 } else { self.buckets.of(key) }
+    }
+}

@@ -1,0 +1,166 @@
+//! Opens the sources that the user names, as files that can be read several times.
+
+use std::fs::File;
+use std::io::{self, Read, Seek as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
+use flate2::read::MultiGzDecoder;
+use flotilla_cli::progress::Progress;
+use flotilla_rdb::aof::{self, Commands};
+use flotilla_rdb::{Reader, Record, is_snapshot};
+
+use super::live::{self, SourceLogin};
+use super::{temporary_file, temporary_trouble};
+use crate::command_line::Url;
+
+/// The first bytes of a gzip file.
+const GZIP: [u8; 2] = [0x1F, 0x8B];
+/// A manifest has a short line per file.
+const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+
+/// The sources of `import` and `compare`
+#[derive(Args)]
+pub(crate) struct Sources {
+    /// An RDB file, an append-only file or directory, '-' for standard input, or a running server
+    /// or Redis Cluster as redis://USER:PASSWORD@HOST:PORT or rediss://…. Files may be gzipped
+    #[arg(required = true, value_name = "SOURCE")]
+    sources: Vec<PathBuf>,
+    #[command(flatten)]
+    source_login: SourceLogin,
+}
+
+impl std::fmt::Debug for Sources {
+    /// A URL may contain a password.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sources").finish_non_exhaustive()
+    }
+}
+
+/// The data of one server: a snapshot, commands, or a snapshot and then commands.
+pub(super) type Source = Vec<SourceFile>;
+
+/// An open file, which stays the same if the server replaces it. One reader at a time may use it.
+#[derive(Clone, Debug)]
+pub(super) struct SourceFile {
+    /// The name for messages.
+    pub(super) name: String,
+    /// The error of the expiry times, in milliseconds.
+    pub(super) expiry_error_ms: u64,
+    file: Rc<File>,
+}
+
+/// The receiver of a snapshot's records, which may read the value of a key.
+pub(super) type Visit<'a> = &'a mut dyn FnMut(Record, &mut Reader<'_>) -> anyhow::Result<()>;
+
+impl Sources {
+    /// Opens all sources. A Redis Cluster becomes one source per master.
+    pub(super) fn open(&self, progress: &mut Progress) -> anyhow::Result<Vec<Source>> {
+        let mut sources = Vec::new();
+        for path in &self.sources {
+            let text = path.to_str().unwrap_or_default();
+            if let Some(url) = Url::parse(text) {
+                let files = live::fetch(&url, &self.source_login, progress)?;
+                sources.extend(files.into_iter().map(|file| vec![file]));
+            } else if text.contains("://") {
+                bail!("a source's URL must begin with redis:// or rediss://");
+            } else if text == "-" {
+                progress.begin("reading standard input");
+                sources.push(vec![SourceFile::spooled("standard input", io::stdin().lock())?]);
+            } else if path.is_dir() {
+                sources.push(files_of_manifest(&find_manifest(path)?)?);
+            } else if is_manifest(path) {
+                sources.push(files_of_manifest(path)?);
+            } else {
+                sources.push(vec![SourceFile::open(path)?]);
+            }
+        }
+        Ok(sources)
+    }
+}
+
+impl SourceFile {
+    pub(super) fn new(name: &str, file: File) -> Self {
+        Self { name: name.to_owned(), expiry_error_ms: 0, file: Rc::new(file) }
+    }
+
+    fn open(path: &Path) -> anyhow::Result<Self> {
+        let name = path.display().to_string();
+        let file = File::open(path).with_context(|| format!("can't open {name}"))?;
+        if file.metadata()?.is_file() {
+            Ok(Self::new(&name, file))
+        } else {
+            Self::spooled(&name, file)
+        }
+    }
+
+    /// Copies a pipe into a temporary file. An empty pipe means that its writer has failed.
+    fn spooled(name: &str, mut pipe: impl Read) -> anyhow::Result<Self> {
+        let mut file = temporary_file()?;
+        let bytes = io::copy(&mut pipe, &mut file).with_context(temporary_trouble)?;
+        ensure!(bytes > 0, "{name} is empty");
+        Ok(Self::new(name, file))
+    }
+
+    /// Passes the records of the file's snapshot, if it has one, to `visit`. Returns the commands
+    /// that follow.
+    pub(super) fn read(&self, visit: Visit<'_>) -> anyhow::Result<Commands<'_>> {
+        let mut read = || {
+            let (mut bytes, mut start) = (self.bytes()?, Vec::new());
+            bytes.by_ref().take(6).read_to_end(&mut start)?;
+            let has_snapshot = is_snapshot(&start);
+            let bytes = Box::new(io::Cursor::new(start).chain(bytes));
+            if !has_snapshot {
+                return Ok(Commands::new(bytes, 0));
+            }
+            let mut reader = Reader::open(bytes)?;
+            while let Some(record) = reader.next_record()? {
+                visit(record, &mut reader)?;
+            }
+            let offset = reader.offset();
+            anyhow::Ok(Commands::new(reader.into_rest(), offset))
+        };
+        let is_of_file =
+            |it: &anyhow::Error| it.is::<flotilla_rdb::Error>() || it.is::<io::Error>();
+        read().map_err(|it| if is_of_file(&it) { it.context(self.name.clone()) } else { it })
+    }
+
+    /// The uncompressed bytes, from the start.
+    fn bytes(&self) -> io::Result<Box<dyn Read + '_>> {
+        let (mut file, mut start) = (&*self.file, [0; 2]);
+        file.read_at(&mut start, 0)?;
+        file.rewind()?;
+        Ok(if start == GZIP { Box::new(MultiGzDecoder::new(file)) } else { Box::new(file) })
+    }
+}
+
+fn is_manifest(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "manifest")
+}
+
+fn find_manifest(directory: &Path) -> anyhow::Result<PathBuf> {
+    let shown = directory.display();
+    let entries = std::fs::read_dir(directory).with_context(|| format!("can't read {shown}"))?;
+    let mut manifests: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
+    manifests.retain(|path| is_manifest(path));
+    ensure!(manifests.len() < 2, "{shown} has several manifests: name one of them");
+    manifests.pop().with_context(|| {
+        format!("{shown} has no manifest: name the RDB file or the append-only directory itself")
+    })
+}
+
+fn files_of_manifest(path: &Path) -> anyhow::Result<Source> {
+    let read = || {
+        let mut text = Vec::new();
+        File::open(path)?.take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut text)?;
+        ensure!(text.len() as u64 <= MANIFEST_BYTES_MAX, "the file is too long for a manifest");
+        let names = aof::manifest(&text)?;
+        ensure!(!names.is_empty(), "the manifest names no file");
+        names.iter().map(|name| SourceFile::open(&path.with_file_name(name))).collect()
+    };
+    let files: anyhow::Result<Source> = read();
+    files.with_context(|| path.display().to_string())
+}

@@ -1,0 +1,188 @@
+//! `flotilla import`, `export` and `compare` with files. [`servers`] adds real servers.
+
+mod servers;
+
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Output, Stdio};
+
+use flate2::write::GzEncoder;
+use flotilla_rdb::Writer;
+use flotilla_rdb::write::{self, Type};
+use flotilla_resp::Value;
+use tempfile::TempDir;
+
+use crate::support::{Nodes, Wire, flotilla, request, wait_for};
+
+/// Files that real servers have written.
+const SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/seeds/rdb_files");
+
+/// A cluster, and a directory in which its tools run.
+struct Scene {
+    nodes: Nodes,
+    directory: TempDir,
+}
+
+impl Scene {
+    fn new(nodes: usize, shards: usize) -> Self {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        Self { nodes: Nodes::start_sharing(nodes, shards), directory }
+    }
+
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.nodes.port(self.nodes.running()[0]))
+    }
+
+    fn command(&self, line: &str) -> std::process::Command {
+        let mut command = flotilla();
+        command.args(line.split(' ')).args(["--at", &self.address()]).current_dir(&self.directory);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    /// Runs a verb, and checks its success and that it prints these texts.
+    #[track_caller]
+    fn run(&self, line: &str, is_success: bool, expected: &[&str]) {
+        check(self.command(line).output().expect("it starts"), is_success, expected);
+    }
+
+    /// The words of the reply to a command in a database.
+    fn ask(&self, database: u8, line: &str) -> String {
+        let mut wire = Wire::connect(self.nodes.port(self.nodes.running()[0])).expect("it listens");
+        ask(&mut wire, &format!("SELECT {database}"));
+        ask(&mut wire, line)
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) {
+        std::fs::write(self.directory.path().join(name), bytes).expect("there is room");
+    }
+}
+
+#[track_caller]
+fn check(Output { status, stdout, stderr }: Output, is_success: bool, expected: &[&str]) {
+    let printed = String::from_utf8_lossy(&[stderr, stdout].concat()).into_owned();
+    assert_eq!(status.success(), is_success, "{printed}");
+    for text in expected {
+        assert!(printed.contains(text), "'{text}' is not in:\n{printed}");
+    }
+}
+
+fn encoded(line: &str) -> Vec<u8> {
+    request(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}
+
+fn ask(wire: &mut Wire, line: &str) -> String {
+    fn words(reply: &Value) -> String {
+        match reply {
+            Value::Array(all) => all.iter().map(words).collect::<Vec<_>>().join(" "),
+            Value::Integer(number) => number.to_string(),
+            Value::Error(text) => format!("-{text}"),
+            other => String::from_utf8_lossy(other.as_bytes().unwrap_or(b"nil")).into_owned(),
+        }
+    }
+    wire.send(&encoded(line)).expect("the server takes requests");
+    words(&wire.reply().expect("the server answers"))
+}
+
+fn seed(name: &str) -> Vec<u8> {
+    std::fs::read(Path::new(SEEDS).join(name)).expect("the file is checked in")
+}
+
+#[test]
+fn a_file_comes_in_whole_or_not_at_all_and_goes_out_again() {
+    let (scene, file) = (Scene::new(1, 2), seed("redis-8.8"));
+    scene.write("dump.rdb", &file);
+    scene.write("cut.rdb", &file[..file.len() - 10]);
+    let unsupported = ["'arr' in database 3: the value is an array", "module type vectorset"];
+    scene.run("import --check dump.rdb", false, &[unsupported[0], "would import 12 keys"]);
+    scene.run("import dump.rdb", false, &[unsupported[1], "nothing was imported"]);
+    scene.run("import cut.rdb", false, &["cut.rdb: at offset", "in the key '", "ends too early"]);
+    assert_eq!(scene.ask(0, "DBSIZE"), "0");
+
+    let producers = "'t' in database 3: the stream loses the producers";
+    scene.run("import dump.rdb --skip-unsupported", true, &[producers, "imported 12 keys and 1"]);
+    for (line, expected) in [
+        ("PEXPIRETIME z", "4102444800000"),
+        ("HPEXPIRETIME h2 FIELDS 2 a b", "-1 4102444800000"),
+        ("ZRANGE z2 0 -1 WITHSCORES", "a 1 b 2 c inf"),
+        ("XPENDING x g", "2 1-1 2-1  1 c 1"),
+        ("FCALL f 0", "1"),
+    ] {
+        assert_eq!(scene.ask(0, line), expected, "{line}");
+    }
+    assert_eq!(scene.ask(3, "GET d"), "3");
+
+    let mut gzip = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(&seed("valkey-9.1")).expect("there is memory");
+    scene.write("valkey.gz", &gzip.finish().expect("there is memory"));
+    scene.run("import valkey.gz", false, &["the cluster holds 12 keys", "--replace"]);
+    let mut import = scene.command("import - --replace --json");
+    import.stdin(std::fs::File::open(scene.directory.path().join("valkey.gz")).expect("written"));
+    check(import.output().expect("it starts"), true, &["\"keys\": 11", "\"zset\": 2"]);
+    assert_eq!(scene.ask(0, "LRANGE l 0 -1"), "x 300");
+    let extra = "key 't' in database 3: the source lacks the key";
+    scene.run("compare valkey.gz", false, &[extra, "11 keys are equal; 1 differences"]);
+
+    scene.run("export old.rdb", true, &["'h2' in database 0: fields lose their expiry"]);
+    scene.run("compare old.rdb", false, &["'h2' in database 0: the fields' expiry times differ"]);
+    scene.run("export new.rdb --for redis-8", true, &["exported 12 keys and 1", "0 warnings"]);
+    scene.run("compare new.rdb", true, &["12 keys are equal"]);
+    for change in ["LSET l 0 y", "PERSIST z", "DEL n", "SET s 1", "XACK x g 1-1", "FUNCTION FLUSH"]
+    {
+        scene.ask(0, change);
+    }
+    scene.run("compare new.rdb", false, &["7 keys are equal; 6 differences"]);
+}
+
+#[test]
+fn an_append_only_file_is_replayed_as_of_its_own_time() {
+    let scene = Scene::new(1, 2);
+    let commands = "SELECT 0;INCR n;RPUSH l y;RENAME i renamed;DEL s z1;MSET a 1 b 2;\
+        SET extended 1 PXAT 1000;INCR extended;PEXPIREAT extended 4102444800000;\
+        SET expired 1 PXAT 1000;INCR expired;SETEX relative 5000 v;\
+        HPEXPIREAT h2 1000 FIELDS 2 a c;HPERSIST h2 FIELDS 1 a;\
+        XCLAIM x g d 0 1-1 TIME 1000 RETRYCOUNT 7 FORCE JUSTID;\
+        SELECT 3;MULTI;MOVE d 4;EXEC;MULTI;SET torn 1;EXEC";
+    let commands: Vec<u8> = commands.split(';').flat_map(encoded).collect();
+    scene.write("base", &seed("valkey-9.1"));
+    scene.write("increment", &commands[..commands.len() - 3]);
+    scene.write("a.manifest", b"file base seq 1 type b\nfile increment seq 1 type i\n");
+    scene.run("import .", true, &["increment ends within a command", "1 expired keys"]);
+    for (line, expected) in [
+        ("MGET n extended expired b z", "-299 2 nil 2 abababababababababababababababababababab"),
+        ("LRANGE l 0 -1", "x 300 y"),
+        ("EXISTS i s z1 renamed", "1"),
+        ("HMGET h2 a b c", "1 2 nil"),
+        ("FCALL f 0", "1"),
+    ] {
+        assert_eq!(scene.ask(0, line), expected, "{line}");
+    }
+    assert!(scene.ask(0, "TTL relative").parse().is_ok_and(|ttl| (4900..=5000).contains(&ttl)));
+    assert!(scene.ask(0, "XPENDING x g IDLE 1000000000000 - + 9").starts_with("1-1 d "));
+    assert_eq!([scene.ask(3, "DBSIZE"), scene.ask(4, "GET d")], ["0", "3"]);
+
+    let flushed = [seed("redis-7.0"), encoded("FLUSHALL"), encoded("ARSET k 0 x")].concat();
+    scene.write("one.aof", &flushed);
+    let unknown = "key 'k' in database 0: the command 'ARSET' fails";
+    scene.run("import --check one.aof", false, &[unknown, "would import 0 keys"]);
+}
+
+#[test]
+#[ignore = "needs a release build in FLOTILLA"]
+fn no_element_counts_twice_when_the_leader_dies() {
+    let mut scene = Scene::new(3, 1);
+    let mut writer = Writer::new(Vec::new(), 9);
+    for (number, len) in (0..20_000).map(|number| (number, if number == 9 { 500_000 } else { 3 })) {
+        let mut body = vec![Type::List as u8];
+        write::length(len, &mut body);
+        (0..len).for_each(|at| write::text(format!("{at:020}").as_bytes(), &mut body));
+        writer.key(number % 2, number.to_string().as_bytes(), None, &body).expect("memory");
+    }
+    scene.write("dump.rdb", &writer.finish().expect("there is memory"));
+    let leader = scene.nodes.leader(1);
+    let import = scene.command("import dump.rdb").spawn().expect("it starts");
+    wait_for("the long list has begun", || (scene.ask(1, "LLEN 9").len() > 5).then_some(()));
+    scene.nodes.kill(leader);
+    check(import.wait_with_output().expect("it ends"), true, &["imported 20000 keys"]);
+    scene.run("compare dump.rdb", true, &["20000 keys are equal"]);
+}

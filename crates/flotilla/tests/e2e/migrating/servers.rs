@@ -1,0 +1,181 @@
+//! Data goes from a real server into a cluster, and back.
+
+use std::path::Path;
+use std::process::Command;
+
+use flotilla_server::Authority;
+
+use super::{Scene, ask, check};
+use crate::support::{PortRange, Process, Wire, program, wait_for};
+
+/// Commands that make keys of all types and encodings. Redis 7.0 rejects the expiry of fields.
+const DATA: &str = "SET expiring 12 PXAT 4102444800000;SETRANGE long 99999 x;\
+    PFADD sketch a b;RPUSH list a -5 70000;SADD integers 1 -70000;SADD set a;HSET hash a 1 b x;\
+    HPEXPIREAT hash 4102444800000 FIELDS 1 a;PEXPIREAT hash 4102444900000;\
+    ZADD scores 0.1 a -inf b;\
+    XADD stream 1-1 a 1;XADD stream 2-1 b 2 c 3;XADD stream 3-1 a 4;XGROUP CREATE stream g 0;\
+    XREADGROUP GROUP g c COUNT 2 STREAMS stream >;XDEL stream 2-1;XGROUP CREATE empty g $ MKSTREAM;\
+    SELECT 15;SET last 1;SELECT 0";
+
+/// Adds collections beyond the compact encodings and beyond one command, a stream beyond one
+/// `RESTORE`, and an entry of the length on which the servers' formats differ.
+const LARGE: &str = "for i = 1, 2500 do
+        redis.call('RPUSH', 'large list', i)
+        redis.call('SADD', 'large set', 'm' .. i)
+        redis.call('ZADD', 'large scores', i / 7, i)
+        redis.call('HSET', 'large hash', i, i)
+    end
+    redis.pcall('HPEXPIREAT', 'large hash', 4102444800000, 'FIELDS', 2, 7, 2400)
+    for i = 1, 90 do redis.call('XADD', 'large stream', i, 'f', string.rep('x', 100000)) end
+    redis.call('XGROUP', 'CREATE', 'large stream', 'g', 0)
+    redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 2, 'STREAMS', 'large stream', '>')
+    return redis.call('XADD', 'odd', 1, 'f', string.rep('x', 16378))";
+
+/// A server with its files in a directory.
+struct Server {
+    wire: Wire,
+    port: u16,
+    _process: Process,
+}
+
+impl Server {
+    fn start(program: &str, port: u16, directory: &Path, flags: &str) -> Self {
+        let mut command = Command::new(program);
+        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
+        command.args(["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]);
+        command.args(flags.split_whitespace()).current_dir(directory);
+        let process = Process::start(command, &directory.join(format!("{port}.log")));
+        let mut wire = wait_for("the server listens", || Wire::connect(port).ok());
+        wait_for("the server has loaded", || {
+            (!ask(&mut wire, "PING").contains("LOADING")).then_some(())
+        });
+        Self { wire, port, _process: process }
+    }
+
+    fn ask(&mut self, line: &str) -> String {
+        ask(&mut self.wire, line)
+    }
+
+    fn url(&self) -> String {
+        format!("redis://127.0.0.1:{}", self.port)
+    }
+}
+
+/// Copies a server in every way, exports the cluster, and loads that file into a second server.
+fn round_trip(program: &str, format: &str) {
+    let (scene, ports) = (Scene::new(1, 2), PortRange::claim(2));
+    let directory = scene.directory.path();
+    let mut source = Server::start(program, ports.first(), directory, "--appendonly yes");
+    let url = source.url();
+    let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    source.wire.ask(&[b"FUNCTION", b"LOAD", library]).expect("the server answers");
+    DATA.split(';').for_each(|line| _ = source.ask(line));
+    scene.run("import appendonlydir", true, &["imported 11 keys and 1"]);
+    scene.run(&format!("compare {url}"), true, &["11 keys are equal"]);
+
+    let mut ours = Wire::connect(scene.nodes.port(1)).expect("the node listens");
+    for key in ["long", "list", "integers", "set", "scores", "hash", "stream", "empty"] {
+        let dump = source.wire.ask(&[b"DUMP", key.as_bytes()]).expect("the server answers");
+        let restore =
+            [b"RESTORE", key.as_bytes(), b"0", dump.as_bytes().expect("a dump"), b"REPLACE"];
+        assert_eq!(ours.ask(&restore).expect("the node answers").as_error(), None, "{key}");
+    }
+    scene.run(&format!("compare {url}"), false, &["'hash'", "10 keys are equal; 1 differences"]);
+
+    source.ask("CONFIG SET appendonly no");
+    source.ask("DEBUG POPULATE 300");
+    let made = source.wire.ask(&[b"EVAL", LARGE.as_bytes(), b"0"]).expect("the server answers");
+    assert_eq!(made.as_error(), None);
+    source.ask("CONFIG SET repl-diskless-sync no");
+    scene.run(&format!("import {url} --replace"), true, &["imported 317 keys and 1"]);
+    source.ask("ACL SETUSER default -psync");
+    scene.run(&format!("compare {url}"), true, &["rejects PSYNC", "317 keys are equal"]);
+
+    scene.run(&format!("export out.rdb --for {format}"), true, &["exported 317 keys and 1"]);
+    let mut target = Server::start(program, ports.first() + 1, directory, "--dbfilename out.rdb");
+    for line in [
+        "DEBUG DIGEST",
+        "FCALL f 0",
+        "XPENDING stream g",
+        "XINFO GROUPS stream",
+        "HPEXPIRETIME hash FIELDS 2 a b",
+    ] {
+        assert_eq!(target.ask(line), source.ask(line), "{line}");
+    }
+    drop(target);
+
+    scene.ask(0, "DEL odd");
+    scene.run("export out.rdb", true, &[]);
+    let mut target = Server::start(program, ports.first() + 1, directory, "--dbfilename out.rdb");
+    assert_eq!(target.ask("DBSIZE"), "315");
+}
+
+fn named(variable: &str) -> String {
+    std::env::var(variable).unwrap_or_else(|_| panic!("{variable} must name a server's program"))
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn from_and_to_redis_7() {
+    round_trip("redis-server", "redis-7");
+}
+
+#[test]
+#[ignore = "needs Redis 8.8 in FLOTILLA_REDIS_8"]
+fn from_and_to_redis_8() {
+    round_trip(&named("FLOTILLA_REDIS_8"), "redis-8");
+}
+
+#[test]
+#[ignore = "needs Valkey 9 in FLOTILLA_VALKEY_9"]
+fn from_and_to_valkey_9() {
+    round_trip(&named("FLOTILLA_VALKEY_9"), "valkey-9");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn all_masters_of_a_redis_cluster_are_copied_with_password_and_tls() {
+    let (scene, ports) = (Scene::new(1, 1), PortRange::claim(6));
+    let (first, path) = (ports.first(), |name| scene.directory.path().join(name));
+    Authority::create(&path("ca.pem"))
+        .and_then(|authority| authority.issue(&path("cert.pem"), &path("key.pem")))
+        .expect("certificates are made");
+    let mut masters = [(0, "0 8191"), (1, "8192 16383")].map(|(number, slots)| {
+        let (port, tls, bus) = (first + number, first + 2 + number, first + 4 + number);
+        let flags = format!(
+            "--cluster-enabled yes --cluster-config-file {number}.conf --cluster-port {bus} \
+             --tls-port {tls} --tls-cluster yes --tls-cert-file cert.pem --tls-key-file key.pem \
+             --tls-ca-cert-file ca.pem --tls-auth-clients no"
+        );
+        let mut master = Server::start("redis-server", port, scene.directory.path(), &flags);
+        master.ask(&format!("CLUSTER ADDSLOTSRANGE {slots}"));
+        master
+    });
+    masters[0].ask(&format!("CLUSTER MEET 127.0.0.1 {} {}", first + 3, first + 5));
+    for (master, key) in masters.iter_mut().zip(["bar", "foo"]) {
+        wait_for("the cluster is up", || {
+            (master.ask(&format!("SET {key} 1")) == "OK").then_some(())
+        });
+        master.ask("CONFIG SET requirepass p@ss");
+    }
+    let import =
+        |login| format!("import rediss://{login}127.0.0.1:{} --source-tls-ca ca.pem", first + 2);
+    scene.run(&import(""), false, &["requires a password"]);
+    scene.run(&import(":p%40ss@"), true, &["imported 2 keys"]);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn the_commands_of_the_manual_work() {
+    let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
+    let directory = scene.directory.path();
+    let mut source = Server::start("redis-server", ports.first(), directory, "--appendonly yes");
+    DATA.split(';').for_each(|line| _ = source.ask(line));
+    let blocks = include_str!("../../../../../docs/migrate.md").split("```sh\n").skip(1);
+    let script: String = blocks.filter_map(|rest| rest.split("```").next()).collect();
+    let script = script.replace("redis://redis1:6379", &source.url());
+    let script = script.replace("db1:7000", &scene.address()).replace("flotilla ", "\"$0\" ");
+    let shell =
+        Command::new("sh").args(["-ec", &script, program()]).current_dir(directory).output();
+    check(shell.expect("it starts"), true, &["11 keys are equal", "RDB looks OK"]);
+}
