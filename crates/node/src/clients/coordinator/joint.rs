@@ -1,9 +1,10 @@
 //! Lets a busy node's small transactions on different keys run as one *joint* transaction (P16).
 //!
 //! Each transaction costs its shards three rounds of entries, and a joint one pays them once. Its
-//! members must not suffer from each other. So their shards have their replicas on the same nodes,
-//! and fail together. And a joint transaction never waits for a lock: if a key is busy, or a shard
-//! refuses or is slow, each member runs alone.
+//! members should not suffer from each other. So their shards have their voters on the same nodes,
+//! and lose their majority together. And a joint transaction never waits for a lock: if a key is
+//! busy, or a shard refuses or is slow to prepare, each member runs alone. Once all shards have
+//! prepared, every member depends on the primary.
 
 use std::collections::BTreeMap;
 
@@ -141,7 +142,7 @@ impl Coordinator {
         attempt: &FirstPhase,
         members: usize,
     ) {
-        if members < io.cx.options.busy_commands || !attempt.is_committed() {
+        if members < io.cx.options.busy_commands || !attempt.is_committed() || io.cx.is_draining {
             return self.send_decision(io, attempt);
         }
         self.send_last_commit(io);

@@ -16,7 +16,10 @@ use flotilla_shard::{LEVEL_2, ShardId};
 
 use super::{Commands, Coordinator, CoordinatorIo};
 use crate::clients::connection::RequestKind;
-use crate::clients::requests::{CoordinatorRequest, Request, ShardReply};
+use crate::clients::requests::{CoordinatorRequest, ReplyKind, Request, ShardReply};
+
+/// A read with a longer request goes alone. This also limits the length of a peek.
+const PART_BYTES_MAX: usize = 1 << 10;
 
 /// The reads in their first attempt, and their peeks.
 #[derive(Debug, Default)]
@@ -116,14 +119,15 @@ impl SharedRead {
 impl Coordinator {
     /// Begins a cross-shard read.
     pub(crate) fn begin_read(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
-        let has_one_key = |request: &Request| {
+        let may_share = |request: &Request| {
             let args = request.args();
-            entry_of(args).is_some_and(|spec| pack::key_of(spec, args).is_some())
+            args.bytes().len() <= PART_BYTES_MAX
+                && entry_of(args).is_some_and(|spec| pack::key_of(spec, args).is_some())
         };
         let requests = &commands.requests;
         if io.cx.level < LEVEL_2
             || requests.len() > peek::PARTS_MAX
-            || !requests.iter().all(has_one_key)
+            || !requests.iter().all(may_share)
         {
             return self.begin_read_alone(io, commands);
         }
@@ -151,7 +155,11 @@ impl Coordinator {
             let read = entry.get_mut();
             if !part.is_some_and(|part| read.on_part(index, part)) {
                 let commands = entry.remove().commands;
-                self.begin_read_alone(io, commands);
+                if reply.kind == ReplyKind::Refused && commands.deadline <= io.cx.last_now.time {
+                    io.fail(commands, reply.bytes);
+                } else {
+                    self.begin_read_alone(io, commands);
+                }
             } else if read.missing == 0 && read.is_validating {
                 let replies = read.commands.gather.answers();
                 io.answer(entry.remove().commands, replies);

@@ -122,8 +122,13 @@ impl Coordinator {
         }
     }
 
-    /// Fails the commands that have waited until their deadline.
+    /// Fails the commands that have waited until their deadline, and separates the members of slow
+    /// joint transactions.
     pub(crate) fn expire_waiting(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
+        let slow = self.transactions.iter().filter(|(_, it)| it.separates_at(io.cx) <= now);
+        for number in slow.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.retry(io, number);
+        }
         for waiting in self.waiting.values_mut() {
             while let Some(commands) = waiting.pop_front_if(|it| it.deadline <= now) {
                 let error = errors::not_locked(io.cx, commands.requests[0].shard);
@@ -135,7 +140,11 @@ impl Coordinator {
     /// When the next wait for other transactions ends.
     pub(crate) fn next_expiry_at(&self, cx: &Context) -> Time {
         let firsts = self.waiting.values().filter_map(VecDeque::front);
-        firsts.map(|commands| commands.deadline).fold(self.members_due_at(cx), Time::min)
+        let joint = self.transactions.values().map(|it| it.separates_at(cx));
+        firsts
+            .map(|commands| commands.deadline)
+            .chain(joint)
+            .fold(self.members_due_at(cx), Time::min)
     }
 
     /// Puts commands back at the head of their queue, in their order. Their leader has not ended.

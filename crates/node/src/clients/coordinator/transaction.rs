@@ -13,6 +13,7 @@ use super::first_phase::{FirstPhase, Step};
 use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing, shards_of};
 use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, Request, ShardReply, errors};
+use crate::context::Context;
 
 /// A client's transaction and the progress of its current attempt.
 #[derive(Debug)]
@@ -55,6 +56,16 @@ impl Transaction {
         if self.is_joint { self.commands.all().count() } else { 1 }
     }
 
+    /// When a joint transaction stops waiting for its locks, so that its members have time to run
+    /// alone: after a quarter of their timeout.
+    pub(super) fn separates_at(&self, cx: &Context) -> Time {
+        if self.is_joint && !self.attempt.is_locked() {
+            Time(self.commands.deadline.0.saturating_sub(6 * cx.deadline_slack()))
+        } else {
+            Time::NEVER
+        }
+    }
+
     /// Sends a shard its commands, behind `HOLD` or `RUN`.
     fn send(&self, io: &mut CoordinatorIo<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
         let own = self.parts.iter().filter(|(_, request)| request.shard == shard);
@@ -78,9 +89,7 @@ impl Transaction {
     fn prepare(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
         let hold = self.attempt.hold(self.commands.watch_in(shard));
         let hold = (CoordinatorRequest::Prepare, WHOLE_SHARD, hold);
-        // The members of a joint transaction need time to run alone.
-        let patience = io.cx.last_now.time + 2 * io.cx.deadline_slack();
-        self.send(io, shard, hold, if self.is_joint { patience } else { self.commands.deadline });
+        self.send(io, shard, hold, self.commands.deadline);
     }
 
     /// Asks the primary to commit.
@@ -240,7 +249,7 @@ impl Coordinator {
     }
 
     /// Releases all locks and retries: in shard order, which cannot deadlock, or member by member.
-    fn retry(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+    pub(super) fn retry(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
         let Some(transaction) = self.end_attempt(io, number) else { return };
         let Transaction { attempt, mut commands, parts, results, is_joint } = transaction;
         if is_joint {

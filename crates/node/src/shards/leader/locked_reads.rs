@@ -32,9 +32,8 @@ impl LockedReads {
             let next = end_of_joined(reads, at);
             let joined = &reads[at..next];
             let is_new = joined[0].behind.is_none();
-            let waits =
-                is_new && senders.contains(&joined[0].from()) || has_to_wait(joined, machine, end);
-            if waits && !is_peek(&joined[0]) {
+            let is_behind = is_new && senders.contains(&joined[0].from());
+            if !is_peek(&joined[0]) && (is_behind || has_to_wait(joined, machine, end)) {
                 senders.insert(joined[0].from());
                 let held = reads.drain(at..next);
                 self.reads.extend(

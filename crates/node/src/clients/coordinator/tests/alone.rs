@@ -2,6 +2,7 @@
 
 use super::rig::Rig;
 use crate::event::ConnId;
+use crate::options::Options;
 
 const OK: &str = "+OK";
 const DOWN: &str = "-CLUSTERDOWN no leader";
@@ -133,6 +134,18 @@ fn a_busy_key_or_an_error_separates_the_members_of_a_joint_transaction() {
         assert_eq!(rig.answers(), format!("8 {DOWN}, 7 :1"));
         finish_commit(rig);
     }
+}
+
+#[test]
+fn the_members_run_alone_after_a_quarter_of_their_timeout_without_a_vote() {
+    let mut rig = joint();
+    assert_eq!(rig.await_expiry(), Options::default().request_timeout_ms * 1_000 / 4);
+    let all = "HOLD 2 TRY 0, DEL a, MSET a 1, FINISH ABORT, \
+               HOLD 2 WAIT 0, DEL a, HOLD 2 WAIT 0, MSET a 1";
+    rig.exchange(1, all, &[OK, ":1", OK, OK, OK, ":1", DOWN, DOWN]);
+    rig.exchange(2, "FINISH ABORT, RUN 0 1, DEL b", &[OK, OK, ":1"]);
+    assert_eq!(rig.answers(), format!("8 {DOWN}, 7 :2"));
+    finish_commit(rig);
 }
 
 #[test]
