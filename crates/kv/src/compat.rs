@@ -1,10 +1,11 @@
 //! The parts of the released API that Flotilla itself does not use.
 //!
-//! The functions are deprecated. [`Reach`] and the fields of [`Spec`] that are derived here are
+//! Most functions are deprecated. [`Reach`] and the fields of [`Spec`] that are derived here are
 //! not: their typed columns are hidden, so a user of the library has no replacement.
 
 pub(crate) mod commands;
 pub(crate) mod scripts;
+mod snapshot;
 
 use crate::command::{Combine, Merge, Route, Spec};
 

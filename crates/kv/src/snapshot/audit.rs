@@ -48,12 +48,6 @@ pub struct KeySums {
 }
 
 impl KeySums {
-    /// Adds a key with a string.
-    pub fn add(&mut self, item: &SnapshotKey<'_>, digest: ItemDigest) {
-        let key_digest = digest.of(item.key, item.value, item.expires_at_ms);
-        self.add_digest((item.key.len() + item.value.len()) as u64, key_digest);
-    }
-
     /// Adds a key with a value of any kind.
     pub fn add_item(&mut self, item: &SnapshotItem<'_>) {
         self.add_digest(item.bytes(), item.key_digest());
@@ -96,24 +90,6 @@ impl Audit {
     /// Creates an audit that has read nothing yet.
     pub fn new() -> Self {
         Self { decoder: Decoder::default(), contents: Contents::new(0) }
-    }
-
-    /// Reads the next whole pieces, and passes each unexpired string key of database 0 to `on_key`,
-    /// with its expiry in wall-clock time.
-    ///
-    /// # Errors
-    /// As [`super::Restorer::chunk`], but any cluster's hash seed is accepted.
-    #[deprecated(note = "`read` gives values of all kinds")]
-    pub fn chunk(
-        &mut self,
-        bytes: &[u8],
-        on_key: &mut dyn FnMut(&SnapshotKey<'_>),
-    ) -> Result<(), Malformed> {
-        self.read(bytes, &mut |item| {
-            if matches!(item.value, Value::String(_)) && item.database == 0 {
-                on_key(&item.key);
-            }
-        })
     }
 
     /// Reads the next whole pieces, and passes each unexpired key to `on_item`, with its expiry in

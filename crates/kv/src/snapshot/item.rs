@@ -17,8 +17,8 @@ const BYTES_PER_COMMAND: usize = 256 << 10;
 /// A key in a snapshot with its value.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotItem<'a> {
-    pub(super) key: SnapshotKey<'a>,
-    pub(super) value: Value<'a>,
+    pub(crate) key: SnapshotKey<'a>,
+    pub(crate) value: Value<'a>,
     pub(super) database: u8,
     pub(super) key_digest: u64,
     /// Milliseconds by which the fields' expiry times are ahead of the wall clock.
