@@ -36,6 +36,7 @@ mod flags;
 mod keys;
 #[doc(hidden)]
 mod local;
+mod passwords;
 mod readiness;
 mod resolve;
 mod route;
@@ -62,6 +63,8 @@ pub use local::{
     AclVerb, ClientVerb, ClusterVerb, CommandVerb, ConfigVerb, DebugVerb, FlotillaVerb,
     LatencyVerb, Local, MemoryVerb, PubSubVerb, ScriptVerb, SlowLogVerb,
 };
+#[doc(hidden)]
+pub use passwords::Passwords;
 pub use readiness::{Readiness, awaited_keys};
 pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;
@@ -105,6 +108,8 @@ pub struct Spec {
     /// The command's special treatment, if a shard executes the command.
     #[doc(hidden)]
     pub role: Role,
+    /// The arguments that logs must not show.
+    pub(crate) passwords: Passwords,
     /// The command's family.
     #[doc(hidden)]
     pub family: Family,
@@ -144,7 +149,7 @@ pub struct Spec {
     pub(crate) options_level: Option<LevelFn>,
     /// The cost of one call.
     pub complexity: &'static str,
-    /// What the work of one call is proportional to.
+    /// The quantity to which the work of one call is proportional.
     pub cost: Cost,
     /// Estimates the work of a command that is cheap except with certain arguments.
     pub(crate) work_by_options: Option<WorkFn>,
@@ -184,7 +189,7 @@ pub struct Spec {
     pub group: &'static str,
 }
 
-/// What the work of a command is proportional to, at most (P15).
+/// The quantity to which the work of a command is at most proportional (P15).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cost {

@@ -1,7 +1,7 @@
 //! The commands of users and their permissions.
 
 use super::NODE;
-use crate::command::{AclVerb, Category, Family, Flag, Local, Route, Spec};
+use crate::command::{AclVerb, Category, Family, Flag, Local, Passwords, Route, Spec};
 
 /// An `ACL` subcommand that reports on the client itself or on commands.
 const ACL: Spec = Spec {
@@ -60,6 +60,7 @@ const ACL_COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(1)",
         route: Route::Local(Local::Acl(AclVerb::DryRun)),
+        passwords: Passwords::OfCommandAt(3),
         ..ACL_ADMIN
     },
     Spec {
@@ -132,6 +133,7 @@ const ACL_COMMANDS: &[Spec] = &[
                      `-shutdown`, is stored but has no effect.",
         level: 1,
         route: Route::Local(Local::Acl(AclVerb::SetUser)),
+        passwords: Passwords::All,
         ..ACL_ADMIN
     },
     Spec {

@@ -1,7 +1,7 @@
 //! The commands of a client's connection, answered by the node.
 
 use super::NODE;
-use crate::command::{Category, ClientVerb, Family, Flag, Local, Route, Spec};
+use crate::command::{Category, ClientVerb, Family, Flag, Local, Passwords, Route, Spec};
 
 /// A command that may run while data is loading, and in any connection state.
 const ALWAYS: Spec = Spec {
@@ -41,6 +41,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "[username] password",
         since: "1.0.0",
         route: Route::Local(Local::Auth),
+        passwords: Passwords::All,
         ..ALWAYS
     },
     Spec {
@@ -72,6 +73,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "[protover [AUTH username password] [SETNAME clientname]]",
         since: "6.0.0",
         route: Route::Local(Local::Hello),
+        passwords: Passwords::AfterAuth,
         ..ALWAYS
     },
     Spec {
@@ -193,8 +195,8 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Exempts the connection from client eviction.",
         syntax: "ON | OFF",
         since: "7.0.0",
-        difference: "Has no effect: a connection is never closed because other connections need \
-                     memory.",
+        difference: "Has no effect: `maxmemory-clients` may close any connection that subscribes, \
+                     monitors, or has stopped reading its replies.",
         route: Route::Local(Local::Client(ClientVerb::NoEvict)),
         ..CLIENT_ADMIN
     },

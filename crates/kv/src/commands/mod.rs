@@ -35,8 +35,8 @@ mod sorted_set;
 
 use crate::args::Args;
 use crate::command::{
-    Combine, Cost, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Reach, Role, Route, Run,
-    Spec, Timeout,
+    Combine, Cost, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Reach, Role,
+    Route, Run, Spec, Timeout,
 };
 use crate::parse::parse_i64;
 use crate::values::Value;
@@ -71,6 +71,7 @@ pub(crate) const NODE: Spec = Spec {
     flag_list: &[],
     route: Route::Local(Local::Container),
     role: Role::Plain,
+    passwords: Passwords::None,
     events: Events::None,
     work_by_options: None,
     key_flags_by_options: None,

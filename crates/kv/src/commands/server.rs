@@ -6,7 +6,7 @@ use super::generic::{self, whole};
 use super::{NODE, READ, flotilla};
 use crate::command::{
     Category, Combine, CommandVerb, ConfigVerb, Family, Flag, KeyFlag, Local, MemoryVerb, Merge,
-    Role, Route, Run, Spec,
+    Passwords, Role, Route, Run, Spec,
 };
 
 const COMMAND: Spec = Spec {
@@ -83,6 +83,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         complexity: "Depends on the subcommand",
         subcommands: CONFIG_COMMANDS,
+        passwords: Passwords::OfSettings,
         ..CONFIG
     },
     Spec {
@@ -220,6 +221,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         since: "2.8.13",
         complexity: "O(N) in the number of arguments",
         route: Route::Local(Local::Command(CommandVerb::GetKeys)),
+        passwords: Passwords::OfCommandAt(2),
         ..COMMAND
     },
     Spec {
@@ -230,6 +232,7 @@ const COMMAND_COMMANDS: &[Spec] = &[
         since: "7.0.0",
         complexity: "O(N) in the number of arguments",
         route: Route::Local(Local::Command(CommandVerb::GetKeysAndFlags)),
+        passwords: Passwords::OfCommandAt(2),
         ..COMMAND
     },
     Spec {

@@ -54,7 +54,7 @@ const READ_MANY: Spec = Spec {
     difference: "Returns up to about 32 MiB per call; call again from the last ID for the rest. A \
                  cross-shard read returns up to about 32 MiB per stream and fails above 64 MiB in \
                  total, so use `COUNT`. A cross-shard script, or a cross-shard transaction with \
-                 other keys, copies the entire streams to one node.",
+                 other keys, copies the entire streams outside the shard that runs it.",
     replies_by_protocol: true,
     timeout: Timeout::Block,
     argument_error: Some(reading::argument_error),
@@ -304,8 +304,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  [key ...] id [id ...]",
         difference: "Returns at most 62,500 entries per stream and about 32 MiB per call. A \
                      cross-shard read returns up to about 32 MiB per stream. A cross-shard script, \
-                     or a cross-shard transaction with other keys, copies the entire streams to \
-                     one node.",
+                     or a cross-shard transaction with other keys, copies the entire streams \
+                     outside the shard that runs it.",
         has_long_reply: Some(|_| true),
         run: Run::Write(reading::xreadgroup),
         role: Role::GroupRead,

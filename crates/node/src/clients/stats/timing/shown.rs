@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use flotilla_kv::command::Passwords;
 use flotilla_kv::{Args, ArgsBuf};
 
 /// The most arguments shown, as in Redis.
@@ -22,9 +23,9 @@ pub(crate) fn redacted_args(args: Args<'_>) -> impl ExactSizeIterator<Item = &[u
 /// Finds the passwords of a command, word by word.
 #[derive(Debug, Default)]
 struct Scan<'a> {
-    /// The name and the first argument of the innermost command so far.
+    /// The name of the innermost command so far, and that command's rule.
     name: &'a [u8],
-    verb: &'a [u8],
+    passwords: Passwords,
     /// The index of the next word in that command.
     at: usize,
     /// The number of upcoming words that are secret.
@@ -37,42 +38,30 @@ impl<'a> Scan<'a> {
         let is_secret = self.secrets > 0;
         self.secrets = self.secrets.saturating_sub(1);
         match self.at {
-            0 => (self.name, self.verb) = (word, b""),
-            1 => self.verb = word,
+            0 => (self.name, self.passwords) = (word, Passwords::of(word, b"")),
+            1 => self.passwords = Passwords::of(self.name, word),
             _ => {}
         }
         self.secrets = self.secrets.max(self.secrets_after(word));
-        self.at = if self.is_before_command() { 0 } else { self.at + 1 };
+        self.at += 1;
+        if matches!(self.passwords, Passwords::OfCommandAt(at) if usize::from(at) == self.at) {
+            self.at = 0;
+        }
         is_secret
     }
 
     /// Returns the number of secret words after the current word.
     fn secrets_after(&self, word: &[u8]) -> usize {
-        let Self { name, verb, at, .. } = *self;
-        // As in Redis, `ACL SETUSER` hides even the user's name.
-        if is(name, "auth") || (is(name, "acl") && is(verb, "setuser")) {
-            usize::MAX
-        } else if is(name, "hello") || is(name, "migrate") {
+        let is = |option: &[u8]| word.eq_ignore_ascii_case(option);
+        match self.passwords {
+            // As in Redis, `ACL SETUSER` hides even the user's name.
+            Passwords::All => usize::MAX,
             // Each `AUTH` counts, even as a value: the request may be malformed.
-            if is(word, "auth") || is(word, "auth2") { 2 } else { 0 }
-        } else {
-            usize::from(is(name, "config") && at.is_multiple_of(2) && is_secret_setting(word))
+            Passwords::AfterAuth if is(b"auth") || is(b"auth2") => 2,
+            Passwords::OfSettings if self.at.is_multiple_of(2) && is_secret_setting(word) => 1,
+            _ => 0,
         }
     }
-
-    /// Whether the remaining words are another command, as in `ACL DRYRUN user AUTH password`.
-    fn is_before_command(&self) -> bool {
-        let Self { name, verb, at, .. } = *self;
-        match at {
-            1 => is(name, "command") && (is(verb, "getkeys") || is(verb, "getkeysandflags")),
-            2 => is(name, "acl") && is(verb, "dryrun"),
-            _ => false,
-        }
-    }
-}
-
-fn is(word: &[u8], name: &str) -> bool {
-    word.eq_ignore_ascii_case(name.as_bytes())
 }
 
 fn is_secret_setting(name: &[u8]) -> bool {
