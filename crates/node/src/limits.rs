@@ -28,6 +28,16 @@ pub(crate) const CLIENT_NAME_BYTES_MAX: usize = 256;
 /// A further subscription is an error. Each subscription takes memory outside the keyspace.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 1 << 20;
 
+/// Patterns per `CONFIG GET`.
+///
+/// More patterns are an error. Compiling a pattern is slow, and a request can hold a million.
+pub(crate) const CONFIG_PATTERNS_MAX: usize = 1_024;
+
+/// Size of a text setting, such as `save`.
+///
+/// `CONFIG SET` fails. The node keeps the text in memory.
+pub(crate) const SETTING_BYTES_MAX: usize = 1 << 10;
+
 /// Time from `WATCH` to `EXEC`.
 ///
 /// A later `EXEC` returns null. The node gives up a watch before the shards do, because clocks

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 pub(crate) use output_limits::OutputLimit;
 use output_limits::OutputLimits;
 
+use crate::limits::SETTING_BYTES_MAX;
 use crate::shards::max_memory::size_bytes;
 
 const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
@@ -96,9 +97,6 @@ const OLD_NAMES: [(&str, &str); 6] = [
     ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
-
-/// The most bytes in a text setting; `save` is only a line of numbers.
-const TEXT_MAX: usize = 1_024;
 
 /// The settings that clients have changed on this node.
 #[derive(Clone, Debug, Default)]
@@ -221,8 +219,8 @@ impl ValueType {
                 Some(Ok(_)) => Err("percentage argument must be less or equal to 100".to_owned()),
                 _ => size_bytes(&text).map(|bytes| bytes.to_string()),
             },
-            Self::Text if text.len() > TEXT_MAX => {
-                Err(format!("argument has more than {TEXT_MAX} bytes"))
+            Self::Text if text.len() > SETTING_BYTES_MAX => {
+                Err(format!("argument has more than {SETTING_BYTES_MAX} bytes"))
             }
             Self::Text => Ok(text.into_owned()),
             Self::Events => events(&text)

@@ -10,17 +10,15 @@ use crate::PortKind;
 use crate::clients::connection::Client;
 use crate::clients::settings::Changed;
 use crate::clients::users::UserChange;
+use crate::limits::CONFIG_PATTERNS_MAX;
 use crate::shards::max_memory::size_bytes;
-
-/// Limits the patterns of `CONFIG GET`: compiling one is slow, and a request can hold a million.
-const PATTERNS_MAX: usize = 1_024;
 
 /// `CONFIG GET pattern [pattern …]`: a map of the parameters that match one of the patterns.
 pub(super) fn get(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
-    if client.args().len() > 2 + PATTERNS_MAX {
+    if client.args().len() > 2 + CONFIG_PATTERNS_MAX {
         return encode::error(
             out,
-            format!("ERR more than {PATTERNS_MAX} patterns: split the call"),
+            format!("ERR more than {CONFIG_PATTERNS_MAX} patterns: split the call"),
         );
     }
     let table = parameters(client.port_kind(), view);
