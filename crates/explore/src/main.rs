@@ -4,6 +4,7 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
+use clap::Parser;
 use flotilla_explore::{Scope, explore};
 
 /// The number of states per scope that CI explores.
@@ -15,35 +16,25 @@ const LONG_STATES: u64 = 5_200_000;
 /// The minimum number of distinct states over all scopes in a long run.
 const LONG_FLOOR: u64 = 50_000_000;
 
-/// The command-line options.
+/// Explores the states of the consensus core, and prints a table
+#[derive(Parser)]
 struct Options {
-    states: u64,
-    floor: u64,
+    /// Explore more states than CI does
+    #[arg(long)]
+    long: bool,
+    /// Explore only this scope
+    #[arg(long, value_name = "NAME")]
     scope: Option<String>,
-    threads: usize,
-}
-
-impl Options {
-    fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let mut options = Self { states: STATES, floor: FLOOR, scope: None, threads };
-        while let Some(word) = words.next() {
-            let mut value = || words.next().ok_or_else(|| format!("{word} takes a value"));
-            let number = |text: String| text.parse().map_err(|_| format!("{text} is no number"));
-            match word.as_str() {
-                "--long" => (options.states, options.floor) = (LONG_STATES, LONG_FLOOR),
-                "--scope" => (options.scope, options.floor) = (Some(value()?), 0),
-                "--states" => (options.states, options.floor) = (number(value()?)?, 0),
-                "--jobs" => options.threads = number(value()?)? as usize,
-                _ => return Err(format!("{word} is not understood")),
-            }
-        }
-        Ok(options)
-    }
+    /// Number of states per scope
+    #[arg(long, value_name = "N")]
+    states: Option<u64>,
+    /// Number of threads [default: one per core]
+    #[arg(long, value_name = "N")]
+    jobs: Option<usize>,
 }
 
 fn main() -> ExitCode {
-    match Options::parse(std::env::args().skip(1)).and_then(|options| run(&options)) {
+    match run(&Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error}");
@@ -55,7 +46,11 @@ fn main() -> ExitCode {
 /// Explores every scope. Fails if a property is violated or too few states were explored.
 #[expect(clippy::print_stdout, reason = "the table is what it is for")]
 fn run(options: &Options) -> Result<(), String> {
-    let scopes = Scope::all(options.states);
+    let (states, floor) = if options.long { (LONG_STATES, LONG_FLOOR) } else { (STATES, FLOOR) };
+    let floor = if options.scope.is_none() && options.states.is_none() { floor } else { 0 };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = options.jobs.unwrap_or(cores);
+    let scopes = Scope::all(options.states.unwrap_or(states));
     let wanted = |scope: &&Scope| options.scope.as_deref().is_none_or(|name| name == scope.name);
     // Panics are caught and reported with their trace, so silence the default hook.
     std::panic::set_hook(Box::new(|_| {}));
@@ -63,15 +58,15 @@ fn run(options: &Options) -> Result<(), String> {
     println!("|---|--:|--:|--:|---|");
     let (mut states, began) = (0, Instant::now());
     for scope in scopes.iter().filter(wanted) {
-        let explored = explore(scope, options.threads).map_err(|wrong| wrong.to_string())?;
+        let explored = explore(scope, threads).map_err(|wrong| wrong.to_string())?;
         states += explored.states;
         let whole = if explored.whole { "yes" } else { "no" };
         let (steps, depth) = (explored.steps, explored.depth);
         println!("| {} | {} | {steps} | {depth} | {whole} |", scope.name, explored.states);
     }
     println!("| all | {states} | in {} s | | |", began.elapsed().as_secs());
-    if states < options.floor {
-        return Err(format!("{states} distinct states, at least {} are wanted", options.floor));
+    if states < floor {
+        return Err(format!("{states} distinct states, at least {floor} are wanted"));
     }
     Ok(())
 }
