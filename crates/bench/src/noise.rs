@@ -80,7 +80,7 @@ impl Gate {
             let usual = median(all.iter().map(|parts| parts[at].1).collect());
             let percent = 100.0 * (rate / usual - 1.0);
             (percent.abs() > OFF_PERCENT_MAX)
-                .then(|| format!("a probe of {what} was {percent:+.0} % off the usual"))
+                .then(|| format!("a probe of {what} was {percent:+.0} % off its usual result"))
         })
     }
 }
@@ -172,7 +172,7 @@ mod tests {
         let gate = Gate { directory: PathBuf::new(), probes };
         assert_eq!([usual, fast].map(|probe| gate.judge(probe)), [None, None]);
         let told = gate.judge(slow).expect("it is off");
-        assert_eq!(told, "a probe of the disk was -20 % off the usual");
+        assert_eq!(told, "a probe of the disk was -20 % off its usual result");
     }
 
     #[test]

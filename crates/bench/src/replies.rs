@@ -35,7 +35,7 @@ pub(crate) struct NoReply;
 
 impl fmt::Display for NoReply {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("it sent what is no reply to a request")
+        formatter.write_str("the server sent an invalid reply")
     }
 }
 

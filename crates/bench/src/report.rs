@@ -114,7 +114,7 @@ impl Report {
             settings.pipeline,
             settings.value_bytes,
             settings.keys,
-            if settings.cluster { ", each node asked for its own" } else { "" },
+            if settings.cluster { ", as a cluster client" } else { "" },
             self.table(),
         );
         let unknown = |row: &Row| row.cpu_micros_per_operation.servers.is_none();

@@ -229,9 +229,12 @@ impl Row {
             let rounds = self.rounds.len();
             format!("{of}: nothing was answered in {silent} of {rounds} rounds")
         });
-        let nulls = (self.nulls > 0).then(|| format!("{of}: {} values were not there", self.nulls));
+        let nulls = (self.nulls > 0).then(|| format!("{of}: {} keys were missing", self.nulls));
         let behind = (self.unanswered > 0 && self.broken_connections == 0).then(|| {
-            format!("{of}: it does not keep up, {} operations were not answered", self.unanswered)
+            format!(
+                "{of}: the server fell behind, {} operations were not answered",
+                self.unanswered
+            )
         });
         let stolen = (self.steal_percent > STEAL_PERCENT_MAX).then(|| {
             format!("{of}: the host gave {:.1} % of the time to others", self.steal_percent)
@@ -318,8 +321,8 @@ pub(crate) mod tests {
         let expected = [
             "flotilla 0, set: 3 errors, 0 broken connections; the first: it was loud",
             "flotilla 0, set: nothing was answered in 1 of 5 rounds",
-            "flotilla 0, set: 5 values were not there",
-            "flotilla 0, set: it does not keep up, 4 operations were not answered",
+            "flotilla 0, set: 5 keys were missing",
+            "flotilla 0, set: the server fell behind, 4 operations were not answered",
             "flotilla 0, set: the host gave 1.5 % of the time to others",
         ];
         assert_eq!(caveats, expected);

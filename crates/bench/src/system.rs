@@ -156,10 +156,10 @@ impl System {
             let policy = appendfsync(&mut client).with_context(|| server.to_string())?;
             (policy.as_deref() != Some("always")).then(|| {
                 let policy = policy.unwrap_or_else(|| "unknown".to_owned());
-                format!("acknowledges before the disk has it: appendfsync is {policy}")
+                format!("acknowledges writes before syncing them: appendfsync is {policy}")
             })
         } else {
-            Some("keeps no log of what it acknowledges".to_owned())
+            Some("does not log the writes that it acknowledges".to_owned())
         };
         self.caveats.extend(caveat.map(|caveat| format!("{server} {caveat}")));
         Ok(info.get("process_id").and_then(|id| id.parse().ok()))

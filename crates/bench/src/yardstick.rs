@@ -76,7 +76,7 @@ impl Yardstick {
         let mut system = System::look_at(&at, &pids, &Login::default(), false)?;
         let kind = rustix::fs::statfs(self.directory.path())?.f_type as u32;
         if matches!(kind, TMPFS | RAMFS) {
-            let caveat = "redis-server's log is in memory: name another place with --redis-data";
+            let caveat = "redis-server's log is in memory: choose a disk with --redis-data";
             system.caveats.push(caveat.to_owned());
         }
         Ok(system)

@@ -63,7 +63,7 @@ fn header_text(header: &HeaderView) -> String {
     match header {
         HeaderView::Blank => "blank, never used".to_owned(),
         HeaderView::Unreadable => "no readable header".to_owned(),
-        HeaderView::Version(version) => format!("format version {version}, not known here"),
+        HeaderView::Version(version) => format!("unknown format version {version}"),
         HeaderView::Segment { number, first_sequence, previous, continues, .. } => format!(
             "segment {number}, first frame {first_sequence}, behind frame {continues} of segment \
              {previous}"
@@ -124,7 +124,7 @@ fn segment_text(name: &str, view: &SegmentView) -> String {
             None => what.clone(),
         }));
         if holds.is_empty() {
-            holds.push("nothing: it attests the frames before".to_owned());
+            holds.push("no data: marks the earlier frames as durable".to_owned());
         }
         frames.add_row([frame.offset.to_string(), sequence, holds.join("\n")]);
     }
@@ -284,7 +284,7 @@ fn lane_json(path: &Path, lane: &RecoveredLane) -> Value {
 fn lane_text(path: &Path, lane: &RecoveredLane) -> String {
     if lane.fresh {
         let path = path.display();
-        return format!("! {path}: no log, so this is no data directory of a node that ran\n");
+        return format!("! {path}: no log found: no node has used this directory\n");
     }
     let mut shards = table(["shard", "term", "vote", "snapshot", "last entry", "damaged", "state"]);
     let kept = lane.shards.iter().map(|shard| (shard, "kept"));
@@ -318,7 +318,7 @@ fn lane_text(path: &Path, lane: &RecoveredLane) -> String {
     }
     if let Some(cut) = &lane.report.cut {
         let torn = format!("{} at offset {} ({})", cut.file, cut.offset, cut.reason);
-        text.extend(["a torn end, never acknowledged: ", &torn, "\n"]);
+        text.extend(["an incomplete tail, never acknowledged: ", &torn, "\n"]);
     }
     text
 }

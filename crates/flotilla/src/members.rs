@@ -42,7 +42,7 @@ pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
     for node in &nodes {
         writeln!(out, "node {node} leaves")?;
     }
-    writeln!(out, "{} shards change; Ctrl-C only stops watching", moves.lines().count())?;
+    writeln!(out, "{} shards are changing; Ctrl-C only stops watching", moves.lines().count())?;
     let mut told = Vec::new();
     while cluster.view.nodes.iter().any(|node| nodes.contains(&node.id)) {
         if is_active(&cluster.view) {
@@ -109,7 +109,7 @@ pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
         _ => String::new(),
     };
     let watch = if count > 0 {
-        format!("; {count} shards change: flotilla status --watch")
+        format!("; {count} shards are changing: flotilla status --watch")
     } else {
         String::new()
     };

@@ -254,9 +254,9 @@ impl Change {
             format!("With {} {}", plural(self.add.len(), "shard"), joined(self.add.iter()))
         };
         let judged = if self.moved == self.least {
-            "the least that is possible".to_owned()
+            "the minimum".to_owned()
         } else {
-            format!("{} would be the least", self.least)
+            format!("the minimum is {}", self.least)
         };
         let moved = count(self.moved as usize, "slot");
         format!("{what}: {}; {moved} would move, {judged}", self.after.summary())
@@ -351,7 +351,7 @@ mod tests {
         let text = answer.text();
         assert!(text.starts_with("2 shards, 7 ranges, max/mean 1.0000, epoch 1\n"), "{text}");
         assert!(text.contains("With shard 3: 3 shards, "), "{text}");
-        assert!(text.contains("5461 slots would move, the least that is possible"), "{text}");
+        assert!(text.contains("5461 slots would move, the minimum"), "{text}");
         assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
     }
 }

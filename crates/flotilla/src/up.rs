@@ -205,7 +205,7 @@ fn wait_until_ready(
 fn watch(mut children: Children, stop: &Receiver<()>) -> anyhow::Result<ExitCode> {
     while !is_asked_to_stop(stop) {
         for (name, status) in children.take_ended() {
-            let text = format!("{name} | the process has ended by itself ({status})\n");
+            let text = format!("{name} | the process exited unexpectedly ({status})\n");
             let _ = std::io::stderr().lock().write_all(text.as_bytes());
         }
         if children.is_empty() {

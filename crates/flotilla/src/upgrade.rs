@@ -76,14 +76,14 @@ pub(crate) fn standing(view: &ClusterView) -> String {
     let (later, others): (Vec<_>, Vec<_>) =
         view.nodes.iter().partition(|node| node.up && node.known_level > level);
     match (later.len(), others.is_empty()) {
-        (0, _) => format!("feature level {level}, the highest that its nodes know"),
+        (0, _) => format!("feature level {level}, the highest that its nodes support"),
         (_, true) => format!(
-            "feature level {level}; all {count} nodes know {next}; the way back is open until \
+            "feature level {level}; all {count} nodes support {next}; rollback is possible until \
              \"flotilla upgrade --finish\""
         ),
         (some, false) => format!(
-            "feature level {level}; {some} of {count} nodes know {next}; to be upgraded or \
-             started: {}",
+            "feature level {level}; {some} of {count} nodes support {next}; upgrade or \
+             start: {}",
             joined(others.into_iter().map(name))
         ),
     }
@@ -120,15 +120,15 @@ mod tests {
 
     #[test]
     fn it_says_what_is_next() {
-        assert_eq!(knowing([0, 0, 0]), "feature level 0, the highest that its nodes know");
+        assert_eq!(knowing([0, 0, 0]), "feature level 0, the highest that its nodes support");
         assert_eq!(
             knowing([1, 0, 1]),
-            "feature level 0; 2 of 3 nodes know 1; to be upgraded or started: node 2 \
+            "feature level 0; 2 of 3 nodes support 1; upgrade or start: node 2 \
              (10.0.0.1:7002)"
         );
         assert_eq!(
             knowing([1, 1, 1]),
-            "feature level 0; all 3 nodes know 1; the way back is open until \"flotilla upgrade \
+            "feature level 0; all 3 nodes support 1; rollback is possible until \"flotilla upgrade \
              --finish\""
         );
     }

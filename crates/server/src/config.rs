@@ -80,7 +80,7 @@ pub enum ServerError {
     #[error("TLS: {0}")]
     Tls(String),
     /// Another process has locked the data directory.
-    #[error("the data directory {} is in use by another process: stop that one, or name \
+    #[error("the data directory {} is in use by another process: stop that process, or choose \
              another directory with --data", .0.display())]
     Locked(PathBuf),
     /// The data directory can't be used.

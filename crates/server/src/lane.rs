@@ -223,7 +223,9 @@ impl Lane {
             let millis = micros / 1_000;
             log_line(
                 Level::Warning,
-                format_args!("one turn took {millis} ms; leaders may change at such times"),
+                format_args!(
+                    "the event loop was blocked for {millis} ms; this may cause elections"
+                ),
             );
         }
     }

@@ -60,7 +60,7 @@ fn planned(out: &mut impl Write) -> io::Result<()> {
     describe(out, "three shards", &three)?;
     describe(out, "four shards", &four)?;
     let moved: u16 = three.changes(&four).iter().map(SlotChange::slots).sum();
-    writeln!(out, "  {moved} of {SLOTS} slots move, the least that is possible")?;
+    writeln!(out, "  {moved} of {SLOTS} slots move, the minimum")?;
     let slot: Slot = slot_of(b"cart:7");
     let owner = four.owner(slot).expect("every slot has an owner");
     writeln!(out, "cart:7 is in slot {slot}, which shard {owner} owns")

@@ -54,7 +54,7 @@ pub(crate) fn check(directory: &Path, progress: &mut Progress) -> anyhow::Result
     for shard in manifest.copies() {
         let name = &shard.file;
         let mut on_chunk = |read, all| {
-            progress.show(|| format!("{name}: chunk {read} of {all} is whole"));
+            progress.show(|| format!("{name}: verified chunk {read} of {all}"));
         };
         let (file, audited) = read_through(directory, name, &mut on_chunk, &mut |_| Ok(()))?;
         let found = ShardCopy::new(&file, &audited, &shard.node);

@@ -14,8 +14,8 @@ use super::manifest;
 
 /// The marker file of an unfinished backup.
 const NOTE: &str = "UNFINISHED";
-const NOTE_TEXT: &str = "The backup in this directory is not whole. `flotilla backup --to` this \
-                         directory begins it anew.\n";
+const NOTE_TEXT: &str = "The backup in this directory is incomplete. `flotilla backup --to` this \
+                         directory starts it again.\n";
 /// The suffix of incomplete files.
 const PART: &str = ".part";
 /// The suffix of shard snapshots.

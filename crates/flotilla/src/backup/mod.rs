@@ -103,7 +103,7 @@ fn finish(
     // Finish the backup before printing, since the reader of the output may have gone.
     let (manifest, to) = (manifest.sealed()?, folder.path().to_owned());
     folder.finish(&manifest.text()?)?;
-    let state = if manifest.warnings.is_empty() { "whole" } else { "written, with warnings" };
+    let state = if manifest.warnings.is_empty() { "complete" } else { "written, with warnings" };
     progress.say(&format!("the backup in {} is {state}", to.display()));
     print(&manifest, &to, as_json)?;
     Ok(ExitCode::SUCCESS)
@@ -326,7 +326,7 @@ impl<'a> Task<'a> {
         let bytes_per_second = self.bytes_per_second;
         let wanted = SnapshotRequest { at: &at, login: &self.login, shard, from, bytes_per_second };
         let address = &node.address;
-        progress.begin(&format!("shard {shard}: {address} makes a snapshot"));
+        progress.begin(&format!("shard {shard}: {address} is taking a snapshot"));
         let fetched = fetch(wanted, &mut file, &mut |come, all| {
             progress.show(|| {
                 format!("shard {shard}: {} of at most {}, {address}", mib(come), mib(all))
@@ -340,7 +340,8 @@ impl<'a> Task<'a> {
             Err(error) => return Ok(Err(Refused::Failed(format!("{error:#}")))),
         };
         if file.shard.0 != shard || audited.applied_index < from {
-            let other = format!("it sent shard {} at index {}", file.shard, audited.applied_index);
+            let other =
+                format!("the node sent shard {} at index {}", file.shard, audited.applied_index);
             return Ok(Err(Refused::Failed(other)));
         }
         self.folder.keep(&name)?;
@@ -359,7 +360,7 @@ fn read_back(
     let part = settle(name, file)?;
     let mut mark = None;
     let mut on_chunk = |read, all| {
-        progress.show(|| format!("{name}: chunk {read} of {all} is whole"));
+        progress.show(|| format!("{name}: verified chunk {read} of {all}"));
     };
     let read = read_through(folder.path(), &part, &mut on_chunk, &mut |item| {
         if item.key().starts_with(RESTORE_MARK) {

@@ -45,7 +45,7 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
     let manifest = check(&restore.from, &mut progress)?;
     let totals = manifest.totals()?;
-    progress.say(&format!("the backup is whole: {} keys", totals.keys));
+    progress.say(&format!("the backup is intact: {} keys", totals.keys));
     let login = restore.login.read()?;
     let addresses = addresses(&restore.at, &login)?;
     let mut pipe = Pipe::new(addresses.clone(), login.clone(), 0);

@@ -169,5 +169,5 @@ fn bench_logs_in_and_says_what_its_user_may_not_ask() {
     assert!(text.contains(r#""system": "flotilla "#), "{text}");
     locked.add_user("ann", &["~*", "+@all", "-@dangerous"]);
     let text = bench(&["--user", "ann"]);
-    assert!(text.contains("refuses INFO") && !text.contains("keeps no log"), "{text}");
+    assert!(text.contains("refuses INFO") && !text.contains("does not log"), "{text}");
 }

@@ -31,7 +31,7 @@ fn plan_says_who_owns_what_and_what_a_change_would_move() {
 
     let text = output_of(&["plan", "--at", &at, "--remove", "2"]);
     assert!(text.contains("Without shard 2: 2 shards"), "{text}");
-    assert!(text.contains("5462 slots would move, the least that is possible"), "{text}");
+    assert!(text.contains("5462 slots would move, the minimum"), "{text}");
 }
 
 #[test]

@@ -221,7 +221,7 @@ fn data_of_level_1_opens_in_namespaces_and_is_upgraded() {
                 format!("return 'loaded when {age}' .. ARGV[1]").as_bytes(),
             )
             .sha1;
-            let name = name.map(|byte| format!("{byte:02x}")).concat();
+            let name = hex::encode(name);
             assert_eq!(
                 network.redis(5963, &["EVALSHA", &name, "0", "!"]),
                 format!("loaded when {age}!")

@@ -42,7 +42,7 @@ fn up_goes_on_without_a_node_that_ends() {
     let () = client(up.port(1)).set("a", 1).expect("it is stored");
     up.process.kill_child(2);
     wait_for("up reports it", || {
-        up.process.printed().contains("has ended by itself").then_some(())
+        up.process.printed().contains("exited unexpectedly").then_some(())
     });
     let two: i64 = client(up.port(1)).incr("a", 1).expect("two of three are enough");
     assert_eq!(two, 2);

@@ -74,7 +74,7 @@ fn nodes_are_upgraded_one_by_one_and_the_way_back_is_open_until_that_is_finished
     let refused = hash(1).expect_err("node 3 does not know it");
     assert!(refused.contains("HSET needs feature level 1 and this cluster is at 0"), "{refused}");
     let (_, text) = upgrade(&[]);
-    assert!(text.contains("2 of 3 nodes know 1; to be upgraded or started: node 3"), "{text}");
+    assert!(text.contains("2 of 3 nodes support 1; upgrade or start: node 3"), "{text}");
     let (done, text) = upgrade(&["--finish"]);
     assert!(!done && text.contains("install this version on node 3"), "{text}");
 
@@ -84,7 +84,7 @@ fn nodes_are_upgraded_one_by_one_and_the_way_back_is_open_until_that_is_finished
     replace(&mut nodes, 3, 1);
     write_and_read(&nodes, "new");
     let text = output_of(&["status", "--at", &at, "--wait"]);
-    assert!(text.contains("the way back is open until \"flotilla upgrade --finish\""), "{text}");
+    assert!(text.contains("rollback is possible until \"flotilla upgrade --finish\""), "{text}");
     nodes.kill(2);
     let (done, text) = upgrade(&["--finish"]);
     assert!(!done && text.contains("node 2 (127.0.0.1:") && text.contains("is down"), "{text}");
@@ -143,7 +143,7 @@ fn a_cluster_of_up_is_founded_at_the_latest_level() {
     let up = Up::start_with_lanes(4, 2);
     let at = format!("127.0.0.1:{}", up.port(1));
     let text = output_of(&["upgrade", "--at", &at]);
-    assert_eq!(text, "feature level 2, the highest that its nodes know\n");
+    assert_eq!(text, "feature level 2, the highest that its nodes support\n");
     let said: i64 = client(up.port(4)).hset("hash", "field", 1).expect("it is known");
     assert_eq!(said, 1);
 }

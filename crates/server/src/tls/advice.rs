@@ -58,13 +58,13 @@ fn fault_of(error: &Certificate) -> Option<&'static str> {
             "is not valid yet: check the clocks of both machines"
         }
         Certificate::InvalidPurpose | Certificate::InvalidPurposeContext { .. } => {
-            "is not for this use: a node's certificate needs extendedKeyUsage=serverAuth,clientAuth"
+            "has the wrong usage: a node's certificate needs extendedKeyUsage=serverAuth,clientAuth"
         }
         // `rustls` passes these errors of its verifier on without a type of its own.
         Certificate::Other(other) => match other.to_string().as_str() {
             "UnsupportedCertVersion" => VERSION_1,
             "CaUsedAsEndEntity" => {
-                "is an authority's own: sign another one with it, or make it with \
+                "is a CA certificate: sign another one with it, or make it with \
                  `-addext basicConstraints=CA:FALSE`"
             }
             _ => return None,

@@ -178,7 +178,7 @@ fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
         }
         let file = file.display();
         format!(
-            "the private key {file} is encrypted, and a node asks for no passphrase: give it the \
+            "the private key {file} is encrypted, and passphrases are not supported: use the \
              file that `openssl pkey -in {file} -out plain-key.pem` writes"
         )
     })

@@ -41,8 +41,8 @@ impl TlsClient {
             stream.conn.complete_io(&mut stream.sock).map_err(|error| match error.kind() {
                 io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => io::Error::new(
                     io::ErrorKind::TimedOut,
-                    "the handshake is not answered: the node hangs, or does not use TLS, and then \
-                     takes no --tls-ca",
+                    "no reply to the TLS handshake: the node hangs, or does not use TLS; in that \
+                     case omit --tls-ca",
                 ),
                 _ => Self::explained(error),
             })?;

@@ -102,7 +102,7 @@ impl Directory {
         }
         if let Some(cut) = &lane.report.cut {
             let torn = format!("{} at offset {}", cut.file, cut.offset);
-            progress.say(&format!("{name}: skipping a torn end, never acknowledged: {torn}"));
+            progress.say(&format!("{name}: skipping an unacknowledged log tail: {torn}"));
         }
         let kept = lane.snapshots.into_iter().map(|(shard, file)| (shard, Ok(file)));
         let lost = lane.lost_snapshots.into_iter().map(|(shard, error)| (shard, Err(error)));
