@@ -76,7 +76,8 @@ fn compares_reply(line: &str) -> bool {
     line.match_indices("b\"").chain(line.match_indices("b'-")).any(|(at, _)| {
         let (before, text) = (&line[..at], &line[at + 2..]);
         let is_pattern = before.trim().is_empty() && text.contains(" => ");
-        (text.starts_with(['-', '+', ':', '$', '*', '>']) || text.starts_with("_\\r"))
+        let has_type = text.starts_with(['-', '+', ':', '$', '*', '>']) && !text.starts_with("--");
+        (has_type || text.starts_with("_\\r"))
             && (is_pattern || operators.iter().any(|operator| before.ends_with(operator)))
     })
 }
@@ -103,5 +104,6 @@ fn comparisons_of_replies_are_recognized() {
     for line in ["it.starts_with(b\"-NOGROUP \")", "it != Some(b\":1\")", "  b\"+none\" => 0,"] {
         assert!(compares_reply(line), "{line}");
     }
+    assert!(!compares_reply("lua.starts_with(b\"--\")"));
     assert!(!compares_reply("const ERROR: &[u8] = b\"-ERR no\";"));
 }
