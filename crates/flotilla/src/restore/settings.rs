@@ -7,6 +7,9 @@ use flotilla_shard::Settings;
 use crate::members::change_setting;
 use crate::status::look_at_founded;
 
+/// The settings that would start a cluster's planner.
+const PLANNER: [&str; 3] = ["replicas", "moves", "leaders"];
+
 /// Gives the cluster at `at` the saved settings. A setting that can't be restored is no reason to
 /// withhold the keys, so the operator gets its command instead.
 pub(super) fn restore(
@@ -24,6 +27,9 @@ pub(super) fn restore(
     for (name, value) in differences(saved, &view.settings) {
         let outcome = match saved.replicas.filter(|_| name == "replicas") {
             Some(count) if usize::from(count) == voters => continue,
+            _ if has_no_planner(&view.settings) && PLANNER.contains(&name) => {
+                Err("this cluster keeps its replicas where it was founded with them".to_owned())
+            }
             Some(count) if !fits(count) => {
                 Err(format!("this cluster has {voters} on {nodes} nodes"))
             }
@@ -50,13 +56,18 @@ fn differences(saved: &Settings, present: &Settings) -> Vec<(&'static str, Strin
         ]
     };
     let mut saved = *saved;
-    // `run` and `up` begin without a planner. Nobody has chosen that, so it is not passed on.
-    if (saved.replicas, saved.moves, saved.spreads_leaders) == (None, false, false) {
+    // No operator has chosen these values, so they are not passed on.
+    if has_no_planner(&saved) {
         (saved.moves, saved.spreads_leaders) = (present.moves, present.spreads_leaders);
     }
     let pairs = words(&saved).into_iter().zip(words(present));
     let differing = pairs.filter(|(saved, present)| saved != present);
     differing.filter_map(|((name, value), _)| Some((name, value?))).collect()
+}
+
+/// Whether the planner is off, as `run` and `up` found their clusters.
+fn has_no_planner(settings: &Settings) -> bool {
+    (settings.replicas, settings.moves, settings.spreads_leaders) == (None, false, false)
 }
 
 #[cfg(test)]

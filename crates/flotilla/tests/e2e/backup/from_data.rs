@@ -101,7 +101,7 @@ fn a_backup_of_format_2_is_restored_and_taken_again() {
     assert_eq!(ask("GET b"), Value::Bulk(b"9".to_vec()));
     assert_eq!(ask("AUTH ann hers"), Value::Simple("OK".to_owned()));
     let status = crate::support::status(second.port(1)).expect("it answers");
-    assert_eq!(status.settings.replace_after_ms, 420_000);
+    assert_eq!((status.settings.replace_after_ms, status.settings.moves), (420_000, false));
 }
 
 /// Moves money by `MULTI` and by a function, and counts the transfers, until the node is gone.
