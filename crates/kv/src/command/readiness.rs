@@ -5,7 +5,6 @@ use crate::args::Args;
 
 /// The state of a key, from the view of a blocked command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Readiness {
     /// The key has nothing to serve.
     Nothing,
@@ -18,7 +17,6 @@ pub enum Readiness {
 
 /// The keys that a command waits for, in the order in which it checks them. Excludes destination
 /// keys.
-#[doc(hidden)]
 pub fn awaited_keys<'a>(spec: &Spec, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let count = if spec.other_key_flag_list.is_empty() { usize::MAX } else { 1 };
     spec.keys(args).into_iter().flatten().map(|(_, key)| key).take(count)

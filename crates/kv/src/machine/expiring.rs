@@ -9,7 +9,6 @@ use crate::keyspace::Keyspace;
 
 /// The keys of a shard that expire after the applied clock and no later than the leader's clock.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Expiring<'a> {
     keyspace: &'a Keyspace,
     /// The applied clock and the leader's, Unix milliseconds.
