@@ -71,7 +71,7 @@ pub use route::SubscriptionKind;
 #[doc(hidden)]
 pub use route::{Role, Route, ScriptSource};
 pub use split::{Part, split};
-pub use stream_reads::{StreamRead, StreamReads, stream_reads};
+pub use stream_reads::{StreamRead, StreamReads, awaits_idle_entries, stream_reads};
 
 use flotilla_shard::FEATURE_LEVEL;
 

@@ -40,6 +40,7 @@ impl Replay {
     pub fn new(wall_ms: u64) -> Self {
         let mut state = ShardState::new(0);
         state.set_level(FEATURE_LEVEL);
+        state.context.is_replay = true;
         state.keyspace.ahead_ms = AHEAD_MS;
         Self { state, wall_ms, reply: Vec::new() }
     }
@@ -78,6 +79,7 @@ impl Replay {
         };
         let mut serializer =
             Serializer::unlimited(Self::SERVER, keyspace.hasher(), START_MS, &wall_ms);
+        serializer.has_latest_streams = true;
         let (mut body, mut outcome) = (Vec::new(), Ok(()));
         for database in 0..DATABASES {
             keyspace.keys_of_database(database, START_MS, &mut |key| {

@@ -35,6 +35,8 @@ pub(crate) struct EntryContext {
     pub(crate) script_work: u64,
     /// Whether a script of level 2 or later is running.
     pub(crate) is_in_script: bool,
+    /// Whether the commands come from the append-only file of a Redis.
+    pub(crate) is_replay: bool,
     /// The current attempt to run scripts, if any.
     pub(crate) attempt: Option<Box<Attempt>>,
 }

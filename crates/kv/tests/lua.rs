@@ -106,6 +106,22 @@ fn needs_keys(keys: &[&str]) -> Vec<ScriptReply> {
     vec![ScriptReply::Needs(ScriptNeeds { keys, ..ScriptNeeds::default() })]
 }
 
+#[test]
+fn a_script_of_level_1_knows_no_later_command_or_option() {
+    let mut shard = Shard::at_level_1();
+    for (call, error) in [
+        ("'HSETEX', 'k', 'FIELDS', 1, 'a', 1", "ERR Unknown Redis command"),
+        ("'ROLE'", "ERR Unknown Redis command"),
+        ("'BITOP', 'ONE', 'k', 'k'", "ERR syntax error"),
+        ("'XTRIM', 'k', 'MAXLEN', 1, 'ACKED'", "ERR syntax error"),
+        ("'XADD', 'k', 'IDMP', 'p', 1, '*', 'a', 1", "ERR Invalid stream ID"),
+        ("'XREADGROUP', 'GROUP', 'g', 'c', 'CLAIM', 0, 'STREAMS', 'k', '>'", "ERR syntax error"),
+    ] {
+        let reply = text(&shard.run(&format!("return redis.pcall({call}).err"), &["k"], &[])[0]);
+        assert!(reply.contains(error), "{call}: {reply}");
+    }
+}
+
 /// Keys by whether they are in the lower half of all slots.
 const LOWER: &str = "b";
 const UPPER: &str = "a";

@@ -15,7 +15,7 @@ pub enum Kind {
     SortedSet,
     /// A [`Piece::Field`] per field.
     Hash,
-    /// The entries, the head, and then each group with its consumers and pending entries.
+    /// The entries, the head, each group with its consumers and pending entries, and the producers.
     Stream,
     /// A type without pieces: see [`Omission`].
     Other,
@@ -58,8 +58,7 @@ pub enum Piece<'a> {
         /// The number of entries that the group has read, if known.
         entries_read: Option<u64>,
     },
-    /// A consumer of the last group. The entries that `XNACK` has released belong to a consumer
-    /// with an empty name, as in the reply of `XPENDING`.
+    /// A consumer of the last group.
     Consumer {
         /// The consumer's name.
         name: &'a [u8],
@@ -70,6 +69,24 @@ pub enum Piece<'a> {
     },
     /// A pending entry of the last consumer.
     Pending(Delivery),
+    /// A pending entry of the last group without a consumer, in the order of release by `XNACK`.
+    Released(Delivery),
+    /// The limits for the records of `XADD IDMP`, which follow.
+    Window {
+        /// The lifetime of a record.
+        seconds: u64,
+        /// The number of records per producer.
+        records: u64,
+    },
+    /// A record: a producer and an idempotent id, and the id of their entry.
+    Record([&'a [u8]; 2], StreamId),
+    /// The counters of `XADD IDMP`.
+    Messages {
+        /// The messages that have added an entry.
+        added: u64,
+        /// The messages that were recognized as duplicates.
+        duplicates: u64,
+    },
 }
 
 impl Piece<'_> {
@@ -83,9 +100,13 @@ impl Piece<'_> {
             | Self::Scored(text, _)
             | Self::Group { name: text, .. }
             | Self::Consumer { name: text, .. } => (text.len(), text.len()),
-            Self::Field(texts, _) => of(&texts),
+            Self::Field(texts, _) | Self::Record(texts, _) => of(&texts),
             Self::Entry(_, texts) => of(texts),
-            Self::Head(_) | Self::Pending(_) => (0, 0),
+            Self::Head(_)
+            | Self::Pending(_)
+            | Self::Released(_)
+            | Self::Window { .. }
+            | Self::Messages { .. } => (0, 0),
         }
     }
 }
@@ -138,8 +159,6 @@ pub enum Omission {
     Array,
     /// The rest of the value, from a string above [`TEXT_BYTES_MAX`](crate::TEXT_BYTES_MAX) on.
     LongText,
-    /// The ids by which a stream recognizes a repeated `XADD IDMP`.
-    Producers,
     /// The metadata that a module has attached to the key.
     Metadata,
 }
@@ -147,6 +166,6 @@ pub enum Omission {
 impl Omission {
     /// Whether the pieces still hold all contents of the value.
     pub fn keeps_contents(&self) -> bool {
-        matches!(self, Self::Producers | Self::Metadata)
+        matches!(self, Self::Metadata)
     }
 }

@@ -16,7 +16,7 @@ use flotilla_resp::parse_i64;
 use crate::compact::{Elements, Encoding, Text};
 use crate::input::Input;
 use crate::value::{Parser, Sink};
-use crate::{Delivery, Omission, Piece, Problem, StreamHead, StreamId};
+use crate::{Delivery, Piece, Problem, StreamHead, StreamId};
 
 /// The flags of an entry: deleted, and same field names as the node's first entry.
 const REMOVED: i64 = 1;
@@ -34,11 +34,7 @@ struct Seen {
 }
 
 /// Reads a stream of the type `code`.
-pub(crate) fn read(
-    parser: &mut Parser<'_>,
-    code: u8,
-    sink: Sink<'_>,
-) -> Result<Option<Omission>, Problem> {
+pub(crate) fn read(parser: &mut Parser<'_>, code: u8, sink: Sink<'_>) -> Result<(), Problem> {
     let mut seen = Seen::default();
     parser.repeat(|parser| {
         let first = id_of(parser.text()?.try_into().map_err(|_| DAMAGED)?);
@@ -61,7 +57,7 @@ pub(crate) fn read(
     }
     parser.emit(Piece::Head(head), sink);
     parser.repeat(|parser| read_group(parser, code, sink))?;
-    if code >= 26 { skip_producers(parser) } else { Ok(None) }
+    if code >= 26 { read_producers(parser, sink) } else { Ok(()) }
 }
 
 /// Passes on the entries of a node that were not removed.
@@ -123,12 +119,13 @@ fn read_group(parser: &mut Parser<'_>, code: u8, sink: Sink<'_>) -> Result<(), P
     if !pending.is_sorted_by(|(a, _), (b, _)| a.id < b.id) {
         return Err(DAMAGED_GROUP);
     }
-    let mut read_owned = |parser: &mut Parser<'_>, sink: Sink<'_>| {
+    let mut read_owned = |parser: &mut Parser<'_>, sink: Sink<'_>, is_released: bool| {
         let id = id_of(parser.input.array()?);
         let at = pending.binary_search_by_key(&id, |(delivery, _)| delivery.id);
         let (delivery, is_owned) = &mut pending[at.map_err(|_| DAMAGED_GROUP)?];
         *is_owned = true;
-        parser.emit(Piece::Pending(*delivery), sink);
+        let piece = if is_released { Piece::Released } else { Piece::Pending };
+        parser.emit(piece(*delivery), sink);
         Ok::<(), Problem>(())
     };
     parser.repeat(|parser| {
@@ -137,30 +134,30 @@ fn read_group(parser: &mut Parser<'_>, code: u8, sink: Sink<'_>) -> Result<(), P
         let active_ms = if code >= 21 { parser.input.time()? } else { seen_ms };
         let active_ms = Some(active_ms).filter(|&at_ms| at_ms != u64::MAX);
         parser.emit(Piece::Consumer { name: &parser.texts[0], seen_ms, active_ms }, sink);
-        parser.repeat(|parser| read_owned(parser, sink))
+        parser.repeat(|parser| read_owned(parser, sink, false))
     })?;
-    let released = if code >= 27 { parser.input.count()? } else { 0 };
-    if released > 0 {
-        parser.emit(Piece::Consumer { name: b"", seen_ms: 0, active_ms: None }, sink);
+    if code >= 27 {
+        parser.repeat(|parser| read_owned(parser, sink, true))?;
     }
-    (0..released).try_for_each(|_| read_owned(parser, sink))?;
     if pending.iter().all(|(_, is_owned)| *is_owned) { Ok(()) } else { Err(DAMAGED_GROUP) }
 }
 
-/// Skips two settings, each producer's name and its pairs of name and id, and two counters.
-fn skip_producers(parser: &mut Parser<'_>) -> Result<Option<Omission>, Problem> {
-    let mut omission = None;
-    parser.input.skip_lengths(2)?;
+/// Reads two settings, each producer's name and its pairs of name and id, and two counters.
+fn read_producers(parser: &mut Parser<'_>, sink: Sink<'_>) -> Result<(), Problem> {
+    let (seconds, records) = (parser.input.length()?, parser.input.length()?);
+    parser.emit(Piece::Window { seconds, records }, sink);
     parser.repeat(|parser| {
-        omission = Some(Omission::Producers);
         parser.text()?;
         parser.repeat(|parser| {
-            parser.text()?;
-            parser.input.skip_lengths(2)
+            parser.input.text(&mut parser.texts[1])?;
+            let id = id_in_lengths(&mut parser.input)?;
+            parser.emit(Piece::Record([&parser.texts[0], &parser.texts[1]], id), sink);
+            Ok(())
         })
     })?;
-    parser.input.skip_lengths(2)?;
-    Ok(omission)
+    let (added, duplicates) = (parser.input.length()?, parser.input.length()?);
+    parser.emit(Piece::Messages { added, duplicates }, sink);
+    Ok(())
 }
 
 fn id_of(bytes: [u8; 16]) -> StreamId {

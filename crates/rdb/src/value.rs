@@ -17,7 +17,7 @@ pub(crate) fn kind_of(code: u8, dialect: Dialect) -> Result<Kind, Problem> {
         (4 | 13 | 16, _) | (9, Redis | Valkey) | (22, Valkey) | (24 | 25, Redis | Frozen) => {
             Kind::Hash
         }
-        (15 | 19 | 21, _) | (26 | 27, Redis) => Kind::Stream,
+        (15 | 19 | 21, _) | (26 | 27, Redis | Valkey) => Kind::Stream,
         (7, Redis | Valkey) | (28, Redis) => Kind::Other,
         _ => return Err(Problem::Type(code)),
     })
@@ -56,7 +56,7 @@ impl<'a> Parser<'a> {
             12 => self.members(Encoding::Ziplist, sink)?,
             13 => self.fields(Encoding::Ziplist, sink)?,
             14 => self.repeat(|parser| parser.elements(Encoding::Ziplist, sink))?,
-            15 | 19 | 21 | 26 | 27 => omission = stream::read(self, code, sink)?,
+            15 | 19 | 21 | 26 | 27 => stream::read(self, code, sink)?,
             16 => self.fields(Encoding::Listpack, sink)?,
             17 => self.members(Encoding::Listpack, sink)?,
             18 => self.repeat(|parser| parser.list_node(sink))?,

@@ -34,9 +34,12 @@ fn files_of_three_servers_have_the_same_pieces() {
         assert_has(bytes, &[Piece::Field([b"a", b"1"], at_ms), Piece::Field([b"b", b"2"], at_ms)]);
         laws::snapshots(bytes);
     }
-    assert_has(REDIS_8, &[Piece::Consumer { name: b"", seen_ms: 0, active_ms: None }]);
+    assert_has(REDIS_8, &[Piece::Window { seconds: 100, records: 100 }]);
     let lines = lines(REDIS_8).expect("the file is whole");
-    for omission in [Omission::Array, Omission::Producers, Omission::Module("vectorset".into())] {
+    for piece in ["Released", "Record"] {
+        assert!(lines.iter().any(|line| line.starts_with(piece)), "{piece}");
+    }
+    for omission in [Omission::Array, Omission::Module("vectorset".into())] {
         assert!(lines.contains(&format!("{omission:?}")), "{omission:?}");
     }
 }

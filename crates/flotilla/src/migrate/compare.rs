@@ -66,7 +66,7 @@ pub(crate) fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
     look_at_founded(&compare.cluster.at, &login)?;
     let sources = compare.from.open(&mut progress)?;
     let (file, directory) = (temporary_file()?, std::env::temp_dir());
-    compare.cluster.write(&login, Server::Valkey9, (&file, &directory), &mut progress)?;
+    compare.cluster.write(&login, Server::Redis8, (&file, &directory), &mut progress)?;
     let (now_ms, bytes) = (wall_ms(), file.metadata()?.len());
     let dataset = Dataset::verify(&sources, Findings::new(None), &mut progress)?;
     // The fingerprints of small keys take several times the keys' size.
@@ -180,10 +180,12 @@ impl Fingerprint {
                 }
                 Piece::Consumer { name, .. } => {
                     consumer = hash_of((group, name));
-                    // The owner of released entries exists on some servers only.
-                    if name.is_empty() { 0 } else { consumer }
+                    consumer
                 }
                 Piece::Pending(delivery) => hash_of((consumer, delivery.id, delivery.count)),
+                Piece::Released(delivery) => hash_of((group, delivery.id, delivery.count)),
+                // Records expire, and most servers have none.
+                Piece::Window { .. } | Piece::Record(..) | Piece::Messages { .. } => return,
             };
             it.contents = it.contents.wrapping_add(hash);
             count += 1;

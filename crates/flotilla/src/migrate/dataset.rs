@@ -107,10 +107,12 @@ impl Dataset {
     fn check_key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
         let (mut longest, mut size, mut has_consumers) =
             (key.name.len(), StreamSize::of(key), false);
+        let mut has_records = false;
         let omission = reader.value(&mut |piece| {
             longest = longest.max(piece.lengths().1);
             size.add(piece);
             has_consumers |= matches!(piece, Piece::Consumer { .. });
+            has_records |= matches!(piece, Piece::Record(..));
         })?;
         let place = (key.database, &key.name[..]);
         if key.database >= DATABASES.into() {
@@ -123,6 +125,9 @@ impl Dataset {
             } else {
                 self.unsupported.add_key(place, &reason(&omission));
             }
+        }
+        if has_records && size.is_large() {
+            self.warnings.add(Some(place), "a large stream forgets the messages of XADD IDMP");
         }
         if has_consumers && size.is_large() {
             let lost = "a large stream loses its consumers' idle times, and those pending entries \
@@ -163,7 +168,6 @@ fn reason(omission: &Omission) -> String {
         Omission::Module(name) => format!("the value has the module type {name}"),
         Omission::Array => "the value is an array".to_owned(),
         Omission::LongText => "a string, element or entry is larger than 16 MiB".to_owned(),
-        Omission::Producers => "the stream loses the producers of XADD IDMP".to_owned(),
         Omission::Metadata => "the key loses the metadata of a module".to_owned(),
     }
 }

@@ -189,6 +189,17 @@ impl Encoder {
                 let claim = [b"XCLAIM", key, &self.group, &self.consumer, b"0", &id, b"TIME", &at];
                 emit(&[&claim[..], &[b"RETRYCOUNT", &count, b"FORCE", b"JUSTID"]].concat());
             }
+            Piece::Released(delivery) => {
+                let (id, count) = (text(&delivery.id), text(&delivery.count.min(i64::MAX as u64)));
+                let release = [b"XNACK", key, &self.group, b"FAIL", b"IDS", b"1", &id];
+                emit(&[&release[..], &[b"RETRYCOUNT", &count, b"FORCE"]].concat());
+            }
+            Piece::Window { seconds, records } => {
+                let (seconds, records) = (text(&seconds), text(&records));
+                emit(&[b"XCFGSET", key, b"IDMP-DURATION", &seconds, b"IDMP-MAXSIZE", &records]);
+            }
+            // Commands can't express the counters, nor a record whose entry is gone.
+            Piece::Record(..) | Piece::Messages { .. } => {}
             _ => unreachable!("a stream has no other pieces"),
         }
     }

@@ -158,6 +158,12 @@ fn reason(loss: Loss) -> &'static str {
         Loss::ActiveTimes => {
             "consumers lose the time of their last delivery; --for redis-8 and valkey-9 keep it"
         }
+        Loss::Producers => {
+            "the stream forgets its producers of XADD IDMP; --for redis-8 keeps them"
+        }
+        Loss::Releases => {
+            "an extra consumer gets the entries that XNACK has released; --for redis-8 keeps them"
+        }
         Loss::Portability => {
             "later servers misread an entry of this length from Redis 7; for them, pass --for \
              redis-8 or valkey-9"

@@ -13,7 +13,7 @@ use crate::support::{Nodes, PortRange, Wire, wait_for};
 
 mod grammar;
 
-use grammar::{COMMANDS, word};
+use grammar::{BUSY_STREAM, COMMANDS, FAR_STREAM, UNLIKE_REDIS_8, word};
 
 /// Commands between two `FLUSHALL`.
 const ROUND: usize = 60;
@@ -116,6 +116,19 @@ fn lines_for(version: &str) -> Vec<(&'static str, bool)> {
     lines.map(|line| (line.trim_start_matches('~'), !line.starts_with('~'))).collect()
 }
 
+/// The lines of a theme, which lists how the names of its commands begin.
+fn lines_of(theme: &str, version: &str) -> Vec<(&'static str, bool)> {
+    let mut lines = lines_for(version);
+    lines.retain(|(line, _)| theme.split(' ').any(|start| line.starts_with(start)));
+    lines.retain(|(line, _)| is_alike(line, version));
+    lines
+}
+
+/// Whether a Redis of this version is expected to answer a line as we do.
+fn is_alike(line: &str, version: &str) -> bool {
+    version < "8" || !UNLIKE_REDIS_8.iter().any(|part| line.contains(part))
+}
+
 /// A node of ours, and a Redis.
 struct Both {
     reference: Wire,
@@ -159,37 +172,31 @@ impl Both {
 #[test]
 #[ignore = "needs redis-server"]
 fn random_commands_are_answered_as_by_redis() {
-    compare(Both::installed(), &[""]);
+    compare(Both::installed(), &[""], 48_000);
 }
 
 /// A round has the commands of one theme, so that these meet each other's values.
 #[test]
 #[ignore = "needs Redis 8.8 in FLOTILLA_REDIS_8"]
 fn random_commands_are_answered_as_by_redis_8() {
-    let themes = ["H MULTI EXEC", "INCR SET GET EXPIRE BIT APPEND"];
-    compare(Both::with_redis_8(), &themes);
+    let themes =
+        ["H SET MULTI EXEC", "INCR SET GET EXPIRE BIT APPEND LPUSH", "X", "X SET MULTI EXEC"];
+    compare(Both::with_redis_8(), &themes, 12_000);
 }
 
-/// Compares rounds of commands. A theme lists how the names of its commands begin.
-fn compare(both: Both, themes: &[&str]) {
-    let count = std::env::var("FLOTILLA_COMPARED").map_or(Ok(48_000), |count| count.parse());
+/// Compares rounds of commands.
+fn compare(both: Both, themes: &[&str], count: usize) {
+    let count = std::env::var("FLOTILLA_COMPARED").map_or(Ok(count), |count| count.parse());
     let count: usize = count.expect("FLOTILLA_COMPARED is a number");
     let rounds = count.div_ceil(ROUND);
     let Both { mut reference, mut ours, version, _nodes, _redis } = both;
-    let lines_of = |theme: &&str| {
-        let mut lines = lines_for(&version);
-        lines.retain(|(line, _)| theme.split(' ').any(|start| line.starts_with(start)));
-        lines
-    };
-    let themes: Vec<_> = themes.iter().map(lines_of).collect();
+    let themes: Vec<_> = themes.iter().map(|theme| lines_of(theme, &version)).collect();
     let mut random = Random::new(26);
-    let fixed = |words: &str| words.split(' ').map(|word| word.as_bytes().to_vec()).collect();
     let mut differences = Vec::new();
     for round in 0..rounds {
         let lines = &themes[round / 2 % themes.len()];
         let protocol = if round % 2 == 0 { "HELLO 2" } else { "HELLO 3" };
-        let mut asked: Vec<(bool, Vec<Vec<u8>>)> =
-            ["SELECT 0", "FLUSHALL"].map(|words| (true, fixed(words))).into();
+        let mut asked: Vec<_> = prelude(lines, &version).map(|words| (true, words)).collect();
         asked.extend((0..ROUND).map(|_| {
             let (line, has_order) = *random.pick(lines);
             (has_order, for_version(command(line, &mut random), &version))
@@ -217,8 +224,59 @@ fn compare(both: Both, themes: &[&str]) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
+/// The commands that begin a round of these lines.
+fn prelude(lines: &[(&str, bool)], version: &str) -> impl Iterator<Item = Vec<Vec<u8>>> {
+    let mut texts = vec!["SELECT 0".to_owned(), "FLUSHALL".to_owned()];
+    let is_of_streams = version >= "8.6" && lines.iter().any(|(line, _)| line.starts_with('X'));
+    if is_of_streams {
+        texts.extend(FAR_STREAM.map(String::from));
+        let filled = |key| BUSY_STREAM.map(|line| line.replace("key", key));
+        texts.extend(["a", "b", "c"].into_iter().flat_map(filled));
+    }
+    texts.into_iter().map(|text| text.split(' ').map(Vec::from).collect())
+}
+
+/// A reply without the parts that may differ: the idle times of claimed entries, their order among
+/// each other, and the fields about idempotent producers of a stream that has had none.
+fn comparable(reply: Value) -> Value {
+    let is_named = |name: &Value, start: &str| {
+        name.as_bytes().is_some_and(|name| name.starts_with(start.as_bytes()))
+    };
+    let without_producers = |mut fields: Vec<Value>| {
+        if let Some(at) = fields.iter().position(|name| is_named(name, "idmp-duration")) {
+            if fields[1] == Value::Integer(0) {
+                // `DELREF` and `ACKED` can leave an empty node in the radix tree of Redis 8.
+                (fields[3], fields[5]) = (Value::Integer(0), Value::Integer(1));
+            }
+            if fields[at + 9] == Value::Integer(0) {
+                fields.drain(at..at + 12);
+            }
+        }
+        fields.into_iter().map(comparable)
+    };
+    let is_claimed =
+        |it: &[Value]| matches!(it, [_, Value::Array(_), Value::Integer(_), Value::Integer(_)]);
+    match reply {
+        Value::Array(mut entry) if is_claimed(&entry) => {
+            entry[2] = Value::Integer(0);
+            Value::Array(entry)
+        }
+        Value::Array(parts) => {
+            let are_claimed = matches!(parts.first(), Some(Value::Array(it)) if is_claimed(it));
+            let parts = Value::Array(without_producers(parts).collect());
+            if are_claimed { sorted(parts) } else { parts }
+        }
+        Value::Map(pairs) => {
+            let mut fields =
+                without_producers(pairs.into_iter().flat_map(<[_; 2]>::from).collect());
+            Value::Map(std::iter::from_fn(|| fields.next().zip(fields.next())).collect())
+        }
+        other => other,
+    }
+}
+
 /// What tells two values apart, in replies that have no times in them.
-const DESCRIPTIONS: [&[&str]; 10] = [
+const DESCRIPTIONS: [&[&str]; 11] = [
     &["TYPE"],
     &["GET"],
     &["LRANGE", "0", "-1"],
@@ -229,16 +287,17 @@ const DESCRIPTIONS: [&[&str]; 10] = [
     &["XINFO STREAM"],
     &["XINFO GROUPS"],
     &["XPENDING", "g"],
+    &["XPENDING", "g", "IDLE", "100000", "-", "+", "9"],
 ];
 
-fn describe(server: &mut Wire, key: &str) -> Vec<Value> {
+fn describe(server: &mut Wire, key: &str, version: &str) -> Vec<Value> {
     let ask = |words: &&[&str]| {
         let (names, rest) = words.split_first().expect("it has a name");
         let words: Vec<&[u8]> =
             names.split(' ').chain([key]).chain(rest.iter().copied()).map(str::as_bytes).collect();
-        sorted(server.ask(&words).expect("a reply"))
+        sorted(comparable(server.ask(&words).expect("a reply")))
     };
-    DESCRIPTIONS.iter().map(ask).collect()
+    DESCRIPTIONS.iter().filter(|words| is_alike(words[0], version)).map(ask).collect()
 }
 
 /// The version of the format that the bytes of a `DUMP` name.
@@ -250,23 +309,34 @@ fn format_of(dumped: &[u8]) -> u16 {
 #[test]
 #[ignore = "needs redis-server"]
 fn redis_takes_our_dumps_and_we_take_those_of_redis() {
-    let Both { mut reference, mut ours, version, _nodes, _redis } = Both::installed();
-    let (lines, mut random) = (lines_for(&version), Random::new(5));
+    exchange_dumps(Both::installed(), "", 400);
+}
+
+#[test]
+#[ignore = "needs Redis 8.8 in FLOTILLA_REDIS_8"]
+fn streams_go_to_redis_8_and_come_back() {
+    exchange_dumps(Both::with_redis_8(), "X", 130);
+}
+
+/// Runs the commands of a theme on both servers, and restores each one's values on the other.
+fn exchange_dumps(both: Both, theme: &str, rounds: usize) {
+    let Both { mut reference, mut ours, version, _nodes, _redis } = both;
+    let (lines, mut random) = (lines_of(theme, &version), Random::new(5));
     let mut exchanged = 0;
-    for round in 0..400 {
+    for round in 0..rounds {
         let mut servers = [&mut reference, &mut ours];
         for server in &mut servers {
             server.ask(&[b"RESET"]).expect("a reply");
-            server.ask(&[b"FLUSHALL"]).expect("a reply");
         }
-        for _ in 0..40 {
-            let words = for_version(command(random.pick(&lines).0, &mut random), &version);
+        let drawn = (0..40).map(|_| command(random.pick(&lines).0, &mut random));
+        for words in prelude(&lines, &version).chain(drawn) {
+            let words = for_version(words, &version);
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             for server in &mut servers {
                 server.ask(&words).expect("a reply");
             }
         }
-        for key in ["a", "b", "c", "d"] {
+        for key in ["a", "b", "c", "d", "far"] {
             let dumps = servers.each_mut().map(|server| {
                 let _ = server.ask(&[b"DISCARD"]).expect("a reply");
                 server.ask(&[b"SELECT", b"0"]).expect("a reply");
@@ -280,11 +350,11 @@ fn redis_takes_our_dumps_and_we_take_those_of_redis() {
                     continue;
                 }
                 let server = &mut *servers[at];
-                let before = describe(server, key);
+                let before = describe(server, key, &version);
                 let restored = server.ask(&[b"RESTORE", key.as_bytes(), b"0", dump, b"REPLACE"]);
                 let restored = restored.expect("a reply");
                 assert_eq!(restored, Value::Simple("OK".to_owned()), "round {round}, {key}");
-                assert_eq!(describe(server, key), before, "round {round}, {key}");
+                assert_eq!(describe(server, key, &version), before, "round {round}, {key}");
                 exchanged += 1;
             }
         }
@@ -296,7 +366,8 @@ fn redis_takes_our_dumps_and_we_take_those_of_redis() {
 fn first_difference(asked: &[(bool, Vec<Vec<u8>>)], replies: [Vec<Value>; 2]) -> Option<String> {
     let [expected, found] = replies;
     for (at, (expected, found)) in expected.into_iter().zip(found).enumerate() {
-        let (has_order, words) = &asked[at];
+        let ((has_order, words), [expected, found]) =
+            (&asked[at], [expected, found].map(comparable));
         let [expected, found] = match (words[0].as_slice(), has_order) {
             (b"EXEC", _) => [expected, found].map(each_sorted),
             (_, true) => [expected, found],

@@ -19,8 +19,6 @@ pub(crate) enum Events {
     Reported,
     /// An event of a stream; a stream is never removed for being empty.
     Stream(&'static str),
-    /// `xadd`, then `xtrim` if the stream has not grown.
-    StreamAppend,
     /// `xgroup-createconsumer`, if the stream has a new consumer.
     NewConsumer,
 }

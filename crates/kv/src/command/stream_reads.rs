@@ -4,7 +4,7 @@
 
 use super::{Role, entry_of};
 use crate::args::{Args, ArgsBuf};
-use crate::commands::stream::reading::XreadArgs;
+use crate::commands::stream::reading::{XreadArgs, has_claim};
 
 /// The most bytes of options that the parts of one command may repeat in total.
 const REPEATED_BYTES_MAX: usize = 16 << 20;
@@ -47,4 +47,10 @@ pub fn stream_reads(args: Args<'_>) -> Option<StreamReads> {
         StreamRead { key: key.to_vec(), args, is_id_valid: parsed.accepts(id) }
     });
     Some(StreamReads { group: parsed.group().map(<[u8]>::to_vec), each: each.collect() })
+}
+
+/// Whether time alone can bring a blocked command data: `XREADGROUP` with `CLAIM`.
+#[doc(hidden)]
+pub fn awaits_idle_entries(args: Args<'_>) -> bool {
+    entry_of(args).is_some_and(|spec| spec.role == Role::GroupRead) && has_claim(args)
 }

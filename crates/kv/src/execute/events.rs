@@ -21,24 +21,13 @@ struct KeyState<'a> {
     existed: bool,
     /// Whether the key had expired, but was not removed yet.
     had_expired: bool,
-    stream: StreamCounts,
-}
-
-/// The number of entries in a stream, and of consumers in its groups.
-#[derive(Clone, Copy, Debug, Default)]
-struct StreamCounts {
-    entries: usize,
     consumers: usize,
 }
 
-impl StreamCounts {
-    fn of(found: Option<Entry<'_>>) -> Self {
-        let Some(stream) = found.and_then(|entry| stream_of(entry.value)) else {
-            return Self::default();
-        };
-        let consumers = stream.groups().map(|(_, group)| group.consumers_len()).sum();
-        Self { entries: stream.entries().len(), consumers }
-    }
+/// The number of consumers in the groups of a stream.
+fn consumers_of(found: Option<Entry<'_>>) -> usize {
+    let stream = found.and_then(|entry| stream_of(entry.value));
+    stream.map_or(0, |stream| stream.groups().map(|(_, group)| group.consumers_len()).sum())
 }
 
 /// Executes a command, and emits its keyspace events. Returns false at a limit.
@@ -59,9 +48,9 @@ pub(super) fn write_and_notify(
         let database = other.filter(|_| arg_index == 2).map_or(args.database(), |it| it.0);
         let at = keyspace.table(slot_of(key), database);
         let found = keyspace.find(at, key, scope.now_ms);
-        let (existed, stream) = (found.is_some(), StreamCounts::of(found));
+        let (existed, consumers) = (found.is_some(), consumers_of(found));
         let had_expired = !existed && keyspace.find(at, key, 0).is_some();
-        named.push(KeyState { arg_index, at, key, existed, had_expired, stream });
+        named.push(KeyState { arg_index, at, key, existed, had_expired, consumers });
     }
     keyspace.note_touched();
     let is_within_limits = state.write_without_events(scope, args, out);
@@ -114,12 +103,8 @@ fn events_of(
         Events::ByArguments(choose) | Events::Transfer(choose) => choose(args, before.arg_index),
         Events::Destination(_, name) => Event::Change(name),
         Events::Stream(name) => return [Some(name), None],
-        Events::StreamAppend => {
-            let is_trimmed = StreamCounts::of(after).entries <= before.stream.entries;
-            return [Some("xadd"), is_trimmed.then_some("xtrim")];
-        }
         Events::NewConsumer => {
-            let is_new = StreamCounts::of(after).consumers > before.stream.consumers;
+            let is_new = consumers_of(after) > before.consumers;
             return [is_new.then_some("xgroup-createconsumer"), None];
         }
     };
@@ -154,7 +139,10 @@ mod tests {
         let specs = all().flat_map(|spec| spec.subcommands.iter().chain([spec]));
         let writes = specs.filter(|spec| spec.is_write() && spec.has_keys() && !spec.is_own());
         let silent = writes.filter(|spec| matches!(spec.events, Events::None));
-        assert_eq!(silent.map(|spec| spec.name).collect::<Vec<_>>(), ["xack"]);
+        assert_eq!(
+            silent.map(|spec| spec.name).collect::<Vec<_>>(),
+            ["xack", "xcfgset", "xidmprecord", "xnack"]
+        );
     }
 
     #[test]

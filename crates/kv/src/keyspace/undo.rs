@@ -399,7 +399,7 @@ mod tests {
     #[test]
     fn an_undone_attempt_leaves_the_entries_of_every_tree() {
         // The commands that fill the tree, the one that reads an entry, and further changes.
-        let kinds: [&[&str]; 6] = [
+        let kinds: [&[&str]; 7] = [
             &["RPUSH k #", "LINDEX k #", "LPOP k", "LSET k 9 x#", "LTRIM k 5 -5", "LREM k 0 #"],
             &["SADD k #", "SISMEMBER k #", "SREM k #", "SADD k x#", "SPOP k", "SPOP k 200"],
             &[
@@ -424,6 +424,15 @@ mod tests {
                 "XDEL k #-1",
                 "XTRIM k MINID #",
             ],
+            &[
+                "XADD k #-1 f #;XGROUP CREATE k g 0;XREADGROUP GROUP g c COUNT 1 STREAMS k >",
+                "XPENDING k g # # 1",
+                "XADD k IDMP p # ACKED MINID # * f v",
+                "XNACK k g FATAL IDS 1 #-1",
+                "XREADGROUP GROUP g d COUNT 9 CLAIM 0 STREAMS k >",
+                "XACKDEL k g IDS 1 #-1",
+                "XTRIM k MINID # DELREF",
+            ],
         ];
         let ends = ["TYPE k", "DEL k", "SET k x", "RENAME k {k}2", "EXPIRE k 9", "COPY k {k}2"];
         for commands in kinds {
@@ -432,7 +441,11 @@ mod tests {
                 (1..900).map(|at| run(keyspace, &command.replace('#', &at.to_string()))).collect()
             };
             for command in commands[0].split(';') {
-                for_each(&mut keyspace, command);
+                if command.starts_with("XGROUP") {
+                    run(&mut keyspace, command);
+                } else {
+                    for_each(&mut keyspace, command);
+                }
             }
             let state =
                 |it: &mut Keyspace| (for_each(it, commands[1]), run(it, "DUMP k"), it.len());

@@ -61,11 +61,18 @@ impl Machine {
 
     /// Whether a key can serve this blocked command.
     pub fn readiness(&self, args: Args<'_>, key: &[u8]) -> Readiness {
+        self.readiness_at(args, key, 0)
+    }
+
+    /// Like `readiness`, at this time of the wall clock or else at the time of the last entry.
+    #[doc(hidden)]
+    pub fn readiness_at(&self, args: Args<'_>, key: &[u8], wall_ms: u64) -> Readiness {
         let Some(spec) = entry_of(args) else { return Readiness::Nothing };
         let at = self.state.keyspace.table(slot_of(key), args.database());
         let found = self.state.keyspace.find(at, key, self.clock_ms);
         if spec.family == Family::Stream {
-            return reading::readiness(found.map(|entry| entry.value), args, key);
+            let now_ms = self.clock_ms.max(wall_ms + self.state.keyspace.ahead_ms);
+            return reading::readiness(found.map(|entry| entry.value), args, key, now_ms);
         }
         let Some(entry) = found else { return Readiness::Nothing };
         let len = match (spec.family, entry.value) {

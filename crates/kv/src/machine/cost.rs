@@ -85,9 +85,15 @@ impl Machine {
     /// The work of the commands that are nearly always cheap, and go through much of a large
     /// collection only with certain arguments.
     fn cost_by_options(&self, spec: &Spec, args: Args<'_>) -> Option<usize> {
-        let (work_in, key) = (spec.work_by_options?, args.get(1)?);
-        let at = self.state.keyspace.table(slot_of(key), args.database());
-        work_in(args, self.state.keyspace.find(at, key, self.clock_ms)?.value)
+        let work_in = spec.work_by_options?;
+        let work_at = |key| {
+            let at = self.state.keyspace.table(slot_of(key), args.database());
+            work_in(args, self.state.keyspace.find(at, key, self.clock_ms)?.value)
+        };
+        if spec.has_one_key() {
+            return work_at(args.get(1)?);
+        }
+        Some(spec.keys(args).ok()?.filter_map(|(_, key)| work_at(key)).sum())
     }
 
     /// The number of elements in the large collections at these keys.

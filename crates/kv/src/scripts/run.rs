@@ -279,7 +279,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         let Some(spec) = spec else {
             let named = command.args.first().and_then(|name| find(name));
-            let is_known = named.filter(is_known).is_some();
+            let is_known = named.as_ref().is_some_and(is_known);
             return Err(match resolve(args) {
                 // The subcommands of Redis that are missing here would change the cluster.
                 Err(Rejected::UnknownSubcommand { container, .. })
@@ -365,6 +365,10 @@ impl<'a, 'b> Runner<'a, 'b> {
         let growth_error = self.setting.growth_error.filter(|_| !self.has_written);
         if let Some(text) = growth_error.filter(|_| spec.has(Flag::DenyOom)) {
             return Some(text.to_owned());
+        }
+        if spec.argument_error.is_some() && spec.level_of(args) > self.host.level {
+            // The check of the arguments knows no levels, and would accept a later option.
+            return Some("ERR syntax error".to_owned());
         }
         spec.argument_error(args).map(|text| String::from_utf8_lossy(&text).into_owned())
     }

@@ -17,7 +17,7 @@ const VERSION: u16 = 9;
 pub enum Server {
     /// Redis 7.0. Later versions of Redis and of Valkey read the value too.
     Redis7,
-    /// Redis 7.4 and 8.
+    /// Redis 7.4 and 8. A stream that has used a later feature needs the version with that feature.
     Redis8,
     /// Valkey 9.
     Valkey9,
@@ -43,6 +43,10 @@ pub enum Loss {
     ActiveTimes,
     /// The stream has a text that later servers store differently than Redis 7.0.
     Portability,
+    /// The records, limits and counters of `XADD IDMP`.
+    Producers,
+    /// The state of entries that `XNACK` has released: they become pending for an extra consumer.
+    Releases,
 }
 
 /// The limit that a value has exceeded.
@@ -55,6 +59,8 @@ pub(crate) enum Excess {
 /// The settings for serializing a value.
 pub(crate) struct Serializer<'a> {
     pub(crate) server: Server,
+    /// Whether a stream may have a type of Redis 8.6 or 8.8.
+    pub(crate) has_latest_streams: bool,
     pub(crate) hasher: &'a KeyHasher,
     /// The shard's clock, which decides which fields have expired.
     pub(crate) now_ms: u64,
@@ -74,7 +80,17 @@ impl<'a> Serializer<'a> {
         wall_ms: &'a dyn Fn(u64) -> u64,
     ) -> Self {
         let (elements_max, bytes_max) = (usize::MAX, usize::MAX);
-        Self { server, hasher, now_ms, wall_ms, elements_max, bytes_max, losses: Vec::new() }
+        let (has_latest_streams, losses) = (server == Server::Redis8, Vec::new());
+        Self {
+            server,
+            has_latest_streams,
+            hasher,
+            now_ms,
+            wall_ms,
+            elements_max,
+            bytes_max,
+            losses,
+        }
     }
 
     /// Writes type and value; returns the format version that the type requires.

@@ -10,14 +10,21 @@
 //! | 0 | 0 | the stream's metadata ([`Head`]) |
 //! | 1 | number of a shape, from 0 on | names of fields ([`record`]) |
 //! | none | time part of an entry's id | the id's sequence part, the entry's fields |
-//! | 2 | 0 | name of a group, its last id, entries read, and number of the next consumer |
+//! | 2 | 0 | name of a group, its last id, entries read, next consumer, 1 if indexed by time |
 //! | 3 | number of a consumer of that group | its name, its times |
 //! | 4 | time part of a pending entry's id in that group | the sequence part, the delivery |
+//! | 5 | 0 | an empty text, the window and counters of [`Idempotence`] |
+//! | 6 | 0 | the key of a record, the id of its entry |
+//!
+//! Tags 5 and 6, the mark of the index and pending entries without a consumer exist from feature
+//! level 2 on.
 
 mod commands;
 mod entries;
 mod group;
 mod id;
+mod idempotence;
+mod index;
 mod reads;
 mod record;
 mod summed;
@@ -28,6 +35,7 @@ use std::sync::Arc;
 pub(crate) use entries::{Entries, Head};
 pub(crate) use group::{Consumer, Delivery, Group};
 pub(crate) use id::StreamId;
+pub(crate) use idempotence::{Idempotence, Message, Window};
 pub(crate) use reads::ReadCounter;
 pub(crate) use record::Fields;
 
@@ -45,6 +53,8 @@ const SHAPE: i64 = 1;
 const GROUP: i64 = 2;
 const CONSUMER: i64 = 3;
 const PENDING: i64 = 4;
+const IDEMPOTENCE: i64 = 5;
+const RECORD: i64 = 6;
 
 /// The number of elements in a snapshot row that begins with this element.
 pub(crate) fn row_width(first: Element<'_>) -> usize {
@@ -64,6 +74,8 @@ pub(crate) struct StreamTree {
     /// The totals over the groups; `groups_rows` counts their snapshot rows.
     groups_sums: Sums,
     groups_rows: usize,
+    /// `None` in place of an unused state.
+    idempotence: Option<Box<Idempotence>>,
 }
 
 /// Views a value as a stream; `None` for another type.
@@ -99,17 +111,29 @@ impl StreamTree {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
+    /// The state of idempotent producers, unless that state is unused.
+    pub(crate) fn idempotence(&self) -> Option<&Idempotence> {
+        self.idempotence.as_deref()
+    }
+
+    /// Whether some group has this id pending, or has yet to read that far.
+    pub(crate) fn refers_to(&self, id: StreamId) -> bool {
+        self.groups.values().any(|group| group.last_id < id || group.delivery(id).is_some())
+    }
+
     /// The totals over the whole stream.
     pub(super) fn sums(&self) -> Sums {
         let Sums { bytes, digest } = self.entries.sums();
         let (groups, bytes) = (self.groups_sums, STREAM_BYTES + bytes);
-        Sums { bytes: bytes + groups.bytes, digest: digest.wrapping_add(groups.digest) }
+        let sums = Sums { bytes: bytes + groups.bytes, digest: digest.wrapping_add(groups.digest) };
+        self.idempotence().map_or(sums, |it| sums.with(it.sums()))
     }
 
     /// Number of rows of a snapshot.
     pub(super) fn rows_len(&self) -> usize {
         let entries = self.entries.shapes.iter().count() + self.entries.len();
-        usize::from(self.has_head) + entries + self.groups_rows
+        let idempotence = self.idempotence().map_or(0, |it| 1 + it.len());
+        usize::from(self.has_head) + entries + self.groups_rows + idempotence
     }
 
     /// Passes the snapshot rows from a position on to `visitor`, until `visitor` returns `false`.
@@ -143,6 +167,12 @@ impl StreamTree {
                         visitor(ms, &[Element::Integer(PENDING), seq, delivery])
                     })
             })
+            && self.idempotence().is_none_or(|it| {
+                let head = [Element::Integer(IDEMPOTENCE), Element::Text(b"")];
+                (from(1) == 1 || visitor(0, &[head[0], head[1], Element::Text(&it.head())]))
+                    && (it.rows().entries(from(it.len())))
+                        .all(|(_, [key, id])| visitor(0, &[Element::Integer(RECORD), key, id]))
+            })
     }
 
     /// Appends a row in the form that [`StreamTree::visit`] produces; `None` if the row is invalid
@@ -155,6 +185,16 @@ impl StreamTree {
                 Some(())
             }
             _ if !self.has_head => None,
+            [Element::Integer(RECORD), Element::Text(key), Element::Text(id)] if word == 0 => {
+                self.idempotence.as_mut()?.push_loaded(key, id)
+            }
+            _ if self.idempotence.is_some() => None,
+            [Element::Integer(IDEMPOTENCE), Element::Text([]), Element::Text(head)]
+                if word == 0 =>
+            {
+                self.idempotence = Some(Box::new(Idempotence::from_head(head)?));
+                Some(())
+            }
             [Element::Integer(SHAPE), Element::Text(names)] if self.entries.len() == 0 => {
                 self.entries.shapes.push_loaded(word, names)
             }
@@ -208,7 +248,8 @@ impl StreamTree {
 
     /// Frees one leaf; returns whether the rest may be dropped at once.
     pub(super) fn free_step(&mut self) -> bool {
-        if !self.entries.free_step() {
+        if !self.entries.free_step() || self.idempotence.as_mut().is_some_and(|it| !it.free_step())
+        {
             return false;
         }
         // If the groups are shared, their last owner frees them.
@@ -301,6 +342,34 @@ impl StreamEdit {
         *groups_rows = *groups_rows - before.1 + after.1;
         self.is_changed |= before != after;
         Some(result)
+    }
+
+    /// Calls `change` with the entries and each group.
+    pub(crate) fn change_groups(&mut self, mut change: impl FnMut(&Entries, &mut Group)) {
+        for name in self.stream.groups.keys().cloned().collect::<Vec<_>>() {
+            self.change_group(&name, &mut change);
+        }
+    }
+
+    /// Edits the state of idempotent producers.
+    pub(crate) fn change_idempotence<R>(
+        &mut self,
+        change: impl FnOnce(&mut Idempotence) -> R,
+    ) -> R {
+        let before = self.stream.idempotence().map(Idempotence::sums);
+        let result = change(self.stream.idempotence.get_or_insert_default());
+        self.stream.idempotence.take_if(|it| it.is_unused());
+        self.is_changed |= self.stream.idempotence().map(Idempotence::sums) != before;
+        result
+    }
+
+    /// Sets the limits for the records of idempotent producers, and removes all records.
+    pub(crate) fn set_window(&mut self, window: Window) {
+        let old = self.change_idempotence(|it| {
+            it.window = window;
+            it.clear()
+        });
+        self.free_later(StreamTree { idempotence: Some(Box::new(old)), ..StreamTree::default() });
     }
 
     /// Removes a consumer of a group with its pending entries.

@@ -23,6 +23,8 @@ use crate::random::Random;
 pub(crate) const SHORT_LIFE_MAX_MS: u64 = 1_000;
 /// The unit of long times to live, milliseconds.
 pub(super) const LONG_LIFE_MS: u64 = 4 * 365 * 24 * 3_600_000;
+/// The shortest time for which a stream remembers an idempotent id, milliseconds.
+pub(super) const IDEMPOTENCE_MS: u64 = 100_000;
 /// So many elements make a collection a tree.
 pub(crate) const TREE_ELEMENTS: u64 = 140;
 /// The timeouts of blocking commands, milliseconds.
@@ -150,7 +152,7 @@ impl Arguments {
             "seconds" | "milliseconds" | "ttl" | "unix-seconds" | "unix-milliseconds" => {
                 self.time(draft, word).to_string()
             }
-            "numkeys" => draft.width.to_string(),
+            "numkeys" | "numids" => draft.width.to_string(),
             "count" if before == "FIELDS" => draft.width.to_string(),
             "member" | "field" | "element" if draft.width == TREE_ELEMENTS => format!("m{at}"),
             "value" if draft.spec.group == "bitmap" => self.pick(&["0", "1"]),
@@ -207,6 +209,7 @@ impl Arguments {
                 self.last_id += 1;
                 format!("{}-{}", self.last_id, self.random.pick(&["0", "0", "*"]))
             }
+            ("id", "xidmprecord") => format!("{}-0", self.last_id),
             ("id", "xreadgroup") => self.pick(&[">", ">", ">", "0"]),
             ("id", "xread" | "xgroup|create") if self.random.chance(50) => "0".to_owned(),
             ("start", _) if self.random.chance(70) => "-".to_owned(),
@@ -216,6 +219,11 @@ impl Arguments {
                 format!("{}-0", self.last_id.saturating_sub(self.random.below(6)))
             }
             ("min-idle-time", _) => self.pick(&["0", "0", "0", "99999999999999"]),
+            // The order in which `CLAIM` takes entries depends on their delivery times.
+            ("count", _) if draft.has("CLAIM") => "1000".to_owned(),
+            ("producer-id", "xidmprecord") => "recorder".to_owned(),
+            ("duration", _) => (self.random.between(1, 2) * IDEMPOTENCE_MS / 1_000).to_string(),
+            ("maxsize", _) => self.pick(&["100", "1000"]),
             ("unix-time-milliseconds", _) => "1".to_owned(),
             ("group", _) => self.pick(&["g", "g", "g", "g", "h"]),
             // An attempt that finds nothing creates this consumer, so no other command names it.

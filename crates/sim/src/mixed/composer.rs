@@ -117,7 +117,7 @@ impl Composer {
                 "xgroup|destroy" if level < LEVEL_2 => (0, 0),
                 _ if is_typed && !types.contains(&spec.group) => (2, 1),
                 _ if spec.level > level => (5, 1),
-                "del" | "pexpire" | "publish" => (100, 4),
+                "del" | "pexpire" | "publish" | "xidmprecord" => (100, 4),
                 _ if spec.has(Flag::Blocking) => (70, 4),
                 _ if is_typed => (60, if spec.is_write() { 3 } else { 2 }),
                 _ if spec.is_of_node() => (if spec.name == "spublish" { 50 } else { 6 }, 1),

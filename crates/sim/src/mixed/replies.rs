@@ -4,6 +4,8 @@
 //! |---|---|
 //! | all errors | the same code |
 //! | `SPOP`, `XADD *` | the model repeats the cluster's choice, which must be possible |
+//! | `XADD IDMP` | a duplicate is recognized, unless its record may have expired |
+//! | `XREADGROUP CLAIM` | equal in any order, and without idle times |
 //! | `SRANDMEMBER`, `HSCAN` and the like | every element is in the value |
 //! | `KEYS`, `SCAN`, `RANDOMKEY`, `DBSIZE` | right about the generation's keys |
 //! | `TTL` and the like | equal, or both are times of the same magnitude |
@@ -16,16 +18,23 @@
 use flotilla_kv::command::with_args_replaced;
 use flotilla_resp::{Value, downgrade, parse_value};
 
-use super::arguments::LONG_LIFE_MS;
+use super::arguments::{IDEMPOTENCE_MS, LONG_LIFE_MS};
 use super::model::Model;
 use super::vocabulary::is_among;
 use super::{KeySet, Step, members};
 
 /// Fields of `XINFO` that depend on time, on empty attempts of blocked clients, on the value's
 /// layout, or on the feature level.
-const MASKED_FIELDS: [&str; 5] =
-    ["consumers", "radix-tree-keys", "radix-tree-nodes", "lag", "entries-read"];
-/// The database in which the model restores a reply of `DUMP`.
+const MASKED_FIELDS: [&str; 7] = [
+    "consumers",
+    "radix-tree-keys",
+    "radix-tree-nodes",
+    "lag",
+    "entries-read",
+    "pids-tracked",
+    "iids-tracked",
+];
+/// The database in which the model restores a reply of `DUMP`, or tries a command.
 const SCRATCH: u8 = 2;
 
 /// A reply of either protocol, as a RESP2 client sees it.
@@ -66,6 +75,7 @@ impl Model {
                 (found, _) => found.is_some_and(|(_, found)| self.has_all(step, found)),
             },
             ("dump", ..) => is_alike && self.is_dump(step, reply),
+            ("xreadgroup", ..) if step.has_word("CLAIM") => claimed(reply) == claimed(&expected),
             ("xinfo|consumers", ..) => true,
             ("xinfo|groups" | "xinfo|stream" | "xpending", ..) => {
                 without_times(reply) == without_times(&expected)
@@ -89,6 +99,9 @@ impl Model {
 
     fn repeat_choice(&mut self, step: &Step, reply: &Value) -> Result<(), Value> {
         let (args, words, chosen) = (step.args.as_args(), step.words(), leaves(reply));
+        if let Some(at) = words.iter().position(|word| word.starts_with(b"IDMP")) {
+            return self.repeat_idempotent(step, at + 1, reply);
+        }
         if step.spec.name == "xadd" {
             let at = words.iter().position(|word| *word == b"*").expect("the id is automatic");
             let id = reply.as_bytes().unwrap_or_default();
@@ -104,6 +117,48 @@ impl Model {
             && (chosen.is_empty()
                 || self.ask(args.database(), &removal) == Value::Integer(chosen.len() as i64));
         if is_right { Ok(()) } else { Err(sample) }
+    }
+
+    /// Repeats an `XADD` whose producer is the argument `at`. No record expires in the model, so
+    /// the model takes another name for the producer where the cluster may have lost a record.
+    fn repeat_idempotent(&mut self, step: &Step, at: usize, reply: &Value) -> Result<(), Value> {
+        let (database, words) = (step.args.as_args().database(), step.words());
+        let (key, mut producer) = (words[1], words[at].to_vec());
+        let last = id_in(&self.ask(database, &[b"FLOTILLA", b"LASTID", key]));
+        let id = id_in(reply).ok_or(Value::Null)?;
+        loop {
+            let mut words = words.clone();
+            words[at] = &producer;
+            self.ask(SCRATCH, &[b"DEL", key]);
+            self.ask(database, &[b"COPY", key, key, b"DB", SCRATCH.to_string().as_bytes()]);
+            let duplicates = |model: &mut Self| {
+                let about = model.ask(SCRATCH, &[b"XINFO", b"STREAM", key]);
+                let mut fields = leaves(&about).into_iter().cloned();
+                fields.find(|it| it.as_bytes() == Some(b"iids-duplicates"));
+                fields.next().unwrap_or(Value::Integer(0))
+            };
+            let (before, tried) = (duplicates(self), self.ask(SCRATCH, &words));
+            let is_duplicate = duplicates(self) != before;
+            match id_in(&tried) {
+                Some(known) if is_duplicate && known == id => {}
+                Some(known)
+                    if is_duplicate && (known >> 64) + u128::from(IDEMPOTENCE_MS) <= id >> 64 =>
+                {
+                    producer.push(b'+');
+                    continue;
+                }
+                Some(_) if !is_duplicate && last < Some(id) => {
+                    // The model's clock is behind, so the next id follows the last one.
+                    let previous = format!("{}-{}", (id - 1) >> 64, (id - 1) as u64);
+                    self.ask(database, &[b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"]);
+                    self.ask(database, &[b"XGROUP", b"DESTROY", key, b""]);
+                    self.ask(database, &[b"XSETID", key, previous.as_bytes()]);
+                }
+                _ => return Err(tried),
+            }
+            let expected = self.ask(database, &words);
+            return if expected == *reply { Ok(()) } else { Err(expected) };
+        }
     }
 
     /// Whether a reply about all keys is right about the keys in `view`.
@@ -154,6 +209,27 @@ impl Model {
         };
         Value::Array(vec![kind, value])
     }
+}
+
+/// The stream id in a reply, with its time in the high half.
+fn id_in(reply: &Value) -> Option<u128> {
+    let (ms, seq) = str::from_utf8(reply.as_bytes()?).ok()?.split_once('-')?;
+    Some(ms.parse::<u128>().ok()? << 64 | seq.parse::<u128>().ok()?)
+}
+
+/// A reply of `XREADGROUP` with `CLAIM`, without idle times, and with the entries sorted by id.
+fn claimed(reply: &Value) -> Value {
+    let Value::Array(parts) = reply else { return reply.clone() };
+    if let [id, fields, Value::Integer(_), count] = &parts[..] {
+        return Value::Array(vec![id.clone(), fields.clone(), count.clone()]);
+    }
+    let mut parts: Vec<Value> = parts.iter().map(claimed).collect();
+    let id_of = |part: &Value| match part {
+        Value::Array(entry) if matches!(entry[..], [_, _, Value::Integer(_)]) => id_in(&entry[0]),
+        _ => None,
+    };
+    parts.sort_by_key(id_of);
+    Value::Array(parts)
 }
 
 /// Whether a reply of `SCAN` is the last page, and its elements.

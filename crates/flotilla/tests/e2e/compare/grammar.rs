@@ -174,6 +174,22 @@ pub(super) const COMMANDS: &[&str] = &[
     "XAUTOCLAIM key group consumer 0 border [COUNT count] [JUSTID]",
     "XINFO STREAM key",
     "7.2 XINFO GROUPS key",
+    "8.2 XDELEX key [KEEPREF|DELREF|ACKED] IDS 2 id id",
+    "8.2 XDELEX key IDS count id [DELREF|ACKED|IDS] [ACKED]",
+    "8.2 XACKDEL key group [KEEPREF|DELREF|ACKED] IDS 2 id id",
+    "8.2 XACKDEL key group KEEPREF|DELREF|ACKED IDS count id",
+    "8.2 XADD key KEEPREF|DELREF|ACKED [MAXLEN count|MINID id|MAXLEN ~ count] id member value",
+    "8.2 XTRIM key MAXLEN|MINID id KEEPREF|DELREF|ACKED",
+    "8.2 XTRIM key DELREF|ACKED MINID|MAXLEN ~ id [LIMIT count]",
+    "8.4 XREADGROUP GROUP group consumer CLAIM 0|0|-1|x [NOACK] STREAMS key >|>|0",
+    "8.4 XREADGROUP GROUP group consumer [COUNT count] [BLOCK 1] CLAIM 100000 STREAMS key >",
+    "8.6 XADD far IDMP group member [MAXLEN count] *|*|*|id member value",
+    "8.6 XADD far IDMPAUTO group * bit 1 + bit 1",
+    "8.6 XCFGSET far [IDMP-DURATION 100|IDMP-DURATION 200] [IDMP-MAXSIZE count]",
+    "8.6 XIDMPRECORD far group member 9999999999999-1|9999999999999-2|id",
+    "8.6 XINFO STREAM far",
+    "8.8 XNACK key group SILENT|FAIL|FATAL IDS 2 id id [RETRYCOUNT count] [FORCE]",
+    "8.8 XNACK key group SILENT|FAIL|x [FORCE] IDS count id [RETRYCOUNT]",
     "DEL|UNLINK key + key",
     "EXISTS|TOUCH key + key",
     "TYPE key",
@@ -205,6 +221,27 @@ pub(super) const COMMANDS: &[&str] = &[
     "NOSUCH key",
     "HSET|ZADD|LRANGE|SET|SINTERCARD key",
     "SINTERCARD|ZUNION|ZDIFF|LMPOP|ZMPOP number key",
+];
+
+/// Parts of the lines that only Redis 7 is asked. Redis 8 derives a group's `entries-read` and
+/// `lag` differently. With `MINID ~`, deleted entries keep a block of Redis alive, and the rounds
+/// of streams delete many.
+pub(super) const UNLIKE_REDIS_8: [&str; 2] = ["XINFO GROUPS", "MINID ~"];
+
+/// Begins a round of streams. The ids that `*` makes in this stream don't depend on the time.
+pub(super) const FAR_STREAM: [&str; 2] =
+    ["XADD far 9999999999999 a 1", "XADD far IDMP first 1 * a 1"];
+
+/// Gives a key a stream whose groups have read some entries.
+pub(super) const BUSY_STREAM: [&str; 8] = [
+    "XADD key 1 a 1",
+    "XADD key 1-1 a 1",
+    "XADD key 2 a 1",
+    "XADD key 4 a 1",
+    "XGROUP CREATE key g 0",
+    "XGROUP CREATE key h 1",
+    "XREADGROUP GROUP g alice STREAMS key >",
+    "XREADGROUP GROUP h bob COUNT 2 STREAMS key >",
 ];
 
 /// What a word of such a line stands for, if it is no word of the command.

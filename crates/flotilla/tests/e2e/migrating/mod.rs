@@ -99,18 +99,20 @@ fn a_file_comes_in_whole_or_not_at_all_and_goes_out_again() {
     scene.run("import cut.rdb", false, &["cut.rdb: at offset", "in the key '", "ends too early"]);
     assert_eq!(scene.ask(0, "DBSIZE"), "0");
 
-    let producers = "'t' in database 3: the stream loses the producers";
-    scene.run("import dump.rdb --skip-unsupported", true, &[producers, "imported 12 keys and 1"]);
+    scene.run("import dump.rdb --skip-unsupported", true, &["imported 12 keys and 1"]);
     for (line, expected) in [
         ("PEXPIRETIME z", "4102444800000"),
         ("HPEXPIRETIME h2 FIELDS 2 a b", "-1 4102444800000"),
         ("ZRANGE z2 0 -1 WITHSCORES", "a 1 b 2 c inf"),
-        ("XPENDING x g", "2 1-1 2-1  1 c 1"),
+        ("XPENDING x g", "2 1-1 2-1 c 1"),
         ("FCALL f 0", "1"),
     ] {
         assert_eq!(scene.ask(0, line), expected, "{line}");
     }
     assert_eq!(scene.ask(3, "GET d"), "3");
+    assert!(scene.ask(3, "XINFO STREAM t").contains("iids-added 1"));
+    scene.run("export valkey.rdb --for valkey-9", true, &["XADD IDMP", "XNACK has released"]);
+    scene.run("compare valkey.rdb", false, &["11 keys are equal; 1 differences"]);
 
     let mut gzip = GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&seed("valkey-9.1")).expect("there is memory");

@@ -48,6 +48,7 @@ pub(crate) fn payload_of(call: &ReadCall<'_>, value: Value<'_>) -> Result<Vec<u8
     let mut bytes = Vec::new();
     let mut serializer = Serializer {
         server: Server::Redis8,
+        has_latest_streams: true,
         hasher: call.keyspace.hasher(),
         now_ms: call.scope.now_ms,
         wall_ms: &|at_ms| call.wall_ms(at_ms),

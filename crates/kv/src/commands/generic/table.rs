@@ -366,8 +366,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         level: 1,
         complexity: "O(N) in the size of the value",
         difference: "Reads the values of Redis 5 to 8 and of Valkey 7 to 9, except for modules and \
-                     arrays. A stream loses the producers of `XADD IDMP`. `IDLETIME` and `FREQ` \
-                     are validated but ignored.",
+                     arrays. `IDLETIME` and `FREQ` are validated but ignored.",
         cost: Cost::Payload,
         run: Run::Write(dump::restore),
         events: Events::Each(Event::Change("restore")),

@@ -1,11 +1,12 @@
-//! `XCLAIM` and `XAUTOCLAIM`: transferring pending entries to another consumer.
+//! `XCLAIM`, `XAUTOCLAIM` and `XNACK`: transferring pending entries to another consumer, or
+//! releasing them for any.
 //!
 //! Claiming an entry that is no longer in the stream removes it from the pending entries.
 
 use super::ids::{first_of_interval, strict_id};
-use super::no_group;
 use super::reading::{List, write_entry};
-use crate::execute::number::integer;
+use super::{delivered_again, no_group};
+use crate::execute::number::{at_least, integer};
 use crate::execute::options::Keyword;
 use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, WriteCall};
 use crate::parse::{parse_i64, until_nul};
@@ -17,7 +18,7 @@ use flotilla_resp::encode;
 const TRIES_PER_ENTRY: usize = 10;
 
 /// Maximum number of pending entries that one `XAUTOCLAIM` examines; the next call continues.
-const TRIES_MAX: usize = 100_000;
+pub(super) const TRIES_MAX: usize = 100_000;
 
 /// The largest count of `XAUTOCLAIM`.
 const COUNT_MAX: i64 = i64::MAX / 16;
@@ -35,6 +36,7 @@ struct Claim<'a> {
     /// Whether the reply has ids only.
     has_ids_only: bool,
     now_ms: u64,
+    level: u8,
 }
 
 /// The outcome of claiming one entry.
@@ -71,7 +73,8 @@ impl Claim<'_> {
             return if was_pending { Claimed::Gone } else { Claimed::No };
         };
         let is_idle = |delivery: Delivery| {
-            self.min_idle_ms <= 0 || self.now_ms as i64 - delivery.at_ms as i64 >= self.min_idle_ms
+            let is_old = |at_ms| self.now_ms as i64 - at_ms as i64 >= self.min_idle_ms;
+            self.min_idle_ms <= 0 || delivery.delivered_ms().is_none_or(is_old)
         };
         if !before.map_or(self.is_forced, is_idle) {
             return Claimed::No;
@@ -87,8 +90,8 @@ impl Claim<'_> {
             return Claimed::ReplyFull;
         }
         let counted = before.map_or(1, |delivery| delivery.count);
-        let more = u64::from(!self.has_ids_only);
-        let count = self.count.unwrap_or_else(|| counted.saturating_add(more));
+        let next = if self.has_ids_only { counted } else { delivered_again(counted, self.level) };
+        let count = self.count.unwrap_or(next);
         group.deliver(id, Delivery { consumer: number, at_ms: self.delivered_ms, count });
         Claimed::Yes
     }
@@ -120,6 +123,7 @@ pub(crate) fn xclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
         is_forced: false,
         has_ids_only: false,
         now_ms,
+        level: call.level(),
     };
     let last_id = claim.parse_options(call, 5 + ids.len())?;
     let mut list = List::new(MAX_REPLY_BYTES / 2);
@@ -209,6 +213,7 @@ pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
         is_forced: false,
         has_ids_only,
         now_ms,
+        level: call.level(),
     };
     let (mut claimed, mut gone) = (List::new(MAX_REPLY_BYTES / 2), List::new(usize::MAX));
     let mut next = StreamId::ZERO;
@@ -244,4 +249,69 @@ pub(crate) fn xautoclaim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
     claimed.write_to(out);
     gone.write_to(out);
     Ok(())
+}
+
+/// `XNACK key group SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]`
+pub(crate) fn xnack(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, name) = (call.arg(1), call.arg(2));
+    if call.stream(key)?.and_then(|stream| stream.group(name)).is_none() {
+        return Err(no_group(key, name, ""));
+    }
+    let count_after: fn(u64) -> u64 = match Keyword::of(call.arg(3)).as_slice() {
+        b"silent" => |count| count.saturating_sub(1),
+        b"fail" => |count| count,
+        b"fatal" => |_| i64::MAX as u64,
+        _ => return Err(Failure::Text(b"ERR mode must be SILENT, FAIL, or FATAL")),
+    };
+    let Release { ids, count, is_forced } = Release::parse(call)?;
+    let released = call.edit(key, |stream: &mut StreamEdit| {
+        stream.change_group(name, |entries, group| {
+            let release = |id: &StreamId| {
+                let forced = || (is_forced && entries.get(*id).is_some()).then_some(0);
+                let before = group.delivery(*id).map(|delivery| delivery.count).or_else(forced);
+                before.map(|it| group.release(*id, count.unwrap_or(count_after(it)))).is_some()
+            };
+            ids.into_iter().filter(release).count()
+        })
+    })?;
+    encode::integer(out, released.unwrap_or(0) as i64);
+    Ok(())
+}
+
+/// The options of an `XNACK`, which may come in any order.
+struct Release {
+    ids: Vec<StreamId>,
+    /// The delivery count to record, if one was given.
+    count: Option<u64>,
+    /// Whether entries that are not pending are released too.
+    is_forced: bool,
+}
+
+impl Release {
+    fn parse(call: &WriteCall<'_>) -> Result<Self, Failure> {
+        const TOO_FEW: Failure = Failure::Text(b"ERR number of IDs doesn't match numids");
+        const NEGATIVE: Failure = Failure::Text(b"ERR Invalid RETRYCOUNT value, must be >= 0");
+        let (mut ids, mut count, mut is_forced) = (None, None, false);
+        let mut words = call.args.iter().skip(4);
+        while let Some(word) = words.next() {
+            if word.eq_ignore_ascii_case(b"force") {
+                is_forced = true;
+            } else if word.eq_ignore_ascii_case(b"ids")
+                && let Some(len) = words.next()
+            {
+                let len = at_least(1, len, b"ERR numids must be a positive integer")?;
+                ids = Some(words.clone().take(len));
+                words.nth(len - 1).ok_or(TOO_FEW)?;
+            } else if word.eq_ignore_ascii_case(b"retrycount")
+                && let Some(number) = words.next()
+            {
+                count = Some(u64::try_from(integer(number)?).map_err(|_| NEGATIVE)?);
+            } else {
+                let start = &b"ERR Unrecognized XNACK option '"[..];
+                return Err(Failure::Rejected([start, until_nul(word), b"'"].concat()));
+            }
+        }
+        let ids = ids.ok_or(Failure::Text(b"ERR syntax error, expected IDS keyword"))?;
+        Ok(Self { ids: ids.map(strict_id).collect::<Result<_, _>>()?, count, is_forced })
+    }
 }

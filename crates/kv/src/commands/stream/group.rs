@@ -250,16 +250,16 @@ impl<'a> PendingRange<'a> {
                 return false;
             }
             // This clock may be behind the clock that recorded the delivery.
-            let idle_ms = now_ms.saturating_sub(delivery.at_ms) as i64;
-            let consumer = group.consumer_at(delivery.consumer);
-            let Some(consumer) = consumer.filter(|_| idle_ms >= self.min_idle_ms) else {
+            let idle_ms = delivery.delivered_ms().map(|at_ms| now_ms.saturating_sub(at_ms) as i64);
+            if idle_ms.is_some_and(|idle_ms| idle_ms < self.min_idle_ms) {
                 return true;
-            };
+            }
+            let consumer = group.consumer_at(delivery.consumer);
             is_too_long = !list.push(|out| {
                 encode::array_header(out, 4);
                 encode::bulk(out, id.to_string());
-                encode::bulk(out, consumer.name);
-                encode::integer(out, idle_ms);
+                encode::bulk(out, consumer.map_or(&b""[..], |it| it.name));
+                encode::integer(out, idle_ms.unwrap_or(-1));
                 encode::integer(out, delivery.count as i64);
             });
             !is_too_long

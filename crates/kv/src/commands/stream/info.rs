@@ -7,7 +7,7 @@ use super::{NO_SUCH_KEY, count_of};
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, MAX_REPLY_BYTES, ReadCall, check_work};
 use crate::parse::until_nul;
-use crate::values::stream::{Consumer, Entries, Group, ReadCounter, StreamId};
+use crate::values::stream::{Consumer, Entries, Group, Idempotence, ReadCounter, StreamId};
 use flotilla_resp::encode;
 
 /// The default number of entries, and of pending entries, that `XINFO STREAM FULL` returns.
@@ -18,8 +18,13 @@ pub(crate) fn stream(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     let stream = call.stream(call.arg(2))?.ok_or(NO_SUCH_KEY)?;
     let count = full_count(call)?;
     let entries = stream.entries();
-    encode::map_header(out, if count.is_some() { 9 } else { 10 });
+    let of_producers = stream.idempotence().map(|it| producer_fields(it, call.scope.now_ms));
+    let more = of_producers.map_or(0, |fields| fields.len());
+    encode::map_header(out, more + if count.is_some() { 9 } else { 10 });
     write_head(entries, out);
+    for (name, number) in of_producers.into_iter().flatten() {
+        integer_field(name, number as i64, out);
+    }
     let Some(count) = count else {
         integer_field("groups", stream.groups().len() as i64, out);
         let (first, last) = (entries.from(0).next(), entries.back(entries.len()).next());
@@ -39,16 +44,20 @@ pub(crate) fn stream(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     encode::bulk(out, "groups");
     let reads = ReadCounter::of(entries);
     list(stream.groups(), out, |(name, group), out| {
-        encode::map_header(out, 7);
+        let released = group.released_len();
+        encode::map_header(out, 7 + usize::from(released > 0));
         write_group(name, group, reads, out);
         integer_field("pel-count", group.pending_len() as i64, out);
+        if released > 0 {
+            integer_field("nacked-count", released as i64, out);
+        }
         encode::bulk(out, "pending");
         let pending = group.pending(StreamId::ZERO).take(count);
         list(pending, out, |(id, delivery), out| {
             encode::array_header(out, 4);
             encode::bulk(out, id.to_string());
             encode::bulk(out, group.consumer_at(delivery.consumer).map_or(&b""[..], |it| it.name));
-            encode::integer(out, call.wall_ms(delivery.at_ms) as i64);
+            encode::integer(out, delivery.delivered_ms().map_or(0, |it| call.wall_ms(it) as i64));
             encode::integer(out, delivery.count as i64);
             Ok(())
         })?;
@@ -79,6 +88,20 @@ fn full_count(call: &ReadCall<'_>) -> Result<Option<usize>, Failure> {
             Err(Failure::Rejected(parts.concat()))
         }
     }
+}
+
+/// The fields about idempotent producers. Other streams omit these fields, since clients that are
+/// older than the feature may reject them.
+fn producer_fields(state: &Idempotence, now_ms: u64) -> [(&'static str, u64); 6] {
+    let [producers, records] = state.tracked(now_ms);
+    [
+        ("idmp-duration", state.window.seconds),
+        ("idmp-maxsize", state.window.records),
+        ("pids-tracked", producers as u64),
+        ("iids-tracked", records as u64),
+        ("iids-added", state.added),
+        ("iids-duplicates", state.duplicates),
+    ]
 }
 
 fn write_head(entries: &Entries, out: &mut Vec<u8>) {

@@ -1,5 +1,5 @@
-//! Streams: adding and removing entries. Reading, consumer groups and `XINFO` have modules of their
-//! own.
+//! Streams: adding entries and trimming. Deleting, reading, consumer groups and `XINFO` have
+//! modules of their own.
 //!
 //! Generated ids use the log entry's timestamp, and never decrease.
 
@@ -9,16 +9,19 @@ pub(crate) mod info;
 pub(crate) mod reading;
 pub(super) mod table;
 
+mod deleting;
+mod idempotence;
 mod ids;
 mod trimming;
 
 use crate::args::Args;
 use crate::execute::number::integer;
-use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work};
 use crate::parse::until_nul;
 use crate::values::stream::{Head, StreamId};
 use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
+use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
 use ids::{NewId, strict_id};
 use trimming::Trimming;
 pub use trimming::with_trimming_block;
@@ -27,14 +30,20 @@ const ZERO_ID: Failure = Failure::Text(b"ERR The ID specified in XADD must be gr
 const LOW_ID: Failure = Failure::Text(
     b"ERR The ID specified in XADD is equal or smaller than the target stream top item",
 );
+const EXPLICIT_ID: Failure =
+    Failure::Text(b"ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
 const NO_MORE_IDS: Failure =
     Failure::Text(b"ERR The stream has exhausted the last possible ID, unable to add more items");
 
-/// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value
-/// [field value ...]`
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer | IDMP producer message]
+/// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
 pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (trimming, rest) = Trimming::of_xadd(call.args, call.level())?;
     let (new_id, fields) = rest.ok_or(Failure::WrongArity(call.spec))?;
+    // Redis logs an idempotent message with the id that it has generated.
+    if trimming.producer.is_some() && new_id != NewId::Next && !call.state.context.is_replay {
+        return Err(EXPLICIT_ID);
+    }
     if fields.len() < 2 || !fields.len().is_multiple_of(2) {
         return Err(Failure::WrongArity(call.spec));
     }
@@ -47,39 +56,61 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         encode::null(out);
         return Ok(());
     }
+    let (now_ms, mut digest) = (call.scope.now_ms, [0; 16]);
+    let pairs = fields.clone().step_by(2).zip(fields.skip(1).step_by(2));
+    let message = trimming.producer.map(|producer| producer.message(pairs.clone(), &mut digest));
+    if let Some(id) = message.and_then(|message| stream?.idempotence()?.find(message, now_ms)) {
+        call.edit(key, |stream: &mut StreamEdit| {
+            stream.change_idempotence(|it| it.duplicates = it.duplicates.wrapping_add(1));
+        })?;
+        encode::bulk(out, id.to_string());
+        return Ok(());
+    }
     let last_id = stream.map_or(StreamId::ZERO, |stream| stream.entries().head().last_id);
     if last_id == StreamId::MAX {
         return Err(NO_MORE_IDS);
     }
-    let id = new_id.after(last_id, call.scope.now_ms).ok_or(LOW_ID)?;
+    let id = new_id.after(last_id, now_ms).ok_or(LOW_ID)?;
     if let Some(stream) = stream {
-        trimming.check_work(stream.entries())?;
+        check_work(trimming.work(stream))?;
     }
-    let pairs = fields.clone().step_by(2).zip(fields.skip(1).step_by(2));
-    call.edit(key, |stream: &mut StreamEdit| {
+    let trimmed = call.edit(key, |stream: &mut StreamEdit| {
         stream.append(id, pairs);
-        stream.remove_front(trimming.excess(stream.view().entries()));
+        if let Some(message) = message {
+            idempotence::record(stream, message, id, now_ms);
+        }
+        trimming.trim(stream)
     })?;
+    call.report("xadd");
+    if trimmed > 0 {
+        call.report("xtrim");
+    }
     encode::bulk(out, id.to_string());
     Ok(())
 }
 
 /// The number of entries that an `XADD` visits to trim this stream.
-pub(crate) fn xadd_work(args: Args<'_>, stream: &StreamTree) -> usize {
-    Trimming::of_xadd(args, flotilla_shard::FEATURE_LEVEL)
-        .map_or(0, |(trimming, _)| trimming.work(stream.entries()))
+fn xadd_work(args: Args<'_>, stream: &StreamTree) -> usize {
+    Trimming::of_xadd(args, FEATURE_LEVEL).map_or(0, |(trimming, _)| trimming.work(stream))
 }
 
-/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
+/// The feature level that the options of an `XADD` require.
+fn level_of_xadd(args: Args<'_>) -> u8 {
+    Trimming::of_xadd(args, FEATURE_LEVEL).map_or(0, |(trimming, _)| trimming.required_level())
+}
+
+/// The feature level that the options of an `XTRIM` require.
+fn level_of_xtrim(args: Args<'_>) -> u8 {
+    Trimming::of_xtrim(args, FEATURE_LEVEL).map_or(0, Trimming::required_level)
+}
+
+/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (trimming, key) = (Trimming::of_xtrim(call.args, call.level())?, call.arg(1));
     let mut count = 0;
-    if let Some(stream) = call.stream(key)? {
-        trimming.check_work(stream.entries())?;
-        count = trimming.excess(stream.entries());
-    }
-    if count > 0 {
-        call.edit(key, |stream: &mut StreamEdit| stream.remove_front(count))?;
+    if let Some(stream) = call.stream(key)?.filter(|it| trimming.excess(it.entries()) > 0) {
+        check_work(trimming.work(stream))?;
+        count = call.edit(key, |stream: &mut StreamEdit| trimming.trim(stream))?;
     }
     encode::integer(out, count as i64);
     Ok(())
@@ -89,29 +120,6 @@ pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 pub(crate) fn xlen(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let len = call.stream(call.arg(1))?.map_or(0, |stream| stream.entries().len());
     encode::integer(out, len as i64);
-    Ok(())
-}
-
-/// `XDEL key id [id ...]`
-pub(crate) fn xdel(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let key = call.arg(1);
-    if call.stream(key)?.is_none() {
-        encode::integer(out, 0);
-        return Ok(());
-    }
-    let ids: Vec<StreamId> = call.args.iter().skip(2).map(strict_id).collect::<Result<_, _>>()?;
-    let removed = call.edit(key, |stream: &mut StreamEdit| {
-        let (mut head, mut removed) = (stream.view().entries().head(), 0);
-        for id in ids {
-            if stream.remove(id) {
-                head.max_deleted_id = head.max_deleted_id.max(id);
-                removed += 1;
-            }
-        }
-        stream.set_head(head);
-        removed
-    })?;
-    encode::integer(out, removed);
     Ok(())
 }
 
@@ -187,4 +195,10 @@ fn no_group(key: &[u8], group: &[u8], after: &str) -> Failure {
 /// Parses the number after `COUNT`; a negative number counts as 0.
 fn count_of(text: &[u8]) -> Result<usize, Failure> {
     integer(text).map(|count| usize::try_from(count).unwrap_or(0))
+}
+
+/// The number of deliveries after one more. From level 2 on, the number stops at `i64::MAX`, which
+/// marks a message as failed for good.
+fn delivered_again(count: u64, level: u8) -> u64 {
+    count.saturating_add(1).min(if level >= LEVEL_2 { i64::MAX as u64 } else { u64::MAX })
 }

@@ -1,18 +1,22 @@
 //! Reading entries: a range of one stream, or the entries after an id in several streams.
 
+use super::claiming::TRIES_MAX;
 use super::ids::{first_of_interval, last_of_interval, strict_id};
-use super::{count_of, no_group};
+use super::{count_of, delivered_again, no_group};
 use crate::args::Args;
 use crate::command::Readiness;
 use crate::command::{Role, entry_of};
 use crate::execute::options::Keyword;
 use crate::execute::{
-    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, null_array, reply_max, timeout,
+    Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_work, null_array, reply_max,
+    timeout,
 };
 use crate::limits::DELIVERED_MAX;
+use crate::parse::parse_i64;
 use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
 
 /// `XRANGE key start end [COUNT count]`
 pub(crate) fn xrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -72,6 +76,19 @@ pub(super) fn write_entries<'a>(
 /// Appends an entry: its id, then the name and the value of each field.
 pub(super) fn write_entry(id: StreamId, fields: Fields<'_>, out: &mut Vec<u8>) {
     encode::array_header(out, 2);
+    write_id_and_fields(id, fields, out);
+}
+
+/// Appends an entry for `CLAIM`, with its idle time and the number of its earlier deliveries.
+fn write_claimed(id: StreamId, fields: Fields<'_>, numbers: [u64; 2], out: &mut Vec<u8>) {
+    encode::array_header(out, 4);
+    write_id_and_fields(id, fields, out);
+    for number in numbers {
+        encode::integer(out, number as i64);
+    }
+}
+
+fn write_id_and_fields(id: StreamId, fields: Fields<'_>, out: &mut Vec<u8>) {
     encode::bulk(out, id.to_string());
     encode::array_header(out, 2 * fields.len());
     for (name, value) in fields {
@@ -91,6 +108,8 @@ pub(crate) struct XreadArgs<'a> {
     group: Option<(&'a [u8], &'a [u8])>,
     /// `NOACK`: delivered entries count as acknowledged.
     is_acknowledged: bool,
+    /// `CLAIM`: pending entries that have been idle this long come before new ones.
+    min_idle_ms: Option<u64>,
     args: Args<'a>,
     keys: (usize, usize),
 }
@@ -98,12 +117,18 @@ pub(crate) struct XreadArgs<'a> {
 impl<'a> XreadArgs<'a> {
     /// Reads the arguments; all but the ids are checked.
     pub(crate) fn parse(args: Args<'a>) -> Result<Self, Failure> {
+        Self::parse_with(args, &mut false)
+    }
+
+    /// Like `parse`; sets `has_claim` on reaching the option `CLAIM`, valid or not.
+    fn parse_with(args: Args<'a>, has_claim: &mut bool) -> Result<Self, Failure> {
         let has_group = entry_of(args).is_some_and(|spec| spec.role == Role::GroupRead);
         let mut parsed = Self {
             count: usize::MAX,
             timeout_ms: None,
             group: None,
             is_acknowledged: false,
+            min_idle_ms: None,
             args,
             keys: (0, 0),
         };
@@ -135,6 +160,12 @@ impl<'a> XreadArgs<'a> {
                         return Err(GROUP_OF_XREAD);
                     }
                     parsed.group = words.next().zip(words.next());
+                }
+                b"claim" if more > 0 => {
+                    *has_claim = true;
+                    let text = words.next().filter(|_| has_group).ok_or(CLAIM_OF_XREAD)?;
+                    let ms = parse_i64(text).ok_or(IDLE_TIME_NO_INTEGER)?;
+                    parsed.min_idle_ms = Some(u64::try_from(ms).map_err(|_| IDLE_TIME_NEGATIVE)?);
                 }
                 b"noack" if has_group => parsed.is_acknowledged = true,
                 b"noack" => return Err(NOACK_OF_XREAD),
@@ -179,6 +210,12 @@ const GROUP_OF_XREAD: Failure = Failure::Text(
 const NOACK_OF_XREAD: Failure = Failure::Text(
     b"ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
 );
+const CLAIM_OF_XREAD: Failure = Failure::Text(
+    b"ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const IDLE_TIME_NO_INTEGER: Failure =
+    Failure::Text(b"ERR min-idle-time is not an integer or out of range");
+const IDLE_TIME_NEGATIVE: Failure = Failure::Text(b"ERR min-idle-time must be a positive integer");
 const NEW_OF_XREAD: Failure = Failure::Text(
     b"ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
       <consumer> option.",
@@ -209,8 +246,46 @@ pub(crate) fn argument_error(args: Args<'_>) -> Option<Vec<u8>> {
     XreadArgs::parse(args).err().map(Failure::into_text)
 }
 
+/// Whether an `XREAD` or `XREADGROUP` has the option `CLAIM`.
+pub(crate) fn has_claim(args: Args<'_>) -> bool {
+    let mut has_claim = false;
+    _ = XreadArgs::parse_with(args, &mut has_claim);
+    has_claim
+}
+
+/// The feature level that the options of an `XREAD` or `XREADGROUP` require.
+pub(super) fn level_of(args: Args<'_>) -> u8 {
+    if has_claim(args) { LEVEL_2 } else { 0 }
+}
+
+/// The number of pending entries that an `XREADGROUP` must index before it can claim any.
+pub(super) fn indexing_work(args: Args<'_>, stream: &StreamTree) -> usize {
+    let parsed = XreadArgs::parse(args).ok().filter(|parsed| parsed.min_idle_ms.is_some());
+    parsed.and_then(|parsed| stream.group(parsed.group()?)).map_or(0, Group::indexing_work)
+}
+
+/// The pending entries that have been idle long enough and are still in the stream, the idlest
+/// first, each with its idle time. `None` if the group has no index by time.
+fn claimable<'a>(
+    (entries, group): (&'a Entries, &'a Group),
+    min_idle_ms: u64,
+    now_ms: u64,
+) -> Option<impl Iterator<Item = (StreamId, Delivery, u64)>> {
+    let with_idle_time = move |(id, delivery): (StreamId, Delivery)| {
+        let idle_ms = now_ms.saturating_sub(delivery.delivered_ms().unwrap_or(0));
+        (idle_ms >= min_idle_ms).then_some((id, delivery, idle_ms))
+    };
+    let idle = group.by_idleness()?.take(TRIES_MAX).map_while(with_idle_time);
+    Some(idle.filter(|(id, ..)| entries.get(*id).is_some()))
+}
+
 /// Whether a key with this value can serve a client that is blocked on a stream read.
-pub(crate) fn readiness(value: Option<Value<'_>>, args: Args<'_>, key: &[u8]) -> Readiness {
+pub(crate) fn readiness(
+    value: Option<Value<'_>>,
+    args: Args<'_>,
+    key: &[u8],
+    now_ms: u64,
+) -> Readiness {
     let Ok(parsed) = XreadArgs::parse(args) else { return Readiness::Nothing };
     if !parsed.streams().all(|(.., id)| parsed.accepts(id)) {
         return Readiness::WrongKind;
@@ -234,7 +309,15 @@ pub(crate) fn readiness(value: Option<Value<'_>>, args: Args<'_>, key: &[u8]) ->
     match stream.group(group) {
         Some(group) if id == b">" => {
             let new = entries.len() - entries.position_after(group.last_id);
-            if new == 0 { Readiness::WrongKind } else { Readiness::For(new.div_ceil(parsed.count)) }
+            // Without the index, an attempt must build the index and find out.
+            let may_claim = parsed.min_idle_ms.is_some_and(|min_idle_ms| {
+                let idle = claimable((entries, group), min_idle_ms, now_ms);
+                idle.map_or(group.pending_len() > 0, |mut idle| idle.next().is_some())
+            });
+            match new + usize::from(may_claim) {
+                0 => Readiness::WrongKind,
+                count => Readiness::For(count.div_ceil(parsed.count)),
+            }
         }
         // The reply is an error, or the consumer's pending entries.
         _ => Readiness::For(usize::MAX),
@@ -276,15 +359,18 @@ pub(crate) fn xread(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     Ok(())
 }
 
-/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key
-/// [key ...] id [id ...]`: one attempt, which never waits.
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time]
+/// [NOACK] STREAMS key [key ...] id [id ...]`: one attempt, which never waits.
 pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let parsed = XreadArgs::parse(call.args)?;
     let (group, consumer) = parsed.group.ok_or(NO_GROUP)?;
     let mut starts = Vec::new();
     for (key, _, id) in parsed.streams() {
-        if call.stream(key)?.and_then(|stream| stream.group(group)).is_none() {
+        let Some(found) = call.stream(key)?.and_then(|stream| stream.group(group)) else {
             return Err(no_group(key, group, " in XREADGROUP with GROUP option"));
+        };
+        if parsed.min_idle_ms.is_some() {
+            check_work(found.indexing_work())?;
         }
         starts.push(match id {
             b"$" => return Err(meaningless("$")),
@@ -293,12 +379,12 @@ pub(crate) fn xreadgroup(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
             _ => strict_id(id)?,
         });
     }
-    let now_ms = call.scope.now_ms;
+    let (now_ms, level) = (call.scope.now_ms, call.level());
     let mut reply = Reply::new(call.args);
     for ((key, ..), start) in parsed.streams().zip(starts) {
         call.edit(key, |stream: &mut StreamEdit| {
             stream.change_group(group, |entries, group| {
-                let mut reader = Reader { entries, group, consumer, now_ms };
+                let mut reader = Reader { entries, group, consumer, now_ms, level };
                 match start.next() {
                     Some(first) => reader.redeliver(key, first, parsed, &mut reply),
                     None => reader.deliver_new(key, parsed, &mut reply),
@@ -316,33 +402,52 @@ struct Reader<'a> {
     group: &'a mut Group,
     consumer: &'a [u8],
     now_ms: u64,
+    level: u8,
 }
 
 impl Reader<'_> {
-    /// Delivers the entries that no consumer of the group has received yet, if any.
+    /// Delivers the idle entries that `CLAIM` asks for, then the entries that no consumer of the
+    /// group has received yet.
     fn deliver_new(&mut self, key: &[u8], parsed: XreadArgs<'_>, reply: &mut Reply<'_>) {
-        let now_ms = self.now_ms;
+        let (now_ms, count) = (self.now_ms, parsed.count.min(DELIVERED_MAX));
         let known = self.group.consumer(self.consumer);
         let active_ms = known.and_then(|consumer| consumer.active_ms);
-        let number = self.group.note_consumer(self.consumer, now_ms, active_ms);
+        let consumer = self.group.note_consumer(self.consumer, now_ms, active_ms);
+        let mut claimed = Vec::new();
+        if let Some(min_idle_ms) = parsed.min_idle_ms {
+            self.group.index_by_time();
+            let idle = claimable((self.entries, self.group), min_idle_ms, now_ms);
+            claimed.extend(idle.into_iter().flatten().take(count));
+        }
         let position = self.entries.position_after(self.group.last_id);
-        if position == self.entries.len() || reply.is_full() {
+        if (position == self.entries.len() && claimed.is_empty()) || reply.is_full() {
             return;
         }
         let reads = ReadCounter::of(self.entries);
         reply.stream(key, |list| {
-            let new = self.entries.from(position).take(parsed.count.min(DELIVERED_MAX));
-            for (id, fields) in new {
-                if !list.push(|out| write_entry(id, fields, out)) {
-                    break;
+            for &(id, Delivery { count, .. }, idle_ms) in &claimed {
+                let fields = self.entries.get(id).expect("a claimable entry is in the stream");
+                if !list.push(|out| write_claimed(id, fields, [idle_ms, count], out)) {
+                    return;
+                }
+                let count = delivered_again(count, self.level);
+                self.group.deliver(id, Delivery { consumer, at_ms: now_ms, count });
+            }
+            for (id, fields) in self.entries.from(position).take(count - claimed.len()) {
+                let is_added = list.push(|out| match parsed.min_idle_ms {
+                    None => write_entry(id, fields, out),
+                    Some(_) => write_claimed(id, fields, [0, 0], out),
+                });
+                if !is_added {
+                    return;
                 }
                 reads.advance(self.group, id);
                 if !parsed.is_acknowledged {
-                    self.group.deliver(id, Delivery { consumer: number, at_ms: now_ms, count: 1 });
+                    self.group.deliver(id, Delivery { consumer, at_ms: now_ms, count: 1 });
                 }
             }
         });
-        if !parsed.is_acknowledged {
+        if !parsed.is_acknowledged || !claimed.is_empty() {
             self.group.note_consumer(self.consumer, now_ms, Some(now_ms));
         }
     }
@@ -380,7 +485,7 @@ impl Reader<'_> {
                     break;
                 }
                 if exists {
-                    let count = delivery.count.saturating_add(1);
+                    let count = delivered_again(delivery.count, self.level);
                     self.group.deliver(id, Delivery { at_ms: self.now_ms, count, ..delivery });
                 }
             }

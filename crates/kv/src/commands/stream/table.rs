@@ -1,13 +1,13 @@
 //! The commands of streams.
 
-use super::{claiming, group, info, reading};
-use crate::args::Args;
+use flotilla_shard::LEVEL_2;
+
+use super::{claiming, deleting, group, idempotence, info, reading};
 use crate::command::{
     Category, Cost, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run, Spec,
     Timeout,
 };
 use crate::commands::{NODE, READ, WRITE, page_work, stream};
-use crate::values::Value;
 use crate::values::stream::stream_of;
 
 const READ_STREAM: Spec = Spec {
@@ -41,6 +41,16 @@ const CLAIM: Spec = Spec {
     ..CHANGE
 };
 
+/// Deletes entries, with regard to the groups that refer to them.
+const DELETE: Spec = Spec {
+    since: "8.2.0",
+    level: LEVEL_2,
+    complexity: "O(log N) for each id, and for each group with DELREF or ACKED",
+    events: Events::Reported,
+    work_by_options: Some(|args, value| Some(deleting::work(args, stream_of(value)?))),
+    ..CHANGE
+};
+
 /// Reads the streams listed after `STREAMS`.
 const READ_MANY: Spec = Spec {
     arity: -4,
@@ -58,6 +68,7 @@ const READ_MANY: Spec = Spec {
     replies_by_protocol: true,
     timeout: Timeout::Block,
     argument_error: Some(reading::argument_error),
+    options_level: Some(reading::level_of),
     ..READ_STREAM
 };
 
@@ -173,7 +184,9 @@ const INFO_COMMANDS: &[Spec] = &[
         arity: -3,
         summary: "Describes a stream.",
         syntax: "key [FULL [COUNT count]]",
-        difference: "The radix tree statistics are what Redis would report for short entries.",
+        difference: "The radix tree statistics are what Redis would report for short entries. The \
+                     fields about idempotent producers appear only once the stream has used them, \
+                     and `nacked-count` only if it is not 0.",
         run: Run::Read(info::stream),
         ..INFO
     },
@@ -191,20 +204,33 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ..CHANGE
     },
     Spec {
+        name: "xackdel",
+        arity: -6,
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Update, KeyFlag::Delete],
+        summary: "Acknowledges entries for a consumer group and removes them from the stream.",
+        syntax: "key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]",
+        run: Run::Write(deleting::xackdel),
+        ..DELETE
+    },
+    Spec {
         name: "xadd",
         arity: -5,
         flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
         tips: &["nondeterministic_output"],
         summary: "Adds an entry to the end of a stream and returns its ID.",
-        syntax: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value \
-                 [field value ...]",
+        syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer-id | \
+                 IDMP producer-id idempotent-id] [MAXLEN|MINID [=|~] threshold [LIMIT count]] \
+                 *|id field value [field value ...]",
+        options_level: Some(stream::level_of_xadd),
         complexity: "O(log N), and O(N) in the entries that are trimmed",
-        difference: "Generated IDs use the shard's replicated clock. For trimming with `~`, see \
-                     `XTRIM`.",
+        difference: "Generated IDs use the shard's replicated clock. For trimming, see \
+                     `XTRIM`. `IDMPAUTO` hashes fields differently from Redis, so it misses a \
+                     duplicate of a message that a Redis has recorded. A duplicate counts as a \
+                     change for `WATCH`. Later idempotent messages free the memory of expired IDs.",
         run: Run::Write(stream::xadd),
         role: Role::StreamTrim,
-        events: Events::StreamAppend,
-        work_by_options: Some(xadd_work),
+        events: Events::Reported,
+        work_by_options: Some(|args, value| Some(stream::xadd_work(args, stream_of(value)?))),
         ..CHANGE
     },
     Spec {
@@ -219,6 +245,16 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(claiming::xautoclaim),
         events: Events::NewConsumer,
         ..CLAIM
+    },
+    Spec {
+        name: "xcfgset",
+        arity: -2,
+        summary: "Sets how long, and how many, idempotent IDs a stream remembers per producer.",
+        syntax: "key [IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]",
+        since: "8.6.0",
+        level: LEVEL_2,
+        run: Run::Write(idempotence::xcfgset),
+        ..CHANGE
     },
     Spec {
         name: "xclaim",
@@ -238,15 +274,36 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Removes entries from a stream and returns the number removed.",
         syntax: "key id [id ...]",
         complexity: "O(log N) for each id",
-        run: Run::Write(stream::xdel),
+        run: Run::Write(deleting::xdel),
         events: Events::Stream("xdel"),
         ..CHANGE
+    },
+    Spec {
+        name: "xdelex",
+        arity: -5,
+        key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Delete],
+        summary: "Removes entries from a stream, with regard to its consumer groups.",
+        syntax: "key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]",
+        run: Run::Write(deleting::xdelex),
+        ..DELETE
     },
     Spec {
         name: "xgroup",
         summary: "Manages consumer groups.",
         subcommands: GROUP_COMMANDS,
         ..CONTAINER
+    },
+    Spec {
+        name: "xidmprecord",
+        arity: 5,
+        flag_list: &[Flag::Write, Flag::DenyOom, Flag::Fast],
+        summary: "Records the producer and the idempotent ID of an existing entry.",
+        syntax: "key producer-id idempotent-id id",
+        since: "8.6.2",
+        level: LEVEL_2,
+        complexity: "O(log N)",
+        run: Run::Write(idempotence::xidmprecord),
+        ..CHANGE
     },
     Spec {
         name: "xinfo",
@@ -262,6 +319,18 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Counts the entries of a stream.",
         run: Run::Read(stream::xlen),
         ..READ_STREAM
+    },
+    Spec {
+        name: "xnack",
+        arity: -7,
+        summary: "Releases pending entries, so that any consumer can claim them at once.",
+        syntax: "key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] \
+                 [FORCE]",
+        since: "8.8.0",
+        level: LEVEL_2,
+        complexity: "O(log N) for each id",
+        run: Run::Write(claiming::xnack),
+        ..CHANGE
     },
     Spec {
         name: "xpending",
@@ -300,12 +369,15 @@ pub(crate) const COMMANDS: &[Spec] = &[
         categories: &[Category::Write, Category::Stream, Category::Slow, Category::Blocking],
         summary: "Returns a consumer group's undelivered entries to a consumer, optionally \
                   blocking for new ones, or returns the consumer's pending entries.",
-        syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key \
-                 [key ...] id [id ...]",
+        syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
+                 [NOACK] STREAMS key [key ...] id [id ...]",
+        work_by_options: Some(|args, value| Some(reading::indexing_work(args, stream_of(value)?))),
         difference: "Returns at most 62,500 entries per stream and about 32 MiB per call. A \
                      cross-shard read returns up to about 32 MiB per stream. A cross-shard script, \
                      or a cross-shard transaction with other keys, copies the entire streams \
-                     outside the shard that runs it.",
+                     outside the shard that runs it. `CLAIM` examines the 100,000 idlest pending \
+                     entries, and orders those of one millisecond by ID. A group's first `CLAIM` \
+                     visits all its pending entries.",
         has_long_reply: Some(|_| true),
         run: Run::Write(reading::xreadgroup),
         role: Role::GroupRead,
@@ -338,10 +410,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
         categories: &[Category::Write, Category::Stream, Category::Slow],
         tips: &["nondeterministic_output"],
         summary: "Removes the oldest entries from a stream and returns the number removed.",
-        syntax: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
+        syntax: "key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
+        options_level: Some(stream::level_of_xtrim),
         complexity: "O(N) in the entries removed, or in those left if they are fewer",
         difference: "With `~`, entries are trimmed in blocks of `stream-node-max-entries`, \
-                     whatever their size in bytes. In scripts, a block is 100 entries.",
+                     whatever their size in bytes. In scripts, a block is 100 entries. \
+                     `ACKED` may remove more than Redis, which can stop at the end of a block.",
         cost: Cost::Values,
         run: Run::Write(stream::xtrim),
         role: Role::StreamTrim,
@@ -349,7 +423,3 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ..CHANGE
     },
 ];
-
-fn xadd_work(args: Args<'_>, value: Value<'_>) -> Option<usize> {
-    Some(stream::xadd_work(args, stream_of(value)?))
-}

@@ -2,17 +2,21 @@
 //!
 //! With `~`, Redis removes only whole blocks, which hold 100 entries if these are short. This
 //! module emulates that, with a block boundary after every 100 entries ever added. From level 2 on,
-//! a node whose `stream-node-max-entries` is another number appends that number to the `~`.
+//! a node whose `stream-node-max-entries` is another number appends that number to the `~`. With
+//! `DELREF` or `ACKED`, as in Redis, the blocks round only the limit.
 
 use flotilla_shard::LEVEL_2;
 
 use super::count_of;
+use super::deleting::References;
+use super::idempotence::Producer;
 use super::ids::{NewId, strict_id};
 use crate::args::{Args, ArgsBuf, ArgsIter};
+use crate::execute::Failure;
 use crate::execute::number::integer;
-use crate::execute::{Failure, check_work};
 use crate::parse::parse_i64;
 use crate::values::stream::{Entries, StreamId};
+use crate::values::{StreamEdit, StreamTree};
 
 /// Number of entries in a block.
 pub(super) const BLOCK: usize = 100;
@@ -34,9 +38,9 @@ enum Threshold {
     Id(StreamId),
 }
 
-/// The trimming options.
+/// The options of `XADD` or `XTRIM`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Trimming {
+pub(super) struct Trimming<'a> {
     threshold: Option<Threshold>,
     /// The entries in a block, if only whole blocks are removed.
     block: Option<usize>,
@@ -46,14 +50,16 @@ pub(super) struct Trimming {
     limit: Option<usize>,
     /// `NOMKSTREAM`: don't create a missing stream.
     pub(super) needs_stream: bool,
+    references: Option<References>,
+    pub(super) producer: Option<Producer<'a>>,
 }
 
-impl Trimming {
+impl<'a> Trimming<'a> {
     /// The options of `XADD`; then the id, if there is any, and the fields.
     pub(super) fn of_xadd(
-        args: Args<'_>,
+        args: Args<'a>,
         level: u8,
-    ) -> Result<(Self, Option<(NewId, ArgsIter<'_>)>), Failure> {
+    ) -> Result<(Self, Option<(NewId, ArgsIter<'a>)>), Failure> {
         let mut options = Self { level, ..Self::default() };
         let mut words = args.iter();
         words.nth(1);
@@ -61,7 +67,7 @@ impl Trimming {
         while let Some(word) = words.next() {
             if word.eq_ignore_ascii_case(b"nomkstream") {
                 options.needs_stream = true;
-            } else if word == b"*" || !options.take(word, &mut words)? {
+            } else if word == b"*" || !options.take_of_xadd(word, &mut words)? {
                 rest = Some((NewId::parse(word)?, words));
                 break;
             }
@@ -87,8 +93,20 @@ impl Trimming {
         options.check().map(|()| options)
     }
 
+    /// Like `take`, with the options that only `XADD` has.
+    fn take_of_xadd(&mut self, word: &[u8], words: &mut ArgsIter<'a>) -> Result<bool, Failure> {
+        Ok(self.take(word, words)?
+            || (self.level >= LEVEL_2 && Producer::take(word, words, &mut self.producer)?))
+    }
+
     /// Consumes an option with its values; returns whether `word` is an option.
     fn take(&mut self, word: &[u8], words: &mut ArgsIter<'_>) -> Result<bool, Failure> {
+        if self.level >= LEVEL_2 && self.references.is_none() {
+            self.references = References::of(word);
+            if self.references.is_some() {
+                return Ok(true);
+            }
+        }
         if words.len() == 0 {
             return Ok(false);
         }
@@ -135,7 +153,12 @@ impl Trimming {
         }
     }
 
-    /// The number of entries to remove from the front.
+    /// The feature level that the options require.
+    pub(super) fn required_level(self) -> u8 {
+        if self.references.is_some() || self.producer.is_some() { LEVEL_2 } else { 0 }
+    }
+
+    /// The number of entries to remove, if no group refers to any.
     pub(super) fn excess(self, entries: &Entries) -> usize {
         let len = entries.len();
         let all = match self.threshold {
@@ -145,25 +168,70 @@ impl Trimming {
         };
         let Some(block) = self.block else { return all };
         let limit = self.limit.unwrap_or(block.saturating_mul(LIMIT_BLOCKS).min(LIMIT_ENTRIES));
-        let most = if limit == 0 { all } else { all.min(limit) };
-        if most == len {
-            return len;
+        let limit = if limit == 0 { len } else { limit.min(len) };
+        let whole_blocks = |most: usize| {
+            if most == len {
+                return len;
+            }
+            let gone = (entries.head().entries_added as usize).wrapping_sub(len);
+            let first = block - gone % block;
+            most.checked_sub(first).map_or(0, |rest| first + rest / block * block)
+        };
+        match self.references.unwrap_or_default() {
+            References::Keep => whole_blocks(all.min(limit)),
+            References::Delete | References::Respect => all.min(whole_blocks(limit)),
         }
-        let gone = (entries.head().entries_added as usize).wrapping_sub(len);
-        let first = block - gone % block;
-        most.checked_sub(first).map_or(0, |rest| first + rest / block * block)
     }
 
-    /// Fails if trimming would visit too many entries; ignores an entry that `XADD` is about to
-    /// add.
-    pub(super) fn check_work(self, entries: &Entries) -> Result<(), Failure> {
-        check_work(self.work(entries))
+    /// Removes the excess entries, and returns their number.
+    pub(super) fn trim(self, stream: &mut StreamEdit) -> usize {
+        let excess = self.excess(stream.view().entries());
+        match self.references.unwrap_or_default() {
+            _ if excess == 0 => return 0,
+            References::Keep => {}
+            References::Delete => stream.change_groups(|entries, group| {
+                let kept = entries.from(excess).next().map(|(id, _)| id);
+                let pending = group.pending(entries.first_id().unwrap_or_default());
+                let ids = pending.map(|(id, _)| id).take_while(|id| kept.is_none_or(|it| *id < it));
+                for id in ids.filter(|id| entries.get(*id).is_some()).collect::<Vec<_>>() {
+                    group.acknowledge(id);
+                }
+            }),
+            References::Respect if stream.view().groups().len() == 0 => {}
+            References::Respect => {
+                let view = stream.view();
+                let ids = view.entries().from(0).take(self.candidates(view)).map(|(id, _)| id);
+                let ids: Vec<_> = ids.filter(|id| !view.refers_to(*id)).take(excess).collect();
+                return ids.into_iter().filter(|id| stream.remove(*id)).count();
+            }
+        }
+        stream.remove_front(excess);
+        excess
     }
 
-    /// The number of entries that trimming visits.
-    pub(super) fn work(self, entries: &Entries) -> usize {
-        let excess = self.excess(entries);
-        excess.min(entries.len() - excess)
+    /// The number of entries at the front that all groups have read and that `MINID` does not keep.
+    fn candidates(self, stream: &StreamTree) -> usize {
+        let read = stream.groups().map(|(_, group)| group.last_id).min();
+        let read = stream.entries().position_after(read.unwrap_or(StreamId::MAX));
+        match self.threshold {
+            Some(Threshold::Id(id)) => read.min(stream.entries().position(id)),
+            Some(Threshold::Len(_)) | None => read,
+        }
+    }
+
+    /// The most entries that trimming visits; ignores an entry that `XADD` is about to add.
+    pub(super) fn work(self, stream: &StreamTree) -> usize {
+        let excess = self.excess(stream.entries());
+        let cutting = excess.min(stream.entries().len() - excess);
+        let pending = stream.groups().map(|(_, group)| group.pending_len());
+        match self.references.unwrap_or_default() {
+            References::Keep => cutting,
+            References::Delete => cutting + pending.map(|len| 1 + len.min(excess)).sum::<usize>(),
+            References::Respect => {
+                let visited = self.candidates(stream).min(excess + pending.sum::<usize>());
+                cutting + visited.saturating_mul(stream.groups().len())
+            }
+        }
     }
 }
 
@@ -185,8 +253,12 @@ pub fn with_trimming_block(args: Args<'_>, entries: u64) -> Option<ArgsBuf> {
     };
     let mut at = 2;
     while !is(args.get(at)?, &["maxlen", "minid"]) {
-        let option = args.get(at).filter(|word| is(word, &["nomkstream", "limit"]))?;
-        at += 1 + usize::from(is(option, &["limit"]));
+        at += match args.get(at)? {
+            word if is(word, &["nomkstream"]) || References::of(word).is_some() => 1,
+            word if is(word, &["limit", "idmpauto"]) => 2,
+            word if is(word, &["idmp"]) => 3,
+            _ => return None,
+        };
     }
     args.get(at + 1).filter(|word| *word == b"~")?;
     let sign = format!("~{entries}");

@@ -4,30 +4,36 @@ use flotilla_rdb::write::{self, StreamNode};
 
 use super::{Excess, Loss, Serializer, Server};
 use crate::values::Element;
-use crate::values::stream::{Consumer, Head, ReadCounter, StreamId, StreamTree};
+use crate::values::stream::{
+    Consumer, Group, Head, Idempotence, ReadCounter, StreamId, StreamTree,
+};
 
-/// The types, oldest first, each with the format version that introduced it. The second type adds
-/// counters, and the third the times at which consumers last received entries.
-const TYPES: [(u8, u16); 3] = [(15, 9), (19, 10), (21, 11)];
+/// The types, oldest first, each with the format version that introduced it. They add in turn:
+/// counters, the times at which consumers last received entries, producers, and released entries.
+const TYPES: [(u8, u16); 5] = [(15, 9), (19, 10), (21, 11), (26, 13), (27, 14)];
 
 impl Serializer<'_> {
     /// Writes the oldest type that loses nothing, or else the server's latest type.
     pub(super) fn stream(&mut self, stream: &StreamTree, out: &mut Vec<u8>) -> Result<u16, Excess> {
-        let (entries, start, wall_ms) = (stream.entries(), out.len(), self.wall_ms);
+        let (entries, start) = (stream.entries(), out.len());
         let mut number = type_of(stream);
         if TYPES[number].1 > self.server.version() {
             self.losses.push(Loss::ActiveTimes);
             number -= 1;
+        }
+        let has_released = stream.groups().any(|(_, group)| group.released_len() > 0);
+        let has_producers = stream.idempotence().is_some();
+        if !self.has_latest_streams {
+            self.losses.extend(has_producers.then_some(Loss::Producers));
+            self.losses.extend(has_released.then_some(Loss::Releases));
+        } else if has_released || has_producers {
+            number = 3 + usize::from(has_released);
         }
         let (kind, version) = TYPES[number];
         out.push(kind);
         self.nodes(stream, out)?;
         write::length(entries.len() as u64, out);
         let Head { last_id, max_deleted_id, entries_added } = entries.head();
-        let write_pair = |id: StreamId, out: &mut Vec<u8>| {
-            write::length(id.ms, out);
-            write::length(id.seq, out);
-        };
         write_pair(last_id, out);
         if number > 0 {
             write_pair(entries.first_id().unwrap_or(StreamId::ZERO), out);
@@ -44,30 +50,72 @@ impl Serializer<'_> {
             if number > 0 {
                 write::length(group.entries_read.unwrap_or(u64::MAX), out);
             }
-            write::length(group.pending_len() as u64, out);
-            for (id, delivery) in group.pending(StreamId::ZERO) {
-                write::id(id.into(), out);
-                out.extend_from_slice(&wall_ms(delivery.at_ms).to_le_bytes());
-                write::length(delivery.count, out);
-            }
-            write::length(group.consumers_len() as u64, out);
-            for consumer in group.consumers() {
-                write::text(consumer.name, out);
-                out.extend_from_slice(&wall_ms(consumer.seen_ms).to_le_bytes());
-                if number > 1 {
-                    let active_ms = consumer.active_ms.map_or(u64::MAX, wall_ms);
-                    out.extend_from_slice(&active_ms.to_le_bytes());
-                }
-                write::length(group.owned_len(consumer.number) as u64, out);
-                group
-                    .owned(consumer.number, StreamId::ZERO)
-                    .for_each(|(id, _)| write::id(id.into(), out));
-            }
+            self.pending(group, number, out);
             if out.len() - start > self.bytes_max {
                 return Err(Excess::Bytes);
             }
         }
+        if number > 2 {
+            self.producers(stream.idempotence().unwrap_or(&Idempotence::default()), out)?;
+        }
         Ok(version)
+    }
+
+    /// Writes a group's pending entries and their owners, in the type at position `number`.
+    fn pending(&self, group: &Group, number: usize, out: &mut Vec<u8>) {
+        let wall_ms = self.wall_ms;
+        write::length(group.pending_len() as u64, out);
+        for (id, delivery) in group.pending(StreamId::ZERO) {
+            write::id(id.into(), out);
+            out.extend_from_slice(&delivery.delivered_ms().map_or(0, wall_ms).to_le_bytes());
+            write::length(delivery.count, out);
+        }
+        let write_consumer = |name: &[u8], seen_ms: u64, active_ms: u64, out: &mut Vec<u8>| {
+            write::text(name, out);
+            out.extend_from_slice(&seen_ms.to_le_bytes());
+            if number > 1 {
+                out.extend_from_slice(&active_ms.to_le_bytes());
+            }
+        };
+        let needs_owner = number < 4 && group.released_len() > 0;
+        write::length(group.consumers_len() as u64 + u64::from(needs_owner), out);
+        for consumer in group.consumers() {
+            let active_ms = consumer.active_ms.map_or(u64::MAX, wall_ms);
+            write_consumer(consumer.name, wall_ms(consumer.seen_ms), active_ms, out);
+            write::length(group.owned_len(consumer.number) as u64, out);
+            group.owned(consumer.number, StreamId::ZERO).for_each(|it| write::id(it.0.into(), out));
+        }
+        if needs_owner {
+            let mut name = b"released".to_vec();
+            while group.consumer(&name).is_some() {
+                name.push(b'+');
+            }
+            write_consumer(&name, 0, u64::MAX, out);
+        }
+        if needs_owner || number > 3 {
+            write::length(group.released_len() as u64, out);
+            group.released().for_each(|(id, _)| write::id(id.into(), out));
+        }
+    }
+
+    fn producers(&self, state: &Idempotence, out: &mut Vec<u8>) -> Result<(), Excess> {
+        if state.len() > self.elements_max {
+            return Err(Excess::Elements);
+        }
+        write::length(state.window.seconds, out);
+        write::length(state.window.records, out);
+        write::length(state.producers().count() as u64, out);
+        let mut records = state.records_from(0);
+        for (producer, len) in state.producers() {
+            write::text(producer, out);
+            self.each(len, records.by_ref().take(len), out, |(message, id), out| {
+                write::text(message.name, out);
+                write_pair(id, out);
+            })?;
+        }
+        write::length(state.added, out);
+        write::length(state.duplicates, out);
+        Ok(())
     }
 
     fn nodes(&mut self, stream: &StreamTree, out: &mut Vec<u8>) -> Result<(), Excess> {
@@ -108,7 +156,12 @@ impl Serializer<'_> {
     }
 }
 
-/// The position of the type among [`TYPES`].
+fn write_pair(id: StreamId, out: &mut Vec<u8>) {
+    write::length(id.ms, out);
+    write::length(id.seq, out);
+}
+
+/// The position of the type among the first three [`TYPES`].
 fn type_of(stream: &StreamTree) -> usize {
     let entries = stream.entries();
     let (head, reads) = (entries.head(), ReadCounter::of(entries));

@@ -1,14 +1,29 @@
 //! The commands that recreate a stream.
 
-use super::{Group, StreamId, StreamTree};
+use super::{Group, StreamId, StreamTree, Window};
 use crate::hashing::{chain, hash_words};
 use crate::values::element::Element;
 
 impl StreamTree {
     /// Passes to `emit` the commands that recreate this stream at a new key. `wall_ms` converts the
     /// shard's clock to wall-clock time. Omits the state that commands can't express: when
-    /// consumers were last seen, and pending entries that are no longer in the stream.
+    /// consumers were last seen, the counters of idempotent producers, and pending entries and
+    /// records for entries that are no longer in the stream.
     pub(crate) fn commands(
+        &self,
+        key: &[u8],
+        wall_ms: impl Fn(u64) -> u64,
+        emit: &mut dyn FnMut(&[&[u8]]),
+    ) {
+        self.lasting_commands(key, wall_ms, emit);
+        let records = self.idempotence().into_iter().flat_map(|it| it.records_from(0));
+        for (message, id) in records.filter(|(_, id)| self.entries().get(*id).is_some()) {
+            emit(&[b"XIDMPRECORD", key, message.producer, message.name, id.to_string().as_bytes()]);
+        }
+    }
+
+    /// The commands for all state that does not expire.
+    fn lasting_commands(
         &self,
         key: &[u8],
         wall_ms: impl Fn(u64) -> u64,
@@ -36,6 +51,12 @@ impl StreamTree {
             words.extend([&b"MAXDELETEDID"[..], max_deleted_id.as_bytes()]);
         }
         emit(&words);
+        let window = self.idempotence().map(|it| it.window).unwrap_or_default();
+        if window != Window::default() {
+            let [seconds, records] = [window.seconds, window.records].map(|it| it.to_string());
+            let (seconds, records) = (seconds.as_bytes(), records.as_bytes());
+            emit(&[b"XCFGSET", key, b"IDMP-DURATION", seconds, b"IDMP-MAXSIZE", records]);
+        }
         self.groups()
             .for_each(|(name, group)| self.group_commands([key, name], group, &wall_ms, emit));
     }
@@ -63,12 +84,17 @@ impl StreamTree {
             let claim = [&b"XCLAIM"[..], key, name, consumer.name, b"0", id, b"TIME", at_ms];
             emit(&[&claim[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"]].concat());
         }
+        for (id, delivery) in group.released().filter(|(id, _)| self.entries().get(*id).is_some()) {
+            let (id, count) = (id.to_string(), delivery.count.to_string());
+            let release = [&b"XNACK"[..], key, name, b"FAIL", b"IDS", b"1", id.as_bytes()];
+            emit(&[&release[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE"]].concat());
+        }
     }
 
-    /// A hash of these commands, ignoring times.
+    /// A hash of these commands, ignoring times and the records that expire.
     pub(crate) fn contents_digest(&self) -> u64 {
         let mut sum = 0;
-        self.commands(b"", |_| 0, &mut |words| {
+        self.lasting_commands(b"", |_| 0, &mut |words| {
             sum = hash_words(sum, words.iter().fold(1, |word, text| chain(word, text)), 0);
         });
         sum

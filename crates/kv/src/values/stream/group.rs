@@ -2,9 +2,14 @@
 //!
 //! Consumers have numbers, so that a pending entry need not repeat a name. Consumers are indexed by
 //! name and by number, pending entries by id and by consumer.
+//!
+//! A pending entry that `XNACK` has *released* belongs to no consumer. Released entries count as
+//! delivered at time 0, and are claimed in the order of their release. Only a group that is read
+//! with `CLAIM` pays for an index by delivery time.
 
 use super::StreamId;
 use super::id::{Numbers, read, write};
+use super::index::Index;
 use super::summed::{Summed, text};
 use crate::values::element::Element;
 use crate::values::rows::Rows;
@@ -14,8 +19,11 @@ use crate::values::{Sums, removal_work};
 /// Approximate bytes of memory of a group without consumers.
 const GROUP_BYTES: u64 = 700;
 
-/// Approximate bytes of a pending entry in the index by consumer.
-const OWNED_BYTES: u64 = 20;
+/// Approximate bytes of a pending entry in an index.
+const INDEXED_BYTES: u64 = 20;
+
+/// The consumer number of released entries.
+const NOBODY: u64 = u64::MAX;
 
 /// A consumer group. Times are Unix milliseconds of the shard's clock.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +40,11 @@ pub(crate) struct Group {
     /// Pending entries by id.
     pending: Summed,
     /// The ids of pending entries by consumer number.
-    owned: Tree<1>,
+    owned: Index,
+    /// The ids of released entries by their place in the order of release.
+    released: Index,
+    /// The ids of owned entries by delivery time, once that order was needed.
+    by_time: Option<Index>,
 }
 
 /// A consumer.
@@ -53,13 +65,18 @@ pub(crate) struct Consumer<'a> {
 pub(crate) struct Delivery {
     /// The number of the consumer.
     pub(crate) consumer: u64,
-    /// The time of the last delivery.
+    /// The time of the last delivery; for a released entry, its place in the order of release.
     pub(crate) at_ms: u64,
     /// The number of deliveries.
     pub(crate) count: u64,
 }
 
 impl Delivery {
+    /// The time of the last delivery; `None` for a released entry.
+    pub(crate) fn delivered_ms(self) -> Option<u64> {
+        (self.consumer != NOBODY).then_some(self.at_ms)
+    }
+
     fn write(self) -> Numbers {
         write([self.consumer, self.at_ms, self.count])
     }
@@ -183,7 +200,7 @@ impl Group {
 
     /// Returns the number of a consumer's pending entries.
     pub(crate) fn owned_len(&self, consumer: u64) -> usize {
-        let from = |consumer| self.owned.rank(Place::Key(consumer, Element::Text(b""))).0;
+        let from = |consumer| self.owned.position(consumer, b"");
         from(consumer + 1) - from(consumer)
     }
 
@@ -193,53 +210,97 @@ impl Group {
         consumer: u64,
         from: StreamId,
     ) -> impl Iterator<Item = (StreamId, Delivery)> {
-        let from = write([from.ms, from.seq]);
-        let (position, _) = self.owned.rank(Place::Key(consumer, Element::Text(&from)));
-        let entries = Rows::Tree(&self.owned).entries(position);
-        let own = entries.take_while(move |(word, _)| *word == consumer);
-        own.filter_map(|(_, [id])| {
-            let [ms, seq] = read(text(id))?;
+        let position = self.owned.position(consumer, &write([from.ms, from.seq]));
+        self.deliveries(self.owned.from(position).take_while(move |(word, _)| *word == consumer))
+    }
+
+    /// The number of released entries.
+    pub(crate) fn released_len(&self) -> usize {
+        self.released.len()
+    }
+
+    /// The released entries, in the order of their release.
+    pub(crate) fn released(&self) -> impl Iterator<Item = (StreamId, Delivery)> {
+        self.deliveries(self.released.from(0))
+    }
+
+    /// The pending entries, those that have been idle longest first. `None` before
+    /// [`Group::index_by_time`].
+    pub(crate) fn by_idleness(&self) -> Option<impl Iterator<Item = (StreamId, Delivery)>> {
+        Some(self.released().chain(self.deliveries(self.by_time.as_ref()?.from(0))))
+    }
+
+    /// The pending entries for the keys of an index.
+    fn deliveries<'a>(
+        &'a self,
+        keys: impl Iterator<Item = (u64, &'a [u8])>,
+    ) -> impl Iterator<Item = (StreamId, Delivery)> {
+        keys.filter_map(|(_, id)| {
+            let [ms, seq] = read(id)?;
             let id = StreamId { ms, seq };
             self.delivery(id).map(|delivery| (id, delivery))
         })
     }
 
-    /// Records a delivery to a consumer, and moves the entry away from any previous consumer.
-    pub(crate) fn deliver(&mut self, id: StreamId, delivery: Delivery) {
-        let before = self.delivery(id).map(|delivery| delivery.consumer);
-        self.pending.put(id.ms, &write([id.seq]), &delivery.write());
-        if before != Some(delivery.consumer) {
-            if let Some(consumer) = before {
-                self.disown(consumer, id);
+    /// The number of pending entries that [`Group::index_by_time`] would visit.
+    pub(crate) fn indexing_work(&self) -> usize {
+        if self.by_time.is_some() { 0 } else { self.pending.len() }
+    }
+
+    /// Builds the index by delivery time, unless the group has that index.
+    pub(crate) fn index_by_time(&mut self) {
+        if self.by_time.is_none() {
+            let mut index = Index::default();
+            for (id, delivery) in self.pending(StreamId::ZERO) {
+                delivery.delivered_ms().inspect(|ms| index.insert(*ms, &write([id.ms, id.seq])));
             }
-            self.own(delivery.consumer, id);
+            self.by_time = Some(index);
         }
     }
 
-    fn own(&mut self, consumer: u64, id: StreamId) {
-        let id = write([id.ms, id.seq]);
-        let entry = [Element::Text(&id)];
-        self.owned.edit(Place::Key(consumer, entry[0]), |leaf, at, exists| {
-            leaf.put(at, exists, Some(consumer), entry);
-            (isize::from(!exists), ())
-        });
+    /// Records a delivery to a consumer, and moves the entry away from any previous consumer.
+    pub(crate) fn deliver(&mut self, id: StreamId, delivery: Delivery) {
+        let before = self.delivery(id);
+        self.pending.put(id.ms, &write([id.seq]), &delivery.write());
+        let keeps_owner = before.is_some_and(|before| before.consumer == delivery.consumer);
+        if keeps_owner && delivery.consumer != NOBODY && self.by_time.is_none() {
+            return;
+        }
+        if let Some(before) = before {
+            self.change_indexes(id, before, Index::remove);
+        }
+        self.change_indexes(id, delivery, Index::insert);
     }
 
-    fn disown(&mut self, consumer: u64, id: StreamId) {
+    /// Makes an entry pending without a consumer, behind all released entries.
+    pub(crate) fn release(&mut self, id: StreamId, count: u64) {
+        let last = self.released.from(self.released.len().saturating_sub(1)).next();
+        let place = last.map_or(0, |(place, _)| place.saturating_add(1));
+        self.deliver(id, Delivery { consumer: NOBODY, at_ms: place, count });
+    }
+
+    /// Calls `change` for each index in which a pending entry stands.
+    fn change_indexes(
+        &mut self,
+        id: StreamId,
+        delivery: Delivery,
+        change: impl Fn(&mut Index, u64, &[u8]),
+    ) {
         let id = write([id.ms, id.seq]);
-        self.owned.edit(Place::Key(consumer, Element::Text(&id)), |leaf, at, exists| {
-            if exists {
-                leaf.remove(at);
-            }
-            (-isize::from(exists), ())
-        });
+        if delivery.consumer == NOBODY {
+            return change(&mut self.released, delivery.at_ms, &id);
+        }
+        change(&mut self.owned, delivery.consumer, &id);
+        if let Some(by_time) = &mut self.by_time {
+            change(by_time, delivery.at_ms, &id);
+        }
     }
 
     /// Acknowledges an entry; returns whether it was pending.
     pub(crate) fn acknowledge(&mut self, id: StreamId) -> bool {
         let place = Place::Key(id.ms, Element::Text(&write([id.seq])));
         let Some(delivery) = self.pending.remove(place, Delivery::of) else { return false };
-        self.disown(delivery.consumer, id);
+        self.change_indexes(id, delivery, Index::remove);
         true
     }
 
@@ -260,12 +321,9 @@ impl Group {
             }
         } else if owned > 0 {
             let pending = self.pending.retain(|it| Delivery::of(it).consumer != number);
-            let (start, _) = self.owned.rank(Place::Key(number, Element::Text(b"")));
-            let after = self.owned.split_off(start + owned);
-            let gone = self.owned.split_off(start);
-            let rest = Rows::Tree(&after).entries(0);
-            self.owned.extend(rest.map(|(word, entry)| (Some(word), entry)));
-            garbage = Some(Self { pending, owned: gone, ..Self::default() });
+            let start = self.owned.position(number, b"");
+            let (owned, by_time) = (self.owned.take(start..start + owned), self.by_time.take());
+            garbage = Some(Self { pending, owned, by_time, ..Self::default() });
         }
         self.consumers.remove(Place::Key(number, Element::Text(name)), |_| {});
         self.numbers.edit(Place::Key(word_of(name), Element::Text(name)), |leaf, at, exists| {
@@ -280,13 +338,20 @@ impl Group {
     pub(super) fn head(&self) -> Numbers {
         let Self { last_id, entries_read, next_number, .. } = self;
         let read = entries_read.map_or(0, |read| read.saturating_add(1));
-        write([last_id.ms, last_id.seq, read, *next_number])
+        let mut head = write([last_id.ms, last_id.seq, read, *next_number]);
+        if self.by_time.is_some() {
+            head.extend(write([1]));
+        }
+        head
     }
 
     pub(super) fn from_head(text: &[u8]) -> Option<Self> {
-        let [ms, seq, entries_read, next_number] = read(text)?;
+        let ([ms, seq, entries_read, next_number], by_time) = match read::<5>(text) {
+            Some([head @ .., 1]) => (head, Some(Index::default())),
+            _ => (read(text)?, None),
+        };
         let group = Self::new(StreamId { ms, seq }, entries_read.checked_sub(1));
-        Some(Self { next_number, ..group })
+        Some(Self { next_number, by_time, ..group })
     }
 
     /// The totals over the group and its name.
@@ -296,8 +361,9 @@ impl Group {
         // Mix in the head, so that swapping entries between two groups changes the digest.
         let inner = consumers.digest.wrapping_mul(3).wrapping_add(pending.digest);
         let bytes = head.bytes + 2 * consumers.bytes + pending.bytes;
+        let indexed = self.pending.len() + self.by_time.as_ref().map_or(0, Index::len);
         Sums {
-            bytes: GROUP_BYTES + bytes + OWNED_BYTES * self.pending.len() as u64,
+            bytes: GROUP_BYTES + bytes + INDEXED_BYTES * indexed as u64,
             digest: head.digest.wrapping_add(inner.wrapping_mul(head.digest | 1)),
         }
     }
@@ -342,10 +408,12 @@ impl Group {
         seq: &[u8],
         delivery: &[u8],
     ) -> Option<()> {
-        let ([number], Delivery { consumer, .. }) = (read(seq)?, Delivery::read(delivery)?);
-        self.consumer_at(consumer)?;
+        let ([number], parsed) = (read(seq)?, Delivery::read(delivery)?);
+        if parsed.consumer != NOBODY {
+            self.consumer_at(parsed.consumer)?;
+        }
         self.pending.push_loaded(ms, seq, delivery)?;
-        self.own(consumer, StreamId { ms, seq: number });
+        self.change_indexes(StreamId { ms, seq: number }, parsed, Index::insert);
         Some(())
     }
 
@@ -353,6 +421,8 @@ impl Group {
     pub(super) fn free_step(&mut self) -> bool {
         self.pending.free_step()
             && self.owned.free_step()
+            && self.released.free_step()
+            && self.by_time.as_mut().is_none_or(Index::free_step)
             && self.consumers.free_step()
             && self.numbers.free_step()
     }

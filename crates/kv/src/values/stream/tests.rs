@@ -24,6 +24,8 @@ type Field = (Vec<u8>, Vec<u8>);
 struct Model {
     entries: BTreeMap<StreamId, Vec<Field>>,
     groups: BTreeMap<Vec<u8>, GroupModel>,
+    /// The entry ids by producer and idempotent id.
+    records: BTreeMap<(Vec<u8>, Vec<u8>), StreamId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -32,6 +34,8 @@ struct GroupModel {
     consumers: BTreeMap<Vec<u8>, (u64, Option<u64>)>,
     /// Consumer, time and count of each pending entry.
     pending: BTreeMap<StreamId, (Vec<u8>, u64, u64)>,
+    /// The pending entries without a consumer, in the order of their release.
+    released: Vec<StreamId>,
 }
 
 fn model_of(stream: &StreamTree) -> Model {
@@ -47,11 +51,20 @@ fn model_of(stream: &StreamTree) -> Model {
             (it.name.to_vec(), (it.seen_ms, it.active_ms))
         });
         let pending = group.pending(StreamId::ZERO);
-        let pending = pending.map(|(id, it)| (id, (name_of(it.consumer), it.at_ms, it.count)));
-        let group = GroupModel { consumers: consumers.collect(), pending: pending.collect() };
+        let at_ms = |it: Delivery| it.delivered_ms().unwrap_or(0);
+        let pending = pending.map(|(id, it)| (id, (name_of(it.consumer), at_ms(it), it.count)));
+        if let Some(all) = group.by_idleness() {
+            let times: Vec<_> = all.map(|(_, it)| at_ms(it)).collect();
+            assert!(times.is_sorted() && times.len() == group.pending_len());
+        }
+        let released = group.released().map(|(id, _)| id).collect();
+        let group =
+            GroupModel { consumers: consumers.collect(), pending: pending.collect(), released };
         (name.to_vec(), group)
     });
-    Model { entries: entries.collect(), groups: groups.collect() }
+    let records = stream.idempotence().into_iter().flat_map(|it| it.records_from(0));
+    let records = records.map(|(it, id)| ((it.producer.to_vec(), it.name.to_vec()), id));
+    Model { entries: entries.collect(), groups: groups.collect(), records: records.collect() }
 }
 
 /// The stream after a round trip through snapshot rows.
@@ -76,7 +89,7 @@ fn change(stream: &mut StreamEdit, model: &mut Model, random: &mut Random, step:
     let ids: Vec<StreamId> = model.entries.keys().copied().collect();
     let group = random.pick(&[&b"g"[..], b"group of a long name", b"h"]).expect("there are some");
     let consumer = format!("consumer {}", random.below(12)).into_bytes();
-    match random.below(12) {
+    match random.below(14) {
         0..=4 => {
             let id = StreamId { ms: step / 3, seq: step };
             let names = [["a", "b"], ["7", "text"], ["x", "x"]][random.below(3) as usize];
@@ -118,6 +131,26 @@ fn change(stream: &mut StreamEdit, model: &mut Model, random: &mut Random, step:
             let pending = model.groups.get_mut(group).map(|group| group.pending.remove(&id));
             assert_eq!(acked, pending.map(|removed| removed.is_some()));
         }
+        12 => {
+            let Some(id) = random.pick(&ids) else { return };
+            stream.change_group(group, |_, group| {
+                group.release(id, step);
+                if step.is_multiple_of(5) {
+                    group.index_by_time();
+                }
+            });
+            if let Some(group) = model.groups.get_mut(group) {
+                group.pending.insert(id, (Vec::new(), 0, step));
+                group.released.retain(|it| *it != id);
+                group.released.push(id);
+            }
+        }
+        13 => {
+            let (name, id) = ([random.below(9) as u8], StreamId { ms: step, seq: 0 });
+            let message = Message { producer: &consumer, name: &name };
+            stream.change_idempotence(|it| it.record(message, id));
+            model.records.insert((consumer, name.to_vec()), id);
+        }
         _ => {
             let Some(id) = random.pick(&ids) else { return };
             stream.change_group(group, |_, group| {
@@ -131,6 +164,9 @@ fn change(stream: &mut StreamEdit, model: &mut Model, random: &mut Random, step:
                 group.pending.insert(id, (consumer, step, step % 5));
             }
         }
+    }
+    for GroupModel { pending, released, .. } in model.groups.values_mut() {
+        released.retain(|id| pending.get(id).is_some_and(|(owner, ..)| owner.is_empty()));
     }
 }
 

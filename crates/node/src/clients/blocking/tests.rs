@@ -37,6 +37,26 @@ fn who_began_to_wait_first_is_served_first() {
 }
 
 #[test]
+fn a_blocked_consumer_claims_an_entry_once_the_entry_is_idle_or_released() {
+    let mut host = host(1);
+    for line in ["XADD s 1 a 1", "XGROUP CREATE s g 0", "XREADGROUP GROUP g first STREAMS s >"] {
+        host.ask(line);
+    }
+    let claim = "XREADGROUP GROUP g second BLOCK 0 CLAIM 1000 STREAMS s >";
+    host.ask_as(OTHERS[0], claim);
+    host.wait(900_000);
+    assert_eq!(host.take_answer_of(OTHERS[0]), "");
+    host.wait(250_000);
+    assert!(host.take_answer_of(OTHERS[0]).contains("1-0"));
+    host.ask_as(OTHERS[0], claim);
+    host.wait(10_000);
+    assert_eq!(host.take_answer_of(OTHERS[0]), "");
+    host.ask("XNACK s g FAIL IDS 1 1");
+    host.wait(10_000);
+    assert!(host.take_answer_of(OTHERS[0]).ends_with(":2\r\n"));
+}
+
+#[test]
 fn a_client_that_is_gone_takes_nothing() {
     let mut host = host(1);
     for (conn, gone) in [(OTHERS[0], true), (OTHERS[1], false)] {

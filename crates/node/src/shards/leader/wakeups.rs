@@ -12,12 +12,15 @@
 //! leader wakes such a client of another node only after the earlier clients have their elements,
 //! unless the key has a backlog.
 //!
+//! A pending entry of a stream becomes idle without any change of its key. So the leader checks the
+//! keys of `XREADGROUP` with `CLAIM` every [`POLL_MICROS`] as well.
+//!
 //! Registrations are not replicated. They end with the leader's term or with the link to their
 //! node, which then registers again with the next leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_kv::command::{Role, found_nothing, resolve};
+use flotilla_kv::command::{Role, awaits_idle_entries, found_nothing, resolve};
 use flotilla_kv::machine::Answers;
 use flotilla_kv::{Args, ArgsBuf, AwaitedKey, Machine, Readiness, awaited_keys};
 use flotilla_raft::Time;
@@ -25,6 +28,7 @@ use flotilla_shard::{LEVEL_2, NodeId, ShardId};
 
 use super::reservations::{Claim, Reservations};
 use crate::context::Context;
+use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::offload::TableChange;
 use crate::shards::replica::{Replica, State};
@@ -37,6 +41,9 @@ const WAKEUP_TIMEOUT_MICROS: u64 = 100_000;
 
 /// The time that an attempt has for its commit, once the attempt has arrived, microseconds.
 const ATTEMPT_TIMEOUT_MICROS: u64 = 1_000_000;
+
+/// The time between two checks for idle entries, microseconds. Redis checks as often.
+const POLL_MICROS: u64 = 100_000;
 
 /// With more elements than this, clients of different nodes are woken together: a busy queue can't
 /// afford one commit after the other.
@@ -52,6 +59,9 @@ pub(crate) struct WakeupRegistry {
     by_key: BTreeMap<AwaitedKey, BTreeSet<BlockedClient>>,
     /// The clients in `by_key` that run `XREADGROUP`. A missing key wakes them, for an error.
     consumers: BTreeMap<AwaitedKey, BTreeSet<BlockedClient>>,
+    /// The clients that wait for idle entries, and the time of the next check of their keys.
+    claimers: BTreeSet<BlockedClient>,
+    poll_at: Time,
     /// The keys whose queue has changed. One pass over a queue serves all changes of a turn.
     unchecked: BTreeSet<AwaitedKey>,
     /// The woken clients, by the time at which they are late.
@@ -122,6 +132,9 @@ impl WakeupRegistry {
                 self.consumers.entry(*key).or_default().insert(client);
             }
         }
+        if awaits_idle_entries(args.as_args()) {
+            self.claimers.insert(client);
+        }
         let first_check = (is_first && has_data).then_some(self.checks + 1);
         let (state, is_extended) = (Wait::Blocked, false);
         let registration = Registration { args, keys, claim, first_check, state, is_extended };
@@ -133,6 +146,7 @@ impl WakeupRegistry {
     fn remove(&mut self, client: BlockedClient, mut unawait: impl FnMut(AwaitedKey)) {
         self.set_state(client, Wait::Over);
         let Some(registration) = self.all.remove(&client) else { return };
+        self.claimers.remove(&client);
         for (key, _) in registration.keys {
             if let Some(consumers) = self.consumers.get_mut(&key) {
                 consumers.remove(&client);
@@ -212,7 +226,7 @@ impl WakeupRegistry {
     pub(crate) fn collect_wakeups(
         &mut self,
         machine: &mut Machine,
-        (now, level): (Time, u8),
+        (Now { time: now, wall_ms }, level): (Now, u8),
     ) -> Vec<BlockedClient> {
         if let Some(mut news) = machine.take_awaited_changes() {
             if news.databases_swapped {
@@ -223,10 +237,15 @@ impl WakeupRegistry {
         while let Some(&(_, client)) = self.timeouts.first().filter(|(at, _)| *at <= now) {
             self.on_late(client, now);
         }
+        if !self.claimers.is_empty() && self.poll_at <= now {
+            self.poll_at = now + POLL_MICROS;
+            let polled = self.claimers.iter().filter_map(|client| self.all.get(client));
+            self.unchecked.extend(polled.flat_map(|it| it.keys.iter().map(|(key, _)| *key)));
+        }
         self.checks += 1;
         let mut woken = Vec::new();
         for key in std::mem::take(&mut self.unchecked) {
-            for (client, reserves) in self.clients_for(machine, key, level) {
+            for (client, reserves) in self.clients_for(machine, key, (wall_ms, level)) {
                 self.set_state(client, Wait::Woken(key, now + WAKEUP_TIMEOUT_MICROS));
                 if reserves {
                     self.reserve(client);
@@ -280,7 +299,7 @@ impl WakeupRegistry {
         &mut self,
         machine: &Machine,
         key: AwaitedKey,
-        level: u8,
+        (wall_ms, level): (u64, u8),
     ) -> Vec<(BlockedClient, bool)> {
         let Some(clients) = self.by_key.get(&key) else { return Vec::new() };
         let (mut already_woken, mut first_node, mut woken) = (0, None, Vec::new());
@@ -298,8 +317,8 @@ impl WakeupRegistry {
                 continue;
             }
             let name = registration.keys.iter().find(|(it, _)| *it == key).map(|(_, name)| name);
-            let readiness = name.map(|name| machine.readiness(registration.args.as_args(), name));
-            match readiness {
+            let args = registration.args.as_args();
+            match name.map(|name| machine.readiness_at(args, name, wall_ms)) {
                 Some(Readiness::For(count)) if count > already_woken => {
                     let has_waited = registration.first_check != Some(self.checks);
                     let claim = registration.claim.as_ref();
@@ -333,9 +352,10 @@ impl WakeupRegistry {
         !self.unchecked.is_empty()
     }
 
-    /// The next timeout of a woken client.
+    /// The next timeout of a woken client, or the next check for idle entries.
     pub(crate) fn deadline(&self) -> Time {
-        self.timeouts.first().map_or(Time::NEVER, |(at, _)| *at)
+        let poll_at = if self.claimers.is_empty() { Time::NEVER } else { self.poll_at };
+        self.timeouts.first().map_or(poll_at, |(at, _)| poll_at.min(*at))
     }
 }
 
@@ -412,7 +432,8 @@ impl Shards {
         for shard in self.replicas.shards_of(|it| it.has_wakeups || it.wakeups_at <= now) {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             if let Replica { lead: Some(lead), state: State::Serving(machine), .. } = replica {
-                send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, (now, cx.level)));
+                let when = Now { time: now, ..cx.last_now };
+                send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, (when, cx.level)));
                 cx.notifications.key_events.extend(machine.take_key_events());
             }
         }

@@ -22,8 +22,12 @@ const FINISH_JOBS: &str = "\
     return twice";
 /// Finishes a pending event. Returns 1 if it was finished before.
 const FINISH_EVENT: &str = "\
-    if redis.call('XACK', KEYS[1], 'workers', ARGV[1]) == 0 then return 0 end \
-    redis.call('XDEL', KEYS[1], ARGV[1]) \
+    if ARGV[2] % 2 == 0 then \
+        if redis.call('XACK', KEYS[1], 'workers', ARGV[1]) == 0 then return 0 end \
+        redis.call('XDEL', KEYS[1], ARGV[1]) \
+    elseif redis.call('XACKDEL', KEYS[1], 'workers', 'ACKED', 'IDS', 1, ARGV[1])[1] < 0 then \
+        return 0 \
+    end \
     return redis.call('SETBIT', KEYS[2], ARGV[2], 1)";
 
 pub(super) fn workloads() -> Vec<Workload> {
@@ -84,7 +88,9 @@ fn finish_jobs(session: &mut Session) -> Outcome {
 }
 
 fn add_event(session: &mut Session, ledger: &Ledger) -> Outcome {
-    let commands = ["HINCRBY counts events 1", &format!("XADD events * number {}", session.step)];
+    // The second `XADD` is a duplicate, and trimming spares the events that are not finished.
+    let add = format!("XADD events IDMP adder {0} ACKED MAXLEN 0 * number {0}", session.step);
+    let commands = ["HINCRBY counts events 1", &add, &add];
     ledger.count("events", || Ok(session.transaction(&commands)?.remove(0)))
 }
 
@@ -92,11 +98,22 @@ fn read_events(session: &mut Session) -> Outcome {
     let reply =
         session.run("XREADGROUP GROUP workers reader COUNT 20 BLOCK 1000 STREAMS events >")?;
     let stream = elements(&reply).first().ok_or(Setback::Idle)?;
-    // The reader forgets some events, which the other consumer then claims.
-    if session.random.chance(30) { Ok(()) } else { finish_events(session, &elements(stream)[1]) }
+    // The reader releases or forgets some events, which the other consumer then claims.
+    if session.random.chance(70) {
+        return finish_events(session, &elements(stream)[1]);
+    }
+    let first = text(&elements(&elements(&elements(stream)[1])[0])[0]);
+    session.run(&format!("XNACK events workers FAIL IDS 1 {first}")).map(drop)
 }
 
 fn claim_events(session: &mut Session) -> Outcome {
+    if session.random.chance(50) {
+        let reply = session.run(
+            "XREADGROUP GROUP workers claimer COUNT 100 BLOCK 500 CLAIM 300 STREAMS events >",
+        )?;
+        let stream = elements(&reply).first().ok_or(Setback::Idle)?;
+        return finish_events(session, &elements(stream)[1]);
+    }
     let reply = session.run("XAUTOCLAIM events workers claimer 300 0")?;
     finish_events(session, &elements(&reply)[1])
 }

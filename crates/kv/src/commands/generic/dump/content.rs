@@ -6,7 +6,7 @@ use flotilla_rdb::{Kind, Payload, Piece, Problem, StreamHead};
 use flotilla_shard::LEVEL_2;
 
 use crate::execute::{Failure, MAX_REPLY_BYTES, MAX_VALUE_BYTES, WriteCall, work_max};
-use crate::values::stream::{Delivery, Group, Head, ReadCounter, StreamId};
+use crate::values::stream::{Delivery, Group, Head, Message, ReadCounter, StreamId, Window};
 use crate::values::{ListEdit, SetEdit, SortedSetEdit, StreamEdit};
 
 const BAD_FORMAT: Failure = Failure::Text(b"ERR Bad data format");
@@ -29,6 +29,13 @@ struct Stream {
     entries: Vec<(StreamId, Vec<Vec<u8>>)>,
     head: StreamHead,
     groups: Vec<GroupContent>,
+    window: Window,
+    /// Producers and idempotent ids, with the ids of their entries.
+    records: Vec<([Vec<u8>; 2], StreamId)>,
+    /// The numbers of added and of duplicate messages.
+    messages: (u64, u64),
+    /// The bytes of all records, each of which repeats its producer's name.
+    record_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +47,8 @@ struct GroupContent {
     consumers: Vec<(Vec<u8>, u64, Option<u64>)>,
     /// Deliveries, with the positions of their consumers.
     pending: BTreeMap<StreamId, Delivery>,
+    /// The ids and delivery counts of entries without a consumer.
+    released: Vec<(StreamId, u64)>,
 }
 
 impl Content {
@@ -53,8 +62,12 @@ impl Content {
             Err(_) => return Err(BAD_FORMAT),
         };
         let Self { kind, texts, scored, fields, stream } = &content;
-        if *kind == Kind::String && texts[0].len() > MAX_VALUE_BYTES {
+        let is_long_string = *kind == Kind::String && texts[0].len() > MAX_VALUE_BYTES;
+        if is_long_string || stream.record_bytes > MAX_REPLY_BYTES {
             return Err(Failure::TooLong);
+        }
+        if !stream.window.is_valid() {
+            return Err(BAD_FORMAT);
         }
         match texts.len() + scored.len() + fields.len() + stream.len() {
             count if count > work_max() => Err(Failure::TooMuchWork),
@@ -64,7 +77,8 @@ impl Content {
     }
 
     fn push(&mut self, piece: Piece<'_>) {
-        let Stream { entries, head, groups } = &mut self.stream;
+        let Stream { entries, head, groups, window, records, messages, record_bytes } =
+            &mut self.stream;
         match (piece, groups.last_mut()) {
             (Piece::Text(text), _) => self.texts.push(text.to_vec()),
             (Piece::Scored(member, score), _) => self.scored.push((member.to_vec(), score)),
@@ -84,7 +98,16 @@ impl Content {
                 let consumer = group.consumers.len() as u64 - 1;
                 group.pending.insert(id.into(), Delivery { consumer, at_ms, count });
             }
-            (Piece::Consumer { .. } | Piece::Pending(_), None) => {
+            (Piece::Released(it), Some(group)) => group.released.push((it.id.into(), it.count)),
+            (Piece::Window { seconds, records }, _) => *window = Window { seconds, records },
+            (Piece::Record(texts, id), _) => {
+                *record_bytes += piece.lengths().0;
+                if *record_bytes <= MAX_REPLY_BYTES {
+                    records.push((texts.map(Vec::from), id.into()));
+                }
+            }
+            (Piece::Messages { added, duplicates }, _) => *messages = (added, duplicates),
+            (Piece::Consumer { .. } | Piece::Pending(_) | Piece::Released(_), None) => {
                 unreachable!("a group precedes its consumers")
             }
         }
@@ -137,10 +160,13 @@ impl Content {
 }
 
 impl Stream {
-    /// Total number of entries, consumers and pending entries.
+    /// Total number of entries, consumers, pending entries and records.
     fn len(&self) -> usize {
-        let groups = self.groups.iter().map(|group| group.consumers.len() + group.pending.len());
-        self.entries.len() + groups.sum::<usize>()
+        let groups = self
+            .groups
+            .iter()
+            .map(|group| group.consumers.len() + group.pending.len() + group.released.len());
+        self.entries.len() + self.records.len() + groups.sum::<usize>()
     }
 
     /// Fills a new stream with these contents; the shard's clock is `ahead_ms` ahead of wall time.
@@ -166,7 +192,14 @@ impl Stream {
                 let at_ms = by_clock(delivery.at_ms);
                 group.deliver(id, Delivery { consumer, at_ms, ..delivery });
             }
+            content.released.iter().for_each(|&(id, count)| group.release(id, count));
             stream.put_group(&content.name, group);
         }
+        stream.change_idempotence(|it| {
+            (it.window, (it.added, it.duplicates)) = (self.window, self.messages);
+            for ([producer, name], id) in &self.records {
+                it.record(Message { producer, name }, *id);
+            }
+        });
     }
 }

@@ -1,0 +1,141 @@
+//! Idempotent producers: the options `IDMP` and `IDMPAUTO` of `XADD`, `XCFGSET` and `XIDMPRECORD`.
+
+use flotilla_resp::encode;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::NO_SUCH_KEY;
+use super::ids::strict_id;
+use crate::args::ArgsIter;
+use crate::execute::number::integer;
+use crate::execute::{Failure, Lookup, WriteCall};
+use crate::values::StreamEdit;
+use crate::values::stream::{Message, StreamId, Window};
+
+/// The option `IDMP` or `IDMPAUTO`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Producer<'a> {
+    name: &'a [u8],
+    /// The idempotent id; `None` if the fields determine that id.
+    message: Option<&'a [u8]>,
+}
+
+impl<'a> Producer<'a> {
+    /// Consumes the option with its values; returns whether `word` is the option.
+    pub(super) fn take(
+        word: &[u8],
+        words: &mut ArgsIter<'a>,
+        producer: &mut Option<Self>,
+    ) -> Result<bool, Failure> {
+        let is_automatic = word.eq_ignore_ascii_case(b"idmpauto") && words.len() >= 1;
+        if !(is_automatic || (word.eq_ignore_ascii_case(b"idmp") && words.len() >= 2)) {
+            return Ok(false);
+        }
+        let name = words.next().unwrap_or_default();
+        let message = if is_automatic { None } else { words.next() };
+        let error: &[u8] = match (name, message) {
+            _ if producer.is_some() => b"ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+            ([], None) => b"ERR syntax error, IDMPAUTO requires a non-empty producer ID",
+            ([], _) => b"ERR syntax error, IDMP requires a non-empty producer ID",
+            (_, Some([])) => b"ERR syntax error, IDMP requires a non-empty idempotent ID",
+            _ => {
+                *producer = Some(Self { name, message });
+                return Ok(true);
+            }
+        };
+        Err(Failure::Text(error))
+    }
+
+    /// The message with these fields. `digest` holds an automatic id.
+    pub(super) fn message<'b>(
+        self,
+        fields: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        digest: &'b mut [u8; 16],
+    ) -> Message<'b>
+    where
+        'a: 'b,
+    {
+        let name = self.message.unwrap_or_else(|| {
+            // A sum does not depend on the order of the fields.
+            *digest = fields.map(hash_of).fold(0, u128::wrapping_add).to_le_bytes();
+            digest
+        });
+        Message { producer: self.name, name }
+    }
+}
+
+fn hash_of((name, value): (&[u8], &[u8])) -> u128 {
+    let mut hasher = Xxh3::new();
+    for part in [&(name.len() as u64).to_le_bytes(), name, value] {
+        hasher.update(part);
+    }
+    hasher.digest128()
+}
+
+/// Records and counts the message that has added an entry.
+pub(super) fn record(stream: &mut StreamEdit, message: Message<'_>, id: StreamId, now_ms: u64) {
+    stream.change_idempotence(|it| {
+        it.purge(now_ms);
+        it.record(message, id);
+        it.added = it.added.wrapping_add(1);
+    });
+}
+
+/// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`: a change removes all records.
+pub(crate) fn xcfgset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let stream = call.stream(call.arg(1))?.ok_or(NO_SUCH_KEY)?;
+    let old = stream.idempotence().map(|it| it.window).unwrap_or_default();
+    let (mut seconds, mut records) = (None, None);
+    let mut words = call.args.iter().skip(2);
+    while let Some(word) = words.next() {
+        let value = words.next().ok_or(Failure::Syntax)?;
+        let name = String::from_utf8_lossy(word).to_ascii_uppercase();
+        let (limit, most, unit) = match name.as_str() {
+            "IDMP-DURATION" => (&mut seconds, Window::MAX.seconds, "seconds"),
+            "IDMP-MAXSIZE" => (&mut records, Window::MAX.records, "entries"),
+            _ => return Err(Failure::Syntax),
+        };
+        if limit.is_some() {
+            return Err(Failure::Rejected(format!("ERR {name} specified multiple times").into()));
+        }
+        *limit = u64::try_from(integer(value)?).ok().filter(|it| (1..=most).contains(it));
+        if limit.is_none() {
+            let text = format!("ERR {name} must be between 1 and {most} {unit}");
+            return Err(Failure::Rejected(text.into()));
+        }
+    }
+    if seconds.or(records).is_none() {
+        return Err(Failure::Text(b"ERR At least one parameter must be specified"));
+    }
+    let window =
+        Window { seconds: seconds.unwrap_or(old.seconds), records: records.unwrap_or(old.records) };
+    if window != old {
+        call.edit(call.arg(1), |stream: &mut StreamEdit| stream.set_window(window))?;
+    }
+    encode::ok(out);
+    Ok(())
+}
+
+/// `XIDMPRECORD key producer-id idempotent-id id`: records the message of an existing entry.
+pub(crate) fn xidmprecord(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (key, id, now_ms) = (call.arg(1), strict_id(call.arg(4))?, call.scope.now_ms);
+    let message = Message { producer: call.arg(2), name: call.arg(3) };
+    if message.producer.is_empty() {
+        return Err(Failure::Text(b"ERR producer ID must be non-empty"));
+    }
+    if message.name.is_empty() {
+        return Err(Failure::Text(b"ERR idempotent ID must be non-empty"));
+    }
+    let stream = call.stream(key)?.ok_or(NO_SUCH_KEY)?;
+    stream.entries().get(id).ok_or(Failure::Text(b"ERR No such message in stream"))?;
+    match stream.idempotence().and_then(|it| it.find(message, now_ms)) {
+        None => call.edit(key, |stream: &mut StreamEdit| record(stream, message, id, now_ms))?,
+        Some(known) if known == id => {}
+        Some(_) => {
+            return Err(Failure::Text(
+                b"ERR IID already exists for this producer with a different stream ID",
+            ));
+        }
+    }
+    encode::ok(out);
+    Ok(())
+}
