@@ -4,7 +4,7 @@ use flotilla_access::{Denied, User};
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Category, Flag, FurtherKeys, Spec, all};
 
-/// What stands in each place of a request that is no name: also a count, and a key.
+/// The word used for every argument that is not a name. It is valid as a count and as a key.
 const WORD: &[u8] = b"1";
 
 /// Commands and subcommands that can be asked for.

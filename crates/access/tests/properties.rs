@@ -1,4 +1,4 @@
-//! What holds for users whatever rules they have followed.
+//! Properties that hold for users under any sequence of ACL rules.
 
 mod rules;
 

@@ -17,7 +17,7 @@ use flotilla_resp::{Value, encode_command, parse_value};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-/// What users try to do.
+/// The requests that users attempt.
 const REQUESTS: [&str; 24] = [
     "get a1",
     "get b1",
@@ -150,7 +150,7 @@ fn with_sorted_commands(reply: Value) -> Value {
     }
 }
 
-/// What `ACL GETUSER` gives for our user, without its commands.
+/// Returns the `ACL GETUSER` reply for our user, without its commands.
 fn described(user: &User) -> Value {
     let text = |text: &[u8]| Value::Bulk(text.to_vec());
     let description = user.description();
@@ -167,7 +167,7 @@ fn described(user: &User) -> Value {
     Value::Map(fields)
 }
 
-/// What `ACL DRYRUN` gives for our user.
+/// Returns the `ACL DRYRUN` reply for our user.
 fn tried(user: &User, words: &[&[u8]]) -> Value {
     let request = ArgsBuf::from_slices(words);
     let spec = resolve(request.as_args()).expect("a known command");

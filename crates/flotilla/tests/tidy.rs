@@ -101,7 +101,7 @@ const EDGES: [(&str, &[&str]); 19] = [
 /// Crates in which everything is a function of the inputs.
 const PURE: [&str; 9] = ["raft", "resp", "rdb", "shard", "kv", "access", "storage", "node", "sim"];
 
-/// What pure crates may take from others: data structures, hashes, checksums, codecs. None of
+/// The dependencies allowed in pure crates: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.
 const PURE_DEPENDENCIES: [&str; 14] = [
     "crc-fast",
@@ -406,7 +406,7 @@ fn documents() -> Vec<PathBuf> {
     documents
 }
 
-/// What stands in the round brackets of a line's Markdown links.
+/// Returns the targets of a line's Markdown links.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target)
 }

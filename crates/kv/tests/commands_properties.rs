@@ -1,4 +1,4 @@
-//! What holds for every request: no input panics, every reply is one RESP3 value, parts add up to
+//! Properties of every request: no input panics, every reply is one RESP3 value, parts add up to
 //! the whole, and patterns match as a slow twin says.
 
 #![expect(deprecated, reason = "runs commands on a bare keyspace")]

@@ -398,7 +398,7 @@ fn meta_keeps_functions_and_scripts() {
     assert_eq!(found, Some(&b"return 1"[..]));
 }
 
-/// What `redis-server` 7.0.15 gave for two libraries is taken, and what is given is taken back.
+/// A dump of two libraries from `redis-server` 7.0.15 is accepted, and our own dump round-trips.
 #[test]
 fn dumps_of_functions_are_those_of_redis() {
     let mut meta = Shard::new(0);

@@ -574,7 +574,7 @@ fn an_entry_of_rafts_own_counts_and_does_nothing() {
     assert_eq!(machine.checkpoint(), Some((1_024, before)));
 }
 
-/// What the leader of a shard goes by when clients wait for entries.
+/// A shard's leader uses this check when clients block on a stream.
 #[test]
 fn a_stream_has_something_for_who_has_not_read_it() {
     let mut single = Single::new();

@@ -132,7 +132,7 @@ fn machine() -> Machine {
     Machine::new(SEED, &[(Slot(0), Slot(8_000)), (Slot(9_000), Slot(16383))])
 }
 
-/// What each command of an entry gave.
+/// Applies an entry, and returns the reply of each of its commands.
 fn apply(machine: &mut Machine, index: u64, entry: &[u8]) -> Vec<Vec<u8>> {
     let mut answers = Answers::default();
     machine.apply(index, entry, &mut answers).expect("no checkpoint is named");
@@ -426,7 +426,7 @@ fn an_audit_finds_what_a_restored_machine_has() {
     assert_eq!(audit(&nothing).0.live, KeySums::default());
 }
 
-/// What a backup has goes into another cluster by these commands.
+/// These commands restore a backup's items into another cluster.
 #[test]
 fn the_commands_of_an_item_make_it_again() {
     let mut load = Load { value_len: 20, ..Load::new(3) };

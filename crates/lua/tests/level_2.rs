@@ -1,4 +1,4 @@
-//! What scripts can do from feature level 2 on, beside the replies in `replies/level-2.txt`.
+//! Script features from feature level 2 on, beyond the replies in `replies/level-2.txt`.
 
 use flotilla_lua::{Engine, Limits, REDIS_VERSION, Run};
 use flotilla_resp::Value;

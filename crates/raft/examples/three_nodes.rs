@@ -15,7 +15,7 @@ use flotilla_raft::{
 
 const GREETINGS: u64 = 5;
 
-/// What a node keeps through a crash. This one forgets; a real one appends to a file and syncs it.
+/// A node's durable state. This one lives in memory; a real one appends to a file and syncs it.
 #[derive(Default)]
 struct Disk {
     writes: Vec<Write>,

@@ -51,7 +51,7 @@ struct Source {
     delivered: bool,
 }
 
-/// What the receiver's host has: the file, which survives crashes, and what it noted of it.
+/// The state of the receiver's host: the file, which survives crashes, and the notes about it.
 #[derive(Default)]
 struct Disk {
     file: Vec<u8>,
@@ -69,7 +69,7 @@ struct World {
     receiver: Receiver,
     disk: Disk,
     applied: Index,
-    /// What was stored in this session: the slow twin of the receiver.
+    /// The chunks stored in this session: a reference model of the receiver.
     stored: BTreeSet<ChunkNumber>,
     boots: u64,
     network: Vec<(ReplicaId, ReplicaId, ChunkMessage)>,
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// What the senders want done.
+    /// Polls the senders for their pending actions.
     fn poll(&mut self) {
         let Self { sources, network, now, .. } = self;
         for (&id, source) in sources {
@@ -823,7 +823,7 @@ fn a_chunk_is_not_empty() {
     Cutter::new(0);
 }
 
-/// What belongs to a file that gave way is no news of the one that took its place.
+/// A late completion for a replaced file does not count for the file that replaced it.
 #[test]
 fn what_ends_late_is_of_another_file() {
     let (file, newer) = (outline(5, 10, &[5; 10]), outline(6, 10, &[6; 10]));

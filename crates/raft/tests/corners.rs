@@ -103,8 +103,8 @@ fn a_refused_claim_is_not_made_again_unheard() {
     assert!(leader.raft.is_leader());
 }
 
-/// What a host was heard to say counts for the leader it speaks for, if it is news, and if the link
-/// did not break since.
+/// A contact with a host counts for the leader on that host only if the contact is new and the link
+/// has not broken since.
 #[test]
 fn a_contact_is_news_of_the_leader_only() {
     let follower = || {
@@ -406,7 +406,7 @@ fn a_slow_newcomer_has_ten_rounds() {
     assert_eq!(rounds, 10);
 }
 
-/// What is under way gets there in time, and much more does not: meanwhile the group would wait.
+/// Entries in flight arrive in time, but a much larger backlog would make the group wait.
 #[test]
 fn who_lacks_much_is_not_asked_to_lead() {
     let config = Config { max_inflight_bytes: 1_000, ..Config::new(id(1), 1) };
@@ -501,7 +501,7 @@ fn a_followers_reads_are_counted() {
     assert_eq!(follower.raft.status().pending_reads, 3, "one is asked, two wait");
 }
 
-/// What a forced recovery writes knows all ids that were used, and keeps the mode.
+/// The state that a forced recovery writes records all used ids, and keeps the mode.
 #[test]
 fn a_forced_group_remembers() {
     let hard_state = HardState { term: Term(1), voted_for: None };
@@ -561,7 +561,7 @@ fn asked_for(effects: &[Effect]) -> Vec<String> {
     effects.iter().filter_map(draw).collect()
 }
 
-/// Who has damage gets entries from memory, from disk, or under a snapshot: wherever they are.
+/// A damaged replica gets entries wherever they are: in memory, on disk, or under a snapshot.
 #[test]
 fn damage_is_mended_from_wherever_the_entry_is() {
     // Under the snapshot, but still in memory.
@@ -620,7 +620,7 @@ fn missing(index: u64) -> Body {
     Body::FetchedEntries { entries: Vec::new(), missing: vec![Index(index)] }
 }
 
-/// What the dead say they never had proves nothing, nor what is said to who does not lead.
+/// A report of never having had an entry proves nothing from a dead replica, or to a non-leader.
 #[test]
 fn only_the_living_give_an_entry_up_and_only_to_a_leader() {
     let campaigns = || {
@@ -656,7 +656,7 @@ fn only_the_living_give_an_entry_up_and_only_to_a_leader() {
     assert_eq!(candidate.raft.status().role, RoleName::Candidate);
 }
 
-/// What was answered in full is not answered again by whatever the disk does next.
+/// A request that was answered in full is not answered again, whatever the disk does next.
 #[test]
 fn an_answer_is_owed_once() {
     let mut follower = Alone::new(&[1], 1);

@@ -31,7 +31,7 @@ fn stickiness_lasts_an_election_timeout() {
     assert_eq!(sent(&follower.written()), granted(3));
 }
 
-/// Who has this replica's vote in a term may have its pre-vote there too, and nobody else.
+/// Only the candidate that has this replica's vote in a term may get its pre-vote in that term.
 #[test]
 fn a_pre_vote_respects_the_vote_of_its_term() {
     let mut voter = Alone::new(&[1], 1);
@@ -69,7 +69,7 @@ fn only_voters_are_asked_once_more() {
     assert_eq!(sent(&candidate.step(Input::PeerAlive(id(3)))), again);
 }
 
-/// Who may not know its configuration does not take over, whoever asks.
+/// A replica that may not know its configuration refuses every request to take over.
 #[test]
 fn an_unknown_configuration_takes_over_nothing() {
     let asked = |damaged: Vec<Index>| {
@@ -86,7 +86,7 @@ fn an_unknown_configuration_takes_over_nothing() {
     assert_eq!(asked(vec![Index(1)]), RoleName::Follower);
 }
 
-/// What is damaged is an entry of the log: the snapshot's is not.
+/// Only log entries can be damaged; the snapshot's last entry is not one of them.
 #[test]
 #[should_panic(expected = "what is damaged is an entry of the log")]
 fn the_snapshot_is_no_damaged_entry() {
@@ -272,8 +272,8 @@ fn what_waits_behind_a_hole_is_handed_out_with_it() {
     assert!(filled.contains(&Effect::Apply { entries: entries(2, &[1, 1]) }));
 }
 
-/// What the host finds damaged while the replica runs is written anew as far as memory has it; what
-/// the host brings is not.
+/// Entries found damaged while the replica runs are rewritten if memory still has them. Entries
+/// that the host supplies are not rewritten.
 #[test]
 fn damage_under_a_living_replica_is_mended_from_memory() {
     let mut follower = Alone::with(&[1, 1, 1], 1, &[2], Config::new(id(1), 1));
@@ -367,7 +367,7 @@ fn a_contact_is_for_those_who_follow() {
     assert_eq!(candidate.raft.status().role, RoleName::PreCandidate);
 }
 
-/// What a replica shows of itself is its status.
+/// A replica prints as its status.
 #[test]
 fn a_replica_can_be_printed() {
     let replica = Alone::new(&[1], 1);
@@ -398,8 +398,8 @@ fn a_status_counts() {
     assert_eq!((status.voter, status.leader, status.held_index), (true, Some(id(1)), None));
 }
 
-/// Who is late with applying leaves the lead to others, unless they lack what is in its log: then
-/// it is the only one who can bring them up to date.
+/// A replica that applies late leaves leadership to others, unless they lack entries of its log:
+/// then only that replica can bring them up to date.
 #[test]
 fn a_replica_that_applies_late_leads_where_others_lack_entries() {
     let mut replica = Alone::new(&[1, 1], 1);

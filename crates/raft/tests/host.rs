@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    /// Who leads each group; by the highest term.
+    /// Returns each group's leader with the highest term.
     fn leaders(&self) -> Vec<Option<u64>> {
         let groups = self.hosts[0].rafts.keys();
         let leader = |group| {

@@ -372,8 +372,8 @@ fn reads_wait_for_an_entry_of_the_term() {
     assert!(leader.hear(2, term, round).contains(&ready));
 }
 
-/// Who was in this term when it had a read was in no later one, and so was no quorum: the leader
-/// needs no round. What a replica of another term says, or one that is no voter, is nothing.
+/// A voter that was in this term when it got a read was in no later term, and so no quorum was: the
+/// leader needs no round. A read from another term or from a non-voter confirms nothing.
 #[test]
 fn a_read_confirms_the_leader_if_it_comes_from_one_that_makes_a_quorum_with_it() {
     let mut leader = Alone::new(&[1, 1], 1);

@@ -1,4 +1,4 @@
-//! What holds for any bytes and any configuration.
+//! Properties that hold for any bytes and any configuration.
 
 use flotilla_raft::{Configuration, ReplicaId};
 use proptest::collection::{btree_set, vec};

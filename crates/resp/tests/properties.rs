@@ -48,7 +48,7 @@ fn value() -> impl Strategy<Value = Value> {
     })
 }
 
-/// What a client of RESP2 is to see of a value.
+/// Converts a value to the form that a RESP2 client must see.
 fn in_resp2(value: Value) -> Value {
     let all = |values: Vec<Value>| values.into_iter().map(in_resp2).collect();
     match value {

@@ -1,5 +1,5 @@
-//! What is switched off is switched off for a reason: each fault of the one list does harm that
-//! the checkers see. Whoever makes the product live through one takes it off the list.
+//! Every disabled fault is disabled for a reason: each fault on the list does harm that the
+//! checkers detect. Remove a fault from the list once the product survives it.
 
 use flotilla_sim::{Fault, NOT_SURVIVED_YET, Planned, Script, run};
 

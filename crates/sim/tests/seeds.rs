@@ -17,7 +17,7 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// What a seed stands for; `SIM_FAMILY` makes it a run of that family.
+/// Returns the configuration of a seed; `SIM_FAMILY` makes it a run of that family.
 fn chosen_config(seed: u64) -> Config {
     match std::env::var("SIM_FAMILY") {
         Ok(name) => family(&name, seed),

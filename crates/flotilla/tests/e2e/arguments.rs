@@ -1,4 +1,4 @@
-//! What is refused before anything is started, and in which words.
+//! Arguments that are rejected before anything starts, and their error messages.
 
 use std::process::Output;
 

@@ -1,4 +1,4 @@
-//! What `flotilla bench` says of a cluster and of a server that keeps nothing.
+//! The output of `flotilla bench` for a cluster and for a server that stores nothing.
 
 use std::collections::BTreeSet;
 

@@ -275,7 +275,7 @@ fn comparable(reply: Value) -> Value {
     }
 }
 
-/// What tells two values apart, in replies that have no times in them.
+/// Commands that tell two values apart, and whose replies contain no times.
 const DESCRIPTIONS: [&[&str]; 11] = [
     &["TYPE"],
     &["GET"],
@@ -362,7 +362,7 @@ fn exchange_dumps(both: Both, theme: &str, rounds: usize) {
     assert!(exchanged > 1_000, "only {exchanged} values were exchanged");
 }
 
-/// What is behind the first difference may follow from it.
+/// Reports only the first difference, because later ones may follow from it.
 fn first_difference(asked: &[(bool, Vec<Vec<u8>>)], replies: [Vec<Value>; 2]) -> Option<String> {
     let [expected, found] = replies;
     for (at, (expected, found)) in expected.into_iter().zip(found).enumerate() {

@@ -87,7 +87,7 @@ impl Machines {
         Process::start(self.command(machine, line), &log)
     }
 
-    /// What a verb prints that asks a machine, if it succeeds.
+    /// Runs a verb against a machine, and returns its output if it succeeds.
     fn ask(&self, machine: usize, verb: &str, words: &str) -> Option<String> {
         let at = self.names[machine - 1];
         let line = format!("{verb} --at {at}:7000 --password-file /etc/flotilla/password {words}");

@@ -51,7 +51,7 @@ fn check(nodes: &Nodes, names: &[&str]) {
     }
 }
 
-/// What a node says of itself once that is so.
+/// Waits until a node's status meets a condition, and returns that status.
 fn once(nodes: &Nodes, node: usize, what: &str, is_so: impl Fn(&Status) -> bool) -> Status {
     wait_for(what, || status(nodes.port(node)).filter(|status| status.ready && is_so(status)))
 }

@@ -9,12 +9,12 @@ use redis::Commands as _;
 
 use crate::support::{Nodes, client, connect, status, wait_for};
 
-/// What a client may notice of a leader's death, at most.
+/// The longest interruption that a client may see when a leader dies.
 const RECOVERY_MAX: Duration = Duration::from_secs(2);
 /// Clients at work during a test.
 const CLIENTS: usize = 4;
 
-/// What the clients of a test have seen.
+/// The observations of a test's clients.
 #[derive(Debug, Default)]
 struct Load {
     answered: AtomicU64,

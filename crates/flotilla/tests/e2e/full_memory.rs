@@ -5,10 +5,10 @@ use flotilla_resp::Value;
 
 use crate::support::{Nodes, Wire, status, wait_for};
 
-/// What each node may use, bytes.
+/// The memory limit of each node, in bytes.
 const MEMORY: u64 = 96 << 20;
-/// What a node has in memory beside that, at most: what the allocator can't fill, and what was
-/// under way when the limit was reached, bytes.
+/// The most memory that a node may use above its limit, in bytes: fragmentation, and requests that
+/// were in flight when the limit was reached.
 const BESIDE: u64 = 96 << 20;
 /// A value of the test, bytes.
 const VALUE: usize = 10_000;
@@ -18,7 +18,7 @@ fn set(wire: &mut Wire, key: usize, value: &[u8]) -> Result<(), String> {
     reply.as_error().map_or(Ok(()), |error| Err(error.to_owned()))
 }
 
-/// What the system counts as the memory of a node's process, bytes.
+/// Returns the resident memory of a node's process, in bytes.
 fn resident(nodes: &Nodes, node: usize) -> u64 {
     let file = format!("/proc/{}/status", nodes.process_id(node));
     let status = std::fs::read_to_string(file).expect("the node lives");

@@ -1,4 +1,4 @@
-//! What an operator meets: restarts one by one, lists that differ, a second `up`, scripts.
+//! Everyday operations: rolling restarts, node lists that differ, a second `up`, scripts.
 
 use std::io::Write as _;
 use std::process::{Output, Stdio};
@@ -9,7 +9,7 @@ use crate::support::{
     Nodes, PortRange, Process, Up, client, flotilla, output_of, status, wait_for,
 };
 
-/// What a verb prints, and its exit code.
+/// Runs a verb, and returns its exit code and output.
 fn ended(args: &[&str]) -> (Option<i32>, String) {
     let Output { status, stdout, stderr } = flotilla().args(args).output().expect("it starts");
     (status.code(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())

@@ -64,7 +64,7 @@ impl Network {
         command
     }
 
-    /// What a program prints in there.
+    /// Runs a program there, and returns its output.
     fn ask(&self, program: &str, args: &[&str]) -> String {
         let output = self.command(program).args(args).output().expect("it is there");
         assert!(output.status.success(), "{program} {args:?}: {output:?}");
@@ -159,7 +159,7 @@ fn unpack(archive: &str) -> TempDir {
     directory
 }
 
-/// What `key:N` has; see `tests/fixtures/README.md`.
+/// Returns the value of `key:N`; see `tests/fixtures/README.md`.
 fn value_of(n: usize) -> Option<String> {
     let is_ninth = n.is_multiple_of(9);
     if n.is_multiple_of(10) {

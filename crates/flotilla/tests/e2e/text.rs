@@ -135,7 +135,7 @@ fn rust_files(directory: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// What is in a directory, by name; nothing if there is no such directory.
+/// Lists a directory, sorted by name. The list is empty if the directory does not exist.
 fn in_order(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten();
     let mut paths: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();

@@ -65,7 +65,7 @@ impl Covered {
     }
 }
 
-/// What a client shows that may connect.
+/// The TLS arguments of a client that may connect.
 const KNOWN: [&str; 6] =
     ["--tls-ca", "nodes-ca.pem", "--tls-cert", "others.pem", "--tls-key", "others-key.pem"];
 

@@ -9,7 +9,7 @@ use redis::Commands as _;
 
 use crate::support::{Nodes, Up, client, flotilla, output_of, status, wait_for};
 
-/// What a verb prints, and whether it succeeds.
+/// Runs a verb, and returns whether it succeeded, and its output.
 fn ended(args: &[&str]) -> (bool, String) {
     let Output { status, stdout, stderr } = flotilla().args(args).output().expect("it starts");
     (status.success(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())

@@ -1,4 +1,4 @@
-//! What must hold whatever the bytes of a dumped value are: the same law for tests and for fuzzing.
+//! Invariants for any bytes given as a dumped value, shared by tests and fuzzing.
 
 use flotilla_kv::{ArgsBuf, Scope, ShardState, Slot, SlotSet};
 use flotilla_shard::slot_of;

@@ -206,7 +206,7 @@ fn rules(letter: char) -> Vec<&'static str> {
     }
 }
 
-/// What every script begins with. The reply has everything that `note` was given.
+/// The start of every script. The reply contains all values passed to `note`.
 const HEAD: &str = "local a, b, c, d, notes = 5, 'text', {1, 2, x = 3}, nil, {}
 local function note(...) for i = 1, math.min(select('#', ...), 4) do
   notes[#notes + 1] = (select(i, ...)) or false end end

@@ -104,7 +104,7 @@ pub(crate) fn request_vote(last: (u64, u64)) -> Body {
     Body::RequestVote { last_index, last_term, transfer: false }
 }
 
-/// What was sent, without the rest.
+/// Returns only the sent messages among the effects.
 pub(crate) fn sent(effects: &[Effect]) -> Vec<(u64, Body)> {
     let messages = effects.iter().filter_map(|effect| match effect {
         Effect::Send(message) => Some((message.to.0, message.body.clone())),

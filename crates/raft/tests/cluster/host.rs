@@ -73,7 +73,7 @@ impl Disk {
         }
     }
 
-    /// What can be read of an entry: of a damaged one, index and term.
+    /// Returns the readable part of an entry: only index and term if the entry is damaged.
     fn readable(&self, entry: &Entry) -> Entry {
         if !self.damaged.contains(&entry.index) {
             return entry.clone();
@@ -81,7 +81,7 @@ impl Disk {
         Entry { payload: Payload::new(b"damaged".to_vec()), ..entry.clone() }
     }
 
-    /// What is found on it after a crash.
+    /// Returns the state recovered from this disk after a crash.
     pub(crate) fn recovered(&self) -> Recovered {
         Recovered {
             hard_state: self.hard_state,
@@ -130,12 +130,12 @@ pub(crate) struct Host {
     pub(crate) config: Config,
     /// `None` while it is down.
     pub(crate) raft: Option<Raft>,
-    /// What would survive a crash.
+    /// The state that would survive a crash.
     pub(crate) disk: Disk,
     /// The disk with all open writes.
     pub(crate) asked: Disk,
     open: VecDeque<Write>,
-    /// What the core wants from its disk.
+    /// The disk reads that the core has requested.
     pub(crate) loads: Vec<(Index, usize)>,
     /// The newest snapshot file.
     pub(crate) snapshot: Snapshot,

@@ -2,9 +2,9 @@
 //! and some of whose snapshots can't be read; and leaders that come and go while what repairs them
 //! is late.
 //!
-//! What was committed before is known to the judge, so a leader that gives it up, or a replica that
-//! applies something else, is seen at once. The world of all other runs rots a log now and then;
-//! here every run begins with what those seldom come to.
+//! The judge knows the entries committed earlier, so it detects at once a leader that drops one, or
+//! a replica that applies a different one. Other runs damage a log only now and then; here every
+//! run starts in a state that those seldom reach.
 
 use flotilla_raft::{
     Body, Config, Configuration, Entry, EntryKind, HardState, Index, Input, Message, Payload,
@@ -137,7 +137,7 @@ impl Past {
         rotten
     }
 
-    /// What the group is founded with, and each change up to `index`.
+    /// Returns the initial configuration with each change up to `index` applied.
     fn configuration_at(&self, index: u64) -> Configuration {
         let entries = self.committed.iter().take(index as usize).rev();
         let mut changes = entries.filter(|entry| entry.kind == EntryKind::Configuration);
@@ -206,7 +206,7 @@ impl World {
         }
     }
 
-    /// Who lacks payloads is asked to lead.
+    /// Requests a leadership transfer to a replica that lacks payloads.
     fn hand_over_to_hurt(&mut self, leader: ReplicaId) {
         let mut hurt = self.cluster.ids();
         hurt.retain(|&at| self.cluster.is_up(at) && self.cluster.raft(at).damaged() > 0);

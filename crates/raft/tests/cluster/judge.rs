@@ -23,12 +23,12 @@ pub(crate) struct Judge {
     pub(crate) states_lost: usize,
     /// How often one was found again.
     pub(crate) states_found: usize,
-    /// What is committed by the word of one that has no state to apply it to.
+    /// The commit index reported by a replica that has no state machine to apply entries to.
     committed_unapplied: Index,
     pub(crate) served: BTreeMap<RequestId, Index>,
     last_commit: BTreeMap<ReplicaId, (Term, Index)>,
     last_applied: BTreeMap<ReplicaId, Index>,
-    /// What the group was founded with.
+    /// The group's initial configuration.
     founding: Configuration,
     /// The last committed configuration, and who was ever a member.
     configuration: Configuration,
@@ -46,7 +46,7 @@ pub(crate) struct Judge {
 /// A read without an answer.
 struct OpenRead {
     at: ReplicaId,
-    /// What was committed when it was registered.
+    /// The commit index at the time of registration.
     least: Index,
 }
 
@@ -81,7 +81,7 @@ impl Judge {
         self.committed_index().max(self.committed_unapplied)
     }
 
-    /// What one without its state says is committed counts, though nobody may have applied it yet.
+    /// Accepts the commit index of a replica without its state, even if no replica has applied it.
     pub(crate) fn believes(&mut self, raft: &Raft) {
         if raft.lacks_state() {
             self.committed_unapplied = self.committed_unapplied.max(raft.commit_index());
@@ -225,12 +225,12 @@ impl Judge {
         self.changes.insert(request, (voters.to_vec(), learners.to_vec()));
     }
 
-    /// Who is a member by the last committed configuration.
+    /// Returns the members of the last committed configuration.
     pub(crate) fn members(&self) -> Vec<ReplicaId> {
         self.configuration.members()
     }
 
-    /// What was asked for is in force, and committed.
+    /// Checks that the requested change is in force and committed.
     pub(crate) fn completed(&mut self, request: RequestId) {
         let Some((voters, learners)) = self.changes.remove(&request) else {
             self.transfers_done += 1;

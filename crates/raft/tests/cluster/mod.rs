@@ -26,7 +26,7 @@ use host::{Host, Snapshot};
 use judge::Judge;
 use witness::Before;
 
-/// What is under way between two replicas.
+/// An item in flight between two replicas.
 #[derive(Clone, Debug)]
 pub(crate) enum Parcel {
     Message(Message),
@@ -69,14 +69,14 @@ pub(crate) struct Cluster {
     pub(crate) judge: Judge,
     /// Pairs that can't hear each other, in this direction.
     pub(crate) cut: Vec<(ReplicaId, ReplicaId)>,
-    /// What a test wants to send again.
+    /// Parcels that a test wants to send again.
     pub(crate) copied: Vec<Parcel>,
-    /// What each step did, for those who read along.
+    /// The effects of each step, for tests that inspect them.
     pub(crate) effects: Vec<(ReplicaId, Effect)>,
     next_request: u64,
     /// How many steps are under way: one may lead to another.
     steps: u32,
-    /// What every replica of the group begins with, also those that join.
+    /// The initial snapshot of every replica of the group, including replicas that join later.
     founding: SnapshotMeta,
 }
 

@@ -25,7 +25,7 @@ const ANSWERED_WITHIN: u64 = 110 * MS;
 const HANDED_OVER_WITHIN: u64 = 100 * MS;
 /// A change of members is over after this time: a newcomer is sent all there is first.
 const CHANGED_WITHIN: u64 = 600 * MS;
-/// Who is back has what was committed before within this time.
+/// A replica that returns must get all previously committed entries within this time.
 const CAUGHT_UP_WITHIN: u64 = 300 * MS;
 /// Without a leader another one is elected within this time: two timeouts and a split vote.
 const ELECTED_WITHIN: u64 = 1_700 * MS;
@@ -33,7 +33,7 @@ const ELECTED_WITHIN: u64 = 1_700 * MS;
 /// A leader and what must go on under it.
 struct Steady {
     leader: ReplicaId,
-    /// Who is in trouble.
+    /// The replicas that currently have a fault.
     out: Vec<ReplicaId>,
     /// Entries that were proposed and are not committed, with the time.
     proposed: Vec<(Index, Time)>,
@@ -191,7 +191,7 @@ impl World {
         self.cluster.crash(at, kept);
     }
 
-    /// Who was in trouble has all that was committed before soon, although more comes.
+    /// A recovered replica soon has all previously committed entries, although writes continue.
     fn catch_up(&mut self, steady: &mut Steady, at: ReplicaId) {
         let committed = self.cluster.judge.committed_index();
         let until = self.cluster.now + CAUGHT_UP_WITHIN;

@@ -34,7 +34,7 @@ pub(crate) struct Transfers {
     pub(crate) receiver: Receiver,
     /// The file that is being received.
     file: Vec<u8>,
-    /// What the host noted of it, so that it can go on after a crash.
+    /// The host's notes on the transfer, which let it resume after a crash.
     noted: Option<(Manifest, Vec<(ChunkNumber, Crc)>)>,
     /// How often the host started.
     boots: u64,
@@ -208,7 +208,7 @@ fn decode(mut bytes: &[u8]) -> Vec<Entry> {
     history
 }
 
-/// What a snapshot's meta says, where only its place matters.
+/// Describes a snapshot's metadata, for cases where only its log position matters.
 pub(crate) fn place(meta: &SnapshotMeta) -> String {
     format!("{}.{}", meta.index, meta.term)
 }

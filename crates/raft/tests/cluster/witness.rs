@@ -1,4 +1,4 @@
-//! What a replica may do in one step, judged by what it was before and by the disks of all.
+//! Checks each step of a replica against its previous state and the disks of all replicas.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +20,9 @@ pub(crate) struct Before {
     hurt: bool,
     /// Nothing but the leader of its term, a vote given, or its own campaign may put its timer off.
     may_wait: bool,
-    /// Who asks for its vote, and with which last entry.
+    /// The candidate that requests this replica's vote, and the candidate's last entry.
     asks: Option<(ReplicaId, (Term, Index))>,
-    /// What it leads by.
+    /// The configuration that the replica uses as leader.
     configuration: Option<Configuration>,
     /// Its last entry and its voters, if it lacks payloads and hears of them.
     lacks: Option<(Index, Vec<ReplicaId>)>,

@@ -34,7 +34,7 @@ impl Dice {
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
     pub(super) dice: Dice,
-    /// What is under way, with the time of its arrival.
+    /// The parcels in flight, each with its arrival time.
     pub(super) network: Vec<(Time, Parcel)>,
     /// When the oldest open write of each replica ends.
     pub(super) disks: Vec<(ReplicaId, Time)>,
@@ -60,11 +60,11 @@ pub(crate) struct World {
     pub(super) write_percent: u64,
     /// How likely what repairs payloads is lost on its way.
     pub(super) repair_loss_percent: u64,
-    /// Who gets hardly any entries, although all else arrives.
+    /// Replicas that receive hardly any entries, although all other messages arrive.
     pub(super) starved: Vec<ReplicaId>,
     /// Every message and every write takes the longest time that it may.
     pub(super) even: bool,
-    /// Who was asked to become a member and will never be there.
+    /// Replicas that were asked to become members but will never start.
     pub(super) ghosts: Vec<ReplicaId>,
 }
 
@@ -487,7 +487,7 @@ impl World {
         }
     }
 
-    /// What could not be read now and then can be later.
+    /// State that was temporarily unreadable can become readable again.
     fn find_state(&mut self, id: ReplicaId) {
         if self.cluster.raft(id).lacks_state() && self.dice.percent(5) {
             self.cluster.step(id, Input::StateFound);

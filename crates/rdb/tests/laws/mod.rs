@@ -1,4 +1,4 @@
-//! What must hold whatever the bytes of a file are: the same laws for tests and for fuzzing.
+//! Invariants for any bytes given as a file, shared by tests and fuzzing.
 
 use std::io::{self, Read};
 

@@ -1,4 +1,4 @@
-//! What must hold of any bytes, for the property tests and for the fuzz targets.
+//! Invariants for any bytes, shared by the property tests and the fuzz targets.
 
 use flotilla_resp::{
     Limits, ProtocolError, RequestDecoder, downgrade, encode_command, parse_value,

@@ -1,4 +1,4 @@
-//! What must hold whatever the bytes on a disk are: the same laws for tests and for fuzzing.
+//! Invariants for any bytes on a disk, shared by tests and fuzzing.
 
 use std::sync::OnceLock;
 

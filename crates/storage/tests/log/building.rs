@@ -13,7 +13,7 @@ const SHARD: ShardId = ShardId(3);
 /// Slots that have keys, each with a chunk of its own.
 const SLOTS: u16 = 40;
 
-/// What each slot has, and the entry that changed it last.
+/// Each slot's contents, and the entry that changed the slot last.
 type State = BTreeMap<u16, (u64, Vec<u8>)>;
 
 fn content(random: &mut Random) -> Vec<u8> {

@@ -17,7 +17,7 @@ fn options() -> Options {
     Options { segment_bytes: 20 << 10, ..small() }
 }
 
-/// What was tried.
+/// The cases that were tried.
 #[derive(Debug, Default)]
 struct Tried {
     states: u64,

@@ -57,7 +57,7 @@ fn offsets(disk: &mut MemoryDisk, file: &str) -> Vec<u64> {
     (0..bytes.len()).filter(|&at| !zeros(at) || at % 101 == 0).map(|at| at as u64).collect()
 }
 
-/// What flipped bits came to.
+/// The outcomes of bit flips.
 #[derive(Debug, Default)]
 struct Flips {
     tried: u64,

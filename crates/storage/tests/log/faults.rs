@@ -365,7 +365,7 @@ fn a_full_disk_is_started_from_again_and_again() {
     assert!(!lane.log.lacks_room());
 }
 
-/// Who tries again later reports the failure then; writes have to stop now.
+/// A later retry would report the failure too late: writes have to stop now.
 #[test]
 fn want_of_room_is_known_before_the_next_attempt() {
     let mut lane = Lane::new(tiny());

@@ -1,4 +1,4 @@
-//! What is cold is read now and then: damage is found while everything else is still whole.
+//! Cold data is read periodically, so damage is found while everything else is still intact.
 
 use flotilla_raft::Index;
 use flotilla_shard::ShardId;
@@ -91,7 +91,7 @@ fn the_segment_that_is_written_to_is_looked_at() {
     assert_eq!(entries[&ShardId(1)], [Index(19)]);
 }
 
-/// What is on its way to the disk is not there yet.
+/// Data that is still being written is not on the disk yet.
 #[test]
 fn what_is_being_written_is_not_looked_at() {
     let (mut lane, _) = sample();

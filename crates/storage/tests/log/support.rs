@@ -32,7 +32,7 @@ impl Random {
     }
 }
 
-/// What must be on disk: the twin of a log.
+/// The expected contents of the disk: a reference model of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Twin {
     pub(crate) node_state: Option<Vec<u8>>,
@@ -126,7 +126,7 @@ pub(crate) fn compare(found: &RecoveredLane, whole: &Twin) -> Result<usize, Stri
     if unknown { Err("there is a shard that never was".into()) } else { Ok(holes) }
 }
 
-/// What is left of a lost shard is of its log: each entry is what log matching has it be.
+/// Checks that the remains of a lost shard belong to its log: each entry obeys log matching.
 fn compare_head_start(shard: ShardId, left: &Recovered, whole: &Recovered) -> Result<(), String> {
     for found in &left.entries {
         let same_log = whole

@@ -3,10 +3,10 @@
 //! that goes at any moment, in recoveries too; and, in every other run, rot and lost writes of what
 //! was acknowledged, repairs, and a scrubber.
 //!
-//! What must hold: whatever was reported durable comes back; if one frame went bad it costs
-//! payloads at most, each of which is named; what came after is there whole or not at all; and
-//! nothing else comes back. What no frame attests must not go bad, but after an idle moment all is
-//! attested (P3).
+//! The invariants: all data reported durable is recovered; one damaged frame costs at most
+//! payloads, each of which is reported; later writes are recovered whole or not at all; and nothing
+//! else is recovered. Data that no frame attests must not be damaged, but after an idle moment all
+//! data is attested (P3).
 //!
 //! The crate's own random test runs it, and the simulator.
 
@@ -29,7 +29,7 @@ const SHARDS: u64 = 4;
 /// A frame that was given to the disk and is not known to be durable, or not all before it.
 struct Flight {
     write: FrameWrite,
-    /// What must be there once it is durable, and all before it.
+    /// The expected state once this write and all earlier ones are durable.
     after: Twin,
     /// When it was built all frames up to this one were durable.
     attests: u64,
@@ -70,7 +70,7 @@ pub(crate) struct World {
     pub(crate) seen: Seen,
 }
 
-/// What happened: a test that injects nothing proves nothing.
+/// The events that occurred: a test that injects nothing proves nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) recoveries: u64,
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// What the frames of the run come to: equal for equal runs.
+    /// Returns a digest of the run's frames, which is equal for equal runs.
     pub(crate) fn digest(&self) -> u64 {
         let counters = self.disk.counters();
         self.log.sequence() ^ counters.written_bytes << 16 ^ counters.lost_sectors << 48
@@ -357,7 +357,7 @@ impl World {
         self.take_damage();
     }
 
-    /// What is found damaged while the lane runs comes back from memory, at once or not.
+    /// Data found damaged while the lane runs is rewritten from memory, at once or later.
     fn take_damage(&mut self) {
         let told = self.log.take_damage();
         assert!(told.is_empty() || self.rots, "nothing is damaged");
@@ -496,7 +496,7 @@ impl World {
 mod tests {
     use super::*;
 
-    /// What no frame attests looks like a torn end, so nobody but the twin can miss it.
+    /// The loss of a frame that no other attests looks like a torn tail: only the twin detects it.
     #[test]
     #[should_panic(expected = "what came back is not what was there")]
     fn a_durable_frame_that_is_gone_is_missed() {

@@ -1,4 +1,4 @@
-//! What a test has put into a cluster, to be found in another.
+//! The data that a test has written to one cluster and expects in another.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -292,13 +292,13 @@ pub(crate) fn restore(port: u16, from: &Path, more: &[&str]) -> Output {
     command.output().expect("it starts")
 }
 
-/// What a verb that must succeed has printed.
+/// Returns the output of a verb that must succeed.
 pub(crate) fn succeeded(output: Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// What a verb that must fail has said.
+/// Returns the error message of a verb that must fail.
 fn failed(output: Output) -> String {
     let error = String::from_utf8(output.stderr).expect("text");
     assert!(!output.status.success() && error.contains("error: "), "{error}");

@@ -1,5 +1,5 @@
-//! What the clients write to: keys that are given up after some operations, so that the history of
-//! each is short enough to be searched for an order that explains it.
+//! The keys that clients write to. A key is retired after some operations, so that its history
+//! stays short enough for the linearizability search.
 
 use flotilla_sim::{Call, Random};
 

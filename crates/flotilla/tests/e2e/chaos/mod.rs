@@ -1,7 +1,7 @@
 //! A minute of chaos: every three seconds the leader of some shard is killed (`kill -9`) and comes
 //! back a moment later, while clients work on registers, counters and lists of tokens.
 //!
-//! What must hold: every key's history is linearizable, every write took effect at most once and
+//! The invariants: every key's history is linearizable, every write took effect at most once and
 //! every acknowledged one exactly once, and a client whose node lives sees neither an error, nor
 //! the end of its connection, nor a wait of more than five seconds.
 //!
@@ -61,7 +61,7 @@ fn leaders_are_killed_and_clients_of_living_nodes_never_notice() {
     }
 }
 
-/// What came of the chaos of a round.
+/// The observed results of one round of chaos.
 struct Seen<'a> {
     workers: Vec<Worker<'a>>,
     /// How often the leader of each shard was killed.

@@ -39,7 +39,7 @@ impl Life {
     }
 }
 
-/// What all clients of a round share.
+/// The state shared by all clients of a round.
 #[derive(Debug)]
 pub(super) struct Shared {
     /// When time began.
@@ -64,7 +64,7 @@ impl Shared {
 pub(super) struct Record {
     /// On which key.
     pub(super) key: String,
-    /// What was asked.
+    /// The client's request.
     pub(super) call: Call,
     /// When it was sent.
     pub(super) invoked: Micros,
@@ -74,7 +74,7 @@ pub(super) struct Record {
     pub(super) connection: u64,
 }
 
-/// What a counter must show: `INCR`s that were answered, and those whose outcome nobody knows.
+/// The expected value of a counter: acknowledged `INCR`s, and those with an unknown outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
     /// Answered.
@@ -98,7 +98,7 @@ pub(super) struct Worker<'a> {
     pub(super) records: Vec<Record>,
     /// Its own counter, over the round.
     pub(super) own: Tally,
-    /// What it added to the counter of all.
+    /// This worker's increments of the shared counter.
     pub(super) common: Tally,
     /// Its longest operation.
     pub(super) longest: Duration,
@@ -249,7 +249,7 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// What a reply says of a call. The error is a reply that no client should get.
+/// Converts a reply into the call's outcome. The error is a reply that no client should get.
 pub(super) fn answer_of(call: &Call, value: Value) -> std::result::Result<Answer, String> {
     let answer = match (call, value) {
         (Call::Set(_), Value::Simple(text)) if text == "OK" => Answer::Done,

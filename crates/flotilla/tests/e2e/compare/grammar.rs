@@ -2,12 +2,12 @@
 
 use flotilla_sim::Random;
 
-/// What is asked. A word in lower case stands for one of [`word`]; `[…]` may be left out, and of
-/// `a|b` one is taken; what is behind `+` comes up to three times. Replies of lines with `~` have
-/// no order. Of members whose scores differ Redis leaves undefined which are between two texts: a
-/// key of its own has them at one score. Distances are left out as scores, since Redis writes one
-/// double of 500 in other digits. Lines that begin with a version are for a Redis from that one on:
-/// before 7.2 it had no consumers that got nothing.
+/// The command templates. A word in lower case stands for one of [`word`]; `[…]` may be left out,
+/// and of `a|b` one is taken; what is behind `+` comes up to three times. Replies of lines with `~`
+/// have no order. Of members whose scores differ Redis leaves undefined which are between two
+/// texts: a key of its own has them at one score. Distances are left out as scores, since Redis
+/// writes one double of 500 in other digits. Lines that begin with a version are for a Redis from
+/// that one on: before 7.2 it had no consumers that got nothing.
 pub(super) const COMMANDS: &[&str] = &[
     "SET key value [NX|XX] [GET]",
     "SET key number [EXAT 4102444800|PXAT 4102444800500|KEEPTTL|EXAT x]",
@@ -244,7 +244,7 @@ pub(super) const BUSY_STREAM: [&str; 8] = [
     "XREADGROUP GROUP h bob COUNT 2 STREAMS key >",
 ];
 
-/// What a word of such a line stands for, if it is no word of the command.
+/// Expands a placeholder of such a line, unless it is a literal word of the command.
 pub(super) fn word(kind: &str, random: &mut Random) -> Option<&'static str> {
     Some(match kind {
         "key" => *random.pick(&["a", "b", "c", "d", ""]),

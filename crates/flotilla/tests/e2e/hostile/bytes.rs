@@ -7,7 +7,7 @@ use flotilla_resp::Value;
 use super::scene::{Scene, ends_with_errors};
 use crate::support::{Wire, request, wait_for};
 
-/// What another client may wait while somebody sends nonsense.
+/// The latency limit for another client while one client sends garbage.
 const P99_MAX: Duration = Duration::from_millis(250);
 /// Connections with half a request each.
 const HALVES: usize = 500;
@@ -15,7 +15,7 @@ const HALVES: usize = 500;
 /// A line typed by hand may have 64 KiB.
 static LONG_LINE: [u8; 65_538] = [b'a'; 65_538];
 
-/// What is sent, and what the error must say.
+/// Malformed requests, each with the text that its error must contain.
 const WRONG: [(&[u8], &str); 16] = [
     (b"*1\r\n+PING\r\n", "expected '$', got '+'"),
     (b"*1\r\n:4\r\nPING\r\n", "expected '$', got ':'"),

@@ -11,12 +11,12 @@ use crate::support::{Nodes, Wire, request, wait_for};
 const CONNECTIONS: usize = 10_000;
 /// Descriptors that this process needs for itself.
 const OWN_DESCRIPTORS: usize = 200;
-/// What one of them may cost the node while it is idle, bytes.
+/// The memory that one idle client may cost the node, in bytes.
 const BYTES_MAX: u64 = 2 << 10;
 /// A crowd of those that have sent much, and what each has sent, bytes.
 const BUSY: usize = 200;
 const LARGE: usize = 200 << 10;
-/// What another client may wait meanwhile.
+/// The latency limit for another client during the test.
 const P99_MAX: Duration = Duration::from_millis(250);
 
 /// Connections that have done `first` and nothing since.

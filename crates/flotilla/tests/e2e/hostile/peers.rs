@@ -9,13 +9,13 @@ use flotilla_sim::Random;
 use super::scene::Scene;
 use crate::support::{PATIENCE, Wire};
 
-/// What a node says first on a link.
+/// The first bytes that a node sends on a link.
 const PREFACE: &[u8] = b"\xF1flotlnk";
 /// The version of the link's format.
 const FORMAT: u16 = 4;
 /// The longest body of a frame, bytes.
 const MAX_BODY: usize = 256 << 10;
-/// What another client may wait meanwhile.
+/// The latency limit for another client during the test.
 const P99_MAX: Duration = Duration::from_millis(250);
 /// Links at once.
 const LINKS: usize = 300;

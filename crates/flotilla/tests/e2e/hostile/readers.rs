@@ -9,7 +9,7 @@ use crate::support::{Wire, request};
 
 /// A big value, bytes.
 const BIG: usize = 4 << 20;
-/// What another client may wait meanwhile.
+/// The latency limit for another client during the test.
 const P99_MAX: Duration = Duration::from_millis(500);
 /// Clients that read slowly.
 const SLOW: usize = 20;
@@ -67,7 +67,7 @@ fn a_client_that_never_reads_is_made_to_wait() {
     });
 }
 
-/// What takes a few bytes to ask must not cost the length of a value, thousands of times.
+/// Thousands of short requests for a long value must not each cost the value's length.
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn short_requests_for_long_values_cost_little() {
@@ -111,5 +111,5 @@ fn a_reply_without_measure_is_refused() {
     });
 }
 
-/// What replies may cost that nobody reads, KiB.
+/// The memory that unread replies may use, in KiB.
 const NEVER_READ_KIB: u64 = 400 << 10;

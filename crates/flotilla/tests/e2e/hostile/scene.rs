@@ -18,7 +18,7 @@ static STAGE: Mutex<()> = Mutex::new(());
 /// The client beside does at least so much before it says how it went.
 const EXCHANGES_MIN: usize = 200;
 
-/// What a node's process holds in memory, KiB.
+/// The memory use of a node's process, in KiB.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Memory {
     /// Now.
@@ -62,7 +62,7 @@ impl Scene {
         Wire::connect(self.port()).expect("the victim accepts")
     }
 
-    /// What the victim has printed.
+    /// Returns the victim's output.
     pub(super) fn printed(&mut self) -> String {
         self.nodes.process(self.victim).printed()
     }

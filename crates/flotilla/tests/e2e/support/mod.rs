@@ -49,7 +49,7 @@ pub(crate) struct Nodes {
     cluster: Cluster,
     /// The most descriptors that a node started from now on may have.
     descriptors: Option<u64>,
-    /// What a node that is started from now on may use of memory, bytes.
+    /// The memory limit of nodes that are started from now on, in bytes.
     memory: Option<u64>,
     /// The highest feature level that a node knows which is started from now on.
     known_level: Option<u8>,
@@ -297,7 +297,7 @@ fn wait_until_ready(port: u16) {
     wait_for(&format!("the node at port {port} is ready"), || status(port)?.ready.then_some(()));
 }
 
-/// What the node at a port says of itself; `None` if it does not answer.
+/// Returns the status of the node at a port, or `None` if the node does not answer.
 pub(crate) fn status(port: u16) -> Option<Status> {
     let json: String = redis::cmd("FLOTILLA").arg("STATUS").query(&mut connect(port)?).ok()?;
     Some(serde_json::from_str(&json).expect("a status is JSON"))

@@ -95,7 +95,7 @@ impl Process {
         wait_for("the process ends", || self.child.try_wait().expect("it is ours"))
     }
 
-    /// What it has printed.
+    /// Returns the output of the process.
     pub(crate) fn printed(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
