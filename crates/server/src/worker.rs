@@ -113,7 +113,9 @@ impl<J: Send + 'static, A: Send + 'static> Worker<J, A> {
 
     fn gone(&self) -> ServerError {
         let name = self.name;
-        ServerError::Node(format!("the {name} has ended, which is a bug: see the lines above"))
+        ServerError::Node(format!(
+            "the {name} has exited unexpectedly, which is a bug: see the lines above"
+        ))
     }
 }
 

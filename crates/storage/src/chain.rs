@@ -270,8 +270,8 @@ impl<'a> Search<'a> {
     fn missing(&self, number: u64, needed_by: &str) -> String {
         let suspects: Vec<_> = self.survey.others.iter().map(|other| &other.file[..]).collect();
         let suspects = match suspects.len() {
-            0 => "no file is without one".to_string(),
-            _ => format!("files without one: {}", suspects.join(", ")),
+            0 => "no file lacks a header".to_string(),
+            _ => format!("files without a header: {}", suspects.join(", ")),
         };
         format!(
             "segment {number} of the log is missing or has no readable header; {needed_by} names \

@@ -116,7 +116,7 @@ fn fill(
         }
     };
     let bad = |detail: &str| bad_frame(&bytes, None, offset, of, detail);
-    let found = entries_of(frame.table, frame.body, of).ok_or_else(|| bad("it makes no sense"))?;
+    let found = entries_of(frame.table, frame.body, of).ok_or_else(|| bad("it is malformed"))?;
     for piece in &mut *pieces {
         let range = found.get(&piece.shard).map(|log| log.range(piece.first..=piece.last));
         piece.entries = range.into_iter().flatten().map(|(_, entry)| entry.clone()).collect();

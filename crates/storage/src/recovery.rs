@@ -353,8 +353,9 @@ impl Reading {
             }
             Content::Whole => {
                 let rest = &bytes[slot.offset as usize..];
-                let read = read_frame(rest, slot.offset, id)
-                    .map_err(|flaw| format!("it read well before, and now: {}", flaw.describe()))?;
+                let read = read_frame(rest, slot.offset, id).map_err(|flaw| {
+                    format!("it was readable earlier, but now: {}", flaw.describe())
+                })?;
                 (frame.table, frame.body) = (read.table, Some(read.body));
                 self.replay.frame(&frame, place)
             }
@@ -402,8 +403,10 @@ fn check_still_whole(bytes: &[u8], found: &Found, slot: &Slot) -> Result<(), Rec
         Ok(())
     } else {
         let (file, offset) = (&found.file, slot.offset);
-        Err(DiskError::Failed(format!("{file}: offset {offset} could be read, and now it can't"))
-            .into())
+        Err(DiskError::Failed(format!(
+            "{file}: offset {offset} was readable earlier, but no longer is"
+        ))
+        .into())
     }
 }
 

@@ -76,8 +76,7 @@ type Contradiction = String;
 impl Replay {
     /// Replays one frame.
     pub(crate) fn frame(&mut self, frame: &Frame<'_>, place: Place) -> Result<(), Contradiction> {
-        let records =
-            read_table(frame.table, frame.entries_max).ok_or("the table makes no sense")?;
+        let records = read_table(frame.table, frame.entries_max).ok_or("the table is malformed")?;
         let mut payloads = frame.body.map(Payloads::new);
         let begins = self.frames == 0 && !self.in_doubt;
         if frame.is_checkpoint {
@@ -165,7 +164,7 @@ impl Replay {
 
     fn shard(&mut self, shard: ShardId) -> Result<&mut ReplayedShard, Contradiction> {
         let found = self.shards.get_mut(&shard);
-        found.ok_or_else(|| format!("a record of shard {} behind its removal", shard.0))
+        found.ok_or_else(|| format!("a record of shard {} after its removal", shard.0))
     }
 
     /// Replays a checkpoint, which starts the replay, ends a doubt, or must match the replayed

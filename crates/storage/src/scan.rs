@@ -152,7 +152,7 @@ impl Scan {
             first: self.end_sequence,
             last: sequence,
             content: Content::Unknown,
-            reason: "frames that were acknowledged are not there",
+            reason: "acknowledged frames are missing",
         });
         self.end_sequence = sequence + 1;
     }

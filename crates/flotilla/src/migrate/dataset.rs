@@ -127,7 +127,8 @@ impl Dataset {
             }
         }
         if has_records && size.is_large() {
-            self.warnings.add(Some(place), "a large stream forgets the messages of XADD IDMP");
+            self.warnings
+                .add(Some(place), "a large stream loses its XADD IDMP deduplication state");
         }
         if has_consumers && size.is_large() {
             let lost = "a large stream loses its consumers' idle times, and those pending entries \

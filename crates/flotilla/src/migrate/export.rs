@@ -158,9 +158,7 @@ fn reason(loss: Loss) -> &'static str {
         Loss::ActiveTimes => {
             "consumers lose the time of their last delivery; --for redis-8 and valkey-9 keep it"
         }
-        Loss::Producers => {
-            "the stream forgets its producers of XADD IDMP; --for redis-8 keeps them"
-        }
+        Loss::Producers => "the stream loses its XADD IDMP producers; --for redis-8 keeps them",
         Loss::Releases => {
             "an extra consumer gets the entries that XNACK has released; --for redis-8 keeps them"
         }

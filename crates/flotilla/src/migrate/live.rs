@@ -94,7 +94,7 @@ pub(super) fn fetch(
 ) -> anyhow::Result<Vec<SourceFile>> {
     let login = &flags.read(url)?;
     if !url.database.is_empty() {
-        progress.say("all databases of the source are read, whichever the URL names");
+        progress.say("ignoring the URL's database number: all databases of the source are read");
     }
     let of_source = |address: &str| format!("can't copy the source {address}");
     let named = Server { address: &url.address, login };
@@ -149,7 +149,7 @@ impl Server<'_> {
             if !error.starts_with("LOADING") && !error.starts_with("NOMASTERLINK") {
                 progress.say(&format!(
                     "warning: {} rejects PSYNC ({error}). SCAN and DUMP copy the keys one by one, \
-                     so the copy is not of one moment if clients write meanwhile",
+                     so the copy is not a point-in-time snapshot if clients write meanwhile",
                     self.address
                 ));
                 return self.scan(file, progress);
@@ -283,7 +283,7 @@ impl Scan {
         loop {
             let page = array(self.client.command(&[b"SCAN", &cursor, b"COUNT", PAGE_KEYS])?)?;
             let [Value::Bulk(next), Value::Array(keys)] = &page[..] else {
-                bail!("an invalid page")
+                bail!("invalid reply to SCAN")
             };
             self.page(database, &keys.iter().filter_map(Value::as_bytes).collect::<Vec<_>>())?;
             show(self.keys);

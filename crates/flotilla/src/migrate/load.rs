@@ -164,7 +164,8 @@ impl Connections {
 
     fn wait_until(&mut self, sent_bytes_max: usize) -> anyhow::Result<()> {
         while self.sent_bytes > sent_bytes_max {
-            self.sent_bytes -= self.completed.recv().context("all connections have ended")??;
+            self.sent_bytes -=
+                self.completed.recv().context("all connections to the cluster are closed")??;
         }
         Ok(())
     }

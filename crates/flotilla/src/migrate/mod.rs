@@ -35,5 +35,8 @@ fn temporary_file() -> anyhow::Result<File> {
 /// The context of an error in writing a temporary file.
 fn temporary_trouble() -> String {
     let directory = std::env::temp_dir();
-    format!("can't write a temporary file in {} (TMPDIR names another place)", directory.display())
+    format!(
+        "can't write a temporary file in {} (set TMPDIR to use another directory)",
+        directory.display()
+    )
 }

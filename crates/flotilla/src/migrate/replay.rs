@@ -159,8 +159,10 @@ fn apply(replay: &mut Replay, args: Args<'_>, unsupported: &mut Unsupported) {
     };
     if let Some(error) = error {
         let (name, error) = (shown(args.get(0).unwrap_or_default()), shown(&error));
-        let reason =
-            format!("the command {name} fails with {error}; an RDB file needs no commands");
+        let reason = format!(
+            "the command {name} fails with {error}; use an RDB file, which needs no command \
+             replay"
+        );
         reject(args, args.database().into(), &reason, unsupported);
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn restore(
         let outcome = match saved.replicas.filter(|_| name == "replicas") {
             Some(count) if usize::from(count) == voters => continue,
             _ if has_no_planner(&view.settings) && PLANNER.contains(&name) => {
-                Err("this cluster keeps its replicas where it was founded with them".to_owned())
+                Err("this cluster keeps its initial replica placement".to_owned())
             }
             Some(count) if !fits(count) => {
                 Err(format!("this cluster has {voters} on {nodes} nodes"))

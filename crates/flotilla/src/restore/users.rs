@@ -59,9 +59,9 @@ impl Users {
         }
         last_step(pipe)?;
         if let Some(user) = &self.own {
-            set(user, pipe).context("all else is restored")?;
+            set(user, pipe).context("everything except this user is restored")?;
             progress.say(&format!(
-                "restored the user '{}', as whom this command logged in: from now on it has the \
+                "restored the user '{}', which this command used to log in: from now on it has the \
                  passwords and rules of the backup",
                 user.name.escape_ascii()
             ));

@@ -175,7 +175,10 @@ impl Cluster {
             && peer.address != announced.address
         {
             peer.move_to(announced.address.clone(), now);
-            cx.notice(Notice::Info(format!("node {node} is at {} now", announced.address)));
+            cx.notice(Notice::Info(format!(
+                "node {node} has the new address {}",
+                announced.address
+            )));
         }
         self.founding.store_address(node, announced);
         cx.linked_nodes().into_iter().for_each(|node| self.send_addresses(cx, node));

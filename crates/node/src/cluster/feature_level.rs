@@ -151,7 +151,8 @@ impl Cluster {
                 format!("{name} is down: start it, the upgrade needs all nodes")
             }
             Some(Peer { hello: Some(hello), .. }) if hello.levels.known < next => format!(
-                "{name} runs a program that knows feature level {}: install this version there",
+                "{name} runs a version that supports only feature level {}: install this version \
+                 there",
                 hello.levels.known
             ),
             _ => format!("{name} has not answered yet"),

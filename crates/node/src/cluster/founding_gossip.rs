@@ -116,5 +116,7 @@ fn name_is_taken(cx: &Context, conn: ConnId) -> Option<String> {
     let address = &cx.links.get(conn)?.hello.as_ref()?.address;
     let mut heard = cx.linked_nodes().into_iter().chain([cx.me]);
     let node = heard.find(|node| is_name(address) && cx.address_of(*node) == address)?;
-    Some(format!("node {node} runs at {address}: give this node a name of its own by --advertise"))
+    Some(format!(
+        "node {node} runs at {address}: give this node a different address with --advertise"
+    ))
 }

@@ -69,7 +69,7 @@ impl Cluster {
         }
         let request = Request::Join(applicant.clone());
         let refusal = if !link.is_local && !cx.options.accepts_remote_joins {
-            Some("without a secret or TLS nodes join from this machine only".to_owned())
+            Some("without a secret or TLS, only nodes on this machine can join".to_owned())
         } else if cx.level == 0 {
             Some("the cluster is at feature level 0: run `flotilla upgrade --finish`".to_owned())
         } else {

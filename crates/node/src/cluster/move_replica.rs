@@ -35,7 +35,7 @@ impl Cluster {
         if self.founding.living(shard) != Some(id) || !self.has_started() {
             return;
         }
-        cx.notice(Notice::Info(format!("shard {shard}: the replica here is deleted")));
+        cx.notice(Notice::Info(format!("shard {shard}: deleted the local replica")));
         self.assignments.deleted.insert(shard, id);
         self.founding.set_replica(shard, None);
         shards.retire(cx, shard);

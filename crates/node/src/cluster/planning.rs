@@ -225,8 +225,8 @@ impl Cluster {
         };
         let mut notes = Vec::new();
         if is_outage(members, &survey) {
-            let text = "more than a quarter of the nodes are down: none is replaced by itself; \
-                        `flotilla leave NODE` replaces one";
+            let text = "more than a quarter of the nodes are down: automatic replacement is \
+                        paused; `flotilla leave NODE` replaces one";
             notes.push(text.to_owned());
         }
         let has_goals = members.shards.iter().any(|placement| placement.goal.is_some());
@@ -236,15 +236,16 @@ impl Cluster {
                 (members.shards.len() - 1, members.voters_of(ShardId(1)).len());
             if members.state_of(node) == MemberState::Leaving {
                 let stuck = grant(members, &survey, &Request::Leave(vec![node])).err();
-                let is_off = (!members.settings.moves).then(|| "moves are off".to_owned());
+                let is_off =
+                    (!members.settings.moves).then(|| "replica moves are disabled".to_owned());
                 let is_unconfirmed = (votes == 0 && facts.may_become_voter).then(|| {
-                    format!("node {node} has left once every shard's leader has confirmed that")
+                    format!("node {node} is leaving: waiting for every shard's leader to confirm")
                 });
                 notes.extend(stuck.or(is_off).or(is_unconfirmed));
             } else if let Some(successor) = self.planning.successor_of(cx, node, now) {
                 notes.push(format!(
-                    "node {successor} has joined at the address of node {node}, which leaves as \
-                     soon as its shards can do without it, unless it returns"
+                    "node {successor} has joined at the address of node {node}, which will be \
+                     removed once its shards no longer need it, unless it returns"
                 ));
             } else if facts.life == Life::Down && votes > 0 && !is_outage(members, &survey) {
                 notes.push(format!(
@@ -258,8 +259,9 @@ impl Cluster {
                     shards * replicas
                 ));
             } else if facts.is_unfit {
-                notes
-                    .push(format!("node {node} gets no replicas for now: it stops or has stalled"));
+                notes.push(format!(
+                    "node {node} gets no replicas for now: it is stopping or has stalled"
+                ));
             }
         }
         notes

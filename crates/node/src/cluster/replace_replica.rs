@@ -191,8 +191,7 @@ impl Cluster {
             {
                 cx.notice(if votes_here(cx, shard) {
                     Notice::Warning(format!(
-                        "shard {shard}: a new replica, {replica}, takes the place of the one that \
-                         died here"
+                        "shard {shard}: the new replica {replica} replaces the dead local replica"
                     ))
                 } else {
                     Notice::Info(format!("shard {shard}: this node gets a replica"))
@@ -203,7 +202,7 @@ impl Cluster {
             // The current id arrived too late to be used: the same log continues under a new id.
             LocalReplica::Later(id) if replica > id => {
                 shards.replicas.remove(shard);
-                let reason = format!("shard {shard}: its replica here is {replica} from now on");
+                let reason = format!("shard {shard}: the local replica is now {replica}");
                 self.founding.rename_replica(shard, replica.0, reason);
             }
             LocalReplica::Founder(_) | LocalReplica::Dead | LocalReplica::Later(_) => {}
@@ -373,7 +372,7 @@ impl Cluster {
         }
         if let Some(dead) = dead {
             cx.notice(Notice::Warning(format!(
-                "shard {shard}: replica {dead} of node {node} is dead, and {by} takes its place"
+                "shard {shard}: replica {dead} of node {node} is dead, and {by} replaces it"
             )));
         }
         self.assignments.first_requested.remove(&(shard, node));

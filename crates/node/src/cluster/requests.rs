@@ -5,7 +5,7 @@ use flotilla_shard::{NodeId, Request, Setting};
 
 use crate::shards::max_memory::size_bytes;
 
-const USAGE: &str = "ERR say FLOTILLA CHANGE [DRYRUN] LEAVE node… | STAY node… | SET name value";
+const USAGE: &str = "ERR usage: FLOTILLA CHANGE [DRYRUN] LEAVE node… | STAY node… | SET name value";
 
 /// Returns the request and whether it is a dry run, or the text of an error reply.
 pub(crate) fn change_request(args: Args<'_>) -> Result<(Request, bool), String> {
@@ -44,7 +44,8 @@ pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
         }
         _ => {
             return Err(
-                "ERR the settings are replicas, replace-after, copy-rate, moves and leaders"
+                "ERR unknown setting: use one of replicas, replace-after, copy-rate, moves and \
+                 leaders"
                     .to_owned(),
             );
         }

@@ -185,8 +185,8 @@ impl Cluster {
                     && let Some(seen) = known.seen.filter(|seen| cx.is_behind(seen))
                 {
                     let reason = format!(
-                        "node {from} has seen boot {} and frame {} of this disk, which has less: \
-                         the disk is an older image, or lost acknowledged writes",
+                        "node {from} has seen boot {} and frame {} of this disk, but the disk is \
+                         behind that: the disk is an older image, or lost acknowledged writes",
                         seen.incarnation,
                         seen.durable_through.max(seen.earlier)
                     );
@@ -270,9 +270,9 @@ impl Context {
 /// Returns the message that a newer disk of this node is current and needed.
 fn newer_disk_needed(witness: NodeId) -> String {
     format!(
-        "node {witness} knows a newer disk of this node, and while that is away some shards have \
-         no leader: if that disk still exists, perhaps unmounted, start this node with it. If it \
-         is lost, start more of the other nodes; if they are lost too, put an empty file \
+        "node {witness} knows a newer disk of this node, and without that disk some shards have no \
+         leader: if that disk still exists, perhaps unmounted, start this node with it. If it is \
+         lost, start more of the other nodes; if they are lost too, put an empty file \
          '{FORMER_DISK_IS_LOST}' into this data directory and start the node again"
     )
 }

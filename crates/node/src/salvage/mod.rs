@@ -212,7 +212,7 @@ impl Salvage {
             logs.iter().map(ReplicaLog::last).filter(|it| *it > (end.term, end.index)).max();
         match ahead {
             Some((_, last)) => damage.push(format!(
-                "a log reaches to entry {last}, but damage makes the entries after {} unusable",
+                "a log ends at entry {last}, but damage makes the entries after {} unusable",
                 end.index
             )),
             None => damage.clear(),

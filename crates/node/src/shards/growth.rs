@@ -146,7 +146,7 @@ impl Growth {
             }
             Shortage::Disk(node) => format!(
                 "-MISCONF the disk of node {node} has no room for more data: the command was not \
-                 applied; deletes work, and make room\r\n"
+                 applied; delete keys to free space\r\n"
             )
             .into_bytes(),
         })
@@ -281,7 +281,7 @@ impl Shards {
             return;
         }
         let texts = if reported == Capacities::default() {
-            vec!["there is plenty of disk and memory again".to_owned()]
+            vec!["disk space and memory are no longer low".to_owned()]
         } else {
             let if_worse = |room: Capacity, before: Capacity| {
                 if room > before { room } else { Capacity::Ample }

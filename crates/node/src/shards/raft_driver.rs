@@ -240,7 +240,7 @@ impl Shards {
                 self.next_stall_notice_at = now.time + STALL_NOTICE_MICROS;
                 let cause = match what {
                     Stall::Log => "a write to the disk takes over a second",
-                    Stall::Apply => "a table is late with applying its log",
+                    Stall::Apply => "a replica is slow to apply committed log entries",
                 };
                 cx.notice(Notice::Warning(format!("{cause}; transferring leaderships")));
             }

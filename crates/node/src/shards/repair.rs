@@ -72,7 +72,8 @@ impl Shards {
         let index = replica.snapshot.index;
         cx.notice(Notice::Warning(format!(
             "the snapshot of shard {shard} at index {index} can't be loaded ({reason}): this \
-             replica votes and acknowledges, and fetches another one from its peers"
+             replica still votes and acknowledges writes, and fetches another snapshot from its \
+             peers"
         )));
         self.step(cx, shard, Input::StateLost, now);
     }
@@ -98,7 +99,7 @@ impl Shards {
         if replica.raft.lacks_state() {
             let index = replica.snapshot.index;
             cx.notice(Notice::Warning(format!(
-                "the snapshot of shard {shard} at index {index} could be loaded after all"
+                "the snapshot of shard {shard} at index {index} was loaded on a later attempt"
             )));
             self.step(cx, shard, Input::StateFound, now);
         }

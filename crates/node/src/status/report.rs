@@ -117,7 +117,7 @@ impl<'a> Overview<'a> {
             reasons.push("stopping".to_owned());
         }
         if self.cx.is_draining {
-            reasons.push("this node leaves the cluster, or has left it".to_owned());
+            reasons.push("this node is leaving the cluster, or has left it".to_owned());
         }
         if self.cluster.started_at.is_none() {
             let unknown = || "waiting for the other nodes to confirm this disk's state".into();
@@ -155,7 +155,7 @@ impl<'a> Overview<'a> {
                     }
                 }
                 State::Loading { .. } if replica.raft.lacks_state() => reasons.push(format!(
-                    "shard {}: its snapshot is damaged here, another one is fetched",
+                    "shard {}: the local snapshot is damaged; fetching another one",
                     replica.shard
                 )),
                 State::Loading { .. } => {
@@ -163,7 +163,9 @@ impl<'a> Overview<'a> {
                     reasons
                         .push(format!("shard {shard}: its snapshot is being loaded, {percent} %"));
                 }
-                State::Halted => reasons.push(format!("shard {}: halted here", replica.shard)),
+                State::Halted => {
+                    reasons.push(format!("shard {}: the local replica has halted", replica.shard));
+                }
             }
         }
         if let Some(percent) = self.shards.loaded_percent().filter(|_| is_loading) {
@@ -235,9 +237,9 @@ impl Cluster {
         let silent: Vec<&str> =
             addresses.iter().map(String::as_str).filter(|it| !answers(it)).collect();
         let mut reasons: Vec<String> =
-            objections.iter().map(|said| format!("the founding: {said}")).collect();
+            objections.iter().map(|said| format!("founding the cluster: {said}")).collect();
         if !silent.is_empty() {
-            reasons.push(format!("the founding: no answer of {}", silent.join(", ")));
+            reasons.push(format!("founding the cluster: no answer from {}", silent.join(", ")));
         }
         if reasons.is_empty() {
             let what = if self.founding.wants_to_join() { "join" } else { "founding" };

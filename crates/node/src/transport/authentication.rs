@@ -54,7 +54,7 @@ impl Context {
         if self.options.link_secrets.is_empty() {
             return Err(self.refuse_link(
                 conn,
-                "the other node has a secret and this one none",
+                "the other node has a secret, but this node has none",
                 now,
             ));
         }

@@ -21,7 +21,11 @@ fn shards(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let ready = "Whether the node's data is loaded and every shard has a leader";
     to.gauge("flotilla_ready", ready, u64::from(status.ready))?;
     let unreachable = status.nodes.iter().filter(|node| !node.linked).count() as u64;
-    to.gauge("flotilla_unreachable_nodes", "Nodes that this one has no link to", unreachable)?;
+    to.gauge(
+        "flotilla_unreachable_nodes",
+        "Nodes that this node is not connected to",
+        unreachable,
+    )?;
     to.gauge(
         "flotilla_shards",
         "Shards of the cluster, meta included",
@@ -50,10 +54,10 @@ fn replicas(report: &Report, to: &mut Families<'_>) -> fmt::Result {
         };
         replica.lag.iter().map(move |(node, entries)| (labels(*node), *entries))
     });
-    let help = "Log entries that a follower's node is behind this leader";
+    let help = "Replication lag of a follower behind this leader, in log entries";
     to.gauges("flotilla_replica_lag_entries", help, lag)?;
     let halted = replicas.iter().filter(|replica| replica.role == "halted").count() as u64;
-    let help = "Replicas that have stopped since they could not apply an entry";
+    let help = "Replicas that have stopped because they could not apply an entry";
     to.gauge("flotilla_halted_replicas", help, halted)?;
     let damaged: u64 = replicas.iter().map(|replica| replica.damaged).sum();
     let help = "Log entries that are damaged on disk and not repaired yet";
@@ -70,28 +74,28 @@ fn capacity(report: &Report, to: &mut Families<'_>) -> fmt::Result {
         let help = "Size of the data directory's file system";
         to.gauge("flotilla_disk_total_bytes", help, status.disk_total_bytes)?;
     }
-    let help = "Whether writes are refused since the disk is full";
+    let help = "Whether writes are refused because the disk is full";
     to.gauge("flotilla_disk_full", help, u64::from(status.disk_full))?;
     if status.max_memory > 0 {
         let free = status.max_memory.saturating_sub(status.used_memory);
         to.gauge("flotilla_memory_free_bytes", "Memory left below the limit", free)?;
     }
-    let help = "Whether writes are refused since memory is full";
+    let help = "Whether writes are refused because memory is full";
     to.gauge("flotilla_memory_full", help, u64::from(status.memory_full))
 }
 
 fn times(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let (status, figures) = (&report.status, &report.figures);
-    let help = "Time from a command's arrival to its answer, blocking commands left out";
+    let help = "Time from a command's arrival to its reply, excluding blocking commands";
     to.histogram("flotilla_command_duration_seconds", help, &figures.command_times)?;
     let help = "Time from an entry's proposal by this leader until it was committed and applied";
     to.histogram("flotilla_commit_duration_seconds", help, &figures.commit_times)?;
-    let help = "Time of a write to the log, with its sync";
+    let help = "Duration of a log write, including its sync";
     to.histogram("flotilla_sync_duration_seconds", help, &report.sync_times)?;
-    let help = "The longest turn of the event loop in this minute and the one before";
+    let help = "Longest event loop iteration in this minute and the previous one";
     let longest = seconds(status.longest_turn_lately_micros);
     to.gauge("flotilla_longest_turn_seconds", help, longest)?;
-    let help = "How far the wall clock was set ahead since the node's start; below 0, back";
+    let help = "Wall clock adjustment since the node started; negative if set back";
     let shift = status.wall_clock_shift_ms as f64 / 1e3;
     to.gauge("flotilla_wall_clock_shift_seconds", help, shift)
 }

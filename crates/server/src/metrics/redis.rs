@@ -16,21 +16,21 @@ pub(super) fn write(report: &Report, is_up: bool, to: &mut Families<'_>) -> fmt:
     commands(report, to)?;
     keys(report, to)?;
     let process = report.figures.process;
-    let of_process = "CPU time of the process, with all its nodes";
+    let of_process = "User CPU time of the process, including all its nodes";
     to.counter("redis_cpu_user_seconds", of_process, seconds(process.user_micros))?;
-    let for_process = "CPU time of the system for the process";
+    let for_process = "System CPU time of the process";
     to.counter("redis_cpu_sys_seconds", for_process, seconds(process.system_micros))
 }
 
 fn clients(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let (status, figures) = (&report.status, &report.figures);
     to.gauge("redis_connected_clients", "Clients", status.clients)?;
-    let blocked = "Clients that wait in a command such as BLPOP";
+    let blocked = "Clients blocked in a command such as BLPOP";
     to.gauge("redis_blocked_clients", blocked, figures.blocked_clients)?;
-    let accepted = "Connections of clients that were accepted";
+    let accepted = "Client connections accepted";
     to.counter("redis_connections_received", accepted, status.connections)?;
     let traffic = figures.traffic;
-    to.counter("redis_net_input_bytes", "Bytes that came from clients", traffic.input_bytes)?;
+    to.counter("redis_net_input_bytes", "Bytes received from clients", traffic.input_bytes)?;
     to.counter("redis_net_output_bytes", "Bytes that were sent to clients", traffic.output_bytes)
 }
 
@@ -44,7 +44,7 @@ fn memory(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     }
     let resident = report.figures.process.resident_bytes;
     if resident > 0 {
-        let help = "Memory that the system counts as the process's";
+        let help = "Resident set size of the process";
         to.gauge("redis_memory_used_rss_bytes", help, resident)?;
     }
     let most = "Memory that the process may use, 0 for no limit";
@@ -53,31 +53,31 @@ fn memory(report: &Report, to: &mut Families<'_>) -> fmt::Result {
 
 fn commands(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let (status, figures) = (&report.status, &report.figures);
-    to.counter("redis_commands_processed", "Commands of clients", status.commands)?;
+    to.counter("redis_commands_processed", "Client commands processed", status.commands)?;
     let each = |count: fn(&CommandCount) -> u64| {
         let all = figures.commands.iter();
         all.map(move |command| (label("cmd", command.spec.name), count(command)))
     };
     to.counters("redis_commands", "Calls of a command", each(|it| it.calls))?;
-    let busy = "Time for which the node was busy with a command";
+    let busy = "Time spent executing a command";
     let times = each(|it| it.micros).map(|(labels, micros)| (labels, seconds(micros)));
     to.counters("redis_commands_duration_seconds", busy, times)?;
     let failed = "Calls of a command that were answered with an error";
     to.counters("redis_commands_failed_calls", failed, each(|it| it.failed))?;
-    let rejected = "Refused for a wrong number of arguments";
+    let rejected = "Calls rejected for a wrong number of arguments";
     to.counters("redis_commands_rejected_calls", rejected, each(|it| it.rejected))?;
     let errors = figures.errors.iter().map(|(code, count)| (label("err", code), *count));
-    to.counters("redis_errors", "Errors by their first word", errors)
+    to.counters("redis_errors", "Error replies by error prefix", errors)
 }
 
 fn keys(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let sum = |count: fn(&ReplicaStatus) -> u64| report.status.data_replicas().map(count).sum();
     let (lookups, found): (u64, u64) = (sum(|it| it.lookups), sum(|it| it.found));
-    to.counter("redis_keyspace_hits", "Keys that reads have found", found)?;
-    to.counter("redis_keyspace_misses", "Keys that reads have not found", lookups - found)?;
+    to.counter("redis_keyspace_hits", "Successful key lookups", found)?;
+    to.counter("redis_keyspace_misses", "Failed key lookups", lookups - found)?;
     let expired: u64 = sum(|it| it.expired);
-    to.counter("redis_expired_keys", "Keys removed since they had expired", expired)?;
-    let evicted = "Always 0: a full node refuses writes and removes nothing";
+    to.counter("redis_expired_keys", "Keys removed because they expired", expired)?;
+    let evicted = "Always 0: a full node refuses writes and evicts no keys";
     to.counter("redis_evicted_keys", evicted, 0_u64)?;
     let mut databases = report.status.databases(|replica| replica.role == "leader");
     databases.entry(0).or_default();
@@ -86,5 +86,9 @@ fn keys(report: &Report, to: &mut Families<'_>) -> fmt::Result {
         all.map(move |(database, keys)| (label("db", format_args!("db{database}")), count(keys)))
     };
     to.gauges("redis_db_keys", "Keys of shards that the node leads", each(|it| it.0))?;
-    to.gauges("redis_db_keys_expiring", "Keys of those shards that expire", each(|it| it.1))
+    to.gauges(
+        "redis_db_keys_expiring",
+        "Keys with an expiry in shards that the node leads",
+        each(|it| it.1),
+    )
 }

@@ -109,8 +109,8 @@ impl SnapshotReader {
     pub(crate) fn is_not(&self, file: &SnapshotFile) -> SnapshotError {
         let found = &self.stored.file;
         let detail = format!(
-            "the log names one of index {}, {} bytes, digest {:016x}; this is of index {}, {} \
-             bytes, digest {:016x}",
+            "the log expects a snapshot with index {}, {} bytes, digest {:016x}; this file has \
+             index {}, {} bytes, digest {:016x}",
             file.meta.index, file.bytes, file.digest, found.meta.index, found.bytes, found.digest
         );
         SnapshotError::Damaged { name: found.name.clone(), offset: 0, detail }
@@ -174,13 +174,13 @@ impl Source<'_> {
         let footer_at = trailer_at
             .checked_sub(counts.footer_bytes())
             .filter(|&at| at >= HEAD as u64)
-            .ok_or_else(|| self.damaged(trailer_at, "the number of chunks is impossible"))?;
+            .ok_or_else(|| self.damaged(trailer_at, "the number of chunks is invalid"))?;
         let (shard, meta, header) = self.read_header(id, footer_at)?;
         let footer = self.read(footer_at, bytes - footer_at)?;
         let footer = Footer::decode(&header, &counts, &footer)
             .ok_or_else(|| self.damaged(footer_at, "the footer fails its checksum"))?;
         if !footer.is_possible(header.len() as u64, footer_at) {
-            return Err(self.damaged(footer_at, "the chunks' places are impossible"));
+            return Err(self.damaged(footer_at, "the chunk offsets are invalid"));
         }
         let Footer { bases, chunks, digest } = footer;
         let name = self.name.to_string();
@@ -194,7 +194,11 @@ impl Source<'_> {
         self.check_version(bytes)?;
         let (found, meta, _) = self.read_header(base.id, bytes)?;
         let same = (found, meta.index, bytes) == (shard, base.index, base.bytes);
-        if same { Ok(()) } else { Err(self.damaged(0, "it is not the base that another names")) }
+        if same {
+            Ok(())
+        } else {
+            Err(self.damaged(0, "it is not the base that a later snapshot refers to"))
+        }
     }
 
     /// Reads the header. Returns the shard, the metadata and the header's bytes.

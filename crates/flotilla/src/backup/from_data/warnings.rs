@@ -46,7 +46,7 @@ fn summary(found: &SalvagedShard, copy: &ShardCopy) -> String {
     let missing = if found.is_complete {
         "the log has every acknowledged write".to_owned()
     } else if copy.clock.is_empty() {
-        "it has no write, and any write may be missing".to_owned()
+        "it contains no writes, so any write may be missing".to_owned()
     } else {
         format!("writes after {} may be missing", copy.clock)
     };

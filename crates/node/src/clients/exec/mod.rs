@@ -36,7 +36,7 @@ pub(super) use watch::plan_watch;
 /// The error for a cross-shard transaction at feature level 0.
 const SEVERAL_SHARDS: &[u8] =
     b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
-    and nothing was done: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
+    so it was not applied: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
 const WATCH_FAILED: &[u8] = b"_\r\n";
 /// The prefix of the error for a transaction that is rejected for lack of space.

@@ -41,7 +41,7 @@ pub(super) fn loading(shard: ShardId) -> String {
 pub(super) fn disk_full(shard: ShardId) -> String {
     format!(
         "-MISCONF the disk of the node that leads shard {shard} is full: the command was not \
-         applied, and can be tried again when there is room\r\n"
+         applied, and can be retried once disk space is free\r\n"
     )
 }
 
@@ -71,8 +71,8 @@ pub(super) fn no_leader(cx: &Context, shard: ShardId) -> String {
 pub(crate) fn not_locked(cx: &Context, shard: ShardId) -> String {
     let seconds = timeout_seconds(cx);
     format!(
-        "-CLUSTERDOWN within {seconds} s shard {shard} was out of reach, or others had locked the \
-         keys; nothing was done\r\n"
+        "-CLUSTERDOWN within {seconds} s shard {shard} was unreachable, or other transactions held \
+         the keys' locks; the command was not applied\r\n"
     )
 }
 

@@ -28,7 +28,7 @@ use crate::limits::RESTARTS_MAX;
 /// The error for a pipelined script that needs a restart. No client library resends the pipeline on
 /// this error.
 const BEHIND_OTHERS: &[u8] = b"-UNAVAILABLE the script was not executed: it uses keys of another \
-    shard that KEYS does not name, and the client has sent other commands behind it\r\n";
+    shard that KEYS does not name, and the client has pipelined other commands after it\r\n";
 
 /// Commands with scripts that run in one shard.
 #[derive(Debug)]

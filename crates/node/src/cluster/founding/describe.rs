@@ -106,7 +106,7 @@ pub(super) fn forgot(layout: &Layout, me: NodeId) -> String {
 /// A peer has connected with another disk than before.
 pub(super) fn newer_disk(hello: &Hello) -> String {
     format!(
-        "{} has another disk now, {}: its former disk is ignored from now on",
+        "{} has a new disk, {}: its previous disk is ignored from now on",
         sender(hello),
         hello.storage_id,
     )
@@ -137,7 +137,7 @@ pub(super) fn other_promise(record: &FoundingRecord, witness: NodeId) -> String 
 pub(super) fn not_a_member(record: &FoundingRecord, address: &str) -> String {
     format!(
         "cluster {} is founded already and {address} is not in it; it has {}. To join it, start \
-         this node by `flotilla serve`; else give it a list of its own",
+         this node with `flotilla serve`; for a separate cluster, use a separate node list",
         record.cluster_id(),
         list(record.layout.nodes.iter().cloned()),
     )
@@ -146,8 +146,8 @@ pub(super) fn not_a_member(record: &FoundingRecord, address: &str) -> String {
 /// The start arguments differ from the founded layout.
 pub(super) fn other_arguments(counts: &Layout, asked: &Layout) -> String {
     format!(
-        "the list this node was started with is not the one the cluster is founded with, which \
-         counts: {}. More nodes join by `flotilla serve`",
+        "the list this node was started with is ignored, because the cluster was founded with \
+         another one: {}. More nodes join by `flotilla serve`",
         difference(counts, asked, "the cluster's", "this start's"),
     )
 }
@@ -171,7 +171,7 @@ pub(super) fn answers_with_other_list(ours: &Layout, theirs: &Layout, hello: &He
 /// A node that is not a member sent a hello to a founded node.
 pub(super) fn stranger(layout: &Layout, hello: &Hello) -> String {
     if hello.layout_digest != layout.digest() {
-        return "a node that was started with another list was told which cluster this is"
+        return "sent this cluster's identity to a node that was started with another list"
             .to_string();
     }
     format!(
@@ -191,7 +191,7 @@ pub(super) fn other_cluster(ours: ClusterId, theirs: ClusterId, hello: &Hello) -
 pub(super) fn own_disk(layout: &Layout, hello: &Hello) -> String {
     format!(
         "{} has connected with this node's own disk id: its data directory is a copy of this \
-         node's, or this node has dialled itself",
+         node's, or this node has connected to itself",
         name(layout, hello.from),
     )
 }

@@ -384,7 +384,7 @@ fn a_new_node_is_told_that_it_comes_late() {
     world.deliver_all();
     let warning = &world.machines[2].warnings[0];
     assert!(warning.contains("127.0.0.1:5003 is not in it"), "{warning}");
-    assert!(warning.contains("start this node by `flotilla serve`"), "{warning}");
+    assert!(warning.contains("start this node with `flotilla serve`"), "{warning}");
     assert_eq!(world.node(2).record(), None);
     assert!(world.machines[0].warnings[0].contains("started with another list"));
 }

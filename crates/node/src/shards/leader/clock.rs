@@ -213,20 +213,21 @@ impl Jump {
         if self.median_ms < 0 {
             let ahead = span(ahead_ms);
             format!(
-                "the wall clocks of a majority went back by {by}: keys go on expiring by a clock \
-                 that is {ahead} ahead of them, and new expiries are right; there is nothing to do"
+                "the wall clocks of a majority went back by {by}: existing keys still expire by a \
+                 clock that is {ahead} ahead of them, and new expiry times are correct; no action \
+                 is needed"
             )
         } else if self.clock_ms >= REPORTED_MS {
             let skipped = span(self.clock_ms);
             format!(
                 "the wall clocks of a majority went ahead by {by}: keys that had less than \
-                 {skipped} to live have expired; if these clocks are wrong, set them right, and \
-                 new expiries are right at once"
+                 {skipped} to live have expired; if these clocks are wrong, correct them, and new \
+                 expiry times are correct at once"
             )
         } else {
             format!(
                 "the wall clocks of a majority went ahead by {by}, after they had been behind: no \
-                 key has expired by that"
+                 key has expired as a result"
             )
         }
     }
@@ -485,7 +486,7 @@ mod tests {
         assert!(back.contains("went back by 60 minutes"), "{back}");
         assert!(back.contains("by a clock that is 60 minutes ahead"), "{back}");
         let again = texts(HOUR_MS);
-        assert!(again.contains("no key has expired by that"), "{again}");
+        assert!(again.contains("no key has expired as a result"), "{again}");
         assert_eq!(again.lines().count(), 1, "{again}");
         assert!(again.starts_with("shards 1, 2: "), "{again}");
     }

@@ -225,7 +225,8 @@ impl Shards {
             if now.since(copy.moved_at) >= timeout && !copy.is_given_up {
                 copy.is_given_up = true;
                 stalled.insert(node, now + timeout);
-                let text = format!("shard {shard}: the copy to node {node} has stalled; given up");
+                let text =
+                    format!("shard {shard}: the copy to node {node} has stalled and was aborted");
                 cx.notice(Notice::Warning(text));
             }
             true

@@ -104,8 +104,8 @@ pub(crate) enum LinkError {
     Magic,
     /// The peer has answered as to a client, which a node does if the link lacks TLS.
     #[error(
-        "the peer takes links by TLS only, or is no node of Flotilla. If the other nodes use TLS, \
-         start this node with --tls-cert, --tls-key and --tls-ca too"
+        "the peer accepts only TLS connections, or is not a Flotilla node. If the other nodes use \
+         TLS, start this node with --tls-cert, --tls-key and --tls-ca too"
     )]
     ErrorReply,
     /// The checksum of a frame is wrong.

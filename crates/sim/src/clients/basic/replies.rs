@@ -189,7 +189,7 @@ impl BasicClients {
             "UNCERTAIN" if pending.operations.len() > 1 => true,
             // The coordinator does not ask the last shard with so little time left. Later commands
             // of the pipeline fail with that command.
-            "CLUSTERDOWN" if error.contains("others had locked") => held >= patience * 7 / 8,
+            "CLUSTERDOWN" if error.contains("held the keys' locks") => held >= patience * 7 / 8,
             "CLUSTERDOWN" if error.contains("this node leaves") => cluster.config.joiners > 0,
             // The clients of a starting node share one deadline, which counts from the start.
             "CLUSTERDOWN" if error.contains("its newest users") && held < patience => {
