@@ -30,6 +30,7 @@ pub(super) fn workloads() -> Vec<Workload> {
         Workload::new("scripts on a large value", 1, enroll),
         Workload::new("changed weights", 2, |session, _| rotate_weights(session)),
         Workload::new("sorts by patterns", 2, |session, _| sort_by_weights(session)),
+        Workload::new("reads of weights", 2, |session, _| read_weights(session)),
         Workload::new("placed orders", 2, move |session, _| place_order(session, &placed)),
         Workload::new("taken orders", 1, move |session, _| take_order(session, &taken)),
     ]
@@ -65,6 +66,17 @@ fn sort_by_weights(session: &mut Session) -> Outcome {
     let first = found.first().copied().unwrap_or(0);
     let expected = (0..RUNNERS).flat_map(|weight| [(first + weight) % RUNNERS, weight]);
     claim!(expected.eq(found.iter().copied()), "the runners and their weights are {found:?}");
+    Ok(())
+}
+
+/// `MGET` must see all weights of one rotation too.
+fn read_weights(session: &mut Session) -> Outcome {
+    let keys: Vec<_> = (0..RUNNERS).map(|runner| format!("weight:{runner}")).collect();
+    let reply = session.run(&format!("MGET {}", keys.join(" ")))?;
+    let found: Vec<i64> = elements(&reply).iter().map(number).collect::<Outcome<_>>()?;
+    let first = found.first().copied().unwrap_or(0);
+    let expected = (0..RUNNERS).map(|runner| (first + runner) % RUNNERS);
+    claim!(expected.eq(found.iter().copied()), "the weights are {found:?}");
     Ok(())
 }
 
