@@ -1,7 +1,7 @@
 //! Rebuilds the tables of a cluster from the logs of stopped nodes, without a quorum (P26).
 //!
-//! [`Salvage::new`] chooses the most advanced log of each shard ([`choice`]), and replays the log
-//! to learn its transactions ([`replay`]). With all shards known, [`transactions`] decides how each
+//! [`Salvage::new`] chooses the most advanced log of each shard (`choice`), and replays the log
+//! to learn its transactions (`replay`). With all shards known, `transactions` decides how each
 //! transaction ends. [`Salvage::table`] then replays a shard again and applies these decisions. So
 //! only one table is in memory at a time.
 //!
