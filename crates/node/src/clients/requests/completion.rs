@@ -116,6 +116,12 @@ impl Requests {
         with_errors(queue.fail_unapplied(Time::NEVER), |_| errors::disk_full(shard))
     }
 
+    /// Removes and returns a shard's reads.
+    #[cfg(test)]
+    pub(crate) fn take_reads(&mut self, shard: ShardId) -> Vec<FailedRequest> {
+        self.queues.get_mut(shard).map(|queue| queue.fail_reads(Time::NEVER)).unwrap_or_default()
+    }
+
     /// Fails a shard's requests that have timed out. A write that may have been applied gets
     /// `UNCERTAIN`; all other requests were provably not applied.
     pub(crate) fn expire(

@@ -72,8 +72,9 @@ impl Rig {
         }
         let mut batch = Batch::new(spec);
         batch.add(&mut caller.client, requests, merge);
+        let begin = if batch.needs_locks() { Coordinator::begin } else { Coordinator::begin_read };
         let commands = batch.into_commands(cx, &mut caller.client, conn);
-        self.drive(|coordinator, io, _| coordinator.begin(io, commands));
+        self.drive(|coordinator, io, _| begin(coordinator, io, commands));
     }
 
     /// Asserts the coordinator's new writes to a shard, and gives a reply to each.
@@ -86,12 +87,25 @@ impl Rig {
         assert_eq!(lines.join(", "), expected, "the writes to shard {shard}");
         assert_eq!(writes.len(), replies.len(), "each request has one reply");
         for (write, reply) in writes.iter().zip(replies) {
-            let owner = write.request.reply_to;
-            let ReplyTo::Coordinator { number, request } = owner else { panic!("{owner:?}") };
-            let bytes = format!("{reply}\r\n");
-            let reply = ShardReply::parse(ShardId(shard), bytes.as_bytes());
-            self.drive(|it, io, shards| it.on_reply(io, shards, number, request, reply));
+            self.reply(shard, write.request.reply_to, reply);
         }
+    }
+
+    /// Asserts that a shard has got one read, and answers it with these parts of a peek.
+    #[track_caller]
+    pub(super) fn peek(&mut self, shard: u32, parts: &[&str]) {
+        self.drive(|coordinator, io, _| coordinator.send_shared(io));
+        let reads = self.requests.take_reads(ShardId(shard));
+        assert_eq!(reads.len(), 1, "the reads of shard {shard}");
+        let bulks: Vec<_> = parts.iter().map(|part| format!("${}\r\n{part}", part.len())).collect();
+        self.reply(shard, reads[0].reply_to, &bulks.join("\r\n"));
+    }
+
+    fn reply(&mut self, shard: u32, owner: ReplyTo, reply: &str) {
+        let ReplyTo::Coordinator { number, request } = owner else { panic!("{owner:?}") };
+        let bytes = format!("{reply}\r\n");
+        let reply = ShardReply::parse(ShardId(shard), bytes.as_bytes());
+        self.drive(|it, io, shards| it.on_reply(io, shards, number, request, reply));
     }
 
     /// Lets the time pass until the coordinator repeats its undelivered decisions.
