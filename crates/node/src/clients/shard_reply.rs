@@ -1,5 +1,6 @@
 //! Decodes the replies of shards into types. No other code of `clients` decides by a reply's text.
 
+use flotilla_kv::execute::home_call::RESULT_NOT_STORED;
 use flotilla_resp::{encode, parse_i64};
 use flotilla_shard::ShardId;
 
@@ -84,6 +85,14 @@ impl<'a> ShardReply<'a> {
     /// Whether the reply is an error of any kind.
     pub(crate) fn is_error(self) -> bool {
         is_error(self.bytes)
+    }
+
+    /// The message, if a lender could not store the values that a call has changed.
+    pub(crate) fn lost_result(self) -> Option<&'a str> {
+        if self.bytes != RESULT_NOT_STORED {
+            return None;
+        }
+        Some(str::from_utf8(self.bytes).ok()?.trim_start_matches("-ERR ").trim_end())
     }
 }
 

@@ -1,7 +1,7 @@
 //! The second phase of two-phase commit: sends the decision to the participants (P16).
 
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::execute::home_call::{Parcels, RESULT_NOT_STORED, read_decision};
+use flotilla_kv::execute::home_call::{Parcels, read_decision};
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -197,9 +197,7 @@ impl Coordinator {
     ) {
         let (now, has_too_many) = (io.cx.last_now.time, self.second_phases.len() > PENDING_MAX);
         let Some(second_phase) = self.second_phases.get_mut(&number) else { return };
-        if reply.bytes == RESULT_NOT_STORED {
-            let text = String::from_utf8_lossy(RESULT_NOT_STORED);
-            let text = text.trim_start_matches("-ERR ").trim_end();
+        if let Some(text) = reply.lost_result() {
             io.cx.notice(Notice::Warning(format!("shard {}: {text}", reply.shard)));
         }
         second_phase.on_reply(reply, now);
