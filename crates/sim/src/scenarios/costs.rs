@@ -15,8 +15,9 @@ use crate::world::World;
 /// The numbers of elements of the large values, and the bytes of an element.
 const SIZES: [usize; 2] = [200, 2_000];
 const ELEMENT_BYTES: usize = 40;
-/// A cost is the least of so many calls, since heartbeats add to some of them.
-const CALLS: usize = 8;
+/// A cost is the least of so many calls. Heartbeats add up to 2,000 bytes to most of them: seeds
+/// 1035000001233 and 1037000000822 have eight such calls in a row.
+const CALLS: usize = 24;
 /// The most bytes of a call on all links together: as many as the smaller large value has.
 const CALL_BYTES_MAX: u64 = (SIZES[0] * ELEMENT_BYTES) as u64;
 /// The calls of a pipeline.
