@@ -1,5 +1,8 @@
 //! The keys and functions of all sources, verified before a cluster gets any of them.
 
+use std::collections::HashMap;
+use std::path::Path;
+
 use anyhow::{Context as _, ensure};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::command::resolve;
@@ -9,7 +12,8 @@ use flotilla_kv::{ArgsBuf, Replay};
 use flotilla_rdb::{Key, Omission, Piece, Reader, Record};
 use flotilla_server::wall_ms;
 
-use super::encode::StreamSize;
+use super::buckets::Buckets;
+use super::encode::{SMALL_STREAM_BYTES, StreamSize};
 use super::filter::KeyFilter;
 use super::findings::{Findings, Unsupported};
 use super::replay::Log;
@@ -47,7 +51,38 @@ impl Dataset {
         for source in sources {
             dataset.add(source, progress)?;
         }
+        if sources.len() > 1 {
+            progress.begin("looking for keys that are in several sources");
+            dataset.name_shared_keys()?;
+        }
         Ok(dataset)
+    }
+
+    /// Warns of each key that a later source replaces.
+    fn name_shared_keys(&mut self) -> anyhow::Result<()> {
+        let (mut buckets, mut source) = (Buckets::for_bytes(self.bytes)?, 0_usize);
+        for snapshot in &self.snapshots {
+            self.read_snapshot(snapshot, &mut |record, _| {
+                let Record::Key(key) = record else { return Ok(()) };
+                let mut words = ArgsBuf::from_slices(&[&source.to_le_bytes(), &key.name]);
+                words.set_database(key.database as u8);
+                buckets.push(buckets.of(&key.name), words.as_args())
+            })?;
+            source += usize::from(snapshot.superseded.is_none());
+        }
+        for bucket in buckets.into_buckets() {
+            let mut sources = HashMap::new();
+            bucket.read(|words| {
+                let [source, key] = [0, 1].map(|at| words.get(at).unwrap_or_default());
+                let earlier = sources.insert((words.database(), key.to_vec()), source.to_vec());
+                // `SCAN` may return a key of one source twice.
+                if earlier.is_some_and(|earlier| earlier != source) {
+                    let reason = "several sources have this key; only the last value is kept";
+                    self.warnings.add(Some((words.database().into(), key)), reason);
+                }
+            })?;
+        }
+        Ok(())
     }
 
     fn add(&mut self, source: &Source, progress: &mut Progress) -> anyhow::Result<()> {
@@ -59,6 +94,8 @@ impl Dataset {
             })?;
             let (name, start) = (&file.name, commands.offset());
             ensure!(number == 0 || start == 0, "{name} has a snapshot, but is not the first file");
+            let is_rdb = Path::new(name).extension().is_some_and(|it| it == "rdb");
+            ensure!(start > 0 || !is_rdb, "{name} has no data in the RDB format: copy it again");
             self.bytes += start;
             let is_torn = log.survey(&mut commands, progress).with_context(|| name.clone())?;
             ensure!(source.len() > 1 || commands.offset() > 0, "{name} has no data");
@@ -107,7 +144,7 @@ impl Dataset {
     fn check_key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
         let (mut longest, mut size, mut has_consumers) =
             (key.name.len(), StreamSize::of(key), false);
-        let mut has_records = false;
+        let (mut has_records, start) = (false, reader.offset());
         let omission = reader.value(&mut |piece| {
             longest = longest.max(piece.lengths().1);
             size.add(piece);
@@ -126,11 +163,13 @@ impl Dataset {
                 self.unsupported.add_key(place, &reason(&omission));
             }
         }
-        if has_records && size.is_large() {
+        // Deleted entries take room in the file, but are no pieces.
+        let is_large = size.is_large() || reader.offset() - start >= SMALL_STREAM_BYTES as u64;
+        if has_records && is_large {
             self.warnings
                 .add(Some(place), "a large stream loses its XADD IDMP deduplication state");
         }
-        if has_consumers && size.is_large() {
+        if has_consumers && is_large {
             let lost = "a large stream loses its consumers' idle times, and those pending entries \
                         that were deleted from the stream";
             self.warnings.add(Some(place), lost);
@@ -140,21 +179,24 @@ impl Dataset {
 
     /// Passes all supported keys and libraries to `visit`.
     pub(super) fn read(&self, visit: Visit<'_>) -> anyhow::Result<()> {
-        for Snapshot { file, superseded } in &self.snapshots {
-            file.read(&mut |record, reader| {
-                let is_left_out = match &record {
-                    Record::Key(key) => {
-                        superseded.as_ref().is_some_and(|keys| keys.contains(&key.name[..]))
-                            || self.unsupported.has_key((key.database, &key.name))
-                    }
-                    Record::Functions(code) => {
-                        superseded.is_some() || self.unsupported.has_library(code)
-                    }
-                    Record::ModuleData(_) => true,
-                };
-                if is_left_out { Ok(()) } else { visit(record, reader) }
-            })?;
-        }
+        self.snapshots.iter().try_for_each(|snapshot| self.read_snapshot(snapshot, visit))
+    }
+
+    fn read_snapshot(&self, snapshot: &Snapshot, visit: Visit<'_>) -> anyhow::Result<()> {
+        let Snapshot { file, superseded } = snapshot;
+        file.read(&mut |record, reader| {
+            let is_left_out = match &record {
+                Record::Key(key) => {
+                    superseded.as_ref().is_some_and(|keys| keys.contains(&key.name[..]))
+                        || self.unsupported.has_key((key.database, &key.name))
+                }
+                Record::Functions(code) => {
+                    superseded.is_some() || self.unsupported.has_library(code)
+                }
+                Record::ModuleData(_) => true,
+            };
+            if is_left_out { Ok(()) } else { visit(record, reader) }
+        })?;
         Ok(())
     }
 

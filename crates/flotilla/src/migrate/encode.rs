@@ -8,7 +8,7 @@ const COMMAND_WORDS: usize = 2_000;
 const COMMAND_BYTES: usize = 128 << 10;
 
 /// A stream up to this size becomes one `RESTORE`, which keeps details that commands can't set.
-const SMALL_STREAM_BYTES: usize = 8 << 20;
+pub(super) const SMALL_STREAM_BYTES: usize = 8 << 20;
 
 /// The receiver of commands.
 pub(super) type Emit<'a> = &'a mut dyn FnMut(&[&[u8]]) -> anyhow::Result<()>;

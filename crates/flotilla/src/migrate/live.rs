@@ -11,7 +11,7 @@
 //! Empty lines may precede each answer. If the server rejects `PSYNC`, `SCAN` and `DUMP` copy the
 //! keys.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -98,11 +98,19 @@ pub(super) fn fetch(
     }
     let of_source = |address: &str| format!("can't copy the source {address}");
     let named = Server { address: &url.address, login };
-    let masters = named.masters().with_context(|| of_source(&url.address))?;
+    let ask_masters = || named.masters().with_context(|| of_source(&url.address));
+    let masters = ask_masters()?;
     let copy = |address: &String| {
         Server { address, login }.copy(progress).with_context(|| of_source(address))
     };
-    masters.iter().map(copy).collect()
+    let files = masters.keys().map(copy).collect::<anyhow::Result<_>>()?;
+    // A slot that moves to a master which has been copied is in no file.
+    ensure!(
+        masters.len() == 1 || ask_masters()? == masters,
+        "slots of the source have moved during the copy, so keys may be missing: try again when \
+         the source's resharding or failover has ended"
+    );
+    Ok(files)
 }
 
 impl Server<'_> {
@@ -114,14 +122,14 @@ impl Server<'_> {
         Ok(client)
     }
 
-    /// The addresses of the cluster's masters, or else of this server.
-    fn masters(&self) -> anyhow::Result<BTreeSet<String>> {
+    /// The addresses of the cluster's masters with their ranges of slots, or else this server's.
+    fn masters(&self) -> anyhow::Result<BTreeMap<String, Vec<(i64, i64)>>> {
         let mut client = self.connect()?;
         if !info(&mut client, b"cluster")?.contains("cluster_enabled:1") {
-            return Ok([self.address.to_owned()].into());
+            return Ok([(self.address.to_owned(), Vec::new())].into());
         }
         let own_host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
-        let (mut masters, mut slots) = (BTreeSet::new(), 0);
+        let (mut masters, mut slots) = (BTreeMap::<_, Vec<_>>::new(), 0);
         for range in array(client.command(&[b"CLUSTER", b"SLOTS"])?)? {
             let range = array(range)?;
             let [Value::Integer(first), Value::Integer(last), Value::Array(master), ..] =
@@ -132,10 +140,11 @@ impl Server<'_> {
             let [host, Value::Integer(port), ..] = &master[..] else {
                 bail!("a master has no port")
             };
-            masters.insert(match String::from_utf8_lossy(host.as_bytes().unwrap_or_default()) {
+            let address = match String::from_utf8_lossy(host.as_bytes().unwrap_or_default()) {
                 host if host.is_empty() => format!("{own_host}:{port}"),
                 host => partitions::join(&host, u16::try_from(*port)?)?,
-            });
+            };
+            masters.entry(address).or_default().push((*first, *last));
             slots += i128::from(*last) - i128::from(*first) + 1;
         }
         ensure!(slots == SLOTS.into(), "only {slots} of the cluster's {SLOTS} slots have a master");

@@ -151,8 +151,17 @@ impl Log {
     }
 }
 
-/// Executes a command. If the command fails, its keys are unsupported.
+/// Executes a command. If the command fails or uses an unsupported key, its keys are unsupported.
 fn apply(replay: &mut Replay, args: Args<'_>, unsupported: &mut Unsupported) {
+    let database = args.database().into();
+    if unsupported.findings.count > 0
+        && let Step::Keys(keys) = Step::of(args)
+        && keys.iter().any(|key| unsupported.has_key((database, key)))
+    {
+        let reason = "a command uses the key together with an unsupported key; use an RDB file, \
+                      which needs no command replay";
+        return reject(args, database, reason, unsupported);
+    }
     let error = match resolve(args) {
         Ok(spec) => replay.apply(spec, args).map(<[u8]>::to_vec),
         Err(rejected) => Some(rejected.text()),
@@ -163,7 +172,7 @@ fn apply(replay: &mut Replay, args: Args<'_>, unsupported: &mut Unsupported) {
             "the command {name} fails with {error}; use an RDB file, which needs no command \
              replay"
         );
-        reject(args, args.database().into(), &reason, unsupported);
+        reject(args, database, &reason, unsupported);
     }
 }
 

@@ -170,6 +170,32 @@ fn an_append_only_file_is_replayed_as_of_its_own_time() {
 }
 
 #[test]
+fn no_key_is_lost_or_wrong_without_a_word() {
+    let scene = Scene::new(1, 1);
+    let write = |name, lines: &str| {
+        scene.write(name, &lines.split(';').flat_map(encoded).collect::<Vec<_>>());
+    };
+    write("first.aof", "SET both 1;SET first 1;SELECT 1;SET apart 1");
+    write("second.aof", "SET both 2;SET apart 2");
+    let shared = "key 'both' in database 0: several sources have this key";
+    scene.run("import --check first.aof second.aof", true, &[shared, "1 warnings"]);
+
+    write("derived.aof", "SET k 1;ARSET k 0 x;RENAME k renamed;SET other 1");
+    let derived = "key 'renamed' in database 0: a command uses the key together with";
+    scene.run("import --check derived.aof", false, &[derived, "would import 1 keys"]);
+
+    scene.write("base.rdb", b"");
+    scene.write("a.manifest", b"file base.rdb seq 1 type b\nfile first.aof seq 1 type i\n");
+    scene.run("import .", false, &["base.rdb has no data"]);
+
+    // Redis logs `MAXLEN ~ n LIMIT 1` in this way.
+    let trims = "XADD s 1 f v;XADD s 2 f v;XADD s 3 f v;XADD s MAXLEN = 3 LIMIT 1 4 f v";
+    write("trims.aof", &format!("{trims};XTRIM s MINID = 4 LIMIT 1"));
+    scene.run("import trims.aof", true, &["imported 1 keys"]);
+    assert_eq!(scene.ask(0, "XRANGE s - +"), "4-0 f v");
+}
+
+#[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn no_element_counts_twice_when_the_leader_dies() {
     let mut scene = Scene::new(3, 1);

@@ -38,7 +38,8 @@ const NO_MORE_IDS: Failure =
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer | IDMP producer message]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
 pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (trimming, rest) = Trimming::of_xadd(call.args, call.level())?;
+    let (trimming, rest) =
+        Trimming::of_xadd(call.args, call.level(), call.state.context.is_replay)?;
     let (new_id, fields) = rest.ok_or(Failure::WrongArity(call.spec))?;
     // Redis logs an idempotent message with the id that it has generated.
     if trimming.producer.is_some() && new_id != NewId::Next && !call.state.context.is_replay {
@@ -91,22 +92,24 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 
 /// The number of entries that an `XADD` visits to trim this stream.
 fn xadd_work(args: Args<'_>, stream: &StreamTree) -> usize {
-    Trimming::of_xadd(args, FEATURE_LEVEL).map_or(0, |(trimming, _)| trimming.work(stream))
+    Trimming::of_xadd(args, FEATURE_LEVEL, false).map_or(0, |(trimming, _)| trimming.work(stream))
 }
 
 /// The feature level that the options of an `XADD` require.
 fn level_of_xadd(args: Args<'_>) -> u8 {
-    Trimming::of_xadd(args, FEATURE_LEVEL).map_or(0, |(trimming, _)| trimming.required_level())
+    Trimming::of_xadd(args, FEATURE_LEVEL, false)
+        .map_or(0, |(trimming, _)| trimming.required_level())
 }
 
 /// The feature level that the options of an `XTRIM` require.
 fn level_of_xtrim(args: Args<'_>) -> u8 {
-    Trimming::of_xtrim(args, FEATURE_LEVEL).map_or(0, Trimming::required_level)
+    Trimming::of_xtrim(args, FEATURE_LEVEL, false).map_or(0, Trimming::required_level)
 }
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (trimming, key) = (Trimming::of_xtrim(call.args, call.level())?, call.arg(1));
+    let (trimming, key) =
+        (Trimming::of_xtrim(call.args, call.level(), call.state.context.is_replay)?, call.arg(1));
     let mut count = 0;
     if let Some(stream) = call.stream(key)?.filter(|it| trimming.excess(it.entries()) > 0) {
         check_work(trimming.work(stream))?;

@@ -59,6 +59,7 @@ impl<'a> Trimming<'a> {
     pub(super) fn of_xadd(
         args: Args<'a>,
         level: u8,
+        is_replay: bool,
     ) -> Result<(Self, Option<(NewId, ArgsIter<'a>)>), Failure> {
         let mut options = Self { level, ..Self::default() };
         let mut words = args.iter();
@@ -72,11 +73,11 @@ impl<'a> Trimming<'a> {
                 break;
             }
         }
-        options.check().map(|()| (options, rest))
+        options.check(is_replay).map(|()| (options, rest))
     }
 
     /// The options of `XTRIM`.
-    pub(super) fn of_xtrim(args: Args<'_>, level: u8) -> Result<Self, Failure> {
+    pub(super) fn of_xtrim(args: Args<'_>, level: u8, is_replay: bool) -> Result<Self, Failure> {
         let mut options = Self { level, ..Self::default() };
         let mut words = args.iter();
         words.nth(1);
@@ -90,7 +91,7 @@ impl<'a> Trimming<'a> {
                 b"ERR syntax error, XTRIM must be called with a trimming strategy",
             ));
         }
-        options.check().map(|()| options)
+        options.check(is_replay).map(|()| options)
     }
 
     /// Like `take`, with the options that only `XADD` has.
@@ -141,12 +142,13 @@ impl<'a> Trimming<'a> {
         Ok(true)
     }
 
-    fn check(self) -> Result<(), Failure> {
+    /// In an append-only file, Redis replaces `~` by `=` but keeps `LIMIT`, which has no effect.
+    fn check(self, is_replay: bool) -> Result<(), Failure> {
         match (self.threshold, self.limit) {
             (None, Some(1..)) => Err(Failure::Text(
                 b"ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
             )),
-            (_, Some(_)) if self.block.is_none() => Err(Failure::Text(
+            (_, Some(_)) if self.block.is_none() && !is_replay => Err(Failure::Text(
                 b"ERR syntax error, LIMIT cannot be used without the special ~ option",
             )),
             _ => Ok(()),
