@@ -12,6 +12,7 @@ spec:
   ports:
     - {name: redis, port: 7000}
     - {name: cluster, port: 8000}
+    - {name: sentinel, port: 9000}
     - {name: http, port: 27000}
 ---
 # For clients: any node that is ready.
@@ -78,6 +79,7 @@ spec:
           ports:
             - {name: redis, containerPort: 7000}
             - {name: cluster, containerPort: 8000}
+            - {name: sentinel, containerPort: 9000}
             - {name: http, containerPort: 27000}
           readinessProbe:
             httpGet: {path: /readyz, port: http}

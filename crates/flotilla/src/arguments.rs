@@ -175,6 +175,10 @@ pub(crate) struct NodeFlags {
     /// Port for Redis Cluster clients; 0 disables it [default: the node's port + 1000, if free]
     #[arg(long)]
     pub(crate) cluster_port: Option<u16>,
+    /// Port for Sentinel clients, at the same distance from the node's port on all nodes; 0
+    /// disables it [default: the node's port + 2000, if free]
+    #[arg(long)]
+    pub(crate) sentinel_port: Option<u16>,
     /// HTTP port for health checks; 0 disables it [default: the node's port + 20000, if free]
     #[arg(long)]
     pub(crate) http_port: Option<u16>,

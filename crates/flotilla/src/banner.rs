@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use flotilla_server::Status;
+use flotilla_server::{SENTINEL_MASTER_NAME, SENTINEL_PORT_DISTANCE, Status};
 
 use crate::cluster_file::ClusterFile;
 
@@ -54,12 +54,18 @@ pub(crate) fn text(
     let covered = authority.map_or_else(String::new, |file| {
         format!("\n  redis-cli --tls --cacert {} -p {}{login} PING", file.display(), port(0))
     });
+    let sentinels: Vec<String> = (0..numbers.nodes.min(3))
+        .map(|node| format!("127.0.0.1:{}", port(node) + usize::from(SENTINEL_PORT_DISTANCE)))
+        .collect();
+    let sentinels = sentinels.join(",");
     let _ = write!(
         out,
         "\nTry, in another terminal, any node for any key:\n\
          \n  {program} shell{flag} SET greeting hello\
          \n  redis-cli -p {}{login} GET greeting{ending}{covered}\
          \n  {program} status{flag}\n\
+         \nClients that are set up for Sentinel go on when their node fails:\n\
+         \n  sentinels {sentinels}   master name {SENTINEL_MASTER_NAME}\n\
          \nCtrl-C stops the cluster; the same command starts it again with its data.\n",
         port(1)
     );

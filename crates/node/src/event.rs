@@ -35,6 +35,19 @@ pub enum PortKind {
     Plain,
     /// The port that `CLUSTER SLOTS` advertises: keyless commands are shard-local.
     Cluster,
+    /// The port on which clients ask which node to use: no keys.
+    Sentinel,
+}
+
+impl PortKind {
+    /// The kind of server that `INFO` and `HELLO` report on this port.
+    pub(crate) fn redis_mode(self) -> &'static str {
+        match self {
+            Self::Plain => "standalone",
+            Self::Cluster => "cluster",
+            Self::Sentinel => "sentinel",
+        }
+    }
 }
 
 /// An input to a node.

@@ -74,6 +74,7 @@ pub mod laws {
 pub use boot::{Boot, BootError, Durability};
 pub use clients::connection as client;
 pub use clients::documents::Freshness;
+pub use clients::sentinel::SENTINEL_MASTER_NAME;
 pub use clients::stats::activity::Traffic;
 pub use clients::stats::command_counts::CommandCount;
 pub use cluster::requests::setting;

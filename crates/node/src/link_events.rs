@@ -32,7 +32,9 @@ impl Node {
                 let newcomer = NewConnection { connected, buffer: Vec::new() };
                 self.cx.links.new_connections.insert(conn, newcomer);
             }
-            PortKind::Cluster => self.clients.connect(&self.cx, conn, connected, now),
+            PortKind::Cluster | PortKind::Sentinel => {
+                self.clients.connect(&self.cx, conn, connected, now);
+            }
         }
     }
 

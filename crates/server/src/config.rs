@@ -32,6 +32,8 @@ pub struct Config {
     pub stop_wait: Duration,
     /// The port that `CLUSTER SLOTS` advertises.
     pub cluster_port: PortSetting,
+    /// The port on which the node answers as a Sentinel.
+    pub sentinel_port: PortSetting,
     /// The port of the health checks.
     pub http_port: PortSetting,
     /// The certificates for TLS connections.

@@ -71,12 +71,14 @@ pub use console::warn;
 pub use disk::create_durably;
 pub use flotilla_node::{
     LinkSecrets, MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash, ReplicaStatus,
-    Serve, ShardStatus, Status, memory_bytes, setting,
+    SENTINEL_MASTER_NAME, Serve, ShardStatus, Status, memory_bytes, setting,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use memory::resident_memory;
 pub use own_address::{is_local, resolve};
-pub use ports::{CLUSTER_PORT_DISTANCE, HTTP_PORT_DISTANCE, connect, listen};
+pub use ports::{
+    CLUSTER_PORT_DISTANCE, HTTP_PORT_DISTANCE, SENTINEL_PORT_DISTANCE, connect, listen,
+};
 pub use process::run;
 pub use timestamp::utc;
 pub use tls::{Authority, TlsClient, TlsConfig, TlsStream};

@@ -1,4 +1,4 @@
-//! Opens a node's ports, one required and three optional, and connects to other nodes.
+//! Opens a node's ports, one required and four optional, and connects to other nodes.
 //!
 //! The ephemeral port of an outgoing connection may be the port of a stopped node on the same host;
 //! the connection may even connect to itself. That node must still be able to listen later, also
@@ -17,6 +17,8 @@ use crate::console::{Level, log_line};
 
 /// The offset of the default cluster port from the plain port.
 pub const CLUSTER_PORT_DISTANCE: u16 = 1_000;
+/// The offset of the default Sentinel port from the plain port.
+pub const SENTINEL_PORT_DISTANCE: u16 = 2_000;
 /// The offset of the default HTTP port from the plain port.
 pub const HTTP_PORT_DISTANCE: u16 = 20_000;
 
@@ -37,6 +39,8 @@ pub(crate) struct Ports {
     pub(crate) plain: TcpListener,
     /// The port that `CLUSTER SLOTS` advertises.
     pub(crate) cluster: Option<TcpListener>,
+    /// The port on which the node answers as a Sentinel.
+    pub(crate) sentinel: Option<TcpListener>,
     /// The port that accepts only TLS.
     pub(crate) tls: Option<TcpListener>,
     /// The port of the health checks.
@@ -50,7 +54,7 @@ impl Ports {
     /// the addresses of all nodes; `keep_waiting` returns whether to keep waiting for a port.
     pub(crate) fn open(
         address: SocketAddr,
-        (cluster, http): (PortSetting, PortSetting),
+        [cluster, sentinel, http]: [PortSetting; 3],
         tls: Option<u16>,
         nodes: &[String],
         keep_waiting: &dyn Fn() -> bool,
@@ -73,7 +77,9 @@ impl Ports {
         let cluster = open(cluster, CLUSTER_PORT_DISTANCE, "cluster")?;
         let http = open(http, HTTP_PORT_DISTANCE, "HTTP")?;
         let tls = tls.map(|port| listen(address.ip(), port)).transpose()?;
-        Ok(Self { plain, cluster, tls, http, warnings })
+        // This port is the last, since its default may be the number that was given for another.
+        let sentinel = open(sentinel, SENTINEL_PORT_DISTANCE, "Sentinel")?;
+        Ok(Self { plain, cluster, sentinel, tls, http, warnings })
     }
 
     /// Returns the number of an optional port, or 0 if the port is off.
@@ -213,7 +219,7 @@ mod tests {
         let (_held, port) = taken();
         let open = |plain: u16, cluster| {
             let address = SocketAddr::new(LOCALHOST, plain);
-            Ports::open(address, (cluster, PortSetting::Off), None, &[], &|| true)
+            Ports::open(address, [cluster, PortSetting::Off, PortSetting::Off], None, &[], &|| true)
         };
         let error = open(port, PortSetting::Off).expect_err("the port is in use");
         assert!(error.to_string().starts_with(&format!("port {port} on 127.0.0.1 is in use")));

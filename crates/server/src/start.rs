@@ -49,7 +49,7 @@ pub(crate) fn run_node(
         network.enable_tls(Arc::clone(tls));
     }
     let keep_waiting = || !shared.is_stopping();
-    let optional = (config.cluster_port, config.http_port);
+    let optional = [config.cluster_port, config.sentinel_port, config.http_port];
     let tls_port = config.tls.as_ref().and_then(|tls| tls.port);
     let ports = match Ports::open(address, optional, tls_port, &config.layout.nodes, &keep_waiting)
     {
@@ -108,8 +108,9 @@ pub(crate) fn run_node(
     })?;
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 
-    let Ports { plain, cluster, tls: tls_port, .. } = ports;
-    for (port, port_kind) in [(Some(plain), PortKind::Plain), (cluster, PortKind::Cluster)] {
+    let Ports { plain, cluster, sentinel, tls: tls_port, .. } = ports;
+    let optional = [(cluster, PortKind::Cluster), (sentinel, PortKind::Sentinel)];
+    for (port, port_kind) in [(Some(plain), PortKind::Plain)].into_iter().chain(optional) {
         if let Some(port) = port {
             if opened.elapsed() > BACKLOG_AGE_MAX {
                 close_backlog(&port);
@@ -314,10 +315,11 @@ fn log_startup(config: &Config, address: SocketAddr, ports: &Ports, probe: &Prob
     log_line(
         Level::Info,
         format_args!(
-            "{place} at {address} cluster-port={} http-port={} tls={} data={} \
+            "{place} at {address} cluster-port={} http-port={} sentinel-port={} tls={} data={} \
              durable:{durable} sync={}us by {mode} clients-max={clients}",
             port(ports.cluster.as_ref()),
             port(ports.http.as_ref()),
+            port(ports.sentinel.as_ref()),
             tls(config.tls.as_ref()),
             config.data.display(),
             probe.sync_micros,

@@ -29,6 +29,7 @@ mod passwords;
 mod placing;
 mod released;
 mod resending;
+mod sentinel;
 mod serving;
 mod soak;
 mod stopping;

@@ -11,7 +11,7 @@ const LAYERS: [&str; 8] = [
     "connection",
     "requests",
     "documents plan pubsub",
-    "coordinator users",
+    "coordinator sentinel users",
     "blocking local scripts",
     "exec",
 ];

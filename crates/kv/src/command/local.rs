@@ -23,6 +23,7 @@ pub enum Local {
     /// `SAVE` and `BGSAVE`.
     Save,
     Select,
+    Sentinel,
     Time,
     Unwatch,
     Wait,

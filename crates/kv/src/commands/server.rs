@@ -180,6 +180,20 @@ pub(crate) const COMMANDS: &[Spec] = &[
     },
     Spec { name: "save", ..SAVE },
     Spec {
+        name: "sentinel",
+        arity: -2,
+        flag_list: &[Flag::NoScript, Flag::Loading, Flag::Stale],
+        summary: "Tells a client which node to use.",
+        syntax: "subcommand [name]",
+        since: "2.8.4",
+        difference: "Only on the [Sentinel port](clients.md#failover-with-sentinel). Has the \
+                     queries of clients: `GET-MASTER-ADDR-BY-NAME`, `MASTER`, `MASTERS`, `MYID`, \
+                     `REPLICAS`, `SENTINELS`, `SLAVES`. Is in `@connection`, not in `@admin`.",
+        level: LEVEL_2,
+        route: Route::Local(Local::Sentinel),
+        ..COMMAND
+    },
+    Spec {
         name: "time",
         flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
         categories: &[Category::Fast],

@@ -8,13 +8,16 @@ use flotilla_raft::Time;
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Client, Closing, Connected, Flushed};
 use crate::context::Context;
-use crate::event::{ConnId, Notice, Now, Output};
+use crate::event::{ConnId, Notice, Now, Output, PortKind};
 use crate::shards::Shards;
 
 impl Clients {
     /// Registers a new client connection.
     pub(crate) fn connect(&mut self, cx: &Context, conn: ConnId, connected: Connected, now: Now) {
         self.stats.accepted += 1;
+        if connected.port_kind == PortKind::Sentinel {
+            self.sentinel.enable();
+        }
         let mut client = Client::new(connected, &cx.options, self.acl.users(), now);
         if now.time >= self.documents.current_until() {
             client.distrust_default_login();

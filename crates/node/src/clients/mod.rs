@@ -25,6 +25,7 @@ mod pubsub;
 pub(crate) mod requests;
 mod rights;
 mod scripts;
+pub(crate) mod sentinel;
 pub(crate) mod settings;
 mod shard_reply;
 pub(crate) mod stats;
@@ -51,6 +52,7 @@ use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::PubSub;
 use crate::clients::requests::Requests;
 use crate::clients::scripts::Scripts;
+use crate::clients::sentinel::Announcer;
 use crate::clients::settings::Settings;
 use crate::clients::stats::Stats;
 use crate::clients::users::Acl;
@@ -66,6 +68,7 @@ pub(crate) struct Clients {
     coordinator: Coordinator,
     blocked: BlockedClients,
     pubsub: PubSub,
+    sentinel: Announcer,
     scripts: Scripts,
     acl: Acl,
     documents: DocumentState,
@@ -84,6 +87,7 @@ impl Clients {
             coordinator: Coordinator::default(),
             blocked: BlockedClients::default(),
             pubsub: PubSub::default(),
+            sentinel: Announcer::default(),
             scripts: Scripts::default(),
             acl,
             documents: DocumentState::new(cx),

@@ -6,10 +6,11 @@ use flotilla_shard::Slot;
 
 use crate::clients::connection::Client;
 use crate::clients::local::View;
+use crate::clients::sentinel;
 use crate::clients::settings::Settings;
 use crate::clients::stats::timing::Timing;
 use crate::status::report::Overview;
-use crate::{CommandCount, Durability, Now, Options, Process, Status, Traffic};
+use crate::{CommandCount, Durability, NodeStatus, Now, Options, Process, Status, Traffic};
 
 impl View for Overview<'_> {
     fn now(&self) -> Now {
@@ -50,6 +51,10 @@ impl View for Overview<'_> {
 
     fn status(&self) -> Status {
         self.report()
+    }
+
+    fn sentinel_candidates(&self) -> Vec<NodeStatus> {
+        sentinel::candidates(self.cx, self.shards)
     }
 
     fn each_client(&self, visit: &mut dyn FnMut(&Client)) {

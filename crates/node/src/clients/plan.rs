@@ -100,7 +100,7 @@ impl<'a> Planner<'a> {
     /// Sends a keyless command to every shard or, on the cluster port, to the shards led here.
     fn to_every_shard(self, args: Args<'_>, port_kind: PortKind) -> RequestList {
         let shards = match port_kind {
-            PortKind::Plain => self.cx.data_shards.clone(),
+            PortKind::Plain | PortKind::Sentinel => self.cx.data_shards.clone(),
             PortKind::Cluster => self.shards.shards_led_here(),
         };
         shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, args.into())).collect()

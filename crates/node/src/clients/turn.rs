@@ -65,6 +65,7 @@ impl Clients {
         if self.documents.may_deliver_messages() {
             self.pubsub.deliver_peer_messages(&mut self.connections);
         }
+        self.sentinel.end_turn(cx, shards, &mut self.connections);
         self.flush(cx, shards);
         if cx.is_draining {
             self.close_idle(cx, shards);

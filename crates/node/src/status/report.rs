@@ -250,7 +250,8 @@ impl Cluster {
 }
 
 impl Context {
-    fn node_statuses(&self) -> Vec<NodeStatus> {
+    /// Returns all nodes of the cluster, ascending.
+    pub(crate) fn node_statuses(&self) -> Vec<NodeStatus> {
         let status = |node: NodeId| {
             let (address, member) = (self.address_of(node), self.members.member(node));
             let (ip, port) = address.rsplit_once(':').unwrap_or((address, "0"));

@@ -228,7 +228,7 @@ impl Cluster {
             Party::Session { at } => format!("10.3.0.{}:{}", at + 1, 40_000 + id % 20_000),
         };
         let local = match port_kind {
-            PortKind::Plain => address(to),
+            PortKind::Plain | PortKind::Sentinel => address(to),
             PortKind::Cluster => {
                 address(to).replace(&format!(":{PLAIN_PORT}"), &format!(":{CLUSTER_PORT}"))
             }

@@ -14,7 +14,8 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
     psubscribe ssubscribe monitor";
 
 /// Commands that are never sent, with the reason.
-const EXCLUDED: [(&str, &str); 6] = [
+const EXCLUDED: [(&str, &str); 7] = [
+    ("sentinel", "simulated machines have no Sentinel port"),
     ("quit reset", "they end the session's login; sessions close their connections instead"),
     ("client|reply", "a session matches replies to commands by counting them"),
     ("client|kill client|pause", "they disturb other clients, whose checkers would fail"),

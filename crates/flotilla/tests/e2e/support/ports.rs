@@ -2,7 +2,7 @@
 //!
 //! They lie below the range from which the system takes ports for outgoing connections: one of
 //! those could otherwise sit on the port of a node that is about to be started again. So do the
-//! cluster ports (1,000 above) and the HTTP ports (20,000 above).
+//! cluster ports (1,000 above), the Sentinel ports (2,000 above) and the HTTP ports (20,000 above).
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -38,7 +38,7 @@ impl PortRange {
         flock(&lock, FlockOperation::NonBlockingLockExclusive).ok()?;
         let first = FIRST + range * PORTS_PER_RANGE;
         let ports = first..first + PORTS_PER_RANGE;
-        let distances = [0, 1_000, 20_000];
+        let distances = [0, 1_000, 2_000, 20_000];
         let free = ports
             .flat_map(|port| distances.map(|distance| port + distance))
             .all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());

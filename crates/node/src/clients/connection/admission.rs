@@ -4,7 +4,9 @@
 //! state of the connection, and its arguments. Inside `MULTI` a command that passes is queued.
 
 use flotilla_kv::Args;
-use flotilla_kv::command::{Local, Rejected, Role, Route, Spec, resolve};
+use flotilla_kv::command::{
+    ClientVerb, Local, Rejected, Role, Route, Spec, SubscriptionKind, resolve,
+};
 use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_resp::encode;
@@ -31,6 +33,7 @@ impl Client {
                     && (level >= FEATURE_LEVEL || spec.level_of(args) <= level)
                     && !self.transaction.is_open()
                     && !self.is_resp2_subscriber()
+                    && self.connected.port_kind != PortKind::Sentinel
                     && spec.argument_error(args).is_none()
                     && self.session.identity.may(spec, args) =>
             {
@@ -122,6 +125,9 @@ impl Client {
         let needed = spec.level_of(self.args());
         if let Err(error) = self.authorize(spec, self.occasion()) {
             self.deny(spec, &error, out);
+        } else if self.connected.port_kind == PortKind::Sentinel && !is_of_sentinel(spec) {
+            self.errors.add_rejected(spec);
+            encode::error(out, sentinel_error(spec));
         } else if needed > level {
             self.errors.add_rejected(spec);
             let with = if spec.level > level { "" } else { " with this option" };
@@ -225,6 +231,39 @@ fn subscriber_error(spec: &Spec) -> String {
     format!(
         "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
          are allowed in this context"
+    )
+}
+
+/// Whether the Sentinel port serves this command.
+fn is_of_sentinel(spec: &Spec) -> bool {
+    use ClientVerb::{GetName, Id, Info, SetInfo, SetName};
+    use Local::{Auth, Command, Echo, Hello, Ping, Quit, Reset, Sentinel};
+    match spec.route {
+        Route::Subscribe(kind) | Route::Unsubscribe(kind) => kind != SubscriptionKind::ShardChannel,
+        Route::Local(Local::Client(verb)) => {
+            matches!(verb, GetName | Id | Info | SetInfo | SetName)
+        }
+        Route::Local(
+            Auth
+            | Command(_)
+            | Echo
+            | Hello
+            | Ping
+            | Quit
+            | Reset
+            | Sentinel
+            | Local::Info
+            | Local::Role,
+        ) => true,
+        _ => false,
+    }
+}
+
+fn sentinel_error(spec: &Spec) -> String {
+    format!(
+        "ERR unknown command '{}' on the Sentinel port: send it to the address that SENTINEL \
+         GET-MASTER-ADDR-BY-NAME returns",
+        spec.name
     )
 }
 

@@ -147,6 +147,11 @@ impl Client {
         &self.connected.remote
     }
 
+    /// The port that the client has connected to.
+    pub(crate) fn local_port(&self) -> u16 {
+        self.local().rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0)
+    }
+
     /// Whether the client has sent `READONLY`.
     pub(crate) fn is_read_only(&self) -> bool {
         self.session.read_only

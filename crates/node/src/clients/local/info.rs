@@ -18,7 +18,7 @@ use crate::{CommandCount, PortKind, ReplicaStatus, Status};
 /// A section's argument name, heading and writer function.
 type Section = (&'static str, &'static str, fn(&Inputs<'_>, &mut Lines));
 
-const SECTIONS: [Section; 14] = [
+const SECTIONS: [Section; 15] = [
     ("server", "Server", server),
     ("clients", "Clients", clients),
     ("memory", "Memory", memory),
@@ -33,17 +33,21 @@ const SECTIONS: [Section; 14] = [
     ("cluster", "Cluster", cluster),
     ("keyspace", "Keyspace", keyspace),
     ("raft", "Raft", raft),
+    (SENTINEL, "Sentinel", sentinel),
 ];
 
 /// The sections that are omitted by default, as in Redis.
 const COMMANDSTATS: &str = "commandstats";
 const LATENCYSTATS: &str = "latencystats";
 
+/// The section that only the Sentinel port has, and all sections of that port.
+const SENTINEL: &str = "sentinel";
+const OF_SENTINEL_PORT: [&str; 5] = ["server", "clients", "stats", "cpu", SENTINEL];
+
 /// The inputs of the sections.
 struct Inputs<'a> {
+    client: &'a Client,
     port_kind: PortKind,
-    /// The address that the client connected to, `ip:port`.
-    dialled: &'a str,
     view: &'a dyn View,
     status: &'a Status,
 }
@@ -79,16 +83,18 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     let (wants_all, wants_default) = (has(&["all", "everything"]), has(&["default"]));
     let wants_default = wants_default || requested.is_empty();
     let is_requested = |name: &str| {
-        wants_all
-            || (wants_default && ![COMMANDSTATS, LATENCYSTATS].contains(&name))
-            || has(&[name])
+        let is_offered = match client.port_kind() {
+            PortKind::Sentinel => OF_SENTINEL_PORT.contains(&name),
+            PortKind::Plain | PortKind::Cluster => name != SENTINEL,
+        };
+        let is_default = ![COMMANDSTATS, LATENCYSTATS].contains(&name);
+        is_offered && (wants_all || (wants_default && is_default) || has(&[name]))
     };
     if !SECTIONS.iter().any(|(name, ..)| is_requested(name)) {
         return super::text(out, "");
     }
     let status = view.status();
-    let dialled = client.local();
-    let inputs = Inputs { port_kind: client.port_kind(), dialled, view, status: &status };
+    let inputs = Inputs { client, port_kind: client.port_kind(), view, status: &status };
     let mut lines = Lines::default();
     for (name, heading, section) in SECTIONS {
         if is_requested(name) {
@@ -106,8 +112,7 @@ fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
     let status = inputs.status;
     lines.field("redis_version", REDIS_VERSION);
     lines.field("flotilla_version", env!("CARGO_PKG_VERSION"));
-    let mode = if inputs.port_kind == PortKind::Cluster { "cluster" } else { "standalone" };
-    lines.field("redis_mode", mode);
+    lines.field("redis_mode", inputs.port_kind.redis_mode());
     if status.process != 0 {
         lines.field("process_id", status.process);
     }
@@ -117,8 +122,11 @@ fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
         lines.field("node_name", &node.name);
         // Changes with each start, as monitoring tools expect.
         lines.field("run_id", format_args!("{:.32}{:08x}", node.name, status.incarnation));
-        let port =
-            if inputs.port_kind == PortKind::Cluster { node.cluster_port } else { node.port };
+        let port = match inputs.port_kind {
+            PortKind::Plain => node.port,
+            PortKind::Cluster => node.cluster_port,
+            PortKind::Sentinel => inputs.client.local_port(),
+        };
         lines.field("tcp_port", port);
     }
     lines.field("server_time_usec", inputs.view.now().wall_ms * 1_000);
@@ -260,7 +268,7 @@ fn latencystats(inputs: &Inputs<'_>, lines: &mut Lines) {
 }
 
 fn replication(inputs: &Inputs<'_>, lines: &mut Lines) {
-    let topology = Topology::new(inputs.status, inputs.dialled);
+    let topology = Topology::new(inputs.status, inputs.client.local());
     let master =
         topology.master_of(inputs.status.me).filter(|_| inputs.port_kind == PortKind::Cluster);
     lines.field("role", if master.is_some() { "slave" } else { "master" });
@@ -302,6 +310,14 @@ pub(super) fn role(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
 
 fn cluster(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("cluster_enabled", u8::from(inputs.port_kind == PortKind::Cluster));
+}
+
+fn sentinel(inputs: &Inputs<'_>, lines: &mut Lines) {
+    let master = super::sentinel::summary(inputs.client, inputs.view, inputs.status);
+    lines.field("sentinel_masters", master.iter().len());
+    if let Some(master) = master {
+        lines.field("master0", master);
+    }
 }
 
 fn keyspace(inputs: &Inputs<'_>, lines: &mut Lines) {

@@ -15,6 +15,7 @@ mod latency;
 mod listing;
 mod memory;
 mod saving;
+mod sentinel;
 mod session;
 mod slow_log;
 #[cfg(test)]
@@ -28,6 +29,7 @@ use flotilla_kv::command::{
 };
 use flotilla_resp::{encode, parse_i64 as integer};
 
+use crate::PortKind;
 use crate::clients::connection::{Client, ClientChange};
 pub(crate) use change::{Change, NodeAction};
 pub(crate) use config::Reconfigured;
@@ -69,6 +71,8 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Lolwut => debug::lolwut(client, out),
         Local::Monitor => return done(NodeAction::Monitor, out),
         Local::Info => info::reply(client, view, out),
+        Local::Sentinel => sentinel::reply(client, view, out),
+        Local::Role if client.port_kind() == PortKind::Sentinel => sentinel::role(out),
         Local::Role => info::role(client, view, out),
         Local::Save => return saving::refuse(out),
         Local::LastSave => encode::integer(out, saving::LAST_SAVE_TIME),

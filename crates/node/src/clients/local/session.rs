@@ -96,7 +96,7 @@ pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Opt
             encode::error(out, b"ERR SELECT is not allowed in cluster mode");
             return None;
         }
-        (Some(index), PortKind::Plain) => match u8::try_from(index) {
+        (Some(index), _) => match u8::try_from(index) {
             Ok(index) if index < DATABASES && view.level() > 0 => index,
             Ok(index) if index < DATABASES && view.status().cluster.is_empty() => {
                 encode::error(out, b"LOADING the cluster is not founded yet");
@@ -197,7 +197,7 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError
 
 fn hello_map(client: &Client, protocol: Protocol, out: &mut Vec<u8>) {
     encode::map_header(out, 7);
-    let mode = if client.port_kind() == PortKind::Cluster { "cluster" } else { "standalone" };
+    let mode = client.port_kind().redis_mode();
     for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         encode::bulk(out, name);
         encode::bulk(out, value);

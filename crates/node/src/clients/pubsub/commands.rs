@@ -10,7 +10,7 @@ use super::PubSub;
 use super::delivery::channel_topic;
 use crate::clients::connection::{Caller, Connections};
 use crate::context::Context;
-use crate::event::ConnId;
+use crate::event::{ConnId, PortKind};
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::transport::codec::Topic;
 
@@ -46,7 +46,10 @@ impl PubSub {
                 break;
             }
             let subscription = (topic, name);
-            if caller.subscriptions.insert(&subscription) {
+            // The Sentinel port has its own events, and no messages of applications.
+            if caller.subscriptions.insert(&subscription)
+                && caller.client.port_kind() != PortKind::Sentinel
+            {
                 self.add(conn, &subscription);
             }
             reply.extend(confirm(caller, topic, "subscribe", Some(&subscription.1)));

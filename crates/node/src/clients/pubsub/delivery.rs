@@ -154,7 +154,11 @@ fn cost_of(message: &Message) -> usize {
 }
 
 /// Encodes a message for the clients that have subscribed to `name`.
-fn encode_push(topic: Topic, name: &[u8], Message { channel, message, .. }: &Message) -> Vec<u8> {
+pub(crate) fn encode_push(
+    topic: Topic,
+    name: &[u8],
+    Message { channel, message, .. }: &Message,
+) -> Vec<u8> {
     let words: &[&[u8]] = match topic {
         Topic::Channel => &[b"message", channel, message],
         Topic::Pattern => &[b"pmessage", name, channel, message],

@@ -35,6 +35,7 @@ use crate::event::ConnId;
 use crate::transport::codec::Topic;
 pub(crate) use commands::message_of;
 use delivery::Inbox;
+pub(crate) use delivery::encode_push;
 use notifications::EventClasses;
 use peers::CountExchange;
 use subscribers::Subscribers;

@@ -43,6 +43,10 @@ impl View for World {
         self.now
     }
 
+    fn sentinel_candidates(&self) -> Vec<NodeStatus> {
+        self.status.nodes.clone()
+    }
+
     fn level(&self) -> u8 {
         self.level
     }

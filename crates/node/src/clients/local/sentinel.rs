@@ -1,0 +1,123 @@
+//! `SENTINEL`: the queries with which clients find their master and the other sentinels.
+
+use flotilla_resp::encode;
+use flotilla_shard::MemberState;
+
+use super::{View, error_about};
+use crate::clients::connection::Client;
+use crate::clients::sentinel::{SENTINEL_MASTER_NAME, master_of};
+use crate::{NodeStatus, PortKind, Status};
+
+const WRONG_PORT: &str = "ERR SENTINEL works only on the node's Sentinel port";
+const NO_MASTER: &str = "ERR No such master with that name: this node is cut off from the others; \
+    ask another sentinel";
+
+/// `SENTINEL subcommand [name]`.
+pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
+    if client.port_kind() != PortKind::Sentinel {
+        return encode::error(out, WRONG_PORT);
+    }
+    let (args, status, candidates) = (client.args(), view.status(), view.sentinel_candidates());
+    let (word, master) = (args.get(1).unwrap_or_default(), master_of(client, &candidates));
+    let is_known = args.get(2) == Some(SENTINEL_MASTER_NAME.as_bytes());
+    match (word.to_ascii_lowercase().as_slice(), args.len()) {
+        (b"myid", 2) => encode::bulk(out, own_node(&status).map_or("", |node| &node.name)),
+        (b"masters", 2) => {
+            encode::array_header(out, master.iter().len());
+            master.inspect(|master| describe_master(client, &status, master, out));
+        }
+        (b"get-master-addr-by-name", 3) => match master.filter(|_| is_known) {
+            Some(master) => {
+                encode::array_header(out, 2);
+                encode::bulk(out, client.reachable_ip(&master.ip));
+                encode::bulk(out, master.port.to_string());
+            }
+            None => encode::null(out),
+        },
+        (b"master" | b"sentinels" | b"replicas" | b"slaves", 3) if !is_known => {
+            let text = format!("ERR No such master with that name: use {SENTINEL_MASTER_NAME}");
+            encode::error(out, text);
+        }
+        (b"master", 3) => match master {
+            Some(master) => describe_master(client, &status, master, out),
+            None => encode::error(out, NO_MASTER),
+        },
+        (b"sentinels", 3) => list_sentinels(client, &status, out),
+        // Every node has the role of a master, which clients reject in a replica.
+        (b"replicas" | b"slaves", 3) => encode::array_header(out, 0),
+        _ => {
+            let before = "ERR unknown subcommand or wrong number of arguments for '";
+            let after = "'. Try MASTERS, MYID, or one of these with a name: \
+                         GET-MASTER-ADDR-BY-NAME, MASTER, REPLICAS, SENTINELS.";
+            encode::error(out, error_about(before, &word[..word.len().min(128)], after));
+        }
+    }
+}
+
+/// `ROLE` on the Sentinel port.
+pub(super) fn role(out: &mut Vec<u8>) {
+    encode::array_header(out, 2);
+    encode::bulk(out, "sentinel");
+    encode::array_header(out, 1);
+    encode::bulk(out, SENTINEL_MASTER_NAME);
+}
+
+/// The master's line in `INFO sentinel`; `None` if the node names no master.
+pub(super) fn summary(client: &Client, view: &dyn View, status: &Status) -> Option<String> {
+    let candidates = view.sentinel_candidates();
+    let master = master_of(client, &candidates)?;
+    let (ip, sentinels) = (client.reachable_ip(&master.ip), others(status).count() + 1);
+    Some(format!(
+        "name={SENTINEL_MASTER_NAME},status=ok,address={ip}:{},slaves=0,sentinels={sentinels}",
+        master.port
+    ))
+}
+
+fn describe_master(client: &Client, status: &Status, master: &NodeStatus, out: &mut Vec<u8>) {
+    let fields = [
+        ("name", SENTINEL_MASTER_NAME),
+        ("ip", client.reachable_ip(&master.ip)),
+        ("port", &master.port.to_string()),
+        ("runid", &master.name),
+        ("flags", "master"),
+        ("role-reported", "master"),
+        ("num-slaves", "0"),
+        ("num-other-sentinels", &others(status).count().to_string()),
+        ("quorum", "1"),
+    ];
+    write_fields(&fields, out);
+}
+
+/// Lists the other nodes. Their Sentinel ports are as far from their plain ports as this node's.
+fn list_sentinels(client: &Client, status: &Status, out: &mut Vec<u8>) {
+    let own = own_node(status).map_or(0, |node| node.port);
+    let distance = client.local_port().wrapping_sub(own);
+    encode::array_header(out, others(status).count());
+    for node in others(status) {
+        // Predis reads the first three fields by position.
+        let fields = [
+            ("name", node.name.as_str()),
+            ("ip", client.reachable_ip(&node.ip)),
+            ("port", &node.port.wrapping_add(distance).to_string()),
+            ("runid", &node.name),
+            ("flags", if node.linked { "sentinel" } else { "s_down,sentinel,disconnected" }),
+        ];
+        write_fields(&fields, out);
+    }
+}
+
+fn own_node(status: &Status) -> Option<&NodeStatus> {
+    status.nodes.iter().find(|node| node.id == status.me)
+}
+
+fn others(status: &Status) -> impl Iterator<Item = &NodeStatus> {
+    status.nodes.iter().filter(|node| node.id != status.me && node.state != MemberState::Left)
+}
+
+fn write_fields(fields: &[(&str, &str)], out: &mut Vec<u8>) {
+    encode::map_header(out, fields.len());
+    for (name, value) in fields {
+        encode::bulk(out, name);
+        encode::bulk(out, value);
+    }
+}
