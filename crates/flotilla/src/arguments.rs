@@ -327,10 +327,13 @@ pub(crate) struct Leave {
 #[derive(Debug, Args)]
 pub(crate) struct Set {
     /// Setting to change: replicas (1, 3 or 5), replace-after (such as 5m), copy-rate (such as
-    /// 64mb), moves (on or off), or leaders (spread or as-founded)
+    /// 64mb), moves (on or off), leaders (spread or as-founded), or cache (a database and a size)
     pub(crate) name: String,
-    /// New value of the setting
+    /// New value of the setting; for cache, the number of a database
     pub(crate) value: String,
+    /// Only for cache: the budget of the database, such as 2gb, or off. Keys of this database are
+    /// evicted to keep the budget
+    pub(crate) size: Option<String>,
     /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,

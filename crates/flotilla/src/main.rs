@@ -3,6 +3,7 @@
 mod arguments;
 mod backup;
 mod banner;
+mod cache;
 mod children;
 mod cluster_file;
 mod command_line;

@@ -99,6 +99,12 @@ pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
 /// Changes a setting.
 pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
     let name = set.name.to_lowercase().replace('_', "-");
+    if name == "cache" {
+        return crate::cache::set(set);
+    }
+    if let Some(extra) = &set.size {
+        bail!("{name} takes one value: remove '{extra}', or write the value without spaces");
+    }
     let plain = plain_value(&name, &set.value).map_err(|why| anyhow::anyhow!("{name}: {why}"))?;
     let moves = change_setting(&set.at, set.login.read()?, &name, &plain)?;
     let (value, count) = (&set.value, moves.lines().count());
@@ -139,7 +145,7 @@ fn plain_value(name: &str, value: &str) -> Result<String, String> {
     })
 }
 
-fn refusal(text: String) -> anyhow::Error {
+pub(crate) fn refusal(text: String) -> anyhow::Error {
     anyhow::anyhow!("{}", text.strip_prefix("ERR ").unwrap_or(&text))
 }
 

@@ -296,6 +296,14 @@ impl Spec {
             && self.has(Flag::DenyOom)
     }
 
+    /// Whether the command counts as a use of keys. As in Redis, a look from outside does not.
+    #[doc(hidden)]
+    pub fn uses_keys(&self) -> bool {
+        let looks =
+            matches!(self.role, Role::Inspect | Role::Object | Role::Frequency | Role::IdleTime);
+        !looks && (self.has_keys() || self.is_write())
+    }
+
     /// Whether the command is a subcommand of `FLOTILLA`, which Redis lacks.
     #[doc(hidden)]
     pub fn is_own(&self) -> bool {

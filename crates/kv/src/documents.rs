@@ -1,4 +1,4 @@
-//! Cluster-wide documents: function libraries, scripts and users.
+//! Cluster-wide documents: function libraries, scripts, users, and the settings of caches.
 //!
 //! The meta shard (shard 0) stores the documents and has a replica on every node. So each node
 //! reads them locally, and detects changes by a version number.
@@ -28,38 +28,59 @@ pub enum DocumentKind {
     Users = 3,
 }
 
-/// All kinds, each with its name and the byte limit for its documents, names included.
-const KINDS: [(DocumentKind, &str, usize); 3] = [
-    (DocumentKind::Functions, "functions", FUNCTIONS_BYTES_MAX),
-    (DocumentKind::Scripts, "scripts", SCRIPTS_BYTES_MAX),
-    (DocumentKind::Users, "users", USERS_BYTES_MAX),
+/// A kind of documents by its number: a [`DocumentKind`], or the settings of caches. The public
+/// type is exhaustive, and can't get another variant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Kind(pub(crate) u8);
+
+/// The kinds from 1 on, each with its name and the byte limit for its documents, names included.
+const KINDS: [(&str, usize); 4] = [
+    ("functions", FUNCTIONS_BYTES_MAX),
+    ("scripts", SCRIPTS_BYTES_MAX),
+    ("users", USERS_BYTES_MAX),
+    ("settings", 1 << 20),
 ];
 
-impl DocumentKind {
+impl Kind {
+    /// The [settings of caches](crate::cache_settings).
+    pub(crate) const SETTINGS: Self = Self(4);
+
     fn of_number(number: u8) -> Option<Self> {
-        KINDS.iter().map(|(kind, ..)| *kind).find(|kind| *kind as u8 == number)
+        (1..=KINDS.len()).contains(&number.into()).then_some(Self(number))
     }
 
+    fn row(self) -> (&'static str, usize) {
+        KINDS[usize::from(self.0) - 1]
+    }
+}
+
+impl From<DocumentKind> for Kind {
+    fn from(kind: DocumentKind) -> Self {
+        Self(kind as u8)
+    }
+}
+
+impl DocumentKind {
     pub(crate) fn of_word(word: &[u8]) -> Option<Self> {
-        let found = KINDS.iter().find(|(_, name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-        found.map(|(kind, ..)| *kind)
+        let kinds = [Self::Functions, Self::Scripts, Self::Users];
+        kinds.into_iter().find(|kind| word.eq_ignore_ascii_case(kind.name().as_bytes()))
     }
 
     /// Returns the kind's name in the command that [`change_documents`] builds.
     pub fn name(self) -> &'static str {
-        KINDS[self as usize - 1].1
+        Kind::from(self).row().0
     }
 
     /// The limit on the total bytes of this kind's documents, names included.
     pub fn bytes_max(self) -> usize {
-        KINDS[self as usize - 1].2
+        Kind::from(self).row().1
     }
 }
 
 /// The documents of a machine.
 #[derive(Clone, Debug, Default)]
 pub struct Documents {
-    kinds: BTreeMap<DocumentKind, KindStore>,
+    kinds: BTreeMap<Kind, KindStore>,
 }
 
 /// The documents of a kind.
@@ -111,22 +132,36 @@ pub fn change_documents(
 impl Documents {
     /// The number of changes to this kind; a node rereads the documents when the number changes.
     pub fn version(&self, kind: DocumentKind) -> u64 {
+        self.version_of(kind.into())
+    }
+
+    pub(crate) fn version_of(&self, kind: Kind) -> u64 {
         self.kinds.get(&kind).map_or(0, |store| store.version)
+    }
+
+    /// The number of changes to all kinds.
+    #[doc(hidden)]
+    pub fn total_version(&self) -> u64 {
+        self.kinds.values().map(|store| store.version).sum()
     }
 
     /// The bytes of a document.
     pub fn get(&self, kind: DocumentKind, name: &[u8]) -> Option<&[u8]> {
-        self.kinds.get(&kind)?.documents.get(name).map(|whole| &whole[name.len()..])
+        self.kinds.get(&kind.into())?.documents.get(name).map(|whole| &whole[name.len()..])
     }
 
     /// The shared buffer that ends with a document's bytes.
     #[doc(hidden)]
     pub fn buffer(&self, kind: DocumentKind, name: &[u8]) -> Option<&Arc<[u8]>> {
-        self.kinds.get(&kind)?.documents.get(name)
+        self.kinds.get(&kind.into())?.documents.get(name)
     }
 
     /// The documents of a kind, by ascending names.
     pub fn iter(&self, kind: DocumentKind) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.iter_of(kind.into())
+    }
+
+    pub(crate) fn iter_of(&self, kind: Kind) -> impl Iterator<Item = (&[u8], &[u8])> {
         let documents = self.kinds.get(&kind).into_iter().flat_map(|store| &store.documents);
         documents.map(|(name, whole)| (name.as_slice(), &whole[name.len()..]))
     }
@@ -134,10 +169,11 @@ impl Documents {
     /// Applies changes atomically. Fails with a text for the client if a size limit is exceeded.
     pub(crate) fn change(
         &mut self,
-        kind: DocumentKind,
+        kind: impl Into<Kind>,
         changes: &[DocumentChange<'_>],
     ) -> Result<(), String> {
-        let name = kind.name();
+        let kind = kind.into();
+        let (name, bytes_max) = kind.row();
         let mut next = self.kinds.get(&kind).cloned().unwrap_or_default();
         for change in changes {
             if matches!(change, DocumentChange::Set(name, _) if name.len() > NAME_BYTES_MAX) {
@@ -147,8 +183,8 @@ impl Documents {
             }
             next.apply(*change);
         }
-        if next.bytes > kind.bytes_max() {
-            let most = kind.bytes_max() >> 20;
+        if next.bytes > bytes_max {
+            let most = bytes_max >> 20;
             return Err(format!(
                 "ERR all {name} of a cluster have at most {most} MiB: nothing was changed"
             ));
@@ -161,17 +197,17 @@ impl Documents {
     /// A hash of all documents.
     pub(crate) fn digest(&self) -> u64 {
         self.kinds.iter().fold(0, |sum, (kind, store)| {
-            hash_words(sum, store.version << 8 | *kind as u64, store.digest)
+            hash_words(sum, store.version << 8 | u64::from(kind.0), store.digest)
         })
     }
 
     /// The versions, for a snapshot.
-    pub(crate) fn versions(&self) -> impl Iterator<Item = (DocumentKind, u64)> {
+    pub(crate) fn versions(&self) -> impl Iterator<Item = (Kind, u64)> {
         self.kinds.iter().map(|(kind, store)| (*kind, store.version))
     }
 
     /// The documents, for a snapshot: the kind, the length of the name, and both name and bytes.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (DocumentKind, usize, &Arc<[u8]>)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (Kind, usize, &Arc<[u8]>)> {
         let stores = self.kinds.iter();
         stores.flat_map(|(kind, store)| {
             store.documents.iter().map(|(name, whole)| (*kind, name.len(), whole))
@@ -180,14 +216,14 @@ impl Documents {
 
     /// Restores a kind's version from a snapshot.
     pub(crate) fn restore_version(&mut self, kind: u8, version: u64) -> Result<(), Malformed> {
-        let kind = DocumentKind::of_number(kind).ok_or(Malformed::new("kind of documents"))?;
+        let kind = Kind::of_number(kind).ok_or(Malformed::new("kind of documents"))?;
         self.kinds.entry(kind).or_default().version = version;
         Ok(())
     }
 
     /// Restores a document from a snapshot, after the version of its kind.
     pub(crate) fn restore(&mut self, kind: u8, name: &[u8], bytes: &[u8]) -> Result<(), Malformed> {
-        let kind = DocumentKind::of_number(kind);
+        let kind = Kind::of_number(kind);
         let store = kind.and_then(|kind| self.kinds.get_mut(&kind));
         store.ok_or(Malformed::new("kind of a document"))?.set(name, bytes);
         Ok(())

@@ -13,6 +13,7 @@
 
 mod arena;
 mod change;
+mod changed_keys;
 mod databases;
 mod digest;
 mod dry_run;
@@ -28,6 +29,8 @@ mod snapshot_view;
 mod sub_table;
 mod totals;
 mod undo;
+mod usage;
+mod victims;
 mod watches;
 
 use std::any::Any;
@@ -38,6 +41,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use flotilla_shard::{SLOTS, Slot};
 
+#[doc(hidden)]
+pub use self::changed_keys::{ChangeKind, ChangedKey, ChangedKeys, Writer};
+pub(crate) use self::databases::DatabaseSet;
 pub use self::digest::ItemDigest;
 pub use self::prefetch::LOOKED_AT;
 pub(crate) use self::scan::KeyPage;
@@ -48,6 +54,8 @@ pub(crate) use self::item::Flat;
 use self::observers::Observers;
 pub use self::observers::{AwaitedChanges, AwaitedKey, KeyEvent};
 pub(crate) use self::snapshot_view::{OldItem, Written};
+pub(crate) use self::usage::Aging;
+pub(crate) use self::victims::{Candidate, Position, Victim};
 pub(crate) use self::watches::{Watched, Watcher, Watches};
 
 use self::change::Change;
@@ -87,6 +95,8 @@ pub struct Keyspace {
     lookups: (Counter, Counter),
     /// Number of purged keys. Not replicated state.
     pub(crate) expired: u64,
+    /// Number of evicted keys. Not replicated state.
+    pub(crate) evicted: u64,
     /// Number of changes to keys since this replica began its last snapshot.
     pub(crate) changes: u64,
     /// Whether a key has ever held a tree. Until then no command scans a large value.
@@ -174,6 +184,7 @@ impl Keyspace {
             reads: Counter::default(),
             lookups: Default::default(),
             expired: 0,
+            evicted: 0,
             changes: 0,
             all_changed_at: 0,
             ahead_ms: 0,

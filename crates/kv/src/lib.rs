@@ -51,10 +51,14 @@
 //! Slot migration (P14) is not implemented; slot generations are stored and checked.
 
 pub mod args;
+#[doc(hidden)]
+pub mod cache_settings;
 pub mod cluster;
 pub mod command;
 pub mod documents;
 pub mod entry;
+#[doc(hidden)]
+pub mod eviction;
 pub mod execute;
 pub mod functions;
 pub mod keyspace;

@@ -34,6 +34,7 @@ use crate::command::TABLE_VERSION;
 use crate::commands::generic::whole;
 use crate::documents::Documents;
 use crate::entry::{EntryView, Origin};
+use crate::eviction::is_eviction;
 use crate::keyspace::DATABASES;
 use crate::scope::{Ownership, SlotSet};
 use crate::session::Sessions;
@@ -118,6 +119,8 @@ impl Machine {
         assert!(index > self.applied_index, "an entry is applied once, in the log's order");
         if let Some(map) = map_in(entry) {
             self.install_map(map);
+        } else if is_eviction(entry) {
+            self.evict(index, entry);
         } else if !entry.is_empty() {
             let view =
                 EntryView::parse_header(entry).expect("the leader writes well-formed entries");
@@ -146,6 +149,7 @@ impl Machine {
                 let sessions = &self.sessions;
                 self.state.transactions.forget_aborted(|id| sessions.is_completed(id));
             }
+            self.state.keyspace.set_writer(None);
             // Each command may have set an expiring key: purge faster than such keys arrive.
             self.state.purge(view.stamp_ms, 2 * executed);
             // Each command may also have allocated a page of slots that another one removed.

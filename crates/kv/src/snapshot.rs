@@ -308,12 +308,12 @@ impl Machine {
             add(MAP, &[&length(map.bytes().len()).to_le_bytes()], Some(&map));
         }
         for (kind, version) in self.documents().into_iter().flat_map(Documents::versions) {
-            add(DOCUMENTS, &[&[kind as u8], &version.to_le_bytes()], None);
+            add(DOCUMENTS, &[&[kind.0], &version.to_le_bytes()], None);
         }
         for (kind, name_len, whole) in self.documents().into_iter().flat_map(Documents::all) {
             let lengths = [name_len, whole.len()].map(|len| length(len).to_le_bytes());
             let whole = Reply::Long(whole.clone());
-            add(DOCUMENT, &[&[kind as u8], lengths.as_flattened()], Some(&whole));
+            add(DOCUMENT, &[&[kind.0], lengths.as_flattened()], Some(&whole));
         }
         if let Some(bytes) = self.state.scripts.to_bytes() {
             add(SCRIPTS, &[&length(bytes.len()).to_le_bytes()], Some(&Reply::new(&bytes)));

@@ -47,6 +47,8 @@ pub(crate) struct Context {
     pub(crate) is_stopping: bool,
     /// Whether the node is leaving and has no replicas left, and so refuses client commands.
     pub(crate) is_draining: bool,
+    /// Whether a client of this node has turned `CLIENT TRACKING` on.
+    pub(crate) has_tracking_clients: bool,
     /// The time at the end of the last turn.
     pub(crate) last_now: Now,
 
@@ -134,6 +136,7 @@ impl Context {
             stopped: false,
             is_stopping: false,
             is_draining: false,
+            has_tracking_clients: false,
             last_now: now,
             record: None,
             map: None,

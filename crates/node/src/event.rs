@@ -140,6 +140,15 @@ pub enum Event<'a> {
         /// The indexes of the damaged entries.
         indexes: Vec<Index>,
     },
+    /// The answer to [`Output::ReadEntries`].
+    EntriesRead {
+        /// The shard.
+        shard: ShardId,
+        /// The index of the first entry.
+        from: Index,
+        /// Consecutive entries; none if the log no longer has the first, or can't read it.
+        entries: Vec<Entry>,
+    },
     /// The newest snapshot of a running shard has become unreadable: the node creates another.
     SnapshotDamaged {
         /// The shard.
@@ -231,6 +240,8 @@ pub struct MemoryUse {
     pub used_bytes: u64,
     /// The limit above which commands that need memory are refused, bytes.
     pub max_bytes: u64,
+    /// The number of other nodes in the process.
+    pub other_nodes: u32,
 }
 
 /// A part of a snapshot.
@@ -296,6 +307,15 @@ pub enum Output {
         shard: ShardId,
         /// Whole entries that the log on disk has, perhaps not all of them damaged.
         entries: Vec<Entry>,
+    },
+    /// Read entries that have left memory from the log; answered by [`Event::EntriesRead`].
+    ReadEntries {
+        /// The shard.
+        shard: ShardId,
+        /// The index of the first entry.
+        from: Index,
+        /// About how many bytes to read; at least one entry.
+        bytes: u64,
     },
     /// Begin a snapshot file for this shard. At most one file per shard is being written.
     SnapshotBegin {

@@ -47,6 +47,7 @@ mod log_writes;
 mod node;
 mod offload;
 mod options;
+mod prefixes;
 mod quorum_checks;
 pub mod salvage;
 mod shards;
@@ -87,7 +88,10 @@ pub use shards::max_memory::memory_bytes;
 pub use shards::snapshots::on_request::SnapshotAnswer;
 pub use status::figures::Figures;
 pub use status::inspect::Inspection;
-pub use status::{MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus, Status};
+pub use status::{
+    CacheDatabase, CacheStatus, MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus,
+    Status, TrackingStatus,
+};
 pub use transport::codec::{PREFACE as LINK_PREFACE, describe_link};
 
 /// Counts of durations in microseconds, in the buckets of the Prometheus metrics.

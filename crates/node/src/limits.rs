@@ -28,6 +28,16 @@ pub(crate) const CLIENT_NAME_BYTES_MAX: usize = 256;
 /// A further subscription is an error. Each subscription takes memory outside the keyspace.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 1 << 20;
 
+/// Size of a client's prefixes for `CLIENT TRACKING`, with 64 bytes more for each.
+///
+/// Further prefixes are an error. Every leader keeps them in memory.
+pub(crate) const TRACKED_PREFIX_BYTES_MAX: usize = 256 << 10;
+
+/// Size of the keys that a node tracks for its clients' caches.
+///
+/// Beyond this, or beyond `tracking-table-max-keys`, the node invalidates some keys early.
+pub(crate) const TRACKED_KEY_BYTES_MAX: usize = 256 << 20;
+
 /// Patterns per `CONFIG GET`.
 ///
 /// More patterns are an error. Compiling a pattern is slow, and a request can hold a million.

@@ -216,6 +216,7 @@ impl Node {
             }
             PacketKind::Wakeups => shards.on_wakeup_packet(cx, node, body).map_err(to_text)?,
             PacketKind::Channels => clients.on_channels(cx, node, body).map_err(to_text)?,
+            PacketKind::Tracking => clients.on_tracking(cx, shards, node, body).map_err(to_text)?,
             PacketKind::Requests => shards.on_requests(cx, node, body).map_err(to_text)?,
             PacketKind::Replies => {
                 clients.on_replies(cx, shards, body, now).map_err(to_text)?;
@@ -274,6 +275,9 @@ impl Node {
                 clients.on_lease_message(cx, node, message, now.time);
             }
             (Control::LongRead(shard), Some(_)) => clients.requests_mut().on_long_read(cx, shard),
+            (Control::Allowances(allowances), Some(node)) => {
+                shards.on_allowances(node, &allowances, now.time);
+            }
             (_, None) => {}
         }
     }
@@ -313,7 +317,7 @@ impl Node {
             self.close_link(conn, now);
         }
         self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerGone, now);
-        self.shards.forget_wakeups_of(node);
+        self.shards.forget_registrations_of(node);
         self.clients.on_peer_lost(node, now.time);
     }
 

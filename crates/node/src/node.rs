@@ -65,6 +65,9 @@ impl Node {
                 shards.on_snapshot_reused(shard, index, &slots);
             }
             Event::Damaged { shard, indexes } => shards.on_damaged(cx, shard, indexes, now),
+            Event::EntriesRead { shard, from, entries } => {
+                shards.step(cx, shard, Input::Loaded { from, entries }, now);
+            }
             Event::SnapshotDamaged { shard, index } => shards.on_snapshot_damaged(shard, index),
             Event::SnapshotAppended { shard } => shards.on_snapshot_appended(cx, shard, now),
             Event::SnapshotStored { shard, index } => {
@@ -129,6 +132,7 @@ impl Node {
             self.flush_queues(now);
             let Self { cx, shards, .. } = self;
             shards.await_attempts();
+            shards.evict(cx, now);
             shards.propose(cx, now);
             shards.serve_reads(cx, now);
             served += shards.replies.bytes.len() + shards.replies.work;
@@ -157,6 +161,9 @@ impl Node {
     /// Delivers the replies of this node's replicas to its own clients and to peers.
     fn deliver_replies(&mut self, now: Now) {
         let Self { cx, shards, clients, .. } = self;
+        if !shards.replies.invalidations.is_empty() {
+            clients.deliver_invalidations(cx, std::mem::take(&mut shards.replies.invalidations));
+        }
         let mut replies = std::mem::take(&mut shards.replies);
         if !replies.items.is_empty() {
             clients.connections_mut().release_throttled();

@@ -30,6 +30,7 @@ impl Node {
             .min(shards.handbacks.deadline())
             .min(shards.idle_check_at)
             .min(shards.growth.review_at.unwrap_or(Time::NEVER))
+            .min(shards.cache.deadline())
             .min(shards.next_clock_entry_at(cx))
             .min(cluster.next_waiting_notice_at(cx))
             .min(cluster.upgrade.deadline(cx))
@@ -60,6 +61,7 @@ impl Node {
         shards.transfer_to_preferred(cx, now);
         shards.check_idle_shards(cx, now);
         shards.review_capacities(cx, now);
+        shards.plan_memory(cx, now.time);
         cluster.report_waiting(cx, now);
         cluster.join_or_found(cx, now);
         cluster.transfer_leaderships(cx, shards, now);

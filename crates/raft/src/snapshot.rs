@@ -48,6 +48,12 @@ impl Raft {
         self.config.max_held_bytes = bytes;
     }
 
+    /// Changes [`crate::Config::max_window_bytes`], for a host whose memory limit changes.
+    pub fn set_max_window_bytes(&mut self, bytes: usize) {
+        self.config.max_window_bytes = bytes;
+        self.shrink_window();
+    }
+
     /// The leader keeps the log for a silent follower this long, microseconds.
     pub(crate) fn silence_max(&self) -> u64 {
         let timeouts = if self.config.max_held_bytes == usize::MAX { 10 } else { 1 };

@@ -350,6 +350,10 @@ impl Lane {
             Output::Resume { conn } => self.network.set_paused(conn, false),
             Output::Dial { conn, address } => self.network.dial(conn, &address),
             Output::Repair { shard, entries } => self.frames.log().repair(shard, entries),
+            Output::ReadEntries { shard, from, bytes } => {
+                let read = self.frames.log().read_entries(shard, from, bytes);
+                self.helper.enqueue(Job::Chore(read))?;
+            }
             Output::SnapshotBegin { shard, meta, upon } => {
                 self.begin_snapshot(shard, *meta, upon)?;
             }
@@ -428,6 +432,10 @@ impl Lane {
                 self.space.removed(name);
             }
             let event = match answer {
+                Answer::ChoreDone(Chore::Read(read)) => {
+                    let (shard, from) = (read.shard, read.from);
+                    Event::EntriesRead { shard, from, entries: read.into_entries() }
+                }
                 Answer::ChoreDone(chore) => {
                     self.frames.log().chore_done(&chore);
                     continue;

@@ -27,6 +27,7 @@ pub(crate) struct Memory {
     used: fn() -> u64,
     max_bytes: Arc<AtomicU64>,
     max_at_start: u64,
+    other_nodes: u32,
 }
 
 impl Memory {
@@ -41,6 +42,7 @@ impl Memory {
             used: config.used_memory,
             max_bytes: Arc::new(AtomicU64::new(max_bytes)),
             max_at_start: max_bytes,
+            other_nodes: nodes_here as u32 - 1,
         }
     }
 
@@ -52,7 +54,11 @@ impl Memory {
 
     /// Returns the current usage and limit.
     pub(crate) fn measure(&self) -> MemoryUse {
-        MemoryUse { used_bytes: (self.used)(), max_bytes: self.max_bytes.load(Ordering::Relaxed) }
+        MemoryUse {
+            used_bytes: (self.used)(),
+            max_bytes: self.max_bytes.load(Ordering::Relaxed),
+            other_nodes: self.other_nodes,
+        }
     }
 }
 

@@ -316,6 +316,7 @@ pub(crate) enum Incoming {
     Congested { conn: ConnId, congested: bool },
     Written { sequence: u64, durable_through: u64 },
     Damaged { shard: ShardId, indexes: Vec<Index> },
+    EntriesRead { shard: ShardId, from: Index, entries: Vec<flotilla_raft::Entry> },
     SnapshotDamaged { shard: ShardId, index: Index },
     SnapshotReused { shard: ShardId, index: Index, slots: Vec<(Slot, Slot)> },
     SnapshotAppended { shard: ShardId },
@@ -352,6 +353,9 @@ impl Incoming {
                 take(Event::SnapshotReused { shard, index, slots });
             }
             Self::Damaged { shard, indexes } => take(Event::Damaged { shard, indexes }),
+            Self::EntriesRead { shard, from, entries } => {
+                take(Event::EntriesRead { shard, from, entries });
+            }
             Self::SnapshotDamaged { shard, index } => take(Event::SnapshotDamaged { shard, index }),
             Self::SnapshotAppended { shard } => take(Event::SnapshotAppended { shard }),
             Self::SnapshotStored { shard, index } => take(Event::SnapshotStored { shard, index }),

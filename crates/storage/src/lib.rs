@@ -136,7 +136,7 @@ pub use inspect::{
     FrameView, HeaderView, SegmentView, describe_table, format_version, inspect_segment,
 };
 pub use job::{BuildOn, Job};
-pub use load::RelocationLoad;
+pub use load::{EntryLoad, RelocationLoad};
 pub use log::{Damage, FrameWrite, Log, Options, SEGMENT_BYTES, Space};
 pub use maintenance::Chore;
 pub use recovery::{Cut, RecoveredLane, Recovery, RecoveryReport, examine};

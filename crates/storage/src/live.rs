@@ -181,6 +181,11 @@ impl ShardLog {
         within.filter(move |extent| extent.place == place)
     }
 
+    /// The extents that hold the entries from `first` on.
+    pub(crate) fn extents_from(&self, first: Index) -> impl Iterator<Item = &Extent> {
+        self.extents.range(self.extents.partition_point(|extent| extent.last < first)..)
+    }
+
     /// The extents that lie in a segment.
     pub(crate) fn extents_in(&self, segment: u64) -> impl Iterator<Item = &Extent> {
         self.extents.iter().filter(move |extent| extent.place.segment == segment)

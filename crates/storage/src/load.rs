@@ -1,4 +1,5 @@
-//! Reads frames of old segments, to relocate their live entries or to describe their damage.
+//! Reads frames of the log: to relocate their live entries, to send entries that have left memory,
+//! or to describe damage.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +21,28 @@ pub struct RelocationLoad {
     pub(crate) wanted: Vec<RelocationPiece>,
     /// Frames that can't be read.
     pub(crate) damaged: Vec<BadFrame>,
+}
+
+/// A request to read entries that a follower needs. Holds the entries after [`crate::Chore::run`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EntryLoad {
+    /// The shard.
+    pub shard: ShardId,
+    /// The index of the first entry.
+    pub from: Index,
+    /// The read of the segment that has this entry; `None` if the log lacks the entry.
+    pub(crate) read: Option<RelocationLoad>,
+}
+
+impl EntryLoad {
+    /// The entries from the first one on, as far as they could be read. A segment that was reused
+    /// meanwhile fails its checksums, like a damaged one.
+    pub fn into_entries(self) -> Vec<Entry> {
+        let mut pieces = self.read.map_or_else(Vec::new, |read| read.wanted);
+        pieces.sort_by_key(|piece| piece.first);
+        let entries = pieces.into_iter().flat_map(|piece| piece.entries).zip(self.from.0..);
+        entries.map_while(|(entry, index)| (entry.index.0 == index).then_some(entry)).collect()
+    }
 }
 
 /// Live entries of one shard in one frame.

@@ -13,7 +13,7 @@ use flotilla_shard::ShardId;
 use crate::buffer::AlignedBuffer;
 use crate::disk::{Disk, DiskError};
 use crate::live::{Live, Place, ShardLog};
-use crate::load::{RelocationLoad, RelocationPiece};
+use crate::load::{EntryLoad, RelocationLoad, RelocationPiece};
 use crate::maintenance::Chore;
 use crate::relocation::RelocationQueue;
 use crate::scan::segment_id;
@@ -332,11 +332,32 @@ impl Log {
         chores
     }
 
+    /// Returns the chore that reads about `bytes` of a shard's durable entries, from `from` on and
+    /// within one segment.
+    pub fn read_entries(&self, shard: ShardId, from: Index, bytes: u64) -> Chore {
+        let read = || {
+            let mut extents = self.shards.get(&shard)?.extents_from(from).peekable();
+            let number = extents.peek().filter(|extent| extent.first <= from)?.place.segment;
+            let segment = self.segments.chain.iter().find(|segment| segment.number == number)?;
+            let (mut wanted, mut taken) = (Vec::new(), 0);
+            while let Some(extent) =
+                extents.next_if(|it| taken < bytes && it.whole && it.place.segment == number)
+            {
+                let (place, first, last) = (extent.place, extent.first.max(from), extent.last);
+                wanted.push(RelocationPiece { shard, place, first, last, entries: Vec::new() });
+                taken += extent.bytes;
+            }
+            let id = segment_id(segment.nonce, number, segment.bytes);
+            Some(RelocationLoad { file: segment.file.to_string(), id, wanted, damaged: Vec::new() })
+        };
+        Chore::Read(EntryLoad { shard, from, read: read() })
+    }
+
     /// Takes the result of a completed chore.
     pub fn chore_done(&mut self, chore: &Chore) {
         match chore {
             Chore::Prepare { name, bytes } => self.segments.prepared(name, *bytes, true),
-            Chore::Remove { .. } => {}
+            Chore::Remove { .. } | Chore::Read(_) => {}
             Chore::Load(load) => {
                 self.relocation.loaded(load);
                 for bad in &load.damaged {
@@ -362,7 +383,9 @@ impl Log {
         match chore {
             Chore::Prepare { name, bytes } => self.segments.prepared(name, *bytes, false),
             Chore::Remove { name } => self.segments.removals.push(name.clone()),
-            Chore::Load(_) | Chore::Scrub(_) => panic!("what can't be read is damage, no failure"),
+            Chore::Load(_) | Chore::Read(_) | Chore::Scrub(_) => {
+                panic!("what can't be read is damage, no failure")
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 //! and scrubbing cold data.
 
 use crate::disk::{Disk, DiskError};
-use crate::load::RelocationLoad;
+use crate::load::{EntryLoad, RelocationLoad};
 use crate::scrub::Scrub;
 
 /// A task that runs off the event loop: call [`Chore::run`], then [`crate::Log::chore_done`].
@@ -22,6 +22,8 @@ pub enum Chore {
     },
     /// Read live entries of an old segment, to be relocated.
     Load(RelocationLoad),
+    /// Read entries that have left memory.
+    Read(EntryLoad),
     /// Read cold data to detect corruption.
     Scrub(Scrub),
 }
@@ -38,6 +40,10 @@ impl Chore {
             Self::Remove { name } => disk.remove(name),
             Self::Load(load) => {
                 load.run(disk);
+                Ok(())
+            }
+            Self::Read(load) => {
+                load.read.iter_mut().for_each(|read| read.run(disk));
                 Ok(())
             }
             Self::Scrub(scrub) => {

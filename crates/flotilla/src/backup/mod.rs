@@ -42,7 +42,7 @@ use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
 pub(crate) use self::check::{check, read_through};
 pub(crate) use self::manifest::{Manifest, ShardCopy};
-pub(crate) use self::users::{User, read_users};
+pub(crate) use self::users::{User, read_documents};
 
 /// The backup fails if no replica of a shard supplies a snapshot within this time.
 const PATIENCE: Duration = Duration::from_mins(1);

@@ -1,9 +1,10 @@
-//! The users of a backup. They stay in a snapshot of shard 0, so that the manifest, which `--json`
-//! prints, has no password hashes.
+//! The users of a backup, and its settings of eviction. They stay in a snapshot of shard 0, so that
+//! the manifest, which `--json` prints, has no password hashes.
 
 use std::path::Path;
 
 use anyhow::Context as _;
+use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_kv::{DocumentKind, Restorer};
 use flotilla_storage::SnapshotReader;
 
@@ -18,7 +19,7 @@ pub(crate) struct User {
     pub(crate) rules: Vec<u8>,
 }
 
-/// Adds the copy of shard 0 to the manifest, or removes its file if the shard has no users.
+/// Adds the copy of shard 0 to the manifest, or removes its file if the shard has neither.
 pub(super) fn keep_if_any(
     folder: &Folder,
     meta: ShardCopy,
@@ -26,16 +27,20 @@ pub(super) fn keep_if_any(
 ) -> anyhow::Result<()> {
     let name = meta.file.clone();
     manifest.users = Some(meta);
-    if read_users(folder.path(), manifest)?.is_empty() {
+    let (users, cache) = read_documents(folder.path(), manifest)?;
+    if users.is_empty() && !cache.evicts() {
         manifest.users = None;
         folder.remove(&name)?;
     }
     Ok(())
 }
 
-/// Reads the users of the backup in `directory`.
-pub(crate) fn read_users(directory: &Path, manifest: &Manifest) -> anyhow::Result<Vec<User>> {
-    let Some(ShardCopy { file, .. }) = &manifest.users else { return Ok(Vec::new()) };
+/// Reads the users and the settings of eviction of the backup in `directory`.
+pub(crate) fn read_documents(
+    directory: &Path,
+    manifest: &Manifest,
+) -> anyhow::Result<(Vec<User>, CacheSettings)> {
+    let Some(ShardCopy { file, .. }) = &manifest.users else { return Ok(Default::default()) };
     let damaged = || format!("{file} is damaged");
     let mut disk = ReadOnly::new(directory);
     let (_, reader) = SnapshotReader::open(&mut disk, file)?;
@@ -46,5 +51,6 @@ pub(crate) fn read_users(directory: &Path, manifest: &Manifest) -> anyhow::Resul
     }
     let meta = restorer.finish().with_context(damaged)?;
     let users = meta.documents().into_iter().flat_map(|it| it.iter(DocumentKind::Users));
-    Ok(users.map(|(name, rules)| User { name: name.to_vec(), rules: rules.to_vec() }).collect())
+    let users = users.map(|(name, rules)| User { name: name.to_vec(), rules: rules.to_vec() });
+    Ok((users.collect(), meta.documents().map(CacheSettings::of).unwrap_or_default()))
 }

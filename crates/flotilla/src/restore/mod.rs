@@ -3,7 +3,7 @@
 //! The keys are sent as ordinary commands over many connections, so the new cluster may have any
 //! number of nodes and shards. The restore verifies the backup, sets a marker key in the cluster,
 //! writes the keys, reads every key back for comparison, and only then deletes the marker. The
-//! settings come before the keys, and the users after them.
+//! settings come before the keys, and eviction and the users after them.
 
 mod batch;
 mod mark;
@@ -34,7 +34,7 @@ pub(crate) use self::pipe::Pipe;
 use self::users::Users;
 use self::write::{Tally, compare, write};
 use crate::arguments::Restore;
-use crate::backup::{Manifest, check, read_through, read_users, warnings};
+use crate::backup::{Manifest, check, read_documents, read_through, warnings};
 use crate::status::look_at_founded;
 
 /// An operation on a batch: writing or comparing.
@@ -49,8 +49,8 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let login = restore.login.read()?;
     let addresses = addresses(&restore.at, &login)?;
     let mut pipe = Pipe::new(addresses.clone(), login.clone(), 0);
-    let users =
-        if restore.without_users { Vec::new() } else { read_users(&restore.from, &manifest)? };
+    let (users, cache) = read_documents(&restore.from, &manifest)?;
+    let users = if restore.without_users { Vec::new() } else { users };
     let users = Users::check(users, &login, &mut pipe)?;
     let mark = Mark::set(&mut pipe, &manifest, restore.again)?;
     if let Some(saved) = &manifest.settings {
@@ -77,6 +77,7 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     }
     mark.check(&mut pipe)?;
     check_count(&mut pipe, found)?;
+    crate::cache::restore(&cache, &mut pipe, &mut progress);
     users.restore(&mut pipe, &mut progress, |pipe| mark.remove(pipe))?;
     let mut out = std::io::stdout().lock();
     if restore.json {
@@ -103,7 +104,7 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
 }
 
 /// The addresses of the cluster's reachable nodes.
-fn addresses(at: &str, login: &Login) -> anyhow::Result<Vec<String>> {
+pub(crate) fn addresses(at: &str, login: &Login) -> anyhow::Result<Vec<String>> {
     let view = look_at_founded(at, login)?;
     let up = view.nodes.iter().filter(|node| node.up);
     let addresses: Vec<String> = up.map(|node| node.address.clone()).collect();

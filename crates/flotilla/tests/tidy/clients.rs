@@ -10,7 +10,7 @@ const LAYERS: [&str; 8] = [
     "stats",
     "connection",
     "requests",
-    "documents plan pubsub",
+    "documents plan pubsub tracking",
     "coordinator sentinel users",
     "blocking local scripts",
     "exec",

@@ -8,10 +8,10 @@ use super::{at, code_lines, none, root, rust_files};
 const KV: [&str; 7] = [
     "args hashing limits parse scope",
     "values",
-    "keyspace documents",
+    "keyspace documents cache_settings",
     "command commands compat entry execute functions permissions scripts state transactions",
     "session",
-    "cluster machine replay snapshot",
+    "cluster eviction machine replay snapshot",
     "lib",
 ];
 

@@ -103,8 +103,7 @@ const MISSING: &str = "Not implemented: `BGREWRITEAOF`, `CLUSTER ADDSLOTS`, \
 
 /// The text after the list of missing commands.
 const MISSING_NOTES: &str = "These commands return an error, but ACL rules may still name them. \
-    `DEBUG` has only the subcommands listed under [Server](#server). Modules, client-side caching \
-    and key eviction are not supported.";
+    `DEBUG` has only the subcommands listed under [Server](#server). Modules are not supported.";
 
 /// The headings of the families.
 const HEADINGS: &[(Family, &str)] = &[

@@ -122,7 +122,6 @@ const CLIENT_COMMANDS: &[Spec] = &[
         summary: "Turns client-side caching on or off for the keys of the next command.",
         syntax: "YES | NO",
         since: "6.0.0",
-        difference: "Client-side caching is not supported; see `CLIENT TRACKING`.",
         route: Route::Local(Local::Client(ClientVerb::Caching)),
         ..CLIENT
     },
@@ -135,7 +134,7 @@ const CLIENT_COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "client|getredir",
-        summary: "Returns the ID of the client that receives invalidation messages: always -1.",
+        summary: "Returns the ID of the client that receives invalidation messages.",
         since: "6.0.0",
         route: Route::Local(Local::Client(ClientVerb::GetRedir)),
         ..CLIENT
@@ -255,16 +254,18 @@ const CLIENT_COMMANDS: &[Spec] = &[
         name: "client|tracking",
         arity: -3,
         summary: "Turns invalidation messages for client-side caching on or off.",
-        syntax: "ON | OFF",
+        syntax: "ON | OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] \
+                 [OPTOUT] [NOLOOP]",
         since: "6.0.0",
-        difference: "Client-side caching is not supported, so `ON` returns an error: any node can \
-                     modify a key, and no node sees every modification.",
+        difference: "`REDIRECT` names a client of the same node. A new leader or a broken link \
+                     sends the null invalidation. A script's declared keys are tracked, as in \
+                     Redis 7.0. `NOLOOP` may report a client's own write over several shards.",
         route: Route::Local(Local::Client(ClientVerb::Tracking)),
         ..CLIENT
     },
     Spec {
         name: "client|trackinginfo",
-        summary: "Returns the connection's client-side caching state: always off.",
+        summary: "Returns the connection's client-side caching state.",
         since: "6.2.0",
         route: Route::Local(Local::Client(ClientVerb::TrackingInfo)),
         ..CLIENT

@@ -1,9 +1,10 @@
-//! The command with which nodes change the cluster-wide [documents](crate::documents).
+//! The commands that change the cluster-wide [documents](crate::documents).
 
 use flotilla_resp::encode;
 
 use crate::args::Args;
-use crate::documents::{DocumentChange, DocumentKind};
+use crate::cache_settings::{POLICY, Policy, database_in, number_in};
+use crate::documents::{DocumentChange, DocumentKind, Kind};
 use crate::execute::{Failure, WriteCall};
 
 /// `FLOTILLA DOCUMENTS kind version|* [SET name value | DELETE name | CLEAR ...]`
@@ -22,6 +23,33 @@ pub(crate) fn change(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     } else {
         encode::integer(out, documents.version(kind) as i64);
     }
+    Ok(())
+}
+
+/// `FLOTILLA CACHE POLICY name | DATABASE number bytes`; with 0 bytes the database is no cache.
+pub(crate) fn change_cache(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    const NO_DATABASE: Failure = Failure::Text(b"ERR DB index is out of range");
+    const NO_BUDGET: Failure = Failure::Text(b"ERR the budget is a number of bytes, or 0 for none");
+    let words: Vec<&[u8]> = call.args().iter().skip(2).collect();
+    let (name, value) = match words[..] {
+        [what, name] if what.eq_ignore_ascii_case(POLICY) => {
+            let refusal = |text| Failure::Rejected(format!("ERR {text}").into_bytes());
+            (POLICY.to_vec(), Some(Policy::parse(name).map_err(refusal)?.name().to_owned()))
+        }
+        [what, database, bytes] if what.eq_ignore_ascii_case(b"database") => {
+            let database = database_in(database).ok_or(NO_DATABASE)?;
+            let bytes = number_in(bytes).ok_or(NO_BUDGET)?;
+            (database.to_string().into_bytes(), (bytes > 0).then(|| bytes.to_string()))
+        }
+        _ => return Err(Failure::Syntax),
+    };
+    let change = match &value {
+        Some(value) => DocumentChange::Set(&name, value.as_bytes()),
+        None => DocumentChange::Delete(&name),
+    };
+    let changed = call.state.documents.get_or_insert_default().change(Kind::SETTINGS, &[change]);
+    changed.expect("17 short settings are within the limits");
+    encode::ok(out);
     Ok(())
 }
 

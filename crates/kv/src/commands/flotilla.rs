@@ -64,6 +64,17 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         ..TRANSACTION
     },
     Spec {
+        name: "flotilla|cache",
+        arity: -4,
+        summary: "Sets the eviction policy, or makes a database a cache with a budget, like \
+                  `flotilla set cache`.",
+        syntax: "POLICY name | DATABASE number bytes",
+        level: 2,
+        difference: "Not in Redis.",
+        run: Run::Write(documents::change_cache),
+        ..TRANSACTION
+    },
+    Spec {
         name: "flotilla|change",
         arity: -4,
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],

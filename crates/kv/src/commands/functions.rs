@@ -6,7 +6,7 @@ use flotilla_resp::encode;
 
 use crate::args::Args;
 use crate::commands::generic::dump;
-use crate::documents::{DocumentChange, DocumentKind, Documents};
+use crate::documents::{DocumentChange, DocumentKind, Documents, Kind};
 use crate::execute::{Failure, ReadCall, WriteCall};
 use crate::functions::{FLUSHED, LIBRARIES, SCRIPTS, encode_library, libraries};
 use crate::parse::Glob;
@@ -256,11 +256,14 @@ pub(crate) fn stats(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failur
     Ok(())
 }
 
-/// `FLOTILLA VERSIONS`: the versions of the functions, the scripts and the users.
+/// `FLOTILLA VERSIONS`: the versions of the functions, the scripts and the users, and that of the
+/// settings once they have changed.
 pub(crate) fn versions(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let version = |kind| call.documents.map_or(0, |documents| documents.version(kind));
     let versions = [LIBRARIES, SCRIPTS, DocumentKind::Users].map(|kind| version(kind).to_string());
-    encode::simple(out, versions.join(" "));
+    let of_settings = call.documents.map(|it| it.version_of(Kind::SETTINGS)).filter(|it| *it > 0);
+    let versions = versions.into_iter().chain(of_settings.map(|version| version.to_string()));
+    encode::simple(out, versions.collect::<Vec<_>>().join(" "));
     Ok(())
 }
 

@@ -167,8 +167,12 @@ impl Lookup for ReadCall<'_> {
     }
 
     fn entry(&self, key: &[u8]) -> Option<Entry<'_>> {
-        let found = self.keyspace.find(self.table_of(key), key, self.now_ms());
+        let at = self.table_of(key);
+        let found = self.keyspace.find(at, key, self.now_ms());
         self.keyspace.note_lookup(found.is_some());
+        if self.keyspace.has_usage() && found.is_some() && self.spec.uses_keys() {
+            self.keyspace.note_use(at, key);
+        }
         found
     }
 }

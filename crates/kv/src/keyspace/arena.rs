@@ -158,6 +158,11 @@ impl Arena {
             || self.capacity() > 2 * (self.used() + HOLES_MIN)
     }
 
+    /// Whether holes take more than 3 % of the arena.
+    pub(super) fn has_holes(&self) -> bool {
+        self.holes as usize > self.length / 32
+    }
+
     /// Compacts the arena and updates `offsets`, which must cover all items. Bits above
     /// [`OFFSET_MASK`] are preserved.
     pub(super) fn pack<'a>(&mut self, offsets: impl Iterator<Item = &'a mut u32>) {

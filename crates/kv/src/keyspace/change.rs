@@ -1,6 +1,7 @@
 //! A change to one table: notifies observers, and saves old values for the snapshot view and the
 //! undo log.
 
+use super::changed_keys::ChangeKind;
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
 use super::observers::Observers;
@@ -26,16 +27,28 @@ pub(super) struct Change<'a> {
 impl Change<'_> {
     /// Notifies the observers that a key has changed.
     #[inline]
-    pub(super) fn touch(&mut self, hash: u64) {
+    fn touch(&mut self, hash: u64, key: &[u8]) {
         *self.changes += 1;
         if let Some(observers) = &mut self.observers {
             observers.touch((self.at, hash));
+            if let Some(changed) = &mut observers.changed_keys {
+                changed.push(key, ChangeKind::Applied);
+            }
+        }
+    }
+
+    /// Like `touch`, for a key that stays: the change counts as a use.
+    #[inline]
+    fn write(&mut self, hash: u64, key: &[u8]) {
+        self.touch(hash, key);
+        if let Some(usage) = self.observers.as_ref().and_then(|it| it.usage.as_ref()) {
+            usage.note(self.at, hash);
         }
     }
 
     #[inline]
     pub(super) fn set(mut self, mut key: Lookup<'_>, value: Flat<'_>, expires_at_ms: Option<u64>) {
-        self.touch(key.0);
+        self.write(key.0, key.1);
         if self.snapshot_view.is_some() || self.undo().is_some() {
             let (hash, key, found) = &mut key;
             self.preserve_old(*hash, key);
@@ -47,7 +60,7 @@ impl Change<'_> {
     }
 
     pub(super) fn set_item(mut self, hash: u64, key: &[u8], item: Item) {
-        self.touch(hash);
+        self.write(hash, key);
         if self.snapshot_view.is_some() || self.undo().is_some() {
             self.preserve_old(hash, key);
         }
@@ -91,7 +104,7 @@ impl Change<'_> {
                 (tree.into(), (garbage, is_empty, is_changed, result))
             });
         if is_changed {
-            self.touch(hash);
+            self.write(hash, key);
         }
         for large in garbage {
             self.free_queue.push_item(Item::tree(b"", large, None));
@@ -135,7 +148,7 @@ impl Change<'_> {
     }
 
     pub(super) fn append(mut self, hash: u64, key: &[u8], tail: &[u8]) -> usize {
-        self.touch(hash);
+        self.write(hash, key);
         self.note_edit(hash, key);
         self.table.append(hash, key, tail).expect("the key was just found")
     }
@@ -150,13 +163,13 @@ impl Change<'_> {
         }
         let is_done = !is_needed && self.table.overwrite(hash, key, offset, part);
         if is_done {
-            self.touch(hash);
+            self.write(hash, key);
         }
         is_done
     }
 
     pub(super) fn set_expiry(mut self, hash: u64, key: &[u8], expires_at_ms: Option<u64>) {
-        self.touch(hash);
+        self.write(hash, key);
         self.note_edit(hash, key);
         self.table.set_expiry(self.hasher, hash, key, expires_at_ms);
     }
@@ -181,7 +194,7 @@ impl Change<'_> {
 
     /// Removes an item from the table; the snapshot view and the undo log keep it if they need it.
     pub(super) fn remove_item(&mut self, hash: u64, key: &[u8]) {
-        self.touch(hash);
+        self.touch(hash, key);
         let at = (self.at, hash);
         let snapshot_view = self
             .snapshot_view

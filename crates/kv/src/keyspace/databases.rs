@@ -6,6 +6,28 @@ use super::slots::PAGES;
 use super::totals::Totals;
 use super::{DATABASES, Keyspace, TableId};
 
+/// A set of databases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DatabaseSet(u16);
+
+impl DatabaseSet {
+    pub(crate) const ALL: Self = Self(u16::MAX);
+
+    pub(crate) fn contains(self, database: u8) -> bool {
+        self.0 & 1 << database != 0
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = u8> {
+        (0..DATABASES).filter(move |database| self.contains(*database))
+    }
+}
+
+impl FromIterator<u8> for DatabaseSet {
+    fn from_iter<T: IntoIterator<Item = u8>>(databases: T) -> Self {
+        Self(databases.into_iter().fold(0, |set, database| set | 1 << database))
+    }
+}
+
 impl Keyspace {
     /// Removes all keys of a slot. [`Keyspace::free`] frees their memory later.
     pub fn clear_slot(&mut self, slot: Slot) {
@@ -62,6 +84,7 @@ impl Keyspace {
         if one == other {
             return;
         }
+        self.note_flush();
         if self.undoes_flushes() {
             return self.swap_undoably(one, other);
         }
@@ -131,10 +154,24 @@ impl Keyspace {
 
     /// Number of keys in a database, and number of expiring keys.
     pub(crate) fn database_len(&self, database: u8) -> (u64, u64) {
-        let totals = match self.databases[usize::from(database)] {
+        let totals = self.totals_of(database);
+        (totals.keys, totals.expiring)
+    }
+
+    /// The memory of a database's keys, values and expiries, bytes.
+    pub(crate) fn database_memory(&self, database: u8) -> u64 {
+        self.totals_of(database).memory()
+    }
+
+    /// The memory of all keys, values and expiries, bytes.
+    pub(crate) fn memory(&self) -> u64 {
+        self.totals.memory()
+    }
+
+    fn totals_of(&self, database: u8) -> Totals {
+        match self.databases[usize::from(database)] {
             0 => self.others.iter().fold(self.totals, |first, &other| first.without(other)),
             tables => self.others.get(usize::from(tables) - 1).copied().unwrap_or_default(),
-        };
-        (totals.keys, totals.expiring)
+        }
     }
 }

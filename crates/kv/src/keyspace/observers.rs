@@ -1,11 +1,14 @@
-//! Observers of key changes: watches, blocked clients, keyspace notifications and the undo log.
+//! Observers of key changes: watches, blocked clients, keyspace notifications, clients that cache
+//! values, eviction, and the undo log.
 
 use std::collections::BTreeSet;
 
 use flotilla_shard::Slot;
 
+use super::changed_keys::ChangedKeys;
 use super::slots::TableId;
 use super::undo::Undo;
+use super::usage::Usage;
 use super::watches::{Watched, Watches};
 
 /// Watches, and the keys for which this replica's node has blocked clients. These awaited keys are
@@ -25,6 +28,10 @@ pub(super) struct Observers {
     touched: Option<Vec<Watched>>,
     /// The events that the current command has reported meanwhile.
     reported: Vec<&'static str>,
+    /// The names of the running entry's changed keys, if any client caches values.
+    pub(super) changed_keys: Option<ChangedKeys>,
+    /// The uses of keys, on a leader that may evict keys.
+    pub(super) usage: Option<Usage>,
 }
 
 /// A key event, as in Redis's keyspace notifications.
@@ -58,6 +65,8 @@ impl Observers {
             && self.changes == AwaitedChanges::default()
             && self.undo.is_none()
             && self.events.is_none()
+            && self.changed_keys.is_none()
+            && self.usage.is_none()
     }
 
     /// Notifies the observers that a key has changed.

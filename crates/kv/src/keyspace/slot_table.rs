@@ -11,10 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::offset_of;
 
-use super::digest;
 use super::item::{Flat, Item, ItemView};
 use super::sub_table::{Bucket, Removed, SubTable};
 use super::totals::Totals;
+use super::{Entry, digest};
 use crate::hashing::KeyHasher;
 use crate::values::Large;
 
@@ -285,6 +285,16 @@ impl SlotTable {
         Some(result)
     }
 
+    /// Frees the holes in the sub-table that covers `hash`.
+    pub(super) fn compact(&mut self, hash: u64) {
+        self.table_mut(hash).compact();
+    }
+
+    /// The due times and hashes of the expiring items, from this pair on.
+    pub(super) fn due_from(&self, from: (u64, u64)) -> impl Iterator<Item = (u64, u64)> {
+        self.expiries.range(from..).copied()
+    }
+
     /// The item of a key.
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<ItemView<'_>> {
         self.table(hash).get(hash, key)
@@ -518,6 +528,16 @@ impl ItemTotals {
     fn of(hash: u64, item: ItemView<'_>) -> Self {
         Self::new(hash, item.key(), sums_of(hash, item), Times::of(&item))
     }
+}
+
+/// An item's contribution to the digest of its slot.
+pub(super) fn digest_of(hash: u64, item: ItemView<'_>) -> u64 {
+    ItemTotals::of(hash, item).digest
+}
+
+/// An item's contribution to [`Totals::memory`].
+pub(super) fn memory_of(item: ItemView<'_>) -> u64 {
+    Entry { value: item.content(), expires_at_ms: item.due_ms() }.memory_bytes(item.key())
 }
 
 /// Bytes and digest of an item's value.

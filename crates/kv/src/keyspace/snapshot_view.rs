@@ -31,6 +31,9 @@ use crate::values::Large;
 /// Number of keys after which one call stops; the last sub-table is still listed whole.
 const STEPS_PER_CALL: usize = KEYS_PER_TABLE;
 
+/// The memory of a copy-on-write entry in its map, without key and value, bytes.
+const COW_ENTRY_BYTES: usize = 128;
+
 /// The old states of changed keys, by table and hash.
 pub(super) type CowEntries = BTreeMap<(TableId, u64), SmallVec<[CowEntry; 1]>>;
 
@@ -51,6 +54,15 @@ impl CowEntry {
             Self::Absent(key) | Self::Within { key, .. } => key,
             Self::Item(item) => item.key(),
         }
+    }
+
+    /// The memory of the entry, bytes. A tree does not count, since it may share its nodes.
+    fn bytes(&self) -> usize {
+        COW_ENTRY_BYTES
+            + match self {
+                Self::Absent(key) | Self::Within { key, .. } => key.len(),
+                Self::Item(item) => item.bytes().len(),
+            }
     }
 }
 
@@ -115,6 +127,8 @@ pub(super) struct SnapshotView {
     /// The next key to write for the current hash, and the progress within that key.
     resume: Option<(Box<[u8]>, Option<Written>)>,
     cow_entries: CowEntries,
+    /// The memory of the copy-on-write entries, bytes.
+    cow_bytes: usize,
     kept: Slots,
     kept_tables: TableSet,
     left_out: SlotSet,
@@ -144,6 +158,11 @@ impl Keyspace {
         snapshot_view.leave_out(slots, &self.slots, &mut self.free_queue);
     }
 
+    /// The memory of the old items that the view still needs, bytes.
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.snapshot_view.as_ref().map_or(0, |view| view.cow_bytes as u64)
+    }
+
     /// Discards the view, whether or not all keys are written.
     pub(crate) fn end_view(&mut self) {
         let Some(mut snapshot_view) = self.snapshot_view.take() else { return };
@@ -167,6 +186,7 @@ impl SnapshotView {
             pending_end: None,
             resume: None,
             cow_entries: CowEntries::new(),
+            cow_bytes: 0,
             kept: Slots::default(),
             kept_tables: TableSet::default(),
             left_out: SlotSet::new(),
@@ -181,7 +201,9 @@ impl SnapshotView {
         );
         self.left_out = slots.clone();
         let unneeded = self.cow_entries.extract_if(.., |at, _| slots.contains(at.0.slot()));
-        free_queue.push_cow_entries(unneeded.collect());
+        let unneeded: CowEntries = unneeded.collect();
+        self.cow_bytes -= unneeded.values().flatten().map(CowEntry::bytes).sum::<usize>();
+        free_queue.push_cow_entries(unneeded);
         if slots.contains(Slot(0)) {
             self.next_table(live, free_queue);
         }
@@ -196,7 +218,7 @@ impl SnapshotView {
     /// Records that a key was absent, before the key is inserted.
     pub(super) fn note_absent(&mut self, at: TableId, hash: u64, key: &[u8]) {
         if self.covers(at, hash) && self.cow_entry(at, hash, key).is_none() {
-            self.cow_entries.entry((at, hash)).or_default().push(CowEntry::Absent(key.into()));
+            self.add(at, hash, CowEntry::Absent(key.into()));
         }
     }
 
@@ -205,13 +227,18 @@ impl SnapshotView {
         let key = item.key();
         if self.covers(at, hash) && self.cow_entry(at, hash, key).is_none() {
             let (value_len, expires_at_ms) = (item.value().len(), item.expires_at_ms());
-            let cow_entry = CowEntry::Within { key: key.into(), value_len, expires_at_ms };
-            self.cow_entries.entry((at, hash)).or_default().push(cow_entry);
+            self.add(at, hash, CowEntry::Within { key: key.into(), value_len, expires_at_ms });
         }
+    }
+
+    fn add(&mut self, at: TableId, hash: u64, cow_entry: CowEntry) {
+        self.cow_bytes += cow_entry.bytes();
+        self.cow_entries.entry((at, hash)).or_default().push(cow_entry);
     }
 
     /// Keeps a removed item for which [`SnapshotView::needs_item`] holds.
     pub(super) fn preserve_item(&mut self, at: TableId, hash: u64, mut item: Item) {
+        self.cow_bytes += COW_ENTRY_BYTES + item.bytes().len();
         let cow_entries = self.cow_entries.entry((at, hash)).or_default();
         match cow_entries.iter_mut().find(|cow_entry| cow_entry.key() == item.key()) {
             None => cow_entries.push(CowEntry::Item(item)),
@@ -219,6 +246,7 @@ impl SnapshotView {
                 let CowEntry::Within { value_len, expires_at_ms, .. } = *cow_entry else {
                     panic!("an item that the snapshot needs must not be preserved already");
                 };
+                self.cow_bytes -= cow_entry.bytes();
                 item.truncate(value_len);
                 item.set_expiry(expires_at_ms);
                 *cow_entry = CowEntry::Item(item);
@@ -422,6 +450,7 @@ impl SnapshotView {
         while let Some(first) = self.cow_entries.first_entry().filter(|first| *first.key() <= bound)
         {
             for cow_entry in first.remove() {
+                self.cow_bytes -= cow_entry.bytes();
                 if let CowEntry::Item(item) = cow_entry {
                     free_queue.push_item(item);
                 }

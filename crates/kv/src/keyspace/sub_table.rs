@@ -409,9 +409,20 @@ impl SubTable {
     #[inline(never)]
     fn pack_if_sparse(&mut self) {
         if self.arena.is_sparse() {
-            let small = self.refs.iter_mut().filter(|item_ref| item_ref.large().is_none());
-            self.arena.pack(small.map(|item_ref| &mut item_ref.0));
+            self.pack();
         }
+    }
+
+    /// Packs the arena, unless it has hardly any holes.
+    pub(super) fn compact(&mut self) {
+        if self.arena.has_holes() {
+            self.pack();
+        }
+    }
+
+    fn pack(&mut self) {
+        let small = self.refs.iter_mut().filter(|item_ref| item_ref.large().is_none());
+        self.arena.pack(small.map(|item_ref| &mut item_ref.0));
     }
 
     fn set_ref(&mut self, bucket: Bucket, item_ref: ItemRef) {

@@ -1,5 +1,7 @@
 //! Running totals over the keys of one slot, or of all slots.
 
+use super::slot_table::EXPIRY_COST_BYTES;
+
 /// Sums over tables.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
@@ -14,6 +16,11 @@ pub(super) struct Totals {
 }
 
 impl Totals {
+    /// The memory of the items and of their entries in the expiry index, bytes.
+    pub(super) fn memory(self) -> u64 {
+        self.bytes + self.expiring * EXPIRY_COST_BYTES
+    }
+
     /// These totals after one table's totals changed from `before` to `after`.
     #[inline]
     pub(super) fn changed(self, before: Self, after: Self) -> Self {

@@ -18,7 +18,7 @@ use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
 use super::slots::TableId;
 use super::watches::{Watched, Watches};
-use super::{Change, Keyspace};
+use super::{Change, ChangedKeys, Keyspace};
 use crate::values::{Large, Owned, Value};
 
 /// The old states of changed keys, by table and hash.
@@ -28,6 +28,8 @@ pub(super) struct Undo {
     touched: Vec<Watched>,
     /// Number of pending keyspace events when the attempt began.
     events: usize,
+    /// Number of recorded changes of keys at that moment.
+    changed_keys: usize,
     /// The databases that the attempt has swapped, in order.
     swaps: Vec<(u8, u8)>,
     /// The watches before the first of these swaps.
@@ -173,7 +175,8 @@ impl Keyspace {
     pub(crate) fn begin_attempt(&mut self, covers_flushes: bool) {
         let observers = self.observers.get_or_insert_default();
         let events = observers.events.as_ref().map_or(0, Vec::len);
-        observers.undo = Some(Undo { events, covers_flushes, ..Undo::default() });
+        let changed_keys = observers.changed_keys.as_ref().map_or(0, ChangedKeys::len);
+        observers.undo = Some(Undo { events, changed_keys, covers_flushes, ..Undo::default() });
     }
 
     /// Commits the changes of the current attempt and notifies the observers. Does nothing if no
@@ -200,6 +203,9 @@ impl Keyspace {
         }
         if let Some(events) = &mut observers.events {
             events.truncate(undo.events);
+        }
+        if let Some(changed_keys) = &mut observers.changed_keys {
+            changed_keys.truncate(undo.changed_keys);
         }
         for ((at, hash), kept) in undo.kept {
             for kept in kept {

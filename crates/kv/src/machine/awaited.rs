@@ -1,4 +1,4 @@
-//! The keys that blocked clients wait for, and keyspace events.
+//! The keys that blocked clients wait for, keyspace events, and changed keys.
 
 use flotilla_shard::slot_of;
 
@@ -6,7 +6,7 @@ use super::Machine;
 use crate::args::Args;
 use crate::command::{Family, Readiness, entry_of};
 use crate::commands::stream::reading;
-use crate::keyspace::{AwaitedChanges, AwaitedKey, KeyEvent};
+use crate::keyspace::{AwaitedChanges, AwaitedKey, ChangedKeys, KeyEvent};
 use crate::values::{Rows, SortedSet, list};
 
 /// Tracking of awaited keys, for the shard's leader. None of this is replicated state.
@@ -57,6 +57,18 @@ impl Machine {
     /// Takes the keyspace events since the last call.
     pub fn take_key_events(&mut self) -> Vec<KeyEvent> {
         self.state.keyspace.take_events()
+    }
+
+    /// Starts recording the names of the keys that entries change.
+    #[doc(hidden)]
+    pub fn record_changed_keys(&mut self) {
+        self.state.keyspace.record_changed_keys();
+    }
+
+    /// Takes the changed keys, and stops recording.
+    #[doc(hidden)]
+    pub fn take_changed_keys(&mut self) -> ChangedKeys {
+        self.state.keyspace.take_changed_keys()
     }
 
     /// Whether a key can serve this blocked command.

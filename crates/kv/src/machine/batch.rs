@@ -9,7 +9,7 @@ use super::answers::{AnswerSink, Answers, Outcome};
 use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, WHOLE_SHARD};
 use crate::execute;
-use crate::keyspace::LOOKED_AT;
+use crate::keyspace::{LOOKED_AT, Writer};
 use crate::scope::{Ownership, Scope};
 use crate::session::{Admission, Position, Session, UNSETTLED_REPLY_BYTES_MAX};
 use crate::state::ShardState;
@@ -61,6 +61,7 @@ impl Machine {
                             break;
                         }
                         let hash = hashes.as_ref().map(|hashes| hashes[number]);
+                        at.set_writer(&command, &sink);
                         let outcome = at.execute(&command, hash, &mut sink.answers.bytes);
                         sink.report(command.seq, outcome);
                     }
@@ -83,6 +84,13 @@ pub(super) struct Execution<'a> {
 }
 
 impl Execution<'_> {
+    /// Attributes the following changes of keys to this command.
+    #[inline]
+    pub(super) fn set_writer(&mut self, command: &ChunkCommand<'_>, sink: &AnswerSink<'_>) {
+        let writer = Writer { nonce: sink.head.origin.nonce, seq: command.seq };
+        self.state.keyspace.set_writer(Some(writer));
+    }
+
     /// Records and writes `reply` without executing the command; a retry gets the same reply.
     #[cold]
     pub(super) fn reply_without_executing(

@@ -39,6 +39,8 @@ impl Execution<'_> {
             // The call will run in another home, and a lock would only delay others.
             return self.execute_all(group, sink);
         }
+        // The client has its reply before this shard commits, and must then have no stale value.
+        self.state.keyspace.note_prepared(group.iter().flat_map(|it| keys_to_change(it.args)));
         let context = self.state.replay_context(now_ms);
         let prepared = Prepared { id: hold.id, primary: hold.primary, context };
         let all = |is: fn(Args<'_>) -> bool| group[1..].iter().all(|command| is(command.args));
@@ -135,6 +137,12 @@ impl Execution<'_> {
         self.state.switch_to(present);
         is_stored
     }
+}
+
+/// The keys of a write, or of a loan to a call that may write.
+fn keys_to_change(args: Args<'_>) -> impl Iterator<Item = &[u8]> {
+    let spec = entry_of(args).filter(|spec| spec.is_write() || spec.role == Role::Lend);
+    spec.and_then(|spec| spec.keys(args).ok()).into_iter().flatten().map(|(_, key)| key)
 }
 
 /// Whether a command only sets strings and always replies `OK`, so that it needs no dry run.

@@ -86,6 +86,7 @@ impl Clients {
                 return None;
             }
             let spec = caller.next_command(&cx.options, level, &mut self.stats, now)?;
+            self.tracking.on_command(&mut caller.client, spec);
             let stale = (!is_current).then_some(&mut self.documents);
             let start = match check_node(cx, stale, &mut caller, spec) {
                 Verdict::Run if is_current => {
@@ -109,7 +110,7 @@ impl Clients {
 
     /// Like `start_command`. A change of functions or scripts runs alone, and its reply waits until
     /// the change counts on every node.
-    fn start_in_order(
+    pub(super) fn start_in_order(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -193,8 +194,7 @@ impl Clients {
                 self.reply_locally(conn, &reply)
             }
             Route::Local(_) | Route::Exec => {
-                self.execute_local(cx, shards, cluster, conn, spec, now);
-                Start::Done
+                self.execute_local(cx, shards, cluster, conn, spec, now)
             }
         }
     }

@@ -103,12 +103,13 @@ impl Clients {
         calls: &mut ScriptCommands,
         places: &mut Vec<u64>,
     ) -> Option<&'static Spec> {
-        let Self { scripts, connections, pubsub, stats, .. } = self;
+        let Self { scripts, connections, pubsub, stats, tracking, .. } = self;
         let (shard, mut bytes) = (calls.requests()[0].shard, 0);
         while places.len() < BATCH_CALLS_MAX {
             let mut caller = connections.connection(conn)?;
             let next = caller.decode(&cx.options, cx.level_for_clients(), stats, cx.last_now);
             let Next::Command(spec) = next else { break };
+            tracking.on_command(&mut caller.client, spec);
             bytes += caller.client.args().bytes().len();
             if !is_script(spec) || caller.is_paused(spec) || bytes > BATCH_BYTES_MAX {
                 return Some(spec);
@@ -186,6 +187,7 @@ impl Clients {
 
     fn finish_job(&mut self, cx: &mut Context, finished: Finished) {
         let Finished { conn, place, client, watched, replies, notes, messages } = finished;
+        self.tracking.on_script_end(conn, &notes.calls);
         self.record_notes(conn, notes, cx.last_now);
         self.pubsub.publish(cx, &mut self.connections, messages);
         match client {

@@ -83,6 +83,7 @@ impl Clients {
             }
             let (watch, watched) = caller.client.watch.end();
             self.requests.unwatch(cx, watch, &watched);
+            self.tracking.set_mode(cx, shards, &mut caller.client, None);
             self.pubsub.on_closed(conn, caller.subscriptions);
         }
         match closing {

@@ -3,12 +3,13 @@
 //! A command takes the same path, [`Clients::answer_local`], alone, in `MULTI` and from a script.
 
 use flotilla_kv::ArgsBuf;
-use flotilla_kv::command::{AclVerb, Local, Route, Spec};
+use flotilla_kv::cache_settings::Policy;
+use flotilla_kv::command::{AclVerb, Local, Route, Spec, resolve};
 use flotilla_resp::encode;
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
-use crate::clients::connection::{ClientChange, Closing, Start};
+use crate::clients::connection::{ClientChange, Closing, Queued, Start};
 use crate::clients::local::{self, Change, NodeAction, Reconfigured};
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
@@ -27,17 +28,46 @@ impl Clients {
         conn: ConnId,
         spec: &'static Spec,
         now: Now,
-    ) {
+    ) -> Start {
         let Some((change, reply)) = self.answer_local(cx, shards, cluster, conn, spec, now) else {
-            return;
+            return Start::Done;
         };
+        if let Some(policy) = change.policy {
+            return self.change_policy(cx, shards, cluster, conn, spec, policy);
+        }
         if let Some(users) = change.users {
-            return self.change_users(cx, conn, users);
+            self.change_users(cx, conn, users);
+            return Start::Done;
         }
         self.complete_local(conn, change.client, &reply);
         if change.ends_watch {
             self.end_watch(cx, conn);
         }
+        Start::Done
+    }
+
+    /// Completes a `CONFIG SET` as the command that stores the eviction policy in shard 0. If that
+    /// command must wait, the `CONFIG SET` runs again.
+    fn change_policy(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+        spec: &'static Spec,
+        policy: Policy,
+    ) -> Start {
+        let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
+        let original = Queued { spec, args: caller.client.args().into(), denied: None };
+        let args =
+            ArgsBuf::from_slices(&[b"FLOTILLA", b"CACHE", b"POLICY", policy.name().as_bytes()]);
+        let spec = resolve(args.as_args()).expect("the command table has this command");
+        caller.client.put_command(Queued { spec, args, denied: None });
+        let start = self.start_in_order(cx, shards, cluster, conn, spec, cx.last_now);
+        if let Some(caller) = self.connections.get_mut(conn) {
+            caller.client.put_command(original);
+        }
+        start
     }
 
     /// Replies to a command that a part of this node has answered at once.
@@ -117,7 +147,12 @@ impl Clients {
             NodeAction::Pause { until, paused } => self.connections.begin_pause(until, paused),
             NodeAction::EndPause => self.connections.end_pause(),
             NodeAction::Monitor => self.connections.set_monitor(conn, true),
+            NodeAction::Track(mode) => self.tracking.set_mode(cx, shards, &mut caller.client, mode),
+            NodeAction::ChooseCaching => {
+                caller.client.tracker.iter_mut().for_each(|it| it.has_caching_choice = true);
+            }
             NodeAction::StopListening => {
+                self.tracking.set_mode(cx, shards, &mut caller.client, None);
                 self.pubsub.unsubscribe_all(caller);
                 self.connections.set_monitor(conn, false);
             }
@@ -149,6 +184,7 @@ impl Clients {
         if !settings.is_empty() {
             self.settings.change(settings);
             self.stats.timing.configure(&self.settings);
+            self.tracking.configure(&self.settings);
             self.connections.watch_timeouts(now.time);
             self.pubsub.share_event_classes(cx, &self.settings);
             cx.options.stream_block_entries = self.settings.stream_block_entries();

@@ -15,6 +15,7 @@ mod dispatch;
 pub(crate) mod documents;
 mod eval;
 mod exec;
+mod invalidations;
 mod lifecycle;
 mod local;
 mod local_commands;
@@ -32,6 +33,7 @@ pub(crate) mod stats;
 mod submit;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod transactions;
 mod turn;
 pub(crate) mod users;
@@ -55,6 +57,7 @@ use crate::clients::scripts::Scripts;
 use crate::clients::sentinel::Announcer;
 use crate::clients::settings::Settings;
 use crate::clients::stats::Stats;
+use crate::clients::tracking::Tracking;
 use crate::clients::users::Acl;
 use crate::context::Context;
 use crate::transport::codec::{LeaseMessage, LinkError};
@@ -68,6 +71,7 @@ pub(crate) struct Clients {
     coordinator: Coordinator,
     blocked: BlockedClients,
     pubsub: PubSub,
+    tracking: Tracking,
     sentinel: Announcer,
     scripts: Scripts,
     acl: Acl,
@@ -87,6 +91,7 @@ impl Clients {
             coordinator: Coordinator::default(),
             blocked: BlockedClients::default(),
             pubsub: PubSub::default(),
+            tracking: Tracking::new(&Settings::default()),
             sentinel: Announcer::default(),
             scripts: Scripts::default(),
             acl,
@@ -101,6 +106,7 @@ impl Clients {
         self.pubsub.on_peer_lost(node);
         self.requests.on_peer_lost(node, now);
         self.blocked.on_peer_lost(node);
+        self.tracking.on_peer_lost(node);
     }
 
     /// Asks a peer for its subscriber counts, unless this node has them.

@@ -138,12 +138,11 @@ impl Clients {
         let (mut is_provisional, mut messages) = (false, Vec::new());
         for member in &mut plan.members {
             if let Member::Packed(_, parts) = member {
-                let packed = commands.by_ref().take(parts.len());
-                packed.for_each(|it| self.stats.commands.count(it.spec));
+                commands.by_ref().take(parts.len()).for_each(|it| self.note_queued(*conn, &it));
                 continue;
             }
             let Some(queued) = commands.next() else { break };
-            self.stats.commands.count(queued.spec);
+            self.note_queued(*conn, &queued);
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
                 // The command was rejected or needs no shard.
             } else if let Route::Publish(kind) = queued.spec.route {
@@ -161,6 +160,16 @@ impl Clients {
             self.pubsub.publish_on_commit(*conn, *place, messages);
         }
         is_provisional
+    }
+
+    /// Counts a command of a transaction that starts, and tracks its keys.
+    fn note_queued(&mut self, conn: ConnId, queued: &Queued) {
+        self.stats.commands.count(queued.spec);
+        if self.tracking.is_used()
+            && let Some(caller) = self.connections.get_mut(conn)
+        {
+            self.tracking.on_queued(&mut caller.client, queued);
+        }
     }
 
     /// Sends a transaction on its path.
@@ -217,6 +226,9 @@ impl Clients {
         if change.users.is_some() {
             return b"-ERR the password was not changed: that is not allowed inside MULTI\r\n"
                 .into();
+        }
+        if change.policy.is_some() {
+            return b"-ERR the policy was not changed: that is not allowed inside MULTI\r\n".into();
         }
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.apply_change(change.client, &reply);

@@ -10,7 +10,7 @@ use crate::clients::sentinel;
 use crate::clients::settings::Settings;
 use crate::clients::stats::timing::Timing;
 use crate::status::report::Overview;
-use crate::{CommandCount, Durability, NodeStatus, Now, Options, Process, Status, Traffic};
+use crate::{CommandCount, ConnId, Durability, NodeStatus, Now, Options, Process, Status, Traffic};
 
 impl View for Overview<'_> {
     fn now(&self) -> Now {
@@ -61,6 +61,10 @@ impl View for Overview<'_> {
         for caller in self.clients.connections.iter() {
             visit(&caller.client);
         }
+    }
+
+    fn has_client(&self, id: u64) -> bool {
+        self.clients.connections.get(ConnId(id)).is_some()
     }
 
     fn blocked_clients(&self) -> Vec<u64> {

@@ -1,6 +1,7 @@
 //! Puts the cluster's users, functions and scripts in force on this node (P19). Drives
 //! [`documents`](super::documents) and [`users`](super::users), and carries out their outcomes.
 
+use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_raft::Time;
 
 use crate::clients::Clients;
@@ -79,6 +80,10 @@ impl Clients {
             }
             None => {}
         }
+        // A replica that loads a snapshot has no documents, and its node no lease.
+        let settings =
+            documents(shards).map_or_else(|| shards.cache.settings.clone(), CacheSettings::of);
+        shards.set_cache_settings(settings, self.documents.current_until());
         let finished = self.acl.retry_changes(cx, &mut self.requests, &mut self.connections);
         self.answer_user_changes(cx, finished);
         for reply in self.documents.acknowledge_changes(cx, &mut self.requests, now) {

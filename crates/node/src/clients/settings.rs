@@ -1,9 +1,9 @@
 //! The settings that `CONFIG SET` stores on a node.
 //!
-//! Applications and test suites also set Redis's settings for memory layout, defragmentation and
-//! dumps at their start, and restore them at the end. A node accepts and stores those, within
-//! Redis's limits, but ignores them: it has one layout for all sizes, frees memory incrementally
-//! and syncs every write. Sources: `redis.conf` and the replies of Redis 7.4.
+//! Applications and test suites also set Redis's settings for memory layout, defragmentation, the
+//! sampling of eviction and dumps at their start, and restore them at the end. A node accepts and
+//! stores those, within Redis's limits, but ignores them: it has one layout for all sizes, frees
+//! memory incrementally and syncs every write. Sources: `redis.conf` and the replies of Redis 7.4.
 
 mod output_limits;
 
@@ -61,6 +61,8 @@ const KNOWN: &[(&str, &str, ValueType)] = &[
     ("lazyfree-lazy-server-del", "no", ValueType::Flag),
     ("lazyfree-lazy-user-del", "no", ValueType::Flag),
     ("lazyfree-lazy-user-flush", "no", ValueType::Flag),
+    ("lfu-decay-time", "1", ValueType::Integer(0, i32::MAX as i64)),
+    ("lfu-log-factor", "10", ValueType::Integer(0, i32::MAX as i64)),
     ("list-compress-depth", "0", ValueType::Integer(0, i32::MAX as i64)),
     ("list-max-listpack-size", "-2", ValueType::Integer(i32::MIN as i64, i32::MAX as i64)),
     (
@@ -71,6 +73,8 @@ const KNOWN: &[(&str, &str, ValueType)] = &[
     // Keyspace notifications go to all subscribers, regardless of this setting.
     ("notify-keyspace-events", "", ValueType::Events),
     ("maxmemory-clients", "0", ValueType::BytesOrPercent),
+    ("maxmemory-eviction-tenacity", "10", ValueType::Integer(0, 100)),
+    ("maxmemory-samples", "5", ValueType::Integer(1, 64)),
     ("rdb-save-incremental-fsync", "yes", ValueType::Flag),
     ("rdbcompression", "yes", ValueType::Flag),
     ("sanitize-dump-payload", "yes", ValueType::Choice(&["no", "yes", "clients"])),
@@ -84,6 +88,7 @@ const KNOWN: &[(&str, &str, ValueType)] = &[
     ("stream-node-max-bytes", "4096", COUNT),
     ("stream-node-max-entries", "100", COUNT),
     ("timeout", "0", ValueType::Integer(0, i32::MAX as i64)),
+    ("tracking-table-max-keys", "1000000", COUNT),
     ("zset-max-listpack-entries", "128", COUNT),
     ("zset-max-listpack-value", "64", COUNT),
 ];

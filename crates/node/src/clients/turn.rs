@@ -36,6 +36,9 @@ impl Clients {
         if self.coordinator.has_shared(cx) {
             self.coordinate(cx, Coordinator::send_shared);
         }
+        if self.tracking.is_used() {
+            self.tracking.register(cx, shards, &self.connections);
+        }
     }
 
     /// Whether another pass has work to do now.
@@ -64,6 +67,9 @@ impl Clients {
         self.pubsub.renew_budget();
         if self.documents.may_deliver_messages() {
             self.pubsub.deliver_peer_messages(&mut self.connections);
+        }
+        if self.tracking.is_used() {
+            self.tracking.end_turn(cx, shards, &mut self.connections);
         }
         self.sentinel.end_turn(cx, shards, &mut self.connections);
         self.flush(cx, shards);
@@ -108,6 +114,7 @@ impl Clients {
             .min(self.pubsub.deadline(cx, self.documents.may_deliver_messages()))
             .min(self.connections.deadline())
             .min(self.documents.deadline())
+            .min(self.tracking.deadline())
     }
 
     /// Runs the timers that are due.

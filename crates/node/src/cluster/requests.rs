@@ -44,8 +44,8 @@ pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
         }
         _ => {
             return Err(
-                "ERR unknown setting: use one of replicas, replace-after, copy-rate, moves and \
-                 leaders"
+                "ERR unknown setting: use one of replicas, replace-after, copy-rate, moves, \
+                 leaders and cache"
                     .to_owned(),
             );
         }

@@ -12,7 +12,8 @@
 //!   ample space: something else fills that disk, or it is too small, and the shard continues
 //!   without that node ([`super::disk_full`]).
 //! - **Memory.** A single node at its memory limit blocks the growth of its shards: otherwise that
-//!   node would be killed, and then the next one.
+//!   node would be killed, and then the next one. A node that can evict keys ([`super::cache`])
+//!   blocks nothing.
 //!
 //! A node repeats its report while it is full. Peers ignore the report of a full node that has
 //! fallen silent, as they ignore a node without a link.
@@ -224,7 +225,11 @@ impl Shards {
     pub(crate) fn on_memory_use(&mut self, cx: &mut Context, memory: MemoryUse, now: Now) {
         let left = memory.max_bytes.saturating_sub(memory.used_bytes);
         let before = self.growth.own.memory;
-        self.growth.own.memory = Capacity::of(before, left, memory.max_bytes / WARN_PART);
+        self.growth.own.memory = if self.measure_cache(memory, now.time) {
+            Capacity::Ample
+        } else {
+            Capacity::of(before, left, memory.max_bytes / WARN_PART)
+        };
         self.growth.memory = Some(memory);
         self.growth.memory_peak = self.growth.memory_peak.max(memory.used_bytes);
         self.on_measurement(cx, now);
@@ -261,8 +266,9 @@ impl Shards {
             .map(|it| self.growth_bytes_left(cx, it) / nodes_on_file_system(cx, it.place));
         let memory = self.growth.memory;
         let memory = memory.map(|memory| memory.max_bytes.saturating_sub(memory.used_bytes));
-        let left = [disk, memory].into_iter().flatten().min();
-        self.growth.log_budget = left.map(|left| left / GROWTH_TIMES);
+        let [disk, memory] = [disk, memory].map(|left| left.map(|left| left / GROWTH_TIMES));
+        let budgets = [disk, self.cache.log_budget().or(memory)];
+        self.growth.log_budget = budgets.into_iter().flatten().min();
         self.report_capacity(cx);
         self.update_growth_limits(cx, now);
     }

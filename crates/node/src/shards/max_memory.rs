@@ -71,7 +71,7 @@ mod tests {
             host.ask(command);
             host.take_answer()
         };
-        let full = MemoryUse { used_bytes: 200 << 20, max_bytes: 200 << 20 };
+        let full = MemoryUse { used_bytes: 200 << 20, max_bytes: 200 << 20, other_nodes: 0 };
         host.tell(Event::Memory(full));
         assert!(ask(&mut host, "SET key value").starts_with("-OOM "));
         assert_eq!(ask(&mut host, "CONFIG SET maxmemory 1gb"), "+OK\r\n");
@@ -80,7 +80,11 @@ mod tests {
         assert_eq!(ask(&mut host, "CONFIG GET maxmemory"), told);
         assert_eq!(host.node.take_max_memory(), Some(1 << 30));
         assert_eq!(host.node.take_max_memory(), None);
-        host.tell(Event::Memory(MemoryUse { used_bytes: 1 << 20, max_bytes: 1 << 30 }));
+        host.tell(Event::Memory(MemoryUse {
+            used_bytes: 1 << 20,
+            max_bytes: 1 << 30,
+            other_nodes: 0,
+        }));
         for (limit, reply) in [(1, "-OOM "), (0, "+OK")] {
             ask(&mut host, &format!("CONFIG SET maxmemory {limit}"));
             assert!(ask(&mut host, "SET key value").starts_with(reply), "{limit}");

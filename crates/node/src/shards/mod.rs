@@ -1,5 +1,6 @@
 //! The shards with a replica on this node: Raft cores, tables, leader state, and snapshots.
 
+pub(crate) mod cache;
 pub(crate) mod disk_full;
 pub(crate) mod forwarded;
 pub(crate) mod growth;
@@ -28,6 +29,7 @@ use crate::Boot;
 use crate::Durations;
 use crate::context::Context;
 use crate::event::Now;
+use crate::shards::cache::Cache;
 use crate::shards::growth::Growth;
 use crate::shards::leader::clock::Clock;
 use crate::shards::leader::idle_entry::next_idle_check;
@@ -98,6 +100,8 @@ pub(crate) struct Shards {
 
     /// The disk and memory capacity of this node and its peers.
     pub(crate) growth: Growth,
+    /// The keys that may be evicted, and the memory plan.
+    pub(crate) cache: Cache,
     /// Whether the log rejects client writes, since the disk is full.
     pub(crate) is_disk_full: bool,
     /// The time of the next leadership transfer attempt while the disk is full.
@@ -141,6 +145,7 @@ impl Shards {
             catch_up: CatchUp::default(),
             loading: Loading::default(),
             growth: Growth::default(),
+            cache: Cache::default(),
             is_disk_full: false,
             transfer_at: Time::NEVER,
         }

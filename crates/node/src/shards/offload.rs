@@ -178,10 +178,15 @@ impl Replica {
             Some(Task::Apply { entry, answers: Answers::default(), applied: None })
         })?;
         let away = Offloaded { job: number, figures: self.table_figures(), deferred: Vec::new() };
-        let State::Serving(machine) = std::mem::replace(&mut self.state, State::Offloaded(away))
+        let State::Serving(mut machine) =
+            std::mem::replace(&mut self.state, State::Offloaded(away))
         else {
             unreachable!("only a replica with its table needs a job")
         };
+        let is_tracked = self.lead.as_ref().is_some_and(|lead| lead.trackers.has_any());
+        if is_tracked && matches!(task, Task::Apply { .. }) {
+            machine.record_changed_keys();
+        }
         Some(Box::new(TableJob { shard: self.shard, number, machine, task }))
     }
 }

@@ -5,7 +5,7 @@ use flotilla_shard::{LEVEL_2, META, ShardId};
 use smallvec::SmallVec;
 
 use crate::context::Context;
-use crate::event::{Notice, Now};
+use crate::event::{Notice, Now, Output};
 use crate::shards::Shards;
 use crate::shards::disk_full::Shortage;
 use crate::shards::leader::LeaderState;
@@ -120,10 +120,9 @@ impl Shards {
             // refusals answer leadership transfers and membership changes, which are retried.
             Effect::Refuse { id, .. } => self.on_request_refused(shard, id),
             Effect::Completed { .. } => {}
-            // This node does not limit the log's in-memory window, so no entry was evicted.
-            Effect::Load { from, .. } => {
-                let entries = Vec::new();
-                replica.raft.step(now.time, Input::Loaded { from, entries }, more);
+            Effect::Load { from, bytes } => {
+                let bytes = self.cache.load_bytes().max(bytes as u64);
+                cx.outputs.push(Output::ReadEntries { shard, from, bytes });
             }
             Effect::Restore(meta) => {
                 let waiting =
@@ -131,6 +130,9 @@ impl Shards {
                 if let Some(lead) = replica.lead.as_mut().filter(|it| it.heavy_reads.is_some()) {
                     // Their checks were made on the table that goes.
                     lead.refuse_waiting(shard, &mut self.replies);
+                }
+                if let Some(lead) = &replica.lead {
+                    lead.trackers.on_new_table(shard, &mut self.replies.invalidations);
                 }
                 replica.restore(*meta);
                 send_wakeups(cx, shard, waiting.unwrap_or_default());

@@ -56,6 +56,10 @@ impl Shards {
         now: Now,
     ) {
         if self.replicas.get(shard).is_some() {
+            // Entries that have left memory are applied, and a snapshot replaces them.
+            if self.cache.has_plan() && !self.snapshots.is_due(shard) {
+                self.snapshots.due.push_back(shard);
+            }
             self.step(cx, shard, Input::Damaged { indexes }, now);
         } else {
             self.holes.entry(shard).or_default().extend(indexes);

@@ -128,6 +128,8 @@ pub(crate) struct Replica {
     former_lookups: (u64, u64),
     /// The number of expired keys removed while this replica led.
     pub(crate) expired: u64,
+    /// The number of keys evicted while this replica led.
+    pub(crate) evicted: u64,
 }
 
 impl Replica {
@@ -172,6 +174,7 @@ impl Replica {
             hash_seed,
             former_lookups: (0, 0),
             expired: 0,
+            evicted: 0,
         }
     }
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 use flotilla_kv::entry::Origin;
 use flotilla_shard::ShardId;
 
+use crate::shards::leader::trackers::Invalidation;
 use crate::transport::codec::RefusalReason;
 
 /// One answer; bytes are in [`Replies::bytes`].
@@ -65,6 +66,8 @@ pub(crate) struct Replies {
     pub(crate) items: Vec<(ShardId, Origin, Answer)>,
     /// The cost of the replies beyond their length, in bytes.
     pub(crate) work: usize,
+    /// The changes of tracked keys, which are delivered before the answers.
+    pub(crate) invalidations: Vec<Invalidation>,
 }
 
 impl Replies {

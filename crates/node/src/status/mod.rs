@@ -76,6 +76,12 @@ pub struct Status {
     /// The memory limit of the process, bytes; 0 if there is no limit.
     #[serde(default)]
     pub max_memory: u64,
+    /// The keys that may be evicted.
+    #[serde(default)]
+    pub cache: CacheStatus,
+    /// The client-side caches of this node's clients.
+    #[serde(default)]
+    pub tracking: TrackingStatus,
     /// The resources of this node that are low or exhausted, as text.
     #[serde(default)]
     pub shortages: Vec<String>,
@@ -147,6 +153,50 @@ impl Status {
         databases.retain(|_, (keys, _)| *keys > 0);
         databases
     }
+}
+
+/// The settings of eviction, as a node knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheStatus {
+    /// The value of `maxmemory-policy`; `None` for `noeviction`.
+    pub policy: Option<String>,
+    /// The databases that are caches.
+    pub databases: Vec<CacheDatabase>,
+}
+
+impl CacheStatus {
+    /// The value of `maxmemory-policy`.
+    pub fn policy(&self) -> &str {
+        self.policy.as_deref().unwrap_or("noeviction")
+    }
+}
+
+/// A database that is a cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheDatabase {
+    /// The database's number.
+    pub database: u8,
+    /// The budget over all shards, bytes.
+    pub budget: u64,
+    /// The memory of its keys in the reporting node's replicas, bytes.
+    pub bytes: u64,
+}
+
+/// The counts of client-side caching on a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrackingStatus {
+    /// The clients that have turned tracking on.
+    pub clients: u64,
+    /// The keys that these clients have read.
+    pub keys: u64,
+    /// The pairs of such a key and a client.
+    pub items: u64,
+    /// The prefixes of the clients in broadcast mode.
+    pub prefixes: u64,
+    /// The invalidation messages since this boot.
+    pub invalidations: u64,
+    /// How often the node has dropped all caches since this boot, for a new leader or a lost link.
+    pub losses: u64,
 }
 
 /// The system's statistics of the process that a node runs in.
@@ -264,6 +314,9 @@ pub struct ReplicaStatus {
     /// The number of expired keys that the replica has removed as leader since this boot.
     #[serde(default)]
     pub expired: u64,
+    /// The number of keys that the replica has evicted as leader since this boot.
+    #[serde(default)]
+    pub evicted: u64,
     /// On a leader: the number of entries by which each follower's node lags.
     pub lag: Vec<(u32, u64)>,
     /// On a leader: the number of voters that the shard can lose and stay available.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_kv::cache_settings::Policy;
 use flotilla_raft::{FollowerState, FollowerStatus, RoleName, Status as RaftStatus, Time};
 use flotilla_shard::{META, NodeId, Placement, ShardId, SlotMap};
 
@@ -15,7 +16,9 @@ use crate::shards::offload::TableFigures;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::Sending;
 use crate::transport::codec::Capacity;
-use crate::{MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status};
+use crate::{
+    CacheDatabase, CacheStatus, MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status,
+};
 
 /// The default offset of a node's cluster port from its plain port.
 const CLUSTER_PORT_OFFSET: u16 = 1_000;
@@ -69,6 +72,8 @@ impl<'a> Overview<'a> {
             used_memory: self.shards.growth.memory.map_or(0, |memory| memory.used_bytes),
             used_memory_peak: self.shards.growth.memory_peak,
             max_memory: self.shards.growth.memory.map_or(0, |memory| memory.max_bytes),
+            cache: self.cache_status(),
+            tracking: self.clients.tracking_status(),
             shortages: self.shards.shortages(self.cx, self.shards.growth.own),
             uptime_ms: now.time.since(self.cx.started.time) / 1_000,
             wall_clock_shift_ms: now.wall_shift_ms(self.cx.started),
@@ -85,6 +90,19 @@ impl<'a> Overview<'a> {
             nodes: self.cx.node_statuses(),
             shards: self.shard_statuses(),
             replicas: self.shards.replicas.values().map(|it| self.replica_status(it)).collect(),
+        }
+    }
+
+    fn cache_status(&self) -> CacheStatus {
+        let settings = &self.shards.cache.settings;
+        let of_database = |(&database, &budget)| {
+            let machines = self.shards.replicas.values().filter_map(Replica::machine);
+            let bytes = machines.map(|machine| machine.database_memory(database)).sum();
+            CacheDatabase { database, budget, bytes }
+        };
+        CacheStatus {
+            policy: (settings.policy != Policy::default()).then(|| settings.policy.name().into()),
+            databases: settings.budgets.iter().map(of_database).collect(),
         }
     }
 
@@ -331,6 +349,7 @@ impl Overview<'_> {
             lookups: replica.lookups().0,
             found: replica.lookups().1,
             expired: replica.expired,
+            evicted: replica.evicted,
             lag: lag.collect(),
             survivable_losses: self.survivable_losses(replica, &raft),
         }

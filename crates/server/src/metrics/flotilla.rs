@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use flotilla_node::CacheDatabase;
+
 use super::{Families, Labels, label, seconds};
 use crate::watch::Report;
 
@@ -9,6 +11,7 @@ pub(super) fn write(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     shards(report, to)?;
     replicas(report, to)?;
     capacity(report, to)?;
+    caches(report, to)?;
     if let Some(at) = report.certificate_expires_at {
         let help = "When the node's TLS certificate expires, seconds since 1970";
         to.gauge("flotilla_certificate_expiry_seconds", help, at)?;
@@ -82,6 +85,22 @@ fn capacity(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     }
     let help = "Whether writes are refused because memory is full";
     to.gauge("flotilla_memory_full", help, u64::from(status.memory_full))
+}
+
+fn caches(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let status = &report.status;
+    let each = |bytes: fn(&CacheDatabase) -> u64| {
+        let all = status.cache.databases.iter();
+        all.map(move |it| (label("db", format_args!("db{}", it.database)), bytes(it)))
+    };
+    let help = "Budget of a database that is a cache, over all shards";
+    to.gauges("flotilla_cache_budget_bytes", help, each(|it| it.budget))?;
+    let help = "Memory of a cache's keys in this node's replicas";
+    to.gauges("flotilla_cache_bytes", help, each(|it| it.bytes))?;
+    let help = "Invalidation messages that were sent to clients";
+    to.counter("flotilla_tracking_invalidations", help, status.tracking.invalidations)?;
+    let help = "How often all client-side caches were dropped, for a new leader or a lost link";
+    to.counter("flotilla_tracking_losses", help, status.tracking.losses)
 }
 
 fn times(report: &Report, to: &mut Families<'_>) -> fmt::Result {

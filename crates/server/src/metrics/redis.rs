@@ -27,6 +27,9 @@ fn clients(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.gauge("redis_connected_clients", "Clients", status.clients)?;
     let blocked = "Clients blocked in a command such as BLPOP";
     to.gauge("redis_blocked_clients", blocked, figures.blocked_clients)?;
+    let tracking = status.tracking;
+    to.gauge("redis_tracking_clients", "Clients with CLIENT TRACKING on", tracking.clients)?;
+    to.gauge("redis_tracking_total_keys", "Keys that clients may have cached", tracking.keys)?;
     let accepted = "Client connections accepted";
     to.counter("redis_connections_received", accepted, status.connections)?;
     let traffic = figures.traffic;
@@ -77,8 +80,8 @@ fn keys(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.counter("redis_keyspace_misses", "Failed key lookups", lookups - found)?;
     let expired: u64 = sum(|it| it.expired);
     to.counter("redis_expired_keys", "Keys removed because they expired", expired)?;
-    let evicted = "Always 0: a full node refuses writes and evicts no keys";
-    to.counter("redis_evicted_keys", evicted, 0_u64)?;
+    let evicted: u64 = sum(|it| it.evicted);
+    to.counter("redis_evicted_keys", "Keys evicted at a memory limit or a budget", evicted)?;
     let mut databases = report.status.databases(|replica| replica.role == "leader");
     databases.entry(0).or_default();
     let each = |count: fn(&(u64, u64)) -> u64| {

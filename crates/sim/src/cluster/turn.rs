@@ -157,6 +157,11 @@ impl Cluster {
                 self.checkers.on_repair(at, shard, &entries);
                 process.log.repair(shard, entries);
             }
+            Output::ReadEntries { shard, from, bytes } => {
+                let Some(process) = self.machines[at].process_of(boot) else { return };
+                let read = process.log.read_entries(shard, from, bytes);
+                self.submit_job(at, Job::Chore(read));
+            }
             Output::SnapshotBegin { shard, meta, upon } => {
                 self.checkers.transfers.on_begin(at, shard);
                 self.begin_snapshot(at, boot, shard, *meta, upon);

@@ -26,6 +26,10 @@ pub(super) fn measure_memory(cluster: &mut Cluster, at: usize, is_full: bool) ->
     };
     process.memory_full_since = is_full.then_some(now);
     let used_bytes = if is_full { MAX_BYTES } else { 0 };
-    cluster.notify_node(at, boot, Incoming::Memory(MemoryUse { used_bytes, max_bytes: MAX_BYTES }));
+    cluster.notify_node(
+        at,
+        boot,
+        Incoming::Memory(MemoryUse { used_bytes, max_bytes: MAX_BYTES, other_nodes: 0 }),
+    );
     true
 }

@@ -14,7 +14,9 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
     psubscribe ssubscribe monitor";
 
 /// Commands that are never sent, with the reason.
-const EXCLUDED: [(&str, &str); 7] = [
+const EXCLUDED: [(&str, &str); 9] = [
+    ("client|tracking", "a session has no use for pushes among its replies"),
+    ("flotilla|cache", "the models cannot tell which keys are evicted"),
     ("sentinel", "simulated machines have no Sentinel port"),
     ("quit reset", "they end the session's login; sessions close their connections instead"),
     ("client|reply", "a session matches replies to commands by counting them"),

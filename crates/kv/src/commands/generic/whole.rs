@@ -22,6 +22,7 @@ pub(crate) fn dbsize(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 /// `FLUSHALL [ASYNC | SYNC]`
 pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_flush(call)?;
+    call.state.keyspace.note_flush();
     if call.state.keyspace.undoes_flushes() {
         (0..DATABASES).try_for_each(|database| remove_each(call, database))?;
     } else {
@@ -34,6 +35,7 @@ pub(crate) fn flushall(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
 /// `FLUSHDB [ASYNC | SYNC]`
 pub(crate) fn flushdb(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     check_flush(call)?;
+    call.state.keyspace.note_flush();
     if call.state.keyspace.undoes_flushes() {
         remove_each(call, call.args.database())?;
     } else {

@@ -13,6 +13,7 @@ use flotilla_shard::ShardId;
 use super::replies::{Encoding, Replies};
 use super::replying::EXPECTED_INITIAL_BYTES;
 use super::session::{PendingSession, Protocol, Session};
+use super::tracking_mode::Tracker;
 use super::transaction::Transaction;
 use super::watch::Watch;
 use crate::clients::stats::errors::Errors;
@@ -46,6 +47,8 @@ pub struct Client {
     pub(super) transaction: Transaction,
     pub(super) pending_session: Option<Box<PendingSession>>,
     pub(crate) watch: Watch,
+    /// Set while `CLIENT TRACKING` is on.
+    pub(crate) tracker: Option<Box<Tracker>>,
     /// The error replies since the node last collected them.
     pub(super) errors: Errors,
     /// The ACL denials since the node last collected them.
@@ -92,6 +95,7 @@ impl Client {
             transaction: Transaction::default(),
             pending_session: None,
             watch,
+            tracker: None,
             errors: Errors::default(),
             denials: Vec::new(),
             is_subscribed: false,

@@ -29,6 +29,9 @@ impl Client {
             ('P', self.is_subscribed),
             ('x', self.transaction.is_open()),
             ('b', listed == Listed::Blocked),
+            ('t', self.tracker.is_some()),
+            ('R', self.tracker.as_ref().is_some_and(|it| it.is_redirect_broken)),
+            ('B', self.tracker.as_ref().is_some_and(|it| it.mode.is_broadcast())),
             ('r', session.read_only),
             ('e', session.no_evict),
             ('T', session.no_touch),
@@ -52,7 +55,7 @@ impl Client {
         line,
         "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} \
          ssub={} multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={reply_room} \
-         rbp={reply_room} obl={} oll={} omem={} tot-mem={} events=r cmd={} user={} redir=-1 \
+         rbp={reply_room} obl={} oll={} omem={} tot-mem={} events=r cmd={} user={} redir={} \
          resp={} lib-name={} lib-ver={} watch={}",
         self.id(),
         self.connected.remote,
@@ -75,6 +78,7 @@ impl Client {
         self.memory(),
         self.last.map_or("NULL", |spec| spec.name),
         shown(session.identity.user().name()),
+        self.redirect_id(),
         session.protocol.number(),
         shown(&session.library_name),
         shown(&session.library_version),

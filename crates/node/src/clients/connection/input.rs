@@ -60,6 +60,9 @@ impl Client {
             }
             match self.decode() {
                 Ok(true) => {
+                    if let Some(tracker) = &mut self.tracker {
+                        tracker.on_request(self.args.as_args(), self.transaction.is_open());
+                    }
                     if let Some(spec) = self.admit(options, level) {
                         self.last = Some(spec);
                         return Next::Command(spec);

@@ -263,7 +263,11 @@ mod tests {
     fn the_largest_buffers_go_when_all_together_are_too_large() {
         for (command, grace) in [("SUBSCRIBE news", 0), ("MONITOR", 0), ("PING", 1_100_000)] {
             let mut host = host_with(command);
-            host.tell(Event::Memory(MemoryUse { used_bytes: 0, max_bytes: 100 << 20 }));
+            host.tell(Event::Memory(MemoryUse {
+                used_bytes: 0,
+                max_bytes: 100 << 20,
+                other_nodes: 0,
+            }));
             for (conn, megabytes) in READERS.into_iter().zip([7, 13, 6]) {
                 assert_eq!(host.closed, []);
                 set_unsent(&mut host, conn, megabytes << 20);

@@ -197,6 +197,11 @@ impl Replies {
         self.places.len()
     }
 
+    /// The numbers of these places.
+    pub(super) fn open_places(&self) -> Range<u64> {
+        self.first..self.first + self.places.len() as u64
+    }
+
     /// Bytes of replies that have not been taken.
     pub(super) fn bytes(&self) -> usize {
         self.ready.len() + self.held_live

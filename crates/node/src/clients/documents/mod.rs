@@ -17,7 +17,7 @@ pub(crate) mod reloads;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_kv::{DocumentKind, Documents};
+use flotilla_kv::Documents;
 use flotilla_raft::Time;
 use flotilla_shard::{LEVEL_2, META, NodeId};
 
@@ -295,8 +295,7 @@ pub(crate) fn documents(shards: &Shards) -> Option<&Documents> {
 
 /// The number of changes to documents of all kinds that the local replica has applied.
 fn stored_version(shards: &Shards) -> u64 {
-    let kinds = [DocumentKind::Functions, DocumentKind::Scripts, DocumentKind::Users];
-    documents(shards).map_or(0, |stored| kinds.into_iter().map(|kind| stored.version(kind)).sum())
+    documents(shards).map_or(0, Documents::total_version)
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! The side effects of node-local commands, which the node applies after the command.
 
+use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::command::{PubSubVerb, ScriptVerb};
 use flotilla_raft::Time;
 
 use super::Reconfigured;
 use crate::ConnId;
-use crate::clients::connection::{ClientChange, Paused, Session};
+use crate::clients::connection::{ClientChange, Paused, Session, TrackingMode};
 use crate::clients::users::UserChange;
 
 /// The side effects of a node-local command.
@@ -19,6 +20,8 @@ pub(crate) struct Change {
     pub(crate) action: Option<NodeAction>,
     /// A change of users. The reply comes when that change completes.
     pub(crate) users: Option<UserChange>,
+    /// A new eviction policy. The reply comes when that change completes.
+    pub(crate) policy: Option<Policy>,
 }
 
 impl Change {
@@ -75,7 +78,11 @@ pub(crate) enum NodeAction {
     Monitor,
     /// `ACL LOG RESET`.
     ResetAclLog,
-    /// `RESET`: ends the client's subscriptions and its `MONITOR` mode.
+    /// `CLIENT TRACKING`: the new mode, or `None` for `OFF`.
+    Track(Option<TrackingMode>),
+    /// `CLIENT CACHING`.
+    ChooseCaching,
+    /// `RESET`: ends the client's subscriptions, its tracking and its `MONITOR` mode.
     StopListening,
     /// `CLIENT UNBLOCK`.
     Unblock {

@@ -2,12 +2,14 @@
 //! that clients and tools expect.
 
 use flotilla_access::DEFAULT;
+use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::execute::Glob;
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
 
 use super::{Change, NodeAction, View, error_about, ok};
 use crate::PortKind;
-use crate::clients::connection::Client;
+use crate::clients::connection::{Client, needs_level};
 use crate::clients::settings::Changed;
 use crate::clients::users::UserChange;
 use crate::limits::CONFIG_PATTERNS_MAX;
@@ -60,7 +62,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
         return Change::default();
     }
     let table = parameters(client.port_kind(), view);
-    let (mut changes, mut users) = (Reconfigured::default(), None);
+    let (mut changes, mut users, mut policy) = (Reconfigured::default(), None, None);
     for (place, [name, value]) in pairs.iter().enumerate() {
         let known = table.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         let Some((known, present)) = known else {
@@ -74,6 +76,8 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
         } else if *known == "maxmemory" {
             size_bytes(&String::from_utf8_lossy(value))
                 .map(|bytes| changes.max_memory = Some(bytes))
+        } else if *known == "maxmemory-policy" {
+            new_policy(value, present, view).map(|new| policy = new)
         } else if *known == "requirepass" {
             let rule = if value.is_empty() { b"nopass".to_vec() } else { [b">", *value].concat() };
             let (name, rules) = (DEFAULT.to_vec(), vec![b"resetpass".to_vec(), rule]);
@@ -95,8 +99,24 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
             return Change::default();
         }
     }
+    if users.is_some() && policy.is_some() {
+        encode::error(
+            out,
+            "ERR CONFIG SET failed - set requirepass and maxmemory-policy one by one",
+        );
+        return Change::default();
+    }
     ok(out);
-    Change { users, ..NodeAction::Reconfigure(changes).into() }
+    Change { users, policy, ..NodeAction::Reconfigure(changes).into() }
+}
+
+/// Parses a value of `maxmemory-policy`. Returns `None` if the cluster has that policy.
+fn new_policy(value: &[u8], present: &str, view: &dyn View) -> Result<Option<Policy>, String> {
+    let policy = Some(Policy::parse(value)?).filter(|policy| policy.name() != present);
+    if policy.is_some() && view.level() < LEVEL_2 {
+        return Err(needs_level("eviction", LEVEL_2, view.level()).replace("ERR ", ""));
+    }
+    Ok(policy)
 }
 
 /// Every parameter and its value, by name.
@@ -120,7 +140,7 @@ fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&'static str, String
         ("cluster-require-full-coverage", "no"),
         ("daemonize", "no"),
         ("databases", databases),
-        ("maxmemory-policy", "noeviction"),
+        ("maxmemory-policy", status.cache.policy()),
         ("replicaof", ""),
         ("requirepass", password),
         ("slaveof", ""),

@@ -13,7 +13,7 @@ use super::cluster::Topology;
 use super::saving::LAST_SAVE_TIME;
 use super::session::REDIS_VERSION;
 use crate::clients::connection::Client;
-use crate::{CommandCount, PortKind, ReplicaStatus, Status};
+use crate::{CacheDatabase, CommandCount, PortKind, ReplicaStatus, Status};
 
 /// A section's argument name, heading and writer function.
 type Section = (&'static str, &'static str, fn(&Inputs<'_>, &mut Lines));
@@ -139,7 +139,7 @@ fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
 fn clients(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("connected_clients", inputs.status.clients);
     lines.field("blocked_clients", inputs.view.blocked_clients().len());
-    lines.field("tracking_clients", 0);
+    lines.field("tracking_clients", inputs.status.tracking.clients);
     let (mut subscribers, mut watching, mut watched) = (0, 0, 0);
     inputs.view.each_client(&mut |client| {
         subscribers += u64::from(client.is_subscribed());
@@ -167,7 +167,10 @@ fn memory(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("number_of_functions", functions);
     lines.field("number_of_libraries", libraries);
     lines.size("maxmemory", inputs.status.max_memory);
-    lines.field("maxmemory_policy", "noeviction");
+    lines.field("maxmemory_policy", inputs.status.cache.policy());
+    for CacheDatabase { database, budget, bytes } in &inputs.status.cache.databases {
+        lines.field(&format!("cache_db{database}"), format_args!("budget={budget},bytes={bytes}"));
+    }
 }
 
 fn persistence(inputs: &Inputs<'_>, lines: &mut Lines) {
@@ -215,14 +218,21 @@ fn stats(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("keyspace_misses", lookups - found);
     let expired: u64 = inputs.status.data_replicas().map(|replica| replica.expired).sum();
     lines.field("expired_keys", expired);
-    // The node rejects writes instead of evicting keys, and never forks.
-    lines.field("evicted_keys", 0);
+    let evicted: u64 = inputs.status.data_replicas().map(|replica| replica.evicted).sum();
+    lines.field("evicted_keys", evicted);
+    // The node never forks.
     lines.field("latest_fork_usec", 0);
     lines.field("total_forks", 0);
     let [channels, patterns, shard_channels] = inputs.view.channels();
     lines.field("pubsub_channels", channels);
     lines.field("pubsub_patterns", patterns);
     lines.field("pubsubshard_channels", shard_channels);
+    let tracking = inputs.status.tracking;
+    lines.field("tracking_total_keys", tracking.keys);
+    lines.field("tracking_total_items", tracking.items);
+    lines.field("tracking_total_prefixes", tracking.prefixes);
+    lines.field("tracking_invalidations", tracking.invalidations);
+    lines.field("tracking_losses", tracking.losses);
     lines.field("longest_turn_usec", inputs.status.longest_turn_micros);
     lines.field("longest_turn_lately_usec", inputs.status.longest_turn_lately_micros);
 }

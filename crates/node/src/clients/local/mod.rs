@@ -120,10 +120,10 @@ fn client_command(client: &Client, verb: ClientVerb, view: &dyn View, out: &mut 
         ClientVerb::Pause => return control::pause(client, view, out),
         ClientVerb::Unpause => return done(NodeAction::EndPause, out),
         ClientVerb::Unblock => return control::unblock(client, view, out),
-        ClientVerb::Tracking => tracking::switch(client, out),
-        ClientVerb::Caching => encode::error(out, tracking::NO_MODE),
-        ClientVerb::GetRedir => encode::integer(out, -1),
-        ClientVerb::TrackingInfo => tracking::info(out),
+        ClientVerb::Tracking => return tracking::switch(client, view, out),
+        ClientVerb::Caching => return tracking::choose(client, out),
+        ClientVerb::GetRedir => encode::integer(out, client.redirect_id()),
+        ClientVerb::TrackingInfo => tracking::info(client, out),
     }
     Change::default()
 }

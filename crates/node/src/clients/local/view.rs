@@ -47,6 +47,9 @@ pub(crate) trait View {
     /// Visits the connected clients in any order; may skip the calling client.
     fn each_client(&self, visit: &mut dyn FnMut(&Client));
 
+    /// Whether a client with this id is connected.
+    fn has_client(&self, id: u64) -> bool;
+
     /// The ids of the blocked clients, as in `CLIENT ID`.
     fn blocked_clients(&self) -> Vec<u64>;
 

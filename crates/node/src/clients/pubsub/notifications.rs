@@ -97,6 +97,7 @@ fn class_of(event: &str) -> char {
     match event {
         "new" => 'n',
         "expired" => 'x',
+        "evicted" => 'e',
         "set" | "setrange" | "setbit" | "append" | "incrby" | "incrbyfloat" | "pfadd" => '$',
         "rpush" | "rpop" | "sortstore" => 'l',
         _ => match event.as_bytes().first() {

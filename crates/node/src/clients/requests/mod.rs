@@ -184,6 +184,11 @@ impl Requests {
         self.queues.get(shard).is_some_and(RequestQueue::is_lost)
     }
 
+    /// The owner of the pending write with this seq.
+    pub(crate) fn owner_of_write(&self, shard: ShardId, seq: u64) -> Option<ReplyTo> {
+        self.queues.get(shard)?.owner_of_write(seq)
+    }
+
     /// The node that has got a shard's last request.
     pub(crate) fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         self.queues.get(shard)?.target().map(|(_, node)| node)

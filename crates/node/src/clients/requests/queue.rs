@@ -24,6 +24,7 @@ use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
 use crate::clients::connection::{OpenRequests, RequestKind};
+use crate::clients::requests::ReplyTo;
 use crate::clients::requests::window::LONG_BYTES;
 use crate::event::ConnId;
 
@@ -128,6 +129,12 @@ impl RequestQueue {
             last_attempt: 0,
             bytes: 0,
         }
+    }
+
+    /// The owner of the pending write with this seq.
+    pub(crate) fn owner_of_write(&self, seq: u64) -> Option<ReplyTo> {
+        let at = self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?;
+        Some(self.writes[at].reply_to)
     }
 
     /// Queues a request and counts it in `open`, the client's open requests in this shard. A

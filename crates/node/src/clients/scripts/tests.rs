@@ -136,7 +136,11 @@ fn full_memory_stops_a_script_at_its_first_growing_command() {
     for mut host in hosts() {
         host.may_warn = true;
         ask(&mut host, "MSET a 1 b 2");
-        host.tell(Event::Memory(MemoryUse { used_bytes: 200 << 20, max_bytes: 100 << 20 }));
+        host.tell(Event::Memory(MemoryUse {
+            used_bytes: 200 << 20,
+            max_bytes: 100 << 20,
+            other_nodes: 0,
+        }));
         for keys in [&["a"][..], &["a", "b", "c", "d"], &[]] {
             let mut run = |script: &str| eval(&mut host, script, keys);
             let set = "return redis.call('SET', 'a', 2)";

@@ -49,7 +49,7 @@ impl AccessTimes {
     #[cold]
     fn record(&mut self, args: Args<'_>, now: u32) {
         let spec = entry_with_keys(args);
-        if spec.is_some_and(|spec| !uses_keys(spec)) {
+        if spec.is_some_and(|spec| !spec.uses_keys()) {
             return;
         }
         // Scripts, packs of commands and the patterns of `SORT` use keys that no argument names.
@@ -67,13 +67,6 @@ impl AccessTimes {
 /// The row of a client's command, or of a peek, which names the keys of clients' commands.
 pub(super) fn entry_with_keys(args: Args<'_>) -> Option<&'static Spec> {
     resolve(args).ok().or_else(|| entry_of(args).filter(|spec| spec.role == Role::Peek))
-}
-
-/// Whether a command counts as a use. As in Redis, looking at a key from outside does not.
-fn uses_keys(spec: &Spec) -> bool {
-    let looks =
-        matches!(spec.role, Role::Inspect | Role::Object | Role::Frequency | Role::IdleTime);
-    !looks && (spec.has_keys() || spec.is_write())
 }
 
 fn seconds(millis: u64) -> u32 {

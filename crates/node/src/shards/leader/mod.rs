@@ -5,6 +5,7 @@
 mod access_times;
 pub(crate) mod clock;
 pub(crate) mod epoch_gate;
+pub(crate) mod eviction;
 pub(crate) mod group_commit;
 pub(crate) mod hot_keys;
 pub(crate) mod idle_entry;
@@ -12,6 +13,7 @@ pub(crate) mod locked_reads;
 pub(crate) mod preferred;
 pub(crate) mod reads;
 pub(crate) mod reservations;
+pub(crate) mod trackers;
 pub(crate) mod wakeups;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -27,9 +29,11 @@ use crate::shards::forwarded::EncodedBatch;
 use crate::shards::leader::access_times::AccessTimes;
 use crate::shards::leader::clock::{Reading, ShardClock};
 use crate::shards::leader::epoch_gate::EpochGate;
+use crate::shards::leader::eviction::Eviction;
 use crate::shards::leader::group_commit::InFlight;
 use crate::shards::leader::hot_keys::HotKeys;
 use crate::shards::leader::locked_reads::LockedReads;
+use crate::shards::leader::trackers::Trackers;
 use crate::shards::leader::wakeups::WakeupRegistry;
 use crate::shards::replies::{Answer, Replies};
 use crate::transport::codec::RefusalReason;
@@ -92,6 +96,9 @@ pub(crate) struct LeaderState {
     pub(crate) heavy_reads: Option<HeavyReads>,
     /// The wakeup registrations of clients blocked on this shard's keys.
     pub(crate) wakeups: WakeupRegistry,
+    /// The nodes whose clients cache values of this shard.
+    pub(crate) trackers: Trackers,
+    pub(crate) eviction: Eviction,
     hot_keys: HotKeys,
     access_times: AccessTimes,
     next_request: u64,
@@ -126,6 +133,8 @@ impl LeaderState {
             locked: LockedReads::default(),
             heavy_reads: None,
             wakeups: WakeupRegistry::default(),
+            trackers: Trackers::default(),
+            eviction: Eviction::default(),
             hot_keys: HotKeys::default(),
             access_times: AccessTimes::default(),
             next_request: 1,
@@ -212,7 +221,10 @@ impl LeaderState {
 
     /// Whether staged batches must wait.
     fn is_held(&self) -> bool {
-        self.blocked || self.is_delayed || self.wakeups.reservations.holds_writes()
+        self.blocked
+            || self.is_delayed
+            || self.eviction.holds_writes
+            || self.wakeups.reservations.holds_writes()
     }
 
     /// The number of staged commands that can be proposed now.

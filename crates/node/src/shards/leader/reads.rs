@@ -269,7 +269,7 @@ impl LeaderState {
                     break;
                 };
                 let uses = (&mut self.hot_keys, &mut self.access_times, now_ms);
-                answer(shard, read, (outcome, start), uses, replies);
+                answer(shard, read, (outcome, start), uses, Some(machine), replies);
                 (served, joined) = (served + 1, read.joined);
                 let more = work_of(read);
                 (work, replies.work) = (work + more, replies.work + more);
@@ -301,7 +301,7 @@ impl LeaderState {
         for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
             let start = replies.store_owned(reply);
             let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);
-            answer(shard, read, (outcome, start), uses, replies);
+            answer(shard, read, (outcome, start), uses, None, replies);
         }
     }
 }
@@ -325,6 +325,7 @@ fn answer(
     read: &LeaderRead,
     (outcome, start): (ReadOutcome, usize),
     (hot_keys, access_times, now_ms): (&mut HotKeys, &mut AccessTimes, u64),
+    machine: Option<&Machine>,
     replies: &mut Replies,
 ) {
     let args = read.args.as_args();
@@ -334,7 +335,10 @@ fn answer(
     if replies.bytes.get(start) == Some(&b'-')
         && let (Ok(spec), Some(key)) = (resolve(args), args.get(2))
         && let Some(number) = match spec.role {
-            Role::Frequency => Some(hot_keys.frequency(args.database(), key, now_ms).into()),
+            Role::Frequency => {
+                let uses = machine.map_or(0, |machine| machine.recent_uses(key));
+                Some(uses.max(hot_keys.frequency(args.database(), key, now_ms).into()).into())
+            }
             Role::IdleTime => Some(access_times.idle_seconds(key, now_ms).into()),
             _ => None,
         }

@@ -473,10 +473,11 @@ impl Shards {
     }
 
     /// Drops the registrations of an unreachable node in all shards.
-    pub(crate) fn forget_wakeups_of(&mut self, node: NodeId) {
+    pub(crate) fn forget_registrations_of(&mut self, node: NodeId) {
         for replica in self.replicas.values_mut() {
             if let Replica { lead: Some(lead), state, .. } = replica {
                 lead.wakeups.forget_node(state, node);
+                lead.trackers.forget(node);
             }
         }
     }

@@ -37,6 +37,8 @@ pub(crate) struct Applied {
     had_transactions: bool,
     /// The number of keys that the entry removed because they had expired.
     expired: u64,
+    /// The number of keys that the entry evicted.
+    evicted: u64,
     /// The bytes that the entry generated beyond its payload.
     generated_bytes: usize,
     /// The reason why the replica must halt, if any.
@@ -82,9 +84,16 @@ impl Replica {
                 break;
             }
             let is_answered = |origin| gets_replies(cx, leads, origin);
+            let is_tracked = self.lead.as_ref().is_some_and(|lead| lead.trackers.has_any());
+            if is_tracked {
+                machine.record_changed_keys();
+            }
             let applied = apply_entry(machine, &entry, is_answered, &mut self.answers);
             let cost = entry.payload.len() + ENTRY_COST_BYTES + applied.generated_bytes;
             self.record_applied(&entry, applied)?;
+            if is_tracked {
+                self.invalidate_changed_keys(replies);
+            }
             if let Some(lead) = &mut self.lead {
                 lead.wakeups.on_answers(&self.answers);
             }
@@ -103,12 +112,21 @@ impl Replica {
         replies: &mut Replies,
     ) -> Result<(), Halt> {
         self.record_applied(entry, applied)?;
+        self.invalidate_changed_keys(replies);
         if let Some(lead) = &mut self.lead {
             lead.wakeups.on_answers(answers);
         }
         let leads = self.lead.is_some();
         queue_replies(self.shard, answers, |origin| gets_replies(cx, leads, origin), replies);
         Ok(())
+    }
+
+    /// Queues the invalidations for the keys that the last entry has changed, if it has named them.
+    fn invalidate_changed_keys(&mut self, replies: &mut Replies) {
+        let keys = self.machine_mut().map(Machine::take_changed_keys);
+        if let Some((lead, keys)) = self.lead.as_ref().zip(keys) {
+            lead.trackers.on_changes(self.shard, &keys, &mut replies.invalidations);
+        }
     }
 
     #[inline]
@@ -126,6 +144,7 @@ impl Replica {
         if let Some(lead) = &mut self.lead {
             lead.open |= entry.kind == EntryKind::Empty && lead.term == entry.term;
             self.expired += applied.expired;
+            self.evicted += applied.evicted;
         }
         Ok(())
     }
@@ -157,6 +176,7 @@ pub(crate) fn apply_entry(
 ) -> Applied {
     answers.clear();
     let (had_transactions, expired_before) = (machine.has_open_transactions(), machine.expired());
+    let evicted_before = machine.evicted();
     let apply = || machine.apply_for(entry.index.0, payload_of(entry), is_answered, answers);
     let failure = match catch_unwind(AssertUnwindSafe(apply)) {
         Ok(Ok(())) => None,
@@ -164,7 +184,8 @@ pub(crate) fn apply_entry(
         Err(panic) => Some(panic_text(panic.as_ref())),
     };
     let (expired, generated_bytes) = (machine.expired() - expired_before, machine.take_padded());
-    Applied { had_transactions, expired, generated_bytes, failure }
+    let evicted = machine.evicted() - evicted_before;
+    Applied { had_transactions, expired, evicted, generated_bytes, failure }
 }
 
 /// Raft's own entries have no payload for the machine, which still counts them.
@@ -176,9 +197,11 @@ pub(crate) fn payload_of(entry: &Entry) -> &[u8] {
 }
 
 /// The leader and the origin's own replica produce the replies for an origin. Past incarnations, as
-/// in a replayed log, get no replies.
+/// in a replayed log, get no replies. A node with tracking clients waits for the leader's reply,
+/// which follows the invalidations (P28).
 fn gets_replies(cx: &Context, leads: bool, origin: Origin) -> bool {
-    (leads || origin.node == cx.me.0) && (origin == cx.origin || cx.peers.is_present(origin))
+    (leads || (origin.node == cx.me.0 && !cx.has_tracking_clients))
+        && (origin == cx.origin || cx.peers.is_present(origin))
 }
 
 /// Queues the replies of an entry for the origins that `is_answered` accepts.

@@ -10,7 +10,8 @@ use crate::shards::Shards;
 use crate::shards::offload::TableChange;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::{
-    Creating, FULL_FACTOR, SENDING_FACTOR, SLICE_BYTES, STALLED_MICROS, UNTHROTTLE_FACTOR, paced,
+    APPENDS_OPEN_MAX, Creating, FULL_FACTOR, HURRIED_SLICES, SENDING_FACTOR, SLICE_BYTES,
+    STALLED_MICROS, UNTHROTTLE_FACTOR, paced,
 };
 
 /// The size of a log that makes snapshots due, and its thresholds, bytes.
@@ -71,6 +72,22 @@ impl Shards {
         let Some(creating) = &mut self.snapshots.creating else { return };
         // The log grows during a pause between two parts, too.
         creating.is_unthrottled |= size.is_some_and(|size| size.is_times(UNTHROTTLE_FACTOR));
+        for _ in 0..HURRIED_SLICES {
+            let Some(creating) = &mut self.snapshots.creating else { return };
+            let machine = self.replicas.get(creating.shard).and_then(Replica::machine);
+            let is_hurried = machine.is_some_and(|machine| self.cache.hurries_snapshot(machine));
+            creating.is_unthrottled |= is_hurried;
+            creating.appends_max = if is_hurried { HURRIED_SLICES } else { APPENDS_OPEN_MAX };
+            self.serialize_slice(cx, now);
+            if !is_hurried {
+                return;
+            }
+        }
+    }
+
+    /// Serializes one slice of the current snapshot, unless the snapshot must wait.
+    fn serialize_slice(&mut self, cx: &mut Context, now: Now) {
+        let Some(creating) = &mut self.snapshots.creating else { return };
         if !creating.can_serialize()
             || (now.time < creating.next_slice_at && !creating.is_unthrottled)
         {
@@ -148,7 +165,7 @@ impl Shards {
         for replica in self.replicas.values() {
             let shard = replica.shard;
             let is_deferred = self.waits_for_transfer(cx, shard, size, now.time);
-            let grown = replica.raft.log_bytes() > 0 && replica.applied > replica.snapshot.index;
+            let grown = replica.applied > replica.snapshot.index;
             if grown && !is_deferred && replica.has_table() {
                 self.snapshots.due.push_back(shard);
                 self.snapshots.round_began = Some(now.time);

@@ -28,6 +28,9 @@ use crate::transport::codec::{Snapshot, SnapshotOutcome, SnapshotReply};
 pub(crate) const SLICE_BYTES: usize = 64 << 10;
 /// The maximum number of chunks that the driver has yet to append; beyond, serialization waits.
 pub(crate) const APPENDS_OPEN_MAX: u32 = 4;
+/// The most slices of a turn, and chunks that the driver has yet to append, while a snapshot's old
+/// values are about to outgrow the memory that is planned for them.
+pub(crate) const HURRIED_SLICES: u32 = 32;
 /// While a snapshot is being sent, a new one of its shard waits until the log reaches this multiple
 /// of the threshold; otherwise the follower would never catch up.
 pub(crate) const SENDING_FACTOR: u64 = 2;
@@ -72,6 +75,8 @@ pub(crate) struct Creating {
     pub(crate) written: u64,
     /// The number of chunks that the driver has yet to append.
     pub(crate) appends_open: u32,
+    /// With this many such chunks, serialization waits.
+    pub(crate) appends_max: u32,
     /// Whether the driver has yet to report the slots reused from the previous snapshot.
     pub(crate) waits: bool,
     /// The time at which the rate limit allows the next slice.
@@ -91,6 +96,7 @@ impl Creating {
             chunk: Vec::new(),
             written: 0,
             appends_open: 0,
+            appends_max: APPENDS_OPEN_MAX,
             waits,
             next_slice_at: Time(0),
             is_unthrottled: false,
@@ -100,7 +106,7 @@ impl Creating {
 
     /// Whether the next slice can be serialized.
     pub(crate) fn can_serialize(&self) -> bool {
-        !self.waits && !self.finishing && self.appends_open < APPENDS_OPEN_MAX
+        !self.waits && !self.finishing && self.appends_open < self.appends_max
     }
 }
 

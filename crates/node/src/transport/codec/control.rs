@@ -30,6 +30,9 @@ pub(crate) enum Control {
     Lease(LeaseMessage),
     /// A job executes a read of the receiver in this shard; only from feature level 2 on.
     LongRead(ShardId),
+    /// The bytes of keys that the sender has room for in each of these shards, which the receiver
+    /// leads; only while keys may be evicted (P27).
+    Allowances(Vec<(ShardId, u64)>),
 }
 
 /// A message of the lease on users, functions and scripts (P19).

@@ -245,6 +245,8 @@ pub(crate) fn packets(input: &[u8]) {
                 }
             })
         }
+        PacketKind::Tracking => super::TrackingItems::new(body)
+            .try_for_each(|item| item.map(|item| super::put_tracking(&mut again, item))),
         PacketKind::Snapshot => Snapshot::decode(body).map(|chunk| chunk.encode(&mut again)),
         PacketKind::SnapshotReply => {
             SnapshotReply::decode(body).map(|reply| reply.encode(&mut again))

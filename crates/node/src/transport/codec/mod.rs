@@ -21,6 +21,7 @@
 //! | 13 | Channels | [`ChannelItems`] | published messages and subscriber counts (P18) |
 //! | 14 | [`Control`] | JSON | addresses, joins, stops, reports for the planner (P21 to P23) |
 //! | 15 | Challenge | a nonce | goes before the hello where links have a secret (P20) |
+//! | 16 | Tracking | [`TrackingItems`] | the keys that clients cache, and their changes (P28) |
 //!
 //! In the byte tables `number` is an unsigned LEB128 number of at most 64 bits, `flag` a byte that
 //! is 0 or 1, and `bytes` a number (the length) and that many bytes; every other integer is
@@ -47,6 +48,7 @@ mod raft_codec;
 mod replies;
 mod requests;
 mod snapshot;
+mod tracking;
 mod wakeups;
 mod wire;
 
@@ -68,6 +70,7 @@ pub(crate) use raft_codec::{RaftEncoder, RaftPacket, begin_raft, decode_raft, le
 pub(crate) use replies::{ReadOutcome, RefusalReason, Replies, Reply, ReplyEncoder, WriteOutcome};
 pub(crate) use requests::{ConfirmingTerm, Request, RequestEncoder, Requests};
 pub(crate) use snapshot::{ChunkView, Snapshot, SnapshotOutcome, SnapshotReply};
+pub(crate) use tracking::{TrackingItem, TrackingItems, TrackingMessage, put_tracking};
 pub(crate) use wakeups::{BlockedId, WakeupItem, WakeupItems, WakeupMessage, put_wakeup};
 
 /// The first bytes that the dialling node sends. No request of a client begins with byte 0xF1.

@@ -42,6 +42,8 @@ pub(crate) enum PacketKind {
     Control = 14,
     /// A nonce, for which the receiver has to prove that it knows the secret.
     Challenge = 15,
+    /// [`super::TrackingMessage`], any number.
+    Tracking = 16,
 }
 
 impl PacketKind {
@@ -63,6 +65,7 @@ impl PacketKind {
             13 => Self::Channels,
             14 => Self::Control,
             15 => Self::Challenge,
+            16 => Self::Tracking,
             _ => return None,
         };
         Some(kind)

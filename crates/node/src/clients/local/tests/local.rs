@@ -240,10 +240,12 @@ fn client_list_is_a_line_per_client_by_id() {
 #[test]
 fn config_get_matches_patterns() {
     let pair = "$9\r\nmaxmemory\r\n$1\r\n0\r\n$17\r\nmaxmemory-clients\r\n$1\r\n0\r\n\
-                $16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n";
+                $27\r\nmaxmemory-eviction-tenacity\r\n$2\r\n10\r\n\
+                $16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n\
+                $17\r\nmaxmemory-samples\r\n$1\r\n5\r\n";
     let save = "$4\r\nsave\r\n$0\r\n\r\n";
     let request = "CONFIG GET MAXMEM* sav?";
-    both(PortKind::Plain, request, &format!("*8\r\n{pair}{save}"), &format!("%4\r\n{pair}{save}"));
+    both(PortKind::Plain, request, &format!("*12\r\n{pair}{save}"), &format!("%6\r\n{pair}{save}"));
     both(PortKind::Plain, "CONFIG GET nosuch", "*0\r\n", "%0\r\n");
     let many = format!("CONFIG GET{}", " ?".repeat(1_025));
     same(&many, "-ERR more than 1024 patterns: split the call\r\n");
@@ -392,7 +394,8 @@ fn info_has_redis_sections() {
          instantaneous_output_kbps:1.00\r\ntotal_error_replies:0\r\n\
          keyspace_hits:14\r\nkeyspace_misses:4\r\nexpired_keys:6\r\nevicted_keys:0\r\n\
          latest_fork_usec:0\r\ntotal_forks:0\r\npubsub_channels:2\r\npubsub_patterns:1\r\n\
-         pubsubshard_channels:0\r\n\
+         pubsubshard_channels:0\r\ntracking_total_keys:0\r\ntracking_total_items:0\r\n\
+         tracking_total_prefixes:0\r\ntracking_invalidations:0\r\ntracking_losses:0\r\n\
          longest_turn_usec:900\r\nlongest_turn_lately_usec:80\r\n\r\n\
          # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\
          master_failover_state:no-failover\r\n\

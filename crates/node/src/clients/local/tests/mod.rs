@@ -43,6 +43,10 @@ impl View for World {
         self.now
     }
 
+    fn has_client(&self, id: u64) -> bool {
+        self.others.iter().any(|client| client.id() == id)
+    }
+
     fn sentinel_candidates(&self) -> Vec<NodeStatus> {
         self.status.nodes.clone()
     }
@@ -247,6 +251,7 @@ fn replica(shard: u32, role: &str, applied: u64, keys: u64) -> ReplicaStatus {
         lookups: 9,
         found: 7,
         expired: 3,
+        evicted: 0,
         lag: if role == "leader" { vec![(2, 0), (3, 1)] } else { Vec::new() },
         survivable_losses: (role == "leader").then_some(1),
     }

@@ -162,9 +162,6 @@ fn pauses_and_what_is_not_tracked() {
     ];
     let mut client = client(1, PortKind::Plain);
     dialogue(&mut client, &world, &lines);
-    // Redis supports this.
-    let refused = ask(&mut client, &world, "CLIENT TRACKING ON");
-    assert!(refused.starts_with("-ERR client-side caching is not possible: "), "{refused}");
 }
 
 /// A majority of three is two: the leader and one replica.

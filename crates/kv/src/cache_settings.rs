@@ -1,0 +1,99 @@
+//! The settings that make a cluster, or some of its databases, a cache.
+//!
+//! Shard 0 stores them as [documents](crate::documents), from feature level 2 on.
+//!
+//! | document | content |
+//! |---|---|
+//! | `policy` | the name of a [`Policy`] |
+//! | the number of a database, in decimal | its budget: bytes, in decimal |
+
+use std::collections::BTreeMap;
+
+use crate::documents::{Documents, Kind};
+use crate::keyspace::DATABASES;
+
+/// The name of the policy's document.
+pub(crate) const POLICY: &[u8] = b"policy";
+
+/// The order in which keys are evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Order {
+    /// The keys that were not used lately go first.
+    Recency,
+    /// The keys that are used least go first.
+    Frequency,
+    Random,
+    /// The keys that expire soonest go first.
+    Expiry,
+}
+
+/// Redis's policies in its order: the name, whether only expiring keys are evicted, and the order.
+const POLICIES: [(&str, Option<(bool, Order)>); 8] = [
+    ("volatile-lru", Some((true, Order::Recency))),
+    ("volatile-lfu", Some((true, Order::Frequency))),
+    ("volatile-random", Some((true, Order::Random))),
+    ("volatile-ttl", Some((true, Order::Expiry))),
+    ("allkeys-lru", Some((false, Order::Recency))),
+    ("allkeys-lfu", Some((false, Order::Frequency))),
+    ("allkeys-random", Some((false, Order::Random))),
+    ("noeviction", None),
+];
+
+/// A value of `maxmemory-policy`. The default is `noeviction`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Policy(pub(crate) Option<(bool, Order)>);
+
+impl Policy {
+    /// Parses a policy's name in any case. The error lists the names.
+    pub fn parse(word: &[u8]) -> Result<Self, String> {
+        let found = POLICIES.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+        found.map(|(_, rule)| Self(*rule)).ok_or_else(|| {
+            let names = POLICIES.map(|(name, _)| name).join(", ");
+            format!("argument(s) must be one of the following: {names}")
+        })
+    }
+
+    /// The name, as Redis has it.
+    pub fn name(self) -> &'static str {
+        let found = POLICIES.iter().find(|(_, rule)| *rule == self.0);
+        found.expect("every policy comes from the list").0
+    }
+}
+
+/// The keys that a cluster may evict.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CacheSettings {
+    /// The policy at a node's memory limit, for all databases.
+    pub policy: Policy,
+    /// The databases that are caches, each with its budget over all shards, bytes.
+    pub budgets: BTreeMap<u8, u64>,
+}
+
+impl CacheSettings {
+    /// Reads the settings from shard 0's documents.
+    pub fn of(documents: &Documents) -> Self {
+        let mut settings = Self::default();
+        for (name, value) in documents.iter_of(Kind::SETTINGS) {
+            if name == POLICY {
+                settings.policy = Policy::parse(value).unwrap_or_default();
+            } else {
+                settings.budgets.extend(database_in(name).zip(number_in(value)));
+            }
+        }
+        settings
+    }
+
+    /// Whether any key may be evicted.
+    pub fn evicts(&self) -> bool {
+        self.policy.0.is_some() || !self.budgets.is_empty()
+    }
+}
+
+/// Parses the number of a database.
+pub(crate) fn database_in(word: &[u8]) -> Option<u8> {
+    u8::try_from(number_in(word)?).ok().filter(|database| *database < DATABASES)
+}
+
+pub(crate) fn number_in(word: &[u8]) -> Option<u64> {
+    str::from_utf8(word).ok()?.parse().ok()
+}

@@ -1,0 +1,225 @@
+//! Eviction (P27): the leader chooses keys, and an entry removes them on all replicas.
+//!
+//! A shard evicts for two reasons. A database that is a cache exceeds its budget, of which each
+//! shard has the share of its slots. Or all keys exceed the shard's *allowance*, the memory that
+//! its replicas have for data: then the caches go first, and then the keys that the policy names.
+//!
+//! | bytes | field of an eviction entry |
+//! |---|---|
+//! | 1 | format, 3: distinct from those of [`crate::entry`] and [`crate::cluster`] |
+//! | 2 | version of the command table (P12) |
+//! | per key: 1 + 2 + 8 | database, slot, hash of the key |
+//! | 4 | low bits of the digest of the key's value and expiry |
+//!
+//! Integers are little-endian. The entry spares a key that is locked, or whose digest has changed.
+
+mod hand;
+
+use std::collections::BTreeMap;
+
+use flotilla_shard::{LEVEL_2, SLOTS};
+
+use crate::args::Reader;
+use crate::cache_settings::{CacheSettings, Order};
+use crate::command::{TABLE_VERSION, table_version};
+use crate::keyspace::{Aging, DatabaseSet, LockedKey, Victim};
+use crate::machine::{FREED_PER_ENTRY, Machine};
+use hand::{Hand, Selection};
+
+/// The first byte of an eviction entry.
+const FORMAT: u8 = 3;
+const HEADER_BYTES: usize = 3;
+const VICTIM_BYTES: usize = 15;
+
+/// Eviction begins this part of a limit below the limit, so that it runs ahead of the writers.
+const SLACK_PART: u64 = 64;
+const SLACK_BYTES_MAX: u64 = 8 << 20;
+/// An entry frees this part of the slack more than is needed, so that most writes need no entry.
+const BATCH_PART: u64 = 8;
+/// An entry frees about this many bytes at most.
+const ENTRY_BYTES_MAX: u64 = 16 << 20;
+
+/// The bytes that a shard must evict from some of its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Excess {
+    selection: Selection,
+    /// The bytes above the size at which eviction begins.
+    bytes: u64,
+    /// The distance from that size to the limit, bytes.
+    slack: u64,
+}
+
+impl Excess {
+    fn of(selection: Selection, used: u64, limit: u64) -> Option<Self> {
+        let slack = (limit / SLACK_PART).min(SLACK_BYTES_MAX);
+        let bytes = used.saturating_sub(limit - slack);
+        (bytes > 0).then_some(Self { selection, bytes, slack })
+    }
+
+    /// Whether the keys exceed their limit, and the shard has grown by more than the slack.
+    pub fn outruns_eviction(&self, grown_bytes: u64) -> bool {
+        self.bytes.min(grown_bytes) > self.slack
+    }
+}
+
+/// The result of a search for keys to evict.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Choice {
+    /// The payload of an entry that evicts keys.
+    Entry(Vec<u8>),
+    /// The search has found no key yet, and continues with the next call.
+    Unfinished,
+    /// No key can be evicted at present.
+    Nothing,
+}
+
+/// A leader's progress in choosing keys. Not replicated state.
+#[derive(Debug, Default)]
+pub struct Evictor {
+    hands: BTreeMap<Selection, Hand>,
+}
+
+impl Evictor {
+    /// Chooses keys for an excess, in bounded time. The previous entry must be applied.
+    pub fn choose(&mut self, machine: &Machine, excess: Excess) -> Choice {
+        let Excess { selection, bytes, slack } = excess;
+        let wanted = (bytes + slack / BATCH_PART).min(ENTRY_BYTES_MAX);
+        let hand = self.hands.entry(selection).or_default();
+        let victims = hand.choose(machine, selection, wanted);
+        if victims.is_empty() {
+            return if hand.gives_up() { Choice::Nothing } else { Choice::Unfinished };
+        }
+        let mut entry = Vec::with_capacity(HEADER_BYTES + victims.len() * VICTIM_BYTES);
+        entry.push(FORMAT);
+        entry.extend(table_version(LEVEL_2).to_le_bytes());
+        for Victim { database, key: (slot, hash), digest } in victims {
+            entry.push(database);
+            entry.extend(slot.to_le_bytes());
+            entry.extend(hash.to_le_bytes());
+            entry.extend(digest.to_le_bytes());
+        }
+        Choice::Entry(entry)
+    }
+}
+
+/// Whether an entry evicts keys.
+#[inline]
+pub fn is_eviction(entry: &[u8]) -> bool {
+    entry.first() == Some(&FORMAT)
+}
+
+fn read_victim(bytes: &[u8]) -> Option<Victim> {
+    let (mut reader, what) = (Reader::new(bytes), "key to evict");
+    let database = reader.u8(what).ok()?;
+    let key = (reader.u16(what).ok()?, reader.u64(what).ok()?);
+    Some(Victim { database, key, digest: reader.u32(what).ok()? })
+}
+
+impl CacheSettings {
+    /// The keys of these caches, in the order of the policy if that goes by uses.
+    fn selection_of(&self, databases: DatabaseSet) -> Selection {
+        let is_frequency = matches!(self.policy.0, Some((_, Order::Frequency)));
+        let order = if is_frequency { Order::Frequency } else { Order::Recency };
+        Selection { databases, is_volatile: false, order }
+    }
+
+    fn caches(&self) -> DatabaseSet {
+        self.budgets.keys().copied().collect()
+    }
+}
+
+impl Machine {
+    /// The memory of all keys, values and expiries, bytes.
+    pub fn memory(&self) -> u64 {
+        self.state.keyspace.memory()
+    }
+
+    /// The memory of a database's keys, values and expiries, bytes.
+    pub fn database_memory(&self, database: u8) -> u64 {
+        self.state.keyspace.database_memory(database)
+    }
+
+    /// The memory of the old values that an unfinished snapshot holds, bytes.
+    pub fn copied_bytes(&self) -> u64 {
+        self.state.keyspace.copied_bytes()
+    }
+
+    /// Number of keys that this replica has evicted. Not replicated state.
+    pub fn evicted(&self) -> u64 {
+        self.state.keyspace.evicted
+    }
+
+    /// About how often a key was used lately; 0 if uses are not recorded.
+    pub fn recent_uses(&self, key: &[u8]) -> u32 {
+        self.state.keyspace.recent_uses(key)
+    }
+
+    /// The memory of the keys that may be evicted, bytes. Expiring keys count at the mean size.
+    pub fn evictable_memory(&self, settings: &CacheSettings) -> u64 {
+        let keyspace = &self.state.keyspace;
+        let evictable = |database| {
+            let memory = keyspace.database_memory(database);
+            let (keys, expiring) = keyspace.database_len(database);
+            match settings.policy.0 {
+                _ if settings.budgets.contains_key(&database) => memory,
+                None => 0,
+                Some((false, _)) => memory,
+                Some((true, _)) => memory / keys.max(1) * expiring,
+            }
+        };
+        DatabaseSet::ALL.iter().map(evictable).sum()
+    }
+
+    /// Records the uses of the keys that these settings evict by their uses. A leader calls this
+    /// several times a second; a follower passes `None`.
+    pub fn record_usage(&mut self, settings: Option<&CacheSettings>) {
+        let wanted = settings.and_then(|settings| match settings.policy.0 {
+            Some((_, Order::Frequency)) => Some((DatabaseSet::ALL, Aging::FREQUENCY)),
+            Some((_, Order::Recency)) => Some((DatabaseSet::ALL, Aging::RECENCY)),
+            _ => (!settings.budgets.is_empty()).then(|| (settings.caches(), Aging::RECENCY)),
+        });
+        self.state.keyspace.record_usage(wanted);
+    }
+
+    /// The largest excess of this shard, given its allowance in bytes.
+    pub fn excess(&self, settings: &CacheSettings, allowance: u64) -> Option<Excess> {
+        let keyspace = &self.state.keyspace;
+        let has_cached = settings.budgets.keys().any(|it| keyspace.database_len(*it).0 > 0);
+        let at_limit = match settings.policy.0 {
+            _ if has_cached => Some(settings.selection_of(settings.caches())),
+            Some((true, _)) if keyspace.expiring() == 0 => None,
+            rule => rule.map(|(is_volatile, order)| Selection {
+                databases: DatabaseSet::ALL,
+                is_volatile,
+                order,
+            }),
+        };
+        let of_all = at_limit.and_then(|it| Excess::of(it, keyspace.memory(), allowance));
+        let of_caches = settings.budgets.iter().filter_map(|(&database, &budget)| {
+            let slots = self.owned().len() as u128;
+            let share = (u128::from(budget) * slots / u128::from(SLOTS)) as u64;
+            let selection = settings.selection_of([database].into_iter().collect());
+            Excess::of(selection, keyspace.database_memory(database), share)
+        });
+        of_caches.chain(of_all).max_by_key(|excess| excess.bytes)
+    }
+
+    /// Whether a transaction holds a key, or a command waits for it.
+    fn is_locked(&self, key: LockedKey) -> bool {
+        self.state.lock_queue().is_some_and(|queue| queue.is_taken(key, u64::MAX))
+    }
+
+    /// Applies an eviction entry.
+    #[cold]
+    pub(crate) fn evict(&mut self, index: u64, entry: &[u8]) {
+        let (header, victims) = entry.split_at(HEADER_BYTES);
+        let version = u16::from_le_bytes([header[1], header[2]]);
+        assert!(version <= TABLE_VERSION, "the entry's command table version is unknown");
+        let victims = victims.chunks(VICTIM_BYTES).map(read_victim);
+        let victims = victims.map(|it| it.expect("the leader writes well-formed entries"));
+        let unlocked: Vec<Victim> = victims.filter(|it| !self.is_locked(it.key)).collect();
+        self.state.keyspace.begin_entry(index);
+        self.state.keyspace.evict(&unlocked);
+        self.state.keyspace.free(FREED_PER_ENTRY);
+    }
+}

@@ -1,0 +1,117 @@
+//! The keys that an entry changes, for clients that cache values. Not replicated state.
+
+use super::Keyspace;
+
+/// The command that has changed a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// The boot nonce of the command's origin.
+    pub nonce: u64,
+    /// The command's sequence number at that origin.
+    pub seq: u64,
+}
+
+/// The kind of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// The key was written or removed.
+    Applied,
+    /// A transaction has locked the key in order to change it.
+    Prepared,
+    /// A database was emptied or swapped. The key is empty.
+    Flush,
+}
+
+/// One change of a key, in any database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChangedKey<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The command; `None` for an expiry or an eviction.
+    pub writer: Option<Writer>,
+    /// The kind of the change.
+    pub kind: ChangeKind,
+}
+
+/// The changes of an entry, in order.
+#[derive(Debug, Default)]
+pub struct ChangedKeys {
+    /// The keys, back to back.
+    names: Vec<u8>,
+    /// For each change: the start of its key in `names`, the writer, and the kind.
+    changes: Vec<(usize, Option<Writer>, ChangeKind)>,
+    /// The running command.
+    writer: Option<Writer>,
+}
+
+impl ChangedKeys {
+    /// Records a change by the running command, unless that is the last change again.
+    pub(super) fn push(&mut self, key: &[u8], kind: ChangeKind) {
+        let last = self.changes.last().map(|&(at, by, kind)| (&self.names[at..], by, kind));
+        if last != Some((key, self.writer, kind)) {
+            self.changes.push((self.names.len(), self.writer, kind));
+            self.names.extend_from_slice(key);
+        }
+    }
+
+    /// Forgets all changes but the first `len`.
+    pub(super) fn truncate(&mut self, len: usize) {
+        self.changes.get(len).inspect(|(at, ..)| self.names.truncate(*at));
+        self.changes.truncate(len);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.changes.len()
+    }
+
+    /// The changes.
+    pub fn iter(&self) -> impl Iterator<Item = ChangedKey<'_>> {
+        let ends = self.changes.iter().skip(1).map(|(at, ..)| *at).chain([self.names.len()]);
+        self.changes.iter().zip(ends).map(|(&(at, writer, kind), end)| ChangedKey {
+            key: &self.names[at..end],
+            writer,
+            kind,
+        })
+    }
+}
+
+impl Keyspace {
+    /// Starts recording the names of changed keys.
+    pub(crate) fn record_changed_keys(&mut self) {
+        self.observers.get_or_insert_default().changed_keys = Some(ChangedKeys::default());
+    }
+
+    /// Takes the changed keys, and stops recording.
+    pub(crate) fn take_changed_keys(&mut self) -> ChangedKeys {
+        let changed = self.observers.as_mut().and_then(|it| it.changed_keys.take());
+        self.drop_idle_observers();
+        changed.unwrap_or_default()
+    }
+
+    /// Attributes the following changes to this command.
+    #[inline]
+    pub(crate) fn set_writer(&mut self, writer: Option<Writer>) {
+        if let Some(changed) = self.changed_keys() {
+            changed.writer = writer;
+        }
+    }
+
+    /// Records that a transaction is about to change these keys.
+    pub(crate) fn note_prepared<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
+        if let Some(changed) = self.changed_keys() {
+            keys.for_each(|key| changed.push(key, ChangeKind::Prepared));
+        }
+    }
+
+    /// Records that a database was emptied or swapped.
+    pub(crate) fn note_flush(&mut self) {
+        if let Some(changed) = self.changed_keys() {
+            changed.push(b"", ChangeKind::Flush);
+        }
+    }
+
+    #[inline]
+    fn changed_keys(&mut self) -> Option<&mut ChangedKeys> {
+        self.observers.as_mut()?.changed_keys.as_mut()
+    }
+}

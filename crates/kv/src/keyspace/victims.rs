@@ -1,0 +1,101 @@
+//! The keyspace's side of eviction: a round over the keys, and the removal of the chosen ones.
+
+use flotilla_shard::Slot;
+
+use super::item::ItemView;
+use super::slot_table::{KEYS_PER_TABLE, digest_of, memory_of};
+use super::{DatabaseSet, Keyspace, LockedKey, TableId};
+
+/// A key that is to be evicted, unless its value or its expiry has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Victim {
+    pub(crate) database: u8,
+    pub(crate) key: LockedKey,
+    /// The low bits of the item's digest when the key was chosen.
+    pub(crate) digest: u32,
+}
+
+/// A key that may be evicted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate<'a> {
+    database: u8,
+    pub(crate) key: LockedKey,
+    item: ItemView<'a>,
+}
+
+impl Candidate<'_> {
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        self.item.expires_at_ms()
+    }
+
+    /// The key as a victim, and the bytes that its eviction frees.
+    pub(crate) fn chosen(&self) -> (Victim, u64) {
+        let Self { database, key, item } = *self;
+        (Victim { database, key, digest: digest_of(key.1, item) as u32 }, memory_of(item))
+    }
+}
+
+/// A position in the round over all keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// The table's index among all tables.
+    table: u32,
+    /// The expiry, in a round over the expiring keys, and the hash.
+    within: (u64, u64),
+}
+
+impl Keyspace {
+    /// Visits the next keys of these databases, at most a sub-table's worth; with `is_volatile`
+    /// only keys that expire. Returns the next position, or `None` at the end of the round.
+    pub(crate) fn visit_candidates<'a>(
+        &'a self,
+        from: Position,
+        (databases, is_volatile): (DatabaseSet, bool),
+        mut visit: impl FnMut(Candidate<'a>),
+    ) -> Option<Position> {
+        let at = self.slots.next_used(TableId::of_number(from.table)?)?;
+        let (table, database) = (self.slots.get(at)?, self.database_of(at.database()));
+        let within = if at.number() == from.table { from.within } else { (0, 0) };
+        let mut visit = |hash, item| visit(Candidate { database, key: (at.slot().0, hash), item });
+        let rest = if !databases.contains(database) {
+            None
+        } else if is_volatile {
+            let mut due = table.due_from(within);
+            for (due_ms, hash) in due.by_ref().take(KEYS_PER_TABLE) {
+                let items = table.with_hash(&self.hasher, hash);
+                let items = items.filter(|it| it.due_ms() == Some(due_ms));
+                items.filter(|it| it.expires_at_ms().is_some()).for_each(|it| visit(hash, it));
+            }
+            due.next()
+        } else {
+            let (items, last) = table.sub_table(within.1);
+            let hashed = items.map(|item| (self.hasher.hash(item.key()), item));
+            hashed.filter(|(hash, _)| *hash >= within.1).for_each(|(hash, it)| visit(hash, it));
+            last.checked_add(1).map(|hash| (0, hash))
+        };
+        let table = at.number() + u32::from(rest.is_none());
+        Some(Position { table, within: rest.unwrap_or_default() })
+    }
+
+    /// Removes the victims that are unchanged, and emits their events.
+    pub(crate) fn evict(&mut self, victims: &[Victim]) {
+        let mut key = Vec::new();
+        for &Victim { database, key: (slot, hash), digest } in victims {
+            let at = self.table(Slot(slot), database);
+            let Some(table) = self.slots.get(at) else { continue };
+            let items = table.with_hash(&self.hasher, hash);
+            let unchanged = items.filter(|item| digest_of(hash, *item) as u32 == digest);
+            let Some(name) = unchanged.map(|item| item.key()).min() else { continue };
+            name.clone_into(&mut key);
+            self.change(at, |mut change| change.remove_item(hash, &key));
+            self.evicted += 1;
+            if self.has_listeners() {
+                self.emit_event(at, &key, "evicted");
+            }
+        }
+        // A table loses no more keys until the next round, so it need not keep its holes.
+        for &Victim { database, key: (slot, hash), .. } in victims {
+            self.slots.obtain(self.table(Slot(slot), database)).compact(hash);
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Passes the leaders' messages about tracked keys to [`tracking`](super::tracking).
+
+use flotilla_shard::NodeId;
+
+use crate::TrackingStatus;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::shards::Shards;
+use crate::shards::leader::trackers::Invalidation;
+use crate::transport::codec::{LinkError, TrackingItem, TrackingItems, TrackingMessage};
+
+impl Clients {
+    /// Handles a peer's packet: its subscriptions here, and the changes in the shards it leads.
+    pub(crate) fn on_tracking(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        node: NodeId,
+        body: &[u8],
+    ) -> Result<(), LinkError> {
+        for item in TrackingItems::new(body) {
+            match item? {
+                (shard, TrackingMessage::Alive(number)) => self.tracking.on_alive(shard, number),
+                item @ (_, TrackingMessage::Changed { .. }) => self.on_changed(item),
+                item => shards.on_tracking_item(cx, node, item),
+            }
+        }
+        Ok(())
+    }
+
+    /// Delivers the invalidations of the local leaders to this node's clients and to peers.
+    #[cold]
+    pub(crate) fn deliver_invalidations(&mut self, cx: &mut Context, all: Vec<Invalidation>) {
+        for invalidation in all {
+            if invalidation.node == cx.me {
+                self.on_changed(invalidation.item());
+            } else {
+                cx.queue_tracking(invalidation.node, invalidation.item());
+            }
+        }
+    }
+
+    /// The counts of client-side caching.
+    pub(crate) fn tracking_status(&self) -> TrackingStatus {
+        self.tracking.status()
+    }
+
+    /// A change arrives before the reply to its write, so the write's request is still pending.
+    fn on_changed(&mut self, (shard, message): TrackingItem<'_>) {
+        if let TrackingMessage::Changed { kind, seq, key } = message {
+            let writer = self.requests.owner_of_write(shard, seq);
+            self.tracking.on_change(&self.connections, kind, key, writer);
+        }
+    }
+}

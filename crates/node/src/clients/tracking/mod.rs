@@ -1,0 +1,286 @@
+//! Client-side caching: tells a client when a key that it has read changes, on any node (P28).
+//!
+//! A node keeps the [`table`] of its clients' keys and prefixes, and [`subscribes`](subscriptions)
+//! to them at the leaders. A registration travels ahead of its read on the same link, so no change
+//! slips between the two. The leader's invalidation may then precede the read's reply; the
+//! [`outbox`] holds the message until the client has that reply.
+//!
+//! Where an invalidation may be lost, all tracking clients get the null invalidation, and the node
+//! begins again with an empty table.
+
+mod outbox;
+mod subscriptions;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_kv::Args;
+use flotilla_kv::command::{Flag, Route, Spec, by_full_name};
+use flotilla_kv::keyspace::ChangeKind;
+use flotilla_kv::scripts::ScriptCalls;
+use flotilla_raft::Time;
+use flotilla_shard::{NodeId, ShardId};
+
+use crate::TrackingStatus;
+use crate::clients::connection::{Caller, Client, Connections, Queued, TrackingMode};
+use crate::clients::requests::ReplyTo;
+use crate::clients::settings::Settings;
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::prefixes::prefixes_of;
+use crate::shards::Shards;
+use outbox::Outbox;
+use subscriptions::Subscriptions;
+use table::Table;
+
+/// The tracking clients of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Tracking {
+    clients: BTreeSet<ConnId>,
+    table: Table,
+    /// The clients in broadcast mode, by prefix.
+    prefixes: BTreeMap<Vec<u8>, BTreeSet<ConnId>>,
+    subscriptions: Subscriptions,
+    outbox: Outbox,
+    /// The keys that are tracked only for a client's one running script, which may read none.
+    script_keys: BTreeMap<ConnId, Vec<Vec<u8>>>,
+    /// The setting `tracking-table-max-keys`; 0 for no limit.
+    keys_max: usize,
+    /// The number of times that all caches were dropped because invalidations may have been lost.
+    losses: u64,
+}
+
+impl Tracking {
+    /// Creates the state of a node without tracking clients.
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let mut tracking = Self::default();
+        tracking.configure(settings);
+        tracking
+    }
+
+    /// Adopts the settings.
+    pub(crate) fn configure(&mut self, settings: &Settings) {
+        self.keys_max = settings.number("tracking-table-max-keys") as usize;
+    }
+
+    /// Turns a client's tracking on, changes it, or turns it off.
+    pub(crate) fn set_mode(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        client: &mut Client,
+        mode: Option<TrackingMode>,
+    ) {
+        if mode.is_none() && client.tracker.is_none() {
+            return;
+        }
+        let (conn, before) = (ConnId(client.id()), client.set_tracking(mode.clone()));
+        if let Some(mode) = mode {
+            self.clients.insert(conn);
+            for prefix in mode.prefixes() {
+                if !self.prefixes.contains_key(prefix) {
+                    self.subscriptions.change_prefix(cx, shards, prefix, true);
+                }
+                self.prefixes.entry(prefix.clone()).or_default().insert(conn);
+            }
+        } else {
+            self.clients.remove(&conn);
+            self.script_keys.remove(&conn);
+            self.outbox.remove(conn);
+            for prefix in before.iter().flat_map(TrackingMode::prefixes) {
+                self.prefixes.get_mut(prefix).map(|conns| conns.remove(&conn));
+                if self.prefixes.get(prefix).is_some_and(BTreeSet::is_empty) {
+                    self.prefixes.remove(prefix);
+                    self.subscriptions.change_prefix(cx, shards, prefix, false);
+                }
+            }
+        }
+        cx.has_tracking_clients = self.is_used();
+        if !self.is_used() {
+            self.table = Table::default();
+            self.subscriptions.end_all(cx, shards);
+        }
+    }
+
+    /// Tracks the keys of a client's current command, which starts now or is passed here again.
+    #[inline(always)]
+    pub(crate) fn on_command(&mut self, client: &mut Client, spec: &Spec) {
+        if client.tracker.is_some() {
+            let (args, place) = (client.args(), client.open_places().end);
+            if self.track(client, spec, args) {
+                client.tracker.iter_mut().for_each(|tracker| tracker.cached_until = place + 1);
+            }
+        }
+    }
+
+    /// Tracks the keys of a command in a transaction, whose reply has the client's last place.
+    pub(crate) fn on_queued(&mut self, client: &mut Client, queued: &Queued) {
+        if self.track(client, queued.spec, queued.args.as_args()) {
+            let end = client.open_places().end;
+            client.tracker.iter_mut().for_each(|tracker| tracker.cached_until = end);
+        }
+    }
+
+    /// Stops tracking the keys of a script that has called no read.
+    pub(crate) fn on_script_end(&mut self, conn: ConnId, calls: &ScriptCalls) {
+        let Some(keys) = self.script_keys.remove(&conn) else { return };
+        let is_read =
+            |name: &str| by_full_name(name.as_bytes()).is_none_or(|it| it.has(Flag::ReadOnly));
+        if !calls.counts.is_empty() && !calls.counts.iter().any(|count| is_read(count.name)) {
+            for key in &keys {
+                self.table.retain(key, |it| it != conn);
+            }
+        }
+    }
+
+    /// Handles a change in a shard. `writer` owns the write, if that is a request of this node.
+    pub(crate) fn on_change(
+        &mut self,
+        connections: &Connections,
+        kind: ChangeKind,
+        key: &[u8],
+        writer: Option<ReplyTo>,
+    ) {
+        if kind == ChangeKind::Flush {
+            self.table.clear();
+            self.subscriptions.restart();
+            return self.invalidate_all(connections, writer);
+        }
+        let outbox = &mut self.outbox;
+        self.table.retain(key, |conn| {
+            let Some((caller, mode)) = tracker(connections, conn) else { return false };
+            let is_writer = is_writer(caller, writer);
+            // The client may have read the key again, behind its own write.
+            let stays = is_writer && mode.is_no_loop;
+            if !stays && !mode.is_broadcast() {
+                outbox.add_key(&caller.client, key, is_writer);
+            }
+            stays
+        });
+        for (prefix, conns) in
+            prefixes_of(&self.prefixes, key).filter(|_| kind == ChangeKind::Applied)
+        {
+            for (caller, mode) in conns.iter().filter_map(|conn| tracker(connections, *conn)) {
+                let is_writer = is_writer(caller, writer);
+                if !(is_writer && mode.is_no_loop) && caller.client.user().may_know_of(key) {
+                    outbox.add_broadcast(&caller.client, prefix, key, is_writer);
+                }
+            }
+        }
+    }
+
+    /// Records that a leader still has a subscription.
+    pub(crate) fn on_alive(&mut self, shard: ShardId, number: u64) {
+        self.subscriptions.on_alive(shard, number);
+    }
+
+    /// Handles a lost link, with which the subscriptions at that node have ended.
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId) {
+        self.subscriptions.on_peer_lost(node);
+    }
+
+    /// Sends the leaders the changes of the table. Must precede the requests of the same pass.
+    #[inline(never)]
+    pub(crate) fn register(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        clients: &Connections,
+    ) {
+        if self.subscriptions.has_lost_any(cx, shards) {
+            self.losses += 1;
+            self.table.clear();
+            self.subscriptions.restart();
+            self.invalidate_all(clients, None);
+        }
+        while let Some(key) = self.table.surplus_key(self.keys_max) {
+            self.table.retain(&key, |conn| {
+                let reader = tracker(clients, conn).filter(|(_, mode)| !mode.is_broadcast());
+                reader.inspect(|(caller, _)| self.outbox.add_key(&caller.client, &key, false));
+                false
+            });
+        }
+        self.subscriptions.update(cx, shards, self.prefixes.keys(), self.table.take_changes());
+    }
+
+    /// Sends the clients the invalidations that overtake no reply.
+    #[inline(never)]
+    pub(crate) fn end_turn(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        clients: &mut Connections,
+    ) {
+        self.register(cx, shards, clients);
+        self.outbox.send(clients, cx.last_now.time);
+    }
+
+    /// Whether any client has turned tracking on.
+    #[inline]
+    pub(crate) fn is_used(&self) -> bool {
+        !self.clients.is_empty()
+    }
+
+    /// The time of the next renewal, or of the end of a message's wait.
+    #[inline]
+    pub(crate) fn deadline(&self) -> Time {
+        if self.is_used() {
+            self.subscriptions.deadline().min(self.outbox.deadline())
+        } else {
+            Time::NEVER
+        }
+    }
+
+    /// The counts for `INFO` and the metrics.
+    pub(crate) fn status(&self) -> TrackingStatus {
+        TrackingStatus {
+            clients: self.clients.len() as u64,
+            keys: self.table.keys() as u64,
+            items: self.table.items() as u64,
+            prefixes: self.prefixes.len() as u64,
+            invalidations: self.outbox.sent(),
+            losses: self.losses,
+        }
+    }
+
+    /// Adds a command's keys to the table. Returns whether the client may cache the reply.
+    #[cold]
+    fn track(&mut self, client: &Client, spec: &Spec, args: Args<'_>) -> bool {
+        let is_script = matches!(spec.route, Route::Script(_));
+        let tracker = client.tracker.as_ref().filter(|tracker| tracker.caches_reply());
+        let Some(tracker) = tracker.filter(|_| is_script || spec.has(Flag::ReadOnly)) else {
+            return false;
+        };
+        let conn = ConnId(client.id());
+        self.script_keys.remove(&conn);
+        let keys = spec.keys(args).into_iter().flatten().filter(|_| !tracker.mode.is_broadcast());
+        let added: Vec<&[u8]> =
+            keys.map(|(_, key)| key).filter(|key| self.table.add(key, conn)).collect();
+        if is_script && client.pending() == 0 {
+            self.script_keys.insert(conn, added.into_iter().map(<[u8]>::to_vec).collect());
+        }
+        true
+    }
+
+    fn invalidate_all(&mut self, connections: &Connections, writer: Option<ReplyTo>) {
+        for caller in self.clients.iter().filter_map(|conn| connections.get(*conn)) {
+            self.outbox.add_null(&caller.client, is_writer(caller, writer));
+        }
+    }
+}
+
+/// A client with its mode, if it is still there and tracks keys.
+fn tracker(connections: &Connections, conn: ConnId) -> Option<(&Caller, &TrackingMode)> {
+    let caller = connections.get(conn)?;
+    Some((caller, &caller.client.tracker.as_ref()?.mode))
+}
+
+/// Whether a write is this client's own.
+fn is_writer(caller: &Caller, writer: Option<ReplyTo>) -> bool {
+    writer.is_some_and(|writer| match writer {
+        ReplyTo::Blocked { number, .. } => caller.blocked_id() == Some(number),
+        _ => writer.conn().0 == caller.client.id(),
+    })
+}

@@ -1,0 +1,172 @@
+//! Invalidations on their way to clients.
+//!
+//! A message waits for the replies that the client may cache, and for the reply to the write that
+//! has caused it. Otherwise the client would drop a key, and then cache its old value for ever. If
+//! these replies are slow, the client gets the message twice: soon, and again behind the replies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_raft::Time;
+use flotilla_resp::encode;
+
+use crate::clients::connection::{Client, Connections};
+use crate::event::ConnId;
+
+/// A message waits this long for replies before the client gets it a first time, microseconds.
+const WAIT_MICROS: u64 = 100_000;
+/// With more bytes waiting for a client, the null invalidation replaces its messages.
+const WAITING_BYTES_MAX: usize = 8 << 20;
+/// The memory of a waiting key, without its name, bytes.
+const KEY_BYTES: usize = 64;
+
+/// The waiting messages of all clients.
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    queues: BTreeMap<ConnId, Queue>,
+    /// The number of messages that were sent.
+    sent: u64,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The messages of this turn, in order.
+    new: Vec<Keys>,
+    /// This turn's keys in broadcast mode: one message for each prefix.
+    by_prefix: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>,
+    /// This turn's messages wait for the replies before this place.
+    behind: u64,
+    /// The messages of earlier turns, in order.
+    batches: Vec<Batch>,
+    bytes: usize,
+}
+
+/// The keys of a message, encoded as an array; a null for all keys.
+type Keys = Vec<u8>;
+
+/// The messages of one turn.
+#[derive(Debug)]
+struct Batch {
+    messages: Vec<Keys>,
+    behind: u64,
+    /// The end of the wait; `NEVER` once the client has got the messages a first time.
+    until: Time,
+    bytes: usize,
+}
+
+impl Outbox {
+    /// Adds a message with one key.
+    pub(super) fn add_key(&mut self, client: &Client, key: &[u8], is_writer: bool) {
+        if let Some(queue) = self.queue(client, key.len(), is_writer) {
+            queue.new.push(array([key].into_iter()));
+        }
+    }
+
+    /// Adds a key to this turn's message for a prefix.
+    pub(super) fn add_broadcast(
+        &mut self,
+        client: &Client,
+        prefix: &[u8],
+        key: &[u8],
+        is_writer: bool,
+    ) {
+        if let Some(queue) = self.queue(client, key.len(), is_writer) {
+            queue.by_prefix.entry(prefix.to_vec()).or_default().insert(key.to_vec());
+        }
+    }
+
+    /// Adds the message that drops the client's whole cache.
+    pub(super) fn add_null(&mut self, client: &Client, is_writer: bool) {
+        if let Some(queue) = self.queue(client, 0, is_writer) {
+            queue.new.push(null());
+        }
+    }
+
+    /// Drops the messages of a client that no longer tracks keys.
+    pub(super) fn remove(&mut self, conn: ConnId) {
+        self.queues.remove(&conn);
+    }
+
+    /// Sends the messages whose replies are out, or that have waited too long.
+    pub(super) fn send(&mut self, connections: &mut Connections, now: Time) {
+        self.queues.retain(|&conn, queue| {
+            let Some(caller) = connections.get(conn) else { return false };
+            let first_open = caller.client.open_places().start;
+            queue.end_turn(now + WAIT_MICROS);
+            queue.batches.retain_mut(|batch| {
+                let is_free = batch.behind <= first_open;
+                if is_free || batch.until <= now {
+                    batch.until = Time::NEVER;
+                    self.sent += batch.messages.len() as u64;
+                    batch.messages.iter().for_each(|keys| deliver(connections, conn, keys));
+                }
+                queue.bytes -= if is_free { batch.bytes } else { 0 };
+                !is_free
+            });
+            !queue.batches.is_empty()
+        });
+    }
+
+    /// The end of the next wait.
+    pub(super) fn deadline(&self) -> Time {
+        let batches = self.queues.values().flat_map(|queue| &queue.batches);
+        batches.map(|batch| batch.until).min().unwrap_or(Time::NEVER)
+    }
+
+    pub(super) fn sent(&self) -> u64 {
+        self.sent
+    }
+
+    /// A client's queue, for a key of this length. Returns `None` after replacing the messages of a
+    /// full queue.
+    fn queue(&mut self, client: &Client, key_len: usize, is_writer: bool) -> Option<&mut Queue> {
+        let (end, cached_until) = (client.open_places().end, client.tracker.as_ref()?.cached_until);
+        let queue = self.queues.entry(ConnId(client.id())).or_default();
+        queue.behind = queue.behind.max(if is_writer { end } else { cached_until.min(end) });
+        queue.bytes += key_len + KEY_BYTES;
+        if queue.bytes > WAITING_BYTES_MAX {
+            *queue = Queue { new: vec![null()], behind: end, ..Queue::default() };
+            return None;
+        }
+        Some(queue)
+    }
+}
+
+impl Queue {
+    /// Makes a batch of this turn's messages, which waits until the time given.
+    fn end_turn(&mut self, until: Time) {
+        let mut messages = std::mem::take(&mut self.new);
+        let by_prefix = std::mem::take(&mut self.by_prefix).into_values();
+        messages.extend(by_prefix.map(|keys| array(keys.iter().map(Vec::as_slice))));
+        if !messages.is_empty() {
+            let bytes = self.bytes - self.batches.iter().map(|batch| batch.bytes).sum::<usize>();
+            let behind = std::mem::take(&mut self.behind);
+            self.batches.push(Batch { messages, behind, until, bytes });
+        }
+    }
+}
+
+/// Sends a message to a client, or to the client of its `REDIRECT`.
+fn deliver(connections: &mut Connections, conn: ConnId, keys: &[u8]) {
+    let redirect = connections.get(conn).and_then(|it| it.client.tracker.as_ref()?.mode.redirect);
+    let receiver = redirect.map_or(conn, ConnId);
+    if let Some(caller) = connections.get_mut(receiver) {
+        caller.client.push_invalidation(keys, redirect.is_some());
+        connections.schedule_flush(receiver);
+    } else if let Some(caller) = connections.get_mut(conn) {
+        caller.client.note_broken_redirect(receiver.0);
+        connections.schedule_flush(conn);
+    }
+}
+
+fn array<'a>(keys: impl ExactSizeIterator<Item = &'a [u8]>) -> Keys {
+    let mut out = Vec::new();
+    encode::array_header(&mut out, keys.len());
+    keys.for_each(|key| encode::bulk(&mut out, key));
+    out
+}
+
+fn null() -> Keys {
+    let mut out = Vec::new();
+    encode::null(&mut out);
+    out
+}

@@ -1,0 +1,161 @@
+//! A node's subscriptions at the leaders of the shards whose keys its clients track.
+//!
+//! A subscription holds for one term and one link. The node renews it at a remote leader, and so
+//! notices a leader that has fallen silent or has never got the subscription.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::Time;
+use flotilla_shard::{NodeId, ShardId};
+
+use super::table::TableChange;
+use crate::context::Context;
+use crate::shards::Shards;
+use crate::transport::codec::TrackingMessage;
+
+/// The renewals per election timeout.
+const RENEWALS_PER_TIMEOUT: u64 = 2;
+/// A subscription is lost after this many renewals without an answer: a second by default.
+const UNANSWERED_MAX: u8 = 5;
+
+/// The subscriptions of a node.
+#[derive(Debug, Default)]
+pub(super) struct Subscriptions {
+    by_shard: BTreeMap<ShardId, Subscription>,
+    last_number: u64,
+    /// Whether all subscriptions must end before the next message.
+    must_restart: bool,
+    renew_at: Time,
+}
+
+#[derive(Debug)]
+struct Subscription {
+    number: u64,
+    /// The term and the node of the leader; `None` if none was within reach.
+    leader: Option<(u64, NodeId)>,
+    /// The renewals since the leader's last answer.
+    unanswered: u8,
+}
+
+impl Subscriptions {
+    /// Begins the subscriptions that are missing, sends the table's changes, and renews.
+    pub(super) fn update<'a>(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        prefixes: impl Iterator<Item = &'a Vec<u8>> + Clone,
+        changes: Vec<TableChange>,
+    ) {
+        if std::mem::take(&mut self.must_restart) {
+            self.end_all(cx, shards);
+        }
+        if prefixes.clone().next().is_some() && self.by_shard.len() < cx.data_shards.len() {
+            for shard in cx.data_shards.clone() {
+                self.begin(cx, shards, shard, prefixes.clone());
+            }
+        }
+        for (slot, message) in changes {
+            if let Some(shard) = cx.map.as_ref().and_then(|map| map.owner(slot)) {
+                self.begin(cx, shards, shard, prefixes.clone());
+                self.by_shard[&shard].send(cx, shards, shard, message);
+            }
+        }
+        if cx.last_now.time >= self.renew_at {
+            let interval = cx.options.election_timeout_ms * 1_000 / RENEWALS_PER_TIMEOUT;
+            self.renew_at = cx.last_now.time + interval;
+            for (shard, it) in &mut self.by_shard {
+                if it.leader.is_some_and(|(_, node)| node != cx.me) {
+                    it.unanswered = it.unanswered.saturating_add(1);
+                    it.send(cx, shards, *shard, TrackingMessage::Renew(it.number));
+                }
+            }
+        }
+    }
+
+    /// Adds a prefix to the present subscriptions, or removes it.
+    pub(super) fn change_prefix(
+        &self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        prefix: &[u8],
+        adds: bool,
+    ) {
+        let change = if adds { TrackingMessage::AddPrefix } else { TrackingMessage::RemovePrefix };
+        for (shard, subscription) in &self.by_shard {
+            subscription.send(cx, shards, *shard, change(prefix));
+        }
+    }
+
+    /// Ends all subscriptions.
+    pub(super) fn end_all(&mut self, cx: &mut Context, shards: &mut Shards) {
+        for (shard, subscription) in std::mem::take(&mut self.by_shard) {
+            subscription.send(cx, shards, shard, TrackingMessage::End);
+        }
+    }
+
+    /// Makes the next update begin all subscriptions again, without keys.
+    pub(super) fn restart(&mut self) {
+        self.must_restart = true;
+    }
+
+    pub(super) fn on_alive(&mut self, shard: ShardId, number: u64) {
+        if let Some(it) = self.by_shard.get_mut(&shard).filter(|it| it.number == number) {
+            it.unanswered = 0;
+        }
+    }
+
+    pub(super) fn on_peer_lost(&mut self, node: NodeId) {
+        let there =
+            self.by_shard.values_mut().filter(|it| it.leader.is_some_and(|it| it.1 == node));
+        there.for_each(|subscription| subscription.unanswered = u8::MAX);
+    }
+
+    /// Whether a leader may have changed a tracked key without a word to this node.
+    pub(super) fn has_lost_any(&self, cx: &Context, shards: &Shards) -> bool {
+        self.by_shard.iter().any(|(shard, subscription)| {
+            subscription.unanswered > UNANSWERED_MAX
+                || subscription.leader != shards.target_of(cx, *shard)
+        })
+    }
+
+    /// The time of the next renewal.
+    pub(super) fn deadline(&self) -> Time {
+        if self.by_shard.is_empty() { Time::NEVER } else { self.renew_at }
+    }
+
+    /// Subscribes at a shard's leader, unless the node has done so.
+    fn begin<'a>(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        shard: ShardId,
+        prefixes: impl Iterator<Item = &'a Vec<u8>>,
+    ) {
+        self.by_shard.entry(shard).or_insert_with(|| {
+            self.last_number += 1;
+            let (number, leader) = (self.last_number, shards.target_of(cx, shard));
+            let subscription = Subscription { number, leader, unanswered: 0 };
+            let prefixes = prefixes.map(|prefix| TrackingMessage::AddPrefix(prefix));
+            for message in [TrackingMessage::Begin(number)].into_iter().chain(prefixes) {
+                subscription.send(cx, shards, shard, message);
+            }
+            subscription
+        });
+    }
+}
+
+impl Subscription {
+    fn send(
+        &self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        shard: ShardId,
+        message: TrackingMessage<'_>,
+    ) {
+        match self.leader {
+            Some((_, node)) if node == cx.me => shards.on_tracking_item(cx, node, (shard, message)),
+            Some((_, node)) => cx.queue_tracking(node, (shard, message)),
+            None => {}
+        }
+    }
+}

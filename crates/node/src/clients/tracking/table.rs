@@ -1,0 +1,89 @@
+//! The keys that a node's clients have read and may have cached, in any database.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use flotilla_shard::{Slot, slot_of};
+use smallvec::SmallVec;
+
+use crate::event::ConnId;
+use crate::limits::TRACKED_KEY_BYTES_MAX;
+use crate::shards::leader::trackers::tracked_hash;
+use crate::transport::codec::TrackingMessage;
+
+/// The memory of a key in the table and at its leader, without the name, bytes.
+const KEY_BYTES: usize = 96;
+
+/// A change of the table, for the leader of this slot.
+pub(super) type TableChange = (Slot, TrackingMessage<'static>);
+
+/// The readers of each key. A closed client stays among them until the key changes.
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    /// The readers are in ascending order.
+    readers: BTreeMap<Box<[u8]>, SmallVec<[ConnId; 2]>>,
+    /// The number of pairs of a key and a reader.
+    items: usize,
+    key_bytes: usize,
+    /// The changes that the leaders do not know yet.
+    changes: Vec<TableChange>,
+    /// The last key that a full table has dropped; the next one follows it.
+    last_dropped: Box<[u8]>,
+}
+
+impl Table {
+    /// Adds a reader of a key. Returns whether the reader is new.
+    pub(super) fn add(&mut self, key: &[u8], conn: ConnId) -> bool {
+        if let Some(readers) = self.readers.get_mut(key) {
+            let Err(at) = readers.binary_search(&conn) else { return false };
+            readers.insert(at, conn);
+        } else {
+            self.readers.insert(key.into(), SmallVec::from_slice(&[conn]));
+            self.key_bytes += key.len() + KEY_BYTES;
+            self.changes.push((slot_of(key), TrackingMessage::Track(tracked_hash(key))));
+        }
+        self.items += 1;
+        true
+    }
+
+    /// Keeps those readers of a key that `stays` accepts.
+    pub(super) fn retain(&mut self, key: &[u8], mut stays: impl FnMut(ConnId) -> bool) {
+        let Some(readers) = self.readers.get_mut(key) else { return };
+        self.items -= readers.len();
+        readers.retain(|conn| stays(*conn));
+        self.items += readers.len();
+        if readers.is_empty() {
+            self.readers.remove(key);
+            self.key_bytes -= key.len() + KEY_BYTES;
+            self.changes.push((slot_of(key), TrackingMessage::Untrack(tracked_hash(key))));
+        }
+    }
+
+    /// The next key to drop, if the table is above a limit. `keys_max` is 0 for no limit.
+    pub(super) fn surplus_key(&mut self, keys_max: usize) -> Option<Box<[u8]>> {
+        let bytes = self.key_bytes + self.items * size_of::<ConnId>();
+        if bytes <= TRACKED_KEY_BYTES_MAX && (keys_max == 0 || self.keys() <= keys_max) {
+            return None;
+        }
+        let later = self.readers.range::<[u8], _>((Excluded(&*self.last_dropped), Unbounded));
+        self.last_dropped = later.chain(&self.readers).next()?.0.clone();
+        Some(self.last_dropped.clone())
+    }
+
+    /// Removes all keys, for subscriptions that begin again.
+    pub(super) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    pub(super) fn take_changes(&mut self) -> Vec<TableChange> {
+        std::mem::take(&mut self.changes)
+    }
+
+    pub(super) fn keys(&self) -> usize {
+        self.readers.len()
+    }
+
+    pub(super) fn items(&self) -> usize {
+        self.items
+    }
+}

@@ -1,0 +1,103 @@
+//! Client-side caching on a node that is a cluster of its own.
+
+use super::*;
+use crate::testing::Host;
+
+/// The client that does not track.
+const WRITER: ConnId = ConnId(77);
+
+/// A node whose client speaks RESP3 and tracks with these options.
+fn tracking(options: &str) -> Host {
+    let mut host = Host::start(None, BTreeMap::new());
+    ask(&mut host, "HELLO 3");
+    assert_eq!(ask(&mut host, &format!("CLIENT TRACKING ON{options}")), "+OK\r\n");
+    host
+}
+
+fn ask(host: &mut Host, command: &str) -> String {
+    host.ask(command);
+    host.wait(500_000);
+    host.take_answer()
+}
+
+/// Returns the tracking client's messages after another client's command.
+fn after(host: &mut Host, command: &str) -> String {
+    host.ask_as(WRITER, command);
+    host.wait(500_000);
+    host.take_answer()
+}
+
+fn invalidation(key: &str) -> String {
+    format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n${}\r\n{key}\r\n", key.len())
+}
+
+#[test]
+fn a_key_that_was_read_is_invalidated_once() {
+    let mut host = tracking("");
+    assert_eq!(ask(&mut host, "GET k"), "_\r\n");
+    assert_eq!(after(&mut host, "SET other 1"), "");
+    assert_eq!(after(&mut host, "SET k 1"), invalidation("k"));
+    assert_eq!(after(&mut host, "SET k 2"), "");
+}
+
+#[test]
+fn an_expiry_invalidates() {
+    let mut host = tracking("");
+    after(&mut host, "SET k 1 PX 2000");
+    assert_eq!(ask(&mut host, "GET k"), "$1\r\n1\r\n");
+    host.wait(3_000_000);
+    assert_eq!(host.take_answer(), invalidation("k"));
+}
+
+#[test]
+fn a_write_to_several_shards_invalidates() {
+    let mut host = tracking("");
+    ask(&mut host, "MGET a b c d");
+    let messages = after(&mut host, "MSET a 1 b 1 c 1 d 1");
+    for key in ["a", "b", "c", "d"] {
+        assert_eq!(messages.matches(&invalidation(key)).count(), 1, "{messages}");
+    }
+}
+
+#[test]
+fn a_flush_sends_the_null_invalidation() {
+    let mut host = tracking("");
+    after(&mut host, "SET k 1");
+    ask(&mut host, "GET k");
+    assert_eq!(after(&mut host, "FLUSHALL"), ">2\r\n$10\r\ninvalidate\r\n_\r\n");
+}
+
+#[test]
+fn a_broadcast_covers_its_prefixes_only() {
+    let mut host = tracking(" BCAST PREFIX user:");
+    assert_eq!(after(&mut host, "SET order:1 x"), "");
+    assert_eq!(after(&mut host, "SET user:1 x"), invalidation("user:1"));
+    assert_eq!(after(&mut host, "SET user:1 y"), invalidation("user:1"));
+}
+
+#[test]
+fn optin_tracks_only_the_chosen_reads() {
+    let mut host = tracking(" OPTIN");
+    ask(&mut host, "GET a");
+    assert_eq!(ask(&mut host, "CLIENT CACHING YES"), "+OK\r\n");
+    ask(&mut host, "GET b");
+    assert_eq!(after(&mut host, "SET a 1"), "");
+    assert_eq!(after(&mut host, "SET b 1"), invalidation("b"));
+}
+
+#[test]
+fn noloop_omits_the_clients_own_writes() {
+    for (options, message) in [("", invalidation("k")), (" NOLOOP", String::new())] {
+        let mut host = tracking(options);
+        ask(&mut host, "GET k");
+        assert_eq!(ask(&mut host, "SET k 1"), format!("+OK\r\n{message}"), "{options}");
+    }
+}
+
+#[test]
+fn nothing_is_tracked_after_off() {
+    let mut host = tracking("");
+    ask(&mut host, "GET k");
+    assert_eq!(ask(&mut host, "CLIENT TRACKING OFF"), "+OK\r\n");
+    assert_eq!(after(&mut host, "SET k 1"), "");
+}

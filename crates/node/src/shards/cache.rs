@@ -1,0 +1,229 @@
+//! A node's memory plan while keys may be evicted (P27).
+//!
+//! Eviction counts the data, not the process: a delete adds to the log and to an unfinished
+//! snapshot, so eviction by the process's size would feed itself. The node divides its limit:
+//!
+//! | part | bytes |
+//! |---|---|
+//! | the log's window in memory; followers get older entries from the disk | 1/48 of the limit |
+//! | old values that an unfinished snapshot holds; the snapshot hurries to stay within | 1/48 |
+//! | a margin for entries in flight | 1/48 |
+//! | buffers, clients and the overhead of tables | as measured |
+//! | keys and values | the rest |
+//!
+//! The shards share the last part evenly, and one that needs less leaves its room to the others.
+//! Each leader gets the node's *allowance* for its shard, and evicts for the lowest one.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::Machine;
+use flotilla_kv::cache_settings::CacheSettings;
+use flotilla_raft::Time;
+use flotilla_shard::{META, NodeId, ShardId};
+
+use crate::context::Context;
+use crate::event::MemoryUse;
+use crate::shards::Shards;
+use crate::shards::leader::eviction::Eviction;
+use crate::shards::replica::Replica;
+use crate::transport::codec::Control;
+
+/// Each of the three reserves is this part of the limit, up to a maximum.
+const RESERVE_PART: u64 = 48;
+const RESERVES: u64 = 3;
+const WINDOW_BYTES_MAX: u64 = 64 << 20;
+/// One read from the disk is a window's worth up to this size, so that a follower catches up.
+const LOAD_BYTES_MAX: u64 = 4 << 20;
+/// Snapshots are due when the log is this part of the limit: a starting node loads its whole log.
+const LOG_PART: u64 = 3;
+/// Each measurement moves the estimate of the overhead by this part of the difference.
+const SMOOTHING: i64 = 4;
+/// The number of plans per election timeout.
+const PLANS_PER_TIMEOUT: u64 = 8;
+/// A node above its limit refuses growth after all if its data has not shrunk for this long,
+/// microseconds.
+const PATIENCE_MICROS: u64 = 5_000_000;
+
+/// The settings of caches, and this node's memory plan.
+#[derive(Debug, Default)]
+pub(crate) struct Cache {
+    pub(crate) settings: CacheSettings,
+    /// The settings include every acknowledged change until this time (P19).
+    pub(super) current_until: Time,
+    /// The time at which a leader continues its search for keys.
+    pub(super) search_at: Time,
+    /// The time of the next plan; `None` if no key may be evicted.
+    plan_at: Option<Time>,
+    /// This node's share of its process's limit, bytes; `None` if no key may be evicted.
+    limit: Option<u64>,
+    /// The node's memory besides data, log and snapshots, bytes. Negative if other nodes of the
+    /// process use less than their share.
+    overhead: Option<i64>,
+    /// The last known sizes of the local tables.
+    tables: BTreeMap<ShardId, TableSize>,
+    /// While the process is above its limit: since when the data has not shrunk, and its size then.
+    above_limit: Option<(Time, u64)>,
+}
+
+/// The memory of a table, and the part that may be evicted, bytes.
+#[derive(Clone, Copy, Debug, Default)]
+struct TableSize {
+    memory: u64,
+    evictable: u64,
+}
+
+impl Cache {
+    /// The time of the next plan or search.
+    pub(crate) fn deadline(&self) -> Time {
+        self.plan_at.map_or(Time::NEVER, |at| at.min(self.search_at))
+    }
+
+    /// The log size at which snapshots are due, bytes; `None` without a plan.
+    pub(crate) fn log_budget(&self) -> Option<u64> {
+        self.limit.map(|limit| limit / LOG_PART)
+    }
+
+    /// The bytes of entries to read from the disk at once.
+    pub(crate) fn load_bytes(&self) -> u64 {
+        self.reserve().map_or(0, |reserve| reserve.min(LOAD_BYTES_MAX))
+    }
+
+    /// Whether the old values of a table's snapshot are about to outgrow their reserve.
+    pub(crate) fn hurries_snapshot(&self, machine: &Machine) -> bool {
+        self.reserve().is_some_and(|reserve| machine.copied_bytes() > reserve / 2)
+    }
+
+    /// Whether the node has a plan, and so keeps only a window of its log in memory.
+    pub(crate) fn has_plan(&self) -> bool {
+        self.limit.is_some()
+    }
+
+    fn reserve(&self) -> Option<u64> {
+        self.limit.map(|limit| limit / RESERVE_PART)
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.tables.values().map(|table| table.memory).sum()
+    }
+
+    /// The allowance of each local table.
+    fn allowances(&self) -> impl Iterator<Item = (ShardId, u64)> {
+        let planned = self.limit.zip(self.reserve()).map(|(limit, reserve)| {
+            let for_data = limit - RESERVES * reserve;
+            for_data.saturating_add_signed(-self.overhead.unwrap_or(0))
+        });
+        let evictable: Vec<u64> = self.tables.values().map(|table| table.evictable).collect();
+        let fixed = self.data_bytes() - evictable.iter().sum::<u64>();
+        let share = planned.map(|bytes| fair_share(evictable, bytes.saturating_sub(fixed)));
+        self.tables.iter().filter_map(move |(shard, table)| {
+            Some((*shard, (table.memory - table.evictable).saturating_add(share?)))
+        })
+    }
+}
+
+/// The most that each of these demands may have of `room`.
+fn fair_share(mut demands: Vec<u64>, mut room: u64) -> u64 {
+    demands.sort_unstable();
+    for (satisfied, demand) in demands.iter().enumerate() {
+        let share = room / (demands.len() - satisfied) as u64;
+        if *demand > share {
+            return share;
+        }
+        room -= demand;
+    }
+    demands.last().map_or(0, |largest| largest + room / demands.len() as u64)
+}
+
+impl Shards {
+    /// Puts the settings of caches in force. They are current until the time given.
+    pub(crate) fn set_cache_settings(&mut self, settings: CacheSettings, current_until: Time) {
+        self.cache.current_until = current_until;
+        if settings != self.cache.settings {
+            self.cache =
+                Cache { settings, plan_at: Some(Time(0)), current_until, ..Cache::default() };
+            let leads = self.replicas.values_mut().filter_map(|replica| replica.lead.as_mut());
+            leads.for_each(|lead| lead.eviction = Eviction::default());
+        }
+    }
+
+    /// Updates the plan by a measurement. Returns whether eviction will keep the process within its
+    /// limit, so that no write need be refused.
+    pub(super) fn measure_cache(&mut self, memory: MemoryUse, now: Time) -> bool {
+        if !self.cache.settings.evicts() {
+            return false;
+        }
+        self.measure_tables();
+        let (cache, nodes) = (&mut self.cache, u64::from(memory.other_nodes) + 1);
+        let (data, replicas) = (cache.data_bytes(), self.replicas.summary());
+        cache.limit = Some(memory.max_bytes / nodes);
+        // Memory that is being loaded or freed is no overhead.
+        if !replicas.is_partial && !replicas.has_garbage {
+            let planned_for = |replica: &Replica| {
+                replica.raft.kept_log_bytes() + replica.machine().map_or(0, Machine::copied_bytes)
+            };
+            let counted = data + self.replicas.values().map(planned_for).sum::<u64>();
+            let overhead = (memory.used_bytes / nodes) as i64 - counted as i64;
+            let smoothed = cache.overhead.map(|old| old + (overhead - old) / SMOOTHING);
+            cache.overhead = smoothed.or(Some(overhead));
+        }
+        let unshrunk = cache.above_limit.filter(|(_, before)| data >= before - before / 100);
+        let is_above = memory.used_bytes >= memory.max_bytes;
+        cache.above_limit = is_above.then(|| unshrunk.unwrap_or((now, data)));
+        cache.tables.values().any(|table| table.evictable > 0)
+            && memory.used_bytes / 3 * 2 < memory.max_bytes
+            && cache.above_limit.is_none_or(|(since, _)| now.since(since) < PATIENCE_MICROS)
+    }
+
+    /// Limits the logs' windows, keeps the leaders' records of uses, and sends the allowances to
+    /// the leaders, if a plan is due.
+    pub(crate) fn plan_memory(&mut self, cx: &mut Context, now: Time) {
+        if self.cache.plan_at.is_none_or(|at| now < at) {
+            return;
+        }
+        self.measure_tables();
+        let (settings, count) = (&self.cache.settings, self.cache.tables.len().max(1));
+        let interval = cx.options.election_timeout_ms * 1_000 / PLANS_PER_TIMEOUT;
+        let window = self.cache.reserve().map(|it| it.min(WINDOW_BYTES_MAX) as usize / count);
+        let mut is_needed = settings.evicts();
+        for replica in self.replicas.values_mut().filter(|replica| replica.shard != META) {
+            replica.raft.set_max_window_bytes(window.unwrap_or(usize::MAX));
+            let of_leader = replica.lead.as_ref().map(|_| settings);
+            is_needed |= replica.is_offloaded();
+            replica.machine_mut().into_iter().for_each(|machine| machine.record_usage(of_leader));
+        }
+        self.cache.plan_at = is_needed.then_some(now + interval);
+        if !settings.evicts() {
+            self.cache.search_at = Time::NEVER;
+        }
+        let mut by_leader = BTreeMap::<NodeId, Vec<_>>::new();
+        for (shard, bytes) in self.cache.allowances() {
+            if let Some((_, leader)) = self.target_of(cx, shard) {
+                by_leader.entry(leader).or_default().push((shard, bytes));
+            }
+        }
+        for (leader, allowances) in by_leader {
+            if leader == cx.me {
+                self.on_allowances(leader, &allowances, now);
+            } else {
+                cx.queue_control(leader, &Control::Allowances(allowances));
+            }
+        }
+    }
+
+    /// Updates the sizes of the tables. A table that is away or loading keeps its last size.
+    fn measure_tables(&mut self) {
+        let Cache { settings, tables, .. } = &mut self.cache;
+        let size = |replica: &Replica| {
+            if let Some(it) = replica.machine() {
+                return TableSize { memory: it.memory(), evictable: it.evictable_memory(settings) };
+            }
+            let last = tables.get(&replica.shard).copied().unwrap_or_default();
+            TableSize { memory: last.memory.max(replica.known_bytes().unwrap_or(0)), ..last }
+        };
+        let data = self.replicas.values().filter(|replica| replica.shard != META);
+        *tables = data.map(|replica| (replica.shard, size(replica))).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests;

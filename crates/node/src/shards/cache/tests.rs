@@ -1,0 +1,96 @@
+//! Eviction on a node that is a cluster of its own.
+
+use super::*;
+use crate::event::Event;
+use crate::testing::Host;
+
+/// The size of the values in these tests, bytes.
+const VALUE_BYTES: usize = 1_000;
+
+/// Returns the reply to a command, after the time that new settings need.
+fn ask(host: &mut Host, command: &str) -> String {
+    host.ask(command);
+    host.wait(1_000_000);
+    host.take_answer()
+}
+
+/// Writes the keys `k0` and so on, with these options of `SET`. Every write must succeed.
+fn fill(host: &mut Host, keys: usize, options: &str) {
+    for key in 0..keys {
+        host.ask(&format!("SET k{key} {}{options}", "v".repeat(VALUE_BYTES)));
+        host.wait(1);
+    }
+    host.wait(1_000_000);
+    assert_eq!(host.take_answer(), "+OK\r\n".repeat(keys));
+}
+
+fn count(host: &mut Host) -> usize {
+    ask(host, "DBSIZE").trim_matches([':', '\r', '\n']).parse().expect("a number")
+}
+
+/// A node with this policy and room for about 190 values.
+fn host_at_limit(policy: &str) -> Host {
+    let mut host = Host::start(None, BTreeMap::new());
+    assert_eq!(ask(&mut host, &format!("CONFIG SET maxmemory-policy {policy}")), "+OK\r\n");
+    host.tell(Event::Memory(MemoryUse { used_bytes: 0, max_bytes: 200_000, other_nodes: 0 }));
+    host
+}
+
+#[test]
+fn a_small_demand_leaves_its_room_to_the_others() {
+    assert_eq!(fair_share(vec![100, 10, 100], 90), 40);
+    assert_eq!(fair_share(vec![10, 20], 90), 50);
+    assert_eq!(fair_share(Vec::new(), 90), 0);
+}
+
+#[test]
+fn a_cache_keeps_to_its_budget_and_spares_the_other_databases() {
+    let mut host = Host::start(None, BTreeMap::new());
+    assert_eq!(ask(&mut host, "FLOTILLA CACHE DATABASE 1 100000"), "+OK\r\n");
+    fill(&mut host, 300, "");
+    ask(&mut host, "SELECT 1");
+    fill(&mut host, 300, "");
+    let cached = count(&mut host);
+    assert!((80..=100).contains(&cached), "{cached}");
+
+    let mut host = host.restart();
+    host.wait(1_000_000);
+    assert_eq!(count(&mut host), 300);
+    ask(&mut host, "SELECT 1");
+    assert_eq!(count(&mut host), cached, "the replay evicts as many keys");
+}
+
+#[test]
+fn each_policy_keeps_the_data_below_the_limit() {
+    let of_all = ["allkeys-lru", "allkeys-lfu", "allkeys-random"].map(|policy| (policy, ""));
+    let volatile = ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"];
+    for (policy, options) in of_all.into_iter().chain(volatile.map(|it| (it, " EX 1000"))) {
+        let mut host = host_at_limit(policy);
+        fill(&mut host, 400, options);
+        let kept = count(&mut host);
+        assert!((150..200).contains(&kept), "{policy}: {kept}");
+    }
+}
+
+#[test]
+fn a_volatile_policy_spares_keys_without_expiry() {
+    let mut host = host_at_limit("volatile-lru");
+    assert_eq!(ask(&mut host, "MSET a 1 b 2"), "+OK\r\n");
+    fill(&mut host, 400, " EX 1000");
+    assert_eq!(ask(&mut host, "EXISTS a b"), ":2\r\n");
+}
+
+#[test]
+fn a_key_that_is_only_read_stays() {
+    for policy in ["allkeys-lru", "allkeys-lfu"] {
+        let mut host = host_at_limit(policy);
+        assert_eq!(ask(&mut host, "SET hot 1"), "+OK\r\n");
+        for key in 0..800 {
+            host.ask(&format!("SET k{key} {}", "v".repeat(VALUE_BYTES)));
+            host.ask("GET hot");
+            host.wait(1);
+        }
+        assert_eq!(host.take_answer(), "+OK\r\n$1\r\n1\r\n".repeat(800), "{policy}");
+        assert!(count(&mut host) < 200, "{policy}");
+    }
+}

@@ -1,0 +1,155 @@
+//! The leader's side of client-side caching (P28): which node wants to hear of which keys.
+//!
+//! Subscriptions are not replicated. They end with the leader's term or with the link to their
+//! node, which then drops the caches of its clients.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use flotilla_kv::keyspace::{ChangeKind, ChangedKey, ChangedKeys};
+use flotilla_shard::{NodeId, ShardId};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::context::Context;
+use crate::prefixes::prefixes_of;
+use crate::shards::Shards;
+use crate::transport::codec::{PacketKind, TrackingItem, TrackingMessage, put_tracking};
+use crate::transport::peers::Peer;
+
+/// The subscriptions of a shard, by node.
+#[derive(Debug, Default)]
+pub(crate) struct Trackers {
+    subscriptions: BTreeMap<NodeId, Subscription>,
+}
+
+#[derive(Debug, Default)]
+struct Subscription {
+    number: u64,
+    /// The boot nonce of the node, by which its own writes are known.
+    nonce: u64,
+    /// The number of tracked keys with each hash.
+    hashes: BTreeMap<u64, u32>,
+    #[expect(clippy::zero_sized_map_values, reason = "`prefixes_of` searches a map")]
+    prefixes: BTreeMap<Vec<u8>, ()>,
+}
+
+/// A change that a node must hear of before the reply to the write.
+#[derive(Debug)]
+pub(crate) struct Invalidation {
+    pub(crate) node: NodeId,
+    shard: ShardId,
+    kind: ChangeKind,
+    seq: u64,
+    key: Vec<u8>,
+}
+
+impl Invalidation {
+    /// The message for the node.
+    pub(crate) fn item(&self) -> TrackingItem<'_> {
+        (self.shard, TrackingMessage::Changed { kind: self.kind, seq: self.seq, key: &self.key })
+    }
+}
+
+/// The hash under which a key is tracked.
+pub(crate) fn tracked_hash(key: &[u8]) -> u64 {
+    xxh3_64(key)
+}
+
+impl Trackers {
+    /// Whether any node has a subscription, so that entries must name their changed keys.
+    pub(crate) fn has_any(&self) -> bool {
+        !self.subscriptions.is_empty()
+    }
+
+    /// Ends a node's subscription.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.subscriptions.remove(&node);
+    }
+
+    /// Adds the invalidations for the changes of an entry to `out`.
+    pub(crate) fn on_changes(
+        &self,
+        shard: ShardId,
+        keys: &ChangedKeys,
+        out: &mut Vec<Invalidation>,
+    ) {
+        keys.iter().for_each(|change| self.on_change(shard, change, out));
+    }
+
+    /// Invalidates all keys, since the table is replaced by a snapshot.
+    pub(crate) fn on_new_table(&self, shard: ShardId, out: &mut Vec<Invalidation>) {
+        self.on_change(shard, ChangedKey { key: b"", writer: None, kind: ChangeKind::Flush }, out);
+    }
+
+    fn on_change(&self, shard: ShardId, change: ChangedKey<'_>, out: &mut Vec<Invalidation>) {
+        let (ChangedKey { key, writer, kind }, hash) = (change, tracked_hash(change.key));
+        for (&node, subscription) in &self.subscriptions {
+            let has_prefix = || prefixes_of(&subscription.prefixes, key).next().is_some();
+            if kind == ChangeKind::Flush
+                || subscription.hashes.contains_key(&hash)
+                || (kind == ChangeKind::Applied && has_prefix())
+            {
+                let own = writer.filter(|writer| writer.nonce == subscription.nonce);
+                let (seq, key) = (own.map_or(0, |writer| writer.seq), key.to_vec());
+                out.push(Invalidation { node, shard, kind, seq, key });
+            }
+        }
+    }
+
+    /// Handles a message of a node with this boot nonce. Returns the answer, if any.
+    fn on_message(
+        &mut self,
+        (node, nonce): (NodeId, u64),
+        message: TrackingMessage<'_>,
+    ) -> Option<TrackingMessage<'static>> {
+        if let TrackingMessage::Begin(number) = message {
+            self.subscriptions.insert(node, Subscription { number, nonce, ..Default::default() });
+        }
+        let subscription = self.subscriptions.get_mut(&node)?;
+        match message {
+            TrackingMessage::Begin(number) | TrackingMessage::Renew(number) => {
+                return (number == subscription.number).then_some(TrackingMessage::Alive(number));
+            }
+            TrackingMessage::End => self.forget(node),
+            TrackingMessage::Track(hash) => *subscription.hashes.entry(hash).or_default() += 1,
+            TrackingMessage::Untrack(hash) => match subscription.hashes.entry(hash) {
+                Entry::Occupied(count) if *count.get() == 1 => _ = count.remove(),
+                other => _ = other.and_modify(|count| *count -= 1),
+            },
+            TrackingMessage::AddPrefix(prefix) => {
+                _ = subscription.prefixes.insert(prefix.into(), ());
+            }
+            TrackingMessage::RemovePrefix(prefix) => _ = subscription.prefixes.remove(prefix),
+            TrackingMessage::Alive(_) | TrackingMessage::Changed { .. } => {}
+        }
+        None
+    }
+}
+
+impl Shards {
+    /// Handles a message of this node or a peer about its subscription to a shard led here.
+    pub(crate) fn on_tracking_item(
+        &mut self,
+        cx: &mut Context,
+        node: NodeId,
+        item: TrackingItem<'_>,
+    ) {
+        let (shard, message) = item;
+        let origin = cx.peers.map.get(&node).and_then(Peer::origin).unwrap_or(cx.origin);
+        let lead = self.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut());
+        if let Some(answer) =
+            lead.and_then(|it| it.trackers.on_message((node, origin.nonce), message))
+        {
+            cx.queue_tracking(node, (shard, answer));
+        }
+    }
+}
+
+impl Context {
+    /// Queues a message about tracked keys for a linked peer, ahead of requests and replies.
+    pub(crate) fn queue_tracking(&mut self, node: NodeId, item: TrackingItem<'_>) {
+        if let Some(outbox) = self.peers.outbox(node) {
+            outbox.add(PacketKind::Tracking, |out| put_tracking(out, item));
+        }
+    }
+}
