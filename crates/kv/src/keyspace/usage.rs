@@ -1,4 +1,4 @@
-//! How recently and how often keys are used: the input of eviction. Not replicated state.
+//! The record of recent and frequent key uses, by which eviction ranks keys. Not replicated state.
 //!
 //! A set-associative table has one 32-bit record per key. A full bucket drops its coldest record,
 //! so records of evicted keys stay for a while, and a key that returns is known.

@@ -195,7 +195,7 @@ pub struct TrackingStatus {
     pub prefixes: u64,
     /// The invalidation messages since this boot.
     pub invalidations: u64,
-    /// How often the node has dropped all caches since this boot, for a new leader or a lost link.
+    /// Number of null invalidations of all clients since boot, for a new leader or a lost link.
     pub losses: u64,
 }
 
