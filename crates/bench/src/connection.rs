@@ -94,10 +94,13 @@ impl Connection {
     ) {
         let Operation { kind, key, value_bytes } = operation;
         let number = match kind {
-            Kind::Read | Kind::Modify => self.wire.get(key, commands, &mut self.unsent),
+            Kind::Read | Kind::Modify | Kind::CacheAside => {
+                self.wire.get(key, commands, &mut self.unsent)
+            }
             Kind::Write => self.wire.set(key, value_bytes, commands, &mut self.unsent),
         };
-        let then_set = (kind == Kind::Modify).then_some((key, value_bytes));
+        let then_set =
+            matches!(kind, Kind::Modify | Kind::CacheAside).then_some((key, value_bytes));
         self.pending.push_back(Pending { kind, due, sent, number, then_set });
     }
 
@@ -135,7 +138,7 @@ impl Connection {
     }
 
     /// Reads all available replies, and end-of-file too if the server `has_ended` its side. Counts
-    /// the replies, and sends the SET of each read-modify-write whose GET has completed.
+    /// the replies, and sends the SETs that follow them.
     pub(crate) fn receive(
         &mut self,
         input: &mut [u8],
@@ -178,7 +181,10 @@ impl Connection {
                 return tally.tell_trouble(|| format!("{server} answered: {text}"));
             }
             tally.nulls += u64::from(reply == Reply::Null);
-            if operation.then_set.is_some() {
+            let is_get = operation.then_set.is_some();
+            let is_hit = is_get && operation.kind == Kind::CacheAside && reply != Reply::Null;
+            tally.hits += u64::from(is_hit);
+            if is_get && !is_hit {
                 half_done.push(operation);
             } else {
                 tally.count_answer(operation.kind, operation.due, operation.sent, now);

@@ -15,6 +15,11 @@ const ITEMS: f64 = 1e10;
 /// The sum of `1 / rank^THETA` over all items, as hard-coded in YCSB.
 const ZETA: f64 = 26.469_028_201_783_02;
 
+/// A scan reads this part of all keys.
+const SCANNED_PART: u64 = 10;
+/// The draws from the start of one scan to that of the next, in lengths of a scan.
+const SCAN_PERIOD: u64 = 4;
+
 /// The distribution from which keys are drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Distribution {
@@ -39,17 +44,35 @@ impl Distribution {
 pub(crate) struct Keys {
     count: u64,
     zipfian: Option<Zipfian>,
+    /// With scans: the number of draws so far, and the first key of the latest scan.
+    scans: Option<(u64, u64)>,
 }
 
 impl Keys {
     /// Keys from 0 up to, not including, `count`, which is not 0.
     pub(crate) fn new(count: u64, distribution: Distribution) -> Self {
         let zipfian = (distribution == Distribution::Zipfian).then(Zipfian::new);
-        Self { count, zipfian }
+        Self { count, zipfian, scans: None }
+    }
+
+    /// Interrupts the distribution by scans, each from a random key on.
+    pub(crate) fn with_scans(self) -> Self {
+        Self { scans: Some((0, 0)), ..self }
     }
 
     /// The next key.
-    pub(crate) fn draw(&self, random: &mut SplitMix64) -> u64 {
+    pub(crate) fn draw(&mut self, random: &mut SplitMix64) -> u64 {
+        if let Some((draws, first)) = &mut self.scans {
+            let length = self.count.div_ceil(SCANNED_PART);
+            let place = *draws % (SCAN_PERIOD * length);
+            *draws += 1;
+            if place == 0 {
+                *first = random.below(self.count);
+            }
+            if place < length {
+                return (*first + place) % self.count;
+            }
+        }
         match &self.zipfian {
             None => random.below(self.count),
             Some(zipfian) => scrambled(zipfian.rank(random.fraction())) % self.count,
@@ -100,7 +123,7 @@ mod tests {
     use super::*;
 
     fn shares(count: u64, distribution: Distribution, draws: u32) -> Vec<f64> {
-        let (keys, mut random) = (Keys::new(count, distribution), SplitMix64::new(3));
+        let (mut keys, mut random) = (Keys::new(count, distribution), SplitMix64::new(3));
         let mut seen = vec![0_u32; count as usize];
         for _ in 0..draws {
             seen[keys.draw(&mut random) as usize] += 1;
@@ -126,6 +149,17 @@ mod tests {
         }
         let hundred: f64 = shares[..100].iter().sum();
         assert!((0.17..0.23).contains(&hundred), "{hundred}");
+    }
+
+    #[test]
+    fn a_quarter_of_the_draws_are_scans() {
+        let mut keys = Keys::new(10_000, Distribution::Zipfian).with_scans();
+        let mut random = SplitMix64::new(3);
+        let drawn: Vec<u64> = (0..8_000).map(|_| keys.draw(&mut random)).collect();
+        let is_scan = |run: &[u64]| run.windows(2).all(|pair| pair[1] == (pair[0] + 1) % 10_000);
+        let scans: Vec<bool> = drawn.chunks(1_000).map(is_scan).collect();
+        assert_eq!(scans, [true, false, false, false].repeat(2));
+        assert_ne!(drawn[0], drawn[4_000]);
     }
 
     #[test]

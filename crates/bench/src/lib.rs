@@ -60,7 +60,8 @@ pub fn run(bench: &Bench) -> anyhow::Result<ExitCode> {
     let interrupted = interruption()?;
     let login = bench.login.read()?.or_of_redis();
     let mut systems = vec![System::look_at(&bench.at, &bench.pids, &login, bench.cluster)?];
-    let yardstick = bench.vs_redis.then(|| Yardstick::start(&bench.redis_data)).transpose()?;
+    let yardstick =
+        bench.vs_redis.then(|| Yardstick::start(&bench.redis_data, &systems[0])).transpose()?;
     if let Some(yardstick) = &yardstick {
         systems.push(yardstick.system()?);
     } else if !bench.vs.is_empty() {

@@ -36,7 +36,8 @@ pub struct Bench {
         help_heading = SERVERS
     )]
     pub(crate) vs: Vec<String>,
-    /// Compare with a temporary redis-server that syncs every write (appendfsync always)
+    /// Compare with a temporary redis-server that syncs every write (appendfsync always), and that
+    /// has the memory limit and the policy of the servers if these evict keys
     #[arg(long, help_heading = SERVERS)]
     pub(crate) vs_redis: bool,
     /// Directory for the append-only file of --vs-redis and the disk probe of --gate. For a fair
@@ -77,7 +78,7 @@ pub struct Bench {
         help_heading = LOAD
     )]
     pub(crate) read_share: Option<f64>,
-    /// Key distribution [default: zipfian for the YCSB workloads, otherwise uniform]
+    /// Key distribution [default: zipfian for the YCSB and cache workloads, otherwise uniform]
     #[arg(long, help_heading = LOAD)]
     pub(crate) distribution: Option<Distribution>,
     /// Value size, or a range of sizes to pick from at random, such as 16..1024
@@ -144,6 +145,8 @@ Examples:
   flotilla bench --vs-redis --svg latency.svg       compare with Redis (appendfsync always)
   flotilla bench --at 10.0.0.1:6379 --vs 10.0.0.2:6379 --workload ycsb-a,ycsb-b --keys 1000000
                                                     compare any two Redis-compatible servers
+  flotilla bench --vs-redis --workload cache,cache-scans --keys 4000000 --requests 4000000
+                                                    hit ratios, if maxmemory-policy evicts keys
   flotilla bench --rate 20000 --workload set        latency at 20,000 requests per second
   flotilla bench --rate 50% --vs etcd://10.0.0.3:2379
                                                     latency at half of each system's peak rate

@@ -145,11 +145,13 @@ impl Report {
         if is_open {
             header.insert(2, "asked for");
         }
+        let has_hits = self.results.iter().any(|row| row.hit_ratio.is_some());
+        header.extend(has_hits.then_some("hits"));
         header.extend(ratio_of.as_deref());
         let mut table = Table::new();
         table.load_style(NOTHING).set_header(header);
         for row in &self.results {
-            table.add_row(cells(row, ratio_of.is_some()));
+            table.add_row(cells(row, has_hits, ratio_of.is_some()));
         }
         for column in table.column_iter_mut().skip(2) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -158,7 +160,7 @@ impl Report {
     }
 }
 
-fn cells(row: &Row, has_ratio: bool) -> Vec<String> {
+fn cells(row: &Row, has_hits: bool, has_ratio: bool) -> Vec<String> {
     let (latency, cpu) = (row.latency_micros, row.cpu_micros_per_operation);
     let mut cells = vec![row.system.clone(), row.label.clone()];
     cells.extend(row.offered_per_second.map(|rate| format!("{rate:.0}")));
@@ -166,6 +168,9 @@ fn cells(row: &Row, has_ratio: bool) -> Vec<String> {
     let times = [latency.p50, latency.p99, latency.p999, latency.max].map(Some);
     let costs = [cpu.servers, cpu.machine_without_generator, cpu.generator];
     cells.extend(times.into_iter().chain(costs).map(micros));
+    if has_hits {
+        cells.push(row.hit_ratio.map_or_else(String::new, |it| format!("{:.1} %", 100.0 * it)));
+    }
     if has_ratio {
         let ratio = row.ratios.as_ref().and_then(|ratios| match row.offered_per_second {
             Some(_) => ratios.p99,

@@ -18,11 +18,13 @@ pub(crate) enum Kind {
     Write,
     /// GET, then SET of the same key after the reply: one operation, two requests
     Modify,
+    /// GET, then SET of the same key if there was no value
+    CacheAside,
 }
 
 impl Kind {
     /// All kinds, in the order of their discriminants.
-    pub(crate) const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Modify];
+    pub(crate) const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Modify, Self::CacheAside];
 
     /// The name used in reports.
     pub(crate) fn name(self) -> &'static str {
@@ -30,6 +32,7 @@ impl Kind {
             Self::Read => "read",
             Self::Write => "write",
             Self::Modify => "read_modify_write",
+            Self::CacheAside => "cache_aside",
         }
     }
 }
@@ -64,7 +67,7 @@ enum Order {
         end: u64,
     },
     /// A read if a draw is below the first limit, else a modification below the second.
-    SplitMix64 { read_limit: u64, modify_limit: u64 },
+    Random { read: Kind, read_limit: u64, modify_limit: u64 },
 }
 
 /// The range of the random number that selects an operation's kind.
@@ -83,8 +86,10 @@ impl Requests {
         let limit = |share: f64| (share * DRAWS as f64) as u64;
         let read_limit = limit(mix.reads);
         let modify_limit = limit(mix.reads + mix.modifies);
-        let order = Order::SplitMix64 { read_limit, modify_limit };
+        let read = if mix.fills_misses { Kind::CacheAside } else { Kind::Read };
+        let order = Order::Random { read, read_limit, modify_limit };
         let keys = Keys::new(keys, mix.distribution);
+        let keys = if mix.has_scans { keys.with_scans() } else { keys };
         Self { random: SplitMix64::new(seed), keys, sizes, order, places: None }
     }
 
@@ -109,10 +114,10 @@ impl Requests {
                 next[whose] = key.map_or(*end, |key| key + 1);
                 (Kind::Write, key?)
             }
-            Order::SplitMix64 { read_limit, modify_limit } => {
+            Order::Random { read, read_limit, modify_limit } => {
                 let draw = self.random.draw() & (DRAWS - 1);
                 let kind = if draw < *read_limit {
-                    Kind::Read
+                    *read
                 } else if draw < *modify_limit {
                     Kind::Modify
                 } else {
@@ -124,7 +129,7 @@ impl Requests {
         };
         let value_bytes = match kind {
             Kind::Read => 0,
-            Kind::Write | Kind::Modify => self.sizes.draw(&mut self.random),
+            Kind::Write | Kind::Modify | Kind::CacheAside => self.sizes.draw(&mut self.random),
         };
         Some(Operation { kind, key, value_bytes })
     }

@@ -39,6 +39,8 @@ pub(crate) struct Row {
     pub(crate) operations: u64,
     /// Reads that found no value.
     pub(crate) nulls: u64,
+    /// The fraction of reads that found a value, the mean of all runs; only in a cache workload.
+    pub(crate) hit_ratio: Option<f64>,
     /// Operations that ended with an error.
     pub(crate) errors: u64,
     /// Operations without a reply at the end.
@@ -146,6 +148,7 @@ impl Row {
         let processors = after.processors as f64;
         let percent = |time: Duration| 100.0 * time.as_secs_f64() / (seconds * processors);
         let throughput = tally.answered as f64 / seconds;
+        let hit_ratio = tally.hits as f64 / (tally.hits + tally.nulls).max(1) as f64;
         let histogram = tally.latencies();
         let kinds = Kind::ALL.map(|kind| (kind.name(), tally.latencies_of(kind)));
         let latency_micros_of: BTreeMap<_, _> = (kinds.into_iter())
@@ -162,6 +165,7 @@ impl Row {
             offered_per_second: rate,
             operations: tally.answered,
             nulls: tally.nulls,
+            hit_ratio: mix.fills_misses.then_some(hit_ratio),
             errors: tally.errors,
             unanswered: tally.unanswered,
             broken_connections: tally.broken,
@@ -202,6 +206,7 @@ impl Row {
         row.rounds = rows.iter().map(|row| row.operations_per_second).collect();
         let sum = |of: fn(&Self) -> u64| -> u64 { rows.iter().map(of).sum() };
         row.nulls = sum(|row| row.nulls);
+        row.hit_ratio = rows.iter().map(|row| Some(row.hit_ratio? / rows.len() as f64)).sum();
         row.errors = sum(|row| row.errors);
         row.unanswered = sum(|row| row.unanswered);
         row.broken_connections = sum(|row| row.broken_connections);
@@ -229,7 +234,8 @@ impl Row {
             let rounds = self.rounds.len();
             format!("{of}: nothing was answered in {silent} of {rounds} rounds")
         });
-        let nulls = (self.nulls > 0).then(|| format!("{of}: {} keys were missing", self.nulls));
+        let nulls = (self.nulls > 0 && self.hit_ratio.is_none())
+            .then(|| format!("{of}: {} keys were missing", self.nulls));
         let behind = (self.unanswered > 0 && self.broken_connections == 0).then(|| {
             format!(
                 "{of}: the server fell behind, {} operations were not answered",
@@ -256,7 +262,7 @@ pub(crate) mod tests {
     fn system() -> System {
         let targets = vec![std::net::SocketAddr::from(([127, 0, 0, 1], 7001))];
         let (name, protocol) = ("flotilla 0".to_owned(), Protocol::Redis);
-        System { name, protocol, targets, places: None, pids: vec![1], caveats: vec![] }
+        System { name, targets, pids: vec![1], ..System::unknown(protocol) }
     }
 
     fn sample(millis: u64) -> Sample {

@@ -38,6 +38,8 @@ pub(crate) struct System {
     pub(crate) pids: Vec<u32>,
     /// The reasons not to quote this system's results.
     pub(crate) caveats: Vec<String>,
+    /// The values of `maxmemory` and `maxmemory-policy`, if the servers evict keys.
+    pub(crate) eviction: Option<(String, String)>,
 }
 
 impl System {
@@ -105,8 +107,8 @@ impl System {
     }
 
     pub(crate) fn unknown(protocol: Protocol) -> Self {
-        let (name, targets, places, pids, caveats) = Default::default();
-        Self { name, protocol, targets, places, pids, caveats }
+        let (name, targets, places, pids, caveats, eviction) = Default::default();
+        Self { name, protocol, targets, places, pids, caveats, eviction }
     }
 
     /// Asks etcd for its version. Its writes are durable unless configured otherwise, which etcd
@@ -146,6 +148,9 @@ impl System {
         let is_flotilla = info.contains_key("flotilla_version");
         if self.name.is_empty() {
             self.name = name(&info);
+            let field = |name| info.get(name).map(ToString::to_string);
+            let policy = field("maxmemory_policy").filter(|policy| policy != "noeviction");
+            self.eviction = field("maxmemory").zip(policy);
         }
         let caveat = if let Some(refusal) = refusal {
             Some(format!("refuses INFO, so its version and durability are unknown: {refusal}"))

@@ -12,6 +12,8 @@ pub(crate) struct Tally {
     pub(crate) answered: u64,
     /// Reads that found no value.
     pub(crate) nulls: u64,
+    /// Reads of a cache that found a value.
+    pub(crate) hits: u64,
     /// Operations that ended with an error.
     pub(crate) errors: u64,
     /// Operations without a reply: their connection broke, or the run ended without them.
@@ -38,6 +40,7 @@ impl Tally {
         Self {
             answered: 0,
             nulls: 0,
+            hits: 0,
             errors: 0,
             unanswered: 0,
             broken: 0,

@@ -21,6 +21,10 @@ pub(crate) enum Workload {
     YcsbC,
     /// YCSB F: half GET, half read-modify-write (GET, then SET of the same key), zipfian keys
     YcsbF,
+    /// GET, then SET after a miss, zipfian keys; shows the hit ratio
+    Cache,
+    /// Like cache, but a quarter of the operations are scans: runs of keys in their order
+    CacheScans,
 }
 
 /// The fraction of each kind of operation, and the key distribution.
@@ -32,6 +36,10 @@ pub(crate) struct Mix {
     pub(crate) reads: f64,
     /// The fraction that GET a key, wait for its value, and then SET it. The rest are a single SET.
     pub(crate) modifies: f64,
+    /// Whether a GET that finds no value is followed by a SET.
+    pub(crate) fills_misses: bool,
+    /// Whether scans interrupt the keys of the distribution.
+    pub(crate) has_scans: bool,
     /// The key distribution.
     pub(crate) distribution: Distribution,
 }
@@ -47,8 +55,12 @@ impl Workload {
             Self::YcsbB => ("ycsb-b", 0.95, 0.0, Distribution::Zipfian),
             Self::YcsbC => ("ycsb-c", 1.0, 0.0, Distribution::Zipfian),
             Self::YcsbF => ("ycsb-f", 0.5, 0.5, Distribution::Zipfian),
+            Self::Cache => ("cache", 1.0, 0.0, Distribution::Zipfian),
+            Self::CacheScans => ("cache-scans", 1.0, 0.0, Distribution::Zipfian),
         };
-        Mix { name, reads, modifies, distribution }
+        let has_scans = self == Self::CacheScans;
+        let fills_misses = has_scans || self == Self::Cache;
+        Mix { name, reads, modifies, fills_misses, has_scans, distribution }
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `appendonly yes`, `appendfsync always` | a write is on the disk before its reply, as in Flotilla |
 //! | `save ""` | the log is enough; a snapshot during a run would slow the server |
 //! | `auto-aof-rewrite-percentage 0` | so would a rewrite of the log |
+//! | `maxmemory`, `maxmemory-policy` | those of the other system, if that evicts keys |
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -41,12 +42,14 @@ pub(crate) struct Yardstick {
 
 impl Yardstick {
     /// Starts the server on a free port, with its log in a new directory below `parent`.
-    pub(crate) fn start(parent: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(parent: &Path, other: &System) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new()
             .prefix("flotilla-bench-redis-")
             .tempdir_in(parent)
             .with_context(|| format!("can't create a directory in {}", parent.display()))?;
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let eviction = other.eviction.iter();
+        let eviction = eviction.map(|it| ["--maxmemory", &it.0, "--maxmemory-policy", &it.1]);
         let child = Command::new(PROGRAM)
             .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
             .arg("--dir")
@@ -54,6 +57,7 @@ impl Yardstick {
             .args(["--appendonly", "yes", "--appendfsync", "always"])
             .args(["--save", "", "--auto-aof-rewrite-percentage", "0"])
             .args(["--daemonize", "no", "--logfile", "redis.log"])
+            .args(eviction.flatten())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
