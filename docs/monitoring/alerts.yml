@@ -56,7 +56,7 @@ groups:
       - alert: FlotillaNearlyFull
         expr: >-
           flotilla_disk_free_bytes / flotilla_disk_total_bytes < 0.15
-          or flotilla_memory_free_bytes / redis_memory_max_bytes < 0.1
+          or (flotilla_memory_free_bytes + flotilla_evictable_bytes) / redis_memory_max_bytes < 0.1
         for: 5m
         labels: {severity: warning}
         annotations:

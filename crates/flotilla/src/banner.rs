@@ -3,17 +3,17 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use flotilla_server::{SENTINEL_MASTER_NAME, SENTINEL_PORT_DISTANCE, Status};
+use flotilla_server::{SENTINEL_MASTER_NAME, Status};
 
 use crate::cluster_file::ClusterFile;
 
-/// Builds the banner from the nodes' statuses. `password_flag` passes the password to other
-/// subcommands, if the nodes require one. `authority` is the CA certificate for clients, if TLS is
-/// enabled.
+/// Builds the banner from the nodes' statuses and Sentinel ports. `password_flag` passes the
+/// password to other subcommands, if the nodes require one. `authority` is the CA certificate for
+/// clients, if TLS is enabled.
 pub(crate) fn text(
     file: &ClusterFile,
     directory: &Path,
-    nodes: &[Status],
+    (nodes, sentinels): (&[Status], &[u16]),
     password_flag: Option<&str>,
     authority: Option<&Path>,
 ) -> String {
@@ -54,22 +54,40 @@ pub(crate) fn text(
     let covered = authority.map_or_else(String::new, |file| {
         format!("\n  redis-cli --tls --cacert {} -p {}{login} PING", file.display(), port(0))
     });
-    let sentinels: Vec<String> = (0..numbers.nodes.min(3))
-        .map(|node| format!("127.0.0.1:{}", port(node) + usize::from(SENTINEL_PORT_DISTANCE)))
-        .collect();
-    let sentinels = sentinels.join(",");
+    let failover = sentinel_text(sentinels);
     let _ = write!(
         out,
         "\nTry, in another terminal, any node for any key:\n\
          \n  {program} shell{flag} SET greeting hello\
          \n  redis-cli -p {}{login} GET greeting{ending}{covered}\
          \n  {program} status{flag}\n\
-         \nClients that are set up for Sentinel go on when their node fails:\n\
-         \n  sentinels {sentinels}   master name {SENTINEL_MASTER_NAME}\n\
+         {failover}\
          \nCtrl-C stops the cluster; the same command starts it again with its data.\n",
         port(1)
     );
     out
+}
+
+/// The connection strings for these Sentinel ports, in the forms that libraries take.
+fn sentinel_text(ports: &[u16]) -> String {
+    if ports.is_empty() {
+        return String::new();
+    }
+    let list = |form: &str, between| {
+        let each = ports.iter().map(|port| form.replace("PORT", &port.to_string()));
+        each.collect::<Vec<_>>().join(between)
+    };
+    format!(
+        "\nClients go on when their node fails, if they ask Sentinel for {SENTINEL_MASTER_NAME}:\n\
+         \n  Python       [{}]\
+         \n  Celery       {}\
+         \n  Node, Ruby   [{}]\
+         \n  Go, Java     {}\n",
+        list("('127.0.0.1', PORT)", ", "),
+        list("sentinel://127.0.0.1:PORT", ";"),
+        list("{host: '127.0.0.1', port: PORT}", ", "),
+        list("127.0.0.1:PORT", ","),
+    )
 }
 
 /// The name by which this program was invoked.

@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -46,6 +46,7 @@ pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
     };
     let login = up.password.login()?;
     check_ports(&file)?;
+    let sentinels = sentinel_ports(&file);
     let _locked = match locked {
         Some(locked) => locked,
         None => create(&up.data, &file)?,
@@ -61,8 +62,13 @@ pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
     };
     let password_flag = login.has_password().then(|| up.password.flag());
     let authority = trial.map(|trial| trial.authority());
-    let text =
-        banner::text(&file, &up.data, &nodes, password_flag.as_deref(), authority.as_deref());
+    let text = banner::text(
+        &file,
+        &up.data,
+        (&nodes, &sentinels),
+        password_flag.as_deref(),
+        authority.as_deref(),
+    );
     std::io::stdout().lock().write_all(text.as_bytes())?;
     watch(children, &stop)
 }
@@ -111,6 +117,13 @@ impl ClusterFile {
             has.port
         )
     }
+}
+
+/// The first three Sentinel ports that the nodes will get.
+fn sentinel_ports(file: &ClusterFile) -> Vec<u16> {
+    let ports = (file.numbers.port..=u16::MAX).take(file.numbers.nodes);
+    let ports = ports.filter_map(|port| port.checked_add(flotilla_server::SENTINEL_PORT_DISTANCE));
+    ports.filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).take(3).collect()
 }
 
 /// Fails if a port of the nodes is taken, before anything is created.

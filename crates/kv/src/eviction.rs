@@ -56,6 +56,11 @@ impl Excess {
         (bytes > 0).then_some(Self { selection, bytes, slack })
     }
 
+    /// Whether the keys exceed their limit, and not only the size at which eviction begins.
+    pub fn is_above_limit(&self) -> bool {
+        self.bytes > self.slack
+    }
+
     /// Whether the keys exceed their limit, and the shard has grown by more than the slack.
     pub fn outruns_eviction(&self, grown_bytes: u64) -> bool {
         self.bytes.min(grown_bytes) > self.slack

@@ -89,8 +89,8 @@ pub use shards::snapshots::on_request::SnapshotAnswer;
 pub use status::figures::Figures;
 pub use status::inspect::Inspection;
 pub use status::{
-    CacheDatabase, CacheStatus, MoveStatus, NodeStatus, Process, ReplicaStatus, ShardStatus,
-    Status, TrackingStatus,
+    CacheDatabase, CacheStatus, MoveStatus, NodeStatus, Process, ReplicaStatus, SentinelStatus,
+    ShardStatus, Status, TrackingStatus,
 };
 pub use transport::codec::{PREFACE as LINK_PREFACE, describe_link};
 

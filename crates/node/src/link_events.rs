@@ -278,6 +278,7 @@ impl Node {
             (Control::Allowances(allowances), Some(node)) => {
                 shards.on_allowances(node, &allowances, now.time);
             }
+            (Control::Sentinel(message), Some(node)) => clients.on_sentinel_message(node, message),
             (_, None) => {}
         }
     }

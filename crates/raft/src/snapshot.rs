@@ -54,6 +54,11 @@ impl Raft {
         self.shrink_window();
     }
 
+    /// Changes [`crate::Config::max_inflight_bytes`], likewise.
+    pub fn set_max_inflight_bytes(&mut self, bytes: usize) {
+        self.config.max_inflight_bytes = bytes;
+    }
+
     /// The leader keeps the log for a silent follower this long, microseconds.
     pub(crate) fn silence_max(&self) -> u64 {
         let timeouts = if self.config.max_held_bytes == usize::MAX { 10 } else { 1 };

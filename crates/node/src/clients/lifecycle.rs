@@ -16,7 +16,7 @@ impl Clients {
     pub(crate) fn connect(&mut self, cx: &Context, conn: ConnId, connected: Connected, now: Now) {
         self.stats.accepted += 1;
         if connected.port_kind == PortKind::Sentinel {
-            self.sentinel.enable();
+            self.sentinel.on_connected(conn, &connected.remote);
         }
         let mut client = Client::new(connected, &cx.options, self.acl.users(), now);
         if now.time >= self.documents.current_until() {
@@ -84,6 +84,7 @@ impl Clients {
             let (watch, watched) = caller.client.watch.end();
             self.requests.unwatch(cx, watch, &watched);
             self.tracking.set_mode(cx, shards, &mut caller.client, None);
+            self.sentinel.on_closed(conn);
             self.pubsub.on_closed(conn, caller.subscriptions);
         }
         match closing {

@@ -54,13 +54,14 @@ use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::PubSub;
 use crate::clients::requests::Requests;
 use crate::clients::scripts::Scripts;
-use crate::clients::sentinel::Announcer;
+use crate::clients::sentinel::Sentinel;
 use crate::clients::settings::Settings;
 use crate::clients::stats::Stats;
 use crate::clients::tracking::Tracking;
 use crate::clients::users::Acl;
 use crate::context::Context;
-use crate::transport::codec::{LeaseMessage, LinkError};
+use crate::status::SentinelStatus;
+use crate::transport::codec::{LeaseMessage, LinkError, SentinelMessage};
 
 /// The clients of a node, and their pending requests.
 #[derive(Debug)]
@@ -72,7 +73,7 @@ pub(crate) struct Clients {
     blocked: BlockedClients,
     pubsub: PubSub,
     tracking: Tracking,
-    sentinel: Announcer,
+    sentinel: Sentinel,
     scripts: Scripts,
     acl: Acl,
     documents: DocumentState,
@@ -92,7 +93,7 @@ impl Clients {
             blocked: BlockedClients::default(),
             pubsub: PubSub::default(),
             tracking: Tracking::new(&Settings::default()),
-            sentinel: Announcer::default(),
+            sentinel: Sentinel::default(),
             scripts: Scripts::default(),
             acl,
             documents: DocumentState::new(cx),
@@ -107,6 +108,7 @@ impl Clients {
         self.requests.on_peer_lost(node, now);
         self.blocked.on_peer_lost(node);
         self.tracking.on_peer_lost(node);
+        self.sentinel.on_peer_lost(node);
     }
 
     /// Asks a peer for its subscriber counts, unless this node has them.
@@ -133,6 +135,17 @@ impl Clients {
         now: Time,
     ) {
         self.documents.on_message(cx, node, message, now);
+        self.sentinel.on_heard(node);
+    }
+
+    /// Handles the report of a peer's Sentinel.
+    pub(crate) fn on_sentinel_message(&mut self, node: NodeId, message: SentinelMessage) {
+        self.sentinel.on_message(node, message);
+    }
+
+    /// The counts of this node's Sentinel.
+    pub(crate) fn sentinel_status(&self) -> SentinelStatus {
+        self.sentinel.status()
     }
 
     /// Records the driver's report about its process.

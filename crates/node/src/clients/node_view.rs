@@ -6,11 +6,10 @@ use flotilla_shard::Slot;
 
 use crate::clients::connection::Client;
 use crate::clients::local::View;
-use crate::clients::sentinel;
 use crate::clients::settings::Settings;
 use crate::clients::stats::timing::Timing;
 use crate::status::report::Overview;
-use crate::{CommandCount, ConnId, Durability, NodeStatus, Now, Options, Process, Status, Traffic};
+use crate::{CommandCount, ConnId, Durability, Now, Options, Process, Status, Traffic};
 
 impl View for Overview<'_> {
     fn now(&self) -> Now {
@@ -53,8 +52,8 @@ impl View for Overview<'_> {
         self.report()
     }
 
-    fn sentinel_candidates(&self) -> Vec<NodeStatus> {
-        sentinel::candidates(self.cx, self.shards)
+    fn sentinel_master(&self, client: &Client) -> Option<u32> {
+        self.clients.sentinel.master_of(self.cx, client).map(|node| node.0)
     }
 
     fn each_client(&self, visit: &mut dyn FnMut(&Client)) {

@@ -83,7 +83,7 @@ impl Clients {
         // A replica that loads a snapshot has no documents, and its node no lease.
         let settings =
             documents(shards).map_or_else(|| shards.cache.settings.clone(), CacheSettings::of);
-        shards.set_cache_settings(settings, self.documents.current_until());
+        shards.set_cache_settings(cx, settings, self.documents.current_until());
         let finished = self.acl.retry_changes(cx, &mut self.requests, &mut self.connections);
         self.answer_user_changes(cx, finished);
         for reply in self.documents.acknowledge_changes(cx, &mut self.requests, now) {

@@ -71,7 +71,7 @@ impl Clients {
         if self.tracking.is_used() {
             self.tracking.end_turn(cx, shards, &mut self.connections);
         }
-        self.sentinel.end_turn(cx, shards, &mut self.connections);
+        self.sentinel.end_turn(cx, &mut self.connections);
         self.flush(cx, shards);
         if cx.is_draining {
             self.close_idle(cx, shards);

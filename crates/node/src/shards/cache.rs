@@ -6,13 +6,16 @@
 //! | part | bytes |
 //! |---|---|
 //! | the log's window in memory; followers get older entries from the disk | 1/48 of the limit |
-//! | old values that an unfinished snapshot holds; the snapshot hurries to stay within | 1/48 |
+//! | old values that an unfinished snapshot holds; the snapshot hurries, and then writes wait | 1/48 |
 //! | a margin for entries in flight | 1/48 |
 //! | buffers, clients and the overhead of tables | as measured |
 //! | keys and values | the rest |
 //!
 //! The shards share the last part evenly, and one that needs less leaves its room to the others.
 //! Each leader gets the node's *allowance* for its shard, and evicts for the lowest one.
+//!
+//! A limit below [`LEAST_BYTES`], as test suites set it, has no room for reserves. As in Redis, the
+//! log and the snapshot come on top of such a limit.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +28,7 @@ use crate::context::Context;
 use crate::event::MemoryUse;
 use crate::shards::Shards;
 use crate::shards::leader::eviction::Eviction;
+use crate::shards::max_memory::LEAST_BYTES;
 use crate::shards::replica::Replica;
 use crate::transport::codec::Control;
 
@@ -32,8 +36,10 @@ use crate::transport::codec::Control;
 const RESERVE_PART: u64 = 48;
 const RESERVES: u64 = 3;
 const WINDOW_BYTES_MAX: u64 = 64 << 20;
-/// One read from the disk is a window's worth up to this size, so that a follower catches up.
-const LOAD_BYTES_MAX: u64 = 4 << 20;
+/// The entries in flight to a follower have this part of a reserve, within these bounds: the
+/// follower copies them into several buffers. The upper bound holds without a plan, too.
+const INFLIGHT_PART: u64 = 4;
+const INFLIGHT_BYTES: [u64; 2] = [64 << 10, 8 << 20];
 /// Snapshots are due when the log is this part of the limit: a starting node loads its whole log.
 const LOG_PART: u64 = 3;
 /// Each measurement moves the estimate of the overhead by this part of the difference.
@@ -56,6 +62,10 @@ pub(crate) struct Cache {
     plan_at: Option<Time>,
     /// This node's share of its process's limit, bytes; `None` if no key may be evicted.
     limit: Option<u64>,
+    /// Whether the reserves lie within that limit.
+    has_reserves: bool,
+    /// Whether the process uses more than seven eighths of its limit.
+    is_tight: bool,
     /// The node's memory besides data, log and snapshots, bytes. Negative if other nodes of the
     /// process use less than their share.
     overhead: Option<i64>,
@@ -83,19 +93,30 @@ impl Cache {
         self.limit.map(|limit| limit / LOG_PART)
     }
 
-    /// The bytes of entries to read from the disk at once.
-    pub(crate) fn load_bytes(&self) -> u64 {
-        self.reserve().map_or(0, |reserve| reserve.min(LOAD_BYTES_MAX))
+    /// The bytes of a shard's entries to send to a follower, or to read from the disk, at once.
+    pub(crate) fn inflight_bytes(&self) -> u64 {
+        let ([least, most], shards) = (INFLIGHT_BYTES, self.tables.len().max(1) as u64);
+        self.reserve().map_or(most, |reserve| (reserve / INFLIGHT_PART / shards).clamp(least, most))
     }
 
     /// Whether the old values of a table's snapshot are about to outgrow their reserve.
     pub(crate) fn hurries_snapshot(&self, machine: &Machine) -> bool {
-        self.reserve().is_some_and(|reserve| machine.copied_bytes() > reserve / 2)
+        self.reserve().is_some_and(|reserve| machine.copied_bytes() > reserve / 4)
+    }
+
+    /// Whether these values have outgrown their reserve, and the node has no other room for them.
+    pub(crate) fn awaits_snapshot(&self, machine: &Machine) -> bool {
+        self.is_tight && self.reserve().is_some_and(|reserve| machine.copied_bytes() > reserve)
     }
 
     /// Whether the node has a plan, and so keeps only a window of its log in memory.
     pub(crate) fn has_plan(&self) -> bool {
         self.limit.is_some()
+    }
+
+    /// The memory of the local keys that may be evicted, bytes.
+    pub(crate) fn evictable_bytes(&self) -> u64 {
+        self.tables.values().map(|table| table.evictable).sum()
     }
 
     fn reserve(&self) -> Option<u64> {
@@ -109,11 +130,11 @@ impl Cache {
     /// The allowance of each local table.
     fn allowances(&self) -> impl Iterator<Item = (ShardId, u64)> {
         let planned = self.limit.zip(self.reserve()).map(|(limit, reserve)| {
-            let for_data = limit - RESERVES * reserve;
+            let for_data = if self.has_reserves { limit - RESERVES * reserve } else { limit };
             for_data.saturating_add_signed(-self.overhead.unwrap_or(0))
         });
         let evictable: Vec<u64> = self.tables.values().map(|table| table.evictable).collect();
-        let fixed = self.data_bytes() - evictable.iter().sum::<u64>();
+        let fixed = self.data_bytes() - self.evictable_bytes();
         let share = planned.map(|bytes| fair_share(evictable, bytes.saturating_sub(fixed)));
         self.tables.iter().filter_map(move |(shard, table)| {
             Some((*shard, (table.memory - table.evictable).saturating_add(share?)))
@@ -136,13 +157,21 @@ fn fair_share(mut demands: Vec<u64>, mut room: u64) -> u64 {
 
 impl Shards {
     /// Puts the settings of caches in force. They are current until the time given.
-    pub(crate) fn set_cache_settings(&mut self, settings: CacheSettings, current_until: Time) {
+    pub(crate) fn set_cache_settings(
+        &mut self,
+        cx: &mut Context,
+        settings: CacheSettings,
+        current_until: Time,
+    ) {
         self.cache.current_until = current_until;
         if settings != self.cache.settings {
             self.cache =
                 Cache { settings, plan_at: Some(Time(0)), current_until, ..Cache::default() };
             let leads = self.replicas.values_mut().filter_map(|replica| replica.lead.as_mut());
             leads.for_each(|lead| lead.eviction = Eviction::default());
+            if let Some(memory) = self.growth.memory {
+                self.on_memory_use(cx, memory, cx.last_now);
+            }
         }
     }
 
@@ -153,25 +182,33 @@ impl Shards {
             return false;
         }
         self.measure_tables();
+        let reserved = self.reserved_memory();
         let (cache, nodes) = (&mut self.cache, u64::from(memory.other_nodes) + 1);
         let (data, replicas) = (cache.data_bytes(), self.replicas.summary());
         cache.limit = Some(memory.max_bytes / nodes);
+        cache.has_reserves = memory.max_bytes >= LEAST_BYTES;
+        cache.is_tight = memory.used_bytes > memory.max_bytes / 8 * 7;
         // Memory that is being loaded or freed is no overhead.
         if !replicas.is_partial && !replicas.has_garbage {
-            let planned_for = |replica: &Replica| {
-                replica.raft.kept_log_bytes() + replica.machine().map_or(0, Machine::copied_bytes)
-            };
-            let counted = data + self.replicas.values().map(planned_for).sum::<u64>();
-            let overhead = (memory.used_bytes / nodes) as i64 - counted as i64;
+            let overhead = (memory.used_bytes / nodes) as i64 - (data + reserved) as i64;
             let smoothed = cache.overhead.map(|old| old + (overhead - old) / SMOOTHING);
             cache.overhead = smoothed.or(Some(overhead));
         }
         let unshrunk = cache.above_limit.filter(|(_, before)| data >= before - before / 100);
-        let is_above = memory.used_bytes >= memory.max_bytes;
+        let used = memory.used_bytes.saturating_sub(if cache.has_reserves { 0 } else { reserved });
+        let is_above = used >= memory.max_bytes;
         cache.above_limit = is_above.then(|| unshrunk.unwrap_or((now, data)));
-        cache.tables.values().any(|table| table.evictable > 0)
-            && memory.used_bytes / 3 * 2 < memory.max_bytes
+        (cache.evictable_bytes() > 0 || !(cache.has_reserves || is_above))
+            && used / 3 * 2 < memory.max_bytes
             && cache.above_limit.is_none_or(|(since, _)| now.since(since) < PATIENCE_MICROS)
+    }
+
+    /// The memory of the logs and of the snapshots' old values, which eviction does not count.
+    pub(crate) fn reserved_memory(&self) -> u64 {
+        let reserved = |replica: &Replica| {
+            replica.raft.kept_log_bytes() + replica.machine().map_or(0, Machine::copied_bytes)
+        };
+        self.replicas.values().map(reserved).sum()
     }
 
     /// Limits the logs' windows, keeps the leaders' records of uses, and sends the allowances to
@@ -187,6 +224,7 @@ impl Shards {
         let mut is_needed = settings.evicts();
         for replica in self.replicas.values_mut().filter(|replica| replica.shard != META) {
             replica.raft.set_max_window_bytes(window.unwrap_or(usize::MAX));
+            replica.raft.set_max_inflight_bytes(self.cache.inflight_bytes() as usize);
             let of_leader = replica.lead.as_ref().map(|_| settings);
             is_needed |= replica.is_offloaded();
             replica.machine_mut().into_iter().for_each(|machine| machine.record_usage(of_leader));

@@ -367,10 +367,14 @@ impl Shards {
     }
 
     /// The additional data that this node can hold, bytes. The node stays below 80 % of its memory,
-    /// and reserves three times its data plus 512 MiB on its disk.
+    /// and reserves three times its data plus 512 MiB on its disk. A cache fills all memory, and
+    /// its keys make way.
     pub(crate) fn capacity_for_replicas(&self) -> u64 {
         let memory = self.growth.memory.filter(|memory| memory.max_bytes > 0);
-        let memory = memory.map(|it| (it.max_bytes / 5 * 4).saturating_sub(it.used_bytes));
+        let memory = memory.map(|it| {
+            let most = if self.cache.has_plan() { it.max_bytes } else { it.max_bytes / 5 * 4 };
+            most.saturating_sub(it.used_bytes.saturating_sub(self.cache.evictable_bytes()))
+        });
         let data: u64 = self.replicas.values().filter_map(Replica::known_bytes).sum();
         let disk = self.growth.disk().filter(|disk| disk.total_bytes > 0).map(|disk| {
             let usable = disk.free_bytes + disk.log_bytes + disk.all_snapshots_bytes;

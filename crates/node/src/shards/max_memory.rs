@@ -5,7 +5,7 @@ use crate::event::{MemoryUse, Now};
 use crate::shards::Shards;
 
 /// The lowest memory limit, bytes. With less, a node would refuse nearly everything.
-const LEAST_BYTES: u64 = 32 << 20;
+pub(super) const LEAST_BYTES: u64 = 32 << 20;
 
 /// Parses a number of bytes with the units of Redis's `maxmemory`: `k` is 1000 and `kb` 1024. An
 /// error says why the value is invalid.

@@ -120,8 +120,8 @@ impl Shards {
             // refusals answer leadership transfers and membership changes, which are retried.
             Effect::Refuse { id, .. } => self.on_request_refused(shard, id),
             Effect::Completed { .. } => {}
-            Effect::Load { from, bytes } => {
-                let bytes = self.cache.load_bytes().max(bytes as u64);
+            Effect::Load { from, .. } => {
+                let bytes = self.cache.inflight_bytes().min(cx.options.max_entry_bytes as u64);
                 cx.outputs.push(Output::ReadEntries { shard, from, bytes });
             }
             Effect::Restore(meta) => {

@@ -82,6 +82,9 @@ pub struct Status {
     /// The client-side caches of this node's clients.
     #[serde(default)]
     pub tracking: TrackingStatus,
+    /// The counts of this node's Sentinel.
+    #[serde(default)]
+    pub sentinel: SentinelStatus,
     /// The resources of this node that are low or exhausted, as text.
     #[serde(default)]
     pub shortages: Vec<String>,
@@ -162,6 +165,12 @@ pub struct CacheStatus {
     pub policy: Option<String>,
     /// The databases that are caches.
     pub databases: Vec<CacheDatabase>,
+    /// The memory of the keys in the reporting node's replicas that may be evicted, bytes.
+    pub evictable_bytes: u64,
+    /// The memory of that node's logs and snapshots, which eviction does not count, bytes.
+    pub uncounted_bytes: u64,
+    /// The number of that node's replicas that are still freeing removed values.
+    pub freeing: u64,
 }
 
 impl CacheStatus {
@@ -197,6 +206,15 @@ pub struct TrackingStatus {
     pub invalidations: u64,
     /// Number of null invalidations of all clients since boot, for a new leader or a lost link.
     pub losses: u64,
+}
+
+/// The counts of a node's Sentinel.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SentinelStatus {
+    /// The clients of the Sentinel port.
+    pub clients: u64,
+    /// How often the master of such a client has changed since this boot.
+    pub switches: u64,
 }
 
 /// The system's statistics of the process that a node runs in.

@@ -74,6 +74,7 @@ impl<'a> Overview<'a> {
             max_memory: self.shards.growth.memory.map_or(0, |memory| memory.max_bytes),
             cache: self.cache_status(),
             tracking: self.clients.tracking_status(),
+            sentinel: self.clients.sentinel_status(),
             shortages: self.shards.shortages(self.cx, self.shards.growth.own),
             uptime_ms: now.time.since(self.cx.started.time) / 1_000,
             wall_clock_shift_ms: now.wall_shift_ms(self.cx.started),
@@ -101,6 +102,9 @@ impl<'a> Overview<'a> {
             CacheDatabase { database, budget, bytes }
         };
         CacheStatus {
+            evictable_bytes: self.shards.cache.evictable_bytes(),
+            uncounted_bytes: self.shards.reserved_memory(),
+            freeing: self.shards.replicas.shards_of(|it| it.has_garbage).len() as u64,
             policy: (settings.policy != Policy::default()).then(|| settings.policy.name().into()),
             databases: settings.budgets.iter().map(of_database).collect(),
         }

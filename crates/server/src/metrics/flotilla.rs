@@ -12,6 +12,7 @@ pub(super) fn write(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     replicas(report, to)?;
     capacity(report, to)?;
     caches(report, to)?;
+    sentinel(report, to)?;
     if let Some(at) = report.certificate_expires_at {
         let help = "When the node's TLS certificate expires, seconds since 1970";
         to.gauge("flotilla_certificate_expiry_seconds", help, at)?;
@@ -97,10 +98,19 @@ fn caches(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.gauges("flotilla_cache_budget_bytes", help, each(|it| it.budget))?;
     let help = "Memory of a cache's keys in this node's replicas";
     to.gauges("flotilla_cache_bytes", help, each(|it| it.bytes))?;
+    let help = "Memory of the keys in this node's replicas that may be evicted";
+    to.gauge("flotilla_evictable_bytes", help, status.cache.evictable_bytes)?;
     let help = "Invalidation messages that were sent to clients";
     to.counter("flotilla_tracking_invalidations", help, status.tracking.invalidations)?;
     let help = "How often all client-side caches were dropped, for a new leader or a lost link";
     to.counter("flotilla_tracking_losses", help, status.tracking.losses)
+}
+
+fn sentinel(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let sentinel = report.status.sentinel;
+    to.gauge("flotilla_sentinel_clients", "Clients of the Sentinel port", sentinel.clients)?;
+    let help = "How often the master of a client of the Sentinel port has changed";
+    to.counter("flotilla_sentinel_switches", help, sentinel.switches)
 }
 
 fn times(report: &Report, to: &mut Families<'_>) -> fmt::Result {

@@ -54,6 +54,17 @@ impl Wire {
         self.reply()
     }
 
+    /// Sends the words of a command, and returns those of its reply.
+    pub(crate) fn say(&mut self, command: &str) -> String {
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        text(&self.ask(&words).expect("the node answers"))
+    }
+
+    /// Waits for the next message, and returns its words.
+    pub(crate) fn next_words(&mut self) -> String {
+        text(&self.reply().expect("a message arrives"))
+    }
+
     /// Waits for one byte, and takes no more from the system.
     pub(crate) fn read_byte(&mut self) -> Result<()> {
         let mut byte = [0];
@@ -97,4 +108,17 @@ pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_command(words, &mut bytes);
     bytes
+}
+
+/// The words of a reply, with spaces between them.
+fn text(reply: &Value) -> String {
+    match reply {
+        Value::Array(items) | Value::Push(items) => {
+            items.iter().map(text).collect::<Vec<_>>().join(" ")
+        }
+        Value::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Value::Simple(line) | Value::Error(line) => line.clone(),
+        Value::Integer(number) => number.to_string(),
+        _ => String::new(),
+    }
 }

@@ -140,6 +140,7 @@ fn clients(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("connected_clients", inputs.status.clients);
     lines.field("blocked_clients", inputs.view.blocked_clients().len());
     lines.field("tracking_clients", inputs.status.tracking.clients);
+    lines.field("sentinel_clients", inputs.status.sentinel.clients);
     let (mut subscribers, mut watching, mut watched) = (0, 0, 0);
     inputs.view.each_client(&mut |client| {
         subscribers += u64::from(client.is_subscribed());
@@ -168,6 +169,8 @@ fn memory(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("number_of_libraries", libraries);
     lines.size("maxmemory", inputs.status.max_memory);
     lines.field("maxmemory_policy", inputs.status.cache.policy());
+    lines.field("mem_not_counted_for_evict", inputs.status.cache.uncounted_bytes);
+    lines.field("lazyfree_pending_objects", inputs.status.cache.freeing);
     for CacheDatabase { database, budget, bytes } in &inputs.status.cache.databases {
         lines.field(&format!("cache_db{database}"), format_args!("budget={budget},bytes={bytes}"));
     }
@@ -233,6 +236,7 @@ fn stats(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("tracking_total_prefixes", tracking.prefixes);
     lines.field("tracking_invalidations", tracking.invalidations);
     lines.field("tracking_losses", tracking.losses);
+    lines.field("sentinel_switches", inputs.status.sentinel.switches);
     lines.field("longest_turn_usec", inputs.status.longest_turn_micros);
     lines.field("longest_turn_lately_usec", inputs.status.longest_turn_lately_micros);
 }

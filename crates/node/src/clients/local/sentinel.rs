@@ -5,7 +5,7 @@ use flotilla_shard::MemberState;
 
 use super::{View, error_about};
 use crate::clients::connection::Client;
-use crate::clients::sentinel::{SENTINEL_MASTER_NAME, master_of};
+use crate::clients::sentinel::SENTINEL_MASTER_NAME;
 use crate::{NodeStatus, PortKind, Status};
 
 const WRONG_PORT: &str = "ERR SENTINEL works only on the node's Sentinel port";
@@ -17,8 +17,8 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     if client.port_kind() != PortKind::Sentinel {
         return encode::error(out, WRONG_PORT);
     }
-    let (args, status, candidates) = (client.args(), view.status(), view.sentinel_candidates());
-    let (word, master) = (args.get(1).unwrap_or_default(), master_of(client, &candidates));
+    let (args, status) = (client.args(), view.status());
+    let (word, master) = (args.get(1).unwrap_or_default(), master_of(client, view, &status));
     let is_known = args.get(2) == Some(SENTINEL_MASTER_NAME.as_bytes());
     match (word.to_ascii_lowercase().as_slice(), args.len()) {
         (b"myid", 2) => encode::bulk(out, own_node(&status).map_or("", |node| &node.name)),
@@ -64,8 +64,7 @@ pub(super) fn role(out: &mut Vec<u8>) {
 
 /// The master's line in `INFO sentinel`; `None` if the node names no master.
 pub(super) fn summary(client: &Client, view: &dyn View, status: &Status) -> Option<String> {
-    let candidates = view.sentinel_candidates();
-    let master = master_of(client, &candidates)?;
+    let master = master_of(client, view, status)?;
     let (ip, sentinels) = (client.reachable_ip(&master.ip), others(status).count() + 1);
     Some(format!(
         "name={SENTINEL_MASTER_NAME},status=ok,address={ip}:{},slaves=0,sentinels={sentinels}",
@@ -104,6 +103,11 @@ fn list_sentinels(client: &Client, status: &Status, out: &mut Vec<u8>) {
         ];
         write_fields(&fields, out);
     }
+}
+
+fn master_of<'a>(client: &Client, view: &dyn View, status: &'a Status) -> Option<&'a NodeStatus> {
+    let id = view.sentinel_master(client)?;
+    status.nodes.iter().find(|node| node.id == id)
 }
 
 fn own_node(status: &Status) -> Option<&NodeStatus> {

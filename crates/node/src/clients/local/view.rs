@@ -6,7 +6,7 @@ use flotilla_shard::Slot;
 use crate::clients::connection::Client;
 use crate::clients::settings::Settings;
 use crate::clients::stats::timing::Timing;
-use crate::{CommandCount, Durability, NodeStatus, Now, Options, Process, Status, Traffic};
+use crate::{CommandCount, Durability, Now, Options, Process, Status, Traffic};
 
 /// The node as node-local commands see it. Each value is computed on demand, so a command pays only
 /// for the values that it uses.
@@ -41,8 +41,8 @@ pub(crate) trait View {
     /// The node's view of itself and the cluster.
     fn status(&self) -> Status;
 
-    /// The nodes that Sentinel may name as a master.
-    fn sentinel_candidates(&self) -> Vec<NodeStatus>;
+    /// The number of the node that Sentinel names as a client's master.
+    fn sentinel_master(&self, client: &Client) -> Option<u32>;
 
     /// Visits the connected clients in any order; may skip the calling client.
     fn each_client(&self, visit: &mut dyn FnMut(&Client));

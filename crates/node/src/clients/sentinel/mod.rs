@@ -1,126 +1,226 @@
-//! Sentinel: tells clients which node to use, and tells them again when that node fails.
+//! Sentinel: tells clients which node to use, and tells them again when that node fails (P29).
 //!
-//! Every node serves every key, so the "master" is only a recommendation. Each node computes the
-//! master of a client from the client's IP address and from the nodes that serve, by rendezvous
-//! hashing [Thaler and Ravishankar 1998]. Nodes that see the same links therefore agree without any
-//! message, and the loss of a node moves only the clients of that node.
+//! Every node serves every key, so the "master" is only a recommendation. Nodes tell each other
+//! which nodes they hear, and which [`masters`] they have chosen. A node *serves* while this node
+//! or one of its peers hears it, so the loss of one link moves no client.
+
+mod masters;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::execute::Glob;
 use flotilla_kv::scripts::Message;
-use flotilla_shard::{MemberState, NodeId};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use flotilla_shard::{LEVEL_2, MemberState, NodeId};
+use smallvec::SmallVec;
 
 use crate::clients::connection::{Caller, Client, Connections};
 use crate::clients::pubsub::encode_push;
 use crate::context::Context;
-use crate::event::PortKind;
-use crate::shards::Shards;
-use crate::status::NodeStatus;
-use crate::transport::codec::Topic;
+use crate::event::ConnId;
+use crate::status::{NodeStatus, SentinelStatus};
+use crate::transport::codec::{Assignment, Control, SentinelMessage, Topic};
+use crate::transport::peers::Peer;
+use masters::{Masters, group_of};
 
 /// The name under which clients ask for the cluster: the name in Redis's examples.
 pub const SENTINEL_MASTER_NAME: &str = "mymaster";
 
-/// Tells the subscribers on the Sentinel port about new masters.
+/// A peer counts as gone after this many halves of an election timeout without a byte: a second by
+/// default. Nodes ask each other for a lease in each such half (P19).
+const SILENT_TICKS: u64 = 5;
+
+type Nodes = SmallVec<[NodeId; 16]>;
+
+/// The Sentinel of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Announcer {
-    /// The last candidates that were not empty; `None` until a client has used the port.
-    announced: Option<Vec<NodeStatus>>,
+pub(crate) struct Sentinel {
+    /// Whether a client has used the Sentinel port of any node. Until then a turn costs nothing.
+    is_used: bool,
+    /// Whether a client has come or a peer has reported since the last turn.
+    has_news: bool,
+    masters: Masters,
+    /// The assignments that this node has adopted and not passed on.
+    unsent: Vec<Assignment>,
+    /// The serving nodes that each peer hears, by its last report on the present link.
+    reports: BTreeMap<NodeId, Vec<NodeId>>,
+    /// This node's last report.
+    reported: Nodes,
+    /// The peers that have got that report and all assignments on their present links.
+    informed: BTreeSet<NodeId>,
+    /// The clients of the port, each with its group and its last master.
+    clients: BTreeMap<ConnId, (u16, Option<NodeStatus>)>,
+    switches: u64,
 }
 
-impl Announcer {
-    /// Begins to follow the candidates. A node whose port nobody uses pays nothing for them.
-    pub(crate) fn enable(&mut self) {
-        self.announced.get_or_insert_default();
+impl Sentinel {
+    /// Adds a client of the Sentinel port.
+    pub(crate) fn on_connected(&mut self, conn: ConnId, remote: &str) {
+        (self.is_used, self.has_news) = (true, true);
+        self.clients.insert(conn, (group_of(remote), None));
     }
 
-    /// Sends `+switch-master` to each subscriber whose master has changed.
+    /// Removes a client of any port.
+    pub(crate) fn on_closed(&mut self, conn: ConnId) {
+        self.clients.remove(&conn);
+    }
+
+    /// Handles a peer's report.
+    pub(crate) fn on_message(&mut self, node: NodeId, message: SentinelMessage) {
+        (self.is_used, self.has_news) = (true, true);
+        self.on_heard(node);
+        self.reports.insert(node, message.hears);
+        message.assignments.into_iter().for_each(|assignment| self.adopt(assignment));
+    }
+
+    /// Handles a sign of life. A peer without a report may have dropped this node's report, as it
+    /// drops all packets until it is founded.
+    pub(crate) fn on_heard(&mut self, node: NodeId) {
+        if !self.reports.contains_key(&node) {
+            self.informed.remove(&node);
+        }
+    }
+
+    /// Handles a lost link.
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId) {
+        self.reports.remove(&node);
+        self.informed.remove(&node);
+    }
+
+    /// Replaces the masters that no longer serve, and tells the peers and the subscribers.
     #[inline]
-    pub(crate) fn end_turn(
+    pub(crate) fn end_turn(&mut self, cx: &mut Context, connections: &mut Connections) {
+        if self.is_used && cx.level >= LEVEL_2 {
+            self.update(cx, connections);
+        }
+    }
+
+    /// The master of a client; none if this node is cut off.
+    pub(crate) fn master_of(&self, cx: &Context, client: &Client) -> Option<NodeId> {
+        let (group, serving) = (group_of(client.remote()), self.serving(cx));
+        Some(self.masters.choose((group, cx.me), &serving, |node| is_fit(cx, node))?.node)
+    }
+
+    /// The counts for `INFO` and the metrics.
+    pub(crate) fn status(&self) -> SentinelStatus {
+        SentinelStatus { clients: self.clients.len() as u64, switches: self.switches }
+    }
+
+    #[inline(never)]
+    fn update(&mut self, cx: &mut Context, connections: &mut Connections) {
+        let heard = self.heard(cx);
+        let has_changed = heard != self.reported;
+        let links = cx.peers.map.values().filter(|peer| peer.link.is_some()).count();
+        if !(std::mem::take(&mut self.has_news) || has_changed || links > self.informed.len()) {
+            return;
+        }
+        let serving = self.serving(cx);
+        let of_clients = self.clients.values().map(|(group, _)| *group);
+        let groups: BTreeSet<u16> =
+            of_clients.chain(self.masters.all().map(|it| it.group)).collect();
+        let choose = |group| self.masters.choose((group, cx.me), &serving, |node| is_fit(cx, node));
+        let chosen: BTreeMap<u16, Assignment> =
+            groups.into_iter().filter_map(|group| Some((group, choose(group)?))).collect();
+        chosen.values().for_each(|assignment| self.adopt(*assignment));
+        self.reported = heard;
+        self.inform_peers(cx, has_changed);
+        self.inform_clients(cx, connections, &chosen);
+    }
+
+    fn adopt(&mut self, assignment: Assignment) {
+        if self.masters.merge(assignment) {
+            self.unsent.push(assignment);
+        }
+    }
+
+    fn inform_peers(&mut self, cx: &mut Context, has_changed: bool) {
+        let unsent = std::mem::take(&mut self.unsent);
+        for node in cx.linked_nodes() {
+            let is_new = self.informed.insert(node);
+            let assignments = if is_new { self.masters.all().collect() } else { unsent.clone() };
+            if is_new || has_changed || !assignments.is_empty() {
+                let message = SentinelMessage { hears: self.reported.to_vec(), assignments };
+                cx.queue_control(node, &Control::Sentinel(message));
+            }
+        }
+    }
+
+    /// Sends the events of a switch to each client whose master has changed.
+    fn inform_clients(
         &mut self,
         cx: &Context,
-        shards: &Shards,
         connections: &mut Connections,
+        chosen: &BTreeMap<u16, Assignment>,
     ) {
-        if let Some(announced) = &mut self.announced {
-            announce(cx, shards, connections, announced);
+        let nodes = cx.node_statuses();
+        for (conn, (group, last)) in &mut self.clients {
+            let id = chosen.get(group).map(|assignment| assignment.node.0);
+            let Some(new) = nodes.iter().find(|node| Some(node.id) == id) else { continue };
+            if last.as_ref().is_some_and(|last| (&last.ip, last.port) == (&new.ip, new.port)) {
+                continue;
+            }
+            if let Some((old, caller)) = last.replace(new.clone()).zip(connections.get_mut(*conn)) {
+                self.switches += 1;
+                events(&caller.client, &old, new).iter().for_each(|event| deliver(caller, event));
+                connections.schedule_flush(*conn);
+            }
         }
     }
-}
 
-#[inline(never)]
-fn announce(
-    cx: &Context,
-    shards: &Shards,
-    connections: &mut Connections,
-    announced: &mut Vec<NodeStatus>,
-) {
-    let ids = candidate_ids(cx, shards);
-    if ids.is_empty() || ids.iter().map(|id| id.0).eq(announced.iter().map(|node| node.id)) {
-        return;
+    /// The serving nodes that this node hears, itself included; none if this node is cut off.
+    fn heard(&self, cx: &Context) -> Nodes {
+        let serves = |node: &NodeId| {
+            let peer = cx.peers.map.get(node);
+            cx.members.member(*node).is_some_and(|member| member.state == MemberState::Active)
+                && peer.map_or(!cx.is_stopping, |peer| peer.stop_ticket.is_none())
+                && self.reports.get(node).is_none_or(|heard| heard.contains(node))
+        };
+        let mut nodes: Nodes =
+            cx.peers.map.keys().copied().chain([cx.me]).filter(|node| hears(cx, *node)).collect();
+        let has_majority = |voters: &[NodeId]| {
+            2 * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len()
+        };
+        let is_in_touch = 2 * nodes.len() > cx.peers.map.keys().count() + 1
+            || cx.data_shards.iter().all(|shard| has_majority(cx.members.voters_of(*shard)));
+        nodes.retain(|node| is_in_touch && serves(node));
+        nodes
     }
-    let before = std::mem::replace(announced, candidates(cx, shards));
-    for conn in connections.ids_where(|it| it.client.port_kind() == PortKind::Sentinel) {
-        let Some(caller) = connections.get_mut(conn) else { continue };
-        for message in events(&caller.client, &before, announced) {
-            deliver(caller, &message);
-        }
-        connections.schedule_flush(conn);
+
+    /// These nodes, and the nodes that only they hear. Until its first report, a peer may hear any
+    /// master.
+    fn serving(&self, cx: &Context) -> Nodes {
+        let heard = self.heard(cx);
+        let reported = heard.iter().filter_map(|node| self.reports.get(node)).flatten().copied();
+        let lacks_report = heard.iter().any(|it| *it != cx.me && !self.reports.contains_key(it));
+        let presumed = self.masters.all().take_while(|_| lacks_report).map(|it| it.node);
+        let unheard: BTreeSet<NodeId> =
+            reported.chain(presumed).filter(|it| !hears(cx, *it)).collect();
+        heard.into_iter().chain(unheard).collect()
     }
 }
 
-/// The nodes that may be a client's master, ascending; none if this node is cut off.
-pub(crate) fn candidates(cx: &Context, shards: &Shards) -> Vec<NodeStatus> {
-    let ids = candidate_ids(cx, shards);
-    cx.node_statuses().into_iter().filter(|node| ids.contains(&NodeId(node.id))).collect()
+/// Whether a node is this one, or has a link on which it has spoken lately.
+fn hears(cx: &Context, node: NodeId) -> bool {
+    let silence = SILENT_TICKS * cx.options.election_timeout_ms * 1_000 / 2;
+    let speaks = |it: &Peer| it.link.is_some() && cx.last_now.time.since(it.heard_at) < silence;
+    cx.peers.map.get(&node).map_or(node == cx.me, speaks)
 }
 
-fn candidate_ids(cx: &Context, shards: &Shards) -> Vec<NodeId> {
-    let is_active = |node: &NodeId| {
-        cx.members.member(*node).is_some_and(|member| member.state == MemberState::Active)
-    };
-    let mut nodes: Vec<NodeId> = cx.node_ids().filter(is_active).collect();
-    let members = nodes.len();
-    nodes.retain(|node| *node == cx.me || cx.peers.is_linked(*node));
-    let has_leaders = || cx.data_shards.iter().all(|shard| shards.target_of(cx, *shard).is_some());
-    if 2 * nodes.len() <= members && !has_leaders() {
-        return Vec::new();
-    }
-    let peer = |node: &NodeId| cx.peers.map.get(node);
-    nodes.retain(|node| peer(node).map_or(!cx.is_stopping, |peer| peer.stop_ticket.is_none()));
-    // A node that loads its data or has a full disk is still better than no node.
-    let is_fit = |node: &NodeId| peer(node).map_or(cx.announcement.fit, |peer| peer.is_fit);
-    if nodes.iter().any(is_fit) {
-        nodes.retain(is_fit);
-    }
-    nodes
+/// Whether a node is a good choice: unlike one that loads its data or has a full disk.
+fn is_fit(cx: &Context, node: NodeId) -> bool {
+    hears(cx, node) && cx.peers.map.get(&node).map_or(cx.announcement.fit, |peer| peer.is_fit)
 }
 
-/// The master of a client: the candidate with the highest hash of its name and the client's IP.
-pub(crate) fn master_of<'a>(
-    client: &Client,
-    candidates: &'a [NodeStatus],
-) -> Option<&'a NodeStatus> {
-    let remote = client.remote();
-    let host = xxh3_64(remote.rsplit_once(':').map_or(remote, |(ip, _)| ip).as_bytes());
-    candidates.iter().max_by_key(|node| xxh3_64_with_seed(node.name.as_bytes(), host))
-}
-
-/// The events that tell a client of a change of the candidates; none if its master stays.
-fn events(client: &Client, before: &[NodeStatus], after: &[NodeStatus]) -> Vec<Message> {
-    let masters = master_of(client, before).zip(master_of(client, after));
-    let Some((old, new)) = masters.filter(|(old, new)| old.id != new.id) else { return Vec::new() };
+/// The events that tell a client of a new master.
+fn events(client: &Client, old: &NodeStatus, new: &NodeStatus) -> [Message; 2] {
     let [from, to] = [old, new].map(|it| format!("{} {}", client.reachable_ip(&it.ip), it.port));
-    // node-redis does not subscribe to `+switch-master`, but asks again after either `sdown`.
-    let is_down = after.iter().all(|node| node.id != old.id);
-    let (channel, node) = if is_down { ("+sdown", &from) } else { ("-sdown", &to) };
     let event = |channel: &str, text: String| Message {
         is_sharded: false,
         channel: channel.into(),
         message: text.into(),
     };
-    vec![
-        event(channel, format!("master {SENTINEL_MASTER_NAME} {node}")),
+    // node-redis does not subscribe to `+switch-master`, but asks again after `+sdown`.
+    [
+        event("+sdown", format!("master {SENTINEL_MASTER_NAME} {from}")),
         event("+switch-master", format!("{SENTINEL_MASTER_NAME} {from} {to}")),
     ]
 }

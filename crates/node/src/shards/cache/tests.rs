@@ -94,3 +94,11 @@ fn a_key_that_is_only_read_stays() {
         assert!(count(&mut host) < 200, "{policy}");
     }
 }
+
+#[test]
+fn a_full_cache_has_room_for_another_replica() {
+    let mut host = host_at_limit("allkeys-lru");
+    fill(&mut host, 400, "");
+    host.tell(Event::Memory(MemoryUse { used_bytes: 199_000, max_bytes: 200_000, other_nodes: 0 }));
+    assert!(host.node.shards.capacity_for_replicas() > 150_000);
+}

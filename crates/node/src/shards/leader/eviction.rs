@@ -1,7 +1,8 @@
 //! The leader's side of eviction (P27): when it proposes an eviction entry, and when writes wait.
 //!
 //! One eviction entry is in flight at a time. Eviction begins a little below a limit. If writers
-//! are faster, their commands wait while eviction makes progress, and are never refused.
+//! are faster, their commands wait while eviction makes progress, and are never refused. Above
+//! the limit, reads follow the entry in flight: Redis evicts before the next command.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +30,8 @@ pub(crate) struct Eviction {
     evictor: Evictor,
     /// The last eviction entry.
     proposed: Index,
+    /// Whether the keys were above their limit when that entry was proposed.
+    was_above_limit: bool,
     /// No search begins before this time.
     not_before: Time,
     /// The least size of the shard since it has had an excess, bytes.
@@ -38,6 +41,11 @@ pub(crate) struct Eviction {
 }
 
 impl Eviction {
+    /// The index that new reads wait for, given their read index.
+    pub(super) fn read_index(&self, index: Index) -> Index {
+        if self.was_above_limit { index.max(self.proposed) } else { index }
+    }
+
     /// The lowest recent allowance.
     fn allowance(&self, cx: &Context, now: Time) -> u64 {
         let lifetime = ALLOWANCE_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
@@ -76,7 +84,11 @@ impl Shards {
             let may_evict = now.time < self.cache.current_until && !lead.is_refusing();
             let allowance = lead.eviction.allowance(cx, now.time);
             let excess = machine.excess(&self.cache.settings, allowance).filter(|_| may_evict);
-            if excess.is_some() || lead.eviction.low_water.is_some() {
+            let Eviction { low_water, holds_writes, .. } = lead.eviction;
+            if self.awaits_snapshot(shard) {
+                let lead = self.replicas.get_mut(shard).and_then(|it| it.lead.as_mut());
+                lead.expect("the replica leads").eviction.holds_writes = true;
+            } else if excess.is_some() || low_water.is_some() || holds_writes {
                 self.evict_from(cx, shard, excess, now);
             }
         }
@@ -100,6 +112,7 @@ impl Shards {
             eviction.holds_writes = is_outrun;
             return;
         }
+        eviction.holds_writes &= is_outrun;
         if now.time >= eviction.not_before {
             let choice = eviction.evictor.choose(machine, excess);
             let has_keys = choice != Choice::Nothing;
@@ -107,6 +120,7 @@ impl Shards {
             eviction.not_before = now.time + if has_keys { STEP_MICROS } else { PAUSE_MICROS };
             if let Choice::Entry(entry) = choice {
                 eviction.proposed = raft.last_index().next();
+                eviction.was_above_limit = excess.is_above_limit();
                 let (id, payload) = (lead.next_id(), Payload::new(entry));
                 self.step(cx, shard, Input::Propose { id, payload }, now);
             }

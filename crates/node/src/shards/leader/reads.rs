@@ -190,7 +190,7 @@ impl LeaderState {
             let had_rounds = reads.len();
             reads.extend(self.pending_reads.extract_if(..=at, is_confirmed));
             end = at + 1 - (reads.len() - had_rounds);
-            self.ready.push_back(ReadGroup::new(reads, index, last));
+            self.ready.push_back(ReadGroup::new(reads, self.eviction.read_index(index), last));
         }
     }
 
@@ -209,7 +209,7 @@ impl LeaderState {
         if let Some(mut group) = self.rounds.remove(&id)
             && !group.reads.is_empty()
         {
-            group.index = group.index.max(index);
+            group.index = group.index.max(self.eviction.read_index(index));
             self.ready.push_back(group);
         }
     }

@@ -226,15 +226,24 @@ impl Shards {
     /// Whether a replica accepts no entries from its leader now. A follower that is far behind
     /// receives entries faster than it can compact its log.
     pub(crate) fn has_full_log(&self, shard: ShardId) -> bool {
-        self.snapshots.full_from.is_some_and(|least| {
-            let can_drop = |replica: &Replica| {
-                let whole = !replica.raft.lacks_state() && replica.raft.damaged() == 0;
-                whole && replica.raft.committed_log_bytes() >= least
-            };
-            // An incoming snapshot prevents the replica from creating its own.
-            let receives = self.snapshots.receiving.contains_key(&shard);
-            !receives && self.replicas.get(shard).is_some_and(can_drop)
-        })
+        self.awaits_snapshot(shard)
+            || self.snapshots.full_from.is_some_and(|least| {
+                let can_drop = |replica: &Replica| {
+                    let whole = !replica.raft.lacks_state() && replica.raft.damaged() == 0;
+                    whole && replica.raft.committed_log_bytes() >= least
+                };
+                // An incoming snapshot prevents the replica from creating its own.
+                let receives = self.snapshots.receiving.contains_key(&shard);
+                !receives && self.replicas.get(shard).is_some_and(can_drop)
+            })
+    }
+
+    /// Whether a table must not change until its snapshot has written some old values (P27).
+    #[inline]
+    pub(crate) fn awaits_snapshot(&self, shard: ShardId) -> bool {
+        let machine = || self.replicas.get(shard).and_then(Replica::machine);
+        self.snapshots.creating.as_ref().is_some_and(|creating| creating.shard == shard)
+            && machine().is_some_and(|machine| self.cache.awaits_snapshot(machine))
     }
 
     fn begin_snapshot(&mut self, cx: &mut Context, now: Now) {

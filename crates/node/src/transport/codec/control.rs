@@ -33,6 +33,28 @@ pub(crate) enum Control {
     /// The bytes of keys that the sender has room for in each of these shards, which the receiver
     /// leads; only while keys may be evicted (P27).
     Allowances(Vec<(ShardId, u64)>),
+    /// The sender's view as a Sentinel; only from feature level 2 on.
+    Sentinel(SentinelMessage),
+}
+
+/// A Sentinel's report to the others (P29).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SentinelMessage {
+    /// The serving nodes that the sender hears; the sender too, if it serves.
+    pub(crate) hears: Vec<NodeId>,
+    /// The assignments that the sender has not sent on this link yet.
+    pub(crate) assignments: Vec<Assignment>,
+}
+
+/// The master of a group of client hosts. Of two assignments of a group, the greater one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Assignment {
+    pub(crate) group: u16,
+    /// The number of the group's former masters.
+    pub(crate) epoch: u64,
+    pub(crate) node: NodeId,
+    /// The node whose Sentinel the group has asked first.
+    pub(crate) asked: NodeId,
 }
 
 /// A message of the lease on users, functions and scripts (P19).

@@ -58,7 +58,9 @@ pub(crate) mod laws;
 mod tests;
 
 pub(crate) use admission::{AssignmentRequest, ReplicaAssignment, ReplicaRequest};
-pub(crate) use control::{Announced, Control, Directory, LeaseMessage, Report};
+pub(crate) use control::{
+    Announced, Assignment, Control, Directory, LeaseMessage, Report, SentinelMessage,
+};
 pub use describe::describe_link;
 pub(crate) use founding::FoundingMessage;
 pub(crate) use frame::{FrameNumber, FrameReader, FrameWriter, MAX_BODY, MAX_PACKET};

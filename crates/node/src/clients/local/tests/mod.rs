@@ -47,8 +47,8 @@ impl View for World {
         self.others.iter().any(|client| client.id() == id)
     }
 
-    fn sentinel_candidates(&self) -> Vec<NodeStatus> {
-        self.status.nodes.clone()
+    fn sentinel_master(&self, _: &Client) -> Option<u32> {
+        Some(self.status.me)
     }
 
     fn level(&self) -> u8 {
