@@ -163,6 +163,16 @@ counters! {
     jobs_checked,
     /// Pub/sub messages received.
     messages_heard,
+    /// Cached values that were compared with a later read.
+    cached_checked,
+    /// Cached values that an invalidation with their key has dropped.
+    cached_dropped,
+    /// Keys that were evicted, as far as the last processes know.
+    keys_evicted,
+    /// Reads of entries that had left a leader's memory.
+    entries_loaded,
+    /// Events `+switch-master`.
+    masters_switched,
     /// Orders of one connection's writes that were checked.
     orders_checked,
     /// Transactions over several lists that were searched for cycles.

@@ -72,6 +72,8 @@ pub(crate) enum ClientEvent {
     SessionStep { session: usize },
     /// The idle sessions of a machine send at once.
     WakeSessions { at: usize },
+    /// A client with a fixed pace dials or sends.
+    Poll { party: Party },
     /// A session closes this connection.
     HangUp { session: usize, id: u64 },
     /// A client that does not read asks for large replies.

@@ -28,7 +28,7 @@ const STAGED: [(Fault, u64); 11] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand seeds: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 60] = [
+const FLOORS: [(&str, u64); 65] = [
     ("turns", 5_000_000),
     ("events", 15_000_000),
     ("boots", 4_000),
@@ -89,6 +89,11 @@ const FLOORS: [(&str, u64); 60] = [
     ("watches_checked", 4_800),
     ("documents_changed", 10_000),
     ("messages_heard", 3_000),
+    ("cached_checked", 20_000),
+    ("cached_dropped", 10_000),
+    ("keys_evicted", 1_000),
+    ("entries_loaded", 100),
+    ("masters_switched", 100),
 ];
 
 /// Returns a line for each counter of a batch that is below its floor. Below a hundred seeds a

@@ -73,6 +73,12 @@ features! {
     Queues "queues" 15,
     /// Transactions over lists, which are searched for cycles.
     Appends "appends" 30,
+    /// Clients that cache the values of the sessions' keys.
+    Tracking "tracking" 60,
+    /// A budget for database 1, and with flushes a policy for all databases.
+    Eviction "eviction" 40,
+    /// A host that asks the Sentinel port of every node.
+    Sentinel "sentinel" 40,
 }
 
 /// A set of features. As text: `none`, `all`, or names between spaces or commas.

@@ -37,6 +37,18 @@ pub(crate) enum Party {
         /// The client's index.
         at: usize,
     },
+    /// A client that caches values.
+    Cacher {
+        /// The client's index.
+        at: usize,
+    },
+    /// The client of a machine's Sentinel port.
+    Listener {
+        /// The machine's index.
+        at: usize,
+    },
+    /// The client that changes the settings of eviction.
+    CacheOperator,
     /// A client that a scenario drives.
     Scripted {
         /// The client's index.

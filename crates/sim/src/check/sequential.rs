@@ -6,6 +6,7 @@
 //!
 //! - **Expiry.** Before an operation, each short-lived key or field that the operation uses may
 //!   expire, or must, by the shards' clocks during that operation and the one that set the time.
+//!   Likewise a key may be evicted, if the settings allow that.
 //! - **Watches.** `EXEC` must fail if a watched key has changed, and may fail only if a write has
 //!   named such a key, or a time to live may have ended.
 
@@ -15,7 +16,7 @@ use std::fmt::Write as _;
 use flotilla_resp::Value;
 
 use crate::clock::Micros;
-use crate::mixed::model::{CellSet, Data, Model, cells_everywhere, cells_in, cells_of};
+use crate::mixed::model::{CellSet, Data, Evictable, Model, cells_everywhere, cells_in, cells_of};
 use crate::mixed::vocabulary::is_among;
 use crate::mixed::{KeySet, Keys, Step, members};
 use crate::trace::mixed;
@@ -112,7 +113,11 @@ struct Exhausted;
 ///
 /// # Errors
 /// The operation for which the longest order has no place.
-pub(crate) fn check(keys: Keys, mut operations: Vec<Operation>) -> Result<bool, String> {
+pub(crate) fn check(
+    keys: Keys,
+    evictable: Evictable,
+    mut operations: Vec<Operation>,
+) -> Result<bool, String> {
     let is_used =
         |id| operations.iter().any(|it| it.kind == Kind::Exec(id) || it.kind == Kind::Aborted(id));
     let unused: Vec<bool> =
@@ -122,6 +127,7 @@ pub(crate) fn check(keys: Keys, mut operations: Vec<Operation>) -> Result<bool, 
     operations.sort_by_key(|it| (it.is_optional, it.returned, it.call));
     let mut search = Search {
         model: Model::new(keys),
+        evictable,
         is_placed: vec![false; operations.len()],
         deadlines_ms: deadlines_ms(&operations),
         operations: &operations,
@@ -153,6 +159,7 @@ fn deadlines_ms(operations: &[Operation]) -> BTreeMap<u64, (u64, u64)> {
 
 struct Search<'a> {
     model: Model,
+    evictable: Evictable,
     /// The required operations by the time of their replies, then the optional ones.
     operations: &'a [Operation],
     deadlines_ms: BTreeMap<u64, (u64, u64)>,
@@ -247,6 +254,12 @@ impl Search<'_> {
                 } else if earliest <= operation.clocks_ms.1 {
                     possible.push((cell, field.clone()));
                 }
+            }
+            let is_listed = due.iter().chain(&possible).any(|it| *it == (cell, None));
+            if !is_listed
+                && state.data[cell].as_ref().is_some_and(|it| self.evictable.has(cell, it))
+            {
+                possible.push((cell, None));
             }
         }
         if possible.len() > EXPIRIES_MAX { Err(Exhausted) } else { Ok((due, possible)) }

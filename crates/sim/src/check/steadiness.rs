@@ -139,6 +139,13 @@ impl Steadiness {
         }
     }
 
+    /// Whether the run is judged, and this machine and a quorum of every shard are healthy.
+    pub(crate) fn vouches_for(&self, at: usize, now: Micros) -> bool {
+        self.due < Micros::MAX
+            && self.healthy_since(at, now).is_some()
+            && self.shards.values().all(|shard| shard.lead.is_some())
+    }
+
     /// The time since which a machine is healthy.
     fn healthy_since(&self, at: usize, now: Micros) -> Option<Micros> {
         let since = self.unhealthy_at[at] + HEALTHY_AFTER * self.timeout + LINKED_AFTER;

@@ -5,10 +5,17 @@
 //! | [`basic`] | the commands of [`crate::workload`] | the linearizability of each key |
 //! | [`workers`] | blocking commands and messages | a count of all jobs and messages |
 //! | [`sessions`] | any command, from [`crate::mixed`] | a sequential model |
+//! | [`cachers`] | tracked reads of the sessions' keys | later reads |
+//! | [`eviction`] | budgets and policies | the sessions' model; the size of the cache |
+//! | [`listeners`] | `SENTINEL` | the state of the machines; each other |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
 pub(crate) mod basic;
+pub(crate) mod cachers;
+pub(crate) mod eviction;
+pub(crate) mod listeners;
 mod logins;
+mod poller;
 pub(crate) mod scripted;
 pub(crate) mod sessions;
 pub(crate) mod workers;
@@ -17,6 +24,9 @@ use crate::cluster::Cluster;
 use crate::event::ClientEvent;
 use crate::network::{Party, Piece};
 use basic::BasicClients;
+use cachers::Cachers;
+use eviction::CacheOperator;
+use listeners::Listeners;
 use logins::{Login, Logins};
 use scripted::ScriptedClients;
 use sessions::Sessions;
@@ -29,6 +39,9 @@ pub(crate) struct Clients {
     pub(crate) workers: Workers,
     pub(crate) sessions: Sessions,
     pub(crate) scripted: ScriptedClients,
+    cachers: Cachers,
+    pub(crate) operator: CacheOperator,
+    pub(crate) listeners: Listeners,
     logins: Logins,
 }
 
@@ -41,7 +54,9 @@ impl Clients {
         let mut sessions = Sessions::new(seed, &cluster.config);
         sessions.open_sessions(cluster);
         let (scripted, logins) = (ScriptedClients::default(), Logins::default());
-        Self { basic, workers, sessions, scripted, logins }
+        let (cachers, listeners) = (Cachers::start(cluster), Listeners::start(cluster));
+        let operator = CacheOperator::start(cluster);
+        Self { basic, workers, sessions, scripted, cachers, operator, listeners, logins }
     }
 
     pub(crate) fn handle(&mut self, cluster: &mut Cluster, event: ClientEvent) {
@@ -60,6 +75,11 @@ impl Clients {
             ClientEvent::SessionStep { session } => sessions.session_step(cluster, session),
             ClientEvent::WakeSessions { at } => sessions.wake_sessions(cluster, at),
             ClientEvent::HangUp { session, id } => sessions.hang_up_session(cluster, session, id),
+            ClientEvent::Poll { party: Party::Cacher { at } } => {
+                self.cachers.poll(cluster, at, sessions.present_keys());
+            }
+            ClientEvent::Poll { party: Party::Listener { at } } => self.listeners.poll(cluster, at),
+            ClientEvent::Poll { .. } => self.operator.poll(cluster),
             ClientEvent::ReadsAgain { id } => {
                 cluster.network.pause(id, 0, false);
                 self.deliver(cluster, id, 1);
@@ -86,10 +106,11 @@ impl Clients {
         }
     }
 
-    /// Ends the random commands of basic clients and sessions.
+    /// Ends the random commands of basic clients, sessions and cachers.
     pub(crate) fn stop_random_commands(&mut self) {
         self.basic.stop_random_commands();
         self.sessions.stop_random_commands();
+        self.cachers.stop();
     }
 
     fn receive(&mut self, cluster: &mut Cluster, party: Party, id: u64, piece: Piece) {
@@ -116,6 +137,9 @@ impl Clients {
             }
             (Party::Session { at }, Piece::End) => sessions.session_loses(cluster, at, id),
             (Party::Scripted { at }, piece) => scripted.receive(at, piece),
+            (Party::Cacher { at }, piece) => self.cachers.receive(cluster, at, id, piece),
+            (Party::Listener { at }, piece) => self.listeners.receive(cluster, at, id, piece),
+            (Party::CacheOperator, piece) => self.operator.receive(cluster, id, piece),
         }
     }
 
@@ -125,6 +149,9 @@ impl Clients {
             Party::Worker { at } => self.workers.worker_connected(cluster, at, dials, id),
             Party::Session { at } => self.sessions.session_connected(cluster, at, id),
             Party::Scripted { at } => self.scripted.on_dialed(at, id),
+            Party::Cacher { at } => self.cachers.on_dialed(cluster, at, id),
+            Party::Listener { at } => self.listeners.on_dialed(cluster, at, id),
+            Party::CacheOperator => self.operator.on_dialed(id),
             Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),
         }
     }

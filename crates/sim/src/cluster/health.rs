@@ -6,6 +6,7 @@ use super::{BEGIN, Cluster};
 use crate::clock::{MILLI, Micros};
 use crate::family::{CALM, LOCKS};
 use crate::fault::Fault;
+use crate::features::Feature;
 use crate::layout::{META_VOTERS, position};
 use crate::machine::Machine;
 
@@ -110,10 +111,12 @@ impl Cluster {
         self.counters.fault(Fault::MemoryFull) > 0
     }
 
-    /// Whether a machine that votes in every shard has had no memory left since that moment.
+    /// Whether a machine that votes in every shard has had no memory left since that moment, and
+    /// can evict nothing.
     pub(crate) fn lacks_memory_since(&self, at: usize, moment: Micros) -> bool {
         let since = self.machines[at].process.as_ref().and_then(|it| it.memory_full_since);
         since.is_some_and(|since| since < moment)
+            && !self.config.features.has(Feature::Eviction)
             && self.checkers.voters.values().all(|voters| voters.contains(&at))
     }
 }

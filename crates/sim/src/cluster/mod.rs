@@ -22,6 +22,7 @@ mod fault_phase;
 mod health;
 mod links;
 mod maintenance;
+mod memory;
 mod observe;
 mod operator;
 mod queries;

@@ -93,6 +93,9 @@ impl Cluster {
                 Party::Client { at } => format!("client-{at}"),
                 Party::Worker { at } => format!("worker-{at}"),
                 Party::Session { at } => format!("session-{at}"),
+                Party::Cacher { at } => format!("cacher-{at}"),
+                Party::Listener { at } => format!("listener-{at}"),
+                Party::CacheOperator => "operator".to_owned(),
                 Party::Scripted { at } => format!("scripted-{at}"),
             };
             let link = from.machine().is_some() && to.machine().is_some();

@@ -160,6 +160,7 @@ impl Cluster {
             Output::ReadEntries { shard, from, bytes } => {
                 let Some(process) = self.machines[at].process_of(boot) else { return };
                 let read = process.log.read_entries(shard, from, bytes);
+                self.counters.entries_loaded += 1;
                 self.submit_job(at, Job::Chore(read));
             }
             Output::SnapshotBegin { shard, meta, upon } => {

@@ -182,7 +182,7 @@ fn latest_level(features: Features) -> Features {
 
 /// For families that bear no faults besides their own.
 fn undisturbed(features: Features) -> Features {
-    latest_level(features).without(Feature::Memory)
+    latest_level(features).without(Feature::Memory).without(Feature::Eviction)
 }
 
 /// For such families that also need their keys to stay.

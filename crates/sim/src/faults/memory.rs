@@ -1,14 +1,8 @@
-//! Nodes that reach their memory limit (P15). The simulator measures no memory; it tells a node
-//! what the server would have measured.
-
-use flotilla_node::MemoryUse;
+//! Nodes that reach their memory limit (P15).
 
 use crate::cluster::Cluster;
 use crate::event::FaultEvent;
-use crate::machine::Incoming;
 use crate::random::Random;
-
-const MAX_BYTES: u64 = 1 << 30;
 
 /// A node's memory is full for a while. Returns whether the node runs.
 pub(super) fn fill_memory(cluster: &mut Cluster, at: usize, random: &mut Random) -> bool {
@@ -19,17 +13,12 @@ pub(super) fn fill_memory(cluster: &mut Cluster, at: usize, random: &mut Random)
 
 /// Tells a node that its memory is full, or no longer is. Returns whether that is a change.
 pub(super) fn measure_memory(cluster: &mut Cluster, at: usize, is_full: bool) -> bool {
-    let (now, boot) = (cluster.now, cluster.machines[at].boots);
+    let now = cluster.now;
     let process = cluster.machines[at].process.as_mut();
     let Some(process) = process.filter(|it| it.memory_full_since.is_some() != is_full) else {
         return false;
     };
     process.memory_full_since = is_full.then_some(now);
-    let used_bytes = if is_full { MAX_BYTES } else { 0 };
-    cluster.notify_node(
-        at,
-        boot,
-        Incoming::Memory(MemoryUse { used_bytes, max_bytes: MAX_BYTES, other_nodes: 0 }),
-    );
+    cluster.report_memory(at);
     true
 }

@@ -61,6 +61,21 @@ pub(crate) struct Stored {
     pub(crate) lives: Vec<(u64, Option<Vec<u8>>)>,
 }
 
+/// The cells that may lose their keys at any moment (P27).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Evictable {
+    pub(crate) cells: CellSet,
+    /// Whether the other cells may too, if their keys have an expiry.
+    pub(crate) has_volatile: bool,
+}
+
+impl Evictable {
+    /// Whether a cell may lose this value.
+    pub(crate) fn has(self, cell: usize, stored: &Stored) -> bool {
+        self.cells >> cell & 1 > 0 || (self.has_volatile && stored.expires_at_ms > 0)
+    }
+}
+
 /// The values of all cells.
 pub(crate) type Data = [Option<Rc<Stored>>; CELLS];
 

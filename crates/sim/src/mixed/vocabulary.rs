@@ -13,11 +13,9 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
     function|flush function|restore acl|setuser acl|deluser acl|dryrun config|set subscribe \
     psubscribe ssubscribe monitor";
 
-/// Commands that are never sent, with the reason.
-const EXCLUDED: [(&str, &str); 9] = [
-    ("client|tracking", "a session has no use for pushes among its replies"),
-    ("flotilla|cache", "the models cannot tell which keys are evicted"),
-    ("sentinel", "simulated machines have no Sentinel port"),
+/// Commands that sessions never send, with the reason.
+const EXCLUDED: [(&str, &str); 7] = [
+    ("client|tracking flotilla|cache sentinel", "clients of other kinds send and check these"),
     ("quit reset", "they end the session's login; sessions close their connections instead"),
     ("client|reply", "a session matches replies to commands by counting them"),
     ("client|kill client|pause", "they disturb other clients, whose checkers would fail"),

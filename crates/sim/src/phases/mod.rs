@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use flotilla_shard::ShardId;
 
 use crate::check::{bounds, histories, liveness};
+use crate::clients::eviction;
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
 use crate::config::Ending;
@@ -140,6 +141,9 @@ fn audit(world: &mut World) -> Result<(), String> {
     close_sessions(world)?;
     workers::finish_work(world)?;
     await_unlocked(world, world.now() + UNLOCKED_WITHIN)?;
+    await_all(world, eviction::check_budget)?;
+    eviction::count_evicted(&mut world.cluster);
+    await_one_master(world)?;
     read_every_key(world);
     await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
     list_and_remove_keys(world, world.now() + ANSWERED_WITHIN)?;
@@ -253,8 +257,13 @@ fn close_sessions(world: &mut World) -> Result<(), String> {
 }
 
 fn await_sessions(world: &mut World) -> Result<(), String> {
+    await_clients(world, |it| it.clients.sessions.describe_unanswered())
+}
+
+/// Waits until there is no failure to describe.
+fn await_clients(world: &mut World, describe: fn(&World) -> Option<String>) -> Result<(), String> {
     let until = world.now() + ANSWERED_WITHIN;
-    while let Some(late) = world.clients.sessions.describe_unanswered() {
+    while let Some(late) = describe(world) {
         if world.now() >= until {
             return Err(late);
         }
@@ -263,11 +272,17 @@ fn await_sessions(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
+/// Waits until all sentinels name the same master.
+fn await_one_master(world: &mut World) -> Result<(), String> {
+    await_clients(world, |it| it.clients.listeners.check_agreement(&it.cluster).err())
+}
+
 /// Checks the histories of all clients. Returns the final counters.
 pub(crate) fn check_histories(world: &World) -> Result<Counters, String> {
     let mut counters = world.counters();
     histories::check_all(world.view(), world.history(), &mut counters)?;
-    world.clients.sessions.judge_sessions(&world.cluster, &mut counters)?;
+    let evictable = world.clients.operator.evictable(&world.cluster);
+    world.clients.sessions.judge_sessions(&world.cluster, evictable, &mut counters)?;
     if counters.completed * SECOND >= BUSY * counters.micros {
         counters.busy_micros = counters.micros;
     }

@@ -32,7 +32,8 @@ fn plain(line: &str, reply: &str, times: (u64, u64)) -> Operation {
 }
 
 fn has_order(operations: &[&Operation]) -> bool {
-    check(Keys::new(0, false), operations.iter().copied().cloned().collect()) == Ok(true)
+    check(Keys::new(0, false), Evictable::default(), operations.iter().copied().cloned().collect())
+        == Ok(true)
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::counters::Counters;
 use crate::mixed::arguments::TREE_ELEMENTS;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Theme;
+use crate::mixed::model::Evictable;
 use crate::mixed::{KeySet, Keys, Step, members};
 
 /// A generation ends after so many calls, or after so many writes with unknown outcomes.
@@ -94,6 +95,11 @@ impl Sessions {
 }
 
 impl Sessions {
+    /// The keys that sessions use at present.
+    pub(crate) fn present_keys(&self) -> &[Vec<u8>] {
+        self.generations.last().map_or(&[], |generation| &generation.theme.keys.names)
+    }
+
     /// The generation for the next call; begins a new one if the last is over.
     pub(super) fn present_generation(&mut self, cluster: &mut Cluster) -> usize {
         let founded = cluster.machines.iter().filter(|machine| machine.founded);
@@ -121,14 +127,16 @@ impl Sessions {
     pub(crate) fn judge_sessions(
         &self,
         cluster: &Cluster,
+        evictable: Evictable,
         counters: &mut Counters,
     ) -> Result<(), String> {
         self.messages.check_delivered()?;
         for (number, generation) in self.generations.iter().enumerate() {
             let operations = self.history_of(cluster, number);
             let count = operations.len() as u64;
-            let is_decided = sequential::check(generation.theme.keys.clone(), operations)
-                .map_err(|wrong| format!("generation {number} is not linearizable: {wrong}"))?;
+            let is_decided =
+                sequential::check(generation.theme.keys.clone(), evictable, operations)
+                    .map_err(|wrong| format!("generation {number} is not linearizable: {wrong}"))?;
             counters.calls_checked += if is_decided { count } else { 0 };
             counters.calls_undecided += if is_decided { 0 } else { count };
         }
