@@ -36,7 +36,8 @@ fn main() {
     let placement = Placement::from_arguments();
     let mut cluster = ThreeNodes::new(placement);
     let keys = cluster.fill(placement);
-    let mut load = Load::new(Keys::Overwritten, keys, placement);
+    let reads = std::env::args().any(|word| word == "reads");
+    let mut load = Load::new(if reads { Keys::Read } else { Keys::Overwritten }, keys, placement);
     for _ in 0..WARM_UP_TURNS {
         cluster.round(&mut load, &mut unmeasured);
     }

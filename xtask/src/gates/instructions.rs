@@ -17,11 +17,12 @@ use super::callgrind::Profile;
 use crate::target;
 
 /// The placements of the clients: the benchmark's name for each, and a description.
-const PLACINGS: [(&str, &str); 4] = [
+const PLACINGS: [(&str, &str); 5] = [
     ("leader", "32 connections on the leader"),
     ("spread", "32 connections over three nodes"),
     ("pipelined", "one connection, 32 at once"),
     ("alone", "one connection, one at a time"),
+    ("reads", "GET, 32 on the leader"),
 ];
 /// The benchmark's functions in which callgrind counts.
 const LEADER: &str = "measured_on_leader";

@@ -1,4 +1,4 @@
-//! The clients' load: SETs of 64-byte values, 32 per turn.
+//! The clients' load: SETs or GETs of 64-byte values, 32 per turn.
 
 use std::io::Write as _;
 
@@ -16,6 +16,9 @@ pub(crate) enum Keys {
     Overwritten,
     /// A new key.
     New,
+    /// None: the load reads existing keys.
+    #[allow(dead_code, reason = "not all benches use this")]
+    Read,
 }
 
 /// The placement of the clients.
@@ -35,7 +38,7 @@ impl Placement {
     /// Parses the program's first argument; the default is `leader`.
     pub(crate) fn from_arguments() -> Self {
         match std::env::args().nth(1).as_deref() {
-            None | Some("leader" | "--bench") => Self::Leader,
+            None | Some("leader" | "reads" | "--bench") => Self::Leader,
             Some("spread") => Self::Spread,
             Some("pipelined") => Self::Pipelined,
             Some("alone") => Self::Alone,
@@ -92,7 +95,7 @@ impl Load {
     /// Returns the next key; a new key counts as existing from now on.
     pub(crate) fn next_key(&mut self) -> [u8; 16] {
         let number = match self.keys {
-            Keys::Overwritten => self.word() % self.count,
+            Keys::Overwritten | Keys::Read => self.word() % self.count,
             Keys::New => self.count,
         };
         self.count += u64::from(self.keys == Keys::New);
@@ -111,6 +114,10 @@ impl Load {
     /// Appends one client's commands for a turn. Returns the number of commands.
     pub(crate) fn fill(&mut self, bytes: &mut Vec<u8>) -> u64 {
         for _ in 0..self.pipeline {
+            if self.keys == Keys::Read {
+                flotilla_resp::encode_command(&[b"GET", &self.next_key()], bytes);
+                continue;
+            }
             bytes.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$16\r\n");
             bytes.extend_from_slice(&self.next_key());
             bytes.extend_from_slice(b"\r\n$64\r\n");
@@ -118,6 +125,11 @@ impl Load {
             bytes.extend_from_slice(b"\r\n");
         }
         self.pipeline
+    }
+
+    /// Returns the first bytes and the length of each reply.
+    pub(crate) fn reply(&self) -> (&'static [u8], usize) {
+        if self.keys == Keys::Read { (b"$64\r\n", VALUE_BYTES + 7) } else { (b"+OK\r\n", 5) }
     }
 
     /// Returns a pseudo-random number [Steele et al., 2014].

@@ -6,7 +6,7 @@
 //! acknowledged, applied and answered. The bench passes a [`Meter`] that runs every turn.
 //!
 //! Invariants: a run is a function of the load, so two runs execute the same instructions; any
-//! reply other than `+OK` ends the run.
+//! error reply ends the run.
 
 mod load;
 mod machine;
@@ -36,8 +36,6 @@ const POLLS_TO_ANSWER: u32 = 100;
 const CHORES_EVERY: u64 = 32;
 /// The initial wall-clock time, milliseconds since 1970.
 const WALL_MS: u64 = 1_800_000_000_000;
-/// The reply to a SET.
-const OK: &[u8] = b"+OK\r\n";
 
 /// A callback that gets a node's index, and runs and measures a turn of that node.
 pub(crate) type Meter<'a> = dyn FnMut(usize, &mut dyn FnMut()) + 'a;
@@ -127,11 +125,12 @@ impl ThreeNodes {
             self.machines[at].inbox.push(Incoming::Received { conn, bytes });
         }
         let answered = |cluster: &Self| cluster.replies.iter().map(Vec::len).sum::<usize>();
-        let wanted = asked as usize * OK.len();
+        let (start, length) = load.reply();
+        let wanted = asked as usize * length;
         // Under load the next commands follow the replies at once: the cluster never becomes idle.
         self.poll_until(POLLS_TO_ANSWER, meter, |cluster| answered(cluster) == wanted);
         for reply in &mut self.replies {
-            assert!(reply.chunks(OK.len()).all(|reply| reply == OK), "a SET was refused");
+            assert!(reply.chunks(length).all(|it| it.starts_with(start)), "a command was refused");
             reply.clear();
         }
         asked
