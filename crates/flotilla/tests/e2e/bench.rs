@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::support::{Nodes, Up, flotilla, status, wait_for};
 
 /// Runs `bench` with few keys, quickly; gives its JSON.
-fn bench(args: &[&str]) -> Value {
+pub(crate) fn bench(args: &[&str]) -> Value {
     let mut command = flotilla();
     command.args(["bench", "--json", "--keys", "500", "--warmup", "0.1"]).args(args);
     let output = command.output().expect("it starts");

@@ -5,6 +5,7 @@ mod addresses;
 mod arguments;
 mod backup;
 mod bench;
+mod caching;
 mod chaos;
 mod clients;
 mod command_line;

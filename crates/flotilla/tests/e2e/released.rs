@@ -8,8 +8,8 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::backup::{from_data, manifest, manifest_keys, succeeded};
-use crate::support::{program, wait_for};
+use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
+use crate::support::{Nodes, Wire, program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
 
@@ -270,5 +270,19 @@ fn one_data_directory_of_each_release_gives_a_backup() {
             [&manifest["users"], &manifest["functions"]].map(|it| !it.is_null()),
             [has_users; 2]
         );
+    }
+}
+
+#[test]
+#[ignore = "needs xz"]
+fn a_log_with_evictions_replays_and_its_settings_are_restored() {
+    let data = unpack("cache-of-level-2.tar.xz");
+    let (backup, target) = (data.path().join("backup"), Nodes::start(1));
+    succeeded(from_data(&[data.path().join("n1")], &backup));
+    assert_eq!(manifest_keys(&manifest(&backup)), 50 + 9);
+    succeeded(restore(target.port(1), &backup, &[]));
+    let info = Wire::connect(target.port(1)).expect("the port is open").say("INFO");
+    for line in ["maxmemory_policy:volatile-lfu", "cache_db1:budget=10000,", "db0:keys=50,"] {
+        assert!(info.contains(line), "{line} is not in {info}");
     }
 }

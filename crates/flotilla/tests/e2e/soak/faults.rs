@@ -212,6 +212,7 @@ impl Operator<'_, '_> {
         second.use_later_password();
         second.session(self.random.word()).insist("the audit of a restored backup", |session| {
             session.run("FCALL version 0")?;
+            super::workloads::fits_budget(session)?;
             audit::check(session, self.ledger, before)
         });
     }

@@ -84,7 +84,9 @@ fn soak(shards: u64) {
     session.insist("all jobs are done", workloads::drain);
     for _ in 0..10 {
         session.insist("messages arrive", workloads::deliver_all);
+        session.insist("the sentinels agree", workloads::sentinels_agree);
     }
+    session.insist("the cache fits its budget", workloads::fits_budget);
     session.insist("the last audit", |session| audit::check(session, ledger, &ledger.counts()));
     cluster.wait_until_well();
     eprintln!("{}", ledger.summary());

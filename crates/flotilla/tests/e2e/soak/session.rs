@@ -5,6 +5,7 @@ use std::time::Duration;
 use flotilla_cli::client::Client;
 use flotilla_cli::login::Login;
 use flotilla_resp::Value;
+use flotilla_server::SENTINEL_PORT_DISTANCE;
 use flotilla_sim::Random;
 
 use crate::support::wait_for;
@@ -75,6 +76,24 @@ impl Session {
 
     pub(super) fn logged_in(self, name: &str, password: &str) -> Self {
         Self { user: Some((name.to_owned(), password.to_owned())), client: None, ..self }
+    }
+
+    /// This session, with one address only.
+    pub(super) fn with_node(self, address: String) -> Self {
+        Self { addresses: vec![address], client: None, ..self }
+    }
+
+    /// This session, on the Sentinel ports of its nodes.
+    pub(super) fn with_sentinels(self) -> Self {
+        let sentinel = |address: &String| {
+            let (host, port) = address.rsplit_once(':')?;
+            Some(format!("{host}:{}", port.parse::<u16>().ok()? + SENTINEL_PORT_DISTANCE))
+        };
+        Self {
+            addresses: self.addresses.iter().filter_map(sentinel).collect(),
+            client: None,
+            ..self
+        }
     }
 
     pub(super) fn begin_step(&mut self) {

@@ -1,6 +1,7 @@
 //! The clients of the soak. Each repeats one step, and checks the replies that it can predict.
 
 mod bank;
+mod caches;
 mod cross_shard;
 mod keys;
 mod queues;
@@ -9,6 +10,7 @@ use super::audit;
 use super::ledger::Ledger;
 use super::session::{Outcome, Session};
 
+pub(super) use self::caches::{fits_budget, sentinels_agree};
 pub(super) use self::cross_shard::PLAYERS;
 pub(super) use self::keys::{TOKENS, deliver_all};
 pub(super) use self::queues::drain;
@@ -42,6 +44,7 @@ pub(super) fn all() -> Vec<Workload> {
         queues::workloads(),
         keys::workloads(),
         cross_shard::workloads(),
+        caches::workloads(),
         vec![audit],
     ]
     .into_iter()
@@ -54,5 +57,6 @@ pub(super) fn prepare(session: &mut Session) -> Outcome {
     bank::prepare(session)?;
     queues::prepare(session)?;
     cross_shard::prepare(session)?;
+    caches::prepare(session)?;
     keys::prepare(session)
 }
