@@ -242,3 +242,14 @@ fn a_lender_survives_a_result_that_it_can_not_restore() {
     assert!(reply.starts_with("-ERR ") && reply.contains("keeps its old value"), "{reply}");
     assert_eq!(shard.replies(2, &["GET a"]), ["$3 old "]);
 }
+
+#[test]
+fn a_prepared_sort_with_patterns_stores_only_at_the_commit() {
+    for (decision, length) in [(ABORT, ":1 "), (COMMIT, ":2 ")] {
+        let mut shard = Shard::new();
+        shard.apply(1, &["RPUSH l 1"]);
+        shard.apply(1, &[HOLD, "SORT l BY w* GET # GET # STORE l"]);
+        shard.apply(1, &[decision]);
+        assert_eq!(shard.replies(1, &["LLEN l"]), [length], "{decision}");
+    }
+}

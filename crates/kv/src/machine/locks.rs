@@ -127,6 +127,9 @@ pub(super) fn locks_of(
         }
         if spec.reads_pattern_keys(*args) {
             whole = true;
+            // A dry run restores only the listed keys, so the destination must be among them.
+            let named = spec.keys(*args).into_iter().flatten().filter(|_| level >= LEVEL_2);
+            keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
         } else if let Some(key) = spec.only_key(*args).filter(|_| *slot != WHOLE_SHARD) {
             keys.push(keyspace.locked_key(*slot, key));
         } else if *slot != WHOLE_SHARD {

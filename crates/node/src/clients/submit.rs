@@ -50,9 +50,11 @@ impl Clients {
         {
             let waits = caller.has_writes_outside(requests[0].shard);
             let has_waited = caller.await_writes(waits) && caller.client.unread() > 0;
+            let has_patterns = || spec.reads_pattern_keys(requests[0].args());
             if waits {
                 return Start::Wait(Wait::Replies);
-            } else if has_waited && caller.client.port_kind() == PortKind::Plain {
+            } else if has_waited && caller.client.port_kind() == PortKind::Plain && !has_patterns()
+            {
                 // As one transaction, the rest of the pipeline need not wait again at each push.
                 caller.await_writes(caller.client.pending() > 0);
                 return self.start_cross_shard(cx, shards, conn, spec, requests, merge);

@@ -98,7 +98,8 @@ impl Clients {
             let next = caller.decode(&cx.options, level, &mut self.stats, cx.last_now);
             let Next::Command(spec) = next else { break };
             self.tracking.on_command(&mut caller.client, spec);
-            let plan = batch.admits(spec).then(|| plan_command(cx, shards, &caller.client, spec));
+            let may_join = batch.admits(spec, caller.client.args());
+            let plan = may_join.then(|| plan_command(cx, shards, &caller.client, spec));
             let Some(Plan::Requests(requests, merge)) = plan else { return Some(spec) };
             if requests.iter().any(|request| request.spans_shards) {
                 return Some(spec);

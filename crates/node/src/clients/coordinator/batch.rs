@@ -4,6 +4,7 @@
 //! pipeline of a hundred takes as long as one command. The batch runs atomically, which clients
 //! cannot distinguish from serial execution.
 
+use flotilla_kv::Args;
 use flotilla_kv::command::{Flag, Merge, Route, Spec};
 
 use super::Commands;
@@ -73,9 +74,13 @@ impl Batch {
     }
 
     /// Whether such a command may join. Reads do not join writes, because every replica would have
-    /// to store their replies. A blocking command would not block in a transaction.
-    pub(crate) fn admits(&self, spec: &Spec) -> bool {
-        spec.route == Route::Keyed && spec.is_write() == self.is_write && !spec.has(Flag::Blocking)
+    /// to store their replies. A blocking command would not block in a transaction. A `SORT` with
+    /// patterns reads keys that neither marks nor the dry run of a flush cover.
+    pub(crate) fn admits(&self, spec: &Spec, args: Args<'_>) -> bool {
+        spec.route == Route::Keyed
+            && spec.is_write() == self.is_write
+            && !spec.has(Flag::Blocking)
+            && !spec.reads_pattern_keys(args)
     }
 
     /// Whether the batch needs a two-phase commit, as opposed to an optimistic read.

@@ -308,3 +308,28 @@ fn a_push_waits_for_earlier_writes_in_other_shards_and_a_set_does_not() {
         assert!(!ask(&mut host, "PING").contains('-'), "{second}");
     }
 }
+
+#[test]
+fn a_sort_with_patterns_shares_no_transaction_with_a_flush() {
+    let mut host = host();
+    let tag = format!("{{{}}}", key(&host, "tag", 1));
+    ask(&mut host, &format!("RPUSH {tag} 1\nSET {tag}1 x"));
+    let sort = format!("SORT {tag} GET {tag}*");
+    assert_eq!(ask(&mut host, &format!("SWAPDB 1 2\n{sort}")), "+OK *1 $1 x");
+    let reply = ask(&mut host, &format!("MULTI\n{sort}\nSWAPDB 1 2\nEXEC"));
+    assert!(reply.contains("-EXECABORT "), "{reply}");
+}
+
+#[test]
+fn no_shard_prepares_a_storing_sort_with_patterns_at_level_1() {
+    let mut host = Host::knowing(1);
+    let (list, other) = (key(&host, "list", 1), key(&host, "other", 2));
+    ask(&mut host, &format!("RPUSH {list} 1"));
+    let sort = format!("SORT {list} BY {{{list}}}* GET # GET # STORE {list}");
+    ask(&mut host, &format!("DEL {{{list}}} {other}\n{sort}"));
+    assert_eq!(ask(&mut host, &format!("LLEN {list}")), ":2");
+    ask(&mut host, &format!("DEL {other}\n{sort}\nDEL {other}"));
+    assert_eq!(ask(&mut host, &format!("LLEN {list}")), ":4");
+    let reply = ask(&mut host, &format!("MULTI\n{sort}\nDEL {other}\nEXEC"));
+    assert!(reply.contains("-CROSSSLOT "), "{reply}");
+}

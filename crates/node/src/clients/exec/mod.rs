@@ -37,6 +37,14 @@ pub(super) use watch::plan_watch;
 const SEVERAL_SHARDS: &[u8] =
     b"-CROSSSLOT the keys of this transaction are in several shards, which needs feature level 1, \
     so it was not applied: run \"flotilla upgrade --finish\" when all nodes run this version\r\n";
+/// The error for a cross-shard transaction with a `SORT` that a shard can't undo below level 2.
+const STORING_SORT: &[u8] =
+    b"-CROSSSLOT STORE with BY or GET of SORT in a transaction over several shards needs feature \
+    level 2, so the transaction was not applied: use the same {tag} in all its keys\r\n";
+/// The error for a cross-shard transaction that flushes, and has a `SORT` with patterns.
+const SORT_BESIDE_FLUSH: &[u8] =
+    b"-EXECABORT Transaction discarded because of: a cross-shard transaction can do only one of \
+    these: flush or swap databases, or run SORT with patterns\r\n";
 /// The reply of `EXEC` if a watched key was or may have been modified.
 const WATCH_FAILED: &[u8] = b"_\r\n";
 /// The prefix of the error for a transaction that is rejected for lack of space.
@@ -223,6 +231,9 @@ impl ExecPlanner<'_> {
             if (lists && flushes) || (is_borrowing && (lists || flushes)) {
                 return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
             }
+            if !is_borrowing && cx.data_shards.len() > 1 {
+                may_prepare_sorts(queued, flushes, cx.level)?;
+            }
             let commands = scripts.into_commands(requests);
             requests = self.scripts.for_node(&self.view, client.user(), commands);
             let needs_locks = is_write || spans_shards || lists;
@@ -238,6 +249,21 @@ impl ExecPlanner<'_> {
         };
         Ok(ExecPlan { requests, members, path, is_write, is_watched })
     }
+}
+
+/// Rejects a transaction with a `SORT` whose patterns a secondary can't prepare. Beside a flush,
+/// the dry run has only the named keys. Below level 2, the dry run does not undo `STORE`.
+fn may_prepare_sorts(queued: &[Queued], flushes: bool, level: u8) -> Result<(), Vec<u8>> {
+    let commands = queued.iter().map(|it| (it.spec, it.args.as_args()));
+    for (spec, args) in commands.filter(|(spec, args)| spec.reads_pattern_keys(*args)) {
+        if flushes {
+            return Err(SORT_BESIDE_FLUSH.to_vec());
+        }
+        if level < LEVEL_2 && spec.keys(args).is_ok_and(|keys| keys.count() > 1) {
+            return Err(STORING_SORT.to_vec());
+        }
+    }
+    Ok(())
 }
 
 /// Whether a `SCAN` in the client's transaction can ask all shards. The transaction then locks
