@@ -4,7 +4,7 @@
 //! servable, so a busy key cannot starve it. Later reads of the same connection wait behind it,
 //! because a client must not see an older state after a newer one. A read of several keys also
 //! waits for a later transaction, if one of its keys has changed since that transaction was
-//! prepared.
+//! prepared. So a read that has left this queue may return, ahead of its connection's later reads.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use flotilla_raft::Index;
 
 use crate::shards::leader::LeaderRead;
 
-/// Reads that wait for locked keys, in arrival order.
+/// Reads that wait for locked keys, each connection's in the order sent.
 #[derive(Debug, Default)]
 pub(crate) struct LockedReads {
     reads: Vec<LeaderRead>,
@@ -31,12 +31,15 @@ impl LockedReads {
         while at < reads.len() {
             let next = end_of_joined(reads, at);
             let joined = &reads[at..next];
-            let is_new = joined[0].behind.is_none();
-            let is_behind = is_new && senders.contains(&joined[0].from());
+            let is_behind = senders.contains(&joined[0].from())
+                && self.reads.iter().any(|read| read.precedes(&joined[0]));
             if !is_peek(&joined[0]) && (is_behind || has_to_wait(joined, machine, end)) {
                 senders.insert(joined[0].from());
+                let later = self.reads.iter().position(|read| joined[0].precedes(read));
+                let place = later.unwrap_or(self.reads.len());
                 let held = reads.drain(at..next);
-                self.reads.extend(
+                self.reads.splice(
+                    place..place,
                     held.map(|read| LeaderRead {
                         behind: Some(read.behind.unwrap_or(end)),
                         ..read
@@ -82,6 +85,12 @@ impl LeaderRead {
     /// The node and connection that sent the read.
     fn from(&self) -> (u32, u8) {
         (self.origin.node, self.sender)
+    }
+
+    /// Whether the same connection has sent this read before `other`.
+    fn precedes(&self, other: &Self) -> bool {
+        self.from() == other.from()
+            && (self.origin, self.epoch, self.id) < (other.origin, other.epoch, other.id)
     }
 }
 

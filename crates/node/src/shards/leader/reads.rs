@@ -70,6 +70,9 @@ pub(super) struct ReadGroup {
     pub(super) has_clock_entry: bool,
     /// The attempts of woken clients for which the group waits.
     wait: ReadWait,
+    /// Whether the reads have passed the locks once. They then precede the locked reads of their
+    /// connections; the reads of all other groups follow those.
+    has_passed_locks: bool,
 }
 
 impl ReadGroup {
@@ -78,7 +81,13 @@ impl ReadGroup {
     fn new(reads: Vec<LeaderRead>, index: Index, last: Index) -> Self {
         let after_writes = reads.iter().any(|read| read.after_writes);
         let index = if after_writes { last } else { index };
-        Self { reads, index, has_clock_entry: false, wait: ReadWait::default() }
+        Self {
+            reads,
+            index,
+            has_clock_entry: false,
+            wait: ReadWait::default(),
+            has_passed_locks: false,
+        }
     }
 }
 
@@ -232,8 +241,7 @@ impl LeaderState {
         let now_ms = machine.clock_ms().max(clock_ms.unwrap_or(0));
         let mut work = 0;
         if self.locked.needs_check(applied) {
-            let reads = self.locked.take_unblocked(machine, applied);
-            self.ready.push_front(ReadGroup::new(reads, Index(0), Index(0)));
+            self.resume_unlocked(machine, applied);
         }
         while let Some(group) = self.ready.front_mut().filter(|_| self.heavy_reads.is_none()) {
             if group.index > applied || replies.bytes.len() + work >= SERVED_BYTES {
@@ -243,6 +251,7 @@ impl LeaderState {
                 return;
             }
             self.locked.take_from(&mut group.reads, machine);
+            group.has_passed_locks = true;
             if !group.has_clock_entry && group.reads.iter().any(&mut due) {
                 group.index = PENDING_CLOCK_ENTRY;
                 return;
@@ -278,6 +287,17 @@ impl LeaderState {
             if group.reads.is_empty() {
                 self.ready.pop_front();
             }
+        }
+    }
+
+    /// Makes the reads ready that no longer wait for locks, in the order of their connections.
+    #[cold]
+    fn resume_unlocked(&mut self, machine: &Machine, applied: Index) {
+        let reads = self.locked.take_unblocked(machine, applied);
+        if !reads.is_empty() {
+            let group = ReadGroup::new(reads, Index(0), Index(0));
+            let place = self.ready.iter().take_while(|group| group.has_passed_locks).count();
+            self.ready.insert(place, ReadGroup { has_passed_locks: true, ..group });
         }
     }
 

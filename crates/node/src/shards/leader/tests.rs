@@ -1,7 +1,7 @@
 //! Tests of the leader's request state.
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::{ChunkHead, ChunkWriter, WHOLE_SHARD};
+use flotilla_kv::{Answers, ArgsBuf, EntryWriter, TABLE_VERSION};
 use flotilla_raft::ReplicaId;
 use flotilla_shard::{Slot, slot_of};
 
@@ -223,4 +223,84 @@ fn parts_of_a_command_are_served_at_one_moment() {
     replies.bytes = vec![b'x'; SERVED_BYTES - 1];
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
     assert_eq!(served(&mut replies), [1, 2, 3]);
+}
+
+/// A leader whose table another node writes, and one connection that reads.
+struct Reader {
+    machine: Machine,
+    lead: LeaderState,
+    seq: u64,
+}
+
+impl Reader {
+    /// Confirms a `GET` of each key, joined to the next if the flag says so. The key `a` is locked,
+    /// and a read of the key `x` needs a clock entry.
+    fn new(keys: &[(&str, bool)]) -> Self {
+        let machine = Machine::new(1, &[(Slot(0), Slot(16_383))]);
+        let mut reader = Self { machine, lead: LeaderState::new(Term(1), usize::MAX), seq: 0 };
+        reader.apply(&["SET x 1 PX 5"]);
+        reader.apply(&["FLOTILLA HOLD 2 1 1 9 WAIT 0", "SET a 1"]);
+        for (id, &(key, joined)) in (1..).zip(keys) {
+            let args = ArgsBuf::from_slices(&[b"GET", key.as_bytes()]);
+            let read = LeaderRead { slot: slot_of(key.as_bytes()).0, joined, args, ..read(id) };
+            reader.lead.queue_read(SHARD, read, &mut Replies::default());
+        }
+        let round = reader.lead.begin_round(Index(0));
+        reader.lead.on_read_ready(round, Index(0));
+        reader
+    }
+
+    /// Applies joined commands in one entry.
+    fn apply(&mut self, lines: &[&str]) {
+        let (origin, unsettled) = (Origin { node: 2, ..ORIGIN }, (self.seq == 0).then(Vec::new));
+        let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled };
+        let mut chunk = ChunkWriter::begin(&head);
+        for (at, line) in lines.iter().enumerate() {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let slot = if words[0] == b"SET" { slot_of(words[1]).0 } else { WHOLE_SHARD };
+            self.seq += 1;
+            let args = ArgsBuf::from_slices(&words);
+            chunk.push(self.seq, slot, 0, at + 1 < lines.len(), args.as_args());
+        }
+        let mut entry = EntryWriter::new(TABLE_VERSION, 1_000, None);
+        entry.push_chunk(&chunk.finish());
+        let index = self.machine.applied_index() + 1;
+        let applied = self.machine.apply(index, &entry.finish(), &mut Answers::default());
+        applied.expect("the entry names no checkpoint");
+    }
+
+    fn serve(&mut self) -> Vec<u64> {
+        let (applied, mut replies) = (Index(self.machine.applied_index()), Replies::default());
+        self.lead.serve(SHARD, applied, &self.machine, (Some(2_000), usize::MAX), &mut replies);
+        served(&mut replies)
+    }
+}
+
+#[test]
+fn an_unlocked_read_stays_behind_an_earlier_read_that_waits_for_a_clock_entry() {
+    let mut reader = Reader::new(&[("x", false), ("a", false)]);
+    assert!(reader.serve().is_empty());
+    reader.apply(&["FLOTILLA FINISH 2 1 1 COMMIT"]);
+    assert!(reader.serve().is_empty());
+    reader.lead.on_clock_entry(Index(0));
+    assert_eq!(reader.serve(), [1, 2]);
+}
+
+#[test]
+fn an_unlocked_read_stays_behind_an_earlier_read_that_meets_a_second_lock() {
+    let mut reader = Reader::new(&[("a", true), ("b", false), ("x", false), ("c", false)]);
+    reader.apply(&["FLOTILLA HOLD 2 1 2 9 WAIT 0", "SET c 1"]);
+    assert!(reader.serve().is_empty());
+    reader.apply(&["FLOTILLA FINISH 2 1 1 COMMIT"]);
+    assert!(reader.serve().is_empty());
+    reader.apply(&["FLOTILLA HOLD 2 1 3 9 WAIT 0", "SET a 2"]);
+    reader.apply(&["SET b 1"]);
+    reader.lead.on_clock_entry(Index(0));
+    assert!(reader.serve().is_empty(), "the joined reads may miss the third transaction");
+    reader.apply(&["FLOTILLA FINISH 2 1 2 COMMIT"]);
+    assert!(reader.serve().is_empty(), "the last read is unlocked, and is still the last");
+    reader.apply(&["FLOTILLA FINISH 2 1 3 COMMIT"]);
+    assert!(reader.serve().is_empty());
+    reader.lead.on_clock_entry(Index(0));
+    assert_eq!(reader.serve(), [1, 2, 3, 4]);
 }
