@@ -347,15 +347,14 @@ impl Search<'_> {
             let (cells, mut data) = (cells_of(step), visible(&state.data, operation.view));
             self.model.load(&data, cells);
             let checked = if let Some(reply) = reply {
-                self.model.check(step, reply, operation.view)
+                self.model.check(step, reply, operation.view).map(|()| has_set_fields(step, reply))
             } else {
-                self.model.execute(&step.args);
-                Ok(())
+                Ok(has_set_fields(step, &self.model.execute(&step.args)))
             };
             if step.spec.is_write() {
                 self.model.store(&mut data, cells);
             }
-            checked.map_err(|expected| {
+            let has_set = checked.map_err(|expected| {
                 format!("the model replies to `{}` with {}", step.text(), brief(&expected))
             })?;
             let changed = state.changed(&data) & view;
@@ -364,7 +363,7 @@ impl Search<'_> {
             }
             // A write may store the value that a key has already.
             if step.spec.is_write() && reply.as_ref().is_none_or(|it| it.as_error().is_none()) {
-                let present = members(cells & view).filter(|cell| data[*cell].is_some());
+                let present = members(cells & view).filter(|cell| has_set || data[*cell].is_some());
                 state
                     .touch(present.fold(changed, |all, cell| all | 1 << cell), Health::MayBeBroken);
             }
@@ -394,6 +393,12 @@ impl Search<'_> {
         }
         text
     }
+}
+
+/// Whether `HSETEX` has stored its fields. With an expiry in the past, the command creates an
+/// absent key and removes the key again, which is a write.
+fn has_set_fields(step: &Step, reply: &Value) -> bool {
+    step.spec.name == "hsetex" && *reply == Value::Integer(1)
 }
 
 /// The data without the keys outside `view`.

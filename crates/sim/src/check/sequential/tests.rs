@@ -99,6 +99,18 @@ fn exec_fails_if_and_only_if_a_watched_key_was_touched() {
 }
 
 #[test]
+fn a_hash_that_one_command_creates_and_removes_may_break_a_watch() {
+    let watch = operation(Kind::Watch(1), "WATCH k", "+OK", (1, 2));
+    let aborted = operation(Kind::Aborted(1), "ECHO x", "_", (7, 8));
+    let may_break = |(condition, reply)| {
+        let set = plain(&format!("HSETEX k {condition} PXAT 1 FIELDS 1 f v"), reply, (3, 4));
+        has_order(&[&watch, &set, &aborted])
+    };
+    let cases = [("FNX", ":1"), ("FNX", ""), ("FXX", ":0"), ("FXX", "")];
+    assert_eq!(cases.map(may_break), [true, true, false, false]);
+}
+
+#[test]
 fn a_random_choice_comes_from_the_value_and_counts() {
     let add = plain("SADD k x y", ":2", (1, 2));
     let has_order = |(popped, left)| {
