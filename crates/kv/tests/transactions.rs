@@ -138,6 +138,22 @@ fn a_transaction_that_is_given_up_has_changed_nothing() {
 }
 
 #[test]
+fn a_prepare_that_is_aborted_while_it_waits_is_answered_and_never_locks() {
+    let mut shard = Shard::new();
+    shard.apply(2, &["FLOTILLA HOLD 2 1 1 9 WAIT 0", "DEL a"]);
+    let before = shard.seq;
+    assert!(shard.apply(1, &[HOLD, "SET a 1"]).is_empty());
+    shard.keeps_epoch = true;
+    let aborted = ["-ABORTED the transaction was taken for dead ", "_ ", "+OK "];
+    assert_eq!(shard.replies(1, &[ABORT]), aborted);
+    shard.apply(2, &["FLOTILLA FINISH 2 1 1 ABORT"]);
+    // The origin resends the prepare.
+    shard.seq = before;
+    assert_eq!(shard.replies(1, &[HOLD, "SET a 1"]), aborted[..2]);
+    assert!(!shard.machine.has_open_transactions());
+}
+
+#[test]
 fn home_decides_once() {
     let mut shard = Shard::new();
     assert_eq!(shard.replies(1, &["FLOTILLA RUN 1 1 5 0 2 3", "SET a 1"]), ["+OK ", "+OK "]);

@@ -145,6 +145,7 @@ impl Execution<'_> {
         } else if let Some(call) = HomeCall::of(group[0].args) {
             self.compute(group, &call, request, sink);
         } else if let Some(finish) = Finish::of(group[0].args) {
+            self.refuse_waiting(&finish, sink);
             if !self.finish(finish) {
                 return self.refuse(group, |out| out.extend_from_slice(RESULT_NOT_STORED), sink);
             }

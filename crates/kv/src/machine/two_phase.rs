@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
-use flotilla_shard::Slot;
+use flotilla_shard::{LEVEL_2, Slot};
 
 use super::answers::AnswerSink;
 use super::batch::{Execution, scope_of};
 use super::groups::{Group, LockRequest, bytes_of, prefetch};
 use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
-use crate::commands::transactions::two_phase::{Finish, Hold};
+use crate::commands::transactions::two_phase::{ABORTED, Finish, Hold};
 use crate::entry::Chunk;
+use crate::execute::home_call::{HomeReply, is_home_call};
 use crate::execute::lending::is_too_large;
 use crate::limits::DRY_RUN_BYTES_MAX;
 use crate::transactions::{Place, Prepared, State};
@@ -103,6 +104,26 @@ impl Execution<'_> {
             };
             let outcome = self.reply_without_executing(command, reply, &mut sink.answers.bytes);
             sink.report(command.seq, outcome);
+        }
+    }
+
+    /// Answers the waiting request of a transaction that its own node aborts. Without a reply the
+    /// node would resend the request, and lock the keys for a transaction that has ended.
+    pub(super) fn refuse_waiting(&mut self, finish: &Finish<'_>, sink: &mut AnswerSink<'_>) {
+        if finish.is_committed || self.state.context.level < LEVEL_2 {
+            return;
+        }
+        let waiting = self.state.lock_queue().and_then(|queue| queue.waiting_group(finish.id));
+        let Some(bytes) = waiting.map(<[u8]>::to_vec) else { return };
+        let chunk = Chunk::validated(&bytes);
+        if chunk.head().origin != sink.head.origin {
+            return;
+        }
+        let group: Group<'_> = chunk.commands().collect();
+        if is_home_call(group[0].args) {
+            self.refuse(&group, |out| HomeReply::Aborted.write_to(out), sink);
+        } else {
+            self.refuse(&group, |out| encode::error(out, ABORTED), sink);
         }
     }
 

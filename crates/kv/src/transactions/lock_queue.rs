@@ -276,6 +276,12 @@ impl LockQueue {
         self.by_transaction.get(&id).copied()
     }
 
+    /// The encoded group of a transaction that waits for its locks.
+    pub(crate) fn waiting_group(&self, id: TransactionId) -> Option<&[u8]> {
+        let place = self.places.get(&self.place_of(id)?)?;
+        matches!(place.state, State::Waits(_)).then_some(&place.group)
+    }
+
     /// Whether a place holds its locks.
     pub(crate) fn holds(&self, number: u64) -> bool {
         self.places.get(&number).is_some_and(|place| matches!(place.state, State::Holds(_)))

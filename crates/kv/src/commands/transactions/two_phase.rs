@@ -9,6 +9,9 @@ use crate::keyspace::Watcher;
 use crate::transactions::{TransactionId, number};
 use flotilla_resp::encode;
 
+/// The reply to a request of a transaction that was aborted.
+pub(crate) const ABORTED: &[u8] = b"ABORTED the transaction was taken for dead";
+
 const INVALID_ID: Failure = Failure::Text(b"ERR no transaction has such a name");
 
 /// `FLOTILLA HOLD node incarnation number primary WAIT|TRY|MORE client`: the prepare phase.
@@ -108,7 +111,7 @@ pub(crate) fn run(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
         encode::ok(out);
     } else {
         call.state.context.is_aborted = true;
-        encode::error(out, b"ABORTED the transaction was taken for dead");
+        encode::error(out, ABORTED);
     }
     Ok(())
 }
