@@ -77,6 +77,12 @@ impl Machine {
         held.chain(self.state.transactions.outcomes.committed())
     }
 
+    /// The transactions that hold locks in this shard, or wait for them.
+    #[doc(hidden)]
+    pub fn queued_transactions(&self) -> impl Iterator<Item = TransactionId> {
+        self.state.lock_queue().into_iter().flat_map(LockQueue::transactions)
+    }
+
     /// The lent values that a committed call has changed in this shard, its home.
     #[doc(hidden)]
     pub fn results_of(&self, id: TransactionId) -> Parcels {

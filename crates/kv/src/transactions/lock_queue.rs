@@ -319,6 +319,11 @@ impl LockQueue {
         })
     }
 
+    /// The transactions that hold locks or wait for them.
+    pub(crate) fn transactions(&self) -> impl Iterator<Item = TransactionId> {
+        self.by_transaction.keys().copied()
+    }
+
     /// The encoded groups of all entries.
     pub(crate) fn groups(&self) -> impl Iterator<Item = &[u8]> {
         self.places.values().map(|place| place.group.as_slice())

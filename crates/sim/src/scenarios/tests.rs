@@ -1,10 +1,16 @@
 //! Runs the scenarios about calls over several shards by themselves.
 
+use flotilla_shard::ShardId;
+
+use super::conversation::{Conversation, key_in};
 use super::costs::{check_costs, quiet_world};
 use super::delays::run_delays;
+use crate::check::locks::locked;
+use crate::clock::{MILLI, SECOND};
 use crate::families::family_with;
 use crate::family::LOCKS;
 use crate::features::Features;
+use crate::wait::{await_leader, await_unlocked};
 
 #[test]
 fn bytes_between_nodes_do_not_grow_with_a_value_nor_commits_with_the_shards() {
@@ -15,4 +21,21 @@ fn bytes_between_nodes_do_not_grow_with_a_value_nor_commits_with_the_shards() {
 fn a_late_request_to_one_shard_breaks_neither_atomicity_nor_order() {
     let world = quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 3);
     assert_eq!(world.and_then(|mut world| run_delays(&mut world)), Ok(3));
+}
+
+/// The secondary's leader reaches neither the coordinator nor the primary, and no write advances
+/// the shard's clock.
+#[test]
+fn a_queue_of_orphaned_transactions_ends_after_one_timeout() -> Result<(), String> {
+    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 2)?;
+    let (secondary, primary) = (await_leader(world, ShardId(1))?, await_leader(world, ShardId(2))?);
+    world.cluster.set_cut([(secondary, primary)]);
+    for name in ["a", "b", "c"] {
+        let (hot, own) = (key_in(world, ShardId(1), "hot"), key_in(world, ShardId(2), name));
+        Conversation::open(world, primary)?.send(world, &[&["MSET", &hot, "x", &own, "x"]]);
+        world.run_for(50 * MILLI)?;
+    }
+    assert!(locked(world.view()).is_some());
+    let timeout = world.cluster.config.node.request_timeout_ms * MILLI;
+    await_unlocked(world, world.now() + timeout + 2 * SECOND)
 }

@@ -37,9 +37,9 @@ mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::Merge;
 use flotilla_kv::scripts::{Message, ScriptNotes};
+use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
@@ -94,6 +94,8 @@ pub(crate) struct Coordinator {
     second_phases: BTreeMap<u64, SecondPhase>,
     /// The time of the next check for orphaned transactions.
     check_at: Time,
+    /// When a check first saw each transaction in the lock queue of a local replica.
+    queued_at: BTreeMap<(ShardId, TransactionId), Time>,
     /// The bytes of long decisions that recovery has sent since the disk last had room.
     used_reserve_bytes: usize,
     /// The latest time that a script on this node may have seen, in microseconds.

@@ -5,11 +5,14 @@
 //! dead loses only one attempt. Followers do the same for locks that have outlived every timeout,
 //! because a follower may reach the primary when its leader does not.
 //!
+//! A transaction's age includes its wait in the lock queue, so a queue of orphans ends after one
+//! timeout. The node measures that age by its own clock, since a shard's clock needs entries.
+//!
 //! A leader with a full disk rejects the coordinators' decisions like other writes. So the leader
 //! itself ends all transactions that hold locks in its shard, using the log's reserved space, and
 //! reads continue.
 
-use flotilla_kv::{OpenTransaction, TransactionId, TransactionRole};
+use flotilla_kv::{Machine, OpenTransaction, TransactionId, TransactionRole};
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
@@ -42,6 +45,7 @@ impl Coordinator {
         if !shards.is_disk_full {
             self.used_reserve_bytes = 0;
         }
+        self.note_queued(shards, now.time);
         for Orphan { shard, transaction, is_stuck } in self.orphans(io.cx, shards, now) {
             let OpenTransaction { id, role, .. } = transaction;
             let is_ending =
@@ -65,6 +69,17 @@ impl Coordinator {
         }
     }
 
+    /// Records the transactions that have entered a lock queue, and forgets those that have left.
+    fn note_queued(&mut self, shards: &mut Shards, now: Time) {
+        let before = std::mem::take(&mut self.queued_at);
+        for shard in shards.replicas.shards_of(|it| it.has_transactions) {
+            let machine = shards.replicas.get(shard).and_then(|it| it.machine());
+            for id in machine.into_iter().flat_map(Machine::queued_transactions) {
+                self.queued_at.insert((shard, id), *before.get(&(shard, id)).unwrap_or(&now));
+            }
+        }
+    }
+
     /// The open transactions of this node's shards whose coordinators will not end them.
     fn orphans(&self, cx: &Context, shards: &mut Shards, now: Now) -> Vec<Orphan> {
         // By then the coordinator has given up, but a deaf one can't find the leader to tell.
@@ -80,6 +95,8 @@ impl Coordinator {
                 let is_silent =
                     age_ms >= cx.options.election_timeout_ms && cx.is_silent(open.id.node, now);
                 let holds_locks = matches!(open.role, TransactionRole::Prepared(_));
+                let queued_at = self.queued_at.get(&(shard, open.id));
+                let age_ms = queued_at.map_or(0, |at| now.time.since(*at) / 1_000).max(age_ms);
                 let (is_old, is_stuck) = (age_ms >= age_ms_max, is_full && holds_locks);
                 let is_orphan = if leads {
                     is_old || is_silent || is_stuck || self.is_gone(cx, open.id)
