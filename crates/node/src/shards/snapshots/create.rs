@@ -65,8 +65,9 @@ impl Shards {
         self.snapshots.full_from =
             size.filter(|_| !waits).and_then(|size| size.full_from(replicas));
         if self.snapshots.creating.is_none() && !waits {
-            self.plan_replacements();
+            // A replacement that can't begin is due in every turn, and must not prolong the round.
             self.plan_snapshots(cx, size, now);
+            self.plan_replacements();
             self.begin_snapshot(cx, now);
         }
         let Some(creating) = &mut self.snapshots.creating else { return };

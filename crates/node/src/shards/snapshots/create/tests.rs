@@ -180,3 +180,17 @@ fn a_backup_is_not_refused_for_a_snapshot_that_nobody_sends_on() {
     let answer = host.node.request_snapshot(shard, Index(1));
     assert!(matches!(answer, SnapshotAnswer::Underway), "{answer:?}");
 }
+
+#[test]
+fn a_pause_ends_while_the_replacement_of_a_damaged_snapshot_can_not_begin() {
+    let mut host = host();
+    let mut receiving = arriving(&host, SHARDS[0]);
+    receiving.meta.index = Index(1_000);
+    let shards = &mut host.node.shards;
+    shards.snapshots.receiving.insert(SHARDS[0], receiving);
+    shards.replicas.get_mut(SHARDS[0]).expect("the node has all shards").snapshot_damaged = true;
+    shards.snapshots.paused_until = Some(host.now.time);
+    shards.walk_snapshot(&mut host.node.cx, host.now);
+    assert!(shards.snapshots.creating.is_none());
+    assert!(shards.next_snapshot_slice_at() > host.now.time, "the node would spin");
+}
