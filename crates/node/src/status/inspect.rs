@@ -1,5 +1,6 @@
 //! The internal state of the replicas at any moment, for checkers; clients never see this state.
 
+use flotilla_kv::OpenTransaction;
 use flotilla_raft::{Index, Raft, ReplicaId, Term, Time, Write};
 use flotilla_shard::{META, Membership, NodeId, ShardId};
 
@@ -74,10 +75,15 @@ impl Node {
         self.shards.replicas.get(shard).into_iter().flat_map(Replica::voters).collect()
     }
 
+    /// Returns the unfinished cross-shard transactions in this node's replica of a shard.
+    pub fn open_transactions(&self, shard: ShardId) -> impl Iterator<Item = OpenTransaction> {
+        let machine = self.shards.replicas.get(shard).and_then(Replica::machine);
+        machine.into_iter().flat_map(flotilla_kv::Machine::open_transactions)
+    }
+
     /// Counts the cross-shard transactions that hold locks in this node's replica of a shard.
     pub fn lock_holders(&self, shard: ShardId) -> usize {
-        let machine = self.shards.replicas.get(shard).and_then(Replica::machine);
-        let open = machine.into_iter().flat_map(flotilla_kv::Machine::open_transactions);
+        let open = self.open_transactions(shard);
         open.filter(|it| matches!(it.role, flotilla_kv::TransactionRole::Prepared(_))).count()
     }
 

@@ -9,14 +9,18 @@
 //! - every healthy machine applies committed entries promptly;
 //! - the clients of healthy machines are answered.
 //!
+//! A coordinator that reaches one leader but not another keeps its locks until the request timeout
+//! (P16). A client's wait does not count while such a *stranded* lock is younger than that.
+//!
 //! The check runs only if all faults hit one machine, so that their reach is known, and only if no
 //! ordinary delay can reach an election timeout.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use flotilla_kv::{TransactionId, TransactionRole};
 use flotilla_node::Inspection;
 use flotilla_raft::Term;
-use flotilla_shard::ShardId;
+use flotilla_shard::{NodeId, ShardId};
 
 use super::View;
 use crate::clock::Micros;
@@ -58,6 +62,10 @@ pub(crate) struct Steadiness {
     /// By machine: the last time at which it had a fault.
     unhealthy_at: Vec<Micros>,
     shards: BTreeMap<ShardId, ShardProgress>,
+    /// The transactions with stranded locks, and when a check first saw each.
+    stranded: BTreeMap<TransactionId, Micros>,
+    /// The last check at which a stranded lock was within its time.
+    stranded_at: Micros,
 }
 
 /// The oldest unanswered request of a client.
@@ -99,7 +107,7 @@ impl Steadiness {
             && config.node.snapshot_bytes_per_second >= RATE_MIN;
         let due = if is_judged { 0 } else { Micros::MAX };
         let unhealthy_at = vec![0; config.layout.nodes.len() + config.joiners];
-        Self { due, timeout, unhealthy_at, shards: BTreeMap::new() }
+        Self { due, timeout, unhealthy_at, ..Self::default() }
     }
 
     pub(crate) fn is_due(&self, now: Micros) -> bool {
@@ -197,7 +205,34 @@ impl Steadiness {
             counters.steady_looks += u64::from(since.is_some());
             all_since = all_since.zip(since).map(|(one, other)| one.max(other));
         }
-        all_since.map_or(Ok(()), |since| self.judge_clients(view, requests, since))
+        self.note_stranded(view, &replicas);
+        let since = all_since.map(|since| since.max(self.stranded_at));
+        since.map_or(Ok(()), |since| self.judge_clients(view, requests, since))
+    }
+
+    /// Records the locks whose coordinator is heard by their shard's leader, but not by another
+    /// leader. The first leader can't tell such a coordinator from one that waits for a lock.
+    fn note_stranded(&mut self, view: View<'_>, replicas: &[(usize, Inspection)]) {
+        let before = std::mem::take(&mut self.stranded);
+        let leaders = || replicas.iter().filter(|(_, replica)| replica.leads);
+        for (at, replica) in leaders() {
+            let is_stranded = |coordinator: &usize| {
+                !view.network.is_cut(*coordinator, *at)
+                    && leaders().any(|(other, _)| view.network.is_cut(*coordinator, *other))
+            };
+            let Some(process) = &view.machines[*at].process else { continue };
+            for open in process.node.open_transactions(replica.shard) {
+                if matches!(open.role, TransactionRole::Prepared(_))
+                    && view.hosts.machines.get(&NodeId(open.id.node)).is_some_and(is_stranded)
+                {
+                    self.stranded.insert(open.id, *before.get(&open.id).unwrap_or(&view.now));
+                }
+            }
+        }
+        let age_max = view.config.node.request_timeout_ms * 1_000 + self.timeout;
+        if self.stranded.values().any(|since| view.now - since <= age_max) {
+            self.stranded_at = view.now;
+        }
     }
 
     /// Checks that no client waits too long, given that all shards are healthy since `since`.
