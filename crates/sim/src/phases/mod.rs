@@ -15,7 +15,7 @@ mod workers;
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::ShardId;
+use flotilla_shard::{LEVEL_2, ShardId};
 
 use crate::check::{bounds, histories, liveness};
 use crate::clients::eviction;
@@ -92,6 +92,11 @@ fn check_quorum(world: &mut World, word: u64) -> Result<(), String> {
     out.extend(world.cluster.lost_machines());
     let (repair, reached) = (world.now(), liveness::reached(world.view()));
     world.run_until(repair + GRACE)?;
+    if world.cluster.level() < Some(LEVEL_2) {
+        // An earlier program does not repeat that it is full, so its report lasts as its link does.
+        world.cluster.time_out_dead_links();
+        world.run_for(SECOND / 10)?;
+    }
     wait_for_stragglers(world, &reached, &out)?;
     await_all(world, |it| liveness::are_ready(it.view(), &out))?;
     let first = world.clients.basic.len();
