@@ -37,6 +37,8 @@ pub(crate) struct Planning {
     reports: BTreeMap<NodeId, (Time, Report)>,
     /// The time at which a report last named each node as reachable.
     heard_at: BTreeMap<NodeId, Time>,
+    /// The silent members that had moved to an address before another node joined there.
+    displaced: BTreeSet<NodeId>,
     requests: Vec<Request>,
 }
 
@@ -110,15 +112,16 @@ impl Planning {
     }
 
     /// Returns the running node that has joined at the address of a silent node. If that node has
-    /// moved on, the silent node must have joined there too, or it may have come there later.
+    /// moved on, the silent node must be known to have been there first.
     fn successor_of(&self, cx: &Context, node: NodeId, now: Time) -> Option<NodeId> {
         let silence = SILENT_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
         let is_heard =
             |node: &NodeId| self.heard_at.get(node).is_some_and(|at| now.since(*at) < silence);
         let address = Some(cx.address_of(node)).filter(|_| !is_heard(&node))?;
         let has_joined_there = |id| cx.members.member(id).is_some_and(|it| it.address == address);
+        let was_first = has_joined_there(node) || self.displaced.contains(&node);
         cx.members.node_ids().filter(|later| *later > node && is_heard(later)).find(|later| {
-            has_joined_there(*later) && (cx.address_of(*later) == address || has_joined_there(node))
+            has_joined_there(*later) && (cx.address_of(*later) == address || was_first)
         })
     }
 }
@@ -145,6 +148,11 @@ impl Cluster {
         let is_busy = cx.members.is_changing() || !self.planning.requests.is_empty();
         self.planning.due = now.time + if is_busy { timeout / 4 } else { 2 * timeout };
         shards.fence_left_nodes(cx);
+        let is_back = |node| {
+            let peer = cx.peers.map.get(&node).filter(|peer| peer.link.is_some());
+            peer.is_some_and(|peer| now.time.since(peer.heard_at) < timeout)
+        };
+        self.planning.displaced.clone_from(self.founding.review_displaced(is_back));
         let map_version = if self.founding.is_durable() { cx.map_version() } else { 0 };
         let is_drained = cx.is_draining && is_idle;
         let report = Report { is_drained, map_version, ..report(cx, shards, now.time) };

@@ -89,11 +89,27 @@ pub(super) fn return_while_displaced(world: &mut World) -> Result<(), String> {
     forbid(world, world.cluster.id_of(down) != node, "a node that has returned in time leaves")
 }
 
-/// A node that has joined at an IP address loses its disk, and must be a member only once.
+/// A node that has joined at an IP address loses its disk, and must be a member only once. Then the
+/// same happens at an address to which the node has moved. Before the former member has left, the
+/// machine moves again and all nodes restart.
 pub(super) fn wipe_a_joiner_at_an_ip_address(world: &mut World) -> Result<(), String> {
     give_joiners_ip_addresses(world);
     await_balance(world)?;
-    wipe(world, world.cluster.machines.len() - 1)?;
+    let at = world.cluster.machines.len() - 1;
+    wipe(world, at)?;
+    await_balance(world)?;
+    world.cluster.hosts.addresses[at] = format!("10.0.2.{at}:{PLAIN_PORT}");
+    world.cluster.process_ends(at, Loss::Nothing);
+    await_balance(world)?;
+    let former = world.cluster.id_of(at);
+    wipe(world, at)?;
+    await_step(world, "the machine is a new member", |it| {
+        it.has_replica(at, META) && it.id_of(at) != former
+    })?;
+    world.cluster.hosts.rename(at);
+    for at in 0..world.cluster.machines.len() {
+        world.cluster.process_ends(at, Loss::Nothing);
+    }
     await_balance(world)
 }
 

@@ -35,6 +35,7 @@ impl Founding {
     /// Stores a newer cluster map.
     pub(crate) fn store_map(&mut self, map: ClusterMap) {
         self.state.require_level(map.level);
+        self.state.note_displaced(&map);
         self.state.map = Some(map);
         self.log();
     }

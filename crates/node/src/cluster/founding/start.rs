@@ -1,6 +1,6 @@
 //! The start options of a boot, and the member whose place a blank node takes (P21, P22).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_shard::{FoundingRecord, Membership, NodeId};
 
@@ -118,7 +118,19 @@ impl Founding {
     /// Stores an address that a node has announced.
     pub(crate) fn store_address(&mut self, node: NodeId, announced: Announced) {
         self.state.addresses.insert(node, announced);
+        self.state.displaced.remove(&node);
         self.log();
+    }
+
+    /// Forgets the displaced members that have returned, and returns the others.
+    pub(crate) fn review_displaced(
+        &mut self,
+        is_back: impl Fn(NodeId) -> bool,
+    ) -> &BTreeSet<NodeId> {
+        if self.state.displaced.extract_if(.., |node| is_back(*node)).count() > 0 {
+            self.log();
+        }
+        &self.state.displaced
     }
 
     /// Restarts the node as soon as its state is durable.

@@ -1,11 +1,13 @@
 //! The node's own persistent state, stored in the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use flotilla_raft::ReplicaId;
-use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, ShardId, StorageId};
+use flotilla_shard::{
+    ClusterMap, FoundingRecord, LEVEL_2, Layout, Membership, NodeId, ShardId, StorageId,
+};
 
 use super::start::address_in;
 use crate::Boot;
@@ -65,6 +67,10 @@ pub(crate) struct NodeState {
     /// The addresses that nodes have announced since. A disk of feature level 0 does not keep them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) addresses: BTreeMap<NodeId, Announced>,
+    /// The members at whose announced address another node has joined, and that have been silent
+    /// since (P21). Empty below feature level 2.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) displaced: BTreeSet<NodeId>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
@@ -109,6 +115,7 @@ impl NodeState {
             map: None,
             users: 0,
             addresses: BTreeMap::new(),
+            displaced: BTreeSet::new(),
         }
     }
 
@@ -122,6 +129,19 @@ impl NodeState {
     pub(crate) fn require_level(&mut self, level: u8) {
         self.least_level = self.least_level.max(level);
         self.format = if self.least_level == 0 { FORMAT } else { LEVELLED_FORMAT };
+    }
+
+    /// Notes the members that the new nodes of the next map displace, and forgets those that left.
+    pub(super) fn note_displaced(&mut self, next: &ClusterMap) {
+        let Some(members) = next.membership.as_ref().filter(|_| next.level >= LEVEL_2) else {
+            return;
+        };
+        let known = self.members().map_or(0, |it| it.nodes.len());
+        for joined in members.nodes.iter().skip(known) {
+            let there = self.addresses.iter().filter(|(_, it)| it.address == joined.address);
+            self.displaced.extend(there.map(|(node, _)| *node));
+        }
+        self.displaced.retain(|node| *node != self.me && members.node_ids().any(|it| it == *node));
     }
 
     /// Returns the newest known cluster map, once there is a record.
