@@ -15,8 +15,7 @@ use crate::world::World;
 /// The numbers of elements of the large values, and the bytes of an element.
 const SIZES: [usize; 2] = [200, 2_000];
 const ELEMENT_BYTES: usize = 40;
-/// A cost is the least of so many calls. Heartbeats add up to 2,000 bytes to most of them: seeds
-/// 1035000001233 and 1037000000822 have eight such calls in a row.
+/// A cost is the least of so many calls, since heartbeats add bytes to most of them.
 const CALLS: usize = 24;
 /// The most bytes of a call on all links together: as many as the smaller large value has.
 const CALL_BYTES_MAX: u64 = (SIZES[0] * ELEMENT_BYTES) as u64;
@@ -110,7 +109,21 @@ fn least_cost(
         let before = count(&world.cluster);
         client.ask(world, pipeline)?;
         world.run_for(SECOND / 50)?;
+        await_step(world, "the call's entries are in all logs", |it| is_at_rest(it))?;
         least = least.min(count(&world.cluster).saturating_sub(before));
     }
     Ok(least)
+}
+
+/// Whether no leader has an open transaction, and every replica has its leader's entries. A count
+/// that ended earlier would leave a late second phase to the next call, and be the least.
+fn is_at_rest(cluster: &Cluster) -> bool {
+    cluster.leaders().all(|(shard, leader)| {
+        (0..cluster.machines.len()).filter_map(|at| cluster.node_at(at)).all(|node| {
+            node.core(shard).is_none_or(|raft| {
+                raft.last_index() == leader.last_index()
+                    && (!raft.is_leader() || node.open_transactions(shard).next().is_none())
+            })
+        })
+    })
 }
