@@ -59,7 +59,7 @@ impl LockedReads {
     /// Removes and returns the reads that are no longer blocked.
     pub(crate) fn take_unblocked(&mut self, machine: &Machine, applied: Index) -> Vec<LeaderRead> {
         self.seen = applied;
-        let mut senders = BTreeSet::new();
+        let (mut senders, mut freed) = (BTreeSet::new(), BTreeSet::new());
         let (mut free, mut at) = (Vec::new(), 0);
         while at < self.reads.len() {
             let next = end_of_joined(&self.reads, at);
@@ -69,10 +69,24 @@ impl LockedReads {
                 senders.insert(from);
                 at = next;
             } else {
+                if freed.insert(from) {
+                    self.requeue_later_reads(machine, at, next);
+                }
                 free.extend(self.reads.drain(at..next));
             }
         }
         free
+    }
+
+    /// The reads `at..next` may see a write that follows a transaction. The later reads of their
+    /// connection must then wait for that transaction, although it came after them.
+    fn requeue_later_reads(&mut self, machine: &Machine, at: usize, next: usize) {
+        let from = self.reads[at].from();
+        let own = self.reads[at..].iter().filter(|read| read.from() == from);
+        if machine.may_miss_transaction(own.map(|read| read.args.as_args())) {
+            let later = self.reads[next..].iter_mut().filter(|read| read.from() == from);
+            later.for_each(|read| read.behind = machine.lock_queue_end());
+        }
     }
 
     /// Removes and returns all reads.

@@ -304,3 +304,15 @@ fn an_unlocked_read_stays_behind_an_earlier_read_that_meets_a_second_lock() {
     reader.lead.on_clock_entry(Index(0));
     assert_eq!(reader.serve(), [1, 2, 3, 4]);
 }
+
+#[test]
+fn a_read_does_not_miss_a_transaction_after_an_earlier_read_saw_a_later_write() {
+    let mut reader = Reader::new(&[("a", false), ("b", false)]);
+    assert!(reader.serve().is_empty());
+    reader.apply(&["FLOTILLA HOLD 2 1 2 9 WAIT 0", "SET b 1"]);
+    reader.apply(&["SET a 2"]);
+    reader.apply(&["FLOTILLA FINISH 2 1 1 COMMIT"]);
+    assert_eq!(reader.serve(), [1]);
+    reader.apply(&["FLOTILLA FINISH 2 1 2 COMMIT"]);
+    assert_eq!(reader.serve(), [2]);
+}
