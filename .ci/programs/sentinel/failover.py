@@ -16,8 +16,11 @@ HERE = Path(__file__).parent
 PORTS = [int(url.rsplit(":", 1)[1]) + 2000 for url in os.environ["NODES"].split()]
 COMMANDS = {
     **{name: [sys.executable, str(HERE / "clients.py")] for name in ["redis-py", "celery", "celery-worker"]},
+    "ruby": ["ruby", str(HERE / "client.rb")],
     **{name: ["node", str(HERE / "clients.mjs")] for name in ["ioredis", "node-redis", "bullmq"]},
 }
+# The promise is 3 s. Seven clients and three nodes share the cores with builds here.
+PAUSE_SECONDS_MAX = float(os.environ.get("PAUSE_SECONDS_MAX", "10"))
 # The times at which each library has succeeded.
 successes: dict[str, list[float]] = {name: [] for name in COMMANDS}
 
@@ -44,6 +47,7 @@ def main() -> None:
     for name, times in successes.items():
         pause = max(end - start for start, end in itertools.pairwise(times) if end > killed_at)
         print(f"{name} pauses for {pause:.1f} s")
+        assert pause < PAUSE_SECONDS_MAX, name
 
 
 if __name__ == "__main__":

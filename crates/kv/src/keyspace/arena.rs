@@ -23,6 +23,7 @@
 use smallvec::SmallVec;
 
 use super::item::{ItemView, as_field, from_field};
+use super::prefetch::CACHE_LINE;
 use crate::hashing::are_equal;
 
 /// Maximum key length of a small item.
@@ -166,6 +167,7 @@ impl Arena {
     /// Compacts the arena and updates `offsets`, which must cover all items. Bits above
     /// [`OFFSET_MASK`] are preserved.
     pub(super) fn pack<'a>(&mut self, offsets: impl Iterator<Item = &'a mut u32>) {
+        self.prefetch();
         let mut packed = Self::with_capacity(self.used());
         for offset in offsets {
             let rest = self.rest(*offset & OFFSET_MASK);
@@ -176,6 +178,12 @@ impl Arena {
         }
         assert_eq!(packed.length, self.used(), "the offsets must cover all items");
         *self = packed;
+    }
+
+    /// Loads all chunks in their order, which is quicker than item by item in the table's order.
+    pub(super) fn prefetch(&self) {
+        let lines = self.chunks.iter().flat_map(|chunk| chunk.iter().step_by(CACHE_LINE));
+        std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
     }
 
     /// The item at `offset`.

@@ -19,7 +19,7 @@ use crate::args::Args;
 pub const LOOKED_AT: usize = 32;
 
 /// Bytes of a CPU cache line.
-const CACHE_LINE: usize = 64;
+pub(super) const CACHE_LINE: usize = 64;
 
 impl Keyspace {
     /// Prefetches the keys of the first [`LOOKED_AT`] commands, given with their slots, and returns

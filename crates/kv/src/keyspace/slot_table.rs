@@ -322,7 +322,7 @@ impl SlotTable {
 
     /// The items of the sub-table that covers `hash`, in no order, and the last hash it covers.
     pub(crate) fn sub_table(&self, hash: u64) -> (impl Iterator<Item = ItemView<'_>>, u64) {
-        (self.table(hash).iter(), self.interval(hash).1)
+        (self.table(hash).prefetch().iter(), self.interval(hash).1)
     }
 
     /// The sub-tables, by hash.

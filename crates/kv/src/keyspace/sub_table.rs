@@ -322,6 +322,12 @@ impl SubTable {
         self.refs.iter().map(|item_ref| item_ref.view(&self.arena, &self.large))
     }
 
+    /// Loads the small items, for a caller that will read them all.
+    pub(super) fn prefetch(&self) -> &Self {
+        self.arena.prefetch();
+        self
+    }
+
     /// Number of items.
     pub(super) fn len(&self) -> usize {
         self.refs.len()

@@ -237,6 +237,14 @@ impl Keyspace {
         self.usage().map_or(0, |usage| usage.count(self.hasher.hash(key)))
     }
 
+    /// Loads the records of these keys; see [`super::prefetch`].
+    pub(super) fn prefetch_usage(&self, hashes: impl Iterator<Item = u64>) {
+        if let Some(usage) = self.usage() {
+            let words = hashes.map(|hash| usage.place(hash).0.0[0].load(Relaxed));
+            std::hint::black_box(words.fold(0, |all, word| all ^ word));
+        }
+    }
+
     /// The rank of a key for eviction by its uses: the highest goes first.
     pub(crate) fn coldness(&self, hash: u64) -> u32 {
         self.usage().map_or(COLDEST, |usage| usage.coldness(hash))

@@ -70,7 +70,10 @@ impl Keyspace {
         } else {
             let (items, last) = table.sub_table(within.1);
             let hashed = items.map(|item| (self.hasher.hash(item.key()), item));
-            hashed.filter(|(hash, _)| *hash >= within.1).for_each(|(hash, it)| visit(hash, it));
+            let mut hashed: Vec<_> = hashed.collect();
+            hashed.retain(|(hash, _)| *hash >= within.1);
+            self.prefetch_usage(hashed.iter().map(|(hash, _)| *hash));
+            hashed.into_iter().for_each(|(hash, item)| visit(hash, item));
             last.checked_add(1).map(|hash| (0, hash))
         };
         let table = at.number() + u32::from(rest.is_none());

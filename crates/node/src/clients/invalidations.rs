@@ -25,6 +25,7 @@ impl Clients {
                 item => shards.on_tracking_item(cx, node, item),
             }
         }
+        self.tracking.send(cx, &mut self.connections);
         Ok(())
     }
 
@@ -38,6 +39,7 @@ impl Clients {
                 cx.queue_tracking(invalidation.node, invalidation.item());
             }
         }
+        self.tracking.send(cx, &mut self.connections);
     }
 
     /// The counts of client-side caching.

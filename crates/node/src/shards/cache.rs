@@ -5,9 +5,9 @@
 //!
 //! | part | bytes |
 //! |---|---|
-//! | the log's window in memory; followers get older entries from the disk | 1/48 of the limit |
+//! | the log's window in memory; followers get older entries from the disk | 1/96 of the limit |
 //! | old values that an unfinished snapshot holds; the snapshot hurries, and then writes wait | 1/48 |
-//! | a margin for entries in flight | 1/48 |
+//! | a margin for entries in flight | 1/32 |
 //! | buffers, clients and the overhead of tables | as measured |
 //! | keys and values | the rest |
 //!
@@ -32,7 +32,7 @@ use crate::shards::max_memory::LEAST_BYTES;
 use crate::shards::replica::Replica;
 use crate::transport::codec::Control;
 
-/// Each of the three reserves is this part of the limit, up to a maximum.
+/// The reserve for a snapshot is this part of the limit; all reserves are three times as much.
 const RESERVE_PART: u64 = 48;
 const RESERVES: u64 = 3;
 const WINDOW_BYTES_MAX: u64 = 64 << 20;
@@ -220,7 +220,7 @@ impl Shards {
         self.measure_tables();
         let (settings, count) = (&self.cache.settings, self.cache.tables.len().max(1));
         let interval = cx.options.election_timeout_ms * 1_000 / PLANS_PER_TIMEOUT;
-        let window = self.cache.reserve().map(|it| it.min(WINDOW_BYTES_MAX) as usize / count);
+        let window = self.cache.reserve().map(|it| (it / 2).min(WINDOW_BYTES_MAX) as usize / count);
         let mut is_needed = settings.evicts();
         for replica in self.replicas.values_mut().filter(|replica| replica.shard != META) {
             replica.raft.set_max_window_bytes(window.unwrap_or(usize::MAX));

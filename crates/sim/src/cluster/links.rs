@@ -242,7 +242,7 @@ impl Cluster {
             Party::Worker { at } => format!("10.2.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Scripted { at } => format!("10.4.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Cacher { .. } | Party::Listener { .. } | Party::CacheOperator => {
-                format!("10.5.0.{}:{}", self.config.latency % 256, 40_000 + id % 20_000)
+                format!("10.5.0.{}:{}", self.config.faults_until % 251, 40_000 + id % 20_000)
             }
             Party::Session { at } => format!("10.3.0.{}:{}", at + 1, 40_000 + id % 20_000),
         };

@@ -108,17 +108,17 @@ impl Tracking {
     #[inline(always)]
     pub(crate) fn on_command(&mut self, client: &mut Client, spec: &Spec) {
         if client.tracker.is_some() {
-            let (args, place) = (client.args(), client.open_places().end);
-            if self.track(client, spec, args) {
-                client.tracker.iter_mut().for_each(|tracker| tracker.cached_until = place + 1);
+            let (args, behind) = (client.args(), client.open_places().end + 1);
+            if self.track(client, spec, args, behind) {
+                client.tracker.iter_mut().for_each(|tracker| tracker.cached_until = behind);
             }
         }
     }
 
     /// Tracks the keys of a command in a transaction, whose reply has the client's last place.
     pub(crate) fn on_queued(&mut self, client: &mut Client, queued: &Queued) {
-        if self.track(client, queued.spec, queued.args.as_args()) {
-            let end = client.open_places().end;
+        let end = client.open_places().end;
+        if self.track(client, queued.spec, queued.args.as_args(), end) {
             client.tracker.iter_mut().for_each(|tracker| tracker.cached_until = end);
         }
     }
@@ -130,7 +130,7 @@ impl Tracking {
             |name: &str| by_full_name(name.as_bytes()).is_none_or(|it| it.has(Flag::ReadOnly));
         if !calls.counts.is_empty() && !calls.counts.iter().any(|count| is_read(count.name)) {
             for key in &keys {
-                self.table.retain(key, |it| it != conn);
+                self.table.retain(key, |(reader, _)| reader != conn);
             }
         }
     }
@@ -149,13 +149,13 @@ impl Tracking {
             return self.invalidate_all(connections, writer);
         }
         let outbox = &mut self.outbox;
-        self.table.retain(key, |conn| {
+        self.table.retain(key, |(conn, behind)| {
             let Some((caller, mode)) = tracker(connections, conn) else { return false };
             let is_writer = is_writer(caller, writer);
             // The client may have read the key again, behind its own write.
             let stays = is_writer && mode.is_no_loop;
             if !stays && !mode.is_broadcast() {
-                outbox.add_key(&caller.client, key, is_writer);
+                outbox.add_key(&caller.client, key, if is_writer { u64::MAX } else { behind });
             }
             stays
         });
@@ -196,9 +196,9 @@ impl Tracking {
             self.invalidate_all(clients, None);
         }
         while let Some(key) = self.table.surplus_key(self.keys_max) {
-            self.table.retain(&key, |conn| {
+            self.table.retain(&key, |(conn, behind)| {
                 let reader = tracker(clients, conn).filter(|(_, mode)| !mode.is_broadcast());
-                reader.inspect(|(caller, _)| self.outbox.add_key(&caller.client, &key, false));
+                reader.inspect(|(caller, _)| self.outbox.add_key(&caller.client, &key, behind));
                 false
             });
         }
@@ -214,6 +214,11 @@ impl Tracking {
         clients: &mut Connections,
     ) {
         self.register(cx, shards, clients);
+        self.send(cx, clients);
+    }
+
+    /// The same within a turn, ahead of the replies that follow the changes.
+    pub(crate) fn send(&mut self, cx: &Context, clients: &mut Connections) {
         self.outbox.send(clients, cx.last_now.time);
     }
 
@@ -247,7 +252,7 @@ impl Tracking {
 
     /// Adds a command's keys to the table. Returns whether the client may cache the reply.
     #[cold]
-    fn track(&mut self, client: &Client, spec: &Spec, args: Args<'_>) -> bool {
+    fn track(&mut self, client: &Client, spec: &Spec, args: Args<'_>, behind: u64) -> bool {
         let is_script = matches!(spec.route, Route::Script(_));
         let tracker = client.tracker.as_ref().filter(|tracker| tracker.caches_reply());
         let Some(tracker) = tracker.filter(|_| is_script || spec.has(Flag::ReadOnly)) else {
@@ -257,7 +262,7 @@ impl Tracking {
         self.script_keys.remove(&conn);
         let keys = spec.keys(args).into_iter().flatten().filter(|_| !tracker.mode.is_broadcast());
         let added: Vec<&[u8]> =
-            keys.map(|(_, key)| key).filter(|key| self.table.add(key, conn)).collect();
+            keys.map(|(_, key)| key).filter(|key| self.table.add(key, (conn, behind))).collect();
         if is_script && client.pending() == 0 {
             self.script_keys.insert(conn, added.into_iter().map(<[u8]>::to_vec).collect());
         }

@@ -54,9 +54,9 @@ struct Batch {
 }
 
 impl Outbox {
-    /// Adds a message with one key.
-    pub(super) fn add_key(&mut self, client: &Client, key: &[u8], is_writer: bool) {
-        if let Some(queue) = self.queue(client, key.len(), is_writer) {
+    /// Adds a message with one key, which waits for the replies before the place `behind`.
+    pub(super) fn add_key(&mut self, client: &Client, key: &[u8], behind: u64) {
+        if let Some(queue) = self.queue(client, key.len(), behind) {
             queue.new.push(array([key].into_iter()));
         }
     }
@@ -69,14 +69,14 @@ impl Outbox {
         key: &[u8],
         is_writer: bool,
     ) {
-        if let Some(queue) = self.queue(client, key.len(), is_writer) {
+        if let Some(queue) = self.queue(client, key.len(), behind_all(client, is_writer)) {
             queue.by_prefix.entry(prefix.to_vec()).or_default().insert(key.to_vec());
         }
     }
 
     /// Adds the message that drops the client's whole cache.
     pub(super) fn add_null(&mut self, client: &Client, is_writer: bool) {
-        if let Some(queue) = self.queue(client, 0, is_writer) {
+        if let Some(queue) = self.queue(client, 0, behind_all(client, is_writer)) {
             queue.new.push(null());
         }
     }
@@ -118,10 +118,10 @@ impl Outbox {
 
     /// A client's queue, for a key of this length. Returns `None` after replacing the messages of a
     /// full queue.
-    fn queue(&mut self, client: &Client, key_len: usize, is_writer: bool) -> Option<&mut Queue> {
-        let (end, cached_until) = (client.open_places().end, client.tracker.as_ref()?.cached_until);
+    fn queue(&mut self, client: &Client, key_len: usize, behind: u64) -> Option<&mut Queue> {
+        let end = client.open_places().end;
         let queue = self.queues.entry(ConnId(client.id())).or_default();
-        queue.behind = queue.behind.max(if is_writer { end } else { cached_until.min(end) });
+        queue.behind = queue.behind.max(behind.min(end));
         queue.bytes += key_len + KEY_BYTES;
         if queue.bytes > WAITING_BYTES_MAX {
             *queue = Queue { new: vec![null()], behind: end, ..Queue::default() };
@@ -143,6 +143,11 @@ impl Queue {
             self.batches.push(Batch { messages, behind, until, bytes });
         }
     }
+}
+
+/// The place behind all replies that a client may cache, and behind the reply to its write.
+fn behind_all(client: &Client, is_writer: bool) -> u64 {
+    client.tracker.as_ref().filter(|_| !is_writer).map_or(u64::MAX, |it| it.cached_until)
 }
 
 /// Sends a message to a client, or to the client of its `REDIRECT`.

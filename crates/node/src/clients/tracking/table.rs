@@ -17,11 +17,14 @@ const KEY_BYTES: usize = 96;
 /// A change of the table, for the leader of this slot.
 pub(super) type TableChange = (Slot, TrackingMessage<'static>);
 
+/// A client that has read a key, and the place behind the reply to its last such read.
+pub(super) type Reader = (ConnId, u64);
+
 /// The readers of each key. A closed client stays among them until the key changes.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     /// The readers are in ascending order.
-    readers: BTreeMap<Box<[u8]>, SmallVec<[ConnId; 2]>>,
+    readers: BTreeMap<Box<[u8]>, SmallVec<[Reader; 1]>>,
     /// The number of pairs of a key and a reader.
     items: usize,
     key_bytes: usize,
@@ -33,12 +36,17 @@ pub(super) struct Table {
 
 impl Table {
     /// Adds a reader of a key. Returns whether the reader is new.
-    pub(super) fn add(&mut self, key: &[u8], conn: ConnId) -> bool {
+    pub(super) fn add(&mut self, key: &[u8], reader: Reader) -> bool {
         if let Some(readers) = self.readers.get_mut(key) {
-            let Err(at) = readers.binary_search(&conn) else { return false };
-            readers.insert(at, conn);
+            match readers.binary_search_by_key(&reader.0, |(conn, _)| *conn) {
+                Ok(at) => {
+                    readers[at] = reader;
+                    return false;
+                }
+                Err(at) => readers.insert(at, reader),
+            }
         } else {
-            self.readers.insert(key.into(), SmallVec::from_slice(&[conn]));
+            self.readers.insert(key.into(), SmallVec::from_slice(&[reader]));
             self.key_bytes += key.len() + KEY_BYTES;
             self.changes.push((slot_of(key), TrackingMessage::Track(tracked_hash(key))));
         }
@@ -47,10 +55,10 @@ impl Table {
     }
 
     /// Keeps those readers of a key that `stays` accepts.
-    pub(super) fn retain(&mut self, key: &[u8], mut stays: impl FnMut(ConnId) -> bool) {
+    pub(super) fn retain(&mut self, key: &[u8], mut stays: impl FnMut(Reader) -> bool) {
         let Some(readers) = self.readers.get_mut(key) else { return };
         self.items -= readers.len();
-        readers.retain(|conn| stays(*conn));
+        readers.retain(|reader| stays(*reader));
         self.items += readers.len();
         if readers.is_empty() {
             self.readers.remove(key);
@@ -61,7 +69,7 @@ impl Table {
 
     /// The next key to drop, if the table is above a limit. `keys_max` is 0 for no limit.
     pub(super) fn surplus_key(&mut self, keys_max: usize) -> Option<Box<[u8]>> {
-        let bytes = self.key_bytes + self.items * size_of::<ConnId>();
+        let bytes = self.key_bytes + self.items * size_of::<Reader>();
         if bytes <= TRACKED_KEY_BYTES_MAX && (keys_max == 0 || self.keys() <= keys_max) {
             return None;
         }
