@@ -40,8 +40,8 @@ settings.configure(
 )
 django.setup()
 
-from django.core.cache import cache  # noqa: E402
-from django.test import Client  # noqa: E402
+from django.core.cache import cache
+from django.test import Client
 
 products = {f"product:{number}": {"name": f"No. {number}", "price": number} for number in range(200)}
 assert cache.set_many(products, timeout=60) == []

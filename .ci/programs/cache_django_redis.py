@@ -19,7 +19,7 @@ settings.configure(
 )
 django.setup()
 
-from django.core.cache import caches  # noqa: E402
+from django.core.cache import caches
 
 first, second, third = caches["default"], caches["second"], caches["third"]
 

@@ -32,7 +32,7 @@ async def main():
         try:
             await asyncio.wait_for(layers[2].receive(names[2]), 0.3)
             raise SystemExit("a message came to a channel that had left the group")
-        except asyncio.TimeoutError:
+        except TimeoutError:
             pass
         for layer in layers:
             await layer.flush()

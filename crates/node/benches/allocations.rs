@@ -48,6 +48,7 @@ impl Allocations {
         let keys = match keys {
             Keys::Overwritten => "overwritten",
             Keys::New => "new",
+            Keys::Read => "read",
         };
         let per_turn = |count: u64| count as f64 / TURNS as f64;
         let (times, bytes) = (per_turn(self.times), per_turn(self.bytes));

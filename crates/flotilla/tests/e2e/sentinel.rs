@@ -85,6 +85,7 @@ fn the_port_describes_the_cluster_and_serves_no_keys() {
     let (nodes, _) = settled();
     let mut wire = sentinel(&nodes, 1);
     assert_eq!(wire.say("ROLE"), "sentinel mymaster");
+    assert_eq!(wire.say("CLIENT TRACKING ON OPTIN"), "OK", "rueidis sends this");
     let info = wire.say("INFO");
     assert!(info.contains("redis_mode:sentinel") && info.contains("sentinels=3"), "{info}");
     assert!(wire.say("SENTINEL MASTERS").contains("num-other-sentinels 2"));

@@ -1,8 +1,8 @@
 //! The choice of keys: a hand goes round all keys, as in the clock algorithm, and takes those that
-//! rank in the top eighth.
+//! rank in the top fifth.
 //!
 //! The threshold comes from a sample of the last round. So it holds for the whole shard, also if
-//! neighbouring keys are all hot or all cold, and a key that goes costs about eight visits.
+//! neighbouring keys are all hot or all cold, and a key that goes costs about five visits.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::keyspace::{Candidate, DatabaseSet, Position, Victim};
 use crate::machine::Machine;
 
 /// A round takes one key in this many.
-const TAKEN_PART: usize = 8;
+const TAKEN_PART: usize = 5;
 /// The size of the sample.
 const SAMPLES: usize = 512;
 /// The threshold is renewed after this part of the sample is.

@@ -73,7 +73,9 @@ impl Keyspace {
             let mut hashed: Vec<_> = hashed.collect();
             hashed.retain(|(hash, _)| *hash >= within.1);
             self.prefetch_usage(hashed.iter().map(|(hash, _)| *hash));
-            hashed.into_iter().for_each(|(hash, item)| visit(hash, item));
+            for (hash, item) in hashed {
+                visit(hash, item);
+            }
             last.checked_add(1).map(|hash| (0, hash))
         };
         let table = at.number() + u32::from(rest.is_none());

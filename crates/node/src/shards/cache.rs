@@ -197,8 +197,10 @@ impl Shards {
         let unshrunk = cache.above_limit.filter(|(_, before)| data >= before - before / 100);
         let used = memory.used_bytes.saturating_sub(if cache.has_reserves { 0 } else { reserved });
         let is_above = used >= memory.max_bytes;
-        cache.above_limit = is_above.then(|| unshrunk.unwrap_or((now, data)));
-        (cache.evictable_bytes() > 0 || !(cache.has_reserves || is_above))
+        // A table that loads has unknown keys, and its log stays in memory until the load ends.
+        let is_loading = replicas.is_partial;
+        cache.above_limit = (is_above && !is_loading).then(|| unshrunk.unwrap_or((now, data)));
+        (is_loading || cache.evictable_bytes() > 0 || !(cache.has_reserves || is_above))
             && used / 3 * 2 < memory.max_bytes
             && cache.above_limit.is_none_or(|(since, _)| now.since(since) < PATIENCE_MICROS)
     }

@@ -236,12 +236,13 @@ fn subscriber_error(spec: &Spec) -> String {
 
 /// Whether the Sentinel port serves this command.
 fn is_of_sentinel(spec: &Spec) -> bool {
-    use ClientVerb::{GetName, Id, Info, SetInfo, SetName};
+    use ClientVerb::{GetName, Id, Info, NoEvict, NoTouch, SetInfo, SetName, Tracking};
     use Local::{Auth, Command, Echo, Hello, Ping, Quit, Reset, Sentinel};
     match spec.route {
         Route::Subscribe(kind) | Route::Unsubscribe(kind) => kind != SubscriptionKind::ShardChannel,
         Route::Local(Local::Client(verb)) => {
-            matches!(verb, GetName | Id | Info | SetInfo | SetName)
+            // rueidis sets up its connections to sentinels like all others.
+            matches!(verb, GetName | Id | Info | NoEvict | NoTouch | SetInfo | SetName | Tracking)
         }
         Route::Local(
             Auth

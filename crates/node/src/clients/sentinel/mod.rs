@@ -120,7 +120,9 @@ impl Sentinel {
         let choose = |group| self.masters.choose((group, cx.me), &serving, |node| is_fit(cx, node));
         let chosen: BTreeMap<u16, Assignment> =
             groups.into_iter().filter_map(|group| Some((group, choose(group)?))).collect();
-        chosen.values().for_each(|assignment| self.adopt(*assignment));
+        for assignment in chosen.values() {
+            self.adopt(*assignment);
+        }
         self.reported = heard;
         self.inform_peers(cx, has_changed);
         self.inform_clients(cx, connections, &chosen);
@@ -160,7 +162,9 @@ impl Sentinel {
             }
             if let Some((old, caller)) = last.replace(new.clone()).zip(connections.get_mut(*conn)) {
                 self.switches += 1;
-                events(&caller.client, &old, new).iter().for_each(|event| deliver(caller, event));
+                for event in events(&caller.client, &old, new) {
+                    deliver(caller, &event);
+                }
                 connections.schedule_flush(*conn);
             }
         }

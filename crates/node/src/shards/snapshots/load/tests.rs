@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use flotilla_shard::{META, ShardId};
 
 use super::{READ_AHEAD, REJECT_AFTER_MICROS};
+use crate::event::{Event, MemoryUse};
 use crate::testing::Host;
 
 const VALUE_BYTES: usize = 200 << 10;
@@ -111,4 +112,24 @@ fn a_log_being_applied_is_loading_too() {
     assert!(host.status().ready, "{:?}", host.status().waiting_for);
     host.ask("STRLEN key5");
     assert_eq!(host.take_answer(), ":100000\r\n");
+}
+
+#[test]
+fn a_cache_that_loads_above_its_limit_blocks_no_writes() {
+    let mut host = restarted();
+    while !host.reads.is_empty() {
+        host.read();
+    }
+    host.ask("CONFIG SET maxmemory-policy allkeys-lru");
+    host.wait(1_000_000);
+    let mut host = host.restart();
+    while host.reads.front().is_some_and(|(shard, ..)| *shard == META) {
+        host.read();
+    }
+    host.tell(Event::Memory(MemoryUse {
+        used_bytes: 70 << 20,
+        max_bytes: 64 << 20,
+        other_nodes: 0,
+    }));
+    assert!(host.status().loaded_percent.is_some() && !host.status().memory_full);
 }
