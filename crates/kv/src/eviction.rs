@@ -47,13 +47,14 @@ pub struct Excess {
     bytes: u64,
     /// The distance from that size to the limit, bytes.
     slack: u64,
+    limit: u64,
 }
 
 impl Excess {
     fn of(selection: Selection, used: u64, limit: u64) -> Option<Self> {
         let slack = (limit / SLACK_PART).min(SLACK_BYTES_MAX);
         let bytes = used.saturating_sub(limit - slack);
-        (bytes > 0).then_some(Self { selection, bytes, slack })
+        (bytes > 0).then_some(Self { selection, bytes, slack, limit })
     }
 
     /// Whether the keys exceed their limit, and not only the size at which eviction begins.
@@ -87,10 +88,10 @@ pub struct Evictor {
 impl Evictor {
     /// Chooses keys for an excess, in bounded time. The previous entry must be applied.
     pub fn choose(&mut self, machine: &Machine, excess: Excess) -> Choice {
-        let Excess { selection, bytes, slack } = excess;
+        let Excess { selection, bytes, slack, limit } = excess;
         let wanted = (bytes + slack / BATCH_PART).min(ENTRY_BYTES_MAX);
         let hand = self.hands.entry(selection).or_default();
-        let victims = hand.choose(machine, selection, wanted);
+        let victims = hand.choose(machine, selection, (wanted, limit - slack));
         if victims.is_empty() {
             return if hand.gives_up() { Choice::Nothing } else { Choice::Unfinished };
         }
@@ -159,20 +160,24 @@ impl Machine {
         self.state.keyspace.recent_uses(key)
     }
 
-    /// The memory of the keys that may be evicted, bytes. Expiring keys count at the mean size.
+    /// The memory of the databases that are caches, bytes.
+    pub fn cached_memory(&self, settings: &CacheSettings) -> u64 {
+        settings.budgets.keys().map(|database| self.database_memory(*database)).sum()
+    }
+
+    /// The memory of all keys that may be evicted, bytes; an estimate under a volatile policy.
     pub fn evictable_memory(&self, settings: &CacheSettings) -> u64 {
-        let keyspace = &self.state.keyspace;
-        let evictable = |database| {
-            let memory = keyspace.database_memory(database);
-            let (keys, expiring) = keyspace.database_len(database);
-            match settings.policy.0 {
-                _ if settings.budgets.contains_key(&database) => memory,
-                None => 0,
-                Some((false, _)) => memory,
-                Some((true, _)) => memory / keys.max(1) * expiring,
+        let (keyspace, cached) = (&self.state.keyspace, self.cached_memory(settings));
+        let others = || DatabaseSet::ALL.iter().filter(|it| !settings.budgets.contains_key(it));
+        match settings.policy.0 {
+            None => cached,
+            Some((false, _)) => self.memory(),
+            Some((true, _)) => {
+                let keys: u64 = others().map(|it| keyspace.database_len(it).1).sum();
+                (cached + keys * keyspace.mean_volatile_memory(others().collect()))
+                    .min(self.memory())
             }
-        };
-        DatabaseSet::ALL.iter().map(evictable).sum()
+        }
     }
 
     /// Records the uses of the keys that these settings evict by their uses. A leader calls this

@@ -70,9 +70,10 @@ fn ten_times_the_limit_are_written_without_an_error() {
     let mut wire = Wire::connect(nodes.port(2)).expect("the port is open");
     assert_eq!(wire.say("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
     let (mut connection, value) = (client(nodes.port(2)), "v".repeat(4 << 10));
-    for batch in 0..10 * LIMIT / (32 * value.len() as u64) {
+    for batch in 0..10 {
         let mut writes = redis::pipe();
-        (0..32).for_each(|key| _ = writes.set(format!("{batch}:{key}"), &value));
+        (0..LIMIT / value.len() as u64)
+            .for_each(|key| _ = writes.set(format!("{batch}:{key}"), &value));
         writes.exec(&mut connection).expect("no write is refused");
     }
     for node in 1..=3 {

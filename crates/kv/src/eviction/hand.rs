@@ -49,7 +49,13 @@ pub(super) struct Hand {
 
 impl Hand {
     /// Chooses unlocked keys with about `wanted` bytes, or fewer: a call ends with its round.
-    pub(super) fn choose(&mut self, machine: &Machine, of: Selection, wanted: u64) -> Vec<Victim> {
+    /// A key above `size_max` goes whatever its rank: all others could not make room for it.
+    pub(super) fn choose(
+        &mut self,
+        machine: &Machine,
+        of: Selection,
+        (wanted, size_max): (u64, u64),
+    ) -> Vec<Victim> {
         let keyspace = &machine.state.keyspace;
         let lens = of.databases.iter().map(|database| keyspace.database_len(database));
         let keys: u64 =
@@ -64,10 +70,10 @@ impl Hand {
                 }
                 let rank = self.rank(machine, of.order, &it);
                 self.note(rank, keys);
-                if bytes < wanted && self.threshold.is_some_and(|threshold| rank >= threshold) {
-                    let (victim, freed) = it.chosen();
-                    victims.push(victim);
-                    bytes += freed;
+                let is_due = self.threshold.is_some_and(|threshold| rank >= threshold);
+                if bytes < wanted && (is_due || it.memory() > size_max) {
+                    victims.push(it.chosen());
+                    bytes += it.memory();
                 }
             });
             visits += 1;

@@ -195,6 +195,11 @@ impl Lookup for WriteCall<'_> {
         let slot = if self.has_several_slots { slot_of(key) } else { keyed_slot(self.scope) };
         self.state.keyspace.table(slot, self.args.database())
     }
+
+    fn entry(&self, key: &[u8]) -> Option<Entry<'_>> {
+        let (at, keyspace) = (self.table_of(key), self.keyspace());
+        keyspace.find(at, key, self.now_ms()).inspect(|_| keyspace.note_use(at, key))
+    }
 }
 
 /// The context of a write command.
@@ -234,6 +239,8 @@ impl<'a> WriteCall<'a> {
         edit: impl FnOnce(&mut T) -> R,
     ) -> Result<R, Failure> {
         let (at, now_ms) = (self.table_of(key), self.scope.now_ms);
+        // An edit that changes nothing is a use, too.
+        self.state.keyspace.note_use(at, key);
         self.state.keyspace.edit(at, key, now_ms, edit).map_err(|_| Failure::WrongType)
     }
 

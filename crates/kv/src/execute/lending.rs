@@ -152,6 +152,7 @@ pub(crate) fn lend(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     let (database, mut parcel) = (call.args.database(), Vec::new());
     for key in call.args.iter().skip(KEYS_AT) {
         let entry = call.keyspace.find(call.table_of(key), key, call.now_ms());
+        call.keyspace.note_use(call.table_of(key), key);
         let payload = entry.map_or(Ok(Vec::new()), |entry| dump::payload_of(call, entry.value))?;
         let expires_at_ms = entry.and_then(|it| it.expires_at_ms).map_or(0, |at| call.wall_ms(at));
         LentValue { database, key, expires_at_ms, payload: &payload }.write_to(&mut parcel);

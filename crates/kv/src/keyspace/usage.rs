@@ -228,6 +228,7 @@ impl Keyspace {
     }
 
     /// Records that a command has read a key.
+    #[inline]
     pub(crate) fn note_use(&self, at: TableId, key: &[u8]) {
         self.usage().inspect(|usage| usage.note(at, self.hasher.hash(key)));
     }

@@ -3,8 +3,11 @@
 use flotilla_shard::Slot;
 
 use super::item::ItemView;
-use super::slot_table::{KEYS_PER_TABLE, digest_of, memory_of};
+use super::slot_table::{EXPIRY_COST_BYTES, KEYS_PER_TABLE, digest_of, memory_of};
 use super::{DatabaseSet, Keyspace, LockedKey, TableId};
+
+/// A sample of expiring keys ends after this many keys or tables.
+const SAMPLED: u64 = 128;
 
 /// A key that is to be evicted, unless its value or its expiry has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,10 +31,15 @@ impl Candidate<'_> {
         self.item.expires_at_ms()
     }
 
-    /// The key as a victim, and the bytes that its eviction frees.
-    pub(crate) fn chosen(&self) -> (Victim, u64) {
+    /// The bytes that the key's eviction frees.
+    pub(crate) fn memory(&self) -> u64 {
+        memory_of(self.item)
+    }
+
+    /// The key as a victim.
+    pub(crate) fn chosen(&self) -> Victim {
         let Self { database, key, item } = *self;
-        (Victim { database, key, digest: digest_of(key.1, item) as u32 }, memory_of(item))
+        Victim { database, key, digest: digest_of(key.1, item) as u32 }
     }
 }
 
@@ -80,6 +88,18 @@ impl Keyspace {
         };
         let table = at.number() + u32::from(rest.is_none());
         Some(Position { table, within: rest.unwrap_or_default() })
+    }
+
+    /// The mean memory of the expiring keys in these databases, by the first few tables, bytes.
+    pub(crate) fn mean_volatile_memory(&self, databases: DatabaseSet) -> u64 {
+        let (mut next, mut keys, mut bytes) = (Some(Position::default()), 0, 0);
+        for _ in 0..SAMPLED {
+            let Some(from) = next.filter(|_| keys < SAMPLED) else { break };
+            next = self.visit_candidates(from, (databases, true), |it| {
+                (keys, bytes) = (keys + 1, bytes + it.memory());
+            });
+        }
+        bytes.checked_div(keys).unwrap_or(EXPIRY_COST_BYTES)
     }
 
     /// Removes the victims that are unchanged, and emits their events.

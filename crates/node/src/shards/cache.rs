@@ -26,6 +26,7 @@ use flotilla_shard::{META, NodeId, ShardId};
 
 use crate::context::Context;
 use crate::event::MemoryUse;
+use crate::options::Options;
 use crate::shards::Shards;
 use crate::shards::leader::eviction::Eviction;
 use crate::shards::max_memory::LEAST_BYTES;
@@ -40,6 +41,8 @@ const WINDOW_BYTES_MAX: u64 = 64 << 20;
 /// follower copies them into several buffers. The upper bound holds without a plan, too.
 const INFLIGHT_PART: u64 = 4;
 const INFLIGHT_BYTES: [u64; 2] = [64 << 10, 8 << 20];
+/// A waiting client's unread requests have this part of the bytes in flight.
+const UNREAD_PART: usize = 4;
 /// Snapshots are due when the log is this part of the limit: a starting node loads its whole log.
 const LOG_PART: u64 = 3;
 /// Each measurement moves the estimate of the overhead by this part of the difference.
@@ -73,13 +76,16 @@ pub(crate) struct Cache {
     tables: BTreeMap<ShardId, TableSize>,
     /// While the process is above its limit: since when the data has not shrunk, and its size then.
     above_limit: Option<(Time, u64)>,
+    /// The options `max_pending_bytes` and `max_unread_bytes`, before a plan has lowered them.
+    usual_buffers: Option<(usize, usize)>,
 }
 
-/// The memory of a table, and the part that may be evicted, bytes.
+/// The memory of a table, the part that may be evicted, and the part in caches, bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct TableSize {
     memory: u64,
     evictable: u64,
+    cached: u64,
 }
 
 impl Cache {
@@ -127,17 +133,30 @@ impl Cache {
         self.tables.values().map(|table| table.memory).sum()
     }
 
+    /// Makes writers that outrun eviction wait in their sockets, and not in this node's memory.
+    fn limit_buffers(&mut self, options: &mut Options) {
+        let present = (options.max_pending_bytes, options.max_unread_bytes);
+        let (pending, unread) = *self.usual_buffers.get_or_insert(present);
+        let most = if self.has_reserves { self.inflight_bytes() as usize } else { usize::MAX };
+        options.max_pending_bytes = pending.min(most);
+        options.max_unread_bytes = unread.min(most / UNREAD_PART);
+    }
+
     /// The allowance of each local table.
     fn allowances(&self) -> impl Iterator<Item = (ShardId, u64)> {
         let planned = self.limit.zip(self.reserve()).map(|(limit, reserve)| {
             let for_data = if self.has_reserves { limit - RESERVES * reserve } else { limit };
             for_data.saturating_add_signed(-self.overhead.unwrap_or(0))
         });
-        let evictable: Vec<u64> = self.tables.values().map(|table| table.evictable).collect();
-        let fixed = self.data_bytes() - self.evictable_bytes();
-        let share = planned.map(|bytes| fair_share(evictable, bytes.saturating_sub(fixed)));
+        // While the other keys fit, only the caches make way, whichever shards they are in.
+        let cached: u64 = self.tables.values().map(|table| table.cached).sum();
+        let spares_others = cached > 0 && planned > Some(self.data_bytes() - cached);
+        let demand = move |it: &TableSize| if spares_others { it.cached } else { it.evictable };
+        let demands: Vec<u64> = self.tables.values().map(demand).collect();
+        let fixed = self.data_bytes() - demands.iter().sum::<u64>();
+        let share = planned.map(|bytes| fair_share(demands, bytes.saturating_sub(fixed)));
         self.tables.iter().filter_map(move |(shard, table)| {
-            Some((*shard, (table.memory - table.evictable).saturating_add(share?)))
+            Some((*shard, (table.memory - demand(table)).saturating_add(share?)))
         })
     }
 }
@@ -165,8 +184,13 @@ impl Shards {
     ) {
         self.cache.current_until = current_until;
         if settings != self.cache.settings {
-            self.cache =
-                Cache { settings, plan_at: Some(Time(0)), current_until, ..Cache::default() };
+            self.cache = Cache {
+                settings,
+                plan_at: Some(Time(0)),
+                current_until,
+                usual_buffers: self.cache.usual_buffers,
+                ..Cache::default()
+            };
             let leads = self.replicas.values_mut().filter_map(|replica| replica.lead.as_mut());
             leads.for_each(|lead| lead.eviction = Eviction::default());
             if let Some(memory) = self.growth.memory {
@@ -220,6 +244,7 @@ impl Shards {
             return;
         }
         self.measure_tables();
+        self.cache.limit_buffers(&mut cx.options);
         let (settings, count) = (&self.cache.settings, self.cache.tables.len().max(1));
         let interval = cx.options.election_timeout_ms * 1_000 / PLANS_PER_TIMEOUT;
         let window = self.cache.reserve().map(|it| (it / 2).min(WINDOW_BYTES_MAX) as usize / count);
@@ -255,7 +280,11 @@ impl Shards {
         let Cache { settings, tables, .. } = &mut self.cache;
         let size = |replica: &Replica| {
             if let Some(it) = replica.machine() {
-                return TableSize { memory: it.memory(), evictable: it.evictable_memory(settings) };
+                return TableSize {
+                    memory: it.memory(),
+                    evictable: it.evictable_memory(settings),
+                    cached: it.cached_memory(settings),
+                };
             }
             let last = tables.get(&replica.shard).copied().unwrap_or_default();
             TableSize { memory: last.memory.max(replica.known_bytes().unwrap_or(0)), ..last }

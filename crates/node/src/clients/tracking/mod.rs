@@ -253,13 +253,13 @@ impl Tracking {
     /// Adds a command's keys to the table. Returns whether the client may cache the reply.
     #[cold]
     fn track(&mut self, client: &Client, spec: &Spec, args: Args<'_>, behind: u64) -> bool {
+        let conn = ConnId(client.id());
+        self.script_keys.remove(&conn);
         let is_script = matches!(spec.route, Route::Script(_));
         let tracker = client.tracker.as_ref().filter(|tracker| tracker.caches_reply());
         let Some(tracker) = tracker.filter(|_| is_script || spec.has(Flag::ReadOnly)) else {
             return false;
         };
-        let conn = ConnId(client.id());
-        self.script_keys.remove(&conn);
         let keys = spec.keys(args).into_iter().flatten().filter(|_| !tracker.mode.is_broadcast());
         let added: Vec<&[u8]> =
             keys.map(|(_, key)| key).filter(|key| self.table.add(key, (conn, behind))).collect();

@@ -101,3 +101,12 @@ fn nothing_is_tracked_after_off() {
     assert_eq!(ask(&mut host, "CLIENT TRACKING OFF"), "+OK\r\n");
     assert_eq!(after(&mut host, "SET k 1"), "");
 }
+
+#[test]
+fn a_script_that_only_writes_leaves_the_keys_of_an_earlier_script_tracked() {
+    let mut host = tracking(" OPTIN");
+    ask(&mut host, "CLIENT CACHING YES");
+    ask(&mut host, "EVAL_RO return(redis.call([[get]],KEYS[1])) 4 a b c d");
+    assert_eq!(ask(&mut host, "EVAL redis.call([[set]],KEYS[1],1) 1 z"), "_\r\n");
+    assert!(host.node.clients.tracking_status().keys > 0);
+}

@@ -102,3 +102,48 @@ fn a_full_cache_has_room_for_another_replica() {
     host.tell(Event::Memory(MemoryUse { used_bytes: 199_000, max_bytes: 200_000, other_nodes: 0 }));
     assert!(host.node.shards.capacity_for_replicas() > 150_000);
 }
+
+#[test]
+fn a_cache_makes_way_for_a_large_key_of_another_shard_under_a_policy() {
+    let mut host = host_at_limit("allkeys-lru");
+    ask(&mut host, "FLOTILLA CACHE DATABASE 1 150000");
+    ask(&mut host, "SELECT 1");
+    fill(&mut host, 10, "");
+    ask(&mut host, "SELECT 0");
+    (0..13).for_each(|_| _ = ask(&mut host, &format!("APPEND queue {}", "v".repeat(10_000))));
+    ask(&mut host, "SELECT 1");
+    (0..4).for_each(|_| fill(&mut host, 200, ""));
+    assert!((50..70).contains(&count(&mut host)));
+    ask(&mut host, "SELECT 0");
+    assert_eq!(ask(&mut host, "STRLEN queue"), ":130000\r\n");
+}
+
+#[test]
+fn a_large_key_without_expiry_does_not_count_as_evictable() {
+    let mut host = host_at_limit("volatile-lru");
+    ask(&mut host, "SETRANGE queue 130000 x");
+    fill(&mut host, 20, " EX 1000");
+    assert!((20_000..23_000).contains(&host.status().cache.evictable_bytes));
+}
+
+#[test]
+fn a_value_above_the_budget_does_not_empty_the_cache() {
+    let mut host = Host::with_shards(1, None, BTreeMap::new());
+    ask(&mut host, "FLOTILLA CACHE DATABASE 0 400000");
+    fill(&mut host, 300, "");
+    ask(&mut host, "SETRANGE large 500000 x");
+    assert_eq!(ask(&mut host, "EXISTS large"), ":0\r\n");
+    assert!(count(&mut host) > 200);
+}
+
+#[test]
+fn a_write_that_changes_nothing_counts_as_a_use() {
+    for (first, again) in
+        [("SET k 1", "GETEX k"), ("SET k 1", "SET k 1 NX"), ("SADD k a", "SADD k a")]
+    {
+        let mut host = host_at_limit("allkeys-lfu");
+        ask(&mut host, first);
+        (0..8).for_each(|_| _ = ask(&mut host, again));
+        assert!(matches!(&*ask(&mut host, "OBJECT FREQ k"), ":4\r\n" | ":8\r\n"), "{again}");
+    }
+}

@@ -382,12 +382,14 @@ fn info_has_redis_sections() {
         PortKind::Cluster,
         "INFO replication memory stats clients",
         "# Clients\r\nconnected_clients:3\r\nblocked_clients:0\r\ntracking_clients:0\r\n\
+         sentinel_clients:0\r\n\
          pubsub_clients:0\r\nwatching_clients:0\r\ntotal_watched_keys:0\r\n\r\n\
          # Memory\r\nused_memory:110\r\nused_memory_human:110B\r\nused_memory_rss:3145728\r\n\
          used_memory_rss_human:3.00M\r\nmem_fragmentation_ratio:28597.53\r\n\
          used_memory_peak:110\r\nused_memory_peak_human:110B\r\nused_memory_dataset:110\r\n\
          number_of_cached_scripts:0\r\nnumber_of_functions:0\r\nnumber_of_libraries:0\r\n\
-         maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:noeviction\r\n\r\n\
+         maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:noeviction\r\n\
+         mem_not_counted_for_evict:0\r\nlazyfree_pending_objects:0\r\n\r\n\
          # Stats\r\ntotal_connections_received:9\r\ntotal_commands_processed:12\r\n\
          instantaneous_ops_per_sec:2\r\ntotal_net_input_bytes:3000\r\n\
          total_net_output_bytes:4000\r\ninstantaneous_input_kbps:0.50\r\n\
@@ -396,6 +398,7 @@ fn info_has_redis_sections() {
          latest_fork_usec:0\r\ntotal_forks:0\r\npubsub_channels:2\r\npubsub_patterns:1\r\n\
          pubsubshard_channels:0\r\ntracking_total_keys:0\r\ntracking_total_items:0\r\n\
          tracking_total_prefixes:0\r\ntracking_invalidations:0\r\ntracking_losses:0\r\n\
+         sentinel_switches:0\r\n\
          longest_turn_usec:900\r\nlongest_turn_lately_usec:80\r\n\r\n\
          # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\
          master_failover_state:no-failover\r\n\
