@@ -36,6 +36,8 @@ use crate::transport::codec::Control;
 /// The reserve for a snapshot is this part of the limit; all reserves are three times as much.
 const RESERVE_PART: u64 = 48;
 const RESERVES: u64 = 3;
+/// The least size of all reserves, since chunks and buffers have fixed sizes.
+const RESERVES_BYTES_MIN: u64 = 5 << 20;
 const WINDOW_BYTES_MAX: u64 = 64 << 20;
 /// The entries in flight to a follower have this part of a reserve, within these bounds: the
 /// follower copies them into several buffers. The upper bound holds without a plan, too.
@@ -99,6 +101,20 @@ impl Cache {
         self.limit.map(|limit| limit / LOG_PART)
     }
 
+    /// The most that a copy may add to the log, bytes (P24).
+    pub(crate) fn copy_budget_max(&self) -> u64 {
+        self.log_budget().filter(|_| self.has_reserves).unwrap_or(u64::MAX)
+    }
+
+    /// Whether a replica loads its table, and the node has no room for a longer log beside that.
+    pub(crate) fn awaits_table(&self, replica: &Replica) -> bool {
+        self.limit.filter(|_| self.has_reserves && !replica.has_table()).is_some_and(|limit| {
+            let (raft, log) = (&replica.raft, replica.raft.kept_log_bytes());
+            let is_whole = !raft.lacks_state() && raft.damaged() == 0;
+            is_whole && log > self.inflight_bytes() && self.data_bytes() + log > limit / 3 * 2
+        })
+    }
+
     /// The bytes of a shard's entries to send to a follower, or to read from the disk, at once.
     pub(crate) fn inflight_bytes(&self) -> u64 {
         let ([least, most], shards) = (INFLIGHT_BYTES, self.tables.len().max(1) as u64);
@@ -145,7 +161,8 @@ impl Cache {
     /// The allowance of each local table.
     fn allowances(&self) -> impl Iterator<Item = (ShardId, u64)> {
         let planned = self.limit.zip(self.reserve()).map(|(limit, reserve)| {
-            let for_data = if self.has_reserves { limit - RESERVES * reserve } else { limit };
+            let reserves = (RESERVES * reserve).max(RESERVES_BYTES_MIN).min(limit / 4);
+            let for_data = if self.has_reserves { limit - reserves } else { limit };
             for_data.saturating_add_signed(-self.overhead.unwrap_or(0))
         });
         // While the other keys fit, only the caches make way, whichever shards they are in.

@@ -121,6 +121,10 @@ impl Shards {
             Effect::Refuse { id, .. } => self.on_request_refused(shard, id),
             Effect::Completed { .. } => {}
             Effect::Load { from, .. } => {
+                for follower in replica.raft.status().followers.iter().filter(|it| it.next == from)
+                {
+                    self.catch_up.begin_from_disk((shard, follower.id), now.time);
+                }
                 let bytes = self.cache.inflight_bytes().min(cx.options.max_entry_bytes as u64);
                 cx.outputs.push(Output::ReadEntries { shard, from, bytes });
             }

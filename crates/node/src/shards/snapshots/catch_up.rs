@@ -11,6 +11,9 @@
 //! | completely | drops the log; the receiver needs another snapshot |
 //!
 //! A copy that makes no progress is given up, so that a broken disk costs neither memory nor speed.
+//!
+//! A node that may evict keys keeps the log on disk (P27), by deferring its own snapshots. There, a
+//! follower that needs entries from the disk counts as a copy too.
 
 use std::collections::BTreeMap;
 
@@ -56,6 +59,8 @@ struct Copy {
     moved_at: Time,
     /// The leader's commit index at the last check.
     commit: Index,
+    /// The bytes that the shard had appended at the first check.
+    appended: Option<u64>,
     /// Whether the copy has stalled or used up the budget. The leader keeps no log for the copy
     /// until it sends the next snapshot.
     is_given_up: bool,
@@ -87,10 +92,18 @@ impl CatchUp {
             progress: (0, Index(0)),
             moved_at: now,
             commit: Index(u64::MAX),
+            appended: None,
             is_given_up: false,
         };
         if self.copies.get(&key).is_none_or(|known| known.is_given_up) {
             self.copies.insert(key, copy);
+        }
+    }
+
+    /// Likewise when a replica needs entries from the disk. A copy that was given up stays so.
+    pub(crate) fn begin_from_disk(&mut self, key: (ShardId, ReplicaId), now: Time) {
+        if !self.copies.contains_key(&key) {
+            self.begin(key, now);
         }
     }
 
@@ -163,7 +176,18 @@ impl Shards {
         let budget = cx.options.catch_up_bytes.max(data / 2);
         let usual = FULL_FACTOR * cx.options.snapshot_log_bytes.max(data / 2);
         let kept: u64 = self.replicas.values().map(|it| it.raft.kept_log_bytes()).sum();
+        let kept = if self.cache.has_plan() { kept.max(self.kept_on_disk()) } else { kept };
+        let [usual, budget] = [usual, budget].map(|bytes| bytes.min(self.cache.copy_budget_max()));
         ((usual + budget).saturating_sub(kept), budget)
+    }
+
+    /// The log since the last snapshot, or since the copies began if that is more, bytes.
+    fn kept_on_disk(&self) -> u64 {
+        let since_copy = |replica: &Replica| {
+            let copies = self.catch_up.of(replica.shard).filter(|copy| !copy.is_given_up);
+            replica.raft.appended_bytes().checked_sub(copies.filter_map(|it| it.appended).min()?)
+        };
+        self.snapshots.on_disk.grown().max(self.replicas.values().filter_map(since_copy).sum())
     }
 
     /// The rate at which this node sends snapshots, bytes per second. There is no limit once the
@@ -206,6 +230,7 @@ impl Shards {
         let CatchUp { copies, stalled, .. } = &mut self.catch_up;
         copies.retain(|&(shard, to), copy| {
             let Some(replica) = self.replicas.get(shard) else { return false };
+            copy.appended.get_or_insert(replica.raft.appended_bytes());
             let status = replica.raft.status();
             let follower = status.followers.iter().find(|follower| follower.id == to);
             let node = replica.node_of(to).filter(|node| cx.peers.is_linked(*node));

@@ -178,6 +178,9 @@ impl Shards {
     /// is about to be. The snapshot waits while the copy budget and the disk space last.
     fn waits_for_transfer(&self, cx: &Context, shard: ShardId, size: LogSize, now: Time) -> bool {
         let is_awaited = |(of, at): (ShardId, Time)| of == shard && now.since(at) < STALLED_MICROS;
+        if self.cache.has_plan() && self.catch_up.keeps_log_of(shard) {
+            return !self.growth.is_out_of_space();
+        }
         let has_room = || !size.is_early && self.copy_budget(cx).0 > 0;
         (self.snapshots.is_sending(shard) || self.snapshots.awaited.is_some_and(is_awaited))
             && (!size.is_times(SENDING_FACTOR) || has_room())
@@ -227,7 +230,9 @@ impl Shards {
     /// Whether a replica accepts no entries from its leader now. A follower that is far behind
     /// receives entries faster than it can compact its log.
     pub(crate) fn has_full_log(&self, shard: ShardId) -> bool {
-        self.awaits_snapshot(shard)
+        let awaits_table =
+            || self.replicas.get(shard).is_some_and(|it| self.cache.awaits_table(it));
+        (self.cache.has_plan() && (self.awaits_snapshot(shard) || awaits_table()))
             || self.snapshots.full_from.is_some_and(|least| {
                 let can_drop = |replica: &Replica| {
                     let whole = !replica.raft.lacks_state() && replica.raft.damaged() == 0;
