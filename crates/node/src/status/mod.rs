@@ -213,7 +213,7 @@ pub struct TrackingStatus {
 pub struct SentinelStatus {
     /// The clients of the Sentinel port.
     pub clients: u64,
-    /// How often the master of such a client has changed since this boot.
+    /// The number of times since this boot that such a client has got a new master.
     pub switches: u64,
 }
 
