@@ -120,8 +120,13 @@ impl Sentinel {
         let choose = |group| self.masters.choose((group, cx.me), &serving, |node| is_fit(cx, node));
         let chosen: BTreeMap<u16, Assignment> =
             groups.into_iter().filter_map(|group| Some((group, choose(group)?))).collect();
+        // A node that has just started chooses in epoch 0, and must lose to the peers' choice.
+        let is_informed = !self.lacks_report(cx, &heard);
         for assignment in chosen.values() {
-            self.adopt(*assignment);
+            self.adopt(Assignment {
+                epoch: assignment.epoch.max(is_informed.into()),
+                ..*assignment
+            });
         }
         self.reported = heard;
         self.inform_peers(cx, has_changed);
@@ -194,11 +199,15 @@ impl Sentinel {
     fn serving(&self, cx: &Context) -> Nodes {
         let heard = self.heard(cx);
         let reported = heard.iter().filter_map(|node| self.reports.get(node)).flatten().copied();
-        let lacks_report = heard.iter().any(|it| *it != cx.me && !self.reports.contains_key(it));
+        let lacks_report = self.lacks_report(cx, &heard);
         let presumed = self.masters.all().take_while(|_| lacks_report).map(|it| it.node);
         let unheard: BTreeSet<NodeId> =
             reported.chain(presumed).filter(|it| !hears(cx, *it)).collect();
         heard.into_iter().chain(unheard).collect()
+    }
+
+    fn lacks_report(&self, cx: &Context, heard: &[NodeId]) -> bool {
+        heard.iter().any(|it| *it != cx.me && !self.reports.contains_key(it))
     }
 }
 
