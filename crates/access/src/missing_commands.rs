@@ -30,14 +30,11 @@ const MISSING: &[&str] = &[
     "module|unload",
     "pfdebug",
     "pfselftest",
-    "psync",
-    "replconf",
     "replicaof",
     "restore-asking",
     "script|debug",
     "shutdown",
     "slaveof",
-    "sync",
 ];
 
 /// Whether Redis accepts a rule with this lower-case name, for a command that Flotilla lacks.

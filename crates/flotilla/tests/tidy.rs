@@ -38,6 +38,7 @@ const EDGES: [(&str, &[&str]); 19] = [
             "flotilla-raft",
             "flotilla-kv",
             "flotilla-lua",
+            "flotilla-rdb",
             "flotilla-access",
             "flotilla-histogram",
             "flotilla-shard",
@@ -47,6 +48,7 @@ const EDGES: [(&str, &[&str]); 19] = [
     (
         "flotilla-sim",
         &[
+            "flotilla-rdb",
             "flotilla-node",
             "flotilla-storage",
             "flotilla-kv",

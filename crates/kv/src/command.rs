@@ -30,6 +30,7 @@ mod blocking;
 mod combine;
 mod compat_page;
 mod describe;
+mod effect;
 mod events;
 #[doc(hidden)]
 mod flags;
@@ -53,6 +54,7 @@ pub use blocking::{
 pub use combine::{Combine, Merge, PartReply};
 pub use compat_page::compat_markdown;
 pub use describe::{by_full_name, command_reply, help_reply};
+pub(crate) use effect::Effect;
 pub(crate) use events::{Event, Events};
 pub(crate) use flags::KeyFlag;
 #[doc(hidden)]
@@ -69,7 +71,7 @@ pub use readiness::{Readiness, awaited_keys};
 pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;
 #[doc(hidden)]
-pub use route::{Role, Route, ScriptSource};
+pub use route::{ReplicaVerb, Role, Route, ScriptSource};
 pub use split::{Part, split};
 pub use stream_reads::{StreamRead, StreamReads, awaits_idle_entries, stream_reads};
 
@@ -157,6 +159,8 @@ pub struct Spec {
     pub(crate) padding: Option<fn(Args<'_>) -> usize>,
     /// The keyspace events of a write.
     pub(crate) events: Events,
+    /// The effects of a write.
+    pub(crate) effect: Effect,
     /// Whether the reply to these arguments can be as long as a value. Without this function, that
     /// holds for reads and for pops.
     pub(crate) has_long_reply: Option<fn(Args<'_>) -> bool>,

@@ -42,7 +42,7 @@ const KINDS: [(&str, usize); 4] = [
 ];
 
 impl Kind {
-    /// The [settings of caches](crate::cache_settings).
+    /// The settings of [caches](crate::cache_settings) and of [an import](crate::following).
     pub(crate) const SETTINGS: Self = Self(4);
 
     fn of_number(number: u8) -> Option<Self> {

@@ -23,6 +23,7 @@ pub(crate) mod random;
 pub(crate) mod timeout;
 
 mod call;
+mod effects;
 mod events;
 mod failure;
 mod work;
@@ -38,19 +39,20 @@ pub use crate::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES};
 pub use crate::parse::Glob;
 
 use crate::args::Args;
-use crate::command::{Rejected, Run, Spec, entry_of, find};
+use crate::command::{Family, Rejected, Role, Run, Spec, entry_of, find};
 use crate::limits::SMALL_WORK_MAX;
 use crate::scope::Scope;
 use crate::state::{ShardState, ShardView};
 pub(crate) use call::{Lookup, ReadCall, WriteCall, argument, keyed_slot, null_array, write_all};
+use effects::Recording;
 pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 #[doc(hidden)]
 pub use work::ELEMENT_BYTES;
 pub(crate) use work::{
-    BYTES_PER_ELEMENT, check_lowered_limit, check_work, has_large_limit, record_work, reply_max,
-    set_level, take_work, with_limit, work_max,
+    BYTES_PER_ELEMENT, check_lowered_limit, check_work, has_large_limit, lowered_limit,
+    record_work, reply_max, set_level, take_work, with_limit, work_max,
 };
 
 /// The RESP error that replaces a reply above the limit.
@@ -80,8 +82,8 @@ impl ShardState {
         out: &mut Vec<u8>,
     ) -> bool {
         let keyspace = &mut self.keyspace;
-        if keyspace.has_listeners() {
-            return events::write_and_notify(self, scope, args, out);
+        if keyspace.records_commands() || self.documents.is_some() {
+            return self.write_observed(scope, args, out);
         }
         if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
             let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
@@ -102,6 +104,35 @@ impl ShardState {
         out: &mut Vec<u8>,
     ) -> bool {
         work::with_limit(elements, || self.write_hashed(scope, args, None, out))
+    }
+
+    /// Executes a command with its effects and events, or while expiry is paused.
+    #[cold]
+    fn write_observed(&mut self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) -> bool {
+        let Some(spec) = entry_of(args) else { return self.write_without_events(scope, args, out) };
+        let (mut scope, start) = (Scope { ..*scope }, out.len());
+        if ((spec.is_write() && !spec.is_own()) || spec.role == Role::Lend) && self.pauses_expiry()
+        {
+            scope.now_ms = self.clock_without_expiry(spec, args, scope.now_ms);
+        }
+        let recording = Recording::begin(&mut self.keyspace, (spec, args), scope.now_ms);
+        let is_within_limits = if self.keyspace.has_listeners() {
+            events::write_and_notify(self, &scope, args, out)
+        } else {
+            self.write_without_events(&scope, args, out)
+        };
+        if let Some(recording) = recording {
+            self.keyspace.with_feeds(|keys, feeds| recording.finish(keys, feeds, &out[start..]));
+        }
+        is_within_limits
+    }
+
+    /// A time at which a write finds nothing expired. Stream commands record the clock and set no
+    /// expiry, so they run as late as their key allows.
+    pub(crate) fn clock_without_expiry(&self, spec: &Spec, args: Args<'_>, now_ms: u64) -> u64 {
+        let keys = spec.keys(args).into_iter().flatten().filter(|_| spec.family == Family::Stream);
+        let table = |key| self.keyspace.table(slot_of(key), args.database());
+        keys.map(|(_, key)| self.keyspace.last_ms_of(table(key), key, now_ms)).min().unwrap_or(1)
     }
 
     /// Executes a command without emitting keyspace events. Returns false at a limit.

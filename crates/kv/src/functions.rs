@@ -115,6 +115,12 @@ pub fn documents_after(documents: Documents, args: Args<'_>, level: u8) -> Docum
     *state.documents.take().unwrap_or_default()
 }
 
+/// The code of all libraries.
+#[doc(hidden)]
+pub fn library_codes(documents: &Documents) -> impl Iterator<Item = &[u8]> {
+    libraries(documents).map(|(_, (_, _, code))| code)
+}
+
 /// A decoded library: SHA-1, functions and code.
 pub(crate) type Stored<'a> = ([u8; 20], Vec<Function>, &'a [u8]);
 

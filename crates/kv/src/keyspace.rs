@@ -18,6 +18,7 @@ mod databases;
 mod digest;
 mod dry_run;
 mod expiry;
+mod feeds;
 mod free_queue;
 mod item;
 mod observers;
@@ -50,6 +51,7 @@ pub(crate) use self::scan::KeyPage;
 pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
 
 pub(crate) use self::dry_run::{KeyBackup, LockedKey};
+pub(crate) use self::feeds::{CopyError, Feeds, Lease};
 pub(crate) use self::item::Flat;
 use self::observers::Observers;
 pub use self::observers::{AwaitedChanges, AwaitedKey, KeyEvent};

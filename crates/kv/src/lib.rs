@@ -60,6 +60,10 @@ pub mod entry;
 #[doc(hidden)]
 pub mod eviction;
 pub mod execute;
+#[doc(hidden)]
+pub mod feed;
+#[doc(hidden)]
+pub mod following;
 pub mod functions;
 pub mod keyspace;
 #[doc(hidden)]

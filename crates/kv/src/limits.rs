@@ -158,3 +158,8 @@ const _: () =
 
 // Every pattern of an ACL rule compiles.
 const _: () = assert!(ACL_PATTERN_BYTES_MAX <= GLOB_BYTES_MAX);
+
+/// Redis servers that replicate a cluster, including `redis-cli --rdb`.
+///
+/// A further one is disconnected. Every replica of a shard buffers the writes for each of them.
+pub(crate) const FEEDS_MAX: usize = 8;

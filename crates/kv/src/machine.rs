@@ -155,6 +155,7 @@ impl Machine {
             // Each command may also have allocated a page of slots that another one removed.
             self.state.keyspace.free(4 * executed);
         }
+        self.state.keyspace.end_entry(self.clock_ms);
         self.applied_index = index;
         if index.is_multiple_of(CHECKPOINT_INTERVAL) {
             self.record_checkpoint();
@@ -211,7 +212,8 @@ impl Machine {
     /// Scripts that were deferred to the next entry are due at once.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let is_deferred = self.state.lock_queue().is_some_and(LockQueue::has_deferred);
-        if is_deferred { Some(0) } else { self.state.keyspace.next_expiry_ms() }
+        let next = || self.state.keyspace.next_expiry_ms().filter(|_| !self.state.pauses_expiry());
+        if is_deferred { Some(0) } else { next() }
     }
 
     /// Number of keys, expired ones that were not purged yet included.

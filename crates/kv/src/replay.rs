@@ -11,8 +11,8 @@ use flotilla_rdb::Writer;
 use flotilla_shard::{FEATURE_LEVEL, slot_of};
 
 use crate::args::Args;
-use crate::command::{Family, Spec};
-use crate::functions::libraries;
+use crate::command::Spec;
+use crate::functions::library_codes;
 use crate::keyspace::DATABASES;
 use crate::machine::FREED_PER_ENTRY;
 use crate::scope::{Scope, SlotSet};
@@ -48,10 +48,7 @@ impl Replay {
     /// Executes a write, and returns its error, if any.
     pub fn apply(&mut self, spec: &Spec, args: Args<'_>) -> Option<&[u8]> {
         let key = spec.keys(args).ok().and_then(|mut keys| keys.next()).map(|(_, key)| key);
-        let now_ms = match key {
-            Some(key) if spec.family == Family::Stream => self.stream_clock(args.database(), key),
-            _ => START_MS,
-        };
+        let now_ms = self.state.clock_without_expiry(spec, args, AHEAD_MS + self.wall_ms);
         let slot = key.map(slot_of);
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
         self.reply.clear();
@@ -60,17 +57,9 @@ impl Replay {
         self.reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
     }
 
-    /// Stream commands record the clock, and set no expiry. They run as late as their key allows.
-    fn stream_clock(&self, database: u8, key: &[u8]) -> u64 {
-        let keyspace = &self.state.keyspace;
-        let entry = keyspace.find(keyspace.table(slot_of(key), database), key, START_MS);
-        let last_ms = entry.and_then(|entry| entry.expires_at_ms).map_or(u64::MAX, |at| at - 1);
-        last_ms.min(AHEAD_MS + self.wall_ms)
-    }
-
     /// Adds the functions and keys to a file for [`Replay::SERVER`], whether expired or not.
     pub fn write_to(&self, file: &mut Writer<impl Write>) -> io::Result<()> {
-        for (_, (_, _, code)) in self.state.documents.as_deref().into_iter().flat_map(libraries) {
+        for code in self.state.documents.as_deref().into_iter().flat_map(library_codes) {
             file.functions(code);
         }
         let keyspace = &self.state.keyspace;

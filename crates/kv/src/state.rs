@@ -14,7 +14,7 @@ pub struct ShardState {
     /// The keys.
     pub keyspace: Keyspace,
     pub(crate) transactions: Transactions,
-    /// The cluster-wide documents; only in the meta shard.
+    /// The cluster-wide documents in the meta shard. A data shard has one while expiry is paused.
     pub(crate) documents: Option<Box<Documents>>,
     pub(crate) scripts: ScriptCache,
     pub(crate) context: EntryContext,
@@ -103,7 +103,7 @@ impl ShardState {
     #[inline]
     pub(crate) fn purge(&mut self, now_ms: u64, at_most: usize) {
         let is_held = |key| self.transactions.lock_queue().is_some_and(|queue| queue.is_held(key));
-        self.keyspace.purge_unlocked(now_ms, at_most, is_held);
+        self.keyspace.purge_unlocked(self.expiry_clock(now_ms), at_most, is_held);
     }
 
     /// Switches execution to `other`; returns the current context, for switching back.
@@ -138,6 +138,23 @@ impl ShardState {
             (self.transactions, self.documents, self.scripts, self.context) = rest;
             self.context.seed = seed;
         }
+    }
+
+    /// Whether the shard follows a Redis, which alone decides when a key is removed (P31).
+    #[inline]
+    pub(crate) fn pauses_expiry(&self) -> bool {
+        self.documents.as_ref().is_some_and(|it| it.pauses_expiry())
+    }
+
+    /// The time by which entries find keys expired.
+    #[inline]
+    pub(crate) fn expiry_clock(&self, now_ms: u64) -> u64 {
+        if self.pauses_expiry() { 0 } else { now_ms }
+    }
+
+    /// Whether the writes come from a Redis's append-only file or replication stream.
+    pub(crate) fn is_replay(&self) -> bool {
+        self.context.is_replay || self.pauses_expiry()
     }
 
     /// The view for reads.

@@ -47,6 +47,8 @@ pub(crate) struct Context {
     pub(crate) is_stopping: bool,
     /// Whether the node is leaving and has no replicas left, and so refuses client commands.
     pub(crate) is_draining: bool,
+    /// The token that a connection needs in order to write; 0 unless the cluster follows a Redis.
+    pub(crate) importer: u64,
     /// Whether a client of this node has turned `CLIENT TRACKING` on.
     pub(crate) has_tracking_clients: bool,
     /// The time at the end of the last turn.
@@ -136,6 +138,7 @@ impl Context {
             stopped: false,
             is_stopping: false,
             is_draining: false,
+            importer: 0,
             has_tracking_clients: false,
             last_now: now,
             record: None,

@@ -175,12 +175,13 @@ impl<'a> Reader<'a> {
 }
 
 /// A writer of a snapshot.
+#[derive(Debug)]
 pub struct Writer<W> {
     out: W,
     digest: crc_fast::Digest,
     /// The bytes that are not in `out` and `digest` yet.
     buffer: Vec<u8>,
-    database: Option<u64>,
+    heads: write::KeyHeads,
 }
 
 impl<W: Write> Writer<W> {
@@ -193,7 +194,12 @@ impl<W: Write> Writer<W> {
             Dialect::Valkey => format!("VALKEY{version:03}"),
             Dialect::Redis | Dialect::Frozen => format!("REDIS{version:04}"),
         };
-        Self { out, digest: crc_fast::Digest::new(CHECKSUM), buffer: header.into(), database: None }
+        Self {
+            out,
+            digest: crc_fast::Digest::new(CHECKSUM),
+            buffer: header.into(),
+            heads: write::KeyHeads::default(),
+        }
     }
 
     /// Adds a function library, which needs version 10.
@@ -213,21 +219,18 @@ impl<W: Write> Writer<W> {
         else {
             return Err(io::Error::other("the value does not begin with a type"));
         };
-        if self.database.replace(database) != Some(database) {
-            self.buffer.push(opcode::DATABASE);
-            write::length(database, &mut self.buffer);
-        }
-        if let Some(at_ms) = expires_at_ms {
-            self.buffer.push(opcode::EXPIRY_MS);
-            self.buffer.extend_from_slice(&at_ms.to_le_bytes());
-        }
-        self.buffer.push(code);
-        write::text(name, &mut self.buffer);
+        self.heads.write((database, name), expires_at_ms, code, &mut self.buffer);
         if self.buffer.len() + value.len() >= Self::BUFFER_BYTES {
             return self.flush_with(value);
         }
         self.buffer.extend_from_slice(value);
         Ok(())
+    }
+
+    /// Adds bytes of keys that are encoded already, and returns the output, which has all so far.
+    pub fn encoded(&mut self, bytes: &[u8]) -> io::Result<&mut W> {
+        self.heads = write::KeyHeads::default();
+        self.flush_with(bytes).map(|()| &mut self.out)
     }
 
     /// Ends the file.

@@ -53,6 +53,34 @@ pub fn functions(code: &[u8], out: &mut Vec<u8>) {
     text(code, out);
 }
 
+/// The writer of all that precedes the values of consecutive keys in a file.
+#[derive(Debug, Default)]
+pub struct KeyHeads {
+    database: Option<u64>,
+}
+
+impl KeyHeads {
+    /// Appends a key's database, expiry, type and name. The value without its type must follow.
+    pub fn write(
+        &mut self,
+        (database, name): (u64, &[u8]),
+        expires_at_ms: Option<u64>,
+        kind: u8,
+        out: &mut Vec<u8>,
+    ) {
+        if self.database.replace(database) != Some(database) {
+            out.push(opcode::DATABASE);
+            length(database, out);
+        }
+        if let Some(at_ms) = expires_at_ms {
+            out.push(opcode::EXPIRY_MS);
+            out.extend_from_slice(&at_ms.to_le_bytes());
+        }
+        out.push(kind);
+        text(name, out);
+    }
+}
+
 /// Appends the id of a stream entry in 16 bytes.
 pub fn id(id: StreamId, out: &mut Vec<u8>) {
     out.extend_from_slice(&id.ms.to_be_bytes());

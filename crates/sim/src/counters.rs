@@ -173,6 +173,8 @@ counters! {
     entries_loaded,
     /// Events `+switch-master`.
     masters_switched,
+    /// Commands that a Redis replica has received.
+    effects_applied,
     /// Orders of one connection's writes that were checked.
     orders_checked,
     /// Transactions over several lists that were searched for cycles.

@@ -28,7 +28,7 @@ const STAGED: [(Fault, u64); 11] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand seeds: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 65] = [
+const FLOORS: [(&str, u64); 66] = [
     ("turns", 5_000_000),
     ("events", 15_000_000),
     ("boots", 4_000),
@@ -94,6 +94,7 @@ const FLOORS: [(&str, u64); 65] = [
     ("keys_evicted", 1_000),
     ("entries_loaded", 100),
     ("masters_switched", 100),
+    ("effects_applied", 1_000),
 ];
 
 /// Returns a line for each counter of a batch that is below its floor. Below a hundred seeds a

@@ -79,6 +79,8 @@ features! {
     Eviction "eviction" 40,
     /// A host that asks the Sentinel port of every node.
     Sentinel "sentinel" 40,
+    /// A Redis that replicates the cluster.
+    Replication "replication" 40,
 }
 
 /// A set of features. As text: `none`, `all`, or names between spaces or commas.

@@ -164,6 +164,12 @@ impl Fingerprint {
         let (mut count, mut group, mut consumer) = (0_u64, 0, 0);
         reader.value(&mut |piece| {
             let hash = match piece {
+                // In Redis, `PFCOUNT` stores its result in the header of a HyperLogLog.
+                Piece::Text([b'H', b'Y', b'L', b'L', rest @ ..])
+                    if key.kind == Kind::String && rest.len() > 12 =>
+                {
+                    hash_of((&rest[..4], &rest[12..]))
+                }
                 Piece::Text(text) => hash_of((text, (key.kind == Kind::List).then_some(count))),
                 // Adding zero turns -0 into 0.
                 Piece::Scored(member, score) => hash_of((member, (score + 0.0).to_bits())),
@@ -180,10 +186,12 @@ impl Fingerprint {
                 }
                 Piece::Consumer { name, .. } => {
                     consumer = hash_of((group, name));
-                    consumer
+                    // Redis does not tell its replicas of a consumer that has got nothing.
+                    return;
                 }
-                Piece::Pending(delivery) => hash_of((consumer, delivery.id, delivery.count)),
-                Piece::Released(delivery) => hash_of((group, delivery.id, delivery.count)),
+                // Nor does Redis tell them that a consumer has read an entry again.
+                Piece::Pending(delivery) => hash_of((consumer, delivery.id)),
+                Piece::Released(delivery) => hash_of((group, delivery.id)),
                 // Records expire, and most servers have none.
                 Piece::Window { .. } | Piece::Record(..) | Piece::Messages { .. } => return,
             };

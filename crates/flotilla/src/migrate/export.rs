@@ -16,6 +16,7 @@ use serde_json::json;
 use tempfile::Builder;
 
 use super::findings::Findings;
+use super::follow::mark::MARK;
 use crate::arguments::NODES_OF_UP;
 use crate::backup::{copy_data, read_through};
 
@@ -136,11 +137,14 @@ impl Cluster {
         let (mut keys, mut warnings, mut body) = (0, Findings::new(Some("warning")), Vec::new());
         for shard in &manifest.shards {
             read_through(backup.path(), &shard.file, &mut |_, _| (), &mut |item| {
+                if item.key() == MARK {
+                    return Ok(());
+                }
                 body.clear();
                 let Some(losses) = item.serialize(server, &mut body) else { return Ok(()) };
                 let (database, key) = (item.database().into(), item.key());
                 for loss in losses {
-                    warnings.add(Some((database, key)), reason(loss));
+                    warnings.add(Some((database, key)), &reason(loss));
                 }
                 keys += 1;
                 progress.show(|| format!("written: {keys} keys"));
@@ -152,19 +156,8 @@ impl Cluster {
     }
 }
 
-fn reason(loss: Loss) -> &'static str {
-    match loss {
-        Loss::FieldExpiry => "fields lose their expiry; --for redis-8 and valkey-9 keep it",
-        Loss::ActiveTimes => {
-            "consumers lose the time of their last delivery; --for redis-8 and valkey-9 keep it"
-        }
-        Loss::Producers => "the stream loses its XADD IDMP producers; --for redis-8 keeps them",
-        Loss::Releases => {
-            "an extra consumer gets the entries that XNACK has released; --for redis-8 keeps them"
-        }
-        Loss::Portability => {
-            "later servers misread an entry of this length from Redis 7; for them, pass --for \
-             redis-8 or valkey-9"
-        }
-    }
+fn reason(loss: Loss) -> String {
+    let only_redis_has_it = matches!(loss, Loss::Producers | Loss::Releases);
+    let other = if only_redis_has_it { "" } else { " or valkey-9" };
+    format!("{}; to avoid this, pass --for redis-8{other}", loss.description())
 }

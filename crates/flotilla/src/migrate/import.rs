@@ -1,6 +1,6 @@
 //! `flotilla import`: copies the keys and functions of Redis or Valkey into a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::process::ExitCode;
 
@@ -14,9 +14,11 @@ use flotilla_shard::LEVEL_2;
 use serde_json::json;
 
 use super::dataset::Dataset;
+use super::filter::hash_of;
 use super::findings::Findings;
+use super::follow;
 use super::load::Loader;
-use super::source::Sources;
+use super::source::{Source, Sources};
 use crate::arguments::NODES_OF_UP;
 use crate::restore::{Pipe, key_count};
 use crate::status::{look_at_founded, table};
@@ -29,7 +31,7 @@ const ELEMENT_BYTES: usize = 12;
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     #[command(flatten)]
-    from: Sources,
+    pub(super) from: Sources,
     /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     at: String,
@@ -40,21 +42,34 @@ pub(crate) struct Import {
     #[arg(long)]
     check: bool,
     /// Import into a cluster that has keys, as after an interrupted import. Keys of the sources
-    /// replace keys of the same name; other keys stay
+    /// replace keys of the same name; other keys stay. With --follow: begin anew also if the
+    /// source has lost writes that the cluster has
     #[arg(long)]
-    replace: bool,
+    pub(super) replace: bool,
     /// Leave out the keys that a cluster can't hold, instead of importing nothing
     #[arg(long)]
-    skip_unsupported: bool,
+    pub(super) skip_unsupported: bool,
+    /// After the copy of a running server, apply its later writes until --cut-over. Meanwhile the
+    /// cluster refuses other writes. An interrupted import resumes when it is started again
+    #[arg(long, conflicts_with = "check")]
+    follow: bool,
+    /// End --follow, from another terminal: wait until the source's writers have stopped and the
+    /// lag is zero, then let the cluster take writes
+    #[arg(long, conflicts_with_all = ["sources", "check", "replace", "follow"])]
+    cut_over: bool,
+    /// Cut over at once, as when the source is lost
+    #[arg(long, requires = "cut_over", conflicts_with = "sources")]
+    pub(super) force: bool,
     /// Print JSON
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 /// The cluster that gets the data.
-struct Target {
+pub(super) struct Target {
     loader: Loader,
-    pipe: Pipe,
+    pub(super) pipe: Pipe,
+    follows: bool,
 }
 
 /// The totals of an import.
@@ -62,50 +77,96 @@ struct Target {
 struct Totals {
     kinds: BTreeMap<Kind, u64>,
     expired_keys: u64,
-    libraries: u64,
+    /// The hashes of the libraries, which every master of a Redis Cluster has.
+    libraries: BTreeSet<u64>,
     /// The estimated memory; only `--check` computes it.
     memory_bytes: u64,
 }
 
 /// Runs the subcommand.
 pub(crate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
-    let mut progress = Progress::new();
-    // A cluster that is not ready must be known before a long copy, and may change during it.
-    let target = || (!import.check).then(|| Target::connect(import)).transpose();
-    target()?;
-    let sources = import.from.open(&mut progress)?;
-    let dataset = Dataset::verify(&sources, Findings::new(Some("warning")), &mut progress)?;
-    let unsupported = dataset.unsupported.findings.count;
-    let is_acceptable = unsupported == 0 || import.skip_unsupported;
-    ensure!(
-        is_acceptable || import.check,
-        "nothing was imported: {unsupported} keys or other items, named above, are unsupported. \
-         Remove them from the source, or pass --skip-unsupported"
-    );
-    let copied = copy(&dataset, target()?, &mut progress);
-    progress.clear();
-    let totals = copied.context("the import is incomplete; repeat it with --replace")?;
-    print(import, &dataset, &totals)?;
-    Ok(if is_acceptable { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    if import.cut_over {
+        follow::cut_over::run(import)
+    } else if import.follow {
+        follow::run(import)
+    } else {
+        import.copy_once()
+    }
+}
+
+impl Import {
+    /// Copies the sources as they are now.
+    pub(super) fn copy_once(&self) -> anyhow::Result<ExitCode> {
+        let mut progress = Progress::new();
+        // A cluster that is not ready must be known before a long copy, and may change during it.
+        let target = || (!self.check).then(|| Target::connect(self)).transpose();
+        target()?;
+        let dataset = self.verify(&self.from.open(&mut progress)?, &mut progress)?;
+        self.copy(&dataset, target()?, &mut progress)
+            .context("the import is incomplete; repeat it with --replace")?;
+        Ok(if self.accepts(&dataset) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    /// Reads the sources once, and fails if they must not be imported.
+    pub(super) fn verify(
+        &self,
+        sources: &[Source],
+        progress: &mut Progress,
+    ) -> anyhow::Result<Dataset> {
+        let dataset = Dataset::verify(sources, Findings::new(Some("warning")), progress)?;
+        ensure!(
+            self.accepts(&dataset) || self.check,
+            "nothing was imported: {} keys or other items, named above, are unsupported. Remove \
+             them from the source, or pass --skip-unsupported",
+            dataset.unsupported.findings.count
+        );
+        Ok(dataset)
+    }
+
+    /// Writes a dataset to the cluster, or else only measures it, and prints the totals.
+    pub(super) fn copy(
+        &self,
+        dataset: &Dataset,
+        target: Option<Target>,
+        progress: &mut Progress,
+    ) -> anyhow::Result<()> {
+        // The stream may extend an expiry that has passed by now.
+        let now_ms = if target.as_ref().is_some_and(|it| it.follows) { 0 } else { wall_ms() };
+        let totals = copy(dataset, target, now_ms, progress);
+        progress.clear();
+        print(self, dataset, &totals?)
+    }
+
+    fn accepts(&self, dataset: &Dataset) -> bool {
+        dataset.unsupported.findings.count == 0 || self.skip_unsupported
+    }
 }
 
 impl Target {
-    fn connect(import: &Import) -> anyhow::Result<Self> {
+    /// Connects as the importer with this token, or with 0 as any client.
+    pub(super) fn reserved(import: &Import, token: u64) -> anyhow::Result<Self> {
         let login = import.login.read()?;
         let view = look_at_founded(&import.at, &login)?;
         ensure!(
             view.level >= LEVEL_2,
             "an import needs feature level {LEVEL_2}: run `flotilla upgrade --finish` first"
         );
-        let up = view.nodes.iter().filter(|node| node.up).map(|node| node.address.clone());
-        let mut pipe = Pipe::new(up.collect(), login.clone(), 0);
-        let keys = if import.replace { 0 } else { key_count(&mut pipe)? };
+        let addresses = view.nodes.iter().map(|node| node.address.clone()).collect();
+        let first = view.nodes.iter().position(|node| node.up).unwrap_or(0);
+        let pipe = Pipe::new(addresses, login.clone(), first).with_token(token);
+        let loader = Loader::new(&view, &login, !import.replace, token);
+        Ok(Self { loader, pipe, follows: token > 0 })
+    }
+
+    fn connect(import: &Import) -> anyhow::Result<Self> {
+        let mut target = Self::reserved(import, 0)?;
+        let keys = if import.replace { 0 } else { key_count(&mut target.pipe)? };
         ensure!(
             keys == 0,
             "the cluster holds {keys} keys. To add to them, or to repeat an interrupted import, \
              pass --replace, which overwrites keys of the same name"
         );
-        Ok(Self { loader: Loader::new(&view, &login, !import.replace), pipe })
+        Ok(target)
     }
 
     fn library(&mut self, code: &[u8]) -> anyhow::Result<()> {
@@ -116,19 +177,21 @@ impl Target {
     }
 }
 
-/// Writes the dataset to the cluster, or else only measures it.
+/// Writes or measures the functions, and the keys that have not expired at `now_ms`.
 fn copy(
     dataset: &Dataset,
     mut target: Option<Target>,
+    now_ms: u64,
     progress: &mut Progress,
 ) -> anyhow::Result<Totals> {
-    let (mut totals, now_ms) = (Totals::default(), wall_ms());
+    let mut totals = Totals::default();
     let (mut bytes, mut offset) = (0, 0);
     dataset.read(&mut |record, reader| {
         bytes += reader.offset().saturating_sub(std::mem::replace(&mut offset, reader.offset()));
         progress
             .show(|| format!("{} keys, {} of {}", totals.keys(), mib(bytes), mib(dataset.bytes)));
         match record {
+            Record::Key(key) if key.name == follow::mark::MARK => {}
             Record::Key(key) if key.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms) => {
                 totals.expired_keys += 1;
             }
@@ -140,7 +203,7 @@ fn copy(
                 }
             }
             Record::Functions(code) => {
-                totals.libraries += 1;
+                totals.libraries.insert(hash_of(&code));
                 target.as_mut().map_or(Ok(()), |target| target.library(&code))?;
             }
             Record::ModuleData(_) => {}
@@ -176,7 +239,7 @@ fn print(import: &Import, dataset: &Dataset, totals: &Totals) -> anyhow::Result<
             "keys": keys,
             "types": kinds.collect::<BTreeMap<_, _>>(),
             "expired_keys": totals.expired_keys,
-            "function_libraries": totals.libraries,
+            "function_libraries": totals.libraries.len(),
             "replayed_commands": dataset.commands,
             "memory_bytes": import.check.then_some(totals.memory_bytes),
             "unsupported": unsupported,
@@ -191,7 +254,7 @@ fn print(import: &Import, dataset: &Dataset, totals: &Totals) -> anyhow::Result<
         "{table}\n\n{} {keys} keys and {} function libraries; {} expired keys, {} unsupported, {} \
          warnings",
         if import.check { "would import" } else { "imported" },
-        totals.libraries,
+        totals.libraries.len(),
         totals.expired_keys,
         unsupported.count,
         dataset.warnings.count

@@ -11,6 +11,7 @@
 //! Empty lines may precede each answer. If the server rejects `PSYNC`, `SCAN` and `DUMP` copy the
 //! keys.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read as _, Write as _};
@@ -19,28 +20,25 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
-use flotilla_cli::client::Client;
+use flotilla_cli::client::{Client, Stream, first_success};
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::{Progress, mib};
-use flotilla_rdb::{Payload, Writer, shown};
-use flotilla_resp::{Value, encode_command};
-use flotilla_server::{TlsClient, wall_ms};
+use flotilla_resp::Value;
+use flotilla_server::TlsClient;
 use flotilla_shard::{SLOTS, partitions};
 
 use super::source::SourceFile;
-use super::{temporary_file, temporary_trouble};
+use super::{scan, temporary_file, temporary_trouble};
 use crate::command_line::Url;
 use crate::print::for_people;
 
 /// The time limit for each answer, and for a server that is still loading.
-const PATIENCE: Duration = Duration::from_mins(1);
+pub(super) const PATIENCE: Duration = Duration::from_mins(1);
+/// The time limit for a question that another node or a later attempt can answer too.
+const QUICK_ANSWER: Duration = Duration::from_secs(5);
 const ATTEMPT_EVERY: Duration = Duration::from_millis(500);
 /// The longest line of a server before its snapshot.
 const LINE_BYTES_MAX: u64 = 4 << 10;
-/// The number of keys per `SCAN`.
-const PAGE_KEYS: &[u8] = b"500";
-/// The error of an expiry time that comes from `PTTL`, in milliseconds.
-const TTL_ERROR_MS: u64 = 2_000;
 /// The places of the system's CA certificates on Debian and on Red Hat.
 const SYSTEM_AUTHORITIES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
@@ -86,45 +84,139 @@ struct Server<'a> {
     login: &'a Login,
 }
 
-/// Copies the server of a URL, or all masters of its cluster.
-pub(super) fn fetch(
-    url: &Url,
-    flags: &SourceLogin,
-    progress: &mut Progress,
-) -> anyhow::Result<Vec<SourceFile>> {
-    let login = &flags.read(url)?;
-    if !url.database.is_empty() {
-        progress.say("ignoring the URL's database number: all databases of the source are read");
+/// A running server, or any node of a Redis Cluster.
+pub(super) struct Live {
+    address: String,
+    login: Login,
+    /// The masters that were last seen, in case the named node fails.
+    known: RefCell<Vec<String>>,
+}
+
+/// The addresses of a cluster's masters with their ranges of slots, or else one server's.
+pub(super) type Masters = BTreeMap<String, Vec<(i64, i64)>>;
+/// A connection after `PSYNC`.
+pub(super) type Connection = BufReader<Stream>;
+
+/// A server's answer to `PSYNC`.
+pub(super) enum Answer {
+    /// A snapshot follows, and then the stream from this offset on.
+    Snapshot {
+        id: String,
+        offset: u64,
+        link: Connection,
+    },
+    /// The stream follows, perhaps under a new replication id.
+    Continue {
+        id: Option<String>,
+        link: Connection,
+    },
+    Rejected(String),
+}
+
+/// A connection that asks a server for the offset of its stream.
+pub(super) struct Offsets {
+    client: Client,
+    /// The server's last offset.
+    pub(super) last: u64,
+    info: String,
+}
+
+impl Live {
+    pub(super) fn new(url: &Url, flags: &SourceLogin) -> anyhow::Result<Self> {
+        if !url.database.is_empty() {
+            let notice = "ignoring the URL's database number: all databases of the source are read";
+            Progress::new().say(notice);
+        }
+        Ok(Self {
+            address: url.address.clone(),
+            login: flags.read(url)?,
+            known: RefCell::default(),
+        })
     }
-    let of_source = |address: &str| format!("can't copy the source {address}");
-    let named = Server { address: &url.address, login };
-    let ask_masters = || named.masters().with_context(|| of_source(&url.address));
-    let masters = ask_masters()?;
-    let copy = |address: &String| {
-        Server { address, login }.copy(progress).with_context(|| of_source(address))
-    };
-    let files = masters.keys().map(copy).collect::<anyhow::Result<_>>()?;
-    // A slot that moves to a master which has been copied is in no file.
-    ensure!(
-        masters.len() == 1 || ask_masters()? == masters,
-        "slots of the source have moved during the copy, so keys may be missing: try again when \
-         the source's resharding or failover has ended"
-    );
-    Ok(files)
+
+    /// Copies the server, or all masters of its cluster.
+    pub(super) fn fetch(&self, progress: &mut Progress) -> anyhow::Result<Vec<SourceFile>> {
+        let of_source = |address: &str| format!("can't copy the source {address}");
+        let ask_masters = || self.masters().with_context(|| of_source(&self.address));
+        let masters = ask_masters()?;
+        let copy = |address: &String| self.at(address).copy(progress).context(of_source(address));
+        let files = masters.keys().map(copy).collect::<anyhow::Result<_>>()?;
+        // A slot that moves to a master which has been copied is in no file.
+        ensure!(
+            masters.len() == 1 || ask_masters()? == masters,
+            "slots of the source have moved during the copy, so keys may be missing: try again \
+             when the source's resharding or failover has ended"
+        );
+        Ok(files)
+    }
+
+    /// The present masters, by the first node that answers.
+    pub(super) fn masters(&self) -> anyhow::Result<Masters> {
+        let mut known = self.known.borrow_mut();
+        let asked = known.iter().chain([&self.address]).map(|address| self.at(address).masters());
+        let masters = first_success(asked).expect("there is an address")?;
+        *known = masters.keys().cloned().collect();
+        Ok(masters)
+    }
+
+    /// Asks a master for its stream behind a replication id and offset, or else for a snapshot too.
+    pub(super) fn replicate(
+        &self,
+        address: &str,
+        from: Option<(&str, u64)>,
+    ) -> anyhow::Result<Answer> {
+        self.at(address).psync(["capa", "psync2"], from).context(address.to_owned())
+    }
+
+    pub(super) fn offsets(&self, address: &str) -> anyhow::Result<Offsets> {
+        let mut offsets = Offsets {
+            client: self.at(address).connect(QUICK_ANSWER)?,
+            last: 0,
+            info: String::new(),
+        };
+        offsets.ask().map(|_| offsets)
+    }
+
+    fn at<'a>(&'a self, address: &'a str) -> Server<'a> {
+        Server { address, login: &self.login }
+    }
+}
+
+impl Offsets {
+    /// Returns the present offset.
+    pub(super) fn ask(&mut self) -> anyhow::Result<u64> {
+        self.info = info(&mut self.client, b"replication")?;
+        self.last = self.field("master_repl_offset").parse().context("INFO has no offset")?;
+        Ok(self.last)
+    }
+
+    pub(super) fn is_master(&self) -> bool {
+        self.field("role") == "master"
+    }
+
+    /// Whether the server has had all writes up to this replication id and offset.
+    pub(super) fn continues(&self, id: &str, offset: u64) -> bool {
+        let former_end = self.field("second_repl_offset").parse().unwrap_or(0);
+        self.field("master_replid") == id
+            || (self.field("master_replid2") == id && offset < former_end)
+    }
+
+    fn field(&self, name: &str) -> &str {
+        self.info.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
+    }
 }
 
 impl Server<'_> {
-    fn connect(&self) -> anyhow::Result<Client> {
+    fn connect(&self, timeout: Duration) -> anyhow::Result<Client> {
         // The advice of a failed connection is about a cluster's flags.
-        let stream = self.login.reach(self.address, PATIENCE);
+        let stream = self.login.reach(self.address, timeout);
         let mut client = Client::over(stream.map_err(|it| anyhow::anyhow!("{}", it.root_cause()))?);
         self.login.tell_any_server(&mut client)?;
         Ok(client)
     }
 
-    /// The addresses of the cluster's masters with their ranges of slots, or else this server's.
-    fn masters(&self) -> anyhow::Result<BTreeMap<String, Vec<(i64, i64)>>> {
-        let mut client = self.connect()?;
+    fn masters(&self) -> anyhow::Result<Masters> {
+        let mut client = self.connect(QUICK_ANSWER)?;
         if !info(&mut client, b"cluster")?.contains("cluster_enabled:1") {
             return Ok([(self.address.to_owned(), Vec::new())].into());
         }
@@ -148,69 +240,64 @@ impl Server<'_> {
             slots += i128::from(*last) - i128::from(*first) + 1;
         }
         ensure!(slots == SLOTS.into(), "only {slots} of the cluster's {SLOTS} slots have a master");
+        for ranges in masters.values_mut() {
+            ranges.sort_unstable();
+        }
         Ok(masters)
     }
 
     fn copy(&self, progress: &mut Progress) -> anyhow::Result<SourceFile> {
-        let (mut file, until) = (temporary_file()?, Instant::now() + PATIENCE);
         progress.begin(&format!("{} makes a snapshot", self.address));
-        while let Some(error) = self.snapshot(&mut file, progress)? {
-            if !error.starts_with("LOADING") && !error.starts_with("NOMASTERLINK") {
+        // `rdb-only` spares the server from buffering the writes that follow the snapshot.
+        match self.psync(["rdb-only", "1"], None)? {
+            Answer::Snapshot { mut link, .. } => receive_file(self.address, &mut link, progress),
+            Answer::Continue { .. } => bail!("the server has sent no snapshot"),
+            Answer::Rejected(error) => {
                 progress.say(&format!(
                     "warning: {} rejects PSYNC ({error}). SCAN and DUMP copy the keys one by one, \
                      so the copy is not a point-in-time snapshot if clients write meanwhile",
                     self.address
                 ));
-                return self.scan(file, progress);
+                scan::copy(self.address, self.connect(PATIENCE)?, progress)
             }
-            ensure!(Instant::now() < until, "{error}");
+        }
+    }
+
+    /// Greets the server with a further option, and sends `PSYNC` until the server is ready.
+    fn psync(&self, option: [&str; 2], from: Option<(&str, u64)>) -> anyhow::Result<Answer> {
+        let (id, next) = from.map_or(("?", -1), |(id, offset)| (id, i128::from(offset) + 1));
+        let until = Instant::now() + PATIENCE;
+        loop {
+            let mut client = self.connect(PATIENCE)?;
+            // Valkey 9 sends its own types only to its own version.
+            for [name, value] in [["capa", "eof"], ["version", "9.0.0"], option] {
+                client.command(&[b"REPLCONF", name.as_bytes(), value.as_bytes()])?;
+            }
+            client.send(&[b"PSYNC", id.as_bytes(), next.to_string().as_bytes()])?;
+            let mut link = BufReader::with_capacity(64 << 10, client.into_stream());
+            let answer =
+                line(&mut link)?.unwrap_or_else(|| "-the connection was closed".to_owned());
+            match answer.split(' ').collect::<Vec<_>>()[..] {
+                ["+FULLRESYNC", id, offset] => {
+                    return Ok(Answer::Snapshot {
+                        id: id.to_owned(),
+                        offset: offset.parse()?,
+                        link,
+                    });
+                }
+                ["+CONTINUE", ref id @ ..] => {
+                    return Ok(Answer::Continue { id: id.first().map(|&id| id.to_owned()), link });
+                }
+                ["-LOADING" | "-NOMASTERLINK" | "-BUSY" | "-CLUSTERDOWN", ..] => {
+                    ensure!(Instant::now() < until, "{}", &answer[1..]);
+                }
+                _ if answer.starts_with('-') => {
+                    return Ok(Answer::Rejected(answer[1..].to_owned()));
+                }
+                _ => bail!("PSYNC was answered with {answer}"),
+            }
             std::thread::sleep(ATTEMPT_EVERY);
         }
-        Ok(SourceFile::new(self.address, file))
-    }
-
-    /// Receives a snapshot, or returns the error with which the server rejects the request.
-    fn snapshot(&self, file: &mut File, progress: &mut Progress) -> anyhow::Result<Option<String>> {
-        let mut client = self.connect()?;
-        // Valkey 9 sends its own types only to its own version. `rdb-only` spares the server from
-        // buffering the writes that follow the snapshot.
-        for [name, value] in [["capa", "eof"], ["version", "9.0.0"], ["rdb-only", "1"]] {
-            client.command(&[b"REPLCONF", name.as_bytes(), value.as_bytes()])?;
-        }
-        client.send(&[b"PSYNC", b"?", b"-1"])?;
-        let mut link = BufReader::with_capacity(64 << 10, client.into_stream());
-        let answer = line(&mut link)?.unwrap_or_else(|| "-the connection was closed".to_owned());
-        if let Some(error) = answer.strip_prefix('-') {
-            return Ok(Some(error.trim_end().to_owned()));
-        }
-        ensure!(answer.starts_with("+FULLRESYNC"), "PSYNC was answered with {answer}");
-        receive(&mut link, file, &mut |bytes| {
-            progress.show(|| format!("receiving the snapshot of {}: {}", self.address, mib(bytes)));
-        })?;
-        Ok(None)
-    }
-
-    fn scan(&self, file: File, progress: &mut Progress) -> anyhow::Result<SourceFile> {
-        let mut client = self.connect()?;
-        let is_valkey = info(&mut client, b"server")?.contains("valkey_version:");
-        // Readers of the file need only the dialect of this version.
-        let version = if is_valkey { flotilla_rdb::VALKEY_VERSION } else { 12 };
-        let probe = client.command(&[b"PEXPIRETIME", b"k"])?;
-        let is_exact = !probe.as_error().is_some_and(|error| error.starts_with("ERR"));
-        let mut scan = Scan { writer: Writer::new(file, version), client, is_exact, keys: 0 };
-        scan.functions()?;
-        for line in info(&mut scan.client, b"keyspace")?.lines() {
-            let number = line.strip_prefix("db").and_then(|rest| rest.split(':').next());
-            if let Some(database) = number.and_then(|number| number.parse().ok()) {
-                scan.database(database, &mut |keys| {
-                    progress.show(|| format!("scanning {}: {keys} keys", self.address));
-                })?;
-            }
-        }
-        let file = scan.writer.finish().with_context(temporary_trouble)?;
-        let mut file = SourceFile::new(self.address, file);
-        file.expiry_error_ms = if is_exact { 0 } else { TTL_ERROR_MS };
-        Ok(file)
     }
 }
 
@@ -226,6 +313,19 @@ fn line(link: &mut impl BufRead) -> anyhow::Result<Option<String>> {
             return Ok(Some(String::from_utf8_lossy(line.trim_ascii()).into_owned()));
         }
     }
+}
+
+/// Copies the snapshot that follows `+FULLRESYNC` into a temporary file.
+pub(super) fn receive_file(
+    address: &str,
+    link: &mut Connection,
+    progress: &mut Progress,
+) -> anyhow::Result<SourceFile> {
+    let mut file = temporary_file()?;
+    receive(link, &mut file, &mut |bytes| {
+        progress.show(|| format!("receiving the snapshot of {address}: {}", mib(bytes)));
+    })?;
+    Ok(SourceFile::new(address, file))
 }
 
 /// Copies a snapshot into a file, and reports the bytes so far to `show`.
@@ -256,81 +356,7 @@ fn receive(
     Ok(file.set_len(received - marker.len() as u64)?)
 }
 
-/// A copy by `SCAN` and `DUMP`. A key may be found twice.
-struct Scan {
-    client: Client,
-    writer: Writer<File>,
-    /// Whether the server has `PEXPIRETIME`, as from Redis 7.0 on.
-    is_exact: bool,
-    keys: u64,
-}
-
-impl Scan {
-    fn functions(&mut self) -> anyhow::Result<()> {
-        match self.client.command(&[b"FUNCTION", b"DUMP"])? {
-            Value::Bulk(dump) => {
-                let payload =
-                    Payload::open(&dump).context("the dump of the functions is damaged")?;
-                payload.functions(dump.len() << 8)?.iter().for_each(|it| self.writer.functions(it));
-            }
-            reply if self.is_exact => {
-                let reply = for_people(&reply);
-                Progress::new().say(&format!("warning: no functions are copied: {reply}"));
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    fn database(&mut self, database: u64, show: &mut dyn FnMut(u64)) -> anyhow::Result<()> {
-        // A cluster has no `SELECT`, and lists database 0 first.
-        if database > 0 {
-            let reply = self.client.command(&[b"SELECT", database.to_string().as_bytes()])?;
-            ensure!(reply.as_error().is_none(), "SELECT failed: {}", for_people(&reply));
-        }
-        let mut cursor = b"0".to_vec();
-        loop {
-            let page = array(self.client.command(&[b"SCAN", &cursor, b"COUNT", PAGE_KEYS])?)?;
-            let [Value::Bulk(next), Value::Array(keys)] = &page[..] else {
-                bail!("invalid reply to SCAN")
-            };
-            self.page(database, &keys.iter().filter_map(Value::as_bytes).collect::<Vec<_>>())?;
-            show(self.keys);
-            if next == b"0" {
-                return Ok(());
-            }
-            cursor.clone_from(next);
-        }
-    }
-
-    fn page(&mut self, database: u64, keys: &[&[u8]]) -> anyhow::Result<()> {
-        let (mut requests, began_ms) = (Vec::new(), wall_ms());
-        let expiry: &[u8] = if self.is_exact { b"PEXPIRETIME" } else { b"PTTL" };
-        for &key in keys {
-            encode_command(&[b"DUMP", key], &mut requests);
-            encode_command(&[expiry, key], &mut requests);
-        }
-        self.client.send_encoded(&requests)?;
-        for &key in keys {
-            let failed = || format!("the key {} can't be read", shown(key));
-            let (dump, time) = match (self.client.reply()?, self.client.reply()?) {
-                // The key has gone since the scan.
-                (Value::Null, _) | (_, Value::Integer(-2)) => continue,
-                (Value::Bulk(dump), Value::Integer(time)) => (dump, u64::try_from(time).ok()),
-                (Value::Bulk(_), other) | (other, _) => {
-                    bail!("{}: {}", failed(), for_people(&other))
-                }
-            };
-            let expires_at_ms = time.map(|time| if self.is_exact { time } else { began_ms + time });
-            let payload = Payload::open(&dump).with_context(failed)?;
-            self.writer.key(database, key, expires_at_ms, payload.body).with_context(failed)?;
-            self.keys += 1;
-        }
-        Ok(())
-    }
-}
-
-fn info(client: &mut Client, section: &[u8]) -> anyhow::Result<String> {
+pub(super) fn info(client: &mut Client, section: &[u8]) -> anyhow::Result<String> {
     match client.command(&[b"INFO", section])? {
         Value::Bulk(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
         Value::Error(text) if text.starts_with("NOAUTH") => {
@@ -340,7 +366,7 @@ fn info(client: &mut Client, section: &[u8]) -> anyhow::Result<String> {
     }
 }
 
-fn array(reply: Value) -> anyhow::Result<Vec<Value>> {
+pub(super) fn array(reply: Value) -> anyhow::Result<Vec<Value>> {
     match reply {
         Value::Array(elements) => Ok(elements),
         other => bail!("the server answered {}", for_people(&other)),

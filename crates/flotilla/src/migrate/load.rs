@@ -70,7 +70,8 @@ struct Encoded {
 
 impl Loader {
     /// Prepares connections to the shards' leaders. `is_empty` says that the cluster has no keys.
-    pub(super) fn new(view: &ClusterView, login: &Login, is_empty: bool) -> Self {
+    /// `token` is that of [`Pipe::with_token`].
+    pub(super) fn new(view: &ClusterView, login: &Login, is_empty: bool, token: u64) -> Self {
         let addresses: Vec<_> = view.nodes.iter().map(|node| node.address.clone()).collect();
         let shards: Vec<_> = view.shards.iter().filter(|shard| !shard.ranges.is_empty()).collect();
         let per_shard = CONNECTIONS_MIN.div_ceil(shards.len().max(1));
@@ -83,7 +84,8 @@ impl Loader {
             }
             let leader = view.nodes.iter().position(|node| Some(node.id) == shard.leader);
             for _ in 0..per_shard.min(CONNECTIONS_MAX - all.len()) {
-                let mut pipe = Pipe::new(addresses.clone(), login.clone(), leader.unwrap_or(0));
+                let mut pipe = Pipe::new(addresses.clone(), login.clone(), leader.unwrap_or(0))
+                    .with_token(token);
                 let ((sender, batches), report) = (channel::<Batch>(), report.clone());
                 std::thread::spawn(move || {
                     for batch in batches {

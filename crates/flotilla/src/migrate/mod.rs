@@ -6,6 +6,7 @@
 //! | a first pass verifies the files, and names the keys that a cluster can't hold | [`dataset`], [`findings`] |
 //! | the commands of an append-only file become a snapshot | [`replay`] |
 //! | each key of the snapshots becomes commands, which are safe to repeat | [`encode`], [`load`] |
+//! | a live server's later writes are applied exactly once | [`follow`] |
 //!
 //! An export converts a backup into a snapshot. A comparison reads the snapshots of both sides.
 
@@ -18,9 +19,11 @@ mod dataset;
 mod encode;
 mod filter;
 mod findings;
+mod follow;
 mod live;
 mod load;
 mod replay;
+mod scan;
 mod source;
 
 use std::fs::File;

@@ -38,7 +38,7 @@ pub(super) struct Log {
 }
 
 /// The role of a command in a replay.
-enum Step<'a> {
+pub(super) enum Step<'a> {
     Select(u64),
     Begin,
     Commit,
@@ -55,13 +55,13 @@ enum Step<'a> {
 }
 
 impl<'a> Step<'a> {
-    fn of(args: Args<'a>) -> Self {
+    pub(super) fn of(args: Args<'a>) -> Self {
         let number = || str::from_utf8(args.get(1)?).ok()?.parse().ok();
         match &args.get(0).unwrap_or_default().to_ascii_lowercase()[..] {
             b"select" => return Self::Select(number().unwrap_or(u64::MAX)),
             b"multi" => return Self::Begin,
             b"exec" => return Self::Commit,
-            b"script" | b"ping" | b"publish" => return Self::Nothing,
+            b"script" | b"ping" | b"publish" | b"spublish" | b"replconf" => return Self::Nothing,
             _ => {}
         }
         // An unknown command fails in the replay. Its first argument is most likely its key.
@@ -176,7 +176,8 @@ fn apply(replay: &mut Replay, args: Args<'_>, unsupported: &mut Unsupported) {
     }
 }
 
-fn reject(args: Args<'_>, database: u64, reason: &str, unsupported: &mut Unsupported) {
+/// Names the keys of a command as unsupported.
+pub(super) fn reject(args: Args<'_>, database: u64, reason: &str, unsupported: &mut Unsupported) {
     let keys = match Step::of(args) {
         Step::Keys(keys) => keys,
         Step::EachKey(width) => args.iter().skip(1).step_by(width).collect(),

@@ -13,7 +13,7 @@ use flotilla_cli::progress::Progress;
 use flotilla_rdb::aof::{self, Commands};
 use flotilla_rdb::{Reader, Record, is_snapshot};
 
-use super::live::{self, SourceLogin};
+use super::live::{Live, SourceLogin};
 use super::{temporary_file, temporary_trouble};
 use crate::command_line::Url;
 
@@ -63,7 +63,7 @@ impl Sources {
         for path in &self.sources {
             let text = path.to_str().unwrap_or_default();
             if let Some(url) = Url::parse(text) {
-                let files = live::fetch(&url, &self.source_login, progress)?;
+                let files = Live::new(&url, &self.source_login)?.fetch(progress)?;
                 sources.extend(files.into_iter().map(|file| vec![file]));
             } else if text.contains("://") {
                 bail!("a source's URL must begin with redis:// or rediss://");
@@ -79,6 +79,13 @@ impl Sources {
             }
         }
         Ok(sources)
+    }
+
+    /// The source of `--follow`.
+    pub(super) fn only_server(&self) -> anyhow::Result<Live> {
+        let [path] = &self.sources[..] else { bail!("--follow takes one source") };
+        let url = path.to_str().and_then(Url::parse);
+        Live::new(&url.context("--follow needs a redis:// or rediss:// URL")?, &self.source_login)
     }
 }
 

@@ -30,7 +30,7 @@ use serde_json::json;
 use self::batch::Batch;
 use self::mark::Mark;
 pub(crate) use self::mark::key_count;
-pub(crate) use self::pipe::Pipe;
+pub(crate) use self::pipe::{Pipe, Requests};
 use self::users::Users;
 use self::write::{Tally, compare, write};
 use crate::arguments::Restore;

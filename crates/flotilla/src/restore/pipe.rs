@@ -25,6 +25,7 @@ pub(crate) struct Pipe {
     /// The index of the address to use, modulo the number of addresses.
     next: usize,
     open: Option<Client>,
+    token: u64,
 }
 
 /// The encoded commands of requests that are sent together. A request may have several commands.
@@ -46,12 +47,33 @@ impl Requests {
         encode_command(words, &mut self.bytes);
         self.commands += 1;
     }
+
+    /// The number of commands.
+    pub(crate) fn count(&self) -> usize {
+        self.commands
+    }
 }
 
 impl Pipe {
     /// Creates an unconnected pipe, which starts with the address at index `first`.
     pub(crate) fn new(addresses: Vec<String>, login: Login, first: usize) -> Self {
-        Self { addresses, login, next: first, open: None }
+        Self { addresses, login, next: first, open: None, token: 0 }
+    }
+
+    /// Makes each connection that of the importer with this token, unless the token is 0.
+    pub(crate) fn with_token(self, token: u64) -> Self {
+        Self { token, ..self }
+    }
+
+    /// Sends commands that are not safe to repeat, on the connection of the last request. The error
+    /// is a transient one, after which their outcome is unknown.
+    pub(crate) fn ask_once(&mut self, requests: &Requests) -> Result<Vec<Value>, String> {
+        let open = self.open.as_mut().ok_or("the connection broke")?;
+        let replies: anyhow::Result<Vec<Value>> = open
+            .send_encoded(&requests.bytes)
+            .and_then(|()| (0..requests.commands).map(|_| open.reply()).collect());
+        let replies = replies.map_err(|error| self.lost(&error))?;
+        replies.iter().find_map(passing).map(str::to_owned).map_or(Ok(replies), Err)
     }
 
     /// Sends one command, retrying after transient errors.
@@ -145,7 +167,17 @@ impl Pipe {
     fn send(&mut self, bytes: &[u8]) -> anyhow::Result<&mut Client> {
         if self.open.is_none() {
             let address = &self.addresses[self.next % self.addresses.len()];
-            self.open = Some(self.login.connect(address, ANSWER_TIMEOUT)?);
+            let mut client = self.login.connect(address, ANSWER_TIMEOUT)?;
+            if self.token > 0 {
+                let token = self.token.to_string();
+                // A user without this right learns of it at the reservation.
+                if let Some(error) =
+                    passing(&client.command(&[b"FLOTILLA", b"IMPORTER", token.as_bytes()])?)
+                {
+                    bail!("{error}");
+                }
+            }
+            self.open = Some(client);
         }
         let open = self.open.as_mut().expect("it was opened just now");
         open.send_encoded(bytes)?;

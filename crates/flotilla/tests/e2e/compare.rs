@@ -13,7 +13,8 @@ use crate::support::{Nodes, PortRange, Wire, wait_for};
 
 mod grammar;
 
-use grammar::{BUSY_STREAM, COMMANDS, FAR_STREAM, UNLIKE_REDIS_8, word};
+pub(crate) use grammar::BUSY_STREAM;
+use grammar::{COMMANDS, FAR_STREAM, UNLIKE_REDIS_8, word};
 
 /// Commands between two `FLUSHALL`.
 const ROUND: usize = 60;
@@ -34,7 +35,7 @@ fn for_version(mut words: Vec<Vec<u8>>, version: &str) -> Vec<Vec<u8>> {
 }
 
 /// A command by its line.
-fn command(line: &str, random: &mut Random) -> Vec<Vec<u8>> {
+pub(crate) fn command(line: &str, random: &mut Random) -> Vec<Vec<u8>> {
     let (mut words, mut repeated) = (Vec::new(), None);
     let mut rest = line;
     while !rest.is_empty() {
@@ -107,7 +108,7 @@ impl Drop for Redis {
 
 /// The lines for a Redis of this version, which are without it, and whether their replies have an
 /// order.
-fn lines_for(version: &str) -> Vec<(&'static str, bool)> {
+pub(crate) fn lines_for(version: &str) -> Vec<(&'static str, bool)> {
     let for_it = |line: &&'static str| match line.split_once(' ') {
         Some((since, line)) if since.starts_with(['7', '8']) => (since <= version).then_some(line),
         _ => Some(*line),

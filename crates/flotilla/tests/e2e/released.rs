@@ -286,3 +286,13 @@ fn a_log_with_evictions_replays_and_its_settings_are_restored() {
         assert!(info.contains(line), "{line} is not in {info}");
     }
 }
+
+#[test]
+#[ignore = "needs xz"]
+fn a_snapshot_with_paused_expiry_and_a_log_with_a_feed_replay() {
+    let data = unpack("following-of-level-2.tar.xz");
+    let (backup, target) = (data.path().join("backup"), Nodes::start(1));
+    succeeded(from_data(&[data.path().join("n1")], &backup));
+    succeeded(restore(target.port(1), &backup, &[]));
+    assert_eq!(Wire::connect(target.port(1)).expect("the port is open").say("INCR late"), "3");
+}

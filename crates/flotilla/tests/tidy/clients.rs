@@ -11,7 +11,7 @@ const LAYERS: [&str; 8] = [
     "connection",
     "requests",
     "documents plan pubsub tracking",
-    "coordinator sentinel users",
+    "coordinator redis_replicas sentinel users",
     "blocking local scripts",
     "exec",
 ];

@@ -131,6 +131,7 @@ pub enum DebugVerb {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlotillaVerb {
     Change,
+    Importer,
     Status,
     Upgrade,
 }

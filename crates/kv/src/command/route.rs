@@ -31,6 +31,19 @@ pub enum Route {
     Subscribe(SubscriptionKind),
     /// The node removes subscriptions of the client.
     Unsubscribe(SubscriptionKind),
+    /// The node serves a Redis that replicates the cluster.
+    Replica(ReplicaVerb),
+}
+
+/// A command that a Redis sends to its master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaVerb {
+    /// `REPLCONF`.
+    Configure,
+    /// `SYNC`.
+    Sync,
+    /// `PSYNC`.
+    PartialSync,
 }
 
 /// The meaning of the first argument of a command that calls a script.

@@ -6,6 +6,7 @@ use crate::args::Args;
 use crate::cache_settings::{POLICY, Policy, database_in, number_in};
 use crate::documents::{DocumentChange, DocumentKind, Kind};
 use crate::execute::{Failure, WriteCall};
+use crate::following::{IMPORTER, PAUSED};
 
 /// `FLOTILLA DOCUMENTS kind version|* [SET name value | DELETE name | CLEAR ...]`
 pub(crate) fn change(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -43,12 +44,37 @@ pub(crate) fn change_cache(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Resul
         }
         _ => return Err(Failure::Syntax),
     };
-    let change = match &value {
-        Some(value) => DocumentChange::Set(&name, value.as_bytes()),
-        None => DocumentChange::Delete(&name),
+    change_setting(call, &name, value.as_ref().map(String::as_bytes), out)
+}
+
+/// `FLOTILLA RESERVE token`
+pub(crate) fn reserve(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let token = number_in(call.arg(2)).ok_or(Failure::Syntax)?;
+    change_setting(call, IMPORTER, (token > 0).then_some(token.to_string().as_bytes()), out)
+}
+
+/// `FLOTILLA EXPIRY PAUSE|RESUME`
+pub(crate) fn switch_expiry(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    match &call.arg(2).to_ascii_lowercase()[..] {
+        b"pause" => return change_setting(call, PAUSED, Some(b""), out),
+        // A data shard has no other documents, and its writes are quicker without any.
+        b"resume" => call.state.documents.take_if(|it| it.pauses_expiry()),
+        _ => return Err(Failure::Syntax),
     };
+    encode::ok(out);
+    Ok(())
+}
+
+/// Sets or deletes a setting.
+fn change_setting(
+    call: &mut WriteCall<'_>,
+    name: &[u8],
+    value: Option<&[u8]>,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let change = value.map_or(DocumentChange::Delete(name), |it| DocumentChange::Set(name, it));
     let changed = call.state.documents.get_or_insert_default().change(Kind::SETTINGS, &[change]);
-    changed.expect("17 short settings are within the limits");
+    changed.expect("a few short settings are within the limits");
     encode::ok(out);
     Ok(())
 }

@@ -3,7 +3,8 @@
 use super::transactions::{two_phase, watch};
 use super::{NODE, READ, documents, functions, generic, stream};
 use crate::command::{
-    Category, Cost, Family, Flag, FlotillaVerb, KeyFlag, Local, Role, Route, Run, Spec,
+    Category, Combine, Cost, Family, Flag, FlotillaVerb, KeyFlag, Local, Merge, Role, Route, Run,
+    Spec,
 };
 use crate::scripts::eval;
 
@@ -136,6 +137,17 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         ..TRANSACTION
     },
     Spec {
+        name: "flotilla|expiry",
+        arity: 3,
+        summary: "Pauses or resumes the removal of expired keys, for `flotilla import --follow`.",
+        syntax: "PAUSE|RESUME",
+        level: 2,
+        difference: "Not in Redis.",
+        run: Run::Write(documents::switch_expiry),
+        route: Route::EveryShard(Merge::Combine(Combine::AllOk)),
+        ..TRANSACTION
+    },
+    Spec {
         name: "flotilla|finish",
         arity: 6,
         summary: "Ends a cross-shard transaction on this shard and releases its locks.",
@@ -162,6 +174,18 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         syntax: "node incarnation number home WAIT|TRY client",
         complexity: "That of the commands it holds keys for",
         ..TRANSACTION
+    },
+    Spec {
+        name: "flotilla|importer",
+        arity: 3,
+        flag_list: &[Flag::Admin, Flag::NoScript],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
+        summary: "Lets the connection write only while writes are reserved for this token.",
+        syntax: "token",
+        level: 2,
+        difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Importer)),
+        ..NODE
     },
     Spec {
         name: "flotilla|lastid",
@@ -197,6 +221,16 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         run: Run::Read(two_phase::mark),
         role: Role::Mark,
         ..READ
+    },
+    Spec {
+        name: "flotilla|reserve",
+        arity: 3,
+        summary: "Reserves all writes for the importer with this token; 0 ends the reservation.",
+        syntax: "token",
+        level: 2,
+        difference: "Not in Redis.",
+        run: Run::Write(documents::reserve),
+        ..TRANSACTION
     },
     Spec {
         name: "flotilla|resolve",

@@ -1,11 +1,11 @@
-//! The rows of [packs](pack), [peeks](peek) and [calls at home](home_call). They are in no family,
-//! so neither a client nor a script can name them.
+//! The rows of [packs](pack), [peeks](peek), [calls at home](home_call) and [feeds]. They are in
+//! no family, so neither a client nor a script can name them.
 
 use flotilla_shard::LEVEL_2;
 
-use super::NODE;
 use super::transactions::two_phase;
-use crate::command::{Cost, Role, Route, Run, Spec};
+use super::{NODE, feeds};
+use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec};
 use crate::compat::{Names, with_released_fields};
 use crate::execute::{home_call, lending, pack, peek};
 
@@ -69,12 +69,44 @@ const DELIVER: Spec = Spec {
     ..COMPUTE
 };
 
-pub(crate) static INTERNAL: [Spec; 7] = [
+const FEED_CLOSE: Spec = Spec {
+    name: "flotilla|feed_close",
+    arity: -3,
+    route: Route::Meta,
+    level: LEVEL_2,
+    run: Run::Write(feeds::close),
+    ..NODE
+};
+
+const FEED_ACK: Spec =
+    Spec { name: "flotilla|feed_ack", run: Run::Write(feeds::acknowledge), ..FEED_CLOSE };
+
+const FEED_EFFECTS: Spec =
+    Spec { name: "flotilla|feed_effects", run: Run::Read(feeds::effects), ..FEED_CLOSE };
+
+/// Locks whole shards, so that no transaction straddles the start of a feed.
+const FEED_OPEN: Spec = Spec {
+    name: "flotilla|feed_open",
+    route: Route::EveryShard(Merge::Combine(Combine::AllOk)),
+    run: Run::Write(feeds::open),
+    ..FEED_CLOSE
+};
+
+/// Waits for that lock, since a secondary opens its feed only at the decision.
+const FEED_COPY: Spec =
+    Spec { name: "flotilla|feed_copy", run: Run::Read(feeds::copy), ..FEED_OPEN };
+
+pub(crate) static INTERNAL: [Spec; 12] = [
     with_released_fields(&PEEK, &Names::NONE),
     with_released_fields(&LEND, &Names::NONE),
     with_released_fields(&COMPUTE_READ_ONLY, &Names::NONE),
     with_released_fields(&COMPUTE, &Names::NONE),
     with_released_fields(&DELIVER, &Names::NONE),
+    with_released_fields(&FEED_OPEN, &Names::NONE),
+    with_released_fields(&FEED_COPY, &Names::NONE),
+    with_released_fields(&FEED_EFFECTS, &Names::NONE),
+    with_released_fields(&FEED_ACK, &Names::NONE),
+    with_released_fields(&FEED_CLOSE, &Names::NONE),
     with_released_fields(
         &Spec { name: "flotilla|pack", run: Run::Write(pack::write), ..PACK },
         &Names::NONE,

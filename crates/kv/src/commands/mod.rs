@@ -21,6 +21,7 @@ mod bitmap;
 mod cluster;
 mod connection;
 mod documents;
+mod feeds;
 mod flotilla;
 mod functions;
 mod geo;
@@ -28,6 +29,7 @@ mod hash;
 mod hyperloglog;
 mod monitoring;
 mod pubsub;
+mod replication;
 mod scripting;
 mod server;
 mod set;
@@ -35,14 +37,14 @@ mod sorted_set;
 
 use crate::args::Args;
 use crate::command::{
-    Combine, Cost, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Reach, Role,
-    Route, Run, Spec, Timeout,
+    Combine, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Reach,
+    Role, Route, Run, Spec, Timeout,
 };
 use crate::parse::parse_i64;
 use crate::values::Value;
 
 /// The rows of each family, in the order of the documentation.
-pub(crate) static FAMILIES: [&[Spec]; 18] = [
+pub(crate) static FAMILIES: [&[Spec]; 19] = [
     string::table::COMMANDS,
     bitmap::table::COMMANDS,
     hyperloglog::table::COMMANDS,
@@ -59,6 +61,7 @@ pub(crate) static FAMILIES: [&[Spec]; 18] = [
     connection::COMMANDS,
     acl::COMMANDS,
     server::COMMANDS,
+    replication::COMMANDS,
     monitoring::COMMANDS,
     cluster::COMMANDS,
 ];
@@ -73,6 +76,7 @@ pub(crate) const NODE: Spec = Spec {
     role: Role::Plain,
     passwords: Passwords::None,
     events: Events::None,
+    effect: Effect::Command,
     work_by_options: None,
     key_flags_by_options: None,
     first_key: 0,

@@ -35,8 +35,7 @@ const FLUSH: Spec = Spec {
     since: "1.0.0",
     family: Family::Server,
     complexity: "O(1), the memory is given back in slices afterwards",
-    difference: "Not atomic across shards: each shard is flushed separately. `ASYNC` and `SYNC` \
-                 behave the same.",
+    difference: "`ASYNC` and `SYNC` behave the same.",
     run: Run::Write(whole::flushall),
     route: Route::EveryShard(Merge::Combine(Combine::AllOk)),
     ..NODE
@@ -173,7 +172,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         categories: &[Category::Admin, Category::Fast, Category::Dangerous],
         summary: "Returns the node's role in the terms of Redis's replication.",
         since: "2.8.12",
-        difference: "Agrees with `INFO replication`: a node is a master without replicas, except \
+        difference: "Agrees with `INFO replication`: a node is a master, except \
                      on the cluster port of a node that leads no shard.",
         route: Route::Local(Local::Role),
         ..ADMIN

@@ -125,6 +125,7 @@ impl<'a> LentValue<'a> {
         let (slot, keyspace) = (slot_of(self.key), &mut state.keyspace);
         if !self.exists() {
             keyspace.remove(keyspace.table(slot, self.database), self.key, now_ms);
+            keyspace.feed_removal(keyspace.table(slot, self.database), self.key);
             return true;
         }
         let at = self.expires_at_ms.to_string();

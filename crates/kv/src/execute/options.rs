@@ -4,6 +4,7 @@
 use super::number::integer;
 use super::{Failure, WriteCall};
 use crate::args::ArgsIter;
+use crate::scope::Scope;
 
 /// The unit of an expiry argument, relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -241,8 +242,9 @@ impl WriteCall<'_> {
     /// shard's clock may be ahead of that (P9).
     pub(crate) fn shard_ms(&self, unit: Unit, number: i64) -> Option<i64> {
         let ms = if unit.is_milliseconds() { number } else { number.checked_mul(1000)? };
-        let from_ms =
-            if unit.is_relative() { self.scope.now_ms } else { self.state.keyspace.ahead_ms };
+        let Scope { now_ms, ttl_clock_ms, .. } = *self.scope;
+        let now_ms = if self.state.pauses_expiry() { ttl_clock_ms } else { now_ms };
+        let from_ms = if unit.is_relative() { now_ms } else { self.state.keyspace.ahead_ms };
         ms.checked_add(i64::try_from(from_ms).ok()?)
     }
 }

@@ -70,6 +70,11 @@ pub(crate) fn work_max() -> usize {
     FULL_LIMIT.get().min(LOWERED_LIMIT.get())
 }
 
+/// The lowered limit on elements; `usize::MAX` if there is none.
+pub(crate) fn lowered_limit() -> usize {
+    LOWERED_LIMIT.get()
+}
+
 /// The length in bytes that the reply of the running command may have.
 #[inline]
 pub(crate) fn reply_max() -> usize {

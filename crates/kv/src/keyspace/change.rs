@@ -34,6 +34,18 @@ impl Change<'_> {
             if let Some(changed) = &mut observers.changed_keys {
                 changed.push(key, ChangeKind::Applied);
             }
+            if let Some(feeds) = &mut observers.feeds {
+                feeds.touched.push((self.at, hash));
+                self.save_for_copies(hash, key);
+            }
+        }
+    }
+
+    /// Saves a key for the copies of feeds, before a change that calls `touch` only afterwards.
+    #[inline]
+    fn save_for_copies(&mut self, hash: u64, key: &[u8]) {
+        if let Some(feeds) = self.observers.as_mut().and_then(|it| it.feeds.as_mut()) {
+            feeds.before_change((self.at, hash), key, self.table.find(hash, key));
         }
     }
 
@@ -77,6 +89,7 @@ impl Change<'_> {
         bucket: Bucket,
         edit: impl FnOnce(&mut T) -> R,
     ) -> R {
+        self.save_for_copies(hash, key);
         if let Some(snapshot_view) = &mut self.snapshot_view
             && snapshot_view.needs_item(self.at, hash, key)
             && let Some(item) = self.table.tree_item(hash, bucket).and_then(Item::share)
@@ -154,6 +167,7 @@ impl Change<'_> {
     }
 
     pub(super) fn overwrite(mut self, hash: u64, key: &[u8], offset: usize, part: &[u8]) -> bool {
+        self.save_for_copies(hash, key);
         let is_needed = self
             .snapshot_view
             .as_ref()

@@ -61,6 +61,7 @@ impl Keyspace {
             return;
         }
         self.touch_all_in(|at| at.database() == database, &[]);
+        self.save_for_copies(database);
         for number in 0..PAGES {
             let Some(page) = self.slots.page_mut(database, number).take() else { continue };
             match &mut self.snapshot_view {

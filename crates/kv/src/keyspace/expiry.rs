@@ -40,7 +40,10 @@ impl Keyspace {
             }
             let (key, is_gone) = self.change(at, |mut change| change.remove_earliest(now_ms));
             self.expired += u64::from(is_gone);
-            if !is_gone {
+            if is_gone {
+                self.feed_removal(at, &key);
+            } else {
+                self.feed_expired_fields((at, &key), now_ms, FIELDS_PER_PURGE);
                 let purge = |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE);
                 self.edit(at, &key, now_ms, purge).expect("only a hash has expiring fields");
             }
@@ -52,6 +55,12 @@ impl Keyspace {
             }
         }
         at_most
+    }
+
+    /// The latest time up to `now_ms` at which a key has not expired.
+    pub(crate) fn last_ms_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
+        let expires_at_ms = self.find(at, key, 0).and_then(|entry| entry.expires_at_ms);
+        expires_at_ms.map_or(now_ms, |at_ms| now_ms.min(at_ms - 1))
     }
 
     /// When the next key expires, in Unix milliseconds; in the past if keys wait to be purged.

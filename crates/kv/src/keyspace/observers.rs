@@ -1,11 +1,12 @@
 //! Observers of key changes: watches, blocked clients, keyspace notifications, clients that cache
-//! values, eviction, and the undo log.
+//! values, eviction, feeds, and the undo log.
 
 use std::collections::BTreeSet;
 
 use flotilla_shard::Slot;
 
 use super::changed_keys::ChangedKeys;
+use super::feeds::Feeds;
 use super::slots::TableId;
 use super::undo::Undo;
 use super::usage::Usage;
@@ -32,6 +33,7 @@ pub(super) struct Observers {
     pub(super) changed_keys: Option<ChangedKeys>,
     /// The uses of keys, on a leader that may evict keys.
     pub(super) usage: Option<Usage>,
+    pub(super) feeds: Option<Box<Feeds>>,
 }
 
 /// A key event, as in Redis's keyspace notifications.
@@ -67,6 +69,7 @@ impl Observers {
             && self.events.is_none()
             && self.changed_keys.is_none()
             && self.usage.is_none()
+            && self.feeds.is_none()
     }
 
     /// Notifies the observers that a key has changed.
@@ -135,6 +138,12 @@ impl super::Keyspace {
     #[inline]
     pub(crate) fn has_listeners(&self) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.events.is_some())
+    }
+
+    /// Whether keyspace events or effects are recorded.
+    #[inline]
+    pub(crate) fn records_commands(&self) -> bool {
+        self.observers.as_ref().is_some_and(|it| it.events.is_some() || it.feeds.is_some())
     }
 
     /// Starts or stops recording keyspace events.

@@ -30,6 +30,8 @@ pub(super) struct Undo {
     events: usize,
     /// Number of recorded changes of keys at that moment.
     changed_keys: usize,
+    /// Bytes of effects at that moment.
+    effects: usize,
     /// The databases that the attempt has swapped, in order.
     swaps: Vec<(u8, u8)>,
     /// The watches before the first of these swaps.
@@ -176,7 +178,9 @@ impl Keyspace {
         let observers = self.observers.get_or_insert_default();
         let events = observers.events.as_ref().map_or(0, Vec::len);
         let changed_keys = observers.changed_keys.as_ref().map_or(0, ChangedKeys::len);
-        observers.undo = Some(Undo { events, changed_keys, covers_flushes, ..Undo::default() });
+        let effects = observers.feeds.as_ref().map_or(0, |feeds| feeds.len());
+        observers.undo =
+            Some(Undo { events, changed_keys, effects, covers_flushes, ..Undo::default() });
     }
 
     /// Commits the changes of the current attempt and notifies the observers. Does nothing if no
@@ -206,6 +210,9 @@ impl Keyspace {
         }
         if let Some(changed_keys) = &mut observers.changed_keys {
             changed_keys.truncate(undo.changed_keys);
+        }
+        if let Some(feeds) = &mut observers.feeds {
+            feeds.truncate(undo.effects);
         }
         for ((at, hash), kept) in undo.kept {
             for kept in kept {

@@ -114,6 +114,7 @@ impl Keyspace {
             name.clone_into(&mut key);
             self.change(at, |mut change| change.remove_item(hash, &key));
             self.evicted += 1;
+            self.feed_removal(at, &key);
             if self.has_listeners() {
                 self.emit_event(at, &key, "evicted");
             }

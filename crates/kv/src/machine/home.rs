@@ -19,6 +19,7 @@ use crate::entry::ChunkCommand;
 use crate::execute::home_call::{HomeCall, HomeReply, Parcels};
 use crate::execute::lending::{self, LentValue, Loan};
 use crate::execute::{MAX_REPLY_BYTES, take_work};
+use crate::feed::Tag;
 use crate::keyspace::TableId;
 use crate::limits::SHORT_ELEMENTS_MAX;
 use crate::scope::{Scope, SlotSet};
@@ -88,6 +89,7 @@ impl Execution<'_> {
         attempt: Attempt,
     ) -> (Attempt, Option<HomeReply>) {
         let expired: Vec<_> = lent_to(call).filter(|value| self.has_expired(*value)).collect();
+        self.state.keyspace.end_unit();
         self.state.keyspace.begin_attempt(true);
         for value in expired {
             // The key's own shard must not show it again.
@@ -106,7 +108,8 @@ impl Execution<'_> {
         if !attempt.has_failed() {
             if let Some(results) = self.changed_values(call).filter(fits) {
                 self.state.keyspace.keep_attempt();
-                let shards = call.parcels.iter().map(|(shard, _)| *shard).collect();
+                let shards: Vec<u32> = call.parcels.iter().map(|(shard, _)| *shard).collect();
+                self.state.keyspace.mark_unit(Tag::Committed, || call.id.feed_words(&shards));
                 let outcomes = &mut self.state.transactions.outcomes;
                 outcomes.commit(call.id, shards, self.clock_ms);
                 outcomes.keep_results(call.id, results.clone());
@@ -243,11 +246,11 @@ impl Execution<'_> {
     /// them is malformed; its key then keeps its value.
     pub(super) fn store_results(&mut self, parcel: &[u8], now_ms: u64) -> bool {
         self.state.context.level = self.state.context.level.max(LEVEL_2);
-        let mut are_stored = true;
+        let (mut are_stored, clock_ms) = (true, self.state.expiry_clock(now_ms));
         for value in LentValue::all(parcel) {
             let (at, is_stored) = (self.table_of(value), value.store(self.state, now_ms));
             // A write breaks watches, also if the key was absent before and is absent afterwards.
-            if is_stored && self.state.keyspace.find(at, value.key, now_ms).is_none() {
+            if is_stored && self.state.keyspace.find(at, value.key, clock_ms).is_none() {
                 self.state.keyspace.set(at, value.key, b"", None);
                 self.state.keyspace.remove(at, value.key, now_ms);
             }
@@ -258,7 +261,8 @@ impl Execution<'_> {
 
     /// Whether a stored lent value has expired by this shard's clock.
     fn has_expired(&self, value: LentValue<'_>) -> bool {
-        let found = self.state.keyspace.find(self.table_of(value), value.key, self.clock_ms);
+        let clock_ms = self.state.expiry_clock(self.clock_ms);
+        let found = self.state.keyspace.find(self.table_of(value), value.key, clock_ms);
         value.exists() && found.is_none()
     }
 

@@ -141,7 +141,7 @@ pub(super) fn locks_of(
         } else if *slot != WHOLE_SHARD {
             let named = spec.keys(*args).into_iter().flatten();
             keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
-        } else if !spec.is_own() {
+        } else if !spec.is_own() || spec.merge_of_shards().is_some() {
             whole = true;
         } else if let Some(watcher) = two_phase::watcher_in(*args) {
             keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());

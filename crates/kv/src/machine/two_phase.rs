@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
-use flotilla_shard::{LEVEL_2, Slot};
+use flotilla_shard::{LEVEL_2, META, Slot};
 
 use super::answers::AnswerSink;
 use super::batch::{Execution, scope_of};
@@ -14,6 +14,7 @@ use crate::commands::transactions::two_phase::{ABORTED, Finish, Hold};
 use crate::entry::Chunk;
 use crate::execute::home_call::{HomeReply, is_home_call};
 use crate::execute::lending::is_too_large;
+use crate::feed::Tag;
 use crate::limits::DRY_RUN_BYTES_MAX;
 use crate::transactions::{Place, Prepared, State};
 
@@ -80,6 +81,8 @@ impl Execution<'_> {
         request: LockRequest,
         sink: &AnswerSink<'_>,
     ) {
+        self.state.keyspace.end_unit();
+        self.state.keyspace.mark_unit(Tag::Prepared, || prepared.id.feed_words(&[]));
         let (LockRequest { place, locks }, state) = (request, State::Holds(prepared));
         let group = bytes_of(sink.head, 0, group);
         self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
@@ -143,6 +146,11 @@ impl Execution<'_> {
         if !finish.is_committed {
             return true;
         }
+        self.state.keyspace.end_unit();
+        // Shard 0 has no feed in which its commit could appear.
+        if held.primary != META.0 {
+            self.state.keyspace.mark_unit(Tag::Finished, || finish.id.feed_words(&[]));
+        }
         let present = self.state.switch_to(held.context);
         let mut replies = Vec::new();
         let commands: Group<'_> = Chunk::validated(&group).commands().skip(1).collect();
@@ -156,6 +164,7 @@ impl Execution<'_> {
         }
         let is_stored = finish.results.is_none_or(|it| self.store_results(it, held.context.now_ms));
         self.state.switch_to(present);
+        self.state.keyspace.end_unit();
         is_stored
     }
 }

@@ -363,7 +363,10 @@ impl<'a, 'b> Runner<'a, 'b> {
         }
         // As in Redis, a script that has written goes on, since stopping would leave half of it.
         let growth_error = self.setting.growth_error.filter(|_| !self.has_written);
-        if let Some(text) = growth_error.filter(|_| spec.has(Flag::DenyOom)) {
+        let refuses = |text: &&str| {
+            spec.has(Flag::DenyOom) || (spec.is_write() && text.starts_with("READONLY "))
+        };
+        if let Some(text) = growth_error.filter(refuses) {
             return Some(text.to_owned());
         }
         if spec.argument_error.is_some() && spec.level_of(args) > self.host.level {

@@ -16,7 +16,7 @@
 //! |---|---|---|
 //! | `U` | the SHA-1 of the permissions | the permissions; empty if the shard has cached them |
 //! | `L` | empty | a lower instruction limit for a long script, 8 bytes |
-//! | `G` | empty | the error for commands that add data |
+//! | `G` | empty | the error for commands that add data; with the code `READONLY`, for all writes |
 //! | `C`, `S`, `P` | a channel, shard channel or pattern | its subscribers, 8 bytes |
 //! | `A` | a node-local command | the node's reply |
 

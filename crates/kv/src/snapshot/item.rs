@@ -6,13 +6,7 @@ use super::SnapshotKey;
 use crate::hashing::KeyHasher;
 use crate::values::serialize::{Loss, Serializer, Server};
 use crate::values::stream::stream_of;
-use crate::values::{Hash, Kind, Value, hash};
-
-/// Maximum number of collection entries that one command adds.
-const ENTRIES_PER_COMMAND: usize = 1_000;
-
-/// A command ends once its arguments reach this many bytes.
-const BYTES_PER_COMMAND: usize = 256 << 10;
+use crate::values::{Hash, Value, hash};
 
 /// A key in a snapshot with its value.
 #[derive(Clone, Copy, Debug)]
@@ -95,44 +89,7 @@ impl<'a> SnapshotItem<'a> {
         if let Some(stream) = stream_of(value) {
             return stream.commands(key, wall_ms, emit);
         }
-        let name: &[u8] = match value.kind() {
-            None => b"SET",
-            Some(Kind::Hash | Kind::ExpiringHash) => b"HSET",
-            Some(Kind::List) => b"RPUSH",
-            Some(Kind::Set) => b"SADD",
-            Some(Kind::SortedSet) => b"ZADD",
-            Some(Kind::Stream) => return,
-        };
-        if let Value::String(value) = value {
-            return emit(&[name, key, value]);
-        }
-        // The texts of one command are stored back to back.
-        let (mut texts, mut ends, mut entries) = (Vec::new(), Vec::new(), 0);
-        let mut end_command = |texts: &mut Vec<u8>, ends: &mut Vec<usize>| {
-            let mut words = vec![name, key];
-            let mut start = 0;
-            for &end in &*ends {
-                words.push(&texts[start..end]);
-                start = end;
-            }
-            if !ends.is_empty() {
-                emit(&words);
-            }
-            texts.clear();
-            ends.clear();
-        };
-        value.each_entry(&mut |entry| {
-            for text in entry {
-                texts.extend_from_slice(text);
-                ends.push(texts.len());
-            }
-            entries += 1;
-            if entries == ENTRIES_PER_COMMAND || texts.len() >= BYTES_PER_COMMAND {
-                end_command(&mut texts, &mut ends);
-                entries = 0;
-            }
-        });
-        end_command(&mut texts, &mut ends);
+        value.adding_commands(key, emit);
         for (at_ms, field) in hash::expiries(value) {
             let at_ms = wall_ms(at_ms).to_string();
             emit(&[b"HPEXPIREAT", key, at_ms.as_bytes(), b"FIELDS", b"1", &field]);

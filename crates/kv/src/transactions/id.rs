@@ -1,6 +1,6 @@
 //! Transaction ids.
 
-use crate::args::{Args, Malformed, Reader};
+use crate::args::{Args, ArgsBuf, Malformed, Reader};
 use crate::keyspace::Watcher;
 
 /// Identifies a cross-shard transaction.
@@ -26,6 +26,14 @@ impl TransactionId {
         out.extend_from_slice(&self.node.to_le_bytes());
         out.extend_from_slice(&self.incarnation.to_le_bytes());
         out.extend_from_slice(&self.number.to_le_bytes());
+    }
+
+    /// The words that end a unit of this transaction in a [feed](crate::feed).
+    pub(crate) fn feed_words(self, shards: &[u32]) -> ArgsBuf {
+        let mut id = Vec::new();
+        self.write_to(&mut id);
+        let shards: Vec<u8> = shards.iter().flat_map(|shard| shard.to_le_bytes()).collect();
+        ArgsBuf::from_slices(&[&id, &shards])
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {

@@ -95,7 +95,8 @@ pub(crate) fn first_expiry_ms(value: Value<'_>) -> Option<u64> {
     first
 }
 
-fn each_expiry(value: Value<'_>, visitor: &mut dyn FnMut(u64, &[u8]) -> bool) {
+/// Passes the expiring fields to `visitor`, earliest first, until `visitor` returns `false`.
+pub(crate) fn each_expiry(value: Value<'_>, visitor: &mut dyn FnMut(u64, &[u8]) -> bool) {
     match value {
         Value::Packed(Kind::ExpiringHash, bytes) => {
             let entries = Rows::<2>::Packed(packed::row(parts(bytes).1)).entries(0);

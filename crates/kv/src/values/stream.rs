@@ -19,6 +19,7 @@
 //! Tags 5 and 6, the mark of the index and pending entries without a consumer exist from feature
 //! level 2 on.
 
+mod changes;
 mod commands;
 mod entries;
 mod group;
@@ -32,6 +33,7 @@ mod summed;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub(crate) use changes::OWNER_OF_RELEASED;
 pub(crate) use entries::{Entries, Head};
 pub(crate) use group::{Consumer, Delivery, Group};
 pub(crate) use id::StreamId;

@@ -7,7 +7,56 @@ use super::stream::stream_of;
 use super::{Kind, Large, Rows, Value, packed};
 use crate::hashing::{chain, hash_words};
 
+/// Maximum number of collection entries that one command adds.
+const ENTRIES_PER_COMMAND: usize = 1_000;
+
+/// A command ends once its arguments reach this many bytes.
+const BYTES_PER_COMMAND: usize = 256 << 10;
+
 impl Value<'_> {
+    /// Passes to `emit` the commands that add this value to a new key, without any expiry. A stream
+    /// has its own commands.
+    pub(crate) fn adding_commands(&self, key: &[u8], emit: &mut dyn FnMut(&[&[u8]])) {
+        let name: &[u8] = match self.kind() {
+            None => b"SET",
+            Some(Kind::Hash | Kind::ExpiringHash) => b"HSET",
+            Some(Kind::List) => b"RPUSH",
+            Some(Kind::Set) => b"SADD",
+            Some(Kind::SortedSet) => b"ZADD",
+            Some(Kind::Stream) => return,
+        };
+        if let Self::String(value) = *self {
+            return emit(&[name, key, value]);
+        }
+        // The texts of one command are stored back to back.
+        let (mut texts, mut ends, mut entries) = (Vec::new(), Vec::new(), 0);
+        let mut end_command = |texts: &mut Vec<u8>, ends: &mut Vec<usize>| {
+            let mut words = vec![name, key];
+            let mut start = 0;
+            for &end in &*ends {
+                words.push(&texts[start..end]);
+                start = end;
+            }
+            if !ends.is_empty() {
+                emit(&words);
+            }
+            texts.clear();
+            ends.clear();
+        };
+        self.each_entry(&mut |entry| {
+            for text in entry {
+                texts.extend_from_slice(text);
+                ends.push(texts.len());
+            }
+            entries += 1;
+            if entries == ENTRIES_PER_COMMAND || texts.len() >= BYTES_PER_COMMAND {
+                end_command(&mut texts, &mut ends);
+                entries = 0;
+            }
+        });
+        end_command(&mut texts, &mut ends);
+    }
+
     /// A hash of the contents only, equal in all clusters. It ignores the form, the order of fields
     /// and members, and the expiry times of fields.
     pub(crate) fn contents_digest(&self) -> u64 {

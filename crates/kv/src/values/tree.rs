@@ -12,6 +12,7 @@
 //! node holds the number of entries under each child; the entries under a child are at or above its
 //! separator, and below the next child's separator. The separator of a first child is never used.
 
+mod differences;
 mod journal;
 
 use std::cmp::Ordering;

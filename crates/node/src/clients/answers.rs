@@ -209,6 +209,11 @@ impl Clients {
     pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
         self.pubsub.on_final_reply(conn, place, reply);
         let Some(caller) = self.connections.get_mut(conn) else { return };
+        if caller.client.is_replica()
+            && let Some(answer) = self.redis_replicas.on_opened(&mut caller.client, reply)
+        {
+            return caller.client.fill(place, &answer);
+        }
         if caller.changes_documents() && !is_error(reply) {
             return self.documents.delay_reply(conn, place, reply);
         }
@@ -254,6 +259,9 @@ impl Clients {
             }
             ReplyTo::Users { number } => {
                 self.on_users_reply(cx, number, ShardReply::parse(shard, reply));
+            }
+            ReplyTo::Feed { replica } => {
+                self.redis_replicas.on_page(replica, ShardReply::parse(shard, reply));
             }
             ReplyTo::QuorumCheck => cx.quorum_checks.on_reply(shard, is_error(reply)),
         }

@@ -22,6 +22,7 @@
 //! | blocked on a key | on arrival, and when the user changes | before it blocks |
 
 use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Role, Route, Spec};
+use flotilla_kv::following::READ_ONLY;
 use flotilla_raft::Time;
 use flotilla_shard::slot_of;
 
@@ -32,6 +33,7 @@ use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::{Decision, needs_cluster};
 use crate::clients::documents::reloads::Reload;
 use crate::clients::pubsub::message_of;
+use crate::clients::replication::changes_data;
 use crate::clients::requests::errors::LEAVING;
 use crate::clients::requests::queue::Submission;
 use crate::clients::requests::{ReplyTo, Requests};
@@ -193,6 +195,7 @@ impl Clients {
                 let reply = self.pubsub.unsubscribe(caller, kind);
                 self.reply_locally(conn, &reply)
             }
+            Route::Replica(verb) => self.start_for_replica(cx, conn, verb),
             Route::Local(_) | Route::Exec => {
                 self.execute_local(cx, shards, cluster, conn, spec, now)
             }
@@ -210,8 +213,8 @@ enum Verdict {
     WatchEnded,
 }
 
-/// Decides whether this node may run a command now: the node may be paused or leaving. `stale`
-/// holds the documents if the node may lack a change of them.
+/// Decides whether this node may run a command now: the node may be paused, leaving or
+/// read-only. `stale` holds the documents if the node may lack a change of them.
 #[inline(always)]
 fn check_node(
     cx: &Context,
@@ -227,16 +230,25 @@ fn check_node(
         caller.client.reject(spec, LEAVING);
         return Verdict::Rejected;
     }
-    let Some(documents) = stale else { return Verdict::Run };
+    let Some(documents) = stale else {
+        let may_write = cx.importer == caller.client.session().importer;
+        if !may_write && changes_data(&caller.client, spec) {
+            return reject(caller, spec, format!("-{READ_ONLY}\r\n").as_bytes());
+        }
+        return Verdict::Run;
+    };
     match documents.decide(cx, ConnId(caller.client.id()), caller, spec) {
         Decision::Run => Verdict::Run,
         Decision::Wait => Verdict::Wait(Wait::Documents),
-        Decision::Reject(error) => {
-            caller.client.reject(spec, &error);
-            let ends_watch = spec.route == Route::Exec && !caller.client.watch.shards().is_empty();
-            if ends_watch { Verdict::WatchEnded } else { Verdict::Rejected }
-        }
+        Decision::Reject(error) => reject(caller, spec, &error),
     }
+}
+
+#[cold]
+fn reject(caller: &mut Caller, spec: &'static Spec, error: &[u8]) -> Verdict {
+    caller.client.reject(spec, error);
+    let ends_watch = spec.route == Route::Exec && !caller.client.watch.shards().is_empty();
+    if ends_watch { Verdict::WatchEnded } else { Verdict::Rejected }
 }
 
 /// The path of a command with one key, and the values that all commands of a pipeline share.

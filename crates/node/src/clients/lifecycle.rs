@@ -85,6 +85,7 @@ impl Clients {
             self.requests.unwatch(cx, watch, &watched);
             self.tracking.set_mode(cx, shards, &mut caller.client, None);
             self.sentinel.on_closed(conn);
+            self.redis_replicas.on_closed(cx, &mut self.requests, conn);
             self.pubsub.on_closed(conn, caller.subscriptions);
         }
         match closing {

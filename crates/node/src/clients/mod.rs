@@ -23,6 +23,8 @@ mod multi;
 mod node_view;
 mod plan;
 mod pubsub;
+mod redis_replicas;
+mod replication;
 pub(crate) mod requests;
 mod rights;
 mod scripts;
@@ -52,6 +54,7 @@ use crate::clients::coordinator::gather::Gathers;
 use crate::clients::coordinator::{ComputationJob, Coordinator};
 use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::PubSub;
+use crate::clients::redis_replicas::RedisReplicas;
 use crate::clients::requests::Requests;
 use crate::clients::scripts::Scripts;
 use crate::clients::sentinel::Sentinel;
@@ -74,6 +77,7 @@ pub(crate) struct Clients {
     pubsub: PubSub,
     tracking: Tracking,
     sentinel: Sentinel,
+    redis_replicas: RedisReplicas,
     scripts: Scripts,
     acl: Acl,
     documents: DocumentState,
@@ -94,6 +98,7 @@ impl Clients {
             pubsub: PubSub::default(),
             tracking: Tracking::new(&Settings::default()),
             sentinel: Sentinel::default(),
+            redis_replicas: RedisReplicas::new(),
             scripts: Scripts::default(),
             acl,
             documents: DocumentState::new(cx),

@@ -6,6 +6,7 @@ use flotilla_shard::Slot;
 
 use crate::clients::connection::Client;
 use crate::clients::local::View;
+use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
 use crate::clients::stats::timing::Timing;
 use crate::status::report::Overview;
@@ -54,6 +55,14 @@ impl View for Overview<'_> {
 
     fn sentinel_master(&self, client: &Client) -> Option<u32> {
         self.clients.sentinel.master_of(self.cx, client).map(|node| node.0)
+    }
+
+    fn redis_replicas(&self) -> Vec<RedisReplicaStatus> {
+        self.clients.redis_replicas.statuses(&self.clients.connections, self.now.time)
+    }
+
+    fn is_importing(&self) -> bool {
+        self.cx.importer > 0
     }
 
     fn each_client(&self, visit: &mut dyn FnMut(&Client)) {

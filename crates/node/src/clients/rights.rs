@@ -65,6 +65,7 @@ impl Clients {
         if self.documents.is_behind_replica(shards) {
             self.scripts.refresh(shards);
             self.apply_users(cx, shards, cluster);
+            self.apply_reservation(cx, shards);
         }
         match self.documents.update(cx, shards, &mut self.requests, &mut self.connections, now) {
             Some(LeaseEvent::BecameCurrent) => {
@@ -83,7 +84,9 @@ impl Clients {
         // A replica that loads a snapshot has no documents, and its node no lease.
         let settings =
             documents(shards).map_or_else(|| shards.cache.settings.clone(), CacheSettings::of);
-        shards.set_cache_settings(cx, settings, self.documents.current_until());
+        // The source of an import decides which keys go.
+        let evicts_until = if cx.importer > 0 { Time(0) } else { self.documents.current_until() };
+        shards.set_cache_settings(cx, settings, evicts_until);
         let finished = self.acl.retry_changes(cx, &mut self.requests, &mut self.connections);
         self.answer_user_changes(cx, finished);
         for reply in self.documents.acknowledge_changes(cx, &mut self.requests, now) {

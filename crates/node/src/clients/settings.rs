@@ -158,6 +158,11 @@ impl Settings {
         self.output_limits.of(is_subscriber)
     }
 
+    /// The most bytes that a shard keeps for a Redis replica.
+    pub(crate) fn replica_bytes_max(&self) -> u64 {
+        Some(self.output_limits.of_replicas().hard_bytes).filter(|it| *it > 0).unwrap_or(u64::MAX)
+    }
+
     /// Parses and validates a new value. Returns `None` if there is no such setting.
     pub(crate) fn read(&self, name: &str, value: &[u8]) -> Option<Result<Changed, String>> {
         if name == OUTPUT_LIMITS {

@@ -115,6 +115,7 @@ impl Clients {
             .min(self.connections.deadline())
             .min(self.documents.deadline())
             .min(self.tracking.deadline())
+            .min(self.redis_replicas.deadline())
     }
 
     /// Runs the timers that are due.
@@ -122,6 +123,7 @@ impl Clients {
         self.expire_requests(cx, shards, now);
         self.run_coordinator_timers(cx, shards, now);
         self.expire_blocked(cx, shards, now.time);
+        self.serve_redis_replicas(cx, shards, now.time);
         self.close_timed_out(cx, shards, now.time);
         self.connections.expire_pause(now.time);
     }

@@ -8,6 +8,7 @@
 //! | [`cachers`] | tracked reads of the sessions' keys | later reads |
 //! | [`eviction`] | budgets and policies | the sessions' model; the size of the cache |
 //! | [`listeners`] | `SENTINEL` | the state of the machines; each other |
+//! | [`redis_replicas`] | `PSYNC` | a new copy |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
 pub(crate) mod basic;
@@ -16,6 +17,7 @@ pub(crate) mod eviction;
 pub(crate) mod listeners;
 mod logins;
 mod poller;
+pub(crate) mod redis_replicas;
 pub(crate) mod scripted;
 pub(crate) mod sessions;
 pub(crate) mod workers;
@@ -28,6 +30,7 @@ use cachers::Cachers;
 use eviction::CacheOperator;
 use listeners::Listeners;
 use logins::{Login, Logins};
+use redis_replicas::RedisReplicas;
 use scripted::ScriptedClients;
 use sessions::Sessions;
 use workers::Workers;
@@ -42,6 +45,7 @@ pub(crate) struct Clients {
     cachers: Cachers,
     pub(crate) operator: CacheOperator,
     pub(crate) listeners: Listeners,
+    pub(crate) replicas: RedisReplicas,
     logins: Logins,
 }
 
@@ -55,8 +59,8 @@ impl Clients {
         sessions.open_sessions(cluster);
         let (scripted, logins) = (ScriptedClients::default(), Logins::default());
         let (cachers, listeners) = (Cachers::start(cluster), Listeners::start(cluster));
-        let operator = CacheOperator::start(cluster);
-        Self { basic, workers, sessions, scripted, cachers, operator, listeners, logins }
+        let (operator, replicas) = (CacheOperator::start(cluster), RedisReplicas::start(cluster));
+        Self { basic, workers, sessions, scripted, cachers, operator, listeners, replicas, logins }
     }
 
     pub(crate) fn handle(&mut self, cluster: &mut Cluster, event: ClientEvent) {
@@ -79,6 +83,9 @@ impl Clients {
                 self.cachers.poll(cluster, at, sessions.present_keys());
             }
             ClientEvent::Poll { party: Party::Listener { at } } => self.listeners.poll(cluster, at),
+            ClientEvent::Poll { party: Party::RedisReplica { at } } => {
+                self.replicas.poll(cluster, at);
+            }
             ClientEvent::Poll { .. } => self.operator.poll(cluster),
             ClientEvent::ReadsAgain { id } => {
                 cluster.network.pause(id, 0, false);
@@ -139,6 +146,7 @@ impl Clients {
             (Party::Scripted { at }, piece) => scripted.receive(at, piece),
             (Party::Cacher { at }, piece) => self.cachers.receive(cluster, at, id, piece),
             (Party::Listener { at }, piece) => self.listeners.receive(cluster, at, id, piece),
+            (Party::RedisReplica { at }, piece) => self.replicas.receive(cluster, at, id, piece),
             (Party::CacheOperator, piece) => self.operator.receive(cluster, id, piece),
         }
     }
@@ -151,6 +159,7 @@ impl Clients {
             Party::Scripted { at } => self.scripted.on_dialed(at, id),
             Party::Cacher { at } => self.cachers.on_dialed(cluster, at, id),
             Party::Listener { at } => self.listeners.on_dialed(cluster, at, id),
+            Party::RedisReplica { at } => self.replicas.on_dialed(cluster, at, id),
             Party::CacheOperator => self.operator.on_dialed(id),
             Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),
         }

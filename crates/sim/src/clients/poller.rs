@@ -17,7 +17,7 @@ pub(super) struct Poller<P> {
     link: Link,
     /// The machine of the last dial.
     pub(super) machine: usize,
-    unread: Vec<u8>,
+    pub(super) unread: Vec<u8>,
     waiting: VecDeque<P>,
 }
 
@@ -63,6 +63,13 @@ impl<P> Poller<P> {
             self.waiting.push_back(purpose);
         }
         cluster.send(id, 0, bytes);
+    }
+
+    /// Sends bytes that get no reply, if there is a connection.
+    pub(super) fn tell(&self, cluster: &mut Cluster, bytes: &[u8]) {
+        if let Link::Up(id) = self.link {
+            cluster.send(id, 0, bytes.to_vec());
+        }
     }
 
     /// Takes in bytes, or the end of the connection.

@@ -241,7 +241,10 @@ impl Cluster {
             Party::Client { at } => format!("10.1.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Worker { at } => format!("10.2.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Scripted { at } => format!("10.4.0.{}:{}", at + 1, 40_000 + id % 20_000),
-            Party::Cacher { .. } | Party::Listener { .. } | Party::CacheOperator => {
+            Party::Cacher { .. }
+            | Party::Listener { .. }
+            | Party::CacheOperator
+            | Party::RedisReplica { .. } => {
                 format!("10.5.0.{}:{}", self.config.faults_until % 251, 40_000 + id % 20_000)
             }
             Party::Session { at } => format!("10.3.0.{}:{}", at + 1, 40_000 + id % 20_000),

@@ -14,8 +14,12 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
     psubscribe ssubscribe monitor";
 
 /// Commands that sessions never send, with the reason.
-const EXCLUDED: [(&str, &str); 7] = [
-    ("client|tracking flotilla|cache sentinel", "clients of other kinds send and check these"),
+const EXCLUDED: [(&str, &str); 8] = [
+    (
+        "client|tracking flotilla|cache sentinel psync replconf sync",
+        "clients of other kinds send and check these",
+    ),
+    ("flotilla|expiry flotilla|importer flotilla|reserve", "they stop all other writers"),
     ("quit reset", "they end the session's login; sessions close their connections instead"),
     ("client|reply", "a session matches replies to commands by counting them"),
     ("client|kill client|pause", "they disturb other clients, whose checkers would fail"),

@@ -149,6 +149,7 @@ fn audit(world: &mut World) -> Result<(), String> {
     await_all(world, eviction::check_budget)?;
     eviction::count_evicted(&mut world.cluster);
     await_one_master(world)?;
+    await_clients(world, |it| it.clients.replicas.audit(&mut it.cluster))?;
     read_every_key(world);
     await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
     list_and_remove_keys(world, world.now() + ANSWERED_WITHIN)?;
@@ -266,7 +267,10 @@ fn await_sessions(world: &mut World) -> Result<(), String> {
 }
 
 /// Waits until there is no failure to describe.
-fn await_clients(world: &mut World, describe: fn(&World) -> Option<String>) -> Result<(), String> {
+fn await_clients(
+    world: &mut World,
+    describe: fn(&mut World) -> Option<String>,
+) -> Result<(), String> {
     let until = world.now() + ANSWERED_WITHIN;
     while let Some(late) = describe(world) {
         if world.now() >= until {

@@ -233,7 +233,7 @@ pub(super) const FAR_STREAM: [&str; 2] =
     ["XADD far 9999999999999 a 1", "XADD far IDMP first 1 * a 1"];
 
 /// Gives a key a stream whose groups have read some entries.
-pub(super) const BUSY_STREAM: [&str; 8] = [
+pub(crate) const BUSY_STREAM: [&str; 8] = [
     "XADD key 1 a 1",
     "XADD key 1-1 a 1",
     "XADD key 2 a 1",

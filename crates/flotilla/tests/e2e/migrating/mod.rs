@@ -1,5 +1,7 @@
 //! `flotilla import`, `export` and `compare` with files. [`servers`] adds real servers.
 
+mod following;
+mod replicas;
 mod servers;
 
 use std::io::Write as _;
@@ -48,9 +50,13 @@ impl Scene {
 
     /// The words of the reply to a command in a database.
     fn ask(&self, database: u8, line: &str) -> String {
-        let mut wire = Wire::connect(self.nodes.port(self.nodes.running()[0])).expect("it listens");
+        let mut wire = self.wire();
         ask(&mut wire, &format!("SELECT {database}"));
         ask(&mut wire, line)
+    }
+
+    fn wire(&self) -> Wire {
+        Wire::connect(self.nodes.port(self.nodes.running()[0])).expect("it listens")
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
@@ -71,15 +77,16 @@ fn encoded(line: &str) -> Vec<u8> {
     request(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
 
-fn ask(wire: &mut Wire, line: &str) -> String {
-    fn words(reply: &Value) -> String {
-        match reply {
-            Value::Array(all) => all.iter().map(words).collect::<Vec<_>>().join(" "),
-            Value::Integer(number) => number.to_string(),
-            Value::Error(text) => format!("-{text}"),
-            other => String::from_utf8_lossy(other.as_bytes().unwrap_or(b"nil")).into_owned(),
-        }
+fn words(reply: &Value) -> String {
+    match reply {
+        Value::Array(all) => all.iter().map(words).collect::<Vec<_>>().join(" "),
+        Value::Integer(number) => number.to_string(),
+        Value::Error(text) => format!("-{text}"),
+        other => String::from_utf8_lossy(other.as_bytes().unwrap_or(b"nil")).into_owned(),
     }
+}
+
+fn ask(wire: &mut Wire, line: &str) -> String {
     wire.send(&encoded(line)).expect("the server takes requests");
     words(&wire.reply().expect("the server answers"))
 }

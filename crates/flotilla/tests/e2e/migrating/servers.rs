@@ -9,7 +9,7 @@ use super::{Scene, ask, check};
 use crate::support::{PortRange, Process, Wire, program, wait_for};
 
 /// Commands that make keys of all types and encodings. Redis 7.0 rejects the expiry of fields.
-const DATA: &str = "SET expiring 12 PXAT 4102444800000;SETRANGE long 99999 x;\
+pub(super) const DATA: &str = "SET expiring 12 PXAT 4102444800000;SETRANGE long 99999 x;\
     PFADD sketch a b;RPUSH list a -5 70000;SADD integers 1 -70000;SADD set a;HSET hash a 1 b x;\
     HPEXPIREAT hash 4102444800000 FIELDS 1 a;PEXPIREAT hash 4102444900000;\
     ZADD scores 0.1 a -inf b;\
@@ -19,7 +19,7 @@ const DATA: &str = "SET expiring 12 PXAT 4102444800000;SETRANGE long 99999 x;\
 
 /// Adds collections beyond the compact encodings and beyond one command, a stream beyond one
 /// `RESTORE`, and an entry of the length on which the servers' formats differ.
-const LARGE: &str = "for i = 1, 2500 do
+pub(super) const LARGE: &str = "for i = 1, 2500 do
         redis.call('RPUSH', 'large list', i)
         redis.call('SADD', 'large set', 'm' .. i)
         redis.call('ZADD', 'large scores', i / 7, i)
@@ -32,14 +32,14 @@ const LARGE: &str = "for i = 1, 2500 do
     return redis.call('XADD', 'odd', 1, 'f', string.rep('x', 16378))";
 
 /// A server with its files in a directory.
-struct Server {
-    wire: Wire,
-    port: u16,
-    _process: Process,
+pub(super) struct Server {
+    pub(super) wire: Wire,
+    pub(super) port: u16,
+    pub(super) process: Process,
 }
 
 impl Server {
-    fn start(program: &str, port: u16, directory: &Path, flags: &str) -> Self {
+    pub(super) fn start(program: &str, port: u16, directory: &Path, flags: &str) -> Self {
         let mut command = Command::new(program);
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
         command.args(["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]);
@@ -49,14 +49,14 @@ impl Server {
         wait_for("the server has loaded", || {
             (!ask(&mut wire, "PING").contains("LOADING")).then_some(())
         });
-        Self { wire, port, _process: process }
+        Self { wire, port, process }
     }
 
-    fn ask(&mut self, line: &str) -> String {
+    pub(super) fn ask(&mut self, line: &str) -> String {
         ask(&mut self.wire, line)
     }
 
-    fn url(&self) -> String {
+    pub(super) fn url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
     }
 }
@@ -108,9 +108,17 @@ fn round_trip(program: &str, format: &str) {
     scene.run("export out.rdb", true, &[]);
     let mut target = Server::start(program, ports.first() + 1, directory, "--dbfilename out.rdb");
     assert_eq!(target.ask("DBSIZE"), "315");
+    let digest = target.ask("DEBUG DIGEST");
+    drop(target);
+
+    let mut tool = Command::new("redis-cli");
+    tool.args(["-u", &format!("redis://{}", scene.address()), "--rdb", "tool.rdb"]);
+    check(tool.current_dir(directory).output().expect("it starts"), true, &[]);
+    let mut target = Server::start(program, ports.first() + 1, directory, "--dbfilename tool.rdb");
+    assert_eq!([target.ask("DEBUG DIGEST"), target.ask("FCALL f 0")], [&digest, "1"]);
 }
 
-fn named(variable: &str) -> String {
+pub(super) fn named(variable: &str) -> String {
     std::env::var(variable).unwrap_or_else(|_| panic!("{variable} must name a server's program"))
 }
 
@@ -134,7 +142,7 @@ fn from_and_to_valkey_9() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn all_masters_of_a_redis_cluster_are_copied_with_password_and_tls() {
+fn all_masters_of_a_redis_cluster_are_copied_and_followed_with_password_and_tls() {
     let (scene, ports) = (Scene::new(1, 1), PortRange::claim(6));
     let (first, path) = (ports.first(), |name| scene.directory.path().join(name));
     Authority::create(&path("ca.pem"))
@@ -162,6 +170,14 @@ fn all_masters_of_a_redis_cluster_are_copied_with_password_and_tls() {
         |login| format!("import rediss://{login}127.0.0.1:{} --source-tls-ca ca.pem", first + 2);
     scene.run(&import(""), false, &["requires a password"]);
     scene.run(&import(":p%40ss@"), true, &["imported 2 keys"]);
+
+    scene.ask(0, "FLUSHALL");
+    let _importer = scene.follow(&import(":p%40ss@")["import ".len()..]);
+    masters[0].ask("INCR bar");
+    masters[1].ask("INCRBY foo 2");
+    scene.await_reply("MGET bar foo", "2 3");
+    masters[0].ask("FLUSHALL");
+    scene.await_reply("MGET bar foo", "nil 3");
 }
 
 #[test]
@@ -172,10 +188,25 @@ fn the_commands_of_the_manual_work() {
     let mut source = Server::start("redis-server", ports.first(), directory, "--appendonly yes");
     DATA.split(';').for_each(|line| _ = source.ask(line));
     let blocks = include_str!("../../../../../docs/migrate.md").split("```sh\n").skip(1);
-    let script: String = blocks.filter_map(|rest| rest.split("```").next()).collect();
-    let script = script.replace("redis://redis1:6379", &source.url());
-    let script = script.replace("db1:7000", &scene.address()).replace("flotilla ", "\"$0\" ");
-    let shell =
-        Command::new("sh").args(["-ec", &script, program()]).current_dir(directory).output();
-    check(shell.expect("it starts"), true, &["11 keys are equal", "RDB looks OK"]);
+    let mut importer = None;
+    for block in blocks.filter_map(|rest| rest.split("```").next()) {
+        let script = block.replace("redis://redis1:6379", &source.url());
+        let script = script.replace("db1 7000", &scene.address().replace(':', " "));
+        let script = script.replace("db1:7000", &scene.address()).replace("flotilla ", "\"$0\" ");
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &script, program()]).current_dir(directory);
+        if block.contains("--follow") {
+            importer = Some(Process::start(shell, &directory.join("importer.log")));
+            source.ask("SET there 1");
+            scene.await_reply("GET there", "1");
+            continue;
+        }
+        check(shell.output().expect("it starts"), true, &[]);
+        if block.contains("REPLICAOF db1") {
+            scene.ask(0, "SET back 1");
+            wait_for("the way back", || (source.ask("GET back") == "1").then_some(()));
+        }
+    }
+    assert!(importer.is_some_and(|mut it| it.wait().success()));
+    assert_eq!([source.ask("INCR back"), source.ask("DBSIZE")], ["2", "12"]);
 }

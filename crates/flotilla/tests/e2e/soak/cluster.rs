@@ -26,7 +26,7 @@ pub(super) struct Cluster {
     /// The place of a node that is told to leave, and so may end.
     pub(super) leaving: Option<usize>,
     tls: Login,
-    password: &'static str,
+    pub(super) password: &'static str,
 }
 
 impl Cluster {

@@ -9,8 +9,10 @@ use rustix::process::Signal;
 
 use super::cluster::{Cluster, PLACES};
 use super::ledger::{Counts, Ledger};
+use super::session::text;
 use super::{audit, strangers};
 use crate::backup::{from_data, succeeded};
+use crate::support::{Process, wait_for};
 
 /// So many values of 16 KiB are written while a node is away, which then has to catch up.
 const BALLAST_KEYS: usize = 100;
@@ -37,6 +39,8 @@ enum Fault {
     Backup,
     /// All nodes are killed, and a backup from one disk is restored and audited.
     BackupFromData,
+    /// A second cluster imports and follows this one, and is audited.
+    Follow,
 }
 
 /// Strikes until a moment, but at least one whole round. The cluster is well afterwards.
@@ -65,7 +69,7 @@ fn round(random: &mut Random) -> Vec<Fault> {
     let mut faults = vec![Fault::Add, Fault::WipeAdded, Fault::Remove];
     let others =
         [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Restart, Fault::Wipe, Fault::Backup];
-    for fault in others.into_iter().chain([Fault::BackupFromData]) {
+    for fault in others.into_iter().chain([Fault::BackupFromData, Fault::Follow]) {
         faults.insert(random.position(faults.len() + 1), fault);
     }
     faults
@@ -95,7 +99,9 @@ impl Operator<'_, '_> {
             _ => *self.random.pick(&running),
         };
         self.ledger.say(&match fault {
-            Fault::KillAll | Fault::Backup | Fault::BackupFromData => format!("{fault:?}"),
+            Fault::KillAll | Fault::Backup | Fault::BackupFromData | Fault::Follow => {
+                format!("{fault:?}")
+            }
             _ => format!("{fault:?} {}", self.cluster.nodes.address(place)),
         });
         match fault {
@@ -133,6 +139,7 @@ impl Operator<'_, '_> {
                 self.start(place);
             }
             Fault::Remove => self.remove(place),
+            Fault::Follow => self.follow_and_cut_over(&running),
             Fault::Backup => self.back_up_and_restore(),
             Fault::BackupFromData => self.restore_from_disks(&running),
         }
@@ -180,6 +187,37 @@ impl Operator<'_, '_> {
         let before = self.ledger.counts();
         self.cluster.operate(self.cluster.nodes.verb(&["backup", "--to", path]));
         self.restore_and_audit(directory.path(), &before);
+    }
+
+    /// A second cluster follows this one as it would follow a Redis, while a node restarts.
+    fn follow_and_cut_over(&mut self, running: &[usize]) {
+        let first = self.random.position(running.len());
+        let (source, victim) = (running[first], running[(first + 1) % running.len()]);
+        let Cluster { nodes, password, .. } = &*self.cluster;
+        let second = Cluster::found(1, self.random.between(1, 3), nodes.host);
+        let url = format!("rediss://:{password}@{}", nodes.address(source));
+        let mut import =
+            second.nodes.verb(&["import", &url, "--follow", "--replace", "--source-tls-ca"]);
+        import.arg(nodes.file("ca.pem"));
+        let mut importer = Process::start(import, &second.nodes.file("log-of-importer"));
+        wait_for("the copy", || importer.printed().contains("following the source").then_some(()));
+        self.cluster.nodes.kill(victim);
+        self.go_on_without_a_node();
+        self.start(victim);
+        let (before, mark) = (self.ledger.counts(), self.random.word() >> 1);
+        self.cluster.session(mark).insist("a mark behind the counts", |session| {
+            session.run(&format!("SET {{counts}}:mark {mark}")).map(drop)
+        });
+        let mut session = second.session(mark);
+        wait_for("the mark", || {
+            session.run("GET {counts}:mark").ok().filter(|it| text(it) == mark.to_string())
+        });
+        self.cluster.operate(second.nodes.verb(&["import", "--cut-over", "--force"]));
+        assert!(importer.wait().success() && !importer.printed().contains("unsupported:"));
+        session.insist("the audit of an import", |session| {
+            session.run("FCALL version 0")?;
+            audit::check(session, self.ledger, &before)
+        });
     }
 
     /// Uses one disk of three, which may lack the last writes, or a majority of each shard's disks.

@@ -2,7 +2,7 @@
 
 use super::combine;
 use crate::args::Args;
-use crate::command::{Category, Event, Events, Family, Flag, KeyFlag, Run, Spec};
+use crate::command::{Category, Effect, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::string::range::{copy_padding, offset_padding};
 use crate::commands::{READ, WRITE, bitmap};
 use crate::limits::MAX_VALUE_BYTES;
@@ -77,6 +77,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.6.0",
         complexity: "O(N) in the length of all sources",
         difference: "Fails if the source strings total more than 256 MiB.",
+        effect: Effect::Value,
         run: Run::Write(combine::bitop),
         events: Events::Destination(2, "set"),
         padding: Some(copy_padding),

@@ -3,8 +3,8 @@
 use super::{dump, expiry, object, rename_copy, sort, whole};
 use crate::args::Args;
 use crate::command::{
-    Category, Combine, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Merge, Role,
-    Route, Run, Spec,
+    Category, Combine, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Local,
+    Merge, Role, Route, Run, Spec,
 };
 use crate::commands::string::range::copy_padding;
 use crate::commands::{NODE, READ, READ_MANY, WRITE, WRITE_MANY, generic};
@@ -75,6 +75,7 @@ const SORT: Spec = Spec {
                  have such patterns beside a flush or `SWAPDB`.",
     cost: Cost::Values,
     has_long_reply: Some(sort::has_no_destination),
+    effect: Effect::Value,
     run: Run::Write(sort::sort),
     role: Role::Sort,
     events: Events::Each(Event::Change("sortstore")),
@@ -207,6 +208,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets a key's time to live in seconds.",
         syntax: "key seconds [NX | XX | GT | LT]",
         since: "1.0.0",
+        effect: Effect::Expiry,
         run: Run::Write(expiry::expire),
         events: Events::Each(Event::Change("expire")),
         ..SET_EXPIRY
@@ -216,6 +218,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets a key to expire at a Unix time in seconds.",
         syntax: "key unix-seconds [NX | XX | GT | LT]",
         since: "1.2.0",
+        effect: Effect::Expiry,
         run: Run::Write(expiry::expireat),
         events: Events::Each(Event::Change("expire")),
         ..SET_EXPIRY
@@ -285,6 +288,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets a key's time to live in milliseconds.",
         syntax: "key milliseconds [NX | XX | GT | LT]",
         since: "2.6.0",
+        effect: Effect::Expiry,
         run: Run::Write(expiry::pexpire),
         events: Events::Each(Event::Change("expire")),
         ..SET_EXPIRY
@@ -294,6 +298,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets a key to expire at a Unix time in milliseconds.",
         syntax: "key unix-milliseconds [NX | XX | GT | LT]",
         since: "2.6.0",
+        effect: Effect::Expiry,
         run: Run::Write(expiry::pexpireat),
         events: Events::Each(Event::Change("expire")),
         ..SET_EXPIRY
@@ -369,6 +374,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "Reads the values of Redis 5 to 8 and of Valkey 7 to 9, except for modules and \
                      arrays. `IDLETIME` and `FREQ` are validated but ignored.",
         cost: Cost::Payload,
+        effect: Effect::Value,
         run: Run::Write(dump::restore),
         events: Events::Each(Event::Change("restore")),
         padding: Some(copy_padding),

@@ -2,7 +2,7 @@
 
 use super::search;
 use crate::command::{
-    Category, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Run, Spec,
+    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Run, Spec,
 };
 use crate::commands::{READ, WRITE, geo};
 
@@ -84,6 +84,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
         cost: Cost::Values,
+        effect: Effect::Value,
         run: Run::Write(search::georadius),
         events: Events::Each(Event::Change("georadiusstore")),
         ..STORE_RADIUS
@@ -111,6 +112,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
         cost: Cost::Values,
+        effect: Effect::Value,
         run: Run::Write(search::georadiusbymember),
         events: Events::Each(Event::Change("georadiusstore")),
         ..STORE_RADIUS
@@ -154,6 +156,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N + log M) for N places in the cells around the shape",
         difference: "The last two digits of a stored distance may differ.",
         cost: Cost::Values,
+        effect: Effect::Value,
         run: Run::Write(search::geosearchstore),
         events: Events::Destination(1, "geosearchstore"),
         ..GROW

@@ -3,7 +3,7 @@
 use flotilla_shard::LEVEL_2;
 
 use super::with_expiry;
-use crate::command::{Category, Cost, Event, Events, Family, Flag, KeyFlag, Run, Spec};
+use crate::command::{Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::string::counter;
 use crate::commands::{READ, WRITE, hash, page_work};
 
@@ -90,6 +90,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets the time to live of hash fields in seconds.",
         events: Events::Each(Event::Change("hexpire")),
+        effect: Effect::Fields,
         ..SET_EXPIRY
     },
     Spec {
@@ -97,6 +98,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key unix-seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets hash fields to expire at a Unix time in seconds.",
         events: Events::Each(Event::Change("hexpire")),
+        effect: Effect::Fields,
         run: Run::Write(hash::hexpireat),
         ..SET_EXPIRY
     },
@@ -129,6 +131,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         summary: "Returns the values of hash fields and deletes the fields.",
         syntax: "key FIELDS count field [field ...]",
+        effect: Effect::Fields,
         run: Run::Write(with_expiry::hgetdel),
         ..GET_AND_CHANGE
     },
@@ -138,6 +141,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Returns the values of hash fields and sets or removes their time to live.",
         syntax: "key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | \
                  PERSIST] FIELDS count field [field ...]",
+        effect: Effect::Fields,
         run: Run::Write(with_expiry::hgetex),
         ..GET_AND_CHANGE
     },
@@ -148,6 +152,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds an integer to a hash field; a missing field counts as 0.",
         syntax: "key field increment",
         since: "2.0.0",
+        effect: Effect::Fields,
         run: Run::Write(hash::hincrby),
         events: Events::Each(Event::Change("hincrby")),
         ..GROW_HASH
@@ -159,6 +164,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Adds a floating-point number to a hash field; a missing field counts as 0.",
         syntax: "key field increment",
         since: "2.6.0",
+        effect: Effect::Fields,
         run: Run::Write(counter::hincrbyfloat),
         events: Events::Each(Event::Change("hincrbyfloat")),
         ..GROW_HASH
@@ -208,6 +214,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Update],
         syntax: "key FIELDS count field [field ...]",
         summary: "Removes the time to live of hash fields, so that they never expire.",
+        effect: Effect::Fields,
         run: Run::Write(hash::hpersist),
         events: Events::Each(Event::Change("hpersist")),
         ..SET_EXPIRY
@@ -217,6 +224,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets the time to live of hash fields in milliseconds.",
         events: Events::Each(Event::Change("hexpire")),
+        effect: Effect::Fields,
         run: Run::Write(hash::hpexpire),
         ..SET_EXPIRY
     },
@@ -225,6 +233,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key unix-milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets hash fields to expire at a Unix time in milliseconds.",
         events: Events::Each(Event::Change("hexpire")),
+        effect: Effect::Fields,
         run: Run::Write(hash::hpexpireat),
         ..SET_EXPIRY
     },
@@ -285,6 +294,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  PXAT unix-milliseconds | KEEPTTL] FIELDS count field value [field value ...]",
         since: "8.0.0",
         level: LEVEL_2,
+        effect: Effect::Fields,
         run: Run::Write(with_expiry::hsetex),
         events: Events::Reported,
         ..SET_EXPIRY

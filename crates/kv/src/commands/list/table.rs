@@ -2,9 +2,10 @@
 
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec, Timeout,
+    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
+    Timeout,
 };
-use crate::commands::{READ, WRITE, has_word, list};
+use crate::commands::{READ, WRITE, list};
 use crate::execute::timeout;
 use crate::parse::parse_i64;
 use crate::values::Value;
@@ -86,6 +87,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
         since: "6.2.0",
         argument_error: Some(list::blocking::blmove_error),
+        effect: Effect::ListEnds,
         run: Run::Write(list::blocking::blmove),
         events: Events::Transfer(lmove_event),
         role: Role::ListMove,
@@ -106,6 +108,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         timeout: Timeout::First,
         argument_error: Some(list::blocking::blmpop_error),
         cost: Cost::Count,
+        effect: Effect::ListEnds,
         run: Run::Write(list::blocking::blmpop),
         events: Events::ByArguments(lmpop_event),
         role: Role::PopFirst,
@@ -114,6 +117,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "blpop",
         summary: "Pops the head of the first non-empty list, blocking while all are empty.",
+        effect: Effect::ListEnds,
         run: Run::Write(list::blocking::blpop),
         events: Events::Each(Event::Shrink("lpop")),
         role: Role::PopFirst,
@@ -122,6 +126,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     Spec {
         name: "brpop",
         summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
+        effect: Effect::ListEnds,
         run: Run::Write(list::blocking::brpop),
         events: Events::Each(Event::Shrink("rpop")),
         role: Role::PopFirst,
@@ -134,6 +139,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "source destination timeout",
         since: "2.2.0",
         argument_error: Some(timeout::last_timeout_error),
+        effect: Effect::ListEnds,
         run: Run::Write(list::blocking::brpoplpush),
         events: Events::Transfer(rpoplpush_event),
         role: Role::RightToLeftMove,
@@ -177,6 +183,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Moves an element from either end of one list to either end of another.",
         syntax: "source destination LEFT|RIGHT LEFT|RIGHT",
         since: "6.2.0",
+        effect: Effect::ListEnds,
         run: Run::Write(list::lmove),
         events: Events::Transfer(lmove_event),
         role: Role::ListMove,
@@ -197,6 +204,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N+M) in the number of keys and of elements given",
         argument_error: Some(list::lmpop_error),
         cost: Cost::Count,
+        effect: Effect::ListEnds,
         run: Run::Write(list::lmpop),
         events: Events::ByArguments(lmpop_event),
         role: Role::PopFirst,
@@ -304,6 +312,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Moves the last element of one list to the head of another.",
         syntax: "source destination",
         since: "1.2.0",
+        effect: Effect::ListEnds,
         run: Run::Write(list::rpoplpush),
         events: Events::Transfer(rpoplpush_event),
         role: Role::RightToLeftMove,
@@ -345,7 +354,10 @@ fn lmove_event(args: Args<'_>, key_at: usize) -> Event {
 }
 
 fn lmpop_event(args: Args<'_>, _: usize) -> Event {
-    pop_event(has_word(args, 2, "left"))
+    // A key may have the name of a side, so the last such word counts.
+    let is_left = |word: &[u8]| word.eq_ignore_ascii_case(b"left");
+    let sides = args.iter().filter(|word| is_left(word) || word.eq_ignore_ascii_case(b"right"));
+    pop_event(sides.last().is_some_and(is_left))
 }
 
 fn ltrim_work(args: Args<'_>, value: Value<'_>) -> Option<usize> {

@@ -2,7 +2,7 @@
 
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
+    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
 };
 use crate::commands::{READ, WRITE, page_work, set};
 
@@ -169,6 +169,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Moves a member from one set to another.",
         syntax: "source destination member",
         since: "1.0.0",
+        effect: Effect::MovedMember,
         run: Run::Write(set::smove),
         events: Events::ByArguments(smove_event),
         role: Role::MemberMove,
@@ -184,6 +185,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         complexity: "O(N) in the number of members given",
         cost: Cost::Count,
+        effect: Effect::PoppedMembers,
         run: Run::Write(set::spop),
         events: Events::Each(Event::Shrink("spop")),
         ..WRITE_SET

@@ -3,7 +3,8 @@
 use super::{blocking, combine, range};
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec, Timeout,
+    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
+    Timeout,
 };
 use crate::commands::{READ, WRITE, has_word, page_work, sorted_set};
 use crate::execute::timeout;
@@ -112,6 +113,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         timeout: Timeout::First,
         argument_error: Some(blocking::bzmpop_error),
         cost: Cost::Count,
+        effect: Effect::Ranks,
         run: Run::Write(blocking::bzmpop),
         events: Events::ByArguments(zmpop_event),
         role: Role::PopFirst,
@@ -121,6 +123,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "bzpopmax",
         summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking \
                   while all are empty.",
+        effect: Effect::Ranks,
         run: Run::Write(blocking::bzpopmax),
         events: Events::Each(Event::Shrink("zpopmax")),
         role: Role::PopFirst,
@@ -130,6 +133,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "bzpopmin",
         summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while \
                   all are empty.",
+        effect: Effect::Ranks,
         run: Run::Write(blocking::bzpopmin),
         events: Events::Each(Event::Shrink("zpopmin")),
         role: Role::PopFirst,
@@ -234,6 +238,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
         cost: Cost::Values,
+        effect: Effect::Value,
         run: Run::Write(combine::zinterstore),
         events: Events::Destination(1, "zinterstore"),
         ..STORE_MANY
@@ -257,6 +262,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(M * log N) for M members taken",
         replies_by_protocol: true,
         cost: Cost::Count,
+        effect: Effect::Ranks,
         run: Run::Write(sorted_set::zmpop),
         events: Events::ByArguments(zmpop_event),
         role: Role::PopFirst,
@@ -358,6 +364,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N + M) for M members stored",
         difference: "`LIMIT` with a negative offset selects nothing, even in large sorted sets.",
         cost: Cost::Values,
+        effect: Effect::Value,
         run: Run::Write(range::zrangestore),
         events: Events::Destination(1, "zrangestore"),
         ..STORE_RANGE
@@ -394,6 +401,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.8.9",
         complexity: "O(log N + M) for M members removed",
         cost: Cost::Values,
+        effect: Effect::Ranks,
         run: Run::Write(range::zremrangebylex),
         events: Events::Each(Event::Shrink("zremrangebylex")),
         ..REMOVE
@@ -514,6 +522,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         complexity: "O(N * log N) in the number of members",
         cost: Cost::Values,
+        effect: Effect::Value,
         run: Run::Write(combine::zunionstore),
         events: Events::Destination(1, "zunionstore"),
         ..STORE_MANY

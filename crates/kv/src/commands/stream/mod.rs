@@ -38,11 +38,10 @@ const NO_MORE_IDS: Failure =
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer | IDMP producer message]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
 pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (trimming, rest) =
-        Trimming::of_xadd(call.args, call.level(), call.state.context.is_replay)?;
+    let (trimming, rest) = Trimming::of_xadd(call.args, call.level(), call.state.is_replay())?;
     let (new_id, fields) = rest.ok_or(Failure::WrongArity(call.spec))?;
     // Redis logs an idempotent message with the id that it has generated.
-    if trimming.producer.is_some() && new_id != NewId::Next && !call.state.context.is_replay {
+    if trimming.producer.is_some() && new_id != NewId::Next && !call.state.is_replay() {
         return Err(EXPLICIT_ID);
     }
     if fields.len() < 2 || !fields.len().is_multiple_of(2) {
@@ -109,7 +108,7 @@ fn level_of_xtrim(args: Args<'_>) -> u8 {
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 pub(crate) fn xtrim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (trimming, key) =
-        (Trimming::of_xtrim(call.args, call.level(), call.state.context.is_replay)?, call.arg(1));
+        (Trimming::of_xtrim(call.args, call.level(), call.state.is_replay())?, call.arg(1));
     let mut count = 0;
     if let Some(stream) = call.stream(key)?.filter(|it| trimming.excess(it.entries()) > 0) {
         check_work(trimming.work(stream))?;

@@ -4,8 +4,8 @@ use flotilla_shard::LEVEL_2;
 
 use super::{claiming, deleting, group, idempotence, info, reading};
 use crate::command::{
-    Category, Cost, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run, Spec,
-    Timeout,
+    Category, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run,
+    Spec, Timeout,
 };
 use crate::commands::{NODE, READ, WRITE, page_work, stream};
 use crate::values::stream::stream_of;
@@ -24,6 +24,7 @@ const CHANGE: Spec = Spec {
     level: 1,
     categories: &[Category::Write, Category::Stream, Category::Fast],
     since: "5.0.0",
+    effect: Effect::Stream,
     ..WRITE
 };
 
@@ -379,6 +380,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      entries, and orders those of one millisecond by ID. A group's first `CLAIM` \
                      visits all its pending entries.",
         has_long_reply: Some(|_| true),
+        effect: Effect::Stream,
         run: Run::Write(reading::xreadgroup),
         role: Role::GroupRead,
         events: Events::NewConsumer,

@@ -5,7 +5,7 @@ use flotilla_shard::LEVEL_2;
 use super::{bounded, counter, lcs, range};
 use crate::args::Args;
 use crate::command::{
-    Category, Combine, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
+    Category, Combine, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
 };
 use crate::commands::{READ, READ_MANY, WRITE, WRITE_MANY, has_word, string};
 
@@ -79,6 +79,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "8.4.0",
         level: 1,
         complexity: "O(N) in the length of the string",
+        effect: Effect::Value,
         run: Run::Write(string::delex),
         events: Events::Each(Event::Removal("del")),
         ..GROW_STRING
@@ -93,6 +94,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "9.0.0",
         level: LEVEL_2,
         difference: "A command of Valkey 9, which Redis lacks.",
+        effect: Effect::Value,
         run: Run::Write(string::delifeq),
         events: Events::Each(Event::Removal("del")),
         ..GROW_STRING
@@ -119,6 +121,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Delete],
         summary: "Returns the string stored at a key and deletes the key.",
         since: "6.2.0",
+        effect: Effect::Value,
         run: Run::Write(string::getdel),
         events: Events::Each(Event::Removal("del")),
         ..GROW_STRING
@@ -133,6 +136,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  PXAT unix-milliseconds | PERSIST]",
         since: "6.2.0",
         has_long_reply: Some(|_| true),
+        effect: Effect::Expiry,
         run: Run::Write(string::getex),
         events: Events::ByArguments(getex_event),
         ..GROW_STRING
@@ -157,6 +161,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key value",
         since: "1.0.0",
         has_long_reply: Some(|_| true),
+        effect: Effect::Value,
         run: Run::Write(string::getset),
         events: Events::Each(Event::Change("set")),
         ..GROW_STRING
@@ -186,6 +191,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key increment",
         since: "2.6.0",
         level: 1,
+        effect: Effect::Value,
         run: Run::Write(counter::incrbyfloat),
         events: Events::Each(Event::Change("incrbyfloat")),
         ..COUNTER
@@ -199,6 +205,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  PXAT unix-milliseconds | PERSIST] [ENX]",
         since: "8.8.0",
         level: LEVEL_2,
+        effect: Effect::Value,
         run: Run::Write(bounded::increx),
         events: Events::Reported,
         ..COUNTER
@@ -263,6 +270,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         level: 1,
         complexity: "O(N) in the number of keys",
         argument_error: Some(string::msetex_error),
+        effect: Effect::Value,
         run: Run::Write(string::msetex),
         events: Events::Each(Event::Change("set")),
         ..GROW_SLOWLY
@@ -289,6 +297,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets a key with a time to live in milliseconds.",
         syntax: "key milliseconds value",
         since: "2.6.0",
+        effect: Effect::Value,
         run: Run::Write(string::psetex),
         events: Events::Each(Event::SetWithExpiry),
         ..GROW_SLOWLY
@@ -306,6 +315,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         options_level: Some(string::level_of_set),
         has_long_reply: Some(string::returns_old_value),
+        effect: Effect::Value,
         run: Run::Write(string::set),
         role: Role::Set,
         events: Events::ByArguments(set_event),
@@ -319,6 +329,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets a key with a time to live in seconds.",
         syntax: "key seconds value",
         since: "2.0.0",
+        effect: Effect::Value,
         run: Run::Write(string::setex),
         events: Events::Each(Event::SetWithExpiry),
         ..GROW_SLOWLY

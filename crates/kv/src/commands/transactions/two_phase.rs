@@ -4,6 +4,7 @@
 use crate::args::Args;
 use crate::execute::home_call::is_home_call;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
+use crate::feed::Tag;
 use crate::hashing::hash_words;
 use crate::keyspace::Watcher;
 use crate::transactions::{TransactionId, number};
@@ -106,7 +107,11 @@ pub(crate) fn run(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
         return Ok(());
     }
     let shards = (6..call.args.len()).map(|at| u32::try_from(number(call.args, at)?).ok());
-    let shards = shards.collect::<Option<_>>().ok_or(INVALID_ID)?;
+    let shards: Vec<u32> = shards.collect::<Option<_>>().ok_or(INVALID_ID)?;
+    if call.state.keyspace.feeds().is_some() && !call.state.transactions.outcomes.is_aborted(id) {
+        call.state.keyspace.end_unit();
+        call.state.keyspace.mark_unit(Tag::Committed, || id.feed_words(&shards));
+    }
     if call.state.transactions.outcomes.commit(id, shards, call.scope.now_ms) {
         encode::ok(out);
     } else {

@@ -5,7 +5,7 @@ use flotilla_rdb::write::{self, StreamNode};
 use super::{Excess, Loss, Serializer, Server};
 use crate::values::Element;
 use crate::values::stream::{
-    Consumer, Group, Head, Idempotence, ReadCounter, StreamId, StreamTree,
+    Consumer, Group, Head, Idempotence, OWNER_OF_RELEASED, ReadCounter, StreamId, StreamTree,
 };
 
 /// The types, oldest first, each with the format version that introduced it. They add in turn:
@@ -86,7 +86,7 @@ impl Serializer<'_> {
             group.owned(consumer.number, StreamId::ZERO).for_each(|it| write::id(it.0.into(), out));
         }
         if needs_owner {
-            let mut name = b"released".to_vec();
+            let mut name = OWNER_OF_RELEASED.to_vec();
             while group.consumer(&name).is_some() {
                 name.push(b'+');
             }

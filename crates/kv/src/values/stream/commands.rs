@@ -1,20 +1,18 @@
 //! The commands that recreate a stream.
 
-use super::{Group, StreamId, StreamTree, Window};
+use super::{Fields, Group, Head, StreamId, StreamTree, Window};
 use crate::hashing::{chain, hash_words};
 use crate::values::element::Element;
+
+/// The receiver of commands.
+pub(crate) type Emit<'a> = &'a mut dyn FnMut(&[&[u8]]);
 
 impl StreamTree {
     /// Passes to `emit` the commands that recreate this stream at a new key. `wall_ms` converts the
     /// shard's clock to wall-clock time. Omits the state that commands can't express: when
     /// consumers were last seen, the counters of idempotent producers, and pending entries and
     /// records for entries that are no longer in the stream.
-    pub(crate) fn commands(
-        &self,
-        key: &[u8],
-        wall_ms: impl Fn(u64) -> u64,
-        emit: &mut dyn FnMut(&[&[u8]]),
-    ) {
+    pub(crate) fn commands(&self, key: &[u8], wall_ms: impl Fn(u64) -> u64, emit: Emit<'_>) {
         self.lasting_commands(key, wall_ms, emit);
         let records = self.idempotence().into_iter().flat_map(|it| it.records_from(0));
         for (message, id) in records.filter(|(_, id)| self.entries().get(*id).is_some()) {
@@ -23,34 +21,15 @@ impl StreamTree {
     }
 
     /// The commands for all state that does not expire.
-    fn lasting_commands(
-        &self,
-        key: &[u8],
-        wall_ms: impl Fn(u64) -> u64,
-        emit: &mut dyn FnMut(&[&[u8]]),
-    ) {
+    fn lasting_commands(&self, key: &[u8], wall_ms: impl Fn(u64) -> u64, emit: Emit<'_>) {
         let entries = self.entries();
         if entries.len() == 0 {
             emit(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""]);
         }
         for (id, fields) in entries.from(0) {
-            let id = id.to_string();
-            let texts: Vec<Vec<u8>> =
-                fields.flat_map(|(name, value)| [name, value]).map(Element::to_vec).collect();
-            let mut words = vec![&b"XADD"[..], key, id.as_bytes()];
-            words.extend(texts.iter().map(Vec::as_slice));
-            emit(&words);
+            add_entry(key, id, fields, emit);
         }
-        let head = entries.head();
-        let [last_id, max_deleted_id] =
-            [head.last_id, head.max_deleted_id].map(|id| id.to_string());
-        let entries_added = head.entries_added.to_string();
-        let mut words = vec![&b"XSETID"[..], key, last_id.as_bytes()];
-        words.extend([&b"ENTRIESADDED"[..], entries_added.as_bytes()]);
-        if head.max_deleted_id != StreamId::ZERO {
-            words.extend([&b"MAXDELETEDID"[..], max_deleted_id.as_bytes()]);
-        }
-        emit(&words);
+        set_head(key, entries.head(), emit);
         let window = self.idempotence().map(|it| it.window).unwrap_or_default();
         if window != Window::default() {
             let [seconds, records] = [window.seconds, window.records].map(|it| it.to_string());
@@ -66,11 +45,9 @@ impl StreamTree {
         [key, name]: [&[u8]; 2],
         group: &Group,
         wall_ms: &impl Fn(u64) -> u64,
-        emit: &mut dyn FnMut(&[&[u8]]),
+        emit: Emit<'_>,
     ) {
-        let read = group.entries_read.map_or("-1".into(), |read| read.to_string());
-        let (last_id, read) = (group.last_id.to_string(), read.as_bytes());
-        emit(&[b"XGROUP", b"CREATE", key, name, last_id.as_bytes(), b"ENTRIESREAD", read]);
+        set_group(b"CREATE", [key, name], group, emit);
         for consumer in group.consumers() {
             emit(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name]);
         }
@@ -79,10 +56,7 @@ impl StreamTree {
             let Some(consumer) = consumer.filter(|_| self.entries().get(id).is_some()) else {
                 continue;
             };
-            let (id, at_ms) = (id.to_string(), wall_ms(delivery.at_ms).to_string());
-            let (id, at_ms, count) = (id.as_bytes(), at_ms.as_bytes(), delivery.count.to_string());
-            let claim = [&b"XCLAIM"[..], key, name, consumer.name, b"0", id, b"TIME", at_ms];
-            emit(&[&claim[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"]].concat());
+            claim([key, name, consumer.name], id, [wall_ms(delivery.at_ms), delivery.count], emit);
         }
         for (id, delivery) in group.released().filter(|(id, _)| self.entries().get(*id).is_some()) {
             let (id, count) = (id.to_string(), delivery.count.to_string());
@@ -99,4 +73,43 @@ impl StreamTree {
         });
         sum
     }
+}
+
+pub(super) fn add_entry(key: &[u8], id: StreamId, fields: Fields<'_>, emit: Emit<'_>) {
+    let id = id.to_string();
+    let texts: Vec<Vec<u8>> =
+        fields.flat_map(|(name, value)| [name, value]).map(Element::to_vec).collect();
+    let mut words = vec![&b"XADD"[..], key, id.as_bytes()];
+    words.extend(texts.iter().map(Vec::as_slice));
+    emit(&words);
+}
+
+pub(super) fn set_head(key: &[u8], head: Head, emit: Emit<'_>) {
+    let [last_id, max_deleted_id] = [head.last_id, head.max_deleted_id].map(|id| id.to_string());
+    let entries_added = head.entries_added.to_string();
+    let mut words = vec![&b"XSETID"[..], key, last_id.as_bytes()];
+    words.extend([&b"ENTRIESADDED"[..], entries_added.as_bytes()]);
+    if head.max_deleted_id != StreamId::ZERO {
+        words.extend([&b"MAXDELETEDID"[..], max_deleted_id.as_bytes()]);
+    }
+    emit(&words);
+}
+
+/// `XGROUP CREATE` or `XGROUP SETID`, with the group's position.
+pub(super) fn set_group(verb: &[u8], [key, name]: [&[u8]; 2], group: &Group, emit: Emit<'_>) {
+    let read = group.entries_read.map_or("-1".into(), |read| read.to_string());
+    let (last_id, read) = (group.last_id.to_string(), read.as_bytes());
+    emit(&[b"XGROUP", verb, key, name, last_id.as_bytes(), b"ENTRIESREAD", read]);
+}
+
+/// Makes an entry pending for a consumer, with the time and the count of its deliveries.
+pub(super) fn claim(
+    [key, group, consumer]: [&[u8]; 3],
+    id: StreamId,
+    delivery: [u64; 2],
+    emit: Emit<'_>,
+) {
+    let (id, [at_ms, count]) = (id.to_string(), delivery.map(|it| it.to_string()));
+    let claim = [b"XCLAIM", key, group, consumer, b"0", id.as_bytes(), b"TIME", at_ms.as_bytes()];
+    emit(&[&claim[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"]].concat());
 }

@@ -34,11 +34,11 @@ pub(crate) struct Group {
     pub(crate) entries_read: Option<u64>,
     next_number: u64,
     /// Numbers of consumers by name.
-    numbers: Tree<2>,
+    pub(super) numbers: Tree<2>,
     /// Names of consumers by number, with their times.
     consumers: Summed,
     /// Pending entries by id.
-    pending: Summed,
+    pub(super) pending: Summed,
     /// The ids of pending entries by consumer number.
     owned: Index,
     /// The ids of released entries by their place in the order of release.

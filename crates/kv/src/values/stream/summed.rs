@@ -109,6 +109,10 @@ impl Summed {
         old
     }
 
+    pub(super) fn tree(&self) -> &Tree<2> {
+        &self.tree
+    }
+
     pub(super) fn tree_mut(&mut self) -> &mut Tree<2> {
         &mut self.tree
     }

@@ -233,3 +233,27 @@ fn appending_leaves_full_leaves() {
         assert!(leaf.len() * 20 > 2 * LEAF_BYTES - 40, "{} entries", leaf.len());
     }
 }
+
+#[test]
+fn the_differences_from_a_clone_are_the_edits() {
+    let (mut random, mut tree) = (Random(5), Tree::<2>::default());
+    for round in 0..400 {
+        let (old, mut expected) = (tree.clone(), BTreeMap::new());
+        let first = random.below(3_000);
+        for word in (first..).step_by(1 + round % 7).take(round % 40) {
+            let (stays, key) = (random.below(9) < round as u64 % 12, Element::Integer(0));
+            tree.edit(Place::Key(word, key), |leaf, at, exists| {
+                if stays {
+                    leaf.put(at, exists, Some(word), [key, Element::Integer(round as i64)]);
+                } else if exists {
+                    leaf.remove(at);
+                }
+                expected.extend((exists || stays).then_some((word, [exists, stays])));
+                (isize::from(stays) - isize::from(exists), ())
+            });
+        }
+        let mut found = Vec::new();
+        tree.differences(&old, &mut |word, _, sides| found.push((word, sides)));
+        assert_eq!(found, Vec::from_iter(expected), "round {round}");
+    }
+}

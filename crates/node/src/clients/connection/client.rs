@@ -58,6 +58,7 @@ pub struct Client {
     /// The number of subscribed channels, patterns and shard channels.
     pub(super) subscription_counts: [usize; 3],
     pub(super) is_monitor: bool,
+    pub(super) is_replica: bool,
     /// The bytes that wait in the driver's send buffer.
     pub(super) unsent: usize,
     /// Whether the node may lack a change of users, so that a denial may be wrong (P19).
@@ -101,6 +102,7 @@ impl Client {
             is_subscribed: false,
             subscription_counts: [0; 3],
             is_monitor: false,
+            is_replica: false,
             unsent: 0,
             has_stale_rights: false,
             closing: false,
@@ -121,9 +123,14 @@ impl Client {
         self.is_monitor = is_monitor;
     }
 
-    /// Whether the client is a subscriber or a monitor.
+    /// Whether the client is a Redis that replicates the cluster.
+    pub(crate) fn is_replica(&self) -> bool {
+        self.is_replica
+    }
+
+    /// Whether the client is a subscriber, a monitor or a Redis replica.
     pub(crate) fn is_listening(&self) -> bool {
-        self.is_subscribed || self.is_monitor
+        self.is_subscribed || self.is_monitor || self.is_replica
     }
 
     /// Records the number of bytes in the driver's send buffer.

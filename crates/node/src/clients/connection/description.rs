@@ -26,6 +26,7 @@ impl Client {
         let mut flags = String::new();
         for (flag, set) in [
             ('O', self.is_monitor),
+            ('S', self.is_replica),
             ('P', self.is_subscribed),
             ('x', self.transaction.is_open()),
             ('b', listed == Listed::Blocked),

@@ -180,12 +180,15 @@ impl Client {
         !is_wrong
     }
 
-    /// Whether the client may remain a monitor or a subscriber, apart from its channels.
+    /// Whether the client may remain a monitor, a replica or a subscriber, apart from its channels.
     pub(crate) fn may_listen(&self) -> bool {
         let identity = &self.session.identity;
-        let request = ArgsBuf::from_slices(&[b"MONITOR"]);
-        let may_monitor = || find(b"monitor").is_some_and(|it| identity.may(it, request.as_args()));
-        (!self.is_subscribed || identity.is_authenticated()) && (!self.is_monitor || may_monitor())
+        let may = |name: &[u8]| {
+            find(name).is_some_and(|it| identity.may(it, ArgsBuf::from_slices(&[name]).as_args()))
+        };
+        (!self.is_subscribed || identity.is_authenticated())
+            && (!self.is_monitor || may(b"monitor"))
+            && (!self.is_replica || may(b"psync") || may(b"sync"))
     }
 
     /// Checks the rights to the current command.

@@ -43,6 +43,8 @@ pub(crate) struct Session {
     pub(crate) read_only: bool,
     /// Whether `CLIENT REPLY OFF` is in force.
     pub(crate) is_silent: bool,
+    /// The token of `FLOTILLA IMPORTER`, or 0.
+    pub(crate) importer: u64,
 }
 
 impl Session {
@@ -59,6 +61,7 @@ impl Session {
             no_touch: false,
             read_only: false,
             is_silent: false,
+            importer: 0,
         }
     }
 }
@@ -144,6 +147,12 @@ impl Client {
         if change.ends_transaction {
             self.transaction = Transaction::Closed;
         }
+    }
+
+    /// Makes the client a Redis replica. A reply would damage its stream, so the client gets none.
+    pub(crate) fn become_replica(&mut self) {
+        self.is_replica = true;
+        self.set_session(Session { is_silent: true, ..self.session.clone() });
     }
 
     fn set_session(&mut self, session: Session) {

@@ -13,6 +13,7 @@ use super::cluster::Topology;
 use super::saving::LAST_SAVE_TIME;
 use super::session::REDIS_VERSION;
 use crate::clients::connection::Client;
+use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::{CacheDatabase, CommandCount, PortKind, ReplicaStatus, Status};
 
 /// A section's argument name, heading and writer function.
@@ -291,21 +292,33 @@ fn replication(inputs: &Inputs<'_>, lines: &mut Lines) {
         lines.field("master_port", master.cluster_port);
         lines.field("master_link_status", if master.linked { "up" } else { "down" });
     }
-    lines.field("connected_slaves", 0);
+    let replicas = inputs.view.redis_replicas();
+    let offset = replication_offset(inputs.status, &replicas);
+    lines.field("connected_slaves", replicas.len());
+    for (number, replica) in replicas.iter().enumerate() {
+        let RedisReplicaStatus { ip, port, silent_seconds: lag, losses, .. } = replica;
+        let state = if replica.is_online { "online" } else { "send_bulk" };
+        let offset = offset - replica.behind;
+        let line = format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}");
+        lines.field(&format!("slave{number}"), format_args!("{line},losses={losses}"));
+    }
     lines.field("master_failover_state", "no-failover");
     lines.field("master_replid", format_args!("{:0<40.40}", inputs.status.cluster));
-    lines.field("master_repl_offset", replication_offset(inputs.status));
+    lines.field("master_repl_offset", offset);
+    lines.field("importing", u8::from(inputs.view.is_importing()));
 }
 
-/// The number of entries that the node's replicas have applied.
-fn replication_offset(status: &Status) -> u64 {
-    status.data_replicas().map(|replica| replica.applied).sum()
+/// The length of the longest stream to a Redis replica, or else the number of applied entries.
+fn replication_offset(status: &Status, replicas: &[RedisReplicaStatus]) -> u64 {
+    let applied = || status.data_replicas().map(|replica| replica.applied).sum();
+    replicas.iter().map(|replica| replica.offset).max().unwrap_or_else(applied)
 }
 
 /// `ROLE`: the facts of `INFO replication`.
 pub(super) fn role(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
-    let status = view.status();
-    let (topology, offset) = (Topology::new(&status, client.local()), replication_offset(&status));
+    let (status, replicas) = (view.status(), view.redis_replicas());
+    let topology = Topology::new(&status, client.local());
+    let offset = replication_offset(&status, &replicas);
     let master = topology.master_of(status.me).filter(|_| client.port_kind() == PortKind::Cluster);
     if let Some(master) = master {
         encode::array_header(out, 5);
@@ -318,7 +331,13 @@ pub(super) fn role(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
         encode::array_header(out, 3);
         encode::bulk(out, "master");
         encode::integer(out, offset as i64);
-        encode::array_header(out, 0);
+        encode::array_header(out, replicas.len());
+        for RedisReplicaStatus { ip, port, behind, .. } in replicas {
+            encode::array_header(out, 3);
+            for word in [ip, port.to_string(), (offset - behind).to_string()] {
+                encode::bulk(out, word);
+            }
+        }
     }
 }
 

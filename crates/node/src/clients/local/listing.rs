@@ -53,14 +53,22 @@ pub(super) enum Kind {
     Normal,
     /// A pub/sub subscriber.
     Subscriber,
-    /// A master or replica. No client of Flotilla has this type.
-    Server,
+    /// A Redis that replicates the cluster.
+    Replica,
+    /// No client of Flotilla has this type.
+    Master,
 }
 
 impl Kind {
     /// The type of a client.
     pub(super) fn of(client: &Client) -> Self {
-        if client.is_subscribed() { Self::Subscriber } else { Self::Normal }
+        if client.is_replica() {
+            Self::Replica
+        } else if client.is_subscribed() {
+            Self::Subscriber
+        } else {
+            Self::Normal
+        }
     }
 }
 
@@ -69,7 +77,8 @@ pub(super) fn kind_named(name: &[u8]) -> Result<Kind, Vec<u8>> {
     match name.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(Kind::Normal),
         b"pubsub" => Ok(Kind::Subscriber),
-        b"master" | b"replica" | b"slave" => Ok(Kind::Server),
+        b"replica" | b"slave" => Ok(Kind::Replica),
+        b"master" => Ok(Kind::Master),
         _ => Err(error_about("ERR Unknown client type '", name, "'")),
     }
 }

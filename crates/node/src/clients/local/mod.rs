@@ -87,6 +87,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Debug(verb) => debug::reply(client, verb, out),
         Local::Flotilla(FlotillaVerb::Status) => status_json(client, view, out),
         Local::Flotilla(FlotillaVerb::Change) => return NodeAction::ChangeCluster.into(),
+        Local::Flotilla(FlotillaVerb::Importer) => return session::set_importer(client, out),
         Local::Flotilla(FlotillaVerb::Upgrade) => {
             encode::bulk(out, view.level_waits_for());
             return NodeAction::RequestNextLevel.into();

@@ -80,6 +80,16 @@ pub(super) fn set_read_only(client: &Client, read_only: bool, out: &mut Vec<u8>)
     done(Some(Session { read_only, ..client.session().clone() }), out)
 }
 
+/// `FLOTILLA IMPORTER token`
+pub(super) fn set_importer(client: &Client, out: &mut Vec<u8>) -> Change {
+    let token = client.args().get(2).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+    let Some(importer) = token else {
+        super::syntax_error(out);
+        return Change::default();
+    };
+    done(Some(Session { importer, ..client.session().clone() }), out)
+}
+
 /// `SELECT index`
 pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Option<Session> {
     let database = match (client.args().get(1).and_then(integer), client.port_kind()) {

@@ -4,6 +4,7 @@ use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_shard::Slot;
 
 use crate::clients::connection::Client;
+use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
 use crate::clients::stats::timing::Timing;
 use crate::{CommandCount, Durability, Now, Options, Process, Status, Traffic};
@@ -43,6 +44,12 @@ pub(crate) trait View {
 
     /// The number of the node that Sentinel names as a client's master.
     fn sentinel_master(&self, client: &Client) -> Option<u32>;
+
+    /// The Redis servers that replicate the cluster through this node.
+    fn redis_replicas(&self) -> Vec<RedisReplicaStatus>;
+
+    /// Whether the writes are reserved for an importer.
+    fn is_importing(&self) -> bool;
 
     /// Visits the connected clients in any order; may skip the calling client.
     fn each_client(&self, visit: &mut dyn FnMut(&Client));

@@ -19,6 +19,8 @@ pub(crate) enum ReplyTo {
     Documents { number: u64, purpose: VersionRead },
     /// The change of users with this number.
     Users { number: u64 },
+    /// The transfer to the Redis replica with this connection.
+    Feed { replica: ConnId },
     /// This node's check of the shard's quorum.
     QuorumCheck,
 }
@@ -107,7 +109,7 @@ impl ReplyTo {
             | Self::Blocked { number, .. }
             | Self::Documents { number, .. }
             | Self::Users { number } => number,
-            Self::QuorumCheck => 0,
+            Self::Feed { .. } | Self::QuorumCheck => 0,
         };
         number as u8 & 0x7f
     }

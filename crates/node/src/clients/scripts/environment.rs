@@ -3,6 +3,7 @@
 
 use flotilla_access::User;
 use flotilla_kv::ArgsBuf;
+use flotilla_kv::following::READ_ONLY;
 use flotilla_kv::scripts::{
     CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, ScriptCall, ScriptSetting, Subscription,
     SubscriptionKind, receivers_question,
@@ -69,8 +70,12 @@ impl<'a> NodeView<'a> {
         habits.calls_node || (habits.publishes && self.subscriptions(habits).is_none())
     }
 
-    /// The error for a script's commands that add data, if one of these shards has no room.
+    /// The error for a script's commands that add data, if one of these shards has no room; or for
+    /// all its writes, if these are reserved.
     pub(super) fn growth_error(&self, concerned: &[ShardId], flags: Flags) -> Option<String> {
+        if self.cx.importer > 0 {
+            return Some(READ_ONLY.to_owned());
+        }
         let reply =
             self.shards.growth.shortage_error(concerned.iter().copied(), flags.allow_oom)?;
         Some(String::from_utf8_lossy(&reply[1..]).trim_end().to_owned())

@@ -17,7 +17,7 @@ pub(crate) struct OutputLimit {
     pub(crate) soft_seconds: u64,
 }
 
-/// The limits of all classes. No client of Flotilla is of the class `slave`.
+/// The limits of all classes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OutputLimits([OutputLimit; 3]);
 
@@ -54,6 +54,11 @@ impl OutputLimits {
             self.0[at] = OutputLimit { hard_bytes, soft_bytes, soft_seconds };
         }
         Ok(self)
+    }
+
+    /// The limits of Redis replicas.
+    pub(super) fn of_replicas(&self) -> OutputLimit {
+        self.0[1]
     }
 
     /// The limits of subscribers, or of all other clients.

@@ -15,6 +15,7 @@ use flotilla_shard::{FEATURE_LEVEL, Slot};
 
 use super::{View, answer};
 use crate::clients::connection::{Client, Connected, Next};
+use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
 use crate::clients::stats::command_counts::{CommandCount, CommandCounts};
 use crate::clients::stats::timing::Timing;
@@ -85,6 +86,14 @@ impl View for World {
 
     fn status(&self) -> Status {
         self.status.clone()
+    }
+
+    fn redis_replicas(&self) -> Vec<RedisReplicaStatus> {
+        Vec::new()
+    }
+
+    fn is_importing(&self) -> bool {
+        false
     }
 
     fn each_client(&self, visit: &mut dyn FnMut(&Client)) {

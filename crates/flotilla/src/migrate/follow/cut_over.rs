@@ -1,0 +1,78 @@
+//! `flotilla import --cut-over`: waits until the lag is zero, and opens the cluster to writers.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use flotilla_cli::progress::Progress;
+use serde_json::json;
+
+use super::mark::{Mark, Marked};
+use super::{CHECK_EVERY, lag};
+use crate::migrate::import::Import;
+
+/// The quiet checks that a cut-over waits for. The first may have begun before the cut-over, the
+/// second reads the source's offset, and the third finds that offset applied.
+const QUIET_CHECKS: u64 = 3;
+/// An importer that has a copy measures its lag much more often than this.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// Runs the subcommand.
+pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
+    let mut cluster = Marked::connect(import)?;
+    let mut mark = cluster.read()?;
+    // Without a mark, a reservation is left from an interrupted start or cut-over.
+    ensure!(
+        mark.is_some() || cluster.is_reserved()?,
+        "the cluster follows no server: the import has ended, or has yet to get its snapshot"
+    );
+    if let Some(first) = mark.as_ref().filter(|_| !import.force) {
+        mark = await_quiet(&mut cluster, first)?;
+    }
+    cluster.release()?;
+    let is_copied = mark.as_ref().is_none_or(|mark| !mark.sources.is_empty());
+    let skipped = mark.map_or(0, |mark| mark.skipped);
+    let summary = if import.json {
+        json!({ "forced": import.force, "copy_complete": is_copied, "skipped_writes": skipped })
+            .to_string()
+    } else {
+        let state = match (is_copied, import.force) {
+            (false, _) => "the copy was incomplete",
+            (true, true) => "the source's last writes may be missing",
+            (true, false) => "the lag was zero",
+        };
+        format!(
+            "the cluster takes writes now; {state}; {skipped} writes of the source were skipped"
+        )
+    };
+    writeln!(std::io::stdout().lock(), "{summary}")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Waits until the cluster has all writes of a source that takes no more.
+fn await_quiet(cluster: &mut Marked, first: &Mark) -> anyhow::Result<Option<Mark>> {
+    let (mut progress, mut last_check) = (Progress::new(), (first.checks, Instant::now()));
+    while let Some(mark) = cluster.read()? {
+        if mark.quiet_checks.min(mark.checks.saturating_sub(first.checks)) >= QUIET_CHECKS {
+            progress.clear();
+            return Ok(Some(mark));
+        }
+        if mark.checks != last_check.0 || mark.sources.is_empty() {
+            last_check = (mark.checks, Instant::now());
+        }
+        ensure!(
+            last_check.1.elapsed() < SILENCE_MAX,
+            "the lag is unknown: `flotilla import --follow` is not running, can't reach the \
+             master, or receives a new snapshot. To cut over without the last writes, pass --force"
+        );
+        progress.show(|| match mark.sources[..] {
+            [] => "waiting for `flotilla import --follow` to complete its copy; start that \
+                   command again if it has ended"
+                .to_owned(),
+            _ => format!("waiting for the source's writers to stop; lag: {}", lag(mark.lag_bytes)),
+        });
+        std::thread::sleep(CHECK_EVERY / 4);
+    }
+    Ok(None)
+}

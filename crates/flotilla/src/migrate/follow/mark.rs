@@ -1,0 +1,226 @@
+//! The *mark*: the key in which a following cluster has the source's offsets.
+//!
+//! Every transaction of the importer watches the mark and replaces it. So a transaction with an
+//! unknown outcome either shows in the mark, or can no longer commit after its repetition.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_kv::ArgsBuf;
+use flotilla_resp::Value;
+use serde::{Deserialize, Serialize};
+
+use crate::migrate::import::{Import, Target};
+use crate::restore::{Pipe, Requests, key_count};
+
+/// The mark's name, in database 0.
+pub(in crate::migrate) const MARK: &[u8] = b"{flotilla.import}";
+/// The time limit for a transaction, and for a cut-over that has taken the writes away.
+const PATIENCE: Duration = Duration::from_mins(1);
+const ATTEMPT_EVERY: Duration = Duration::from_millis(50);
+/// The errors that only an operator can end.
+const LASTING: [&str; 3] = ["OOM ", "MISCONF ", "NOPERM "];
+
+/// The mark is gone.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster has cut over")]
+pub(super) struct IsCutOver;
+
+/// The mark has a value that this process has not written.
+#[derive(Debug, thiserror::Error)]
+#[error("another importer has taken over")]
+pub(super) struct Superseded;
+
+/// The cluster has refused a whole transaction, for its size or its mix of commands.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Rejected(String);
+
+/// The value of the mark, as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Mark {
+    /// The importer that has written the mark, and a number that rises with each write.
+    pub(super) token: u64,
+    version: u64,
+    /// Empty until the copy is complete.
+    pub(super) sources: Vec<Position>,
+    /// The number of the source's writes that the cluster has not taken.
+    pub(super) skipped: u64,
+    pub(super) lag_bytes: u64,
+    /// The number of measurements of the lag.
+    pub(super) checks: u64,
+    /// The number of the last checks that found all writes up to the check before them applied,
+    /// with no write of a client in between.
+    pub(super) quiet_checks: u64,
+}
+
+/// The place in a master's stream up to which the cluster has all writes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    /// A hash of the master's slots, which its successor has too.
+    pub(super) slots: u64,
+    /// The replication id.
+    pub(super) id: String,
+    pub(super) offset: u64,
+    pub(super) database: u64,
+}
+
+/// A cluster, and the mark as this process has last written it.
+pub(super) struct Marked {
+    pipe: Pipe,
+    token: u64,
+    mark: Mark,
+}
+
+impl Marked {
+    pub(super) fn connect(import: &Import) -> anyhow::Result<Self> {
+        let token = RandomState::new().hash_one(0).max(1);
+        Ok(Self { pipe: Target::reserved(import, token)?.pipe, token, mark: Mark::default() })
+    }
+
+    /// Reserves the writes, which stops any other importer, and takes the mark over.
+    pub(super) fn claim(&mut self) -> anyhow::Result<()> {
+        self.reserve(self.token)?;
+        if self.read()?.is_none() {
+            self.check_empty().or_else(|error| self.release().and(Err(error)))?;
+        }
+        self.order(&[b"FLOTILLA", b"EXPIRY", b"PAUSE"])?;
+        loop {
+            let token = self.token;
+            self.mark = self.read()?.unwrap_or_default();
+            match self.commit(&[], |mark| (mark.token, mark.quiet_checks) = (token, 0)) {
+                // The last transaction of the other importer was still under way.
+                Err(error) if error.is::<Superseded>() => self.reserve(token)?,
+                other => return other.map(drop),
+            }
+        }
+    }
+
+    /// Stops the importer, and opens the cluster to all writers. Safe to repeat.
+    pub(super) fn release(&mut self) -> anyhow::Result<()> {
+        self.reserve(self.token)?;
+        self.order(&[b"DEL", MARK])?;
+        self.order(&[b"FLOTILLA", b"EXPIRY", b"RESUME"])?;
+        self.reserve(0)
+    }
+
+    /// Applies commands exactly once, together with a change of the mark. Returns the commands that
+    /// have failed, with their errors.
+    pub(super) fn commit<'a>(
+        &mut self,
+        commands: &[&'a ArgsBuf],
+        change: impl FnOnce(&mut Mark),
+    ) -> anyhow::Result<Vec<(&'a ArgsBuf, String)>> {
+        let mut next = Mark { version: self.mark.version + 1, ..self.mark.clone() };
+        change(&mut next);
+        let (requests, places) = transaction(commands, &serde_json::to_vec(&next)?);
+        let until = Instant::now() + PATIENCE;
+        let replies = loop {
+            match self.watch()?.unwrap_or_default() {
+                found if found == next => break Vec::new(),
+                found if found == self.mark => {}
+                found if found == Mark::default() => bail!(IsCutOver),
+                _ => bail!(Superseded),
+            }
+            let trouble = match self.pipe.ask_once(&requests) {
+                Err(trouble) => trouble,
+                Ok(mut replies) => match replies.iter().find_map(Value::as_error) {
+                    // The process that has reserved the writes will change the mark.
+                    Some(error) if error.starts_with("READONLY") => error.to_owned(),
+                    Some(error) if LASTING.iter().any(|code| error.contains(code)) => {
+                        bail!("the cluster rejects the source's writes: {error}")
+                    }
+                    Some(error) => bail!(Rejected(error.to_owned())),
+                    None => match replies.pop() {
+                        Some(Value::Array(replies)) => break replies,
+                        _ => "the watch was broken".to_owned(),
+                    },
+                },
+            };
+            ensure!(Instant::now() < until, "no write has succeeded for a minute: {trouble}");
+            std::thread::sleep(ATTEMPT_EVERY);
+        };
+        self.mark = next;
+        let failure = |(command, at): (&&'a ArgsBuf, usize)| {
+            Some((*command, replies.get(at)?.as_error()?.to_owned()))
+        };
+        Ok(commands.iter().zip(places).filter_map(failure).collect())
+    }
+
+    /// The present mark.
+    pub(super) fn read(&mut self) -> anyhow::Result<Option<Mark>> {
+        parse(self.order(&[b"GET", MARK])?)
+    }
+
+    pub(super) fn check_empty(&mut self) -> anyhow::Result<()> {
+        match key_count(&mut self.pipe)? {
+            0 => Ok(()),
+            keys => bail!("the cluster holds {keys} keys, and only an empty cluster can follow"),
+        }
+    }
+
+    /// Whether a node refuses the writes of other clients.
+    pub(super) fn is_reserved(&mut self) -> anyhow::Result<bool> {
+        let info = self.order(&[b"INFO", b"replication"])?;
+        Ok(String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).contains("importing:1"))
+    }
+
+    pub(super) fn mark(&self) -> &Mark {
+        &self.mark
+    }
+
+    pub(super) fn is_claimed(&self) -> bool {
+        self.mark.token == self.token
+    }
+
+    fn watch(&mut self) -> anyhow::Result<Option<Mark>> {
+        let mut replies = self.pipe.ask_all(&mut |requests| {
+            for words in [&[&b"UNWATCH"[..]][..], &[b"WATCH", MARK], &[b"GET", MARK]] {
+                requests.push(words);
+            }
+        })?;
+        if let Some(error) = replies.iter().find_map(Value::as_error) {
+            bail!("the cluster has rejected WATCH: {error}");
+        }
+        replies.pop().map_or(Ok(None), parse)
+    }
+
+    fn reserve(&mut self, token: u64) -> anyhow::Result<()> {
+        self.order(&[b"FLOTILLA", b"RESERVE", token.to_string().as_bytes()]).map(drop)
+    }
+
+    /// Sends a command that must not fail.
+    fn order(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
+        match self.pipe.ask(words)? {
+            Value::Error(error) => {
+                bail!("the cluster has rejected {}: {error}", words[..2].join(&b' ').escape_ascii())
+            }
+            reply => Ok(reply),
+        }
+    }
+}
+
+/// The requests of a transaction, and the place of each command among the replies of `EXEC`.
+fn transaction(commands: &[&ArgsBuf], mark: &[u8]) -> (Requests, Vec<usize>) {
+    let (mut requests, mut places, mut database) = (Requests::default(), Vec::new(), 0);
+    requests.push(&[b"MULTI"]);
+    // `SWAPDB` must not carry the mark into another database.
+    requests.push(&[b"DEL", MARK]);
+    let set = ArgsBuf::from_slices(&[b"SET", MARK, mark]);
+    for args in commands.iter().copied().chain([&set]).map(ArgsBuf::as_args) {
+        if std::mem::replace(&mut database, args.database()) != database {
+            requests.push(&[b"SELECT", database.to_string().as_bytes()]);
+        }
+        places.push(requests.count() - 1);
+        requests.push(&args.iter().collect::<Vec<_>>());
+    }
+    requests.push(&[b"EXEC"]);
+    (requests, places)
+}
+
+fn parse(reply: Value) -> anyhow::Result<Option<Mark>> {
+    let Value::Bulk(json) = reply else { return Ok(None) };
+    let foreign = || format!("the key {} is not that of an import", MARK.escape_ascii());
+    serde_json::from_slice(&json).with_context(foreign).map(Some)
+}

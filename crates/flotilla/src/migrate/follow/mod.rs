@@ -1,0 +1,304 @@
+//! `flotilla import --follow`: copies a server or Redis Cluster, and applies later writes (P31).
+//!
+//! The importer is a replica of each master. [`link`] spools a master's stream to disk, [`stream`]
+//! cuts it into transactions, and [`mark`] commits them together with the master's offset.
+//! [`cut_over`] ends all this from another process.
+
+pub(super) mod cut_over;
+mod link;
+pub(super) mod mark;
+mod stream;
+
+use std::convert::Infallible;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_cli::progress::{Progress, mib};
+use flotilla_kv::ArgsBuf;
+
+use self::mark::{IsCutOver, Marked, Position, Rejected, Superseded};
+use self::stream::{NeedsCopy, Stream, Unit};
+use super::dataset::Dataset;
+use super::filter::hash_of;
+use super::findings::Unsupported;
+use super::import::{Import, Target};
+use super::live::{Answer, Live, Masters, Offsets, receive_file};
+
+/// The interval at which the importer measures its lag, and stores it.
+const CHECK_EVERY: Duration = Duration::from_millis(400);
+const RECONNECT_EVERY: Duration = Duration::from_millis(500);
+const IS_REPLICA: &str = "the source is a replica: start the import with its master's URL";
+/// A new copy of a Redis Cluster waits until no slot has moved for this long.
+const SETTLED_AFTER: Duration = Duration::from_secs(3);
+
+/// The context of a failure of the source, after which the importer connects again.
+#[derive(Debug, thiserror::Error)]
+#[error("can't follow the source")]
+struct Interrupted;
+
+/// The source's host hides `PSYNC`.
+#[derive(Debug, thiserror::Error)]
+#[error("the source rejects PSYNC ({0})")]
+struct NoReplication(String);
+
+struct Importer<'a> {
+    import: &'a Import,
+    source: Live,
+    cluster: Marked,
+    unsupported: Unsupported,
+    progress: Progress,
+    /// The last warning, which is not repeated.
+    warned: String,
+}
+
+/// Follows the source until the cut-over.
+pub(super) fn run(import: &Import) -> anyhow::Result<ExitCode> {
+    let source = import.from.only_server()?;
+    source.masters().context(Interrupted)?;
+    let cluster = Marked::connect(import)?;
+    let (unsupported, progress) = (Unsupported::new(), Progress::new());
+    let mut importer =
+        Importer { import, source, cluster, unsupported, progress, warned: String::new() };
+    let Err(end) = importer.follow_for_ever();
+    let is_claimed = importer.cluster.is_claimed();
+    if end.is::<IsCutOver>() {
+        importer.progress.say("the cluster has cut over, and takes writes");
+        Ok(ExitCode::SUCCESS)
+    } else if is_claimed && !end.is::<Superseded>() {
+        bail!(
+            "{end:#}. The cluster stays read-only: start the import again, or end it with \
+             `flotilla import --cut-over --force`"
+        )
+    } else if end.is::<NoReplication>() {
+        import.copy_once()?;
+        bail!(
+            "{end}, so the keys were copied once, and later writes are not followed. Stop the \
+             writers, empty the cluster, and import again without --follow"
+        )
+    } else {
+        Err(end)
+    }
+}
+
+impl Importer<'_> {
+    fn follow_for_ever(&mut self) -> anyhow::Result<Infallible> {
+        if self.cluster.read()?.is_some() {
+            self.cluster.claim()?;
+        } else {
+            self.cluster.check_empty()?;
+        }
+        let mut may_resume = true;
+        loop {
+            let Err(error) = self.follow_masters(may_resume);
+            may_resume = !error.is::<NeedsCopy>();
+            let is_of_source = error.is::<Interrupted>() || error.is::<NoReplication>();
+            if !self.cluster.is_claimed() || (may_resume && !is_of_source) {
+                return Err(error);
+            }
+            self.warn(&format!("{error:#}; trying again"));
+            self.cluster.commit(&[], |mark| mark.quiet_checks = 0)?;
+            std::thread::sleep(RECONNECT_EVERY);
+        }
+    }
+
+    /// Follows the present masters until one of them fails or is replaced.
+    fn follow_masters(&mut self, may_resume: bool) -> anyhow::Result<Infallible> {
+        let masters = self.settled_masters(may_resume).context(Interrupted)?;
+        let mut streams = self.connect(&masters, may_resume)?;
+        self.progress.say("following the source; `flotilla import --cut-over` ends the import");
+        self.warned.clear();
+        let (mut checked_at, mut failure) = (Instant::now(), None);
+        loop {
+            let (mut is_idle, mut is_behind) = (true, false);
+            for (number, stream) in streams.iter_mut().enumerate() {
+                let (units, is_full) = stream.next_units()?;
+                (is_idle, is_behind) = (is_idle && units.is_empty(), is_behind || is_full);
+                self.apply(number, &units)?;
+                let offset = self.cluster.mark().sources[number].offset;
+                failure = failure.or(stream.link.acknowledge(offset).err());
+            }
+            // The spooled writes go first, since the source's backlog may no longer have them.
+            if let Some(failure) = failure.take_if(|_| !is_behind) {
+                return Err(failure);
+            } else if failure.is_none() && checked_at.elapsed() >= CHECK_EVERY {
+                failure = self.check(&masters, &mut streams).err();
+                checked_at = Instant::now();
+            } else if is_idle {
+                std::thread::park_timeout(CHECK_EVERY / 4);
+            }
+        }
+    }
+
+    /// The present masters. During a resharding, each slot would cause another copy.
+    fn settled_masters(&self, may_resume: bool) -> anyhow::Result<Masters> {
+        let (mut masters, known) = (self.source.masters()?, &self.cluster.mark().sources);
+        let is_kept = |old: &Position| masters.values().any(|slots| hash_of(slots) == old.slots);
+        let mut is_settled = masters.len() == 1 || (may_resume && known.iter().all(is_kept));
+        while !is_settled {
+            std::thread::sleep(SETTLED_AFTER);
+            is_settled = std::mem::replace(&mut masters, self.source.masters()?) == masters;
+        }
+        Ok(masters)
+    }
+
+    /// Resumes all streams at their stored offsets, or else makes a new copy.
+    fn connect(&mut self, masters: &Masters, may_resume: bool) -> anyhow::Result<Vec<Stream>> {
+        let known = self.cluster.mark().sources.clone();
+        let (mut answers, mut servers) = (Vec::new(), Vec::new());
+        for (address, slots) in masters {
+            let known = known.iter().find(|it| may_resume && it.slots == hash_of(slots));
+            let from = known.map(|it| (&it.id[..], it.offset));
+            let answer = self.source.replicate(address, from).context(Interrupted)?;
+            if let Answer::Rejected(error) = answer {
+                bail!(NoReplication(error));
+            }
+            answers.push((address, hash_of(slots), known, answer));
+            servers.push(self.source.offsets(address).context(Interrupted)?);
+        }
+        let resumes = answers.iter().all(|(.., answer)| matches!(answer, Answer::Continue { .. }));
+        if !resumes {
+            self.admit_copy(&servers, may_resume)?;
+        }
+        let (mut streams, mut positions, mut files) = (Vec::new(), Vec::new(), Vec::new());
+        for ((address, slots, known, mut answer), offsets) in answers.into_iter().zip(servers) {
+            if !resumes && matches!(answer, Answer::Continue { .. }) {
+                answer = self.source.replicate(address, None).context(Interrupted)?;
+            }
+            let (position, link) = match (answer, known) {
+                (Answer::Continue { id, link }, Some(known)) => {
+                    (Position { id: id.unwrap_or(known.id.clone()), ..known.clone() }, link)
+                }
+                (Answer::Snapshot { id, offset, mut link }, _) => {
+                    let file = receive_file(address, &mut link, &mut self.progress);
+                    files.push(vec![file.context(Interrupted)?]);
+                    (Position { slots, id, offset, database: 0 }, link)
+                }
+                _ => bail!("{address} has sent no snapshot"),
+            };
+            streams.push(Stream::start(link, offsets, &position, masters.len() > 1));
+            positions.push(position);
+        }
+        if !resumes {
+            let dataset = self.import.verify(&files, &mut self.progress)?;
+            self.replace_keys(&dataset)?;
+        }
+        self.cluster.commit(&[], |mark| mark.sources = positions)?;
+        Ok(streams)
+    }
+
+    /// Fails if a new copy could destroy the only remaining one.
+    fn admit_copy(&mut self, servers: &[Offsets], has_tried_to_resume: bool) -> anyhow::Result<()> {
+        // A replica's stream does not begin with `SELECT`.
+        ensure!(servers.iter().all(Offsets::is_master), IS_REPLICA);
+        let known = &self.cluster.mark().sources;
+        let is_kept = |old: &Position| servers.iter().any(|it| it.continues(&old.id, old.offset));
+        ensure!(
+            self.import.replace || known.iter().all(is_kept),
+            "the source has restarted, has lost writes, or is another server, so the cluster may \
+             have the only copy of some keys. With --replace, a new copy replaces all keys"
+        );
+        if has_tried_to_resume && !known.is_empty() {
+            self.warn(
+                "the source's backlog no longer has the writes since the last offset (see \
+                 repl-backlog-size), or its slots have moved: the import begins anew",
+            );
+        }
+        Ok(())
+    }
+
+    /// Replaces the cluster's keys with those of the snapshots.
+    fn replace_keys(&mut self, dataset: &Dataset) -> anyhow::Result<()> {
+        if self.cluster.is_claimed() {
+            for flush in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
+                let flush = &ArgsBuf::from_slices(flush);
+                self.cluster.commit(&[flush], |mark| (mark.sources, mark.skipped) = (vec![], 0))?;
+            }
+        } else {
+            self.cluster.claim()?;
+        }
+        let target = Target::reserved(self.import, self.cluster.mark().token)?;
+        let copied = self.import.copy(dataset, Some(target), &mut self.progress);
+        // If a cut-over or another importer has stopped the copy, the mark tells.
+        self.cluster.commit(&[], |_| ()).and(copied)
+    }
+
+    fn warn(&mut self, text: &str) {
+        if self.warned != text {
+            self.progress.say(&format!("warning: {text}"));
+            text.clone_into(&mut self.warned);
+        }
+    }
+
+    /// Commits units of one stream. A cluster with several shards may take them only apart.
+    fn apply(&mut self, number: usize, units: &[Unit]) -> anyhow::Result<()> {
+        let Some(last) = units.last() else { return Ok(()) };
+        let refused: Vec<_> = units.iter().flat_map(|unit| &unit.refused).collect();
+        for (command, database, reason) in &refused {
+            super::replay::reject(command.as_args(), *database, reason, &mut self.unsupported);
+        }
+        ensure!(
+            refused.is_empty() || self.import.skip_unsupported,
+            "a write of the source, named above, is unsupported; --skip-unsupported leaves it out"
+        );
+        let commands: Vec<_> = units.iter().flat_map(|unit| &unit.commands).collect();
+        let committed = self.cluster.commit(&commands, |mark| {
+            (mark.sources[number].offset, mark.sources[number].database) =
+                (last.end, last.database);
+            mark.skipped += refused.len() as u64;
+            mark.quiet_checks *= u64::from(!units.iter().any(Unit::is_of_client));
+        });
+        match committed {
+            Err(error) if error.is::<Rejected>() && units.len() > 1 => {
+                units.chunks(units.len().div_ceil(2)).try_for_each(|half| self.apply(number, half))
+            }
+            Err(error) if error.is::<Rejected>() => {
+                Err(error.context(NeedsCopy("the cluster can't repeat a transaction")))
+            }
+            other => self.name_failures(other?),
+        }
+    }
+
+    /// Names the keys of commands that have worked in the source, and have failed here.
+    fn name_failures(&mut self, mut failures: Vec<(&ArgsBuf, String)>) -> anyhow::Result<()> {
+        // Every master of a Redis Cluster sends the same change of functions.
+        let is_cluster = self.cluster.mark().sources.len() > 1;
+        failures.retain(|(command, _)| !(is_cluster && stream::changes_functions(command)));
+        for (command, error) in &failures {
+            let (args, reason) = (command.as_args(), format!("a write has failed with {error}"));
+            super::replay::reject(args, args.database().into(), &reason, &mut self.unsupported);
+        }
+        if !failures.is_empty() {
+            self.cluster.commit(&[], |mark| mark.skipped += failures.len() as u64)?;
+        }
+        Ok(())
+    }
+
+    /// Measures the lag, and stores it for the cut-over.
+    fn check(&mut self, masters: &Masters, streams: &mut [Stream]) -> anyhow::Result<()> {
+        if masters.values().any(|slots| !slots.is_empty()) {
+            let is_same = self.source.masters().context(Interrupted)? == *masters;
+            is_same.then_some(()).context("its masters have changed").context(Interrupted)?;
+        }
+        let (mut lag_bytes, mut has_caught_up) = (0, true);
+        for (stream, position) in streams.iter_mut().zip(&self.cluster.mark().sources) {
+            has_caught_up &= position.offset >= stream.offsets.last;
+            lag_bytes += stream.offsets.ask().context(Interrupted)?.saturating_sub(position.offset);
+        }
+        if !streams.iter().all(|stream| stream.offsets.is_master()) {
+            // A replica may be behind its master, so its offset allows no cut-over.
+            self.warn(IS_REPLICA);
+            return Ok(());
+        }
+        self.progress.show(|| format!("following; lag: {}", lag(lag_bytes)));
+        self.cluster.commit(&[], |mark| {
+            (mark.lag_bytes, mark.checks) = (lag_bytes, mark.checks + 1);
+            mark.quiet_checks = if has_caught_up { mark.quiet_checks + 1 } else { 0 };
+        })?;
+        Ok(())
+    }
+}
+
+fn lag(bytes: u64) -> String {
+    if bytes < 1 << 20 { format!("{bytes} bytes") } else { mib(bytes) }
+}

@@ -1,0 +1,168 @@
+//! Cuts a master's replication stream into *units*: single commands, and whole transactions.
+
+use anyhow::{Context as _, bail};
+use flotilla_kv::command::{Flag, resolve};
+use flotilla_kv::keyspace::DATABASES;
+use flotilla_kv::{Args, ArgsBuf};
+use flotilla_rdb::shown;
+use flotilla_resp::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
+use flotilla_resp::{Limits, RequestDecoder};
+
+use super::link::Link;
+use super::mark::Position;
+use crate::migrate::live::{Connection, Offsets};
+use crate::migrate::replay::Step;
+
+/// A transaction in the cluster ends at this many commands, or at this size in bytes.
+const BATCH_COMMANDS: usize = 8_192;
+const BATCH_BYTES: usize = 1 << 20;
+/// Redis sends these commands when keys or fields expire, or when it evicts.
+const REMOVALS: [&[u8]; 3] = [b"del", b"unlink", b"hdel"];
+/// Redis and Valkey send these commands while slots move.
+const MIGRATIONS: [&[u8]; 3] = [b"restore-asking", b"cluster", b"trimslots"];
+
+/// The source has done something that only a new copy can repeat.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}, so the import begins anew")]
+pub(super) struct NeedsCopy(pub(super) &'static str);
+
+/// The stream of one master.
+pub(super) struct Stream {
+    pub(super) link: Link,
+    pub(super) offsets: Offsets,
+    has_siblings: bool,
+    decoder: RequestDecoder,
+    /// The next command begins at `start`.
+    buffer: Vec<u8>,
+    start: usize,
+    open: Unit,
+    is_in_transaction: bool,
+}
+
+/// Commands that the source has applied atomically.
+#[derive(Default)]
+pub(super) struct Unit {
+    pub(super) commands: Vec<ArgsBuf>,
+    /// The commands that a cluster can't take, each with its database and the reason.
+    pub(super) refused: Vec<(ArgsBuf, u64, String)>,
+    bytes: usize,
+    /// The stream's offset and its selected database after the unit.
+    pub(super) end: u64,
+    pub(super) database: u64,
+}
+
+impl Stream {
+    /// Begins to read at a position. A master with siblings has only some of the slots.
+    pub(super) fn start(
+        connection: Connection,
+        offsets: Offsets,
+        from: &Position,
+        has_siblings: bool,
+    ) -> Self {
+        // Redis takes longer commands than a cluster does, and their keys must be named.
+        let (max_bulk, max_request_bytes, max_elements) = (1 << 30, 1 << 30, 1 << 30);
+        let limits = Limits { max_bulk, max_request_bytes, max_elements, ..Limits::default() };
+        Self {
+            link: Link::start(connection),
+            offsets,
+            has_siblings,
+            decoder: RequestDecoder::new(limits),
+            buffer: Vec::new(),
+            start: 0,
+            open: Unit { end: from.offset, database: from.database, ..Unit::default() },
+            is_in_transaction: false,
+        }
+    }
+
+    /// The whole units that have arrived, up to one batch, and whether they fill it.
+    pub(super) fn next_units(&mut self) -> anyhow::Result<(Vec<Unit>, bool)> {
+        let (mut units, mut sums) = (Vec::new(), (0, 0));
+        let is_full = |(commands, bytes)| commands >= BATCH_COMMANDS || bytes >= BATCH_BYTES;
+        while !is_full(sums)
+            && let Some(command) = self.next_command()?
+        {
+            self.add(command)?;
+            if !self.is_in_transaction {
+                let Unit { end, database, .. } = self.open;
+                sums = (sums.0 + self.open.commands.len(), sums.1 + self.open.bytes);
+                units.push(std::mem::replace(
+                    &mut self.open,
+                    Unit { end, database, ..Unit::default() },
+                ));
+            }
+        }
+        Ok((units, is_full(sums)))
+    }
+
+    fn next_command(&mut self) -> anyhow::Result<Option<ArgsBuf>> {
+        loop {
+            let decoded = self.decoder.decode(&self.buffer[self.start..]);
+            let damaged = || format!("the source's stream is damaged at offset {}", self.open.end);
+            if let Some(request) = decoded.with_context(damaged)? {
+                self.start += request.consumed();
+                self.open.end += request.consumed() as u64;
+                self.open.bytes += request.consumed();
+                let words: Vec<_> = request.args().take(ARGUMENTS_MAX + 1).collect();
+                return Ok(Some(ArgsBuf::from_slices(&words)));
+            }
+            self.buffer.drain(..std::mem::take(&mut self.start));
+            if !self.link.read(&mut self.buffer)? {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn add(&mut self, mut command: ArgsBuf) -> anyhow::Result<()> {
+        let (args, database) = (command.as_args(), self.open.database);
+        match Step::of(args) {
+            Step::Select(number) => self.open.database = number,
+            Step::Begin => self.is_in_transaction = true,
+            Step::Commit => self.is_in_transaction = false,
+            Step::Nothing => {}
+            Step::AllKeys if self.has_siblings => bail!(NeedsCopy("one master was flushed")),
+            // The streams of two masters have no common order.
+            _ if is_among(args, &MIGRATIONS) => bail!(NeedsCopy("a slot is migrating")),
+            _ if self.open.bytes > REQUEST_BYTES_MAX => {
+                bail!(NeedsCopy("a transaction of the source has more than 64 MiB"))
+            }
+            _ => {
+                if let Some(reason) = refusal(args, database) {
+                    self.open.refused.push((command, database, reason));
+                } else {
+                    command.set_database(database as u8);
+                    self.open.commands.push(command);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Unit {
+    /// Whether a client has certainly caused the unit, and not the source's clock.
+    pub(super) fn is_of_client(&self) -> bool {
+        self.commands.iter().any(|command| !is_among(command.as_args(), &REMOVALS))
+    }
+}
+
+pub(super) fn changes_functions(command: &ArgsBuf) -> bool {
+    matches!(Step::of(command.as_args()), Step::Functions)
+}
+
+fn is_among(args: Args<'_>, names: &[&[u8]]) -> bool {
+    names.iter().any(|name| args.get(0).unwrap_or_default().eq_ignore_ascii_case(name))
+}
+
+/// The reason why a cluster can't take a command.
+fn refusal(args: Args<'_>, database: u64) -> Option<String> {
+    let name = || shown(args.get(0).unwrap_or_default());
+    if database >= DATABASES.into() {
+        Some(format!("a cluster has {DATABASES} databases"))
+    } else if args.len() > ARGUMENTS_MAX || args.iter().any(|word| word.len() > VALUE_BYTES_MAX) {
+        Some(format!("the command {} has an argument above 16 MiB, or too many", name()))
+    } else {
+        // The importer's user may do more than a source should, such as change passwords.
+        let is_plain = resolve(args).is_ok_and(|spec| !spec.is_of_node() && !spec.has(Flag::Admin));
+        (!is_plain).then(|| format!("a cluster can't repeat the command {}", name()))
+    }
+}

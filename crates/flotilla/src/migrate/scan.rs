@@ -1,0 +1,122 @@
+//! Copies a server that rejects `PSYNC`, by `SCAN` and `DUMP`.
+
+use std::fs::File;
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_cli::client::Client;
+use flotilla_cli::progress::Progress;
+use flotilla_rdb::{Payload, Writer, shown};
+use flotilla_resp::{Value, encode_command};
+use flotilla_server::wall_ms;
+
+use super::live::{array, info};
+use super::source::SourceFile;
+use super::{temporary_file, temporary_trouble};
+use crate::print::for_people;
+
+/// The number of keys per `SCAN`.
+const PAGE_KEYS: &[u8] = b"500";
+/// The error of an expiry time that comes from `PTTL`, in milliseconds.
+const TTL_ERROR_MS: u64 = 2_000;
+
+/// Copies a server into a temporary RDB file.
+pub(super) fn copy(
+    address: &str,
+    mut client: Client,
+    progress: &mut Progress,
+) -> anyhow::Result<SourceFile> {
+    let file = temporary_file()?;
+    let is_valkey = info(&mut client, b"server")?.contains("valkey_version:");
+    // Readers of the file need only the dialect of this version.
+    let version = if is_valkey { flotilla_rdb::VALKEY_VERSION } else { 12 };
+    let probe = client.command(&[b"PEXPIRETIME", b"k"])?;
+    let is_exact = !probe.as_error().is_some_and(|error| error.starts_with("ERR"));
+    let mut scan = Scan { writer: Writer::new(file, version), client, is_exact, keys: 0 };
+    scan.functions()?;
+    for line in info(&mut scan.client, b"keyspace")?.lines() {
+        let number = line.strip_prefix("db").and_then(|rest| rest.split(':').next());
+        if let Some(database) = number.and_then(|number| number.parse().ok()) {
+            scan.database(database, &mut |keys| {
+                progress.show(|| format!("scanning {address}: {keys} keys"));
+            })?;
+        }
+    }
+    let file = scan.writer.finish().with_context(temporary_trouble)?;
+    let mut file = SourceFile::new(address, file);
+    file.expiry_error_ms = if is_exact { 0 } else { TTL_ERROR_MS };
+    Ok(file)
+}
+
+/// A copy by `SCAN` and `DUMP`. A key may be found twice.
+struct Scan {
+    client: Client,
+    writer: Writer<File>,
+    /// Whether the server has `PEXPIRETIME`, as from Redis 7.0 on.
+    is_exact: bool,
+    keys: u64,
+}
+
+impl Scan {
+    fn functions(&mut self) -> anyhow::Result<()> {
+        match self.client.command(&[b"FUNCTION", b"DUMP"])? {
+            Value::Bulk(dump) => {
+                let payload =
+                    Payload::open(&dump).context("the dump of the functions is damaged")?;
+                payload.functions(dump.len() << 8)?.iter().for_each(|it| self.writer.functions(it));
+            }
+            reply if self.is_exact => {
+                let reply = for_people(&reply);
+                Progress::new().say(&format!("warning: no functions are copied: {reply}"));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn database(&mut self, database: u64, show: &mut dyn FnMut(u64)) -> anyhow::Result<()> {
+        // A cluster has no `SELECT`, and lists database 0 first.
+        if database > 0 {
+            let reply = self.client.command(&[b"SELECT", database.to_string().as_bytes()])?;
+            ensure!(reply.as_error().is_none(), "SELECT failed: {}", for_people(&reply));
+        }
+        let mut cursor = b"0".to_vec();
+        loop {
+            let page = array(self.client.command(&[b"SCAN", &cursor, b"COUNT", PAGE_KEYS])?)?;
+            let [Value::Bulk(next), Value::Array(keys)] = &page[..] else {
+                bail!("invalid reply to SCAN")
+            };
+            self.page(database, &keys.iter().filter_map(Value::as_bytes).collect::<Vec<_>>())?;
+            show(self.keys);
+            if next == b"0" {
+                return Ok(());
+            }
+            cursor.clone_from(next);
+        }
+    }
+
+    fn page(&mut self, database: u64, keys: &[&[u8]]) -> anyhow::Result<()> {
+        let (mut requests, began_ms) = (Vec::new(), wall_ms());
+        let expiry: &[u8] = if self.is_exact { b"PEXPIRETIME" } else { b"PTTL" };
+        for &key in keys {
+            encode_command(&[b"DUMP", key], &mut requests);
+            encode_command(&[expiry, key], &mut requests);
+        }
+        self.client.send_encoded(&requests)?;
+        for &key in keys {
+            let failed = || format!("the key {} can't be read", shown(key));
+            let (dump, time) = match (self.client.reply()?, self.client.reply()?) {
+                // The key has gone since the scan.
+                (Value::Null, _) | (_, Value::Integer(-2)) => continue,
+                (Value::Bulk(dump), Value::Integer(time)) => (dump, u64::try_from(time).ok()),
+                (Value::Bulk(_), other) | (other, _) => {
+                    bail!("{}: {}", failed(), for_people(&other))
+                }
+            };
+            let expires_at_ms = time.map(|time| if self.is_exact { time } else { began_ms + time });
+            let payload = Payload::open(&dump).with_context(failed)?;
+            self.writer.key(database, key, expires_at_ms, payload.body).with_context(failed)?;
+            self.keys += 1;
+        }
+        Ok(())
+    }
+}

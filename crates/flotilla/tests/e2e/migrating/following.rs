@@ -1,0 +1,109 @@
+//! `flotilla import --follow` while the importer, the cluster or the source fails.
+
+use std::sync::mpsc::{TryRecvError, channel};
+
+use super::servers::{DATA, Server};
+use super::{Scene, ask};
+use crate::support::{PortRange, Process, Wire, wait_for};
+
+impl Scene {
+    /// Starts an importer, and waits until its copy is complete.
+    pub(super) fn follow(&self, source: &str) -> Process {
+        self.write("importer.log", b"");
+        let command = self.command(&format!("import {source} --follow"));
+        let importer = Process::start(command, &self.directory.path().join("importer.log"));
+        wait_for("the copy", || importer.printed().contains("following the source").then_some(()));
+        importer
+    }
+
+    pub(super) fn await_reply(&self, line: &str, reply: &str) {
+        wait_for(&format!("{line} gives {reply}"), || (self.ask(0, line) == reply).then_some(()));
+    }
+
+    fn await_more_writes(&self) {
+        let count = || self.ask(1, "LLEN log").parse::<u64>().ok();
+        let before = wait_for("the cluster answers", count);
+        wait_for("more writes arrive", || count().filter(|count| *count > before + 100));
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn no_write_counts_twice_when_the_importer_and_leaders_die() {
+    let (mut scene, ports) = (Scene::new(3, 2), PortRange::claim(1));
+    let flags = "--repl-backlog-size 500mb";
+    let mut source = Server::start("redis-server", ports.first(), scene.directory.path(), flags);
+    DATA.split(';').for_each(|line| _ = source.ask(line));
+    let (mut wire, (stop, stopped)) = (Wire::connect(source.port).expect("up"), channel::<()>());
+    let writer = std::thread::spawn(move || {
+        ask(&mut wire, "SELECT 1");
+        while stopped.try_recv() == Err(TryRecvError::Empty) {
+            "MULTI;INCR a;INCR b;EXEC;RPUSH log x".split(';').for_each(|it| _ = ask(&mut wire, it));
+        }
+    });
+    let mut importer = scene.follow(&source.url());
+    for shard in [1, 2] {
+        scene.await_more_writes();
+        let leader = scene.nodes.leader(shard);
+        scene.nodes.kill(leader);
+        scene.await_more_writes();
+        let pair = scene.ask(1, "MGET a b");
+        assert!(pair.split_once(' ').is_some_and(|(a, b)| a == b), "{pair}");
+        importer.kill();
+        importer = scene.follow(&source.url());
+        source.ask("CLIENT KILL TYPE replica");
+        scene.nodes.start_node(leader);
+        scene.nodes.wait_until_ready();
+    }
+    source.ask("PFCOUNT sketch");
+    source.ask("XREADGROUP GROUP g c STREAMS stream 0");
+    let mut last = scene.follow(&source.url());
+    assert!(!importer.wait().success(), "a second importer stops the first");
+    assert!(scene.ask(0, "DEL a").starts_with("-READONLY"));
+    drop(stop);
+    writer.join().expect("the writer ends");
+    scene.run("import --cut-over", true, &["the lag was zero"]);
+    assert!(last.wait().success());
+    assert!(source.ask("INFO stats").contains("sync_full:1\r"));
+    scene.run(&format!("compare {}", source.url()), true, &["14 keys are equal"]);
+    assert_eq!([scene.ask(0, "DBSIZE"), scene.ask(0, "INCR new")], ["10", "1"]);
+    scene.run(&format!("import {} --follow", source.url()), false, &["only an empty cluster"]);
+    scene.run("import --cut-over", false, &["follows no server"]);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_late_stream_finds_its_keys_and_a_lost_one_begins_anew() {
+    let (mut scene, ports) = (Scene::new(1, 2), PortRange::claim(1));
+    let (directory, flags) = (tempfile::tempdir().expect("room"), "--repl-backlog-size 16kb");
+    let start = || Server::start("redis-server", ports.first(), directory.path(), flags);
+    let mut source = start();
+    let (url, mut importer) = (source.url(), scene.follow(&source.url()));
+    source.ask("SET k 1 PX 5000");
+    scene.await_reply("GET k", "1");
+    importer.kill();
+    assert_eq!(source.ask("PERSIST k"), "1");
+    // The export makes snapshots, from which the node then starts.
+    scene.run("export out.rdb", true, &[]);
+    scene.nodes.kill(1);
+    scene.nodes.start_node(1);
+    scene.nodes.wait_until_ready();
+    scene.await_reply("GET k", "nil");
+    importer = scene.follow(&url);
+    scene.await_reply("GET k", "1");
+
+    importer.kill();
+    source.ask("DEL k");
+    (0..20).for_each(|_| _ = source.ask(&format!("APPEND long {}", "x".repeat(10_000))));
+    importer = scene.follow(&url);
+    assert!(importer.printed().contains("the import begins anew"));
+    scene.run(&format!("compare {url}"), true, &["1 keys are equal"]);
+
+    drop(source);
+    source = start();
+    source.ask("SET other 1");
+    assert!(!importer.wait().success());
+    assert!(importer.printed().contains("may have the only copy"));
+    scene.run("import --cut-over --force", true, &["last writes may be missing"]);
+    assert_eq!(scene.ask(0, "APPEND long x"), "200001");
+}

@@ -1,0 +1,26 @@
+//! The column of a write's effects: the plain commands that repeat the write on another server.
+
+/// The way to find the effects of a write that has changed something (P30). For a key that the
+/// write has removed, the effect is `DEL`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// The command itself. Redis 7.0 must have the command with all its options, and the result
+    /// must depend on neither time nor chance. With a key of another shard, like `Value`.
+    Command,
+    /// The new value of each changed key.
+    Value,
+    /// The key's new expiry.
+    Expiry,
+    /// The new state of the hash fields among the arguments.
+    Fields,
+    /// Pops from lists and pushes of the popped element, named by the command's events.
+    ListEnds,
+    /// The removal of the last argument from the first set, and its addition to the second.
+    MovedMember,
+    /// The removal of the members in the reply.
+    PoppedMembers,
+    /// The removal of one range of a sorted set.
+    Ranks,
+    /// The differences between the old and the new stream.
+    Stream,
+}

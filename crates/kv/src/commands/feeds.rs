@@ -1,0 +1,75 @@
+//! The commands with which a node controls and reads a [feed](crate::feed).
+
+use flotilla_resp::encode;
+
+use crate::args::Args;
+use crate::execute::{Failure, ReadCall, WriteCall, lowered_limit};
+use crate::feed::{Cursor, SERVERS};
+use crate::keyspace::{CopyError, Lease};
+use crate::transactions::number;
+
+const LOST: Failure = Failure::Text(
+    b"ERR the shard no longer has the data to send: the replica is too far behind (see \
+    client-output-buffer-limit), a large database was flushed, a node has restarted during the \
+    copy, or there are too many replicas",
+);
+
+/// `FLOTILLA feed_open id limit`
+pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let lease = lease_of(call)?;
+    call.state.keyspace.open_feed(lease, call.state.expiry_clock(lease.now_ms));
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA feed_ack id limit table hash index`
+pub(super) fn acknowledge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (lease, [_, part, hash, index]) = (lease_of(call)?, numbers(call.args)?);
+    call.state.keyspace.acknowledge_feed(lease, Cursor { part, hash, offset: 0 }, index);
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA feed_close id`
+pub(super) fn close(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    call.state.keyspace.close_feed(call.arg(2));
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA feed_copy id table hash offset bytes server`
+pub(super) fn copy(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let [part, hash, offset, size, server] = numbers_of_read(call)?;
+    let format = (size as usize, *SERVERS.get(server as usize).ok_or(Failure::Syntax)?);
+    let from = Cursor { part, hash, offset };
+    match call.keyspace.copy_page(call.arg(2), from, format, lowered_limit()) {
+        Ok(page) => encode::bulk(out, page),
+        Err(CopyError::Heavy) => return Err(Failure::TooMuchWork),
+        Err(CopyError::Lost) => return Err(LOST),
+    }
+    Ok(())
+}
+
+/// `FLOTILLA feed_effects id index offset bytes`
+pub(super) fn effects(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let [part, offset, size] = numbers_of_read(call)?;
+    let from = Cursor { part, hash: 0, offset };
+    encode::bulk(out, call.keyspace.effects_page(call.arg(2), from, size as usize).ok_or(LOST)?);
+    Ok(())
+}
+
+fn lease_of<'a>(call: &WriteCall<'a>) -> Result<Lease<'a>, Failure> {
+    let [bytes_max] = numbers(call.args)?;
+    Ok(Lease { id: call.arg(2), bytes_max, now_ms: call.scope.now_ms, owned: call.scope.owned })
+}
+
+/// Replicas may differ in their feeds, so no read in the log may look at them.
+fn numbers_of_read<const N: usize>(call: &ReadCall<'_>) -> Result<[u64; N], Failure> {
+    if call.is_logged { Err(Failure::NotExecutableHere) } else { numbers(call.args) }
+}
+
+/// The arguments behind the id.
+fn numbers<const N: usize>(args: Args<'_>) -> Result<[u64; N], Failure> {
+    let numbers: Vec<u64> = (3..3 + N).map_while(|at| number(args, at)).collect();
+    numbers.try_into().map_err(|_| Failure::Syntax)
+}

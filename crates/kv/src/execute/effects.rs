@@ -1,0 +1,299 @@
+//! Records the effects of a command for the open feeds (P30).
+//!
+//! Effects use no script, no relative time and no random choice, and nothing blocks. The receiver
+//! expires nothing itself, so a command that meets an expired key or field first deletes it there.
+
+use flotilla_rdb::append_footer;
+use flotilla_resp::{Value as Reply, parse_value};
+use flotilla_shard::slot_of;
+
+use crate::args::Args;
+use crate::command::{Effect, Event, Events, Role, Spec};
+use crate::feed::Tag;
+use crate::keyspace::{Entry, Feeds, Keyspace, TableId};
+use crate::scripts::key_in_other_database;
+use crate::values::hash::{each_expiry, expiries};
+use crate::values::list::rows_of;
+use crate::values::serialize::{Loss, Serializer, Server};
+use crate::values::stream::stream_of;
+use crate::values::{Hash, Owned, Rows, SortedSet, Value};
+
+/// The most members in one `SREM`.
+const MEMBERS_MAX: usize = 1_000;
+
+/// A write whose effects are being recorded, and the state before it.
+pub(super) struct Recording<'a> {
+    spec: &'static Spec,
+    args: Args<'a>,
+    now_ms: u64,
+    /// The command's keys in this shard.
+    keys: Vec<NamedKey<'a>>,
+    has_lent_key: bool,
+    /// The length of the running unit.
+    start: usize,
+}
+
+struct NamedKey<'a> {
+    arg_index: usize,
+    database: u8,
+    at: TableId,
+    name: &'a [u8],
+    /// The old value, if the effect needs it.
+    old: Option<Owned>,
+    /// The old length of a list.
+    old_len: usize,
+}
+
+/// The writer of one key's effects.
+struct KeyEffects<'a> {
+    keyspace: &'a Keyspace,
+    feeds: &'a mut Feeds,
+    key: &'a NamedKey<'a>,
+    now_ms: u64,
+}
+
+impl<'a> Recording<'a> {
+    /// Prepares for a command; `None` if no feed is open, or the command writes no keys itself.
+    pub(super) fn begin(
+        keyspace: &mut Keyspace,
+        (spec, args): (&'static Spec, Args<'a>),
+        now_ms: u64,
+    ) -> Option<Self> {
+        let writes_keys = || spec.is_write() && !spec.is_own() && !spec.is_of_meta();
+        let start = keyspace.feeds().filter(|_| writes_keys())?.len();
+        let mut it = Self { spec, args, now_ms, keys: Vec::new(), has_lent_key: false, start };
+        let other = key_in_other_database(args).map(|(database, key)| (2, database, key));
+        let named = spec.keys(args).into_iter().flatten();
+        let named = named.filter(|(at, _)| spec.role != Role::Copy || other.is_none() || *at == 1);
+        for key in named.map(|(at, key)| (at, args.database(), key)).chain(other) {
+            it.add_key(keyspace, key);
+        }
+        keyspace.with_feeds(|_, feeds| feeds.touched.clear());
+        Some(it)
+    }
+
+    fn add_key(&mut self, keyspace: &mut Keyspace, key: (usize, u8, &'a [u8])) {
+        let (arg_index, database, name) = key;
+        let at = keyspace.table(slot_of(name), database);
+        if keyspace.feeds().is_some_and(|feeds| !feeds.owns(at)) {
+            self.has_lent_key = true;
+            return;
+        }
+        let found = keyspace.find(at, name, self.now_ms);
+        let compares = matches!(self.spec.effect, Effect::Fields | Effect::Ranks | Effect::Stream);
+        let old = found.filter(|it| compares && it.value.kind().is_some());
+        let old = old.map(|it| Owned::of(it.value));
+        let old_len = found.map_or(0, |it| list_len(it.value));
+        self.keys.push(NamedKey { arg_index, database, at, name, old, old_len });
+        if found.is_none() && keyspace.find(at, name, 0).is_some() {
+            keyspace.feed_removal(at, name);
+        } else if found.and_then(|it| it.due_ms()).is_some_and(|due_ms| due_ms <= self.now_ms) {
+            keyspace.feed_expired_fields((at, name), self.now_ms, usize::MAX);
+        }
+    }
+
+    /// Records the effects of the command, which has run with this reply.
+    pub(super) fn finish(mut self, keyspace: &Keyspace, feeds: &mut Feeds, reply: &[u8]) {
+        let has_failed = reply.starts_with(b"-");
+        if !self.spec.has_keys() && !has_failed {
+            return feeds.push_args(Tag::Databases, self.args);
+        }
+        if feeds.touched.is_empty() {
+            return feeds.truncate(self.start);
+        }
+        if self.spec.effect == Effect::Command && !self.has_lent_key {
+            // A failed command has at most purged what had expired.
+            if !has_failed {
+                feeds.push_args(Tag::Command, self.args);
+            }
+            if let [_, key] = &self.keys[..] {
+                KeyEffects { keyspace, feeds, key, now_ms: self.now_ms }.repeat_field_expiry();
+            }
+            return;
+        }
+        feeds.touched.sort_unstable();
+        self.keys.retain(|key| {
+            feeds.touched.binary_search(&(key.at, keyspace.hasher().hash(key.name))).is_ok()
+        });
+        if matches!(self.spec.events, Events::Transfer(_)) {
+            // A list that is source and destination must never be empty, or its expiry is lost.
+            self.keys.reverse();
+        } else {
+            self.keys.sort_by_key(|key| (key.database, key.name));
+            self.keys.dedup_by_key(|key| (key.database, key.name));
+        }
+        for key in &self.keys {
+            self.record_key(&mut KeyEffects { keyspace, feeds, key, now_ms: self.now_ms }, reply);
+        }
+    }
+
+    fn record_key(&self, effects: &mut KeyEffects<'_>, reply: &[u8]) {
+        let key = effects.key;
+        let Some(new) = effects.keyspace.find(key.at, key.name, self.now_ms) else {
+            return effects.push(b"DEL", &[]);
+        };
+        match (self.spec.effect, key.old.as_ref().map(Owned::as_value)) {
+            (Effect::Expiry, _) if new.expires_at_ms.is_none() => effects.push(b"PERSIST", &[]),
+            (Effect::Expiry, _) => effects.expiry(new),
+            (Effect::Fields, Some(old)) => effects.fields([old, new.value], self.args),
+            (Effect::Ranks, Some(old)) => effects.ranks([old, new.value]),
+            (Effect::Stream, Some(old)) => effects.stream([old, new.value]),
+            (Effect::ListEnds, _) => self.list_ends(effects, list_len(new.value), reply),
+            (Effect::MovedMember, _) => {
+                let name = if key.arg_index == 1 { b"SREM" } else { b"SADD" };
+                effects.push(name, self.args.get(3).as_slice());
+            }
+            (Effect::PoppedMembers, _) => effects.with_reply(b"SREM", reply),
+            _ => effects.value(new),
+        }
+    }
+
+    fn list_ends(&self, effects: &mut KeyEffects<'_>, len: usize, reply: &[u8]) {
+        let event = match self.spec.events {
+            Events::ByArguments(of) | Events::Transfer(of) => of(self.args, effects.key.arg_index),
+            Events::Each(event) => event,
+            _ => return,
+        };
+        match event {
+            Event::Change(push) => effects.with_reply(push.as_bytes(), reply),
+            Event::Shrink(pop) => {
+                // A move within one list keeps its length.
+                let count = effects.key.old_len.saturating_sub(len).max(1);
+                effects.push(pop.as_bytes(), &[count.to_string().as_bytes()]);
+            }
+            Event::Removal(_) | Event::SetWithExpiry => {}
+        }
+    }
+}
+
+impl KeyEffects<'_> {
+    /// Adds a command whose first argument is the key.
+    fn push(&mut self, name: &[u8], rest: &[&[u8]]) {
+        self.feeds.push(Tag::Command, self.key.database, &[&[name, self.key.name], rest].concat());
+    }
+
+    /// Adds commands whose arguments are the texts of a reply.
+    fn with_reply(&mut self, name: &[u8], reply: &[u8]) {
+        let texts = match parse_value(reply) {
+            Ok(Some((Reply::Array(all) | Reply::Set(all), _))) => all,
+            Ok(Some((one, _))) => vec![one],
+            _ => Vec::new(),
+        };
+        for texts in texts.chunks(MEMBERS_MAX) {
+            self.push(name, &texts.iter().filter_map(Reply::as_bytes).collect::<Vec<_>>());
+        }
+    }
+
+    fn value(&mut self, new: Entry<'_>) {
+        if let Value::String(text) = new.value {
+            return match new.expires_at_ms.map(|at_ms| self.time(at_ms)) {
+                Some(at) => self.push(b"SET", &[text, b"PXAT", &at]),
+                None => self.push(b"SET", &[text]),
+            };
+        }
+        self.push(b"DEL", &[]);
+        if let Some(stream) = stream_of(new.value) {
+            // Servers disagree on the format of some entries.
+            let groups = Box::new(stream.without_entries()).into();
+            self.restore(Value::Large(&groups));
+            self.stream([Value::Large(&groups), new.value]);
+        } else {
+            let NamedKey { database, name, .. } = *self.key;
+            new.value.adding_commands(name, &mut |it| self.feeds.push(Tag::Command, database, it));
+            for (at_ms, field) in expiries(new.value) {
+                self.field_expiry(&field, at_ms);
+            }
+        }
+        self.expiry(new);
+    }
+
+    /// Only `RESTORE` keeps the pending entries that were deleted from a stream.
+    fn restore(&mut self, stream: Value<'_>) {
+        let (keyspace, mut payload) = (self.keyspace, Vec::new());
+        let wall_ms = |at_ms: u64| at_ms.saturating_sub(keyspace.ahead_ms);
+        let mut serializer =
+            Serializer::unlimited(Server::Redis7, keyspace.hasher(), self.now_ms, &wall_ms);
+        let version = serializer.write(stream, &mut payload).expect("there is no limit");
+        append_footer(&mut payload, version);
+        self.push(b"RESTORE", &[b"0", &payload]);
+        self.losses(serializer.losses);
+    }
+
+    fn expiry(&mut self, new: Entry<'_>) {
+        if let Some(at_ms) = new.expires_at_ms {
+            self.push(b"PEXPIREAT", &[&self.time(at_ms)]);
+        }
+    }
+
+    fn field_expiry(&mut self, field: &[u8], at_ms: u64) {
+        let words = [b"HPEXPIREAT", self.key.name, &self.time(at_ms), b"FIELDS", b"1", field];
+        self.feeds.push(Tag::FieldExpiry, self.key.database, &words);
+    }
+
+    /// Repeats one expiry of a renamed or copied hash, so that a loss is named with the new key.
+    fn repeat_field_expiry(&mut self) {
+        let Some(new) = self.keyspace.find(self.key.at, self.key.name, self.now_ms) else { return };
+        each_expiry(new.value, &mut |at_ms, field| {
+            self.field_expiry(field, at_ms);
+            false
+        });
+    }
+
+    /// Treats every argument as a field. An option or a value names no field that differs.
+    fn fields(&mut self, values: [Value<'_>; 2], args: Args<'_>) {
+        let hashes = values.map(|it| Hash::of(self.keyspace.hasher(), it, self.now_ms));
+        for field in args.iter().skip(2) {
+            match hashes.map(|hash| Some((hash?.get(field)?[1], hash?.expires_at_ms(field)))) {
+                [old, new] if old == new => {}
+                [_, None] => self.push(b"HDEL", &[field]),
+                [_, Some((value, expiry))] => {
+                    // A replica of Redis 8 ignores a field that has expired by its own clock.
+                    self.push(b"HSET", &[field, value.text(&mut [0; 20])]);
+                    expiry.inspect(|at_ms| self.field_expiry(field, *at_ms));
+                }
+            }
+        }
+    }
+
+    /// Finds the first rank whose member has changed, by bisection.
+    fn ranks(&mut self, values: [Value<'_>; 2]) {
+        let sets = values.map(|it| SortedSet::of(self.keyspace.hasher(), it));
+        let [Some(old), Some(new)] = sets else { return };
+        let Some(further) = old.len().checked_sub(new.len() + 1) else { return };
+        let (mut first, mut end) = (0, new.len());
+        while first < end {
+            let middle = usize::midpoint(first, end);
+            if old.entries(middle).next() == new.entries(middle).next() {
+                first = middle + 1;
+            } else {
+                end = middle;
+            }
+        }
+        let [first, last] = [first, first + further].map(|rank| rank.to_string());
+        self.push(b"ZREMRANGEBYRANK", &[first.as_bytes(), last.as_bytes()]);
+    }
+
+    fn stream(&mut self, values: [Value<'_>; 2]) {
+        let [Some(old), Some(new)] = values.map(stream_of) else { return };
+        let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.keyspace.ahead_ms);
+        let emit = &mut |words: &[&[u8]]| self.feeds.push(Tag::Command, self.key.database, words);
+        let loss = new.changes_since(old, self.key.name, &wall_ms, emit);
+        self.losses(loss);
+    }
+
+    fn losses(&mut self, losses: impl IntoIterator<Item = Loss>) {
+        for loss in losses {
+            let words = [self.key.name, loss.description().as_bytes()];
+            self.feeds.push(Tag::Loss, self.key.database, &words);
+        }
+    }
+
+    /// A time of the shard's clock as the argument for a time of day.
+    fn time(&self, at_ms: u64) -> Vec<u8> {
+        at_ms.saturating_sub(self.keyspace.ahead_ms).max(1).to_string().into_bytes()
+    }
+}
+
+fn list_len(value: Value<'_>) -> usize {
+    rows_of(value).map_or(0, Rows::len)
+}

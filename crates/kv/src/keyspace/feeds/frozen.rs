@@ -1,0 +1,249 @@
+//! The copy of a feed: the keys as they were when the feed began, by copy on write.
+//!
+//! The snapshot view can't serve here: log compaction needs it, and its walk changes state. This
+//! copy is read by a cursor, in the order of table, hash and key, so a read can be repeated on any
+//! replica.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use flotilla_rdb::write::KeyHeads;
+
+use crate::feed::{Cursor, Page, Tag, push_item};
+use crate::keyspace::free_queue::FreeQueue;
+use crate::keyspace::item::{Item, ItemView};
+use crate::keyspace::slot_table::SlotTable;
+use crate::keyspace::{DATABASES, Entry, Keyspace, TableId, Watched};
+use crate::values::serialize::{Serializer, Server};
+use crate::values::{Hash, Owned, Value};
+
+/// The bytes of a saved key besides its name and value.
+const SAVED_BYTES: u64 = 128;
+/// A flush of more keys than these ends the unfinished copies, since saving them takes too long.
+const FLUSHED_KEYS_MAX: u64 = 50_000;
+/// The most bytes of the file in one item.
+const ITEM_BYTES: usize = 64 << 10;
+
+/// A key in the order of the copy: the number of its table, its hash, and its name.
+type Place = (u64, u64, Vec<u8>);
+/// A value and its expiry, or `None` for a key that did not exist.
+type Saved = Option<(Owned, Option<u64>)>;
+
+/// The differences between the copy and the present keys.
+#[derive(Debug)]
+pub(super) struct FrozenKeys {
+    saved: BTreeMap<Place, Saved>,
+    bytes: u64,
+    /// Nobody reads the keys before this cursor again.
+    released: Cursor,
+    /// The database of each table number, and the clock with its offset, at the start.
+    databases: [u8; DATABASES as usize],
+    now_ms: u64,
+    ahead_ms: u64,
+    /// The last run. The run with a large value serves many pages.
+    last_run: Mutex<Option<Run>>,
+}
+
+/// The items of neighbouring keys.
+#[derive(Debug)]
+struct Run {
+    start: Cursor,
+    next: Cursor,
+    items: Vec<u8>,
+}
+
+/// The reason why a read of a copy has no page.
+#[derive(Debug)]
+pub(crate) enum CopyError {
+    /// This replica lacks the copy.
+    Lost,
+    /// The page has more elements than the read may process.
+    Heavy,
+}
+
+impl FrozenKeys {
+    pub(super) fn new(keyspace: &Keyspace, now_ms: u64) -> Self {
+        Self {
+            saved: BTreeMap::new(),
+            bytes: 0,
+            released: Cursor::default(),
+            databases: std::array::from_fn(|tables| keyspace.database_of(tables as u8)),
+            now_ms,
+            ahead_ms: keyspace.ahead_ms,
+            last_run: Mutex::new(None),
+        }
+    }
+
+    /// Saves the state of a key, unless an earlier state is saved or the key was read.
+    pub(super) fn save(&mut self, (at, hash): Watched, key: &[u8], item: Option<ItemView<'_>>) {
+        let part = at.number().into();
+        if (Cursor { part, hash, offset: 0 }) >= self.released {
+            self.saved.entry((part, hash, key.to_vec())).or_insert_with(|| {
+                let saved = item.map(|item| (Owned::of(item.content()), item.expires_at_ms()));
+                self.bytes += bytes_of(key, &saved);
+                saved
+            });
+        }
+    }
+
+    /// Frees the keys before a cursor.
+    pub(super) fn release_before(&mut self, cursor: Cursor, free_queue: &mut FreeQueue) {
+        self.released = self.released.max(cursor);
+        let kept = self.saved.split_off(&(cursor.part, cursor.hash, Vec::new()));
+        for ((.., key), saved) in std::mem::replace(&mut self.saved, kept) {
+            self.bytes -= bytes_of(&key, &saved);
+            if let Some((Owned::Large(large), _)) = saved {
+                free_queue.push_item(Item::tree(b"", large, None));
+            }
+        }
+    }
+
+    /// The memory of the saved keys, without the trees.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Serializes keys from `start` on, until they have `size` bytes.
+    fn run(
+        &self,
+        keyspace: &Keyspace,
+        start: Cursor,
+        (size, server): (usize, Server),
+        elements_max: usize,
+    ) -> Result<Run, CopyError> {
+        let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
+        let mut serializer = Serializer::unlimited(server, &keyspace.hasher, self.now_ms, &wall_ms);
+        serializer.has_latest_streams = false;
+        let (mut items, mut file, mut body) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut heads, mut next, mut last) = (KeyHeads::default(), start, None);
+        'walk: while let Some(at) = self.next_table(keyspace, &mut next) {
+            let (part, database) = (next.part, self.databases[usize::from(at.database())]);
+            for (hash, key, entry) in self.next_keys(keyspace, at, &mut next) {
+                if last.replace((part, hash)) != Some((part, hash)) && file.len() >= size {
+                    next = Cursor { part, hash, offset: 0 };
+                    break 'walk;
+                }
+                if matches!(entry.value, Value::Large(large) if large.len() > elements_max) {
+                    return Err(CopyError::Heavy);
+                }
+                body.clear();
+                serializer.write(entry.value, &mut body).expect("there is no limit");
+                for loss in serializer.losses.drain(..) {
+                    push_item(
+                        Tag::Loss,
+                        database,
+                        &[key, loss.description().as_bytes()],
+                        &mut items,
+                    );
+                }
+                let expires_at_ms = entry.expires_at_ms.map(wall_ms);
+                heads.write((database.into(), key), expires_at_ms, body[0], &mut file);
+                file.extend_from_slice(&body[1..]);
+            }
+        }
+        drop(body);
+        file.chunks(ITEM_BYTES).for_each(|bytes| push_item(Tag::File, 0, &[bytes], &mut items));
+        Ok(Run { start, next, items })
+    }
+
+    /// Advances a cursor to the next table that may have keys, or else to the end.
+    fn next_table(&self, keyspace: &Keyspace, cursor: &mut Cursor) -> Option<TableId> {
+        let table_at = |part: u64| TableId::of_number(part.try_into().ok()?);
+        let live = table_at(cursor.part).and_then(|from| keyspace.slots.next_used(from));
+        let saved = self.saved.range((cursor.part, 0, Vec::new())..).next();
+        let at = live.into_iter().chain(saved.and_then(|((part, ..), _)| table_at(*part))).min();
+        let start_of = |at: TableId| Cursor { part: at.number().into(), ..Cursor::default() };
+        *cursor = at.map_or(Cursor::END, start_of).max(*cursor);
+        at
+    }
+
+    /// The copy's keys from a cursor to the end of its sub-table, in order. Advances the cursor.
+    fn next_keys<'a>(
+        &'a self,
+        keyspace: &'a Keyspace,
+        at: TableId,
+        cursor: &mut Cursor,
+    ) -> Vec<(u64, &'a [u8], Entry<'a>)> {
+        let Cursor { part, hash: from, .. } = *cursor;
+        let (live, end) = keyspace.slots.get(at).map(|table| table.sub_table(from)).unzip();
+        let next = end.and_then(|end| end.checked_add(1)).map_or((part + 1, 0), |it| (part, it));
+        (cursor.part, cursor.hash) = next;
+        let saved = self.saved.range((part, from, Vec::new())..(next.0, next.1, Vec::new()));
+        let saved = saved.map(|((_, hash, key), saved)| {
+            let entry = |(value, expires_at_ms): &'a (Owned, _)| Entry {
+                value: value.as_value(),
+                expires_at_ms: *expires_at_ms,
+            };
+            (*hash, &key[..], saved.as_ref().map(entry))
+        });
+        let live = live.into_iter().flatten().map(|item| {
+            let entry = Entry { value: item.content(), expires_at_ms: item.expires_at_ms() };
+            (keyspace.hasher.hash(item.key()), item.key(), Some(entry))
+        });
+        let mut keys: Vec<_> = saved.chain(live).filter(|(hash, ..)| *hash >= from).collect();
+        // The sort is stable, so the saved state of a key comes first, and stays.
+        keys.sort_by_key(|&(hash, key, _)| (hash, key));
+        keys.dedup_by_key(|&mut (_, key, _)| key);
+        let exists = |it: &Entry<'_>| {
+            it.expires_at_ms.is_none_or(|at_ms| at_ms > self.now_ms)
+                && Hash::of(&keyspace.hasher, it.value, self.now_ms).is_none_or(|it| it.len() > 0)
+        };
+        keys.into_iter()
+            .filter_map(|(hash, key, it)| Some((hash, key, it.filter(exists)?)))
+            .collect()
+    }
+}
+
+fn bytes_of(key: &[u8], saved: &Saved) -> u64 {
+    let value = match saved {
+        Some((Owned::String(bytes) | Owned::Packed(_, bytes), _)) => bytes.len(),
+        _ => 0,
+    };
+    SAVED_BYTES + (key.len() + value) as u64
+}
+
+impl Keyspace {
+    /// An encoded page of a feed's copy, with up to `size` bytes.
+    pub(crate) fn copy_page(
+        &self,
+        id: &[u8],
+        from: Cursor,
+        (size, server): (usize, Server),
+        elements_max: usize,
+    ) -> Result<Vec<u8>, CopyError> {
+        let copy = self.feeds().and_then(|feeds| feeds.open.get(id)?.copy.as_ref());
+        let copy = copy.filter(|copy| copy.released <= from).ok_or(CopyError::Lost)?;
+        let mut last_run = copy.last_run.lock().unwrap_or_else(PoisonError::into_inner);
+        let start = Cursor { offset: 0, ..from };
+        let run = match last_run.take().filter(|run| run.start == start) {
+            Some(run) => run,
+            // A run ends a little above its size, and most runs fit into one page.
+            None => copy.run(self, start, (size.div_ceil(2), server), elements_max)?,
+        };
+        let run = last_run.insert(run);
+        let rest = run.items.get(from.offset as usize..).ok_or(CopyError::Lost)?;
+        let within = Cursor { offset: from.offset + size as u64, ..from };
+        let (next, bytes) =
+            if rest.len() > size { (within, &rest[..size]) } else { (run.next, rest) };
+        Ok(Page { next, bytes }.to_bytes())
+    }
+
+    /// Saves the keys with this table number before a flush, or ends the unfinished copies.
+    pub(in crate::keyspace) fn save_for_copies(&mut self, tables: u8) {
+        if self.database_len(self.database_of(tables)).0 > FLUSHED_KEYS_MAX {
+            return self.close_feeds(|_, feed| feed.copy.is_some());
+        }
+        self.with_feeds(|keyspace, feeds| {
+            let first = keyspace.slots.next_used(TableId::new(0, 0));
+            let used = std::iter::successors(first, |at| keyspace.slots.next_used(at.next()));
+            for at in used.filter(|at| at.database() == tables) {
+                for part in keyspace.slots.get(at).into_iter().flat_map(SlotTable::parts) {
+                    for item in part.iter() {
+                        let hash = keyspace.hasher.hash(item.key());
+                        feeds.before_change((at, hash), item.key(), Some(item));
+                    }
+                }
+            }
+        });
+    }
+}

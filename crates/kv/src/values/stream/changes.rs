@@ -1,0 +1,112 @@
+//! The commands of Redis 7.0 that turn an earlier state of a stream into the present one.
+
+use super::commands::{Emit, add_entry, claim, set_group, set_head};
+use super::id::read;
+use super::summed::text;
+use super::{Entries, Group, Head, Idempotence, StreamId, StreamTree};
+use crate::values::Element;
+use crate::values::serialize::Loss;
+
+/// The consumer that gets the entries that `XNACK` has released, on a server without `XNACK`.
+pub(crate) const OWNER_OF_RELEASED: &[u8] = b"released";
+
+impl StreamTree {
+    /// Emits the commands for one command's changes to `old`, a clone. Returns what they can't
+    /// express, apart from the consumers' times.
+    pub(crate) fn changes_since(
+        &self,
+        old: &Self,
+        key: &[u8],
+        wall_ms: &dyn Fn(u64) -> u64,
+        emit: Emit<'_>,
+    ) -> Option<Loss> {
+        self.entries.changes_since(&old.entries, key, emit);
+        for (name, _) in old.groups().filter(|(name, _)| self.group(name).is_none()) {
+            emit(&[b"XGROUP", b"DESTROY", key, name]);
+        }
+        let producers = [old, self].map(|it| it.idempotence().map(Idempotence::sums));
+        let mut loss = (producers[0] != producers[1]).then_some(Loss::Producers);
+        for (name, group) in self.groups() {
+            let position = |it: &Group| (it.last_id, it.entries_read);
+            let Some(old) = old.group(name) else {
+                set_group(b"CREATE", [key, name], group, emit);
+                continue;
+            };
+            loss = loss.or(self.deliveries_since([old, group], [key, name], wall_ms, emit));
+            if position(old) != position(group) {
+                set_group(b"SETID", [key, name], group, emit);
+            }
+        }
+        loss
+    }
+
+    /// A state with the groups but without entries, from which `XADD` leads to this one.
+    pub(crate) fn without_entries(&self) -> Self {
+        let head = Head { entries_added: self.entries.head.entries_added, ..Head::default() };
+        Self { entries: Entries { head, ..Entries::default() }, ..self.clone() }
+    }
+
+    fn deliveries_since(
+        &self,
+        [old, new]: [&Group; 2],
+        [key, name]: [&[u8]; 2],
+        wall_ms: &dyn Fn(u64) -> u64,
+        emit: Emit<'_>,
+    ) -> Option<Loss> {
+        let (mut has_lost_consumer, mut loss) = (false, None);
+        new.numbers.differences(&old.numbers, &mut |_, consumer, [_, exists]| {
+            has_lost_consumer |= !exists;
+            let verb: &[u8] = if exists { b"CREATECONSUMER" } else { b"DELCONSUMER" };
+            emit(&[b"XGROUP", verb, key, name, text(consumer)]);
+        });
+        if has_lost_consumer {
+            // The consumer's pending entries go with it.
+            return None;
+        }
+        new.pending.tree().differences(old.pending.tree(), &mut |ms, seq, _| {
+            let id = id_of(ms, seq);
+            let Some(delivery) = new.delivery(id) else {
+                return emit(&[b"XACK", key, name, id.to_string().as_bytes()]);
+            };
+            let owner = new.consumer_at(delivery.consumer).map(|it| it.name);
+            loss = loss.or(owner.is_none().then_some(Loss::Releases));
+            // A claim of a deleted entry would acknowledge it.
+            if self.entries.get(id).is_some() {
+                let at_ms = delivery.delivered_ms().map_or(0, wall_ms);
+                let owner = owner.unwrap_or(OWNER_OF_RELEASED);
+                claim([key, name, owner], id, [at_ms, delivery.count], emit);
+            }
+        });
+        loss
+    }
+}
+
+impl Entries {
+    fn changes_since(&self, old: &Self, key: &[u8], emit: Emit<'_>) {
+        let trimmed = self.first_id().map_or(old.len(), |first| old.position(first));
+        let (mut kept, mut head) = (old.records.tree().clone(), old.head);
+        if trimmed > 0 {
+            kept = kept.split_off(trimmed);
+            emit(&[b"XTRIM", key, b"MAXLEN", kept.len().to_string().as_bytes()]);
+        }
+        self.records.tree().differences(&kept, &mut |ms, seq, _| {
+            let id = id_of(ms, seq);
+            if let Some(fields) = self.get(id) {
+                head =
+                    Head { last_id: id, entries_added: head.entries_added.wrapping_add(1), ..head };
+                add_entry(key, id, fields, emit);
+            } else {
+                head.max_deleted_id = head.max_deleted_id.max(id);
+                emit(&[b"XDEL", key, id.to_string().as_bytes()]);
+            }
+        });
+        if head != self.head {
+            set_head(key, self.head, emit);
+        }
+    }
+}
+
+fn id_of(ms: u64, seq: Element<'_>) -> StreamId {
+    let [seq] = read(text(seq)).expect("the key of an entry is a number");
+    StreamId { ms, seq }
+}

@@ -1,0 +1,79 @@
+//! Compares a tree with an earlier clone of itself, in time that grows only with the changes.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use super::{Element, Node, Tree};
+
+/// A sort word and its entry.
+type Keyed<'a, const WIDTH: usize> = (u64, [Element<'a>; WIDTH]);
+
+/// The unread rest of a tree.
+struct Rest<'a, const WIDTH: usize> {
+    entries: VecDeque<Keyed<'a, WIDTH>>,
+    /// The nodes behind these entries, with their heights; the next node is the last.
+    nodes: Vec<(usize, &'a Node<WIDTH>)>,
+}
+
+impl<'a, const WIDTH: usize> Rest<'a, WIDTH> {
+    fn of(tree: &'a Tree<WIDTH>) -> Self {
+        let path = std::iter::successors(Some(&*tree.root), |node| match node {
+            Node::Inner(inner) => Some(&*inner.children[0].node),
+            Node::Leaf(_) => None,
+        });
+        Self { entries: VecDeque::new(), nodes: vec![(path.count(), &tree.root)] }
+    }
+
+    /// Replaces the next node with its children or its entries.
+    fn open(&mut self) {
+        match self.nodes.pop() {
+            Some((_, Node::Leaf(leaf))) => self.entries.extend(leaf.entries(0)),
+            Some((height, Node::Inner(inner))) => {
+                self.nodes.extend(inner.children.iter().rev().map(|it| (height - 1, &*it.node)));
+            }
+            None => {}
+        }
+    }
+
+    /// The node with which the rest begins, unless entries come first.
+    fn node(&self) -> Option<(usize, &'a Node<WIDTH>)> {
+        self.nodes.last().copied().filter(|_| self.entries.is_empty())
+    }
+}
+
+impl<const WIDTH: usize> Tree<WIDTH> {
+    /// Visits each key whose entry differs, in order: its sort word, the key, and whether the key
+    /// is in `old` and in this tree. Not for lists, whose entries have no keys.
+    pub(crate) fn differences(
+        &self,
+        old: &Self,
+        visit: &mut dyn FnMut(u64, Element<'_>, [bool; 2]),
+    ) {
+        let (mut old, mut new) = (Rest::of(old), Rest::of(self));
+        loop {
+            match (old.node(), new.node()) {
+                (Some((_, one)), Some((_, other))) if std::ptr::eq(one, other) => {
+                    old.nodes.pop();
+                    new.nodes.pop();
+                }
+                (Some((one, _)), other) if other.is_none_or(|(other, _)| one >= other) => {
+                    old.open();
+                }
+                (_, Some(_)) => new.open(),
+                _ => {
+                    let order = match (old.entries.front(), new.entries.front()) {
+                        (None, None) => return,
+                        (Some(one), Some(other)) => (one.0, one.1[0]).cmp(&(other.0, other.1[0])),
+                        (Some(_), None) => Ordering::Less,
+                        (None, Some(_)) => Ordering::Greater,
+                    };
+                    let before = order.is_le().then(|| old.entries.pop_front()).flatten();
+                    let after = order.is_ge().then(|| new.entries.pop_front()).flatten();
+                    if let Some((word, entry)) = before.or(after).filter(|_| before != after) {
+                        visit(word, entry[0], [before.is_some(), after.is_some()]);
+                    }
+                }
+            }
+        }
+    }
+}

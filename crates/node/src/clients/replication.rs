@@ -1,0 +1,138 @@
+//! Redis's replication in both directions: starts the transfers to
+//! [Redis replicas](super::redis_replicas) (P30), and reserves writes for an importer (P31).
+
+use flotilla_kv::command::{Combine, Flag, Merge, ReplicaVerb, Route, Spec, entry_of};
+use flotilla_raft::Time;
+
+use crate::clients::Clients;
+use crate::clients::connection::{Caller, Client, Closing, Start, Wait, WaitingClient};
+use crate::clients::coordinator::Commands;
+use crate::clients::coordinator::gather::Gather;
+use crate::clients::documents::documents;
+use crate::clients::requests::positions_of;
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::shards::Shards;
+
+const UNBLOCKED: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state \
+    changed (master -> replica?)\r\n";
+
+impl Clients {
+    /// Starts `REPLCONF`, `SYNC` or `PSYNC`.
+    pub(super) fn start_for_replica(
+        &mut self,
+        cx: &mut Context,
+        conn: ConnId,
+        verb: ReplicaVerb,
+    ) -> Start {
+        let Some(Caller { client, .. }) = self.connections.get_mut(conn) else {
+            return Start::Done;
+        };
+        if verb == ReplicaVerb::Configure {
+            self.redis_replicas.configure(conn, client);
+            return Start::Done;
+        } else if client.pending() > 0 {
+            return Start::Wait(Wait::Replies);
+        }
+        let bytes_max = self.settings.replica_bytes_max();
+        match self.redis_replicas.begin(cx, conn, verb == ReplicaVerb::PartialSync, bytes_max) {
+            Ok(requests) => {
+                let (place, merge) = (client.defer_with_command(), Merge::Combine(Combine::AllOk));
+                let gather = Gather::new(place, true, merge, positions_of(&requests));
+                let waiting = WaitingClient::pause(client, conn, vec![place], true);
+                client.become_replica();
+                self.begin_cross_shard(cx, Commands::new(cx, waiting, requests, gather));
+            }
+            Err(text) => client.reply_error(text),
+        }
+        Start::Done
+    }
+
+    /// Continues the transfers, if one is due.
+    pub(super) fn serve_redis_replicas(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        now: Time,
+    ) {
+        if self.redis_replicas.deadline() <= now {
+            let Self { requests, connections, .. } = self;
+            let none = flotilla_kv::Documents::default();
+            let current = self.documents.is_current().then(|| documents(shards).unwrap_or(&none));
+            let failed = self.redis_replicas.advance(cx, requests, connections, current);
+            self.close_all(cx, shards, failed, Closing::Abort("its replication has ended"));
+        }
+    }
+
+    /// Puts a new reservation of the writes in force. A blocked pop would take imported elements.
+    pub(super) fn apply_reservation(&mut self, cx: &mut Context, shards: &mut Shards) {
+        let Some(importer) = documents(shards).map(flotilla_kv::Documents::importer) else {
+            return;
+        };
+        if std::mem::replace(&mut cx.importer, importer) == 0 && importer > 0 {
+            let pops = |it: &Caller| entry_of(it.client.args()).is_some_and(Spec::is_write);
+            for conn in self.connections.ids_where(|it| it.blocked_id().is_some() && pops(it)) {
+                self.interrupt_blocked(cx, shards, conn, UNBLOCKED.to_vec());
+            }
+        }
+    }
+}
+
+/// Whether a command changes keys or functions, alone or as a transaction. A script gets its error
+/// at its first write.
+#[cold]
+pub(super) fn changes_data(client: &Client, spec: &Spec) -> bool {
+    let changes = |spec: &Spec| spec.has(Flag::Write) && !(spec.is_own() && spec.is_of_meta());
+    let queued = client.queued().filter(|_| spec.route == Route::Exec).unwrap_or_default();
+    changes(spec) || queued.iter().any(|queued| changes(queued.spec))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use crate::event::ConnId;
+    use crate::testing::Host;
+
+    const IMPORTER: ConnId = ConnId(2);
+    const OTHER: ConnId = ConnId(3);
+    const BLOCKED: ConnId = ConnId(4);
+
+    #[test]
+    fn only_the_importer_writes_and_only_its_writes_see_expired_keys() {
+        let mut host = Host::start(None, BTreeMap::new());
+        for (conn, command, reply) in [
+            (BLOCKED, "BLPOP list 0", ""),
+            (IMPORTER, "FLOTILLA RESERVE 7", "+OK"),
+            (IMPORTER, "FLOTILLA IMPORTER 7", "+OK"),
+            (IMPORTER, "FLOTILLA EXPIRY PAUSE", "+OK"),
+            (IMPORTER, "SET a 1 PXAT 5", "+OK"),
+            (IMPORTER, "SET gone 1 PX 10", "+OK"),
+            (IMPORTER, "SET stays 1 EX 100", "+OK"),
+            (OTHER, "EXISTS a gone", ":0"),
+            (IMPORTER, "INCR a", ":2"),
+            (IMPORTER, "RENAME a b", "+OK"),
+            (IMPORTER, "RENAME b a", "+OK"),
+            (IMPORTER, "PERSIST a", ":1"),
+            (OTHER, "EVAL return(redis.call('get',KEYS[1])) 1 a", "$1\r\n2"),
+            (OTHER, "EVAL redis.call('del',KEYS[1]) 1 a", "-READONLY"),
+            (OTHER, "DEL a", "-READONLY"),
+            (OTHER, "FUNCTION FLUSH", "-READONLY"),
+            (OTHER, "MULTI", "+OK"),
+            (OTHER, "DEL a", "+QUEUED"),
+            (OTHER, "EXEC", "-READONLY"),
+            (OTHER, "DBSIZE", ":3"),
+            (IMPORTER, "FLOTILLA EXPIRY RESUME", "+OK"),
+            (IMPORTER, "FLOTILLA RESERVE 0", "+OK"),
+            (IMPORTER, "INCR a", "-READONLY"),
+            (OTHER, "INCR a", ":3"),
+            (OTHER, "DBSIZE", ":2"),
+        ] {
+            host.ask_as(conn, command);
+            host.wait(100_000);
+            let answer = host.take_answer_of(conn);
+            assert!(answer.starts_with(reply), "{command}: {answer}");
+        }
+        assert!(host.take_answer_of(BLOCKED).starts_with("-UNBLOCKED"));
+    }
+}
