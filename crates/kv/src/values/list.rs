@@ -44,11 +44,16 @@ impl ListTree {
     /// A list of these elements.
     fn from_elements<'a>(elements: impl Iterator<Item = Element<'a>>) -> Self {
         let mut list = Self::default();
-        list.tree.extend(elements.map(|element| {
-            list.total = list.total.then(Total::of(element));
+        list.extend(elements);
+        list
+    }
+
+    /// Appends elements, a leaf at a time.
+    fn extend<'a>(&mut self, elements: impl Iterator<Item = Element<'a>>) {
+        self.tree.extend(elements.map(|element| {
+            self.total = self.total.then(Total::of(element));
             (None, [element])
         }));
-        list
     }
 
     /// Inserts an element before the one at a position.
@@ -183,6 +188,18 @@ impl ListEdit {
     /// Adds an element at the end.
     pub(crate) fn push(&mut self, text: &[u8]) {
         self.insert(self.len(), text);
+    }
+
+    /// Adds elements at the end.
+    pub(crate) fn push_all<'a>(&mut self, mut texts: impl ExactSizeIterator<Item = &'a [u8]>) {
+        /// Fewer elements cost less one by one than the reallocation of a leaf.
+        const EXTENDED_MIN: usize = 32;
+        while let Some(text) = texts.next() {
+            self.push(text);
+            if let (Form::Tree(list), EXTENDED_MIN..) = (&mut self.form, texts.len()) {
+                return list.extend(texts.map(Element::new));
+            }
+        }
     }
 
     /// Replaces the element at a position. Panics if there is none.

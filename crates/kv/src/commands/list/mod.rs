@@ -76,7 +76,10 @@ fn push(
     let elements = call.args.iter().skip(2);
     let len = call.edit(call.arg(1), |list: &mut ListEdit| {
         if may_create || list.len() > 0 {
-            elements.for_each(|element| side.push(list, element));
+            match side {
+                Side::Left => elements.for_each(|element| list.insert(0, element)),
+                Side::Right => list.push_all(elements),
+            }
         }
         list.len()
     })?;

@@ -123,9 +123,9 @@ impl Content {
                 call.set_string(key, &self.texts[0], None);
                 Ok(())
             }
-            Kind::List => {
-                call.edit(key, |list: &mut ListEdit| self.texts.iter().for_each(|it| list.push(it)))
-            }
+            Kind::List => call.edit(key, |list: &mut ListEdit| {
+                list.push_all(self.texts.iter().map(Vec::as_slice))
+            }),
             Kind::Set => call.edit(key, |set: &mut SetEdit| {
                 for member in &self.texts {
                     set.put([member.as_slice()]);
