@@ -7,6 +7,7 @@ use flotilla_rdb::write::{self, Type};
 use flotilla_rdb::{Omission, Piece, Problem, Reader, TEXT_BYTES_MAX, Writer};
 use laws::lines;
 
+const REDIS_5: &[u8] = include_bytes!("../../../fuzz/seeds/rdb_files/redis-5.0");
 const REDIS_6: &[u8] = include_bytes!("../../../fuzz/seeds/rdb_files/redis-6.2");
 const REDIS_7: &[u8] = include_bytes!("../../../fuzz/seeds/rdb_files/redis-7.0");
 const REDIS_8: &[u8] = include_bytes!("../../../fuzz/seeds/rdb_files/redis-8.8");
@@ -26,8 +27,8 @@ fn assert_has(bytes: &[u8], pieces: &[Piece<'_>]) {
 }
 
 #[test]
-fn files_of_four_servers_have_the_same_pieces() {
-    for bytes in [REDIS_6, REDIS_7, REDIS_8, VALKEY_9] {
+fn files_of_five_servers_have_the_same_pieces() {
+    for bytes in [REDIS_5, REDIS_6, REDIS_7, REDIS_8, VALKEY_9] {
         let texts = [&b"-300"[..], b"300", b"70000", &b"ab".repeat(20)].map(<[u8]>::to_vec);
         assert_has(bytes, &texts.each_ref().map(|text| Piece::Text(text)));
         assert_has(bytes, &[Piece::Scored(b"a", 1.5), Piece::Scored(b"c", f64::INFINITY)]);
