@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use flotilla_raft::{
-    Body, Configuration, Effect, HardState, Index, Input, Message, Raft, ReplicaId, RoleName, Term,
-    Time,
+    Body, Configuration, Effect, FollowerStatus, HardState, Index, Input, Message, Raft, ReplicaId,
+    RoleName, Term, Time,
 };
 
 use super::host::{Disk, Host};
@@ -26,6 +26,12 @@ pub(crate) struct Before {
     configuration: Option<Configuration>,
     /// Its last entry and its voters, if it lacks payloads and hears of them.
     lacks: Option<(Index, Vec<ReplicaId>)>,
+    /// The leader's view of a follower whose reply of an earlier term arrives.
+    stale_sender: Option<FollowerStatus>,
+}
+
+fn follower(raft: &Raft, id: ReplicaId) -> Option<FollowerStatus> {
+    raft.status().followers.into_iter().find(|follower| follower.id == id)
 }
 
 fn hard_state(raft: &Raft) -> HardState {
@@ -56,8 +62,17 @@ impl Before {
             matches!(input, Input::Message(Message { body: Body::FetchedEntries { .. }, .. }));
         let lacks = (hears_of_payloads && raft.damaged() > 0)
             .then(|| (raft.last_index(), raft.configuration().voters.clone()));
+        let stale_sender = match input {
+            Input::Message(Message { from, term, body: Body::AppendReply { .. }, .. })
+                if *term < raft.term() =>
+            {
+                follower(raft, *from)
+            }
+            _ => None,
+        };
         Self {
             lacks,
+            stale_sender,
             now,
             role: raft.status().role,
             hard_state: hard_state(raft),
@@ -84,6 +99,10 @@ impl Before {
             assert!(!idle, "a campaign waits for its own vote to be durable");
         }
         let votes = after.voted_for.is_some() && after.voted_for == self.asks.map(|(from, _)| from);
+        let is_new_vote = after != self.hard_state && after.voted_for.is_some();
+        assert!(!is_new_vote || campaigns || votes, "a replica votes only on request");
+        self.judge_stale_reply(raft);
+        judge_sole_voter(raft);
         let leads = self.role == RoleName::Leader || raft.is_leader();
         if !(self.may_wait || campaigns || votes || leads || self.deadline == Time::NEVER) {
             let deadline = raft.deadline();
@@ -97,6 +116,14 @@ impl Before {
             let patient = raft.deadline() >= self.now + Self::TIMEOUT;
             assert!(patient, "who gives a vote leaves the candidate the time to win");
         }
+    }
+
+    /// A reply of an earlier term proves neither a follower's log nor its loyalty [Raft §5.1].
+    fn judge_stale_reply(&self, raft: &Raft) {
+        let Some(before) = &self.stale_sender else { return };
+        let Some(after) = follower(raft, before.id) else { return };
+        let is_heard = after.silence.unwrap_or(u64::MAX) < before.silence.unwrap_or(u64::MAX);
+        assert!(after.matched == before.matched && !is_heard, "a leader ignores a stale reply");
     }
 
     /// A vote is given only to a candidate whose log is as up to date [Raft §5.4.1]. Until the vote
@@ -173,6 +200,14 @@ impl Before {
                 !judged || follower.matched == Index(0) || has(&follower.id, follower.matched);
             assert!(known, "a follower has what its leader counts on");
         }
+    }
+}
+
+/// A leader that is a quorum by itself needs no reply for a read.
+fn judge_sole_voter(raft: &Raft) {
+    let is_alone = raft.configuration().voters == [raft.id()] && !raft.configuration().is_joint();
+    if is_alone && raft.is_leader() && raft.commit_index() == raft.last_index() {
+        assert_eq!(raft.status().pending_reads, 0, "a sole voter serves reads at once");
     }
 }
 
