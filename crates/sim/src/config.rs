@@ -3,7 +3,7 @@
 use flotilla_shard::Layout;
 
 use crate::clock::Micros;
-use crate::family::{CALM, COPIES, LATE, LOST_SEED, ORDERLY, PLANNING};
+use crate::family::{CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PLANNING};
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
 use crate::layout::META_VOTERS;
@@ -92,7 +92,9 @@ impl Config {
 
     /// Whether clients run scripts or functions.
     pub(crate) fn has_scripts(&self) -> bool {
-        self.workload.scripts_percent > 0 || self.features.has(Feature::Commands)
+        self.workload.scripts_percent > 0
+            || self.features.has(Feature::Commands)
+            || self.family == IDLE
     }
 
     /// Whether nodes must know every acknowledged change of users and functions. P19 promises that

@@ -6,6 +6,8 @@ pub(crate) const LOST_SEED: &str = "lost seed";
 pub(crate) const COPIES: &str = "copies";
 pub(crate) const PLANNING: &str = "planning";
 pub(crate) const LOCKS: &str = "locks";
+/// Scenarios on a cluster without other clients, whose requests would hide a lost wakeup.
+pub(crate) const IDLE: &str = "idle";
 
 /// Nothing fails, so every wakeup and every message is due in time.
 pub(crate) const CALM: &str = "calm";

@@ -7,15 +7,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::clock::Micros;
 use crate::config::Config;
 use crate::counters::Counters;
-use crate::families::config_of;
-use crate::family::{GROUPS, HURT_GROUPS, LANES, PACKETS};
+use crate::families::{config_of, family};
+use crate::family::{GROUPS, HURT_GROUPS, IDLE, LANES, PACKETS};
 use crate::features::Features;
 use crate::groups;
 use crate::lanes;
 use crate::packets;
 use crate::phases;
-use crate::trace::Listener;
+use crate::trace::{Listener, mixed};
 use crate::world::World;
+
+/// One in this many runs of whole nodes also runs the family `idle`. The number is a prime.
+const IDLE_EVERY: u64 = 17;
 
 /// The result of a run that has passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,11 +83,24 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
         let counters = phases::check_histories(world)?;
         let mut report = Report { seed, family, digest: world.digest(), counters };
         groups::run_beside(&mut report)?;
+        run_idle_beside(&mut report)?;
         Ok(report)
     }));
     let outcome = outcome.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())));
     let micros = place.map_or(0, |world| world.now());
     outcome.map_err(|reason| Failure { seed, family, features, micros, reason })
+}
+
+/// Runs the family `idle` with the seed of another run, if that seed has its turn.
+fn run_idle_beside(report: &mut Report) -> Result<(), String> {
+    let seed = report.seed;
+    if seed % IDLE_EVERY != IDLE_EVERY - 1 || [IDLE, "speed"].contains(&report.family) {
+        return Ok(());
+    }
+    let idle = run(seed, family(IDLE, seed), None)
+        .map_err(|it| format!("{} (cargo xtask sim-one {seed} --family {IDLE})", it.reason))?;
+    report.digest = mixed(report.digest ^ idle.digest);
+    Ok(())
 }
 
 pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {

@@ -15,19 +15,19 @@ struct Client {
     link: Link,
     /// The bytes of an incomplete reply.
     unread: Vec<u8>,
-    /// The replies that the scenario has not taken yet.
+    /// The replies and pushes that the scenario has not taken yet.
     replies: Vec<Value>,
     /// The number of commands without a reply.
     missing: usize,
 }
 
 impl ScriptedClients {
-    /// Adds a client that dials a machine's plain port once. Returns the client's index.
-    pub(crate) fn dial(&mut self, cluster: &mut Cluster, machine: usize) -> usize {
+    /// Adds a client that dials a machine's port once. Returns the client's index.
+    pub(crate) fn dial(&mut self, cluster: &mut Cluster, machine: usize, port: PortKind) -> usize {
         let at = self.0.len();
         let (unread, replies) = (Vec::new(), Vec::new());
         self.0.push(Client { link: Link::Dialing, unread, replies, missing: 0 });
-        cluster.dial(Party::Scripted { at }, 0, machine, PortKind::Plain);
+        cluster.dial(Party::Scripted { at }, 0, machine, port);
         at
     }
 
@@ -65,8 +65,10 @@ impl ScriptedClients {
         client.unread.extend(bytes);
         while let Some((reply, length)) = parse_value(&client.unread).expect("a node sends RESP") {
             client.unread.drain(..length);
+            if !matches!(reply, Value::Push(_)) {
+                client.missing = client.missing.checked_sub(1).expect("a reply has a command");
+            }
             client.replies.push(reply);
-            client.missing = client.missing.checked_sub(1).expect("a reply has a command");
         }
     }
 }

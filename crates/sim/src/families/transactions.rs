@@ -51,6 +51,22 @@ pub(super) fn locks(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.disk_latency = random.between(50, 400);
 }
 
+/// Two shards on three nodes, with no clients but those of the scenarios.
+pub(super) fn idle(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
+    locks(config, mix, random);
+    config.layout = local(3, 2, 3);
+    config.workload.plain_clients = 0;
+    let usual = flotilla_node::Options::default();
+    config.node = flotilla_node::Options {
+        heartbeat_ms: 100,
+        preferred_leader_delay_ms: 500,
+        snapshot_log_bytes: 8 << 10,
+        snapshot_part_bytes: config.node.snapshot_part_bytes,
+        max_inline_elements: *random.pick(&[0, usual.max_inline_elements]),
+        ..usual
+    };
+}
+
 fn contention(config: &mut Config, random: &mut Random) {
     config.layout = local(3, random.between(2, 3) as usize, 3);
     config.workload.appends_percent = 70;

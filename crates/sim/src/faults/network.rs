@@ -140,11 +140,26 @@ pub(super) fn reset(cluster: &mut Cluster, between_nodes: bool, random: &mut Ran
 
 /// Resets the connections between two machines.
 pub(crate) fn reset_link(cluster: &mut Cluster, one: usize, other: usize) {
-    let ends = [Some((one, other)), Some((other, one))];
     let mut random = cluster.random.fork();
-    for id in cluster.network.select(|connection| ends.contains(&machines_of(connection))) {
+    for id in connections_between(cluster, one, other) {
         break_connection(cluster, id, &mut random);
     }
+}
+
+/// Resets the connections between two machines only on the side that has dialled. The other side
+/// first learns of the loss from the next connection.
+pub(crate) fn reset_dialer(cluster: &mut Cluster, one: usize, other: usize) {
+    cluster.checkers.steadiness.broken((one, other), cluster.now);
+    for id in connections_between(cluster, one, other) {
+        cluster.network.pause(id, 1, true);
+        cluster.send_reset(id, 1);
+    }
+}
+
+/// The ids of the connections between two machines.
+pub(crate) fn connections_between(cluster: &Cluster, one: usize, other: usize) -> Vec<u64> {
+    let ends = [Some((one, other)), Some((other, one))];
+    cluster.network.select(|connection| ends.contains(&machines_of(connection)))
 }
 
 /// Resets a connection on both sides. A suffix of the bytes in flight is lost.
@@ -226,7 +241,7 @@ pub(super) fn drop_from(cluster: &mut Cluster, at: usize) {
 }
 
 /// Breaks all links of a node, and drops their bytes in flight.
-pub(super) fn silence(cluster: &mut Cluster, at: usize) {
+pub(crate) fn silence(cluster: &mut Cluster, at: usize) {
     for (id, side) in cluster.network.links_of(at) {
         for side in [side, 1 - side] {
             cluster.network.lose(id, side, 0);

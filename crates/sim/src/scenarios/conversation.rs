@@ -1,5 +1,6 @@
 //! A scenario's connection to a node, and keys for it in chosen shards.
 
+use flotilla_node::PortKind;
 use flotilla_resp::Value;
 use flotilla_shard::{ShardId, slot_of};
 
@@ -14,9 +15,17 @@ const ANSWERED_WITHIN: Micros = 10 * SECOND;
 pub(super) struct Conversation(usize);
 
 impl Conversation {
-    /// Connects to a machine.
+    /// Connects to a machine's plain port.
     pub(super) fn open(world: &mut World, machine: usize) -> Result<Self, String> {
-        let conversation = Self(world.clients.scripted.dial(&mut world.cluster, machine));
+        Self::open_port(world, machine, PortKind::Plain)
+    }
+
+    pub(super) fn open_port(
+        world: &mut World,
+        machine: usize,
+        port: PortKind,
+    ) -> Result<Self, String> {
+        let conversation = Self(world.clients.scripted.dial(&mut world.cluster, machine, port));
         conversation.replies(world).map(|_| conversation)
     }
 
@@ -35,6 +44,11 @@ impl Conversation {
             world.run_for(MILLI)?;
         }
         Ok(world.clients.scripted.take_replies(self.0))
+    }
+
+    /// Returns the replies and pushes that have arrived. No time passes.
+    pub(super) fn received(self, world: &mut World) -> Vec<Value> {
+        world.clients.scripted.take_replies(self.0)
     }
 
     /// Sends a pipeline and waits for its replies. An error among them fails the run.

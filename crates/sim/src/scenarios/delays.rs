@@ -11,21 +11,21 @@ use crate::wait::await_leader;
 use crate::world::World;
 
 /// Enough time for a few commits, and too little for an election.
-const MOMENT: Micros = 20 * MILLI;
+pub(super) const MOMENT: Micros = 20 * MILLI;
 
 /// Two shards with different leaders in a cluster of three nodes. A call on small values has its
 /// home in the higher shard, and the lower one lends.
-struct Stage {
-    lower: Shard,
-    higher: Shard,
+pub(super) struct Stage {
+    pub(super) lower: Shard,
+    pub(super) higher: Shard,
     /// The machine that leads neither shard.
-    third: usize,
+    pub(super) third: usize,
 }
 
-struct Shard {
-    leader: usize,
+pub(super) struct Shard {
+    pub(super) leader: usize,
     /// A key without a value.
-    key: String,
+    pub(super) key: String,
 }
 
 /// Runs each scenario for which two shards have different leaders. Returns how many have run.
@@ -42,7 +42,7 @@ pub(super) fn run_delays(world: &mut World) -> Result<usize, String> {
 }
 
 impl Stage {
-    fn find(world: &mut World) -> Result<Option<Self>, String> {
+    pub(super) fn find(world: &mut World) -> Result<Option<Self>, String> {
         let mut shards = Vec::new();
         for shard in world.cluster.config.layout.shard_ids().collect::<Vec<ShardId>>() {
             let leader = await_leader(world, shard)?;

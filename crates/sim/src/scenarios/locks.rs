@@ -152,7 +152,7 @@ fn fill_disks_under_locks(world: &mut World) -> Result<(), String> {
     world.run_for(SECOND / 2)
 }
 
-fn report_disk_full(world: &mut World, is_full: bool) {
+pub(super) fn report_disk_full(world: &mut World, is_full: bool) {
     for at in 0..world.cluster.machines.len() {
         world.cluster.notify_node(
             at,

@@ -6,6 +6,7 @@ mod conversation;
 mod copies;
 mod costs;
 mod delays;
+mod idle;
 mod locks;
 mod membership;
 mod planning;
@@ -13,10 +14,11 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-use crate::family::{COPIES, LATE, LOCKS, LOST_SEED};
+use crate::family::{COPIES, IDLE, LATE, LOCKS, LOST_SEED};
 use crate::world::World;
 use addresses::{come_back_late, lose_the_seed};
 use copies::{copy_to_slow_disk, copy_to_stalled_disk};
+use idle::run_idle;
 use locks::run_locks;
 use planning::run_planning;
 
@@ -27,6 +29,7 @@ pub(crate) fn run_scenario(world: &mut World) -> Result<(), String> {
         LOST_SEED => lose_the_seed(world),
         COPIES if world.cluster.config.node.catch_up_bytes < 1 << 20 => copy_to_slow_disk(world),
         COPIES => copy_to_stalled_disk(world),
+        IDLE => run_idle(world),
         LOCKS => run_locks(world),
         _ => world.cluster.config.scenario.map_or(Ok(()), |scenario| run_planning(world, scenario)),
     }

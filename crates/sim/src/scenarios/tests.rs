@@ -8,8 +8,9 @@ use super::delays::run_delays;
 use crate::check::locks::locked;
 use crate::clock::{MILLI, SECOND};
 use crate::families::family_with;
-use crate::family::LOCKS;
+use crate::family::{IDLE, LOCKS};
 use crate::features::Features;
+use crate::run::run;
 use crate::wait::{await_leader, await_unlocked};
 
 #[test]
@@ -21,6 +22,11 @@ fn bytes_between_nodes_do_not_grow_with_a_value_nor_commits_with_the_shards() {
 fn a_late_request_to_one_shard_breaks_neither_atomicity_nor_order() {
     let world = quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 3);
     assert_eq!(world.and_then(|mut world| run_delays(&mut world)), Ok(3));
+}
+
+#[test]
+fn the_scenarios_of_an_idle_cluster_pass() {
+    assert_eq!(run(1, family_with(IDLE, 1, Features::NONE), None).err(), None);
 }
 
 /// The secondary's leader reaches neither the coordinator nor the primary, and no write advances
