@@ -24,10 +24,10 @@ use super::filter::KeyFilter;
 use crate::restore::Pipe;
 use crate::view::ClusterView;
 
-/// A batch ends between keys at this size in bytes, and within a key at four times the size.
+/// A batch ends between keys at this size in bytes, and within a key at 16 times the size.
 const BATCH_BYTES: usize = 256 << 10;
 /// The size of all batches that are queued or in flight. A single batch may be larger.
-const SENT_BYTES_MAX: usize = 8 << 20;
+const SENT_BYTES_MAX: usize = 16 << 20;
 /// The least and the greatest number of connections.
 const CONNECTIONS_MIN: usize = 4;
 const CONNECTIONS_MAX: usize = 32;
@@ -115,7 +115,7 @@ impl Loader {
         }
         let (mut list_length, mut is_begun, mut is_in_transaction) = (0, false, false);
         self.encoder.key(key, reader, &mut |words| {
-            if is_begun && connections.batch(at).bytes() >= 4 * BATCH_BYTES {
+            if is_begun && connections.batch(at).bytes() >= 16 * BATCH_BYTES {
                 if is_in_transaction {
                     connections.batch(at).commands.push(database, &[b"EXEC"]);
                 }

@@ -95,7 +95,7 @@ impl Cluster {
                 Party::Session { at } => format!("session-{at}"),
                 Party::Cacher { at } => format!("cacher-{at}"),
                 Party::Listener { at } => format!("listener-{at}"),
-                Party::RedisReplica { at } => format!("redis {at}"),
+                Party::RedisReplica { at } => format!("redis-{at}"),
                 Party::CacheOperator => "operator".to_owned(),
                 Party::Scripted { at } => format!("scripted-{at}"),
             };

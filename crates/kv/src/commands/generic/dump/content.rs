@@ -124,7 +124,7 @@ impl Content {
                 Ok(())
             }
             Kind::List => call.edit(key, |list: &mut ListEdit| {
-                list.push_all(self.texts.iter().map(Vec::as_slice))
+                list.push_all(self.texts.iter().map(Vec::as_slice));
             }),
             Kind::Set => call.edit(key, |set: &mut SetEdit| {
                 for member in &self.texts {
