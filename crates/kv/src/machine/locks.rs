@@ -147,5 +147,12 @@ pub(super) fn locks_of(
             keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
         }
     }
+    // A transaction without keys here must still wait for the whole-shard lock that opens a feed.
+    if keys.is_empty()
+        && level >= LEVEL_2
+        && let Some(id) = two_phase::begun_by(group[0].args)
+    {
+        keys.push((0, u64::from(id.node) << 40 ^ id.number));
+    }
     LockSet::new(keys, whole)
 }
