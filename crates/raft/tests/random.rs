@@ -46,6 +46,11 @@ fn groups_stay_safe_under_faults_and_live_after_them() {
 }
 
 #[test]
+fn a_removed_replica_that_wins_an_election_hands_over_in_time() {
+    run(12_811_033_850_063_103_050);
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in 0..5 {
         let (one, other) = (run(seed), run(seed));

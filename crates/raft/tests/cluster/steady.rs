@@ -273,8 +273,12 @@ impl World {
         let next = loop {
             assert!(self.cluster.now < until, "those who are left elect one of them");
             self.run_until(self.cluster.now + 5 * MS);
-            let leads =
-                |at: &ReplicaId| self.cluster.is_up(*at) && self.cluster.raft(*at).is_leader();
+            // A removed replica may win while it takes its removal for uncommitted, and then
+            // transfers the leadership at once [Thesis §4.2.2]. The deadline covers that transfer.
+            let leads = |at: &ReplicaId| {
+                let raft = self.cluster.host(*at).raft.as_ref();
+                raft.is_some_and(|raft| raft.is_leader() && raft.is_voter())
+            };
             if let Some(next) = self.cluster.ids().into_iter().find(leads) {
                 break next;
             }
