@@ -182,6 +182,11 @@ impl Before {
             let known = host.asked.term_at(index);
             hosts.get(id).is_none_or(|other| on(&other.disk, index, known))
         };
+        if !self.hurt && raft.commit_index() > self.commit {
+            let term = host.asked.term_at(raft.commit_index());
+            let is_own = term.is_none_or(|term| term == raft.term());
+            assert!(is_own, "a leader commits only through an entry of its term [Raft §5.4.2]");
+        }
         if let Some(configuration) = self.configuration.as_ref().filter(|_| {
             raft.commit_index() > self.commit
                 && host.asked.term_at(raft.commit_index()) == Some(raft.term())
