@@ -257,6 +257,10 @@ impl Cluster {
             {
                 self.hosts.gave_up_a_copy = true;
             }
+            // Checksums catch a disk's damage earlier. A repair by peers would hide this bug.
+            Notice::Warning(text) if text.contains("can't be loaded (malformed snapshot") => {
+                self.fail(format!("node {} rejects an intact file: {text}", at + 1));
+            }
             Notice::Warning(text) if text.contains("install a later one") => {
                 self.counters.marks.reach(Mark::RefusedLinkOfLevel);
             }
