@@ -319,6 +319,7 @@ impl Node {
         }
         self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerGone, now);
         self.shards.forget_registrations_of(node);
+        self.shards.update_growth_limits(&mut self.cx, now);
         self.clients.on_peer_lost(node, now.time);
     }
 
