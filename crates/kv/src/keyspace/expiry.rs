@@ -57,6 +57,13 @@ impl Keyspace {
         at_most
     }
 
+    /// Removes a key if it has expired, outside a write of that key.
+    pub(crate) fn purge_key(&mut self, at: TableId, key: &[u8], now_ms: u64) {
+        if self.find(at, key, now_ms).is_none() && self.remove(at, key, 0) {
+            self.feed_removal(at, key);
+        }
+    }
+
     /// The latest time up to `now_ms` at which a key has not expired.
     pub(crate) fn last_ms_of(&self, at: TableId, key: &[u8], now_ms: u64) -> u64 {
         let expires_at_ms = self.find(at, key, 0).and_then(|entry| entry.expires_at_ms);

@@ -198,11 +198,8 @@ fn pairs<'a, K>(
 }
 
 impl Keyspace {
-    /// Starts a client's watch on a key. An expired key is removed first.
+    /// Starts a client's watch on a key.
     pub(crate) fn watch(&mut self, watcher: Watcher, at: TableId, key: &[u8], now_ms: u64) {
-        if self.find(at, key, now_ms).is_none() {
-            self.remove(at, key, now_ms);
-        }
         let hash = self.hasher.hash(key);
         self.observers.get_or_insert_default().watches.add(watcher, Some((at, hash)), now_ms);
     }

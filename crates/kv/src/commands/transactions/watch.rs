@@ -10,6 +10,7 @@ pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     let watcher = watcher(call)?;
     for key in call.args.iter().skip(5) {
         let at = call.table_of(key);
+        call.state.keyspace.purge_key(at, key, call.state.expiry_clock(call.scope.now_ms));
         call.state.keyspace.watch(watcher, at, key, call.scope.now_ms);
     }
     encode::ok(out);
