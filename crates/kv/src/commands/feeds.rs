@@ -73,3 +73,24 @@ fn numbers<const N: usize>(args: Args<'_>) -> Result<[u64; N], Failure> {
     let numbers: Vec<u64> = (3..3 + N).map_while(|at| number(args, at)).collect();
     numbers.try_into().map_err(|_| Failure::Syntax)
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::feed::Cursor;
+    use crate::{ArgsBuf, Scope, ShardState, SlotSet};
+
+    #[test]
+    fn a_watch_that_removes_an_expired_key_has_an_effect() {
+        let mut state = ShardState::new(1);
+        state.set_level(flotilla_shard::LEVEL_2);
+        let commands = ["SET k v PXAT 3", "FLOTILLA feed_open id 999", "FLOTILLA WATCH 1 1 1 k"];
+        for (now_ms, command) in (1..).zip(commands) {
+            let scope = Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
+            let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+            state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut Vec::new());
+        }
+        state.keyspace.end_unit();
+        let page = state.keyspace.effects_page(b"id", Cursor::default(), 999);
+        assert!(String::from_utf8_lossy(&page.expect("the feed is open")).contains("DEL"));
+    }
+}

@@ -110,6 +110,8 @@ mod tests {
             (IMPORTER, "SET gone 1 PX 10", "+OK"),
             (IMPORTER, "SET stays 1 EX 100", "+OK"),
             (OTHER, "EXISTS a gone", ":0"),
+            (OTHER, "WATCH a", "+OK"),
+            (OTHER, "UNWATCH", "+OK"),
             (IMPORTER, "INCR a", ":2"),
             (IMPORTER, "RENAME a b", "+OK"),
             (IMPORTER, "RENAME b a", "+OK"),
