@@ -85,7 +85,8 @@ mod tests {
         state.set_level(flotilla_shard::LEVEL_2);
         let commands = ["SET k v PXAT 3", "FLOTILLA feed_open id 999", "FLOTILLA WATCH 1 1 1 k"];
         for (now_ms, command) in (1..).zip(commands) {
-            let scope = Scope { slot: None, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
+            let slot = command.contains(" k").then(|| flotilla_shard::slot_of(b"k"));
+            let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
             let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
             state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut Vec::new());
         }

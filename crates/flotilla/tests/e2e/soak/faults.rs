@@ -196,9 +196,8 @@ impl Operator<'_, '_> {
         let Cluster { nodes, password, .. } = &*self.cluster;
         let second = Cluster::found(1, self.random.between(1, 3), nodes.host);
         let url = format!("rediss://:{password}@{}", nodes.address(source));
-        let mut import =
-            second.nodes.verb(&["import", &url, "--follow", "--replace", "--source-tls-ca"]);
-        import.arg(nodes.file("ca.pem"));
+        let mut import = second.nodes.verb(&["import", &url, "--follow", "--replace"]);
+        import.arg("--source-tls-ca").arg(nodes.file("ca.pem"));
         let mut importer = Process::start(import, &second.nodes.file("log-of-importer"));
         wait_for("the copy", || importer.printed().contains("following the source").then_some(()));
         self.cluster.nodes.kill(victim);
