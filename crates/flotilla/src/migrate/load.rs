@@ -15,6 +15,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::login::Login;
+use flotilla_kv::ArgsBuf;
 use flotilla_rdb::{Key, Kind, Reader, shown};
 use flotilla_resp::{Value, encode_command, parse_value};
 use flotilla_shard::{SLOTS, slot_of};
@@ -28,6 +29,9 @@ use crate::view::ClusterView;
 const BATCH_BYTES: usize = 256 << 10;
 /// The size of all batches that are queued or in flight. A single batch may be larger.
 const SENT_BYTES_MAX: usize = 16 << 20;
+/// The size at which the `MSET` of a slot ends, and the size at which those of all slots end.
+const MSET_BYTES: usize = 16 << 10;
+const ALL_MSET_BYTES: usize = 16 << 20;
 /// The least and the greatest number of connections.
 const CONNECTIONS_MIN: usize = 4;
 const CONNECTIONS_MAX: usize = 32;
@@ -40,14 +44,18 @@ const DUPLICATE_ID: &str = "is equal or smaller than the target stream top item"
 pub(super) struct Loader {
     encoder: Encoder,
     connections: Connections,
-    /// The position of each slot's connection.
-    by_slot: Vec<u8>,
     /// If the cluster was empty, the keys that were written. Other keys need no `DEL`.
     written: Option<KeyFilter>,
 }
 
 struct Connections {
     all: Vec<(Batch, Sender<Batch>)>,
+    /// The position of each slot's connection.
+    by_slot: Vec<u8>,
+    /// Each slot's unsent strings without expiry, with their database. Nodes store keys several
+    /// times faster slot by slot, since each slot has a table of its own.
+    msets: Vec<Option<(u64, ArgsBuf)>>,
+    mset_bytes: usize,
     /// The size of each completed batch, or an error.
     completed: Receiver<anyhow::Result<usize>>,
     sent_bytes: usize,
@@ -100,15 +108,25 @@ impl Loader {
             }
         }
         let written = is_empty.then(|| KeyFilter::new(FILTER_BYTES));
-        let connections = Connections { all, completed, sent_bytes: 0 };
-        Self { encoder: Encoder::default(), connections, by_slot, written }
+        let msets = vec![None; SLOTS.into()];
+        let connections =
+            Connections { all, by_slot, msets, mset_bytes: 0, completed, sent_bytes: 0 };
+        Self { encoder: Encoder::default(), connections, written }
     }
 
     /// Reads a key's value, and replaces the key in the cluster, at the latest in `finish`.
     pub(super) fn key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
         let (database, name) = (key.database, &key.name[..]);
-        let (at, connections) = (self.by_slot[usize::from(slot_of(name).0)], &mut self.connections);
+        let (slot, connections) = (usize::from(slot_of(name).0), &mut self.connections);
+        let at = connections.by_slot[slot];
         let is_new = self.written.as_mut().is_some_and(|keys| keys.insert((database, name)));
+        if key.kind == Kind::String && key.expires_at_ms.is_none() {
+            let add = &mut |set: &[&[u8]]| connections.add_to_mset(slot, database, &set[1..]);
+            return self.encoder.key(key, reader, add);
+        } else if !is_new {
+            // An earlier source may have a string of this name.
+            connections.end_mset(slot)?;
+        }
         if key.kind != Kind::String {
             let Batch { commands, undo } = connections.batch(at);
             (if is_new { undo } else { commands }).push(database, &[b"DEL", name]);
@@ -137,12 +155,13 @@ impl Loader {
         if is_in_transaction {
             connections.batch(at).commands.push(database, &[b"EXEC"]);
         }
-        if connections.batch(at).bytes() >= BATCH_BYTES { connections.send(at) } else { Ok(()) }
+        connections.send_if_full(at)
     }
 
     /// Sends all unsent keys, and waits until the cluster has acknowledged every key.
     pub(super) fn finish(&mut self) -> anyhow::Result<()> {
         let connections = &mut self.connections;
+        connections.end_msets()?;
         (0..connections.all.len() as u8).try_for_each(|at| connections.send(at))?;
         connections.wait_until(0)
     }
@@ -151,6 +170,39 @@ impl Loader {
 impl Connections {
     fn batch(&mut self, at: u8) -> &mut Batch {
         &mut self.all[usize::from(at)].0
+    }
+
+    fn add_to_mset(&mut self, slot: usize, database: u64, pair: &[&[u8]]) -> anyhow::Result<()> {
+        let bytes: usize = pair.iter().map(|word| word.len()).sum();
+        let size = |mset: &ArgsBuf| mset.as_args().bytes().len();
+        let begun = self.msets[slot].as_ref();
+        if begun.is_some_and(|(of, mset)| *of != database || size(mset) + bytes > MSET_BYTES) {
+            self.end_mset(slot)?;
+        }
+        self.mset_bytes -= self.msets[slot].as_ref().map_or(0, |(_, mset)| size(mset));
+        let new = || (database, ArgsBuf::from_slices(&[b"MSET"]));
+        let (_, mset) = self.msets[slot].get_or_insert_with(new);
+        for word in pair {
+            mset.push(word);
+        }
+        self.mset_bytes += size(mset);
+        if self.mset_bytes >= ALL_MSET_BYTES { self.end_msets() } else { Ok(()) }
+    }
+
+    fn end_mset(&mut self, slot: usize) -> anyhow::Result<()> {
+        let Some((database, mset)) = self.msets[slot].take() else { return Ok(()) };
+        let (at, mset) = (self.by_slot[slot], mset.as_args());
+        self.mset_bytes -= mset.bytes().len();
+        self.batch(at).commands.push(database, &mset.iter().collect::<Vec<_>>());
+        self.send_if_full(at)
+    }
+
+    fn end_msets(&mut self) -> anyhow::Result<()> {
+        (0..self.msets.len()).try_for_each(|slot| self.end_mset(slot))
+    }
+
+    fn send_if_full(&mut self, at: u8) -> anyhow::Result<()> {
+        if self.batch(at).bytes() >= BATCH_BYTES { self.send(at) } else { Ok(()) }
     }
 
     fn send(&mut self, at: u8) -> anyhow::Result<()> {
