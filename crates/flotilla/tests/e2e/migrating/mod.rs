@@ -177,6 +177,15 @@ fn an_append_only_file_is_replayed_as_of_its_own_time() {
 }
 
 #[test]
+fn the_last_source_of_a_key_wins() {
+    let scene = Scene::new(1, 1);
+    scene.write("first.aof", &["SET a 1", "SADD b 1", "SET c 1"].map(encoded).concat());
+    scene.write("second.aof", &["SADD a 2", "SET b 2", "SET c 2"].map(encoded).concat());
+    scene.run("import first.aof second.aof", true, &["3 warnings"]);
+    scene.run("compare second.aof", true, &[]);
+}
+
+#[test]
 fn no_key_is_lost_or_wrong_without_a_word() {
     let scene = Scene::new(1, 1);
     let write = |name, lines: &str| {
