@@ -76,22 +76,39 @@ fn numbers<const N: usize>(args: Args<'_>) -> Result<[u64; N], Failure> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_shard::{LEVEL_2, slot_of};
+
     use crate::feed::Cursor;
+    use crate::limits::FEEDS_MAX;
     use crate::{ArgsBuf, Scope, ShardState, SlotSet};
+
+    /// Runs a command, and returns the effects of the feed `id` if that is open.
+    fn run(state: &mut ShardState, now_ms: u64, command: &str) -> Option<String> {
+        let slot = command.contains(" k").then(|| slot_of(b"k"));
+        let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
+        let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
+        state.set_level(LEVEL_2);
+        state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut Vec::new());
+        state.keyspace.end_entry(now_ms);
+        let page = state.keyspace.effects_page(b"id", Cursor::default(), 999)?;
+        Some(page.escape_ascii().to_string())
+    }
 
     #[test]
     fn a_watch_that_removes_an_expired_key_has_an_effect() {
-        let mut state = ShardState::new(1);
-        state.set_level(flotilla_shard::LEVEL_2);
-        let commands = ["SET k v PXAT 3", "FLOTILLA feed_open id 999", "FLOTILLA WATCH 1 1 1 k"];
-        for (now_ms, command) in (1..).zip(commands) {
-            let slot = command.contains(" k").then(|| flotilla_shard::slot_of(b"k"));
-            let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
-            let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
-            state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut Vec::new());
+        let state = &mut ShardState::new(1);
+        run(state, 1, "SET k v PXAT 3");
+        run(state, 2, "FLOTILLA feed_open id 999");
+        assert!(run(state, 3, "FLOTILLA WATCH 1 1 1 k").is_some_and(|it| it.contains("DEL")));
+    }
+
+    #[test]
+    fn only_silent_feeds_make_room_for_a_new_one() {
+        let state = &mut ShardState::new(1);
+        for other in 0..FEEDS_MAX {
+            run(state, 1, &format!("FLOTILLA feed_open {other} 999"));
         }
-        state.keyspace.end_unit();
-        let page = state.keyspace.effects_page(b"id", Cursor::default(), 999);
-        assert!(String::from_utf8_lossy(&page.expect("the feed is open")).contains("DEL"));
+        assert!(run(state, 2_000, "FLOTILLA feed_open id 999").is_none());
+        assert!(run(state, 4_000, "FLOTILLA feed_open id 999").is_some());
     }
 }

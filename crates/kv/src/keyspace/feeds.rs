@@ -19,6 +19,9 @@ use crate::values::hash::each_expiry;
 
 pub(crate) use self::frozen::CopyError;
 
+/// A node that dies leaves its feeds open. After this silence, they make room for a new feed.
+const SILENCE_MS: u64 = 3_000;
+
 /// The feeds, and the effects that they have yet to get.
 #[derive(Debug)]
 pub(crate) struct Feeds {
@@ -116,6 +119,9 @@ impl Keyspace {
     pub(crate) fn open_feed(&mut self, lease: Lease<'_>, clock_ms: u64) {
         self.end_unit();
         self.close_feed(lease.id);
+        if self.feeds().is_some_and(|feeds| feeds.open.len() >= FEEDS_MAX) {
+            self.close_feeds(|_, feed| feed.ends_at_ms + SILENCE_MS <= lease.now_ms + LEASE_MS);
+        }
         let copy = FrozenKeys::new(self, clock_ms);
         if let Some(feed) = self.renew(lease) {
             (feed.copy, feed.first) = (Some(copy), 0);
