@@ -5,4 +5,6 @@
 #[allow(dead_code)]
 mod laws;
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| _ = laws::append_only_files(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    _ = laws::append_only_files(bytes);
+});
