@@ -8,10 +8,12 @@
 //! [`partitions`] parses the list of lists passed to `flotilla run`.
 //!
 //! Every function here is pure: the same arguments give the same result on every node and in every
-//! version. The planner ([`next_steps`]) places replicas on the nodes of a [`Membership`]. Moving
-//! slots between shards is out of scope.
+//! version. The planner ([`next_steps`]) places replicas on the nodes of a [`Membership`]. A second
+//! planner, in `sharding`, moves keys between shards.
 
 pub mod partitions;
+#[doc(hidden)]
+pub mod sharding;
 
 mod cluster_map;
 mod compat;
@@ -38,7 +40,7 @@ pub use membership::{
 pub use plan::plan;
 pub use planner::{
     Applicant, Life, NodeFacts, Request, Setting, ShardFacts, Survey, grant, is_outage, next_steps,
-    next_steps_without, outcome,
+    next_steps_without, outcome, voters_of_new_shard,
 };
 pub use ring::{MAX_WEIGHT, Ring, RingError, TOKENS_PER_WEIGHT};
-pub use slot::{SLOTS, Slot, slot_of};
+pub use slot::{SLOTS, Slot, hashed_part, slot_of};

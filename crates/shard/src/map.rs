@@ -4,6 +4,8 @@
 //! META owns nothing. Equal maps therefore have equal ranges and the same encoding. A map may leave
 //! slots without an owner.
 
+mod pins;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{META, SLOTS, ShardId, Slot};
 
-/// The owner of each slot at one epoch. Only the epoch and the ranges are serialised.
+pub(crate) use pins::{Owners, Pin, all_slots, overlay};
+
+/// The owner of each slot at one epoch.
 ///
 /// ```
 /// use flotilla_shard::{ShardId, Slot, SlotMap};
@@ -28,6 +32,10 @@ pub struct SlotMap {
     ranges: Vec<(Slot, Slot, ShardId)>,
     /// The owner of each slot. META, which owns no slot, marks a slot without an owner.
     owners: Arc<[ShardId]>,
+    /// The prefixes whose keys have owners of their own, ascending. None begins with another.
+    pins: Vec<Pin>,
+    /// The epoch of each shard's last gain or loss of keys.
+    generations: BTreeMap<ShardId, u32>,
 }
 
 impl SlotMap {
@@ -54,7 +62,7 @@ impl SlotMap {
             }
             free = last.0 + 1;
         }
-        Ok(Self { epoch, ranges: merged, owners })
+        Ok(Self { epoch, ranges: merged, owners, pins: Vec::new(), generations: BTreeMap::new() })
     }
 
     /// Creates a map by calling `owner` for each slot. Panics if `owner` returns META.
@@ -75,7 +83,13 @@ impl SlotMap {
                 _ => ranges.push((slot, slot, shard)),
             }
         }
-        Self { epoch, ranges, owners: owners.into() }
+        Self {
+            epoch,
+            ranges,
+            owners: owners.into(),
+            pins: Vec::new(),
+            generations: BTreeMap::new(),
+        }
     }
 
     /// The epoch, which increases with every change of the map.
@@ -133,7 +147,10 @@ impl SlotMap {
 
 impl PartialEq for SlotMap {
     fn eq(&self, other: &Self) -> bool {
-        self.epoch == other.epoch && self.ranges == other.ranges
+        self.epoch == other.epoch
+            && self.ranges == other.ranges
+            && self.pins == other.pins
+            && self.generations == other.generations
     }
 }
 
@@ -194,11 +211,15 @@ pub enum SlotMapError {
 struct Encoded {
     epoch: u64,
     ranges: Vec<(Slot, Slot, ShardId)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pins: Vec<Pin>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    generations: BTreeMap<ShardId, u32>,
 }
 
 impl From<SlotMap> for Encoded {
     fn from(map: SlotMap) -> Self {
-        Self { epoch: map.epoch, ranges: map.ranges }
+        Self { epoch: map.epoch, ranges: map.ranges, pins: map.pins, generations: map.generations }
     }
 }
 
@@ -206,7 +227,8 @@ impl TryFrom<Encoded> for SlotMap {
     type Error = SlotMapError;
 
     fn try_from(encoded: Encoded) -> Result<Self, SlotMapError> {
-        Self::new(encoded.epoch, encoded.ranges)
+        let Encoded { epoch, ranges, pins, generations } = encoded;
+        Ok(Self { pins, generations, ..Self::new(epoch, ranges)? })
     }
 }
 

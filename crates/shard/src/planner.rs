@@ -140,6 +140,27 @@ pub fn outcome(members: &Membership, survey: &Survey) -> Membership {
     }
 }
 
+/// The voters for another data shard, as many as the first one has, on the nodes with the fewest
+/// replicas; `None` if too few nodes are up.
+#[doc(hidden)]
+#[must_use]
+pub fn voters_of_new_shard(members: &Membership, survey: &Survey) -> Option<Vec<NodeId>> {
+    let mut planner = Planner::new(members.clone(), survey);
+    planner.count();
+    let (shard, mut voters) = (ShardId(members.shards.len() as u32), Vec::new());
+    while voters.len() < members.placement(ShardId(1))?.wanted().len() {
+        // An empty replica needs no room, so a new node can relieve full ones.
+        let is_free =
+            |node: &NodeId| !voters.contains(node) && planner.crowding_with(&voters, *node)[0] == 0;
+        let full =
+            || planner.usable_nodes().filter(is_free).min_by_key(|it| planner.load(*it).replicas);
+        voters.push(planner.best_target(shard, &voters).or_else(full)?);
+    }
+    voters
+        .sort_by_key(|node| members.shards[1..].iter().filter(|it| it.voters[0] == *node).count());
+    Some(voters)
+}
+
 /// Whether so many nodes with replicas are silent that the planner replaces none of them. Otherwise
 /// a rack failure would make the other nodes copy data until they fail too.
 pub fn is_outage(members: &Membership, survey: &Survey) -> bool {

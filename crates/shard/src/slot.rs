@@ -47,7 +47,9 @@ pub fn slot_of(key: &[u8]) -> Slot {
 
 /// The part of `key` that is hashed: the bytes between the first `{` and the first `}` after it, if
 /// there are any, and otherwise the whole key.
-fn hashed_part(key: &[u8]) -> &[u8] {
+#[doc(hidden)]
+#[must_use]
+pub fn hashed_part(key: &[u8]) -> &[u8] {
     if !has_brace(key) {
         return key;
     }

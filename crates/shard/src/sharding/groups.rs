@@ -1,0 +1,231 @@
+//! Groups: pins and keys that stay in one shard. A key brings its whole slot.
+//!
+//! Invariants: no pin begins with another pin, and no listed key with a pin; a slot is in one group
+//! at most; no group is empty; names are unique.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Sharding;
+use crate::{ShardId, Slot, hashed_part, slot_of};
+
+/// The most pins in all groups, the most keys, and the most forbidden prefixes.
+pub const MEMBERS_MAX: usize = 1_024;
+/// The longest pin, key or name of a group, bytes.
+pub const NAME_BYTES_MAX: usize = 200;
+
+/// Keys that live in one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    /// The operator's name for the group, or else its first pin or key.
+    pub name: String,
+    /// The keys.
+    pub members: Members,
+    /// The group's shard, once the planner has chosen one.
+    pub shard: Option<ShardId>,
+    /// The strongest reason for which the group was formed or extended.
+    pub reason: GroupReason,
+    /// The last day on which a call used the keys together, counted from 1970.
+    pub used_on: u32,
+}
+
+/// The keys of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Members {
+    /// Prefixes of hashed parts.
+    pub pins: BTreeSet<Vec<u8>>,
+    /// The hashed parts of single keys.
+    pub keys: BTreeSet<Vec<u8>>,
+}
+
+/// The reason for a group, the weakest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupReason {
+    /// Calls use the keys together again and again.
+    UsedTogether,
+    /// The values of a call were too large to travel.
+    LargeValues,
+    /// Scripts use some of the keys without declaring them.
+    UndeclaredKeys,
+    /// The operator has added or moved the group.
+    Operator,
+}
+
+impl Group {
+    /// A group without a shard, named after its first member.
+    #[must_use]
+    pub fn new(mut members: Members, reason: GroupReason, used_on: u32) -> Self {
+        members.normalize();
+        let mut name =
+            members.names().next().map(|it| it.escape_ascii().to_string()).unwrap_or_default();
+        name.truncate(NAME_BYTES_MAX);
+        Self { name, members, shard: None, reason, used_on }
+    }
+}
+
+impl Members {
+    /// The slots of the single keys.
+    pub fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.keys.iter().map(|key| slot_of(key))
+    }
+
+    /// The pin under which a hashed part falls.
+    #[must_use]
+    pub fn pin_of(&self, name: &[u8]) -> Option<&[u8]> {
+        self.pins.iter().map(Vec::as_slice).find(|pin| name.starts_with(pin))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.names().next().is_none()
+    }
+
+    fn names(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.pins.iter().chain(&self.keys)
+    }
+
+    /// Drops the members that fall under a shorter pin.
+    fn normalize(&mut self) {
+        let before = self.clone();
+        self.pins.retain(|pin| before.pin_of(pin) == Some(pin));
+        self.keys.retain(|key| before.pin_of(key).is_none());
+    }
+
+    /// Drops the members that may have keys under a prefix.
+    fn exclude(&mut self, prefix: &[u8]) {
+        self.pins.retain(|pin| !overlap(pin, prefix));
+        self.keys.retain(|key| !key.starts_with(prefix));
+    }
+}
+
+impl Sharding {
+    /// The group in whose shard a key lives.
+    #[must_use]
+    pub fn group_of(&self, key: &[u8]) -> Option<&Group> {
+        let (name, slot) = (hashed_part(key), slot_of(key));
+        let pinned = self.groups.iter().find(|group| group.members.pin_of(name).is_some());
+        pinned.or_else(|| self.groups.iter().find(|it| it.members.slots().any(|it| it == slot)))
+    }
+
+    /// The groups that become one if `new` is added.
+    #[must_use]
+    pub fn joined_by(&self, new: &Group) -> Vec<&Group> {
+        let of_keys = new.members.keys.iter().filter_map(|key| self.group_of(key));
+        let names: BTreeSet<&String> = of_keys.map(|it| &it.name).chain([&new.name]).collect();
+        let is_joined = |old: &&Group| {
+            names.contains(&old.name)
+                || new.members.pins.iter().any(|pin| old.members.pin_of(pin).is_some())
+                || old.members.names().any(|name| new.members.pin_of(name).is_some())
+        };
+        self.groups.iter().filter(is_joined).collect()
+    }
+
+    /// Whether a found group is allowed, and would change the groups.
+    #[must_use]
+    pub fn lacks(&self, found: &Group) -> bool {
+        let Members { pins, keys } = &found.members;
+        let covers = |old: &Group| {
+            let is_pinned = |name: &Vec<u8>| old.members.pin_of(name).is_some();
+            pins.iter().all(is_pinned)
+                && keys.iter().all(|key| old.members.keys.contains(key) || is_pinned(key))
+                && old.reason >= found.reason
+                && old.used_on >= found.used_on
+        };
+        !self.groups.iter().any(covers) && self.check_group(found).is_ok()
+    }
+
+    pub(super) fn add_group(&mut self, new: &Group) -> Result<(), String> {
+        self.check_group(new)?;
+        let joined = self.joined_by(new);
+        let is_named = |group: &&Group| group.reason == GroupReason::Operator;
+        let all = || joined.iter().copied().chain([new]);
+        if !is_named(&new) && all().filter(is_named).count() > 1 {
+            return Err("only the operator joins the operator's groups".to_owned());
+        }
+        let mut group = all().rfind(is_named).or(all().next()).unwrap_or(new).clone();
+        for part in all() {
+            group.members.pins.extend(part.members.pins.iter().cloned());
+            group.members.keys.extend(part.members.keys.iter().cloned());
+            group.shard = group.shard.or(part.shard);
+            group.reason = group.reason.max(part.reason);
+            group.used_on = group.used_on.max(part.used_on);
+        }
+        group.members.normalize();
+        let names: Vec<String> = joined.iter().map(|it| it.name.clone()).collect();
+        let others = || self.groups.iter().filter(|it| !names.contains(&it.name));
+        let members = || others().chain([&group]).map(|it| &it.members);
+        let pins: usize = members().map(|it| it.pins.len()).sum();
+        if pins.max(members().map(|it| it.keys.len()).sum()) > MEMBERS_MAX {
+            return Err(format!(
+                "all groups together have at most {MEMBERS_MAX} prefixes and {MEMBERS_MAX} keys: \
+                 remove a group first"
+            ));
+        }
+        let at = self.groups.iter().take_while(|it| !names.contains(&it.name)).count();
+        self.groups.retain(|it| !names.contains(&it.name));
+        self.groups.insert(at, group);
+        Ok(())
+    }
+
+    pub(super) fn move_group(&mut self, name: &str, shard: ShardId) -> Result<(), String> {
+        self.check_shard(shard)?;
+        let group = self.groups.iter_mut().find(|group| group.name == name);
+        let group = group.ok_or("no group has this name: `flotilla groups` lists them")?;
+        (group.shard, group.reason) = (Some(shard), GroupReason::Operator);
+        Ok(())
+    }
+
+    pub(super) fn forbid(&mut self, prefix: &[u8]) -> Result<(), String> {
+        let is_full = self.forbidden.len() >= MEMBERS_MAX && !self.forbidden.contains(prefix);
+        if is_full || prefix.len() > NAME_BYTES_MAX {
+            return Err(format!(
+                "at most {MEMBERS_MAX} prefixes of {NAME_BYTES_MAX} bytes can be forbidden: use a \
+                 shorter prefix"
+            ));
+        }
+        self.forbidden.insert(prefix.to_vec());
+        for group in self.groups.iter_mut().filter(|it| it.reason != GroupReason::Operator) {
+            group.members.exclude(prefix);
+        }
+        self.groups.retain(|group| !group.members.is_empty());
+        Ok(())
+    }
+
+    fn check_group(
+        &self,
+        Group { name, members, shard, reason, .. }: &Group,
+    ) -> Result<(), String> {
+        let mut lengths = members.names().map(Vec::len).chain([name.len()]);
+        if members.is_empty() || lengths.any(|length| !(1..=NAME_BYTES_MAX).contains(&length)) {
+            return Err(format!(
+                "a group needs a name, and a prefix or a key, each of 1 to {NAME_BYTES_MAX} bytes"
+            ));
+        }
+        shard.map_or(Ok(()), |shard| self.check_shard(shard))?;
+        if *reason == GroupReason::Operator {
+            return Ok(());
+        }
+        let mut allowed = members.clone();
+        self.forbidden.iter().for_each(|prefix| allowed.exclude(prefix));
+        allowed.pins.retain(|pin| !self.oversized.iter().any(|it| overlap(pin, it)));
+        // Otherwise one call could turn the pins `bull:a:` and `bull:b:` into `bull:`.
+        allowed.pins.retain(|pin| {
+            let is_inside = |it: &&Group| it.members.pins.iter().any(|it| it.starts_with(pin));
+            self.groups.iter().filter(is_inside).count() <= 1
+        });
+        if allowed == *members { Ok(()) } else { Err("the group has a forbidden prefix".into()) }
+    }
+
+    fn check_shard(&self, shard: ShardId) -> Result<(), String> {
+        if (1..=self.shards).contains(&shard.0) {
+            return Ok(());
+        }
+        Err(format!("keys live in shards 1 to {}, not in shard {shard}", self.shards))
+    }
+}
+
+/// Whether a key can begin with both prefixes.
+pub(super) fn overlap(one: &[u8], other: &[u8]) -> bool {
+    one.starts_with(other) || other.starts_with(one)
+}

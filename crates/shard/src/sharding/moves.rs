@@ -1,0 +1,180 @@
+//! Plans the next move of keys: first the groups, then the slots that make the shares equal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::Sharding;
+use super::groups::overlap;
+use crate::map::{Owners, Pin, all_slots, overlay};
+use crate::{SLOTS, ShardId, Slot, SlotMap};
+
+/// A shard may differ from its share by one slot in this many, so a new group moves no other keys.
+const TOLERANCE: i64 = 64;
+
+/// A move of keys from one shard to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    /// Rises with each attempt in the cluster.
+    pub number: u64,
+    /// The sender.
+    pub from: ShardId,
+    /// The receiver.
+    pub to: ShardId,
+    /// The slots in which keys change their owner, as ranges.
+    pub slots: Vec<(Slot, Slot)>,
+    /// The map after the move.
+    pub next: SlotMap,
+    /// The planner's reason.
+    pub reason: MoveReason,
+}
+
+/// The reason for a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MoveReason {
+    /// Keys join their group, or the keys of a former pin return to their slots.
+    Group,
+    /// The sender has more than its share of the slots.
+    Balance,
+}
+
+/// The owners that keys are to have: by slot, and under each present or future pin.
+struct Goal<'a> {
+    slots: Owners,
+    pins: BTreeMap<&'a [u8], Owners>,
+}
+
+impl Sharding {
+    /// The next move between two shards that are ready for one. The caller may
+    /// [shorten](Self::shortened) it.
+    pub fn next_move(&self, is_ready: impl Fn(ShardId) -> bool) -> Option<Move> {
+        let mut goal = self.goal_of_groups();
+        let pairs =
+            self.layers(&goal).flat_map(|(now, then)| overlay(now, then, |from, to| [from, to]));
+        let is_due = |[from, to]: &[ShardId; 2]| from != to && is_ready(*from) && is_ready(*to);
+        if let Some(shards) = pairs.map(|range| range.2).find(is_due) {
+            return Some(self.move_towards(&goal, shards, MoveReason::Group));
+        }
+        let ([from, to], count) = self.imbalance(is_ready)?;
+        let grouped = self.grouped_slots();
+        let is_free =
+            |slot: &Slot| self.map.owner(*slot) == Some(from) && !grouped.contains_key(slot);
+        goal.slots =
+            self.slots_with(&Slot::all().filter(is_free).take(count).map(|it| (it, to)).collect());
+        Some(self.move_towards(&goal, [from, to], MoveReason::Balance))
+    }
+
+    /// The part of a planned move that ends with the slot `last`.
+    #[must_use]
+    pub fn shortened(&self, whole: &Move, last: Slot) -> Move {
+        let parts = [(Slot(0), last, true), (Slot(last.0 + 1), Slot(SLOTS - 1), false)];
+        let cut = |now: &[_], then: &[_]| {
+            let both = overlay(now, then, |now, then| (now, then));
+            overlay(&both, &parts, |(now, then), moves| if moves { then } else { now })
+        };
+        let (now, then) = (&self.map, &whole.next);
+        let pins = now.pins().iter().chain(then.pins()).map(|Pin { prefix, .. }| {
+            (&prefix[..], cut(now.owners_under(prefix), then.owners_under(prefix)))
+        });
+        let goal = Goal { slots: cut(now.ranges(), then.ranges()), pins: pins.collect() };
+        self.move_towards(&goal, [whole.from, whole.to], whole.reason)
+    }
+
+    /// Whether every key is where the planner wants it.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let is_placed = |shard: Option<ShardId>| shard.is_some_and(|it| it.0 <= self.shards);
+        self.moving.is_none()
+            && self.groups.iter().all(|group| is_placed(group.shard))
+            && self.next_move(|_| true).is_none()
+    }
+
+    fn goal_of_groups(&self) -> Goal<'_> {
+        let slots = self.slots_with(&self.grouped_slots());
+        let mut pins = BTreeMap::new();
+        for group in &self.groups {
+            for pin in &group.members.pins {
+                let now = || self.map.owners_under(pin).clone();
+                pins.insert(&pin[..], group.shard.map_or_else(now, all_slots));
+            }
+        }
+        for Pin { prefix, .. } in self.map.pins() {
+            if !pins.contains_key(&prefix[..]) {
+                // Pins never nest, so a new pin waits until this former one is gone.
+                pins.retain(|new, _| !overlap(new, prefix));
+                pins.insert(prefix, slots.clone());
+            }
+        }
+        Goal { slots, pins }
+    }
+
+    fn grouped_slots(&self) -> BTreeMap<Slot, ShardId> {
+        let slots = self.groups.iter().flat_map(|group| {
+            group.members.slots().filter_map(|it| Some((it, group.shard.or(self.map.owner(it))?)))
+        });
+        slots.collect()
+    }
+
+    /// The present owners of the slots, but for these.
+    fn slots_with(&self, changes: &BTreeMap<Slot, ShardId>) -> Owners {
+        if changes.iter().all(|(slot, shard)| self.map.owner(*slot) == Some(*shard)) {
+            return self.map.ranges().to_vec();
+        }
+        let owner = |slot| changes.get(&slot).copied().or(self.map.owner(slot));
+        SlotMap::from_owners(0, owner).ranges().to_vec()
+    }
+
+    /// The present and the wanted owners: of the slots, and then of each pin.
+    fn layers<'a>(
+        &'a self,
+        goal: &'a Goal<'_>,
+    ) -> impl Iterator<Item = (&'a [(Slot, Slot, ShardId)], &'a Owners)> {
+        let pins =
+            goal.pins.iter().map(|(prefix, then)| (&self.map.owners_under(prefix)[..], then));
+        [(self.map.ranges(), &goal.slots)].into_iter().chain(pins)
+    }
+
+    /// The move of all keys that a goal takes from one shard to the other.
+    fn move_towards(&self, goal: &Goal<'_>, shards: [ShardId; 2], reason: MoveReason) -> Move {
+        let (mut changed, mut layers) = (all_slots(false), Vec::new());
+        for (now, then) in self.layers(goal) {
+            let moves = overlay(now, then, |now, then| [now, then] == shards);
+            changed = overlay(&changed, &moves, |one, other| one || other);
+            layers.push(overlay(now, &moves, |now, moves| if moves { shards[1] } else { now }));
+        }
+        let pins = goal.pins.keys().zip(layers.split_off(1));
+        let pins = pins.map(|(prefix, owners)| Pin { prefix: prefix.to_vec(), owners }).collect();
+        let next = self.map.after_move(shards, layers.remove(0), pins);
+        let slots = changed.iter().filter(|range| range.2).map(|it| (it.0, it.1)).collect();
+        Move { number: self.moves + 1, from: shards[0], to: shards[1], slots, next, reason }
+    }
+
+    /// A shard above its share, one below, and the number of slots to move. The slots of groups
+    /// count for no share.
+    fn imbalance(&self, is_ready: impl Fn(ShardId) -> bool) -> Option<([ShardId; 2], usize)> {
+        let mut free = self.map.slot_counts();
+        for shard in self.grouped_slots().keys().filter_map(|slot| self.map.owner(*slot)) {
+            free.entry(shard).and_modify(|count| *count -= 1);
+        }
+        let is_wanted = |shard: ShardId| shard.0 <= self.shards;
+        let slots = |shard| i64::from(free.get(&shard).copied().unwrap_or(0));
+        let displaced = |shard| i64::from(self.displaced.get(&shard).copied().unwrap_or(0));
+        let all: BTreeSet<ShardId> = self.wanted_shards().chain(free.keys().copied()).collect();
+        let total: i64 =
+            all.iter().copied().map(slots).chain(self.wanted_shards().map(displaced)).sum();
+        let count = i64::from(self.shards);
+        let surplus = |shard: ShardId| {
+            let share = (total + count - i64::from(shard.0)) / count - displaced(shard);
+            slots(shard) - if is_wanted(shard) { share.max(0) } else { 0 }
+        };
+        let is_off = |shard| !is_wanted(shard) || surplus(shard).abs() * TOLERANCE * count > total;
+        // Taking the shards in order keeps the ranges few.
+        let first = |sign: i64| {
+            let fitting = all.iter().copied().filter(|it| sign * surplus(*it) > 0 && is_ready(*it));
+            fitting.min_by_key(|shard| !is_off(*shard))
+        };
+        let (from, to) = (first(1)?, first(-1)?);
+        (is_off(from) || is_off(to)).then(|| ([from, to], surplus(from).min(-surplus(to)) as usize))
+    }
+}
