@@ -72,7 +72,7 @@ pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;
 #[doc(hidden)]
 pub use route::{ReplicaVerb, Role, Route, ScriptSource};
-pub use split::{Part, split};
+pub use split::{Part, split, split_by};
 pub use stream_reads::{StreamRead, StreamReads, awaits_idle_entries, stream_reads};
 
 use flotilla_shard::FEATURE_LEVEL;

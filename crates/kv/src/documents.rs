@@ -33,16 +33,20 @@ pub enum DocumentKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Kind(pub(crate) u8);
 
+/// The most bytes of the placement of keys, far above those of the most groups.
+pub(crate) const SHARDING_BYTES_MAX: usize = 16 << 20;
+
 /// The kinds from 1 on, each with its name and the byte limit for its documents, names included.
 const KINDS: [(&str, usize); 4] = [
     ("functions", FUNCTIONS_BYTES_MAX),
     ("scripts", SCRIPTS_BYTES_MAX),
     ("users", USERS_BYTES_MAX),
-    ("settings", 1 << 20),
+    ("settings", 2 * SHARDING_BYTES_MAX),
 ];
 
 impl Kind {
-    /// The settings of [caches](crate::cache_settings) and of [an import](crate::following).
+    /// The settings of [caches](crate::cache_settings) and of [an import](crate::following), and
+    /// the [placement of keys](crate::moves).
     pub(crate) const SETTINGS: Self = Self(4);
 
     fn of_number(number: u8) -> Option<Self> {

@@ -115,6 +115,7 @@ impl ShardState {
         {
             scope.now_ms = self.clock_without_expiry(spec, args, scope.now_ms);
         }
+        let context = self.replay_context(scope.now_ms);
         let recording = Recording::begin(&mut self.keyspace, (spec, args), scope.now_ms);
         let is_within_limits = if self.keyspace.has_listeners() {
             events::write_and_notify(self, &scope, args, out)
@@ -122,7 +123,9 @@ impl ShardState {
             self.write_without_events(&scope, args, out)
         };
         if let Some(recording) = recording {
-            self.keyspace.with_feeds(|keys, feeds| recording.finish(keys, feeds, &out[start..]));
+            let context = is_within_limits.then_some(context);
+            self.keyspace
+                .with_feeds(|keys, feeds| recording.finish(keys, feeds, &out[start..], context));
         }
         is_within_limits
     }
@@ -276,14 +279,15 @@ fn compare_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool,
     if spec.only_key(args).is_some_and(|key| Some(slot_of(key)) == scope.slot) {
         return Ok(false);
     }
-    let mut slots = spec.keys(args).map_err(|_| Failure::Syntax)?.map(|(_, key)| slot_of(key));
-    let first = slots.next();
+    let mut slots =
+        spec.keys(args).map_err(|_| Failure::Syntax)?.map(|(_, key)| (slot_of(key), key));
+    let first = slots.next().map(|(slot, _)| slot);
     if first.is_some() && first != scope.slot {
         return Err(Failure::CrossSlot);
     }
     let mut has_several = false;
-    for slot in slots.filter(|&slot| Some(slot) != first) {
-        if !scope.owned.contains(slot) || spec.combine.is_some() {
+    for (slot, key) in slots.filter(|&(slot, _)| Some(slot) != first) {
+        if !scope.owned.has_key(slot, key) || spec.combine.is_some() {
             return Err(Failure::CrossSlot);
         }
         has_several = true;

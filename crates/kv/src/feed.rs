@@ -40,6 +40,8 @@ pub enum Tag {
     Databases,
     /// A key, and the description of something that the key loses.
     Loss,
+    /// A change of a value that [moves](crate::moves) to another shard. No feed has such items.
+    Replay,
     /// The end of a unit that depends on no other shard.
     End,
     /// Like `End`, with the id of a transaction that has locked keys.
@@ -51,12 +53,13 @@ pub enum Tag {
 }
 
 impl Tag {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::File,
         Self::Command,
         Self::FieldExpiry,
         Self::Databases,
         Self::Loss,
+        Self::Replay,
         Self::End,
         Self::Prepared,
         Self::Committed,

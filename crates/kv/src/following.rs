@@ -26,7 +26,7 @@ impl Documents {
         self.setting(PAUSED).is_some()
     }
 
-    fn setting(&self, name: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn setting(&self, name: &[u8]) -> Option<&[u8]> {
         self.iter_of(Kind::SETTINGS).find(|(it, _)| *it == name).map(|(_, value)| value)
     }
 }

@@ -46,9 +46,6 @@
 //! - One call does bounded work: an entry purges at most [`machine::PURGED_PER_ENTRY`] keys, plus
 //!   two per command, and frees at most [`machine::FREED_PER_ENTRY`]; a table holds at most 1,000
 //!   keys.
-//!
-//! # Left out
-//! Slot migration (P14) is not implemented; slot generations are stored and checked.
 
 pub mod args;
 #[doc(hidden)]
@@ -69,6 +66,8 @@ pub mod keyspace;
 #[doc(hidden)]
 pub mod limits;
 pub mod machine;
+#[doc(hidden)]
+pub mod moves;
 #[doc(hidden)]
 pub mod permissions;
 pub mod scope;

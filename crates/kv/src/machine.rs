@@ -19,6 +19,7 @@ mod groups;
 mod history;
 mod home;
 mod locks;
+pub(crate) mod moves;
 mod reads;
 mod scripts;
 mod state_hash;
@@ -29,6 +30,7 @@ use std::collections::VecDeque;
 use flotilla_shard::{ClusterMap, Slot};
 
 use self::batch::small_batch_commands;
+use self::moves::Moves;
 use crate::cluster::map_in;
 use crate::command::TABLE_VERSION;
 use crate::commands::generic::whole;
@@ -62,6 +64,7 @@ pub struct Machine {
     pub(crate) state: ShardState,
     pub(crate) sessions: Sessions,
     pub(crate) ownership: Ownership,
+    pub(crate) moves: Box<Moves>,
     pub(crate) clock_ms: u64,
     pub(crate) applied_index: u64,
     pub(crate) checkpoints: VecDeque<(u64, u64)>,
@@ -79,6 +82,7 @@ impl Machine {
             state: ShardState::new(hash_seed),
             sessions: Sessions::default(),
             ownership: Ownership { owned, ..Ownership::default() },
+            moves: Box::default(),
             clock_ms: 0,
             applied_index: 0,
             checkpoints: VecDeque::new(),
@@ -281,9 +285,10 @@ impl Machine {
         &self.ownership.owned
     }
 
-    /// Returns a slot's ownership generation (P7): the number of times that the slot has moved.
-    pub fn generation(&self, slot: Slot) -> u32 {
-        self.ownership.generation(slot)
+    /// Returns the generation that commands for a slot must name. It is the same for all slots, and
+    /// rises whenever the shard gains or loses keys (P14).
+    pub fn generation(&self, _slot: Slot) -> u32 {
+        self.ownership.generation
     }
 
     /// Index of the last applied entry, 0 before the first.

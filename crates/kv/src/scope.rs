@@ -1,12 +1,11 @@
 //! The context of a command's execution (slot and clock), and the slots that a shard owns.
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
-use flotilla_shard::{SLOTS, Slot};
+use flotilla_shard::{SLOTS, ShardId, Slot, SlotMap};
 
-use crate::hashing::{hash_bytes, hash_words};
+use crate::hashing::hash_bytes;
 
 const WORDS: usize = SLOTS as usize / 64;
 
@@ -27,11 +26,13 @@ pub struct Scope<'a> {
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet {
     words: Box<[u64; WORDS]>,
+    /// For the slots of a shard: the shard and its map, if pins make exceptions (P32).
+    pins: Option<Arc<(ShardId, SlotMap)>>,
 }
 
 impl Default for SlotSet {
     fn default() -> Self {
-        Self { words: Box::new([0; WORDS]) }
+        Self { words: Box::new([0; WORDS]), pins: None }
     }
 }
 
@@ -77,6 +78,14 @@ impl SlotSet {
         word.is_some_and(|word| word & (1 << (slot.0 % 64)) != 0)
     }
 
+    /// Whether a key of this slot belongs to the shard that has these slots.
+    pub(crate) fn has_key(&self, slot: Slot, key: &[u8]) -> bool {
+        match self.pins.as_deref() {
+            None => self.contains(slot),
+            Some((shard, map)) => map.owner_in(slot, key) == Some(*shard),
+        }
+    }
+
     /// The first slot from `from` on that is not in the set; 16384 if all are.
     pub(crate) fn next_absent(&self, from: u16) -> u16 {
         self.next_bit(from, |word| !word)
@@ -104,9 +113,9 @@ impl SlotSet {
         self.words.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether every slot is in the set.
+    /// Whether every key belongs to the set.
     pub(crate) fn is_full(&self) -> bool {
-        self.words.iter().all(|&word| word == u64::MAX)
+        self.pins.is_none() && self.words.iter().all(|&word| word == u64::MAX)
     }
 
     /// Whether no slot is in the set.
@@ -138,35 +147,36 @@ impl fmt::Debug for SlotSet {
     }
 }
 
-/// The slots that a shard owns, and their generations (P7): replicated state.
+/// The keys that a shard owns (P14): replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ownership {
     /// The slots of the shard.
     pub(crate) owned: SlotSet,
-    /// The ownership generations that are not 0.
-    pub(crate) generations: BTreeMap<u16, u32>,
+    /// The number that commands must name. It rises whenever the shard gains or loses keys.
+    pub(crate) generation: u32,
 }
 
 impl Ownership {
-    /// Whether the shard owns `slot` at the generation that a command names.
+    /// The keys that a map gives to a shard.
+    pub(crate) fn of(shard: ShardId, map: &SlotMap) -> Self {
+        let pins = map.has_pins().then(|| Arc::new((shard, map.clone())));
+        let owned = SlotSet { pins, ..SlotSet::from_ranges(&map.ranges_of(shard)) };
+        Self { owned, generation: map.generation(shard) }
+    }
+
+    /// Whether the shard may have keys of `slot` at the generation that a command names.
+    #[inline]
     pub(crate) fn admits(&self, slot: Slot, generation: u32) -> bool {
-        self.owned.contains(slot) && self.generation(slot) == generation
+        self.generation == generation && (self.owned.contains(slot) || self.owned.pins.is_some())
     }
 
-    /// Returns the generation of `slot`: the number of its moves that involved this shard.
-    pub(crate) fn generation(&self, slot: Slot) -> u32 {
-        self.generations.get(&slot.0).copied().unwrap_or(0)
-    }
-
-    /// A hash of the owned slots and their generations.
+    /// A hash of the owned slots.
     pub(crate) fn digest(&self) -> u64 {
         let mut bytes = [0; WORDS * 8];
         for (bytes, word) in bytes.chunks_exact_mut(8).zip(self.owned.words.iter()) {
             bytes.copy_from_slice(&word.to_le_bytes());
         }
-        self.generations.iter().fold(hash_bytes(&bytes), |sum, (&slot, &generation)| {
-            hash_words(sum, slot.into(), generation.into())
-        })
+        hash_bytes(&bytes)
     }
 }
 

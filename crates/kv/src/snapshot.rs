@@ -13,7 +13,6 @@
 //! |---|---|---|
 //! | 1 | 1 + 8 + 8 + 8 | head: format, hash seed, applied index, clock in Unix milliseconds |
 //! | 2 | 2 + 2 | slots owned: first, last |
-//! | 3 | 2 + 4 | slot, its generation if not 0 |
 //! | 4 | 8 + 8 | checkpoint: index, state hash; or 0 and the clock offset |
 //! | 5 | 4 + 8 + 8 + 8 | node: id, lowest incarnation allowed, incarnation, boot nonce |
 //! | 6 | 2 + 8 + 8 + 8 | session of that node: lane, epoch, acked, low-water mark |
@@ -31,6 +30,7 @@
 //! | 20 | 1 + 8 | kind of documents (meta shard only): kind, version |
 //! | 21 | 1 + 4 + 4 | document of such a kind: kind, length of the name, of name and bytes; bodies follow |
 //! | 22 | 4 | the shard's script cache: its length; bodies follow |
+//! | 23 | 4 | first the shard's moves as JSON, then each page that it has received: the length; bodies follow |
 //!
 //! A tree entry consists of its score (8 bytes, sorted sets only), then each element: its code, the
 //! length if the text has a separate allocation (4 bytes), and the payload. Entries are written in
@@ -63,6 +63,7 @@ mod trees;
 pub use audit::{Audit, Audited, KeySums};
 pub use item::SnapshotItem;
 pub use pieces::SnapshotKey;
+pub(crate) use restore::KeyLoader;
 pub use restore::Restorer;
 
 use std::collections::VecDeque;
@@ -90,7 +91,6 @@ const FORMAT: u8 = 1;
 
 const HEAD: u8 = 1;
 const OWNED: u8 = 2;
-const GENERATION: u8 = 3;
 const CHECKPOINT: u8 = 4;
 const NODE: u8 = 5;
 const SESSION: u8 = 6;
@@ -108,6 +108,7 @@ const TRANSACTIONS: u8 = 17;
 const DOCUMENTS: u8 = 20;
 const DOCUMENT: u8 = 21;
 const SCRIPTS: u8 = 22;
+const MOVES: u8 = 23;
 /// The table number that marks a broken watch.
 const NO_TABLE: u32 = u32::MAX;
 
@@ -283,8 +284,8 @@ impl Machine {
         for (first, last) in self.ownership.owned.ranges() {
             add(OWNED, &[&first.0.to_le_bytes(), &last.0.to_le_bytes()], None);
         }
-        for (slot, generation) in &self.ownership.generations {
-            add(GENERATION, &[&slot.to_le_bytes(), &generation.to_le_bytes()], None);
+        for body in self.moves.bodies() {
+            add(MOVES, &[&length(body.len()).to_le_bytes()], Some(&Reply::Long(body)));
         }
         if let Some(databases) = self.state.keyspace.swapped_databases() {
             add(DATABASES, &[&databases], None);
@@ -454,6 +455,16 @@ impl Pieces<'_> {
     fn remaining(&self) -> usize {
         self.limit - self.out.len()
     }
+}
+
+/// Appends as much of a key as fits until `out` has `limit` bytes, and returns the new progress.
+pub(crate) fn write_key(
+    out: &mut Vec<u8>,
+    limit: usize,
+    old: &OldItem<'_>,
+    written: Option<Written>,
+) -> Option<Written> {
+    Pieces { out, limit }.key(old, written)
 }
 
 /// The header piece of a key.

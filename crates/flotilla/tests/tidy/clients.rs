@@ -12,7 +12,7 @@ const LAYERS: [&str; 8] = [
     "requests",
     "documents plan pubsub tracking",
     "coordinator redis_replicas sentinel users",
-    "blocking local scripts",
+    "blocking local scripts sharding",
     "exec",
 ];
 

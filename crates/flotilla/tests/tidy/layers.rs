@@ -8,7 +8,7 @@ use super::{at, code_lines, none, root, rust_files};
 const KV: [&str; 7] = [
     "args hashing limits parse scope",
     "values",
-    "keyspace documents cache_settings feed following",
+    "keyspace documents cache_settings feed following moves",
     "command commands compat entry execute functions permissions scripts state transactions",
     "session",
     "cluster eviction machine replay snapshot",

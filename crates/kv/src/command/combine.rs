@@ -134,7 +134,7 @@ fn pages(parts: &[PartReply<'_>], count: usize, out: &mut Vec<u8>) -> Option<()>
         }
     }
     let mut end = ends.into_iter().min();
-    keys.retain(|(slot, _)| end.is_none_or(|end| *slot <= end.slot()));
+    keys.retain(|(slot, _)| end.is_none_or(|end| ScanPosition::start_of(*slot) < end));
     keys.sort_by_key(|(slot, _)| *slot);
     if let Some(cut) = (count.max(1)..keys.len()).find(|&at| keys[at].0 != keys[at - 1].0) {
         end = Some(ScanPosition::start_of(keys[cut].0));

@@ -132,6 +132,7 @@ pub enum DebugVerb {
 pub enum FlotillaVerb {
     Change,
     Importer,
+    Sharding,
     Status,
     Upgrade,
 }

@@ -74,6 +74,8 @@ pub enum SubscriptionKind {
 pub enum Role {
     /// No special treatment.
     Plain,
+    /// A step of a move of keys between shards.
+    Transfer,
     /// `SET`, which needs no dry run if it has no options.
     Set,
     /// `MSET`, which needs no dry run.

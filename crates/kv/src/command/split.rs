@@ -21,6 +21,16 @@ pub struct Part {
 /// Inside a part the keys keep their order, so a repeated key ends with the same value as in the
 /// unsplit command (`MSET k 1 k 2`). A command without [`Spec::combine`] is one part.
 pub fn split(spec: &Spec, args: Args<'_>) -> Result<Vec<Part>, KeysError> {
+    split_by(spec, args, |_, _| ())
+}
+
+/// Like [`split`], and also parts the keys of one slot for which `owner` differs.
+#[doc(hidden)]
+pub fn split_by<T: Ord>(
+    spec: &Spec,
+    args: Args<'_>,
+    owner: impl Fn(Slot, &[u8]) -> T,
+) -> Result<Vec<Part>, KeysError> {
     if spec.combine.is_none() {
         return Ok(vec![whole(spec, args)?]);
     }
@@ -32,8 +42,11 @@ pub fn split(spec: &Spec, args: Args<'_>) -> Result<Vec<Part>, KeysError> {
         .enumerate()
         .map(|(at, words)| Group { slot: slot_of(words[0]), position: at as u32, words })
         .collect();
-    groups.sort_unstable_by_key(|group| (group.slot, group.position));
-    let of_one_slot = groups.chunk_by(|a, b| a.slot == b.slot);
+    let owner = |group: &Group<'_>| owner(group.slot, group.words[0]);
+    let order =
+        |a: &Group<'_>, b: &Group<'_>| a.slot.cmp(&b.slot).then_with(|| owner(a).cmp(&owner(b)));
+    groups.sort_unstable_by(|a, b| order(a, b).then(a.position.cmp(&b.position)));
+    let of_one_slot = groups.chunk_by(|a, b| order(a, b).is_eq());
     Ok(of_one_slot.map(|groups| part(args, head, groups)).collect())
 }
 

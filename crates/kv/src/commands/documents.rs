@@ -4,9 +4,10 @@ use flotilla_resp::encode;
 
 use crate::args::Args;
 use crate::cache_settings::{POLICY, Policy, database_in, number_in};
-use crate::documents::{DocumentChange, DocumentKind, Kind};
+use crate::documents::{DocumentChange, DocumentKind, Kind, SHARDING_BYTES_MAX};
 use crate::execute::{Failure, WriteCall};
 use crate::following::{IMPORTER, PAUSED};
+use crate::moves::SHARDING;
 
 /// `FLOTILLA DOCUMENTS kind version|* [SET name value | DELETE name | CLEAR ...]`
 pub(crate) fn change(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -53,6 +54,17 @@ pub(crate) fn reserve(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
     change_setting(call, IMPORTER, (token > 0).then_some(token.to_string().as_bytes()), out)
 }
 
+/// `FLOTILLA store_sharding version sharding`
+pub(crate) fn store_sharding(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let version = call.state.documents.as_ref().map_or(0, |it| it.sharding().0);
+    if number_in(call.arg(2)) != Some(version) {
+        return Err(Failure::Text(b"ERR the settings have changed meanwhile"));
+    } else if call.arg(3).len() > SHARDING_BYTES_MAX {
+        return Err(Failure::Text(b"ERR the placement of keys is too long: remove some groups"));
+    }
+    change_setting(call, SHARDING, Some(call.arg(3)), out)
+}
+
 /// `FLOTILLA EXPIRY PAUSE|RESUME`
 pub(crate) fn switch_expiry(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     match &call.arg(2).to_ascii_lowercase()[..] {
@@ -74,7 +86,7 @@ fn change_setting(
 ) -> Result<(), Failure> {
     let change = value.map_or(DocumentChange::Delete(name), |it| DocumentChange::Set(name, it));
     let changed = call.state.documents.get_or_insert_default().change(Kind::SETTINGS, &[change]);
-    changed.expect("a few short settings are within the limits");
+    changed.expect("all settings together are within the limits");
     encode::ok(out);
     Ok(())
 }

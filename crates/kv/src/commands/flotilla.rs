@@ -249,6 +249,19 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         ..TRANSACTION
     },
     Spec {
+        name: "flotilla|sharding",
+        arity: 2,
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
+        family: Family::Server,
+        summary: "Returns the owners of slots and pins, the groups and the running move as JSON. \
+                  The leader of shard 0 adds the bytes of the groups.",
+        complexity: "O(N) in the number of groups",
+        difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Sharding)),
+        ..NODE
+    },
+    Spec {
         name: "flotilla|status",
         arity: 2,
         flag_list: &[Flag::Loading, Flag::Stale],

@@ -1,10 +1,11 @@
-//! The rows of [packs](pack), [peeks](peek), [calls at home](home_call) and [feeds]. They are in
-//! no family, so neither a client nor a script can name them.
+//! The rows of [packs](pack), [peeks](peek), [calls at home](home_call), [feeds] and moves. They
+//! are in no family, so neither a client nor a script can name them.
 
+use flotilla_resp::encode;
 use flotilla_shard::LEVEL_2;
 
 use super::transactions::two_phase;
-use super::{NODE, feeds};
+use super::{NODE, documents, feeds};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec};
 use crate::compat::{Names, with_released_fields};
 use crate::execute::{home_call, lending, pack, peek};
@@ -96,7 +97,30 @@ const FEED_OPEN: Spec = Spec {
 const FEED_COPY: Spec =
     Spec { name: "flotilla|feed_copy", run: Run::Read(feeds::copy), ..FEED_OPEN };
 
-pub(crate) static INTERNAL: [Spec; 12] = [
+/// The machine itself executes the [requests of moves](crate::moves).
+const MOVE: Spec = Spec {
+    name: "flotilla|move",
+    role: Role::Transfer,
+    run: Run::Read(|_, out| {
+        encode::ok(out);
+        Ok(())
+    }),
+    has_long_reply: Some(|_| false),
+    ..FEED_CLOSE
+};
+
+const MOVE_READ: Spec = Spec { name: "flotilla|move_read", ..MOVE };
+
+const MOVE_LOCK: Spec = Spec { name: "flotilla|move_lock", route: FEED_OPEN.route, ..MOVE };
+
+const STORE_SHARDING: Spec = Spec {
+    name: "flotilla|store_sharding",
+    arity: 4,
+    run: Run::Write(documents::store_sharding),
+    ..FEED_CLOSE
+};
+
+pub(crate) static INTERNAL: [Spec; 16] = [
     with_released_fields(&PEEK, &Names::NONE),
     with_released_fields(&LEND, &Names::NONE),
     with_released_fields(&COMPUTE_READ_ONLY, &Names::NONE),
@@ -115,4 +139,8 @@ pub(crate) static INTERNAL: [Spec; 12] = [
         &Spec { name: "flotilla|pack_ro", run: Run::Read(pack::read), ..PACK },
         &Names::NONE,
     ),
+    with_released_fields(&MOVE, &Names::NONE),
+    with_released_fields(&MOVE_READ, &Names::NONE),
+    with_released_fields(&MOVE_LOCK, &Names::NONE),
+    with_released_fields(&STORE_SHARDING, &Names::NONE),
 ];

@@ -8,10 +8,11 @@ use flotilla_resp::{Value as Reply, parse_value};
 use flotilla_shard::slot_of;
 
 use crate::args::Args;
-use crate::command::{Effect, Event, Events, Role, Spec};
+use crate::command::{Effect, Event, Events, Role, Spec, stream_reads};
 use crate::feed::Tag;
 use crate::keyspace::{Entry, Feeds, Keyspace, TableId};
 use crate::scripts::key_in_other_database;
+use crate::transactions::ReplayContext;
 use crate::values::hash::{each_expiry, expiries};
 use crate::values::list::rows_of;
 use crate::values::serialize::{Loss, Serializer, Server};
@@ -75,8 +76,13 @@ impl<'a> Recording<'a> {
     fn add_key(&mut self, keyspace: &mut Keyspace, key: (usize, u8, &'a [u8])) {
         let (arg_index, database, name) = key;
         let at = keyspace.table(slot_of(name), database);
-        if keyspace.feeds().is_some_and(|feeds| !feeds.owns(at)) {
+        if keyspace.feeds().is_some_and(|feeds| !feeds.owns(at, name)) {
             self.has_lent_key = true;
+            return;
+        }
+        let mut is_wanted = false;
+        keyspace.with_feeds(|_, feeds| is_wanted = feeds.has_readers() || feeds.follows(at, name));
+        if !is_wanted {
             return;
         }
         let found = keyspace.find(at, name, self.now_ms);
@@ -92,8 +98,61 @@ impl<'a> Recording<'a> {
         }
     }
 
-    /// Records the effects of the command, which has run with this reply.
-    pub(super) fn finish(mut self, keyspace: &Keyspace, feeds: &mut Feeds, reply: &[u8]) {
+    /// Records the command, which has run with this reply. It has no context if it failed at a limit.
+    pub(super) fn finish(
+        mut self,
+        keyspace: &Keyspace,
+        feeds: &mut Feeds,
+        reply: &[u8],
+        context: Option<ReplayContext>,
+    ) {
+        feeds.touched.sort_unstable();
+        if matches!(self.spec.events, Events::Transfer(_)) {
+            // A list that is source and destination must never be empty, or its expiry is lost.
+            self.keys.reverse();
+        } else {
+            self.keys.sort_by_key(|key| (key.database, key.name));
+            self.keys.dedup_by_key(|key| (key.database, key.name));
+        }
+        if feeds.has_readers() || !self.spec.has_keys() {
+            self.record_effects(keyspace, feeds, reply);
+        }
+        let Some(ReplayContext { now_ms, seed, ahead_ms }) = context else { return };
+        for key in &self.keys {
+            if feeds.follows(key.at, key.name) {
+                self.record_replay(
+                    KeyEffects { keyspace, feeds, key, now_ms },
+                    reply,
+                    [now_ms, ahead_ms, seed.0, seed.1],
+                );
+            }
+        }
+    }
+
+    /// Records the change of a key that is moving. The receiver lacks the command's other keys.
+    fn record_replay(&self, effects: KeyEffects<'_>, reply: &[u8], context: [u64; 4]) {
+        let KeyEffects { keyspace, feeds, key, now_ms } = effects;
+        let place = (key.at, key.name);
+        let mut named = self.spec.keys(self.args).into_iter().flatten();
+        if named.all(|(_, name)| name == key.name) && key_in_other_database(self.args).is_none() {
+            if key.arg_index == self.keys[0].arg_index {
+                feeds.replay(place, context, self.args.bytes());
+            }
+        } else if let Some(reads) = stream_reads(self.args).filter(|_| !reply.starts_with(b"-")) {
+            for read in reads.each.iter().filter(|read| read.key == key.name) {
+                feeds.replay(place, context, read.args.as_args().bytes());
+            }
+        } else if key.is_touched(keyspace, feeds) {
+            if !matches!(self.spec.effect, Effect::ListEnds | Effect::MovedMember | Effect::Ranks) {
+                return feeds.resend(key.at, key.name);
+            }
+            feeds.replay_effects(place, context, |feeds| {
+                self.record_key(&mut KeyEffects { keyspace, feeds, key, now_ms }, reply);
+            });
+        }
+    }
+
+    fn record_effects(&self, keyspace: &Keyspace, feeds: &mut Feeds, reply: &[u8]) {
         let has_failed = reply.starts_with(b"-");
         if !self.spec.has_keys() && !has_failed {
             return feeds.push_args(Tag::Databases, self.args);
@@ -106,24 +165,19 @@ impl<'a> Recording<'a> {
             if !has_failed {
                 feeds.push_args(Tag::Command, self.args);
             }
-            if let [_, key] = &self.keys[..] {
+            if let [one, other] = &self.keys[..] {
+                let key = if one.arg_index > other.arg_index { one } else { other };
                 KeyEffects { keyspace, feeds, key, now_ms: self.now_ms }.repeat_field_expiry();
             }
             return;
         }
-        feeds.touched.sort_unstable();
-        self.keys.retain(|key| {
-            feeds.touched.binary_search(&(key.at, keyspace.hasher().hash(key.name))).is_ok()
-        });
-        if matches!(self.spec.events, Events::Transfer(_)) {
-            // A list that is source and destination must never be empty, or its expiry is lost.
-            self.keys.reverse();
-        } else {
-            self.keys.sort_by_key(|key| (key.database, key.name));
-            self.keys.dedup_by_key(|key| (key.database, key.name));
-        }
         for key in &self.keys {
-            self.record_key(&mut KeyEffects { keyspace, feeds, key, now_ms: self.now_ms }, reply);
+            if key.is_touched(keyspace, feeds) {
+                self.record_key(
+                    &mut KeyEffects { keyspace, feeds, key, now_ms: self.now_ms },
+                    reply,
+                );
+            }
         }
     }
 
@@ -163,6 +217,12 @@ impl<'a> Recording<'a> {
             }
             Event::Removal(_) | Event::SetWithExpiry => {}
         }
+    }
+}
+
+impl NamedKey<'_> {
+    fn is_touched(&self, keyspace: &Keyspace, feeds: &Feeds) -> bool {
+        feeds.touched.binary_search(&(self.at, keyspace.hasher().hash(self.name))).is_ok()
     }
 }
 

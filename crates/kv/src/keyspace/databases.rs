@@ -2,6 +2,7 @@
 
 use flotilla_shard::Slot;
 
+use super::slot_table::SlotTable;
 use super::slots::PAGES;
 use super::totals::Totals;
 use super::{DATABASES, Keyspace, TableId};
@@ -33,16 +34,21 @@ impl Keyspace {
     pub fn clear_slot(&mut self, slot: Slot) {
         self.touch_all_in(|at| at.slot() == slot, &[]);
         for database in 0..self.slots.databases() {
-            self.change(TableId::new(slot.0, database), |change| {
-                let table = std::mem::take(change.table);
-                match change.snapshot_view {
-                    Some(snapshot_view) => {
-                        snapshot_view.keep_table(change.at, table, change.free_queue);
-                    }
-                    None => change.free_queue.push_table(table),
-                }
-            });
+            self.replace_table(TableId::new(slot.0, database), SlotTable::default());
         }
+    }
+
+    /// Replaces all keys of a table, without telling the observers.
+    pub(super) fn replace_table(&mut self, at: TableId, new: SlotTable) {
+        self.change(at, |change| {
+            let table = std::mem::replace(change.table, new);
+            match change.snapshot_view {
+                Some(snapshot_view) => {
+                    snapshot_view.keep_table(change.at, table, change.free_queue);
+                }
+                None => change.free_queue.push_table(table),
+            }
+        });
     }
 
     /// Removes all keys. [`Keyspace::free`] frees their memory later.

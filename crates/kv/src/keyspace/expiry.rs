@@ -43,9 +43,7 @@ impl Keyspace {
             if is_gone {
                 self.feed_removal(at, &key);
             } else {
-                self.feed_expired_fields((at, &key), now_ms, FIELDS_PER_PURGE);
-                let purge = |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE);
-                self.edit(at, &key, now_ms, purge).expect("only a hash has expiring fields");
+                self.purge_fields(at, &key, now_ms);
             }
             if self.has_listeners() {
                 self.emit_event(at, &key, if is_gone { "expired" } else { "hexpired" });
@@ -55,6 +53,13 @@ impl Keyspace {
             }
         }
         at_most
+    }
+
+    /// Removes the next expired fields of a hash.
+    pub(crate) fn purge_fields(&mut self, at: TableId, key: &[u8], now_ms: u64) {
+        self.feed_expired_fields((at, key), now_ms, FIELDS_PER_PURGE);
+        self.with_feeds(|_, feeds| feeds.replay((at, key), [now_ms, 0, 0, 0], b""));
+        _ = self.edit(at, key, now_ms, |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE));
     }
 
     /// Removes a key if it has expired, outside a write of that key.

@@ -4,10 +4,13 @@
 //! state, though: no snapshot has them, and no logged reply depends on them.
 
 mod frozen;
+mod outgoing;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
 
 use self::frozen::FrozenKeys;
+use self::outgoing::Outgoing;
 use super::item::ItemView;
 use super::watches::Watched;
 use super::{Keyspace, TableId};
@@ -23,9 +26,11 @@ pub(crate) use self::frozen::CopyError;
 const SILENCE_MS: u64 = 3_000;
 
 /// The feeds, and the effects that they have yet to get.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Feeds {
     open: BTreeMap<Vec<u8>, Feed>,
+    /// The keys that are moving to another shard. Reads take their pages.
+    outgoing: Option<Mutex<Outgoing>>,
     /// The shard's slots. The keys that other shards have lent have no effects here.
     owned: SlotSet,
     /// The items of the running unit, and the item that ends the unit of a transaction.
@@ -82,6 +87,9 @@ impl Feeds {
         for copy in self.open.values_mut().filter_map(|feed| feed.copy.as_mut()) {
             copy.save(at, key, item);
         }
+        if let Some(outgoing) = self.outgoing_mut() {
+            outgoing.on_change(at, key);
+        }
     }
 
     /// The bytes of the running unit.
@@ -89,14 +97,20 @@ impl Feeds {
         self.unit.len()
     }
 
-    /// Whether a table belongs to this shard.
-    pub(crate) fn owns(&self, at: TableId) -> bool {
-        self.owned.contains(at.slot())
+    /// Whether a key belongs to this shard.
+    pub(crate) fn owns(&self, at: TableId, key: &[u8]) -> bool {
+        self.owned.has_key(at.slot(), key)
+    }
+
+    /// Whether a feed is open, and not only a move under way.
+    pub(crate) fn has_readers(&self) -> bool {
+        !self.open.is_empty()
     }
 
     /// A unit above the limits of all feeds will end them.
     fn has_room(&self) -> bool {
-        self.open.values().any(|feed| self.unit.len() as u64 <= feed.bytes_max)
+        self.outgoing.is_some()
+            || self.open.values().any(|feed| self.unit.len() as u64 <= feed.bytes_max)
     }
 }
 
@@ -162,6 +176,9 @@ impl Keyspace {
         let index = self.index;
         let Some(feeds) = self.feeds_mut() else { return };
         let mut unit = std::mem::take(&mut feeds.unit);
+        if let Some(outgoing) = feeds.outgoing_mut() {
+            unit = outgoing.take_replays(&unit);
+        }
         feeds.touched.clear();
         match feeds.ending.take() {
             Some((tag, words)) => push_args(tag, words.as_args(), &mut unit),
@@ -181,7 +198,8 @@ impl Keyspace {
     /// Records the removal of a key outside a command.
     pub(crate) fn feed_removal(&mut self, at: TableId, key: &[u8]) {
         self.with_feeds(|keyspace, feeds| {
-            if feeds.owns(at) {
+            feeds.resend(at, key);
+            if feeds.owns(at, key) {
                 feeds.push(Tag::Command, keyspace.database_of(at.database()), &[b"DEL", key]);
             }
         });
@@ -239,20 +257,24 @@ impl Keyspace {
         Some(Page { next, bytes: &bytes }.to_bytes())
     }
 
+    /// The feeds of a shard with these keys, created if necessary.
+    fn feeds_of(&mut self, owned: &SlotSet) -> &mut Feeds {
+        let feeds = self.observers.get_or_insert_default().feeds.get_or_insert_default();
+        feeds.owned.clone_from(owned);
+        feeds
+    }
+
     fn feeds_mut(&mut self) -> Option<&mut Feeds> {
         self.observers.as_mut()?.feeds.as_deref_mut()
     }
 
     /// Finds or adds a feed, and extends its lease; `None` if there are too many.
     fn renew(&mut self, Lease { id, bytes_max, now_ms, owned }: Lease<'_>) -> Option<&mut Feed> {
-        let feeds = self.observers.get_or_insert_default().feeds.get_or_insert_with(|| {
-            let (open, unit, ending, touched) = Default::default();
-            Box::new(Feeds { open, owned: owned.clone(), unit, ending, touched })
-        });
+        let (first, feeds) = (self.index + 1, self.feeds_of(owned));
         if feeds.open.len() >= FEEDS_MAX && !feeds.open.contains_key(id) {
             return None;
         }
-        let (effects, first) = (VecDeque::new(), self.index + 1);
+        let effects = VecDeque::new();
         let new = Feed { copy: None, effects, bytes: 0, first, bytes_max, ends_at_ms: 0 };
         let feed = feeds.open.entry(id.to_vec()).or_insert(new);
         feed.ends_at_ms = now_ms + LEASE_MS;
@@ -269,7 +291,7 @@ impl Keyspace {
             }
             !is_over
         });
-        observers.feeds.take_if(|feeds| feeds.open.is_empty());
+        observers.feeds.take_if(|feeds| feeds.open.is_empty() && feeds.outgoing.is_none());
         self.drop_idle_observers();
     }
 }

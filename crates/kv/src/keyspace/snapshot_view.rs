@@ -106,7 +106,7 @@ impl<'a> OldItem<'a> {
     }
 
     /// Whether `written` covers the whole item.
-    fn is_whole(&self, written: Option<Written>) -> bool {
+    pub(super) fn is_whole(&self, written: Option<Written>) -> bool {
         written.is_some_and(|written| match self.large {
             None => written.bytes == self.body.len(),
             Some(large) => written.entries == 1 + large.len(),

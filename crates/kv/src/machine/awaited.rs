@@ -14,7 +14,10 @@ impl Machine {
     /// The identifier of a key; `None` if this shard does not own the key.
     pub fn awaited_key(&self, database: u8, key: &[u8]) -> Option<AwaitedKey> {
         let slot = slot_of(key);
-        self.owns(slot).then(|| self.state.keyspace.awaited_key(slot, database, key))
+        self.ownership
+            .owned
+            .has_key(slot, key)
+            .then(|| self.state.keyspace.awaited_key(slot, database, key))
     }
 
     /// Starts or stops reporting changes of a key.

@@ -6,6 +6,7 @@ use flotilla_shard::Slot;
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
+use super::moves::Moves;
 use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, WHOLE_SHARD};
 use crate::execute;
@@ -40,7 +41,8 @@ impl Machine {
                 }
                 let mut at = Execution {
                     state: &mut self.state,
-                    ownership: &self.ownership,
+                    ownership: &mut self.ownership,
+                    moves: &mut self.moves,
                     clock_ms: self.clock_ms,
                     session,
                 };
@@ -78,7 +80,8 @@ impl Machine {
 /// The state on which the commands of one batch are executed.
 pub(super) struct Execution<'a> {
     pub(super) state: &'a mut ShardState,
-    pub(super) ownership: &'a Ownership,
+    pub(super) ownership: &'a mut Ownership,
+    pub(super) moves: &'a mut Moves,
     pub(super) clock_ms: u64,
     pub(super) session: &'a mut Session,
 }

@@ -25,10 +25,12 @@ impl Machine {
     /// Panics if [`Machine::apply`] would panic on the entry.
     #[inline]
     pub fn is_heavy(&self, entry: &[u8], elements: usize) -> bool {
-        let has_deferred = || self.state.lock_queue().is_some_and(LockQueue::has_deferred);
+        let may_release_work = || {
+            self.state.lock_queue().is_some_and(|it| it.has_deferred() || self.moves.is_active())
+        };
         (self.state.keyspace.has_had_tree
             || entry.len() / ELEMENT_BYTES > elements
-            || has_deferred())
+            || may_release_work())
             && self.estimate(entry, elements) > elements
     }
 
@@ -55,6 +57,9 @@ impl Machine {
             || self.elements_in(args, spec.keys(args).into_iter().flatten().map(|it| it.1));
         args.len()
             + match spec.cost {
+                _ if spec.role == Role::Transfer && !spec.is_of_meta() => {
+                    self.moves.commit_work(&self.state.keyspace)
+                }
                 Cost::Arguments | Cost::Page => self.cost_by_options(spec, args).unwrap_or(0),
                 Cost::Values if spec.reads_pattern_keys(args) => values() * args.len(),
                 Cost::Values if spec.role == Role::Pack => {

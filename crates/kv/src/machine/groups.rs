@@ -11,6 +11,7 @@ use super::Machine;
 use super::answers::{AnswerSink, Answers};
 use super::batch::{Execution, PREFETCH_MIN};
 use super::locks::locks_of;
+use super::moves::is_of_move;
 use super::scripts::has_scripts;
 use crate::commands::transactions::two_phase;
 use crate::commands::transactions::two_phase::{Finish, Hold};
@@ -55,11 +56,15 @@ impl Execution<'_> {
         if !matches!(self.session.position(last), Position::New(_)) {
             return self.execute_all(group, sink);
         }
+        if self.refuses_outdated(group, sink) {
+            return;
+        }
         let origin = sink.head.origin;
         if self.state.lock_queue().is_none()
             && Hold::of(group[0].args).is_none()
             && !has_scripts(group)
             && !is_home_call(group[0].args)
+            && !is_of_move(group)
         {
             // Nothing is locked here, and the group locks nothing.
             return self.execute_all(group, sink);
@@ -135,7 +140,12 @@ impl Execution<'_> {
         sender: Option<u8>,
         sink: &mut AnswerSink<'_>,
     ) {
-        if has_scripts(group) {
+        if self.refuses_outdated(group, sink) {
+            return;
+        }
+        if is_of_move(group) {
+            self.take_move_step(group, request, sink);
+        } else if has_scripts(group) {
             if two_phase::begun_by(group[0].args).is_some() {
                 return self.refuse(group, |out| encode::error(out, NO_SCRIPTS), sink);
             }
@@ -203,8 +213,10 @@ impl Machine {
             let Some(session) = self.sessions.session_mut(&head.origin) else { continue };
             if matches!(session.position(last), Position::New(_)) {
                 let mut sink = AnswerSink::new(answers, &head, is_answered(head.origin));
-                let (ownership, clock_ms) = (&self.ownership, self.clock_ms);
-                let mut at = Execution { state: &mut self.state, ownership, clock_ms, session };
+                let (ownership, moves, clock_ms) =
+                    (&mut self.ownership, &mut *self.moves, self.clock_ms);
+                let mut at =
+                    Execution { state: &mut self.state, ownership, moves, clock_ms, session };
                 if at.is_deferred(&group) {
                     drop(group);
                     self.state.transactions.lock_queue_mut().defer(number, place);
@@ -224,7 +236,7 @@ impl Machine {
 }
 
 /// The reply to a transaction that would have to wait for locks but asked not to wait.
-const BUSY: &[u8] = b"BUSY its keys are locked";
+pub(super) const BUSY: &[u8] = b"BUSY its keys are locked";
 
 /// Nodes never send such a request: the scripts of a cross-shard transaction are in a `HomeCall`.
 const NO_SCRIPTS: &[u8] = b"ERR a transaction over several shards has no scripts in a shard";

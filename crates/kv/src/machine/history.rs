@@ -191,9 +191,9 @@ impl Machine {
     /// no client has had their replies.
     #[doc(hidden)]
     pub fn end_transactions(&mut self, commits: &BTreeMap<TransactionId, Option<Vec<u8>>>) {
-        let (ownership, clock_ms) = (&self.ownership, self.clock_ms);
+        let (ownership, moves, clock_ms) = (&mut self.ownership, &mut *self.moves, self.clock_ms);
         let session = &mut Session::default();
-        let mut at = Execution { state: &mut self.state, ownership, clock_ms, session };
+        let mut at = Execution { state: &mut self.state, ownership, moves, clock_ms, session };
         for (id, results) in commits {
             at.finish(Finish { id: *id, is_committed: true, results: results.as_deref() });
         }

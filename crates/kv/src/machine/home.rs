@@ -219,7 +219,8 @@ impl Execution<'_> {
         if is_cross_shard && !matches!(stop, Some((Stop::IsLong, _))) {
             // The next run must find the same keys, so what this run has read stays as it is.
             let keyspace = &self.state.keyspace;
-            let own = others.iter().filter(|(_, key)| self.ownership.owned.contains(slot_of(key)));
+            let own =
+                others.iter().filter(|(_, key)| self.ownership.owned.has_key(slot_of(key), key));
             locks.extend(own.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
             let context = self.state.replay_context(self.clock_ms);
             let state = State::Holds(Prepared { id: call.id, primary: call.home, context });

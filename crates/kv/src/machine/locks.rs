@@ -127,8 +127,9 @@ pub(super) fn locks_of(
         }
         let Some(spec) = entry_of(*args) else { continue };
         if spec.role == Role::Compute {
-            let declared =
-                commands_of(*args).flat_map(declared_keys).filter(|it| owned.contains(slot_of(it)));
+            let declared = commands_of(*args)
+                .flat_map(declared_keys)
+                .filter(|it| owned.has_key(slot_of(it), it));
             keys.extend(declared.map(|key| keyspace.locked_key(slot_of(key).0, key)));
         }
         if spec.reads_pattern_keys(*args) {

@@ -3,6 +3,7 @@
 use super::batch::scope_of;
 use super::{Expiring, Machine};
 use crate::args::Args;
+use crate::entry::WHOLE_SHARD;
 use crate::scope::Scope;
 
 /// The outcome of a read.
@@ -39,6 +40,11 @@ impl Machine {
         now_ms: u64,
         out: &mut Vec<u8>,
     ) -> ReadOutcome {
+        if slot == WHOLE_SHARD
+            && let Some(outcome) = self.read_keyless(args, generation, out)
+        {
+            return outcome;
+        }
         let Some(scope) = self.read_scope(slot, generation, now_ms) else {
             return ReadOutcome::NotOwner;
         };
@@ -57,6 +63,11 @@ impl Machine {
         elements: usize,
         out: &mut Vec<u8>,
     ) -> Option<ReadOutcome> {
+        if slot == WHOLE_SHARD
+            && let Some(outcome) = self.read_keyless(args, generation, out)
+        {
+            return Some(outcome);
+        }
         let Some(scope) = self.read_scope(slot, generation, now_ms) else {
             return Some(ReadOutcome::NotOwner);
         };

@@ -61,6 +61,7 @@ impl Machine {
             [0, 0] => data,
             [documents, scripts] => hash_words(data, documents, scripts),
         };
+        let data = self.moves.chain(data);
         self.cluster_map().map_or(data, |map| chain(data, &map.encode()))
     }
 

@@ -8,6 +8,7 @@ use flotilla_shard::{LEVEL_2, META, Slot};
 use super::answers::AnswerSink;
 use super::batch::{Execution, scope_of};
 use super::groups::{Group, LockRequest, bytes_of, prefetch};
+use super::moves::is_of_move;
 use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::commands::transactions::two_phase::{ABORTED, Finish, Hold};
@@ -161,6 +162,9 @@ impl Execution<'_> {
                 self.state.write(&scope, command.args, &mut replies);
                 replies.clear();
             }
+        }
+        if is_of_move(&commands) {
+            self.commit_move();
         }
         let is_stored = finish.results.is_none_or(|it| self.store_results(it, held.context.now_ms));
         self.state.switch_to(present);

@@ -121,7 +121,7 @@ impl ScriptAccess for Access<'_> {
         let attempt = &mut *self.attempt;
         let slot = slot_of(key);
         let locked = keyspace.locked_key(slot.0, key);
-        let is_own = self.owned.contains(slot);
+        let is_own = self.owned.has_key(slot, key);
         if is_own && attempt.locks.has(locked) {
             return !attempt.must_wait;
         }

@@ -165,7 +165,7 @@ impl Contents {
         on_item: &mut dyn FnMut(&SnapshotItem<'_>),
     ) -> Result<(), Malformed> {
         let machine = &self.builder.machine;
-        if !machine.ownership.owned.contains(key.slot) {
+        if !machine.ownership.owned.has_key(key.slot, key.key) {
             return Err(Malformed::new("snapshot: a key in a slot that is not owned"));
         }
         // The sums use the table number, while clients see the database number.

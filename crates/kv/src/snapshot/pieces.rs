@@ -5,9 +5,8 @@ use flotilla_shard::{SLOTS, Slot, slot_of};
 
 use super::trees::OpenTree;
 use super::{
-    BODY, CHECKPOINT, DATABASE, DATABASES, DOCUMENT, DOCUMENTS, END, FORMAT, GENERATION, HEAD, KEY,
-    MAP, NO_TABLE, NODE, OWNED, PACKED_KEY, RECORD, SCRIPTS, SESSION, TRANSACTIONS, TREE_KEY,
-    WATCH,
+    BODY, CHECKPOINT, DATABASE, DATABASES, DOCUMENT, DOCUMENTS, END, FORMAT, HEAD, KEY, MAP, MOVES,
+    NO_TABLE, NODE, OWNED, PACKED_KEY, RECORD, SCRIPTS, SESSION, TRANSACTIONS, TREE_KEY, WATCH,
 };
 use crate::args::{Malformed, Reader};
 use crate::entry::WHOLE_SHARD;
@@ -27,10 +26,7 @@ pub(super) enum Piece<'a> {
         first: Slot,
         last: Slot,
     },
-    Generation {
-        slot: Slot,
-        generation: u32,
-    },
+    Moves(&'a [u8]),
     Checkpoint {
         index: u64,
         hash: u64,
@@ -110,6 +106,7 @@ struct OpenBody {
 /// The header piece to which a body belongs.
 #[derive(Clone, Copy, Debug)]
 enum BodyKind {
+    Moves,
     Map,
     Transactions,
     Scripts,
@@ -119,6 +116,11 @@ enum BodyKind {
 }
 
 impl Decoder {
+    /// A decoder for keys that come without a head.
+    pub(super) fn of_keys(hash_seed: u64) -> Self {
+        Self { hasher: Some(KeyHasher::new(hash_seed)), ..Self::default() }
+    }
+
     /// Passes the pieces of the next chunk to `take`. The work is linear in the chunk's length.
     ///
     /// # Errors
@@ -150,6 +152,10 @@ impl Decoder {
                 TRANSACTIONS => {
                     let len = reader.u32("length of the transactions")?;
                     self.open(BodyKind::Transactions, len.into(), take)?;
+                }
+                MOVES => {
+                    let len = reader.u32("length of the moves")?;
+                    self.open(BodyKind::Moves, len.into(), take)?;
                 }
                 SCRIPTS => {
                     let len = reader.u32("length of the scripts")?;
@@ -288,10 +294,6 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
             Piece::Head { hash_seed, applied_index, clock_ms: reader.u64("clock")? }
         }
         OWNED => Piece::Owned { first: slot(reader)?, last: slot(reader)? },
-        GENERATION => {
-            let slot = slot(reader)?;
-            Piece::Generation { slot, generation: reader.u32("generation of a slot")? }
-        }
         CHECKPOINT => {
             let index = reader.u64("checkpoint index")?;
             Piece::Checkpoint { index, hash: reader.u64("checkpoint hash")? }
@@ -338,6 +340,7 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
 /// Combines a header piece with its complete body. A key takes the database named before it.
 fn whole<'a>(of: BodyKind, body: &'a [u8], database: &mut u8) -> Result<Piece<'a>, Malformed> {
     match of {
+        BodyKind::Moves => Ok(Piece::Moves(body)),
         BodyKind::Map => Ok(Piece::Map(body)),
         BodyKind::Transactions => Ok(Piece::Transactions(body)),
         BodyKind::Scripts => Ok(Piece::Scripts(body)),

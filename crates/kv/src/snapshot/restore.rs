@@ -4,7 +4,7 @@ use flotilla_shard::{ClusterMap, Slot};
 
 use super::pieces::{Decoder, Piece, SnapshotKey};
 use crate::args::Malformed;
-use crate::keyspace::{TableId, Watches};
+use crate::keyspace::{Keyspace, TableId, Watches};
 use crate::machine::Machine;
 use crate::scripts::ScriptCache;
 use crate::session::{NodeSession, Session};
@@ -54,6 +54,30 @@ impl Restorer {
     }
 }
 
+/// Stores the keys that [`write_key`](super::write_key) has encoded.
+#[derive(Debug)]
+pub(crate) struct KeyLoader(Decoder);
+
+impl KeyLoader {
+    pub(crate) fn new(hash_seed: u64) -> Self {
+        Self(Decoder::of_keys(hash_seed))
+    }
+
+    /// Stores the keys that end within the next whole pieces.
+    pub(crate) fn load(&mut self, bytes: &[u8], keyspace: &mut Keyspace) -> Result<(), Malformed> {
+        self.0.chunk(bytes, &mut |piece| {
+            let Piece::Key(key, value, database) = piece else { return Err(Malformed::new("key")) };
+            keyspace.set_value(
+                keyspace.table(key.slot, database),
+                key.key,
+                value,
+                key.expires_at_ms,
+            );
+            Ok(())
+        })
+    }
+}
+
 /// Restores all of a machine except its keys.
 #[derive(Debug)]
 pub(super) struct StateBuilder {
@@ -88,9 +112,7 @@ impl StateBuilder {
                 let slots = (first.0..=last.0).map(Slot);
                 slots.for_each(|slot| self.machine.ownership.owned.insert(slot));
             }
-            Piece::Generation { slot, generation } => {
-                self.machine.ownership.generations.insert(slot.0, generation);
-            }
+            Piece::Moves(body) => self.machine.restore_moves(body)?,
             Piece::Databases(databases) => {
                 let order = self.machine.state.keyspace.restore_databases(databases);
                 order.ok_or(Malformed::new("snapshot: databases"))?;

@@ -207,7 +207,7 @@ impl<'a> Source<'a> {
         }
         let Some((key, arrow)) = key_of(pattern, element) else { return Ok(None) };
         let slot = slot_of(&key);
-        if !self.scope.owned.contains(slot) {
+        if !self.scope.owned.has_key(slot, &key) {
             return Err(FOREIGN_KEY);
         }
         let at = self.keyspace.table(slot, self.database);

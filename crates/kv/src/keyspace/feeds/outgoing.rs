@@ -1,0 +1,280 @@
+//! The sender's side of a move of keys (P14): a cursor, and the changes behind it.
+//!
+//! A small value that changes is sent again. A large value is *followed*: it is sent once, from a
+//! copy-on-write clone, and the receiver replays the commands that change it. None of this is
+//! replicated state: only the replica whose pages are read has anything behind its cursor.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Mutex, PoisonError};
+
+use super::Feeds;
+use crate::feed::{Tag, push_args, push_item, take_item};
+use crate::keyspace::{DATABASES, Keyspace, MovingKeys, OldItem, TableId, Watched, Written};
+use crate::moves::{Progress, to_word};
+use crate::scope::SlotSet;
+use crate::values::Large;
+
+/// A string above this length is followed, like every tree.
+const FOLLOWED_BYTES: usize = 16 << 10;
+/// The value of a longer command is sent again.
+const REPLAY_BYTES_MAX: usize = 1 << 20;
+/// The move fails with more unsent changes than these, bytes.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// The memory of a changed key besides its name, bytes.
+const CHANGED_KEY_BYTES: usize = 64;
+/// The most keys and tables that are examined for one page.
+const EXAMINED_MAX: usize = 20_000;
+
+/// Appends as much of a key as fits into a buffer of this length, and returns the progress.
+type Encode = fn(&mut Vec<u8>, usize, &OldItem<'_>, Option<Written>) -> Option<Written>;
+
+/// The state of the sender.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    keys: MovingKeys,
+    replays: bool,
+    /// The database of each table number.
+    databases: [u8; DATABASES as usize],
+    /// The first table and hash that were not listed.
+    cursor: Watched,
+    /// The listed keys that have yet to be sent.
+    listed: Vec<(TableId, Vec<u8>)>,
+    /// The keys behind the cursor that must be sent again.
+    changed: BTreeSet<(TableId, Vec<u8>)>,
+    followed: BTreeMap<TableId, BTreeSet<Vec<u8>>>,
+    /// The value that is partly sent, and the encoded replays that come after it.
+    current: Option<Sending>,
+    queued: VecDeque<Vec<u8>>,
+    /// The bytes of `changed` and `queued`.
+    backlog: usize,
+    /// Whether a flush, a swap or the backlog has made the pages so far useless.
+    is_lost: bool,
+    /// The number of pages so far, and the last one.
+    pages: u64,
+    last_page: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct Sending {
+    /// The item without its body and its tree.
+    head: OldItem<'static>,
+    body: Vec<u8>,
+    large: Option<Large>,
+    written: Option<Written>,
+}
+
+impl Outgoing {
+    pub(super) fn on_change(&mut self, place: Watched, key: &[u8]) {
+        if place < self.cursor
+            && self.keys.contains(place.0.slot(), key)
+            && !self.follows(place.0, key)
+        {
+            self.mark_changed(place.0, key);
+        }
+    }
+
+    /// Queues the replays of a unit that has ended, and returns its other items.
+    pub(super) fn take_replays(&mut self, mut unit: &[u8]) -> Vec<u8> {
+        let mut others = Vec::new();
+        while let Some((tag, words)) = take_item(&mut unit) {
+            self.is_lost |= tag == Tag::Databases;
+            if tag != Tag::Replay {
+                push_args(tag, words, &mut others);
+            } else if !self.is_lost {
+                let mut item = Vec::new();
+                push_args(tag, words, &mut item);
+                self.add_to_backlog(item.len());
+                self.queued.push_back(item);
+            }
+        }
+        others
+    }
+
+    fn mark_changed(&mut self, at: TableId, key: &[u8]) {
+        if !self.is_lost && self.changed.insert((at, key.to_vec())) {
+            self.add_to_backlog(key.len() + CHANGED_KEY_BYTES);
+        }
+    }
+
+    fn add_to_backlog(&mut self, bytes: usize) {
+        self.backlog += bytes;
+        self.is_lost |= self.backlog > BACKLOG_BYTES_MAX;
+    }
+
+    fn follows(&self, at: TableId, key: &[u8]) -> bool {
+        self.followed.get(&at).is_some_and(|keys| keys.contains(key))
+    }
+
+    /// Builds the next page, of about `size` bytes.
+    fn next_page(&mut self, keyspace: &Keyspace, size: usize, encode: Encode) -> Vec<u8> {
+        let (mut page, mut file, mut examined) = (vec![Progress::Behind as u8], Vec::new(), 0);
+        while page.len() + file.len() < size && examined < EXAMINED_MAX {
+            if let Some(Sending { head, body, large, written }) = &mut self.current {
+                let item = OldItem { body, large: large.as_ref(), ..*head };
+                *written = encode(&mut file, size - page.len(), &item, *written);
+                if !item.is_whole(*written) {
+                    break;
+                }
+                self.current = None;
+            } else if let Some(item) = self.queued.pop_front() {
+                self.backlog -= item.len();
+                end_file(&mut file, &mut page);
+                page.extend(item);
+            } else if let Some((at, key)) = self.listed.pop() {
+                self.begin_key(keyspace, at, &key);
+            } else if self.cursor.0 < TableId::END {
+                examined += 1 + self.list(keyspace);
+            } else if let Some((at, key)) = self.changed.pop_first() {
+                self.backlog -= key.len() + CHANGED_KEY_BYTES;
+                if !self.begin_key(keyspace, at, &key) {
+                    end_file(&mut file, &mut page);
+                    push_item(Tag::Command, self.database_of(at), &[b"DEL", &key], &mut page);
+                }
+            } else {
+                page[0] = Progress::CaughtUp as u8;
+                break;
+            }
+        }
+        end_file(&mut file, &mut page);
+        page
+    }
+
+    /// Lists the moving keys of the next sub-table. Returns the number of keys examined.
+    fn list(&mut self, keyspace: &Keyspace) -> usize {
+        let Some((at, table)) = keyspace.tables_from(&self.keys, self.cursor.0).next() else {
+            self.cursor = (TableId::END, 0);
+            return 0;
+        };
+        let ((items, last), mut examined) = (table.sub_table(self.cursor.max((at, 0)).1), 0);
+        let keys = items.map(|item| item.key()).inspect(|_| examined += 1);
+        let moving = keys.filter(|key| self.keys.contains(at.slot(), key));
+        self.listed.extend(moving.map(|key| (at, key.to_vec())));
+        self.cursor = last.checked_add(1).map_or((at.next(), 0), |hash| (at, hash));
+        examined
+    }
+
+    /// Begins to send a key as it is now, unless it is followed. Returns whether the key exists.
+    fn begin_key(&mut self, keyspace: &Keyspace, at: TableId, key: &[u8]) -> bool {
+        let item = keyspace.slots.get(at).and_then(|it| it.find(keyspace.hasher.hash(key), key));
+        let Some(item) = item.filter(|_| !self.follows(at, key)) else { return item.is_some() };
+        if self.replays && (item.large.is_some() || item.body.len() > FOLLOWED_BYTES) {
+            self.followed.entry(at).or_default().insert(key.to_vec());
+        }
+        let head = OldItem {
+            slot: at.slot(),
+            database: self.database_of(at),
+            expires_at_ms: item.expires_at_ms,
+            key_len: item.key_len,
+            is_packed: item.is_packed,
+            body: &[],
+            large: None,
+        };
+        let (body, large) = (item.body.to_vec(), item.large.cloned());
+        self.current = Some(Sending { head, body, large, written: None });
+        true
+    }
+
+    fn database_of(&self, at: TableId) -> u8 {
+        self.databases[usize::from(at.database())]
+    }
+}
+
+fn end_file(file: &mut Vec<u8>, page: &mut Vec<u8>) {
+    if !file.is_empty() {
+        push_item(Tag::File, 0, &[&std::mem::take(file)], page);
+    }
+}
+
+impl Feeds {
+    /// Whether the receiver of a move replays the changes of this key.
+    pub(crate) fn follows(&mut self, at: TableId, key: &[u8]) -> bool {
+        self.outgoing_mut().is_some_and(|outgoing| outgoing.follows(at, key))
+    }
+
+    /// Records an encoded command on one key with its context, if the key is followed.
+    pub(crate) fn replay(
+        &mut self,
+        (at, key): (TableId, &[u8]),
+        context: [u64; 4],
+        command: &[u8],
+    ) {
+        if command.len() > REPLAY_BYTES_MAX {
+            self.resend(at, key);
+        } else if let Some(outgoing) = self.outgoing_mut().filter(|it| it.follows(at, key)) {
+            let database = outgoing.database_of(at);
+            self.push(Tag::Replay, database, &[key, &to_word(context), command]);
+        }
+    }
+
+    /// Turns the effects that `record` adds for a followed key into replays.
+    pub(crate) fn replay_effects(
+        &mut self,
+        key: (TableId, &[u8]),
+        context: [u64; 4],
+        record: impl FnOnce(&mut Self),
+    ) {
+        let start = self.unit.len();
+        record(self);
+        let mut effects = &self.unit.split_off(start)[..];
+        while let Some((_, command)) = take_item(&mut effects) {
+            self.replay(key, context, command.bytes());
+        }
+    }
+
+    /// Stops following a key, after a change that the receiver can't replay.
+    pub(crate) fn resend(&mut self, at: TableId, key: &[u8]) {
+        if let Some(outgoing) = self.outgoing_mut()
+            && outgoing.followed.get_mut(&at).is_some_and(|keys| keys.remove(key))
+        {
+            outgoing.mark_changed(at, key);
+        }
+    }
+
+    pub(super) fn outgoing_mut(&mut self) -> Option<&mut Outgoing> {
+        Some(self.outgoing.as_mut()?.get_mut().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Keyspace {
+    /// Begins to send some of the shard's keys.
+    pub(crate) fn begin_sending(&mut self, keys: MovingKeys, owned: &SlotSet, replays: bool) {
+        let outgoing = Outgoing {
+            keys,
+            replays,
+            databases: std::array::from_fn(|tables| self.database_of(tables as u8)),
+            cursor: (TableId::new(0, 0), 0),
+            listed: Vec::new(),
+            changed: BTreeSet::new(),
+            followed: BTreeMap::new(),
+            current: None,
+            queued: VecDeque::new(),
+            backlog: 0,
+            is_lost: false,
+            pages: 0,
+            last_page: Vec::new(),
+        };
+        self.feeds_of(owned).outgoing = Some(Mutex::new(outgoing));
+    }
+
+    /// Stops sending. The feeds go on with the keys that the shard owns now.
+    pub(crate) fn end_sending(&mut self, owned: &SlotSet) {
+        self.end_unit();
+        self.feeds_of(owned).outgoing = None;
+        self.close_feeds(|_, _| false);
+    }
+
+    /// The page with this number; `None` unless this replica has built all pages before it.
+    pub(crate) fn outgoing_page(
+        &self,
+        number: u64,
+        size: usize,
+        encode: Encode,
+    ) -> Option<Vec<u8>> {
+        let mut outgoing = self.feeds()?.outgoing.as_ref()?.lock().ok().filter(|it| !it.is_lost)?;
+        if number == outgoing.pages {
+            outgoing.last_page = outgoing.next_page(self, size, encode);
+            outgoing.pages += 1;
+        }
+        (number + 1 == outgoing.pages).then(|| outgoing.last_page.clone())
+    }
+}

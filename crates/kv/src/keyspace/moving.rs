@@ -1,0 +1,216 @@
+//! The keys of a move between shards (P14): their sums, their removal, and their adoption.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use flotilla_shard::sharding::{Members, Move};
+use flotilla_shard::{SLOTS, Slot, hashed_part, slot_of};
+
+use super::item::ItemView;
+use super::slot_table::{SlotTable, digest_of, memory_of};
+use super::sub_table::SubTable;
+use super::totals::factor;
+use super::{DATABASES, Entry, Feeds, Keyspace, TableId, Watches};
+use crate::scope::SlotSet;
+
+/// A move ends with the slot in which it reaches these bytes.
+const MOVE_BYTES_MAX: u64 = 32 << 20;
+/// Examining this many keys that stay costs as much as moving one.
+const EXAMINED_PER_KEY: usize = 4;
+/// The bytes under a pin are estimated from about this many keys.
+const SAMPLED_KEYS: u64 = 20_000;
+
+/// The keys that a move takes from its sender.
+#[derive(Clone, Debug)]
+pub(crate) struct MovingKeys {
+    pub(crate) planned: Move,
+    slots: SlotSet,
+}
+
+impl MovingKeys {
+    pub(crate) fn of(planned: Move) -> Self {
+        Self { slots: SlotSet::from_ranges(&planned.slots), planned }
+    }
+
+    /// Whether a key of the sender moves.
+    pub(super) fn contains(&self, slot: Slot, key: &[u8]) -> bool {
+        self.slots.contains(slot) && self.planned.next.owner_in(slot, key) == Some(self.planned.to)
+    }
+
+    /// Whether all keys that the sender has in one of the slots move.
+    fn takes_all_of(&self, slot: Slot) -> bool {
+        self.planned.next.owners_in(slot).all(|shard| shard != self.planned.from)
+    }
+
+    fn items<'a>(&self, at: TableId, table: &'a SlotTable) -> impl Iterator<Item = ItemView<'a>> {
+        items_of(table).filter(move |item| self.contains(at.slot(), item.key()))
+    }
+}
+
+fn items_of(table: &SlotTable) -> impl Iterator<Item = ItemView<'_>> {
+    table.parts().flat_map(SubTable::iter)
+}
+
+impl Keyspace {
+    /// The last slot of a move with about `keys_max` keys, and the bytes up to there.
+    pub(crate) fn measure(&self, keys: &MovingKeys, keys_max: usize) -> (Slot, u64) {
+        let (mut last, mut cost, mut bytes) = (Slot(0), 0, 0);
+        for (at, table) in self.tables_from(keys, Slot(0).into()) {
+            if at.slot() > last && (cost > keys_max * EXAMINED_PER_KEY || bytes >= MOVE_BYTES_MAX) {
+                return (last, bytes);
+            }
+            let (count, more) = if keys.takes_all_of(at.slot()) {
+                (table.len(), table.totals().memory())
+            } else {
+                keys.items(at, table)
+                    .fold((0, 0), |(count, sum), it| (count + 1, sum + memory_of(it)))
+            };
+            (last, bytes) = (at.slot(), bytes + more);
+            cost += table.len() + count * EXAMINED_PER_KEY;
+        }
+        (Slot(SLOTS - 1), bytes)
+    }
+
+    /// The work of removing the keys of a move, in elements.
+    pub(crate) fn removal_work(&self, keys: &MovingKeys) -> usize {
+        let tables = self.tables_from(keys, Slot(0).into());
+        tables.map(|(_, table)| table.len()).sum::<usize>() / EXAMINED_PER_KEY
+    }
+
+    /// The number and the digest that the moving keys have in a keyspace of their own.
+    pub(crate) fn sums_of(&self, keys: &MovingKeys) -> (u64, u64) {
+        let add =
+            |sums: (u64, u64), more: (u64, u64)| (sums.0 + more.0, sums.1.wrapping_add(more.1));
+        let tables = self.tables_from(keys, Slot(0).into()).map(|(at, table)| {
+            let of_item = |item: ItemView<'_>| (1, digest_of(self.hasher.hash(item.key()), item));
+            let (count, digest) = if keys.takes_all_of(at.slot()) {
+                (table.totals().keys, table.totals().digest)
+            } else {
+                keys.items(at, table).map(of_item).fold((0, 0), add)
+            };
+            (count, digest.wrapping_mul(factor(self.database_of(at.database()))))
+        });
+        tables.fold((0, 0), add)
+    }
+
+    /// Removes the keys that another shard has adopted. Feeds and events show no change.
+    pub(crate) fn release(&mut self, keys: &MovingKeys) {
+        let mut from = Slot(0).into();
+        while let Some(at) = { self.tables_from(keys, from).next().map(|(at, _)| at) } {
+            from = at.next();
+            if keys.takes_all_of(at.slot()) && !self.feeds().is_some_and(Feeds::has_readers) {
+                self.replace_table(at, SlotTable::default());
+                continue;
+            }
+            let items = self.slots.get(at).into_iter().flat_map(|table| keys.items(at, table));
+            for key in items.map(|item| item.key().to_vec()).collect::<Vec<_>>() {
+                self.remove(at, &key, 0);
+            }
+        }
+    }
+
+    /// Takes over all keys of a copy. Feeds and events show no change.
+    pub(crate) fn adopt(&mut self, mut copy: Self) {
+        self.has_had_tree |= copy.has_had_tree;
+        let mut from = Slot(0).into();
+        while let Some(source) = copy.slots.next_used(from) {
+            from = source.next();
+            let table = std::mem::take(copy.slots.obtain(source));
+            let at = self.table(source.slot(), source.database());
+            if self.slots.obtain(at).len() == 0 && self.feeds().is_none() {
+                self.replace_table(at, table);
+                continue;
+            }
+            for item in items_of(&table) {
+                self.set_value(at, item.key(), item.content(), item.expires_at_ms());
+            }
+            self.free_queue.push_table(table);
+        }
+    }
+
+    /// Frees the keys of a copy over time.
+    pub(crate) fn discard(&mut self, mut copy: Self) {
+        std::mem::swap(&mut self.free_queue, &mut copy.free_queue);
+        copy.clear_all();
+        self.free_queue = copy.free_queue;
+    }
+
+    /// Tells the observers that the shard has gained or lost keys: all watches end, blocked clients
+    /// are registered again, and clients drop their caches.
+    pub(crate) fn note_move(&mut self) {
+        self.note_flush();
+        if let Some(observers) = &mut self.observers {
+            observers.watches = Watches::default();
+            observers.note_swap();
+        }
+    }
+
+    /// The database and name of each key that `is_wanted` accepts.
+    pub(crate) fn keys_where(&self, is_wanted: impl Fn(Entry<'_>) -> bool) -> Vec<(u8, Vec<u8>)> {
+        let first = self.slots.next_used(Slot(0).into());
+        let mut keys = Vec::new();
+        for at in std::iter::successors(first, |at| self.slots.next_used(at.next())) {
+            for item in self.slots.get(at).into_iter().flat_map(items_of) {
+                if is_wanted(Entry { value: item.content(), expires_at_ms: item.expires_at_ms() }) {
+                    keys.push((self.database_of(at.database()), item.key().to_vec()));
+                }
+            }
+        }
+        keys
+    }
+
+    /// Estimates the bytes of the shard, under each pin, and in the slot of each key, in this order.
+    ///
+    /// For the pins, tables are sampled in proportion to their bytes, so no large value is missed.
+    pub(crate) fn sizes_of(&self, Members { pins, keys }: &Members) -> Vec<u64> {
+        let mut sizes: BTreeMap<&[u8], u64> = pins.iter().map(|it| (&it[..], 0)).collect();
+        let tables = || self.slots.existing().map(|(_, it)| it).filter(|it| it.len() > 0);
+        let samples = SAMPLED_KEYS * tables().count() as u64 / self.len().max(1);
+        let step = if self.len() <= SAMPLED_KEYS { 1 } else { self.memory() / samples.max(32) };
+        let mut passed = 0;
+        for table in tables().filter(|_| !pins.is_empty()) {
+            passed += table.totals().memory();
+            let weight = passed - passed % step;
+            passed -= weight;
+            let sample = || table.sub_table(0).0.take_while(|_| weight > 0);
+            let total = u128::from(sample().map(memory_of).sum::<u64>());
+            for item in sample() {
+                let name = hashed_part(item.key());
+                let before = sizes
+                    .range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(name)))
+                    .next_back();
+                if let Some((_, size)) = before.filter(|(pin, _)| name.starts_with(pin)) {
+                    *size += (u128::from(memory_of(item)) * u128::from(weight) / total) as u64;
+                }
+            }
+        }
+        let of_slot = |key: &Vec<u8>| {
+            let tables =
+                (0..DATABASES).filter_map(|it| self.slots.get(self.table(slot_of(key), it)));
+            tables.map(|table| table.totals().memory()).sum()
+        };
+        [self.memory()]
+            .into_iter()
+            .chain(sizes.into_values())
+            .chain(keys.iter().map(of_slot))
+            .collect()
+    }
+
+    /// The tables with keys in the slots of a move, from one table on.
+    pub(super) fn tables_from<'a>(
+        &'a self,
+        keys: &MovingKeys,
+        mut from: TableId,
+    ) -> impl Iterator<Item = (TableId, &'a SlotTable)> {
+        std::iter::from_fn(move || {
+            loop {
+                let wanted = TableId::new(keys.slots.next_present(from.slot().0), 0);
+                let at = self.slots.next_used(from.max(wanted))?;
+                from = at.next();
+                if keys.slots.contains(at.slot()) {
+                    return Some((at, self.slots.get(at)?));
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,229 @@
+//! A shard's part in moves of keys (P14): the steps of sender and receiver, and the refusal of
+//! commands that were routed by an older map.
+//!
+//! The switch is a transaction that locks both shards, with the receiver as its primary. So no
+//! other transaction is prepared in a shard when its generation rises.
+
+mod incoming;
+mod reads;
+
+use std::sync::Arc;
+
+use flotilla_resp::encode;
+use flotilla_shard::ShardId;
+use flotilla_shard::sharding::{Move, from_json, to_json};
+
+use self::incoming::Incoming;
+use super::answers::AnswerSink;
+use super::batch::Execution;
+use super::groups::{BUSY, Group, LockRequest};
+use super::{Machine, Outcome};
+use crate::args::{Args, Malformed};
+use crate::command::{Role, entry_of};
+use crate::commands::transactions::two_phase::{Hold, begun_by};
+use crate::entry::{Chunk, ChunkCommand, WHOLE_SHARD};
+use crate::hashing::chain;
+use crate::keyspace::{Keyspace, MovingKeys};
+use crate::moves::COPY_DIFFERS;
+use crate::scope::Ownership;
+use crate::scripts::is_script;
+use crate::state::ShardState;
+use crate::transactions::number;
+
+const OVER: &[u8] =
+    b"-ERR the move has ended, or a flush, an import or a failover has stopped it\r\n";
+
+/// The replicated state of moves in one shard.
+#[derive(Debug, Default)]
+pub(crate) struct Moves {
+    /// The shard's own number, which its first move names.
+    shard: ShardId,
+    /// The highest move that has begun or ended here. No move up to this one begins any more.
+    highest: u64,
+    /// The last committed move, whose map says which keys the shard owns.
+    committed: Option<Move>,
+    current: Option<MovingKeys>,
+    /// The copy, if this shard receives the current move.
+    incoming: Option<Incoming>,
+}
+
+impl Moves {
+    pub(super) fn is_active(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// The work of committing the current move, in elements.
+    pub(super) fn commit_work(&self, keyspace: &Keyspace) -> usize {
+        let removal = || self.current.as_ref().map_or(0, |keys| keyspace.removal_work(keys));
+        self.incoming.as_ref().map_or_else(removal, Incoming::len)
+    }
+
+    /// Adds this state to a hash.
+    pub(super) fn chain(&self, hash: u64) -> u64 {
+        let pieces = self.incoming.as_ref().map_or(0, Incoming::digest);
+        self.head().map_or(hash, |head| chain(hash ^ pieces, &head))
+    }
+
+    /// The state as the bodies of a snapshot: a head, and the pieces of the copy.
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = Arc<[u8]>> {
+        let pieces = self.incoming.iter().flat_map(Incoming::pieces).cloned();
+        self.head().map(Arc::from).into_iter().chain(pieces)
+    }
+
+    fn head(&self) -> Option<Vec<u8>> {
+        let current = self.current.as_ref().map(|keys| &keys.planned);
+        (self.highest > 0).then(|| to_json(&(self.shard, self.highest, &self.committed, current)))
+    }
+
+    fn begin(&mut self, planned: Move, hash_seed: u64) {
+        self.incoming = (planned.to == self.shard).then(|| Incoming::new(hash_seed));
+        self.current = Some(MovingKeys::of(planned));
+    }
+
+    /// The current move, if a request names it.
+    fn named_by(&self, args: Args<'_>) -> Option<&MovingKeys> {
+        self.current.as_ref().filter(|keys| Some(keys.planned.number) == number(args, 4))
+    }
+}
+
+impl Machine {
+    /// Restores the next of [`Moves::bodies`].
+    pub(crate) fn restore_moves(&mut self, body: &[u8]) -> Result<(), Malformed> {
+        if let Some(incoming) = &mut self.moves.incoming {
+            incoming.add(body);
+            return Ok(());
+        }
+        let (shard, highest, committed, current) =
+            from_json(body).ok_or(Malformed::new("snapshot: moves"))?;
+        *self.moves = Moves { shard, highest, committed, ..Moves::default() };
+        if let Some(committed) = &self.moves.committed {
+            self.ownership = Ownership::of(shard, &committed.next);
+        }
+        if let Some(planned) = current {
+            self.moves.begin(planned, self.state.keyspace.hash_seed());
+        }
+        Ok(())
+    }
+
+    /// The last move that this shard has committed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_move(&self) -> Option<&Move> {
+        self.moves.committed.as_ref()
+    }
+}
+
+impl Execution<'_> {
+    /// Refuses a group that was routed before the shard's last move. Returns whether it did.
+    #[inline]
+    pub(super) fn refuses_outdated(&self, group: &Group<'_>, sink: &mut AnswerSink<'_>) -> bool {
+        let is_outdated = group[0].generation < self.ownership.generation
+            && !is_of_move(group)
+            && group.iter().any(|command| depends_on_map(command.args));
+        if is_outdated {
+            group.iter().for_each(|command| sink.report(command.seq, Outcome::NotOwner));
+        }
+        is_outdated
+    }
+
+    /// Executes a group that ends with a request of a move.
+    pub(super) fn take_move_step(
+        &mut self,
+        group: &Group<'_>,
+        request: LockRequest,
+        sink: &mut AnswerSink<'_>,
+    ) {
+        let (first, args) = (group[0].args, group[group.len() - 1].args);
+        // An importer pauses expiry only in the shards that have keys.
+        let is_current = self.moves.named_by(args).is_some() && !self.state.pauses_expiry();
+        let is_verified = self.moves.incoming.as_ref().is_some_and(Incoming::is_verified);
+        let is_open =
+            begun_by(first).is_some_and(|id| !self.state.transactions.outcomes.is_aborted(id));
+        let reply = match (args.get(2).unwrap_or_default(), Hold::of(first)) {
+            (b"begin" | b"end", _) if is_switching(self.state) => {
+                return self.refuse(group, |out| encode::error(out, BUSY), sink);
+            }
+            (b"begin", _) => self.begin_move(args),
+            (b"end", _) => number(args, 4).map(|number| self.end_move(number)),
+            (b"piece", _) if is_current => self.add_piece(args),
+            (b"hold", Some(hold)) if is_current => return self.hold(group, hold, request, sink),
+            (b"adopt", _) if is_current && is_verified && is_open => {
+                self.execute_all(group, sink);
+                return self.commit_move();
+            }
+            _ => None,
+        };
+        self.refuse(group, |out| out.extend_from_slice(reply.unwrap_or(OVER)), sink);
+    }
+
+    /// Adopts the copy or releases the keys, and raises the generation.
+    pub(super) fn commit_move(&mut self) {
+        let Some(keys) = self.moves.current.take() else { return };
+        *self.ownership = Ownership::of(self.moves.shard, &keys.planned.next);
+        let keyspace = &mut self.state.keyspace;
+        keyspace.end_sending(&self.ownership.owned);
+        keyspace.note_move();
+        match self.moves.incoming.take() {
+            Some(incoming) => keyspace.adopt(incoming.into_keys(self.clock_ms, keyspace.ahead_ms)),
+            None => keyspace.release(&keys),
+        }
+        self.moves.committed = Some(keys.planned);
+    }
+
+    fn begin_move(&mut self, args: Args<'_>) -> Option<&'static [u8]> {
+        let planned = from_json(args.get(3)?).filter(|it: &Move| it.number > self.moves.highest)?;
+        let (shard, replays) = (ShardId(number(args, 4)? as u32), number(args, 5)? > 0);
+        self.end_move(planned.number);
+        if planned.from == shard {
+            let keys = MovingKeys::of(planned.clone());
+            self.state.keyspace.begin_sending(keys, &self.ownership.owned, replays);
+        }
+        self.moves.shard = shard;
+        self.moves.begin(planned, self.state.keyspace.hash_seed());
+        Some(encode::OK)
+    }
+
+    fn add_piece(&mut self, args: Args<'_>) -> Option<&'static [u8]> {
+        let (items, page) = (args.get(3)?, number(args, 5)?);
+        let incoming =
+            self.moves.incoming.as_mut().filter(|it| it.pieces().len() as u64 == page)?;
+        Some(if incoming.add(items) { encode::OK } else { COPY_DIFFERS })
+    }
+
+    /// Ends all moves up to a number. Replies whether that move was committed.
+    fn end_move(&mut self, number: u64) -> &'static [u8] {
+        if number >= self.moves.highest {
+            (self.moves.highest, self.moves.current) = (number, None);
+            self.state.keyspace.end_sending(&self.ownership.owned);
+            if let Some(incoming) = self.moves.incoming.take() {
+                incoming.discard_into(&mut self.state.keyspace);
+            }
+        }
+        let is_committed = self.moves.committed.as_ref().is_some_and(|it| it.number == number);
+        if is_committed { b":1\r\n" } else { b":0\r\n" }
+    }
+}
+
+/// Whether joined commands end with a request of a move.
+#[inline]
+pub(super) fn is_of_move(group: &[ChunkCommand<'_>]) -> bool {
+    group.last().is_some_and(|last| last.slot == WHOLE_SHARD && is_request(last.args))
+}
+
+fn is_request(args: Args<'_>) -> bool {
+    args.get(1).is_some_and(|verb| verb.starts_with(b"move"))
+        && entry_of(args).is_some_and(|spec| spec.role == Role::Transfer)
+}
+
+/// Whether a move has locked the shard.
+fn is_switching(state: &ShardState) -> bool {
+    let first = state.lock_queue().and_then(|queue| queue.prepared().next());
+    first.is_some_and(|(_, group)| is_of_move(Chunk::validated(group).commands().last().as_slice()))
+}
+
+/// Whether a command's origin has chosen the shard by its map. Decisions and feeds outlast a move.
+fn depends_on_map(args: Args<'_>) -> bool {
+    let Some(spec) = entry_of(args).filter(|spec| spec.is_own()) else { return true };
+    let is_for_all = spec.merge_of_shards().is_some() && spec.verb() != "feed_copy";
+    spec.has_keys() || is_for_all || is_script(args) || begun_by(args).is_some()
+}

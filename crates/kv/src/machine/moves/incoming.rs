@@ -1,0 +1,169 @@
+//! The receiver's copy of the moving keys: a keyspace of its own, which no client, count, event or
+//! expiry sees. The copy keeps the sender's clock until the commit.
+//!
+//! The pieces are the replicated state, and a restored replica builds the copy from them again.
+
+use std::sync::Arc;
+
+use flotilla_resp::parse_value;
+use flotilla_shard::{LEVEL_2, slot_of};
+
+use crate::args::{Args, ArgsBuf};
+use crate::feed::{Tag, take_item};
+use crate::hashing::chain;
+use crate::keyspace::Keyspace;
+use crate::machine::FREED_PER_ENTRY;
+use crate::moves::from_word;
+use crate::scope::{Scope, SlotSet};
+use crate::snapshot::KeyLoader;
+use crate::state::ShardState;
+use crate::transactions::ReplayContext;
+use crate::values::Kind;
+use crate::values::hash::expiries;
+
+/// The copy, and the pieces that it was built from.
+#[derive(Debug)]
+pub(super) struct Incoming {
+    pieces: Vec<Arc<[u8]>>,
+    digest: u64,
+    state: ShardState,
+    loader: KeyLoader,
+    /// The sender's clock and its offset, while the copy has the sums of the locked sender.
+    verified_at: Option<(u64, u64)>,
+}
+
+impl Incoming {
+    pub(super) fn new(hash_seed: u64) -> Self {
+        let (mut state, loader) = (ShardState::new(hash_seed), KeyLoader::new(hash_seed));
+        state.set_level(LEVEL_2);
+        Self { pieces: Vec::new(), digest: 0, state, loader, verified_at: None }
+    }
+
+    /// Applies the next piece. Returns false if it is malformed, or has other sums than the copy.
+    pub(super) fn add(&mut self, mut items: &[u8]) -> bool {
+        self.digest = chain(self.digest, items);
+        self.pieces.push(items.into());
+        self.state.keyspace.free(FREED_PER_ENTRY);
+        std::iter::from_fn(|| take_item(&mut items))
+            .all(|(tag, words)| self.apply(tag, words).is_some())
+    }
+
+    /// The keys, with their times on the receiver's clock. Whatever had expired at the sender has
+    /// expired there too, even if that clock is behind.
+    pub(super) fn into_keys(mut self, now_ms: u64, ahead_ms: u64) -> Keyspace {
+        let (sent_ms, sent_ahead_ms) = self.verified_at.expect("only a verified copy is adopted");
+        let convert = |at_ms: u64| {
+            let shifted = at_ms.saturating_add(ahead_ms).saturating_sub(sent_ahead_ms).max(1);
+            Some(if at_ms <= sent_ms { shifted.min(now_ms) } else { shifted })
+                .filter(|it| *it != at_ms)
+        };
+        let is_shifted = ahead_ms != sent_ahead_ms;
+        if is_shifted {
+            self.shift_streams(sent_ahead_ms, ahead_ms);
+        } else if self.state.keyspace.next_expiry_ms().is_none_or(|at_ms| at_ms > sent_ms) {
+            return self.state.keyspace;
+        }
+        self.state.keyspace.ahead_ms = 0;
+        let is_due = |due_ms| is_shifted || due_ms <= sent_ms;
+        for (database, key) in self.state.keyspace.keys_where(|it| it.due_ms().is_some_and(is_due))
+        {
+            let at = self.state.keyspace.table(slot_of(&key), database);
+            let Some(entry) = self.state.keyspace.find(at, &key, 0) else { continue };
+            let (of_key, of_fields) = (entry.expires_at_ms, expiries(entry.value));
+            for (at_ms, field) in of_fields {
+                if let Some(at_ms) = convert(at_ms).map(|it| it.to_string()) {
+                    self.run(
+                        database,
+                        &[b"HPEXPIREAT", &key, at_ms.as_bytes(), b"FIELDS", b"1", &field],
+                    );
+                }
+            }
+            if let Some(at_ms) = of_key.and_then(convert) {
+                self.state.keyspace.set_expiry(at, &key, Some(at_ms), 0);
+            }
+        }
+        self.state.keyspace
+    }
+
+    /// Leaves the keys to the shard, which frees them over time.
+    pub(super) fn discard_into(self, keyspace: &mut Keyspace) {
+        keyspace.discard(self.state.keyspace);
+    }
+
+    pub(super) fn is_verified(&self) -> bool {
+        self.verified_at.is_some()
+    }
+
+    pub(super) fn pieces(&self) -> &[Arc<[u8]>] {
+        &self.pieces
+    }
+
+    /// A hash of the pieces.
+    pub(super) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    /// The number of keys.
+    pub(super) fn len(&self) -> usize {
+        self.state.keyspace.len() as usize
+    }
+
+    fn apply(&mut self, tag: Tag, words: Args<'_>) -> Option<()> {
+        let (keyspace, first) = (&mut self.state.keyspace, words.get(0)?);
+        self.verified_at = None;
+        match tag {
+            Tag::File => self.loader.load(first, keyspace).ok()?,
+            Tag::Command => _ = self.write(words.get(1)?, words, 0),
+            Tag::Replay => {
+                let [now_ms, ahead_ms, index, draws] = from_word(words.get(1)?)?;
+                if let Ok(command) = Args::parse(words.get(2)?) {
+                    self.state.switch_to(ReplayContext { now_ms, seed: (index, draws), ahead_ms });
+                    self.write(first, command, now_ms);
+                } else {
+                    keyspace.purge_fields(
+                        keyspace.table(slot_of(first), words.database()),
+                        first,
+                        now_ms,
+                    );
+                }
+            }
+            _ => {
+                let [count, digest, now_ms, ahead_ms] = from_word(first)?;
+                let is_equal = (count, digest) == (keyspace.len(), keyspace.digest());
+                self.verified_at = Some(is_equal.then_some((now_ms, ahead_ms))?);
+            }
+        }
+        Some(())
+    }
+
+    /// Converts the times of deliveries and consumers, which `DUMP` writes as times of day. A stream
+    /// above the limit of `DUMP` keeps them, so its idle times are off by the offsets' difference.
+    fn shift_streams(&mut self, from_ahead_ms: u64, to_ahead_ms: u64) {
+        let streams = self.state.keyspace.keys_where(|it| it.value.kind() == Some(Kind::Stream));
+        for (database, key) in streams {
+            let at = self.state.keyspace.table(slot_of(&key), database);
+            let expires_at_ms =
+                self.state.keyspace.find(at, &key, 0).and_then(|it| it.expires_at_ms);
+            self.state.keyspace.ahead_ms = from_ahead_ms;
+            let dumped = parse_value(&self.run(database, &[b"DUMP", &key])).ok().flatten();
+            let Some(payload) = dumped.as_ref().and_then(|(it, _)| it.as_bytes()) else { continue };
+            self.state.keyspace.ahead_ms = to_ahead_ms;
+            self.run(database, &[b"RESTORE", &key, b"0", payload, b"REPLACE"]);
+            self.state.keyspace.set_expiry(at, &key, expires_at_ms, 0);
+        }
+    }
+
+    /// Executes a command whose key comes first, at a time when nothing has expired.
+    fn run(&mut self, database: u8, words: &[&[u8]]) -> Vec<u8> {
+        let mut args = ArgsBuf::from_slices(words);
+        args.set_database(database);
+        self.write(words[1], args.as_args(), 0)
+    }
+
+    fn write(&mut self, key: &[u8], args: Args<'_>, now_ms: u64) -> Vec<u8> {
+        let (slot, mut reply) = (Some(slot_of(key)), Vec::new());
+        let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
+        self.state.write(&scope, args, &mut reply);
+        reply
+    }
+}

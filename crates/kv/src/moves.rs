@@ -1,0 +1,135 @@
+//! The requests with which a node moves keys between two shards (P14), and the format of the pages.
+//!
+//! | `FLOTILLA …` | to | meaning |
+//! |---|---|---|
+//! | `move_read measure move keys` | sender | the last slot that fits into one move, and the bytes |
+//! | `move begin move shard replays` | both | the shard takes part, unless it knows a later move |
+//! | `move_read page number page bytes` | sender | the next page; the last one can be read again |
+//! | `move piece items number page` | receiver | adds a page to the copy |
+//! | `move_lock hold number` | both | behind `HOLD`: locks the shard; a commit releases the keys |
+//! | `move_lock adopt number` | receiver | behind `RUN`: commits if the copy is verified |
+//! | `move end number` | both | ends the move for good, and replies whether it was committed |
+//! | `move_read map` | any | the map after the shard's last move, or null |
+//! | `move_read sizes members` | any | the bytes of the shard, of each pin, and of each key |
+//! | `store_sharding version sharding` | shard 0 | replaces the document, by compare-and-swap |
+//!
+//! The word behind the verb is always the request's JSON or its items, and empty if it has none.
+//!
+//! A page is a [`Progress`] in one byte, and whole [items](crate::feed). Times are those of the
+//! sender's clock, and numbers have 8 bytes, little-endian.
+//!
+//! | tag | words | meaning |
+//! |---|---|---|
+//! | `File` | pieces of a snapshot | keys with their values; a value may go on in the next item |
+//! | `Command` | `DEL`, a key | the key is gone |
+//! | `Replay` | a key; time, offset and seed; a command | a change of a large value; without a command, a purge of fields |
+//! | `End` | keys, digest, time and offset | the sums that the copy must have |
+
+use flotilla_shard::ShardId;
+use flotilla_shard::sharding::{Members, Move, Sharding, to_json};
+
+use crate::args::ArgsBuf;
+use crate::documents::{Documents, Kind};
+
+/// The name of the [`Sharding`] among the settings of shard 0.
+pub(crate) const SHARDING: &[u8] = b"sharding";
+
+/// The receiver's reply to a page if the copy differs from the sender's keys.
+pub const COPY_DIFFERS: &[u8] = b"-ERR the copy differs from the sender's keys\r\n";
+
+/// The state of the sender after a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// More is to be sent.
+    Behind,
+    /// All changes so far are sent. If the shard is locked, the page ends with the sums.
+    CaughtUp,
+}
+
+/// Builds `measure`, for a move of about this many keys.
+#[must_use]
+pub fn measure(planned: &Move, keys: usize) -> ArgsBuf {
+    request([b"move_read", b"measure"], &[keys as u64], &to_json(planned))
+}
+
+/// Builds `begin`. Without `replays`, a large value is sent again after each change.
+#[must_use]
+pub fn begin(planned: &Move, shard: ShardId, replays: bool) -> ArgsBuf {
+    request([b"move", b"begin"], &[shard.0.into(), replays.into()], &to_json(planned))
+}
+
+/// Builds `page`. Pages count from 0.
+#[must_use]
+pub fn page(number: u64, page: u64, bytes: usize) -> ArgsBuf {
+    request([b"move_read", b"page"], &[number, page, bytes as u64], b"")
+}
+
+/// Builds `piece`.
+#[must_use]
+pub fn piece(number: u64, page: u64, items: &[u8]) -> ArgsBuf {
+    request([b"move", b"piece"], &[number, page], items)
+}
+
+/// Builds `hold`.
+#[must_use]
+pub fn hold(number: u64) -> ArgsBuf {
+    request([b"move_lock", b"hold"], &[number], b"")
+}
+
+/// Builds `adopt`.
+#[must_use]
+pub fn adopt(number: u64) -> ArgsBuf {
+    request([b"move_lock", b"adopt"], &[number], b"")
+}
+
+/// Builds `end`.
+#[must_use]
+pub fn end(number: u64) -> ArgsBuf {
+    request([b"move", b"end"], &[number], b"")
+}
+
+/// Builds `map`.
+#[must_use]
+pub fn map() -> ArgsBuf {
+    request([b"move_read", b"map"], &[], b"")
+}
+
+/// Builds `sizes`.
+#[must_use]
+pub fn sizes(members: &Members) -> ArgsBuf {
+    request([b"move_read", b"sizes"], &[], &to_json(members))
+}
+
+/// Builds `store_sharding`. `version` is that of [`Documents::sharding`].
+#[must_use]
+pub fn store(version: u64, sharding: &Sharding) -> ArgsBuf {
+    request([b"store_sharding", version.to_string().as_bytes()], &[], &to_json(sharding))
+}
+
+/// The body comes fourth, and the numbers follow.
+fn request([name, verb]: [&[u8]; 2], numbers: &[u64], body: &[u8]) -> ArgsBuf {
+    let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", name, verb, body]);
+    for number in numbers {
+        args.push(number.to_string().as_bytes());
+    }
+    args
+}
+
+/// Encodes the four numbers of an item.
+pub(crate) fn to_word(numbers: [u64; 4]) -> Vec<u8> {
+    numbers.map(u64::to_le_bytes).concat()
+}
+
+/// Decodes the result of [`to_word`].
+pub(crate) fn from_word(word: &[u8]) -> Option<[u64; 4]> {
+    Some(<[[u8; 8]; 4]>::try_from(word.as_chunks().0).ok()?.map(u64::from_le_bytes))
+}
+
+impl Documents {
+    /// The version of the settings, and the encoded [`Sharding`] if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sharding(&self) -> (u64, Option<&[u8]>) {
+        (self.version_of(Kind::SETTINGS), self.setting(SHARDING))
+    }
+}
