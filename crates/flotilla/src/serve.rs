@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_server::{Config, is_local, resolve};
+use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, partitions};
 
 use crate::arguments::Serve;
@@ -58,6 +59,8 @@ pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
             founding_delay_ms: serve.founding_delay_ms.unwrap_or(FOUNDING_DELAY_MS),
             replicas: Some(serve.replicas.unwrap_or(DEFAULT_REPLICAS)),
         });
+        config.options.first_shards =
+            Some(serve.shards.map_or(ShardCount::Auto, |it| ShardCount::Fixed(it.into())));
         if lane == 0 {
             config.options.asked_shards = serve.shards.map(usize::from);
             config.options.asked_replicas = serve.replicas;

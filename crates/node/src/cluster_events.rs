@@ -76,12 +76,12 @@ impl Node {
     pub(crate) fn join(&mut self, record: FoundingRecord, now: Now) {
         self.cx.notice(Notice::Founded { cluster: record.cluster_id().to_string() });
         self.cx.data_shards = record.shard_ids().filter(|shard| *shard != META).collect();
-        self.clients.requests_mut().open_queues(&self.cx);
         self.adopt_layout(&record.layout, now);
         let Self { cx, cluster, .. } = self;
         cx.map = Some(record.map.clone());
         cx.record = Some(record);
         cluster.begin_with_map(cx);
+        self.clients.requests_mut().open_queues(&self.cx);
         self.follow_members(now);
         self.warn_of_ignored_flags();
         let Self { cx, shards, cluster, .. } = self;
@@ -97,7 +97,7 @@ impl Node {
         if let Some(asked) = cx.options.asked_shards.filter(|asked| *asked != shards) {
             cx.notice(Notice::Warning(format!(
                 "--shards {asked} has no effect: this cluster was founded with --shards {shards}. \
-                 For another number, restore a backup into a new cluster"
+                 `flotilla set shards {asked}` changes the number"
             )));
         }
         if let Some((asked, replicas)) = cx.options.asked_replicas.zip(cx.members.settings.replicas)
@@ -154,6 +154,7 @@ impl Node {
     /// Handles a membership change in the cluster map.
     fn on_members_changed(&mut self, before: &Membership, now: Now) {
         self.follow_members(now);
+        self.clients.requests_mut().open_queues(&self.cx);
         self.shards.forget_reports(&self.cx, before);
         self.shards.follow_preferred_leaders(&self.cx, before, now.time);
         self.shards.update_growth_limits(&mut self.cx, now);

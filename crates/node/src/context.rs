@@ -58,7 +58,7 @@ pub(crate) struct Context {
     pub(crate) record: Option<FoundingRecord>,
     /// The slot map; `None` before the founding.
     pub(crate) map: Option<SlotMap>,
-    /// All shards but meta; empty before the founding.
+    /// The shards that own keys; empty before the founding.
     pub(crate) data_shards: Vec<ShardId>,
     /// The newest committed cluster map that is known here.
     pub(crate) cluster_map: Option<ClusterMap>,
@@ -177,6 +177,22 @@ impl Context {
     /// The version of the newest cluster map; 0 before the founding.
     pub(crate) fn map_version(&self) -> u64 {
         self.cluster_map.as_ref().map_or(0, |map| map.version)
+    }
+
+    /// The epoch of the slot map, which rises with each move of keys.
+    pub(crate) fn map_epoch(&self) -> u64 {
+        self.map.as_ref().map_or(0, SlotMap::epoch)
+    }
+
+    /// The generation that commands for a shard name (P14).
+    pub(crate) fn generation_of(&self, shard: ShardId) -> u32 {
+        self.map.as_ref().map_or(0, |map| map.generation(shard))
+    }
+
+    /// Meta and all other shards, also those without keys.
+    pub(crate) fn all_shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        let with_keys = self.data_shards.last().map_or(0, |last| last.0 + 1);
+        (0..with_keys.max(self.members.shards.len() as u32)).map(ShardId)
     }
 
     /// This node and its peers, ascending.

@@ -76,6 +76,7 @@ pub use boot::{Boot, BootError, Durability};
 pub use clients::connection as client;
 pub use clients::documents::Freshness;
 pub use clients::sentinel::SENTINEL_MASTER_NAME;
+pub use clients::sharding::{ShardingReport, sharding_edit};
 pub use clients::stats::activity::Traffic;
 pub use clients::stats::command_counts::CommandCount;
 pub use cluster::requests::setting;

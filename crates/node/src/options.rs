@@ -2,6 +2,7 @@
 
 use flotilla_access::{LinkSecrets, PasswordHash};
 use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
+use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{META, ShardId, Site};
 
 /// The file in a data directory with which an operator sets [`Options::former_disk_is_lost`].
@@ -93,6 +94,12 @@ pub struct Options {
     pub asked_shards: Option<usize>,
     /// The same for `--replicas`.
     pub asked_replicas: Option<u8>,
+    /// The setting `shards` of a cluster that was founded at level 2 or later and has none yet.
+    pub first_shards: Option<ShardCount>,
+    /// The unit of time in which keys must recur to form a group, milliseconds. 0 finds no groups.
+    pub recurrence_ms: u64,
+    /// The approximate number of keys in one move between shards.
+    pub move_keys: usize,
 }
 
 /// The settings with which a node finds, founds or joins its cluster through seeds.
@@ -151,6 +158,9 @@ impl Default for Options {
             serve: None,
             asked_shards: None,
             asked_replicas: None,
+            first_shards: None,
+            recurrence_ms: 1_000,
+            move_keys: 40_000,
         }
     }
 }

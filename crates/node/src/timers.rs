@@ -56,7 +56,7 @@ impl Node {
         cluster.start_if_confirmed(cx, shards, now);
         shards.retry_lost_states(cx, now);
         cluster.request_replicas(cx, shards, now);
-        clients.run_timers(cx, shards, now);
+        clients.run_timers(cx, shards, cluster, now);
         shards.retry_transfers(cx, now);
         shards.transfer_to_preferred(cx, now);
         shards.check_idle_shards(cx, now);

@@ -5,9 +5,9 @@ use flotilla_shard::ShardId;
 use crate::clients::Clients;
 use crate::clients::connection::error_codes::is_refusal;
 use crate::clients::connection::{OpenRequests, RequestKind};
-use crate::clients::requests::errors::NOT_SERVED;
+use crate::clients::requests::queue::FailedRequest;
 use crate::clients::requests::{Due, Failure, ReplyTo, ShardReply, to_answer};
-use crate::clients::shard_reply::is_error;
+use crate::clients::shard_reply::{KEYS_MOVED, is_error};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
@@ -81,10 +81,15 @@ impl Clients {
                 let Some(write) = self.requests.complete_write(cx, shard, *seq, now.time) else {
                     return;
                 };
-                let reply = match answer {
-                    Answer::Written { reply, .. } => &bytes[reply.clone()],
-                    _ => NOT_SERVED,
+                let Answer::Written { reply, .. } = answer else {
+                    return self.on_moved(
+                        cx,
+                        shards,
+                        (shard, write.generation),
+                        write.failed(false),
+                    );
                 };
+                let reply = &bytes[reply.clone()];
                 if self.deliver(cx, shards, shard, write.reply_to, write.kind(), reply) {
                     self.stats.timing.set_example(write.reply_to.conn(), write.args);
                 } else {
@@ -92,13 +97,16 @@ impl Clients {
                 }
             }
             Answer::Read { id, epoch, reply } => {
-                let reply = reply.as_ref().map_or(NOT_SERVED, |range| &bytes[range.clone()]);
+                let is_refused = reply.is_none();
+                let reply = reply.as_ref().map_or(KEYS_MOVED, |range| &bytes[range.clone()]);
                 let completed = self.requests.complete_read(shard, *id, *epoch, reply, now.time);
                 let Some((read, joined)) = completed else { return };
                 for (reply_to, reply) in joined {
                     self.deliver(cx, shards, shard, reply_to, RequestKind::Read, &reply);
                 }
-                if self.deliver(cx, shards, shard, read.reply_to, RequestKind::Read, reply) {
+                if is_refused {
+                    self.on_moved(cx, shards, (shard, read.generation), read.failed());
+                } else if self.deliver(cx, shards, shard, read.reply_to, RequestKind::Read, reply) {
                     self.stats.timing.set_example(read.reply_to.conn(), read.args);
                 } else {
                     cx.pool.put_command(read.args);
@@ -112,6 +120,29 @@ impl Clients {
                 self.fail_all(cx, shards, shard, failures);
             }
         }
+    }
+
+    /// Handles a request that a shard has refused for the generation which it names (P14).
+    #[cold]
+    fn on_moved(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        (shard, generation): (ShardId, u32),
+        request: FailedRequest,
+    ) {
+        let FailedRequest { reply_to, kind, args, .. } = request;
+        if generation == cx.generation_of(shard) {
+            self.sharding.on_refusal(cx, &mut self.requests, shard);
+        }
+        if let ReplyTo::Client { conn, place } = reply_to
+            && let Some(caller) = self.connections.get_mut(conn)
+        {
+            caller.complete(shard, kind);
+            let command = caller.client.started(args);
+            return self.connections.replan(conn, place, command);
+        }
+        self.deliver(cx, shards, shard, reply_to, kind, KEYS_MOVED);
     }
 
     /// Fails the requests that have timed out.
@@ -206,7 +237,13 @@ impl Clients {
     }
 
     /// Delivers the final reply of a command that was executed in parts.
-    pub(crate) fn answer_combined(&mut self, conn: ConnId, place: u64, reply: &[u8]) {
+    pub(crate) fn answer_combined(
+        &mut self,
+        cx: &Context,
+        conn: ConnId,
+        place: u64,
+        mut reply: &[u8],
+    ) {
         self.pubsub.on_final_reply(conn, place, reply);
         let Some(caller) = self.connections.get_mut(conn) else { return };
         if caller.client.is_replica()
@@ -217,12 +254,24 @@ impl Clients {
         if caller.changes_documents() && !is_error(reply) {
             return self.documents.delay_reply(conn, place, reply);
         }
+        let mut command = caller.client.take_command(place);
+        if reply == KEYS_MOVED
+            && let Some(command) = command.take()
+        {
+            let Some(answer) = command.reply_after_move() else {
+                return self.connections.replan(conn, place, command);
+            };
+            reply = answer;
+        }
         caller.end_document_change();
         caller.client.resolve_session_change(place, reply);
         if self.stats.timing.note(caller.fill(place, reply))
-            && let Some(args) = caller.client.take_command(place)
+            && let Some(command) = &command
         {
-            self.stats.timing.set_shortened_example(conn, args);
+            self.stats.timing.set_shortened_example(conn, command.shortened());
+        }
+        if let Some(command) = &command {
+            self.sharding.on_call_ended(cx, &self.stats.samples, (conn, command), reply);
         }
     }
 
@@ -240,7 +289,7 @@ impl Clients {
             ReplyTo::Client { .. } => {}
             ReplyTo::Part { conn, gather, part } => {
                 if let Some(gather) = self.gathers.on_reply(gather, part, reply) {
-                    self.answer_combined(conn, gather.place, &gather.combined());
+                    self.answer_combined(cx, conn, gather.place, &gather.combined());
                 }
             }
             ReplyTo::Coordinator { number, request } => {
@@ -263,7 +312,13 @@ impl Clients {
             ReplyTo::Feed { replica } => {
                 self.redis_replicas.on_page(replica, ShardReply::parse(shard, reply));
             }
-            ReplyTo::QuorumCheck => cx.quorum_checks.on_reply(shard, is_error(reply)),
+            ReplyTo::QuorumCheck => {
+                cx.quorum_checks.on_reply(shard, is_error(reply) && reply != KEYS_MOVED)
+            }
+            ReplyTo::Map => self.on_map_reply(cx, shards, ShardReply::parse(shard, reply)),
+            ReplyTo::Planner { number } => {
+                self.sharding.on_reply(number, ShardReply::parse(shard, reply))
+            }
         }
     }
 }

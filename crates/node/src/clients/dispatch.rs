@@ -52,6 +52,10 @@ impl Clients {
         conn: ConnId,
         now: Now,
     ) {
+        if self.connections.is_replanning(conn) && !self.restart_refused(cx, shards, cluster, conn)
+        {
+            return;
+        }
         while let Some(spec) = self.run_fast_path(cx, shards, conn, now) {
             self.connections.schedule_flush(conn);
             let start = self.start_in_order(cx, shards, cluster, conn, spec, now);
@@ -147,7 +151,7 @@ impl Clients {
 
     /// Starts one command. Not inlined, because most commands take the fast path.
     #[inline(never)]
-    fn start_command(
+    pub(super) fn start_command(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -287,7 +291,7 @@ impl<'a> FastPath<'a> {
             return None;
         }
         let slot = slot_of(key);
-        let shard = map.owner(slot)?;
+        let shard = map.owner_in(slot, key)?;
         if spec.may_feed_queue() && caller.needs_order(shard) {
             return None;
         }

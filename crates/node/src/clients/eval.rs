@@ -159,11 +159,12 @@ impl Clients {
     }
 
     /// Passes the notes of finished scripts to the statistics, the monitors and the ACL log.
-    pub(crate) fn record_notes(&mut self, conn: ConnId, notes: ScriptNotes, now: Now) {
+    pub(crate) fn record_notes(&mut self, conn: ConnId, mut notes: ScriptNotes, now: Now) {
         self.stats.commands.add_calls_of_scripts(&notes.calls);
         for args in &notes.calls.shown {
             self.connections.show_script_command(args.as_args(), now);
         }
+        self.sharding.note_script(conn, std::mem::take(&mut notes.calls.shown));
         if let Some(caller) = self.connections.get_mut(conn) {
             self.acl.log_script_denials(&mut caller.client, notes.denials, now);
         }
@@ -192,7 +193,7 @@ impl Clients {
         self.pubsub.publish(cx, &mut self.connections, messages);
         match client {
             Some(client) => self.answer_waiting(cx, &client, &watched, &replies),
-            None => self.answer_combined(conn, place, &replies[0]),
+            None => self.answer_combined(cx, conn, place, &replies[0]),
         }
     }
 
@@ -216,10 +217,10 @@ impl Clients {
         // The client's next command may be decoded already.
         let client = &mut self.connections.get_mut(conn)?.client;
         let next = (client.timed_command().spec?, ArgsBuf::from(client.args()));
-        client.put_command(Queued { spec, args: command.clone(), denied: None });
+        client.put_command(Queued { spec, args: command.clone(), denied: None, reply: None });
         let answered = self.answer_local(cx, shards, cluster, conn, spec, now);
         let client = &mut self.connections.get_mut(conn)?.client;
-        client.put_command(Queued { spec: next.0, args: next.1, denied: None });
+        client.put_command(Queued { spec: next.0, args: next.1, denied: None, reply: None });
         answered.map(|(_, reply)| reply)
     }
 }

@@ -6,11 +6,13 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::command::{AclVerb, Local, Route, Spec, resolve};
 use flotilla_resp::encode;
+use flotilla_shard::sharding::to_json;
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
 use crate::clients::connection::{ClientChange, Closing, Queued, Start};
 use crate::clients::local::{self, Change, NodeAction, Reconfigured};
+use crate::clients::requests::errors::NOT_FOUNDED;
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
 use crate::context::Context;
@@ -58,11 +60,12 @@ impl Clients {
         policy: Policy,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        let original = Queued { spec, args: caller.client.args().into(), denied: None };
+        let original =
+            Queued { spec, args: caller.client.args().into(), denied: None, reply: None };
         let args =
             ArgsBuf::from_slices(&[b"FLOTILLA", b"CACHE", b"POLICY", policy.name().as_bytes()]);
         let spec = resolve(args.as_args()).expect("the command table has this command");
-        caller.client.put_command(Queued { spec, args, denied: None });
+        caller.client.put_command(Queued { spec, args, denied: None, reply: None });
         let start = self.start_in_order(cx, shards, cluster, conn, spec, cx.last_now);
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.put_command(original);
@@ -132,12 +135,17 @@ impl Clients {
         let (args, now) = (caller.client.args(), cx.last_now);
         match action {
             NodeAction::ChangeCluster => {
-                let request = change_request(args);
-                match request.and_then(|it| cluster.on_request(cx, shards, it, now.time)) {
+                let of_keys = self.sharding.on_request(cx, shards, args);
+                let of_nodes = || cluster.on_request(cx, shards, change_request(args)?, now.time);
+                match of_keys.unwrap_or_else(of_nodes) {
                     Ok(moves) => encode::bulk(reply, moves.join("\n")),
                     Err(refusal) => encode::error(reply, refusal.as_bytes()),
                 }
             }
+            NodeAction::DescribeSharding => match self.sharding.report(cx) {
+                Some(report) => encode::bulk(reply, to_json(&report)),
+                None => reply.extend_from_slice(NOT_FOUNDED),
+            },
             NodeAction::DescribeScripts(verb) => *reply = self.scripts.answer(shards, verb, args),
             NodeAction::DescribeChannels(verb) => *reply = self.pubsub.introspect(verb, args),
             NodeAction::RequestNextLevel => cluster.request_next_level(cx, now),

@@ -19,6 +19,7 @@ mod invalidations;
 mod lifecycle;
 mod local;
 mod local_commands;
+mod moves;
 mod multi;
 mod node_view;
 mod plan;
@@ -31,6 +32,7 @@ mod scripts;
 pub(crate) mod sentinel;
 pub(crate) mod settings;
 mod shard_reply;
+pub(crate) mod sharding;
 pub(crate) mod stats;
 mod submit;
 #[cfg(test)]
@@ -59,6 +61,7 @@ use crate::clients::requests::Requests;
 use crate::clients::scripts::Scripts;
 use crate::clients::sentinel::Sentinel;
 use crate::clients::settings::Settings;
+use crate::clients::sharding::ShardingState;
 use crate::clients::stats::Stats;
 use crate::clients::tracking::Tracking;
 use crate::clients::users::Acl;
@@ -79,6 +82,7 @@ pub(crate) struct Clients {
     sentinel: Sentinel,
     redis_replicas: RedisReplicas,
     scripts: Scripts,
+    sharding: ShardingState,
     acl: Acl,
     documents: DocumentState,
     /// The settings that clients have changed and that only the client side uses.
@@ -100,6 +104,7 @@ impl Clients {
             sentinel: Sentinel::default(),
             redis_replicas: RedisReplicas::new(),
             scripts: Scripts::default(),
+            sharding: ShardingState::default(),
             acl,
             documents: DocumentState::new(cx),
             settings: Settings::default(),

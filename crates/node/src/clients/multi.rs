@@ -50,7 +50,9 @@ impl Clients {
         if self.connections.get(conn).is_some_and(must_wait) {
             return Start::Wait(Wait::Replies);
         }
-        self.connections.show_transaction(conn, cx.last_now);
+        if !self.connections.is_replanning(conn) {
+            self.connections.show_transaction(conn, cx.last_now);
+        }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let place = caller.client.defer_with_command();
         let (watch, watched) = caller.client.watch.end();
@@ -134,15 +136,16 @@ impl Clients {
         Started { plan, conn, place, .. }: &mut Started,
     ) -> bool {
         let Some(caller) = self.connections.get_mut(*conn) else { return false };
-        let mut commands = caller.client.take_queued().into_iter();
+        let mut all = caller.client.take_queued();
+        let mut commands = all.iter_mut();
         let (mut is_provisional, mut messages) = (false, Vec::new());
         for member in &mut plan.members {
             if let Member::Packed(_, parts) = member {
-                commands.by_ref().take(parts.len()).for_each(|it| self.note_queued(*conn, &it));
+                commands.by_ref().take(parts.len()).for_each(|it| self.note_queued(*conn, it));
                 continue;
             }
             let Some(queued) = commands.next() else { break };
-            self.note_queued(*conn, &queued);
+            self.note_queued(*conn, queued);
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
                 // The command was rejected or needs no shard.
             } else if let Route::Publish(kind) = queued.spec.route {
@@ -153,8 +156,12 @@ impl Clients {
                 messages.push(message);
             } else if queued.spec.is_of_node() && !queued.spec.has_keys() {
                 is_provisional |= plan.is_watched;
-                *member = Member::Answered(self.answer_queued(cx, shards, cluster, *conn, queued));
+                let reply = self.answer_queued(cx, shards, cluster, *conn, queued.clone());
+                *member = Member::Answered(queued.reply.insert(reply).clone());
             }
+        }
+        if let Some(caller) = self.connections.get_mut(*conn) {
+            caller.client.store_queued(*place, all);
         }
         if !messages.is_empty() {
             self.pubsub.publish_on_commit(*conn, *place, messages);
@@ -164,6 +171,9 @@ impl Clients {
 
     /// Counts a command of a transaction that starts, and tracks its keys.
     fn note_queued(&mut self, conn: ConnId, queued: &Queued) {
+        if self.connections.is_replanning(conn) {
+            return;
+        }
         self.stats.commands.count(queued.spec);
         if self.tracking.is_used()
             && let Some(caller) = self.connections.get_mut(conn)
@@ -184,7 +194,7 @@ impl Clients {
         };
         match path {
             ExecPath::Node => {
-                self.answer_combined(conn, place, &gather.combined());
+                self.answer_combined(cx, conn, place, &gather.combined());
                 self.pubsub.publish_committed(cx, &mut self.connections);
             }
             ExecPath::Shard => {

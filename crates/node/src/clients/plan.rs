@@ -6,7 +6,7 @@
 //! go only to the shards led here.
 
 use flotilla_kv::args::{Args, ArgsBuf};
-use flotilla_kv::command::{Merge, Part, Route, Spec, split};
+use flotilla_kv::command::{Merge, Part, Route, Spec, split_by};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::{cursor as parse_cursor, may_leave_slot};
 use flotilla_kv::keyspace::ScanPosition;
@@ -148,7 +148,24 @@ impl<'a> Planner<'a> {
                 ArgsBuf::from_slices(&words).with_context_of(args),
             );
         }
+        if map.has_pins() && position.is_some() {
+            return Self::with_pinned_keys(request, map);
+        }
         Plan::Requests(smallvec![request], None)
+    }
+
+    /// Adds the shards with pinned keys to a `SCAN` of a range of slots.
+    fn with_pinned_keys(request: Request, map: &SlotMap) -> Plan {
+        let mut args = ArgsBuf::from(request.args());
+        args.push(b"SLOTS");
+        args.push(b"all");
+        let others = map.shards_with_pins().into_iter().filter(|shard| *shard != request.shard);
+        let others: Vec<_> =
+            others.map(|it| Request::whole(it, WHOLE_SHARD, args.clone())).collect();
+        Plan::Requests(
+            [request].into_iter().chain(others).collect(),
+            Some(Merge::Pages { count: u32::MAX }),
+        )
     }
 
     /// Plans a command with keys: one request if they share a slot, else one per slot.
@@ -176,14 +193,16 @@ impl<'a> Planner<'a> {
                 && self.shards.replicas.get(shard).is_some();
             if port_kind == PortKind::Cluster
                 && !may_stay
-                && let Some(moved) = self.moved(client, slot, shard)
+                && let Some(moved) = self.moved(client, slot)
             {
                 return Plan::Reply(moved);
             }
-            let request = Request::whole(shard, slot.0, pool.copy(args));
-            return Plan::Requests(smallvec![request], None);
-        }
-        if port_kind == PortKind::Cluster {
+            let pinned = map.has_pins().then(|| shard_of(spec, args, map)).flatten();
+            if let (shard, _, true) = pinned.unwrap_or((shard, slot, true)) {
+                let request = Request::whole(shard, slot.0, pool.copy(args));
+                return Plan::Requests(smallvec![request], None);
+            }
+        } else if port_kind == PortKind::Cluster {
             return Plan::Reply(SEVERAL_SLOTS.to_vec());
         }
         match spec.combine {
@@ -217,8 +236,9 @@ impl<'a> Planner<'a> {
     }
 
     /// The `MOVED` reply, if the shard's leader is known, remote and reachable. Otherwise this node
-    /// queues the request.
-    pub(crate) fn moved(self, client: &Client, slot: Slot, shard: ShardId) -> Option<Vec<u8>> {
+    /// queues the request. Cluster clients know only slots, so a node forwards their pinned keys.
+    pub(crate) fn moved(self, client: &Client, slot: Slot) -> Option<Vec<u8>> {
+        let shard = self.cx.map.as_ref()?.owner(slot)?;
         let leader =
             self.shards.leaders.get(shard).1.filter(|leader| self.cx.peers.is_linked(*leader))?;
         let (ip, port) = self.cx.cluster_address(leader)?;
@@ -229,9 +249,10 @@ impl<'a> Planner<'a> {
 
 /// Splits a command over several slots into one request per slot.
 fn plan_split(spec: &'static Spec, args: Args<'_>, map: &SlotMap, combine: Merge) -> Plan {
-    let parts = split(spec, args).unwrap_or_default();
+    let parts = split_by(spec, args, |slot, key| map.owner_in(slot, key)).unwrap_or_default();
     let request = |part: Part| {
-        let mut request = Request::whole(map.owner(part.slot)?, part.slot.0, part.args);
+        let shard = map.owner_in(part.slot, part.args.as_args().get(spec.first_key as usize)?)?;
+        let mut request = Request::whole(shard, part.slot.0, part.args);
         // Only the values of a read must be put back in the order of its keys.
         if !spec.is_write() {
             request.positions = part.positions;
@@ -259,8 +280,9 @@ pub(crate) fn whole_request(spec: &Spec, args: &ArgsBuf, map: &SlotMap) -> Optio
 
 /// The shard and the slot of a command's first key, and whether that shard has all its keys.
 fn shard_of(spec: &Spec, args: Args<'_>, map: &SlotMap) -> Option<(ShardId, Slot, bool)> {
-    let mut slots = spec.keys(args).ok()?.map(|(_, key)| slot_of(key));
-    let first = slots.next()?;
-    let shard = map.owner(first)?;
-    Some((shard, first, slots.all(|slot| map.owner(slot) == Some(shard))))
+    let mut keys = spec.keys(args).ok()?.map(|(_, key)| key);
+    let first = keys.next()?;
+    let slot = slot_of(first);
+    let shard = map.owner_in(slot, first)?;
+    Some((shard, slot, keys.all(|key| map.owner_of(key) == Some(shard))))
 }

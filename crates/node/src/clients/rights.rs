@@ -67,6 +67,7 @@ impl Clients {
             self.apply_users(cx, shards, cluster);
             self.apply_reservation(cx, shards);
         }
+        self.follow_sharding(cx, shards);
         match self.documents.update(cx, shards, &mut self.requests, &mut self.connections, now) {
             Some(LeaseEvent::BecameCurrent) => {
                 let revocations = self.acl.confirm_logins(&mut self.connections);
@@ -90,7 +91,7 @@ impl Clients {
         let finished = self.acl.retry_changes(cx, &mut self.requests, &mut self.connections);
         self.answer_user_changes(cx, finished);
         for reply in self.documents.acknowledge_changes(cx, &mut self.requests, now) {
-            self.answer_change(&reply);
+            self.answer_change(cx, &reply);
         }
     }
 
@@ -136,11 +137,11 @@ impl Clients {
     }
 
     /// Sends the delayed reply to a change of documents, and lets the client go on.
-    fn answer_change(&mut self, ChangeReply { conn, place, reply }: &ChangeReply) {
+    fn answer_change(&mut self, cx: &Context, ChangeReply { conn, place, reply }: &ChangeReply) {
         let Some(caller) = self.connections.get_mut(*conn) else { return };
         caller.end_document_change();
         caller.note_reply(true);
-        self.answer_combined(*conn, *place, reply);
+        self.answer_combined(cx, *conn, *place, reply);
         self.connections.schedule_flush(*conn);
         self.connections.wake(*conn);
     }

@@ -4,6 +4,11 @@ use flotilla_kv::execute::home_call::RESULT_NOT_STORED;
 use flotilla_resp::{encode, parse_i64};
 use flotilla_shard::ShardId;
 
+/// The reply to a request that was routed by an older map. The node plans such a command again, so
+/// a client sees this error only if that fails for a minute.
+pub(crate) const KEYS_MOVED: &[u8] =
+    b"-CLUSTERDOWN the keys are moving between shards; the command was not applied\r\n";
+
 /// The reply to a request: from the shard, or from this node if the request has failed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardReply<'a> {

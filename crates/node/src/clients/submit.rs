@@ -13,6 +13,7 @@ use crate::clients::coordinator::batch::are_cross_shard;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::plan::{Plan, plan_command};
 use crate::clients::requests::{Intent, ReplyTo, Request, RequestList, positions_of};
+use crate::clients::stats::Sampled;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
 use crate::shards::Shards;
@@ -38,6 +39,13 @@ impl Clients {
         if let Some(why) = self.must_wait(cx, conn, spec.is_write(), &requests) {
             return Start::Wait(why);
         }
+        if !spec.has_one_key()
+            && spec.has_keys()
+            && spec.combine.is_none()
+            && self.stats.samples.take(cx, Sampled::Commands)
+        {
+            self.sharding.sample(cx, [requests[0].args()].into_iter(), &[]);
+        }
         if cx.level > 0 && blocking_timeout(requests[0].args()).is_some() {
             return self.start_blocking(cx, shards, conn, spec, now);
         }
@@ -61,7 +69,7 @@ impl Clients {
             }
         }
         if spec.route == Route::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
-            return self.start_scan(cx, conn, requests);
+            return self.start_scan(cx, conn, requests, merge);
         }
         self.send_requests(cx, conn, spec, requests, merge);
         Start::Done

@@ -12,6 +12,7 @@ use crate::clients::coordinator::{Commands, ComputationJob, Coordinator, Coordin
 use crate::clients::plan::{Plan, plan_command};
 use crate::clients::requests::RequestList;
 use crate::clients::scripts::{NodeCalls, Suspended};
+use crate::clients::shard_reply::KEYS_MOVED;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
@@ -41,8 +42,14 @@ impl Clients {
     fn carry_out(&mut self, cx: &mut Context, effect: Effect) {
         match effect {
             Effect::Reply { client, watched, replies } => {
+                if cx.data_shards.len() > 1
+                    && let Some(caller) = self.connections.get_mut(client.conn)
+                {
+                    caller.client.note_cross_shard(client.places[0]);
+                }
                 self.answer_waiting(cx, &client, &watched, &replies);
             }
+            Effect::Moved(result) => self.sharding.on_move_ended(cx, *result),
             Effect::Publish(messages) => self.pubsub.publish(cx, &mut self.connections, messages),
             Effect::Notes(conn, notes) => self.record_notes(conn, notes, cx.last_now),
             Effect::Ask { conn, questions, commands } => {
@@ -134,12 +141,13 @@ impl Clients {
         cx: &mut Context,
         conn: ConnId,
         requests: RequestList,
+        merge: Option<Merge>,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         if caller.client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
-        let scan = Scan::new(&mut caller.client, conn);
+        let scan = Scan::new(&mut caller.client, conn, merge);
         self.coordinate(cx, |coordinator, io| coordinator.begin_scan_round(io, scan, requests));
         Start::Done
     }
@@ -160,6 +168,7 @@ impl Clients {
             coordinator.retry_second_phases(io, now.time);
             coordinator.expire_waiting(io, now.time);
             coordinator.recover(io, shards, now);
+            coordinator.continue_transfer(io, now.time);
         });
     }
 
@@ -179,13 +188,19 @@ impl Clients {
         if self.blocked.take_reply(blocked_id, replies[0].as_ref()) {
             return;
         }
+        if replies[0].as_ref() == KEYS_MOVED {
+            // The later calls of a batch must not overtake the refused one.
+            for place in self.scripts.cancel_batch(conn) {
+                self.answer_combined(cx, conn, place, KEYS_MOVED);
+            }
+        }
         let has_next_call = self.scripts.continue_batch(&mut self.connections, conn);
         if let Some(caller) = self.connections.get_mut(conn) {
             // No error may invite the client to repeat a pipeline whose next call still runs.
             caller.note_reply(has_next_call);
         }
         for (place, reply) in places.iter().zip(replies.iter().map(AsRef::as_ref).cycle()) {
-            self.answer_combined(conn, *place, reply);
+            self.answer_combined(cx, conn, *place, reply);
             if let Some(caller) = self.connections.get_mut(conn) {
                 caller.note_reply(is_write && !is_refusal(reply));
             }

@@ -116,11 +116,23 @@ impl Clients {
             .min(self.documents.deadline())
             .min(self.tracking.deadline())
             .min(self.redis_replicas.deadline())
+            .min(self.sharding.deadline())
+            .min(self.coordinator.transfer_due_at())
     }
 
     /// Runs the timers that are due.
-    pub(crate) fn run_timers(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+    pub(crate) fn run_timers(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        now: Now,
+    ) {
         self.expire_requests(cx, shards, now);
+        if self.sharding.deadline() <= now.time {
+            cx.last_now = now;
+            self.advance_sharding(cx, shards, cluster);
+        }
         self.run_coordinator_timers(cx, shards, now);
         self.expire_blocked(cx, shards, now.time);
         self.serve_redis_replicas(cx, shards, now.time);

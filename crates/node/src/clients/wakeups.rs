@@ -44,7 +44,7 @@ impl Clients {
         if !self.blocked.has_work() && cx.notifications.woken.is_empty() {
             return;
         }
-        self.blocked.register_resolved(cx, shards);
+        self.blocked.register_resolved(cx, shards, &mut self.requests);
         for reply in self.blocked.take_attempt_replies() {
             self.drive_blocked(cx, shards, |blocked, env| blocked.on_attempt_reply(env, reply));
         }

@@ -1,6 +1,7 @@
 //! This node as a member of its cluster: the founding, addresses, joins and stops, rollback
 //! detection, new replicas and moves, the planner, and the feature level.
 
+mod added_shards;
 pub(crate) mod addresses;
 pub(crate) mod feature_level;
 pub(crate) mod founding;
@@ -108,7 +109,7 @@ impl Cluster {
     pub(crate) fn start_replicas(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         self.votes_allowed_at = None;
         for (shard, id) in self.founding.live_replicas() {
-            shards.start_replica(cx, shard, id, now);
+            shards.start_replica(cx, shard, (id, self.founding.first_voters(shard)), now);
         }
         self.request_replicas(cx, shards, now);
     }

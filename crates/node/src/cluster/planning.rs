@@ -13,6 +13,7 @@ use flotilla_shard::{
 };
 
 use crate::cluster::Cluster;
+use crate::cluster::requests::NOT_META_LEADER;
 use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
@@ -40,6 +41,8 @@ pub(crate) struct Planning {
     /// The silent members that had moved to an address before another node joined there.
     displaced: BTreeSet<NodeId>,
     requests: Vec<Request>,
+    /// The number of data shards that the planner of keys needs.
+    pub(super) wanted_shards: u32,
 }
 
 impl Planning {
@@ -53,6 +56,14 @@ impl Planning {
         if self.requests.len() < REQUESTS_MAX && !self.requests.contains(&request) {
             self.requests.push(request);
             self.due = Time(0);
+        }
+    }
+
+    /// Asks for this many data shards. Also makes the nodes report, if they don't yet.
+    pub(crate) fn want_shards(&mut self, cx: &Context, shards: u32) {
+        self.wanted_shards = shards;
+        if shards as usize >= cx.members.shards.len() {
+            self.take_request(Request::Stay(Vec::new()));
         }
     }
 
@@ -99,7 +110,7 @@ impl Planning {
                 is_drained: report.is_some_and(|report| report.is_drained),
                 may_become_voter: !leaves
                     || !leaders_are_current
-                    || cx.data_shards.iter().any(|shard| cx.members.wants(*shard, node))
+                    || cx.all_shards().skip(1).any(|shard| cx.members.wants(shard, node))
                     || recent().any(|report| report.learners.contains(&node)),
                 site: report.map(|report| report.site.clone()),
             }
@@ -191,6 +202,7 @@ impl Cluster {
         for request in &self.planning.requests {
             members = grant(&members, &known, request).unwrap_or(members);
         }
+        self.add_shard(&mut members, &known);
         let is_displaced = |node: &NodeId| self.planning.successor_of(cx, *node, now).is_some();
         let displaced: Vec<NodeId> = cx.members.node_ids().filter(is_displaced).collect();
         survey.map(|survey| next_steps_without(&members, &survey, &displaced)).unwrap_or(members)
@@ -211,7 +223,7 @@ impl Cluster {
             );
         }
         if !shards.replicas.get(META).is_some_and(Replica::is_open) {
-            return Err("TRYAGAIN this node does not lead shard 0: ask the node that does".into());
+            return Err(NOT_META_LEADER.into());
         }
         let Some(survey) = self.planning.survey(cx, now) else {
             // A request that changes nothing makes the nodes begin to report.
@@ -263,7 +275,7 @@ impl Cluster {
             {
                 notes.push(format!(
                     "node {node} gets no data: {shards} shards with {replicas} replicas fill {} \
-                     nodes; for more shards restore a backup into a new cluster",
+                     nodes; `flotilla set shards` adds some",
                     shards * replicas
                 ));
             } else if facts.is_unfit {
@@ -284,7 +296,7 @@ fn are_all_shards_current(cx: &Context, current: &BTreeMap<NodeId, &Report>) -> 
         *shard != META && 2 * voters.count() > facts.voters.len()
     };
     let shards = current.values().flat_map(|report| &report.shards).filter(is_current);
-    shards.map(|(shard, _)| shard).collect::<BTreeSet<_>>().len() == cx.data_shards.len()
+    shards.map(|(shard, _)| shard).collect::<BTreeSet<_>>().len() + 1 == cx.members.shards.len()
 }
 
 fn report(cx: &Context, shards: &Shards, now: Time) -> Report {

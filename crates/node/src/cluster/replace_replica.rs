@@ -101,6 +101,7 @@ impl Cluster {
             return;
         }
         self.assignments.due = now.time + REQUEST_EVERY;
+        self.found_added_shards(cx, shards, now);
         self.delete_unwanted_nonmembers(cx, shards);
         self.remove_leftovers(cx, shards);
         let all = cx.members.placements().map(|(shard, _)| shard);
@@ -197,7 +198,7 @@ impl Cluster {
                     Notice::Info(format!("shard {shard}: this node gets a replica"))
                 });
                 self.founding.set_replica(shard, Some(replica.0));
-                shards.start_replica(cx, shard, replica, now);
+                shards.start_replica(cx, shard, (replica, self.founding.first_voters(shard)), now);
             }
             // The current id arrived too late to be used: the same log continues under a new id.
             LocalReplica::Later(id) if replica > id => {

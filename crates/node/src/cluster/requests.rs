@@ -5,6 +5,8 @@ use flotilla_shard::{NodeId, Request, Setting};
 
 use crate::shards::max_memory::size_bytes;
 
+pub(crate) const NOT_META_LEADER: &str =
+    "TRYAGAIN this node does not lead shard 0: ask the node that does";
 const USAGE: &str = "ERR usage: FLOTILLA CHANGE [DRYRUN] LEAVE node… | STAY node… | SET name value";
 
 /// Returns the request and whether it is a dry run, or the text of an error reply.
@@ -45,7 +47,7 @@ pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
         _ => {
             return Err(
                 "ERR unknown setting: use one of replicas, replace-after, copy-rate, moves, \
-                 leaders and cache"
+                 leaders, shards, split-after and cache"
                     .to_owned(),
             );
         }
@@ -54,7 +56,7 @@ pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
 }
 
 /// Parses a duration into milliseconds; a number without a unit means seconds.
-fn millis(text: &str) -> Option<u64> {
+pub(crate) fn millis(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let unit = match unit {
         "" | "s" => 1_000,

@@ -128,7 +128,9 @@ impl Salvage {
         let (shards, partial) = (BTreeMap::new(), Vec::new());
         let mut salvage = Self { record, map, shards, partial, last_table: None };
         let mut histories = BTreeMap::new();
-        for shard in salvage.record.shard_ids() {
+        let members =
+            salvage.map.membership.clone().unwrap_or_else(|| Membership::founded(&salvage.record));
+        for (shard, _) in members.placements() {
             let logs = replica_logs(directories, &states, shard);
             histories.extend(salvage.add_shard(shard, &logs, files).map(|it| (shard, it)));
         }

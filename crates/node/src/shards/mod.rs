@@ -36,7 +36,7 @@ use crate::shards::leader::idle_entry::next_idle_check;
 use crate::shards::leader::preferred::Handbacks;
 use crate::shards::leader_table::Leaders;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
-use crate::shards::replica::{Member, Replica};
+use crate::shards::replica::{Member, Replica, node_in};
 use crate::shards::replicas::Replicas;
 use crate::shards::replies::Replies;
 use crate::shards::snapshots::Snapshots;
@@ -151,16 +151,16 @@ impl Shards {
         }
     }
 
-    /// Starts a replica with its recovered state.
+    /// Starts a replica with its recovered state. Only an added shard has `first_voters`.
     pub(crate) fn start_replica(
         &mut self,
         cx: &mut Context,
         shard: ShardId,
-        id: ReplicaId,
+        (id, first_voters): (ReplicaId, &[u64]),
         now: Now,
     ) {
         let Some(record) = cx.record.take() else { return };
-        let replica = self.replica(cx, &record, shard, id, now);
+        let replica = self.replica(cx, &record, shard, (id, first_voters), now);
         cx.record = Some(record);
         self.replicas.insert(shard, replica);
         if self.stateless.remove(&shard) {
@@ -180,9 +180,13 @@ impl Shards {
         cx: &mut Context,
         record: &FoundingRecord,
         shard: ShardId,
-        id: ReplicaId,
+        (id, first_voters): (ReplicaId, &[u64]),
         now: Now,
     ) -> Replica {
+        let added =
+            first_voters.iter().copied().map(ReplicaId).filter_map(|replica| {
+                Some(Member { replica, node: node_in(replica)?, voter: true })
+            });
         let members: Vec<Member> = record
             .replicas_of(shard)
             .iter()
@@ -191,6 +195,7 @@ impl Shards {
                 node: member.node,
                 voter: member.voter,
             })
+            .chain(added)
             .collect();
         let mut recovered = self.recovered.remove(&shard).unwrap_or_default();
         if self.lost.remove(&shard) {
@@ -211,7 +216,9 @@ impl Shards {
         config.max_message_bytes = cx.options.max_append_bytes;
         config.max_held_bytes = cx.held_bytes_per_shard();
         config.max_trailing_bytes = config.max_trailing_bytes.min(config.max_held_bytes / 8);
-        let preferred = members.iter().find(|member| member.voter);
+        let first = cx.members.voters_of(shard).first().filter(|_| !first_voters.is_empty());
+        let preferred =
+            members.iter().find(|it| it.voter && first.is_none_or(|node| *node == it.node));
         config.campaign_at_start = preferred.is_some_and(|member| member.replica == id);
         let ranges = record.map.ranges_of(shard);
         let machine = Machine::new(record.hash_seed, &ranges);
@@ -219,6 +226,11 @@ impl Shards {
         let mut raft = Raft::new(config, recovered, now.time);
         raft.set_promotable(Some(Vec::new()));
         Replica::new(shard, id, members, raft, snapshot, machine, record.hash_seed)
+    }
+
+    /// Whether the log has data of a shard whose replica has not started.
+    pub(crate) fn has_recovered(&self, shard: ShardId) -> bool {
+        self.recovered.contains_key(&shard)
     }
 
     /// The data shards that this node leads.

@@ -33,7 +33,7 @@ pub(crate) struct Member {
 
 /// The node encoded in the id of a replica created after the founding ([`later_id`]).
 pub(crate) fn node_in(replica: ReplicaId) -> Option<NodeId> {
-    let is_later = replica.0 >> TERM_SHIFT > 0;
+    let is_later = replica.0 >> SERIAL_SHIFT > 0;
     let node = NodeId((replica.0 & NODE_MASK) as u32);
     (is_later && node.position().is_some()).then_some(node)
 }
@@ -46,6 +46,12 @@ pub(crate) fn later_id(term: Term, serial: u64, node: NodeId) -> Option<ReplicaI
     let fits = fits && u64::from(node.0) <= NODE_MASK;
     let id = term.0 << TERM_SHIFT | serial << SERIAL_SHIFT | u64::from(node.0);
     fits.then_some(ReplicaId(id))
+}
+
+/// The id of a first voter of a shard that the cluster map has added. The id names one disk of the
+/// node, and is below all ids that a leader assigns.
+pub(crate) fn first_id(node: NodeId, disk: u64) -> ReplicaId {
+    ReplicaId((disk % NODE_MASK + 1) << SERIAL_SHIFT | u64::from(node.0))
 }
 
 const TERM_SHIFT: u32 = 32;

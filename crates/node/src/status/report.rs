@@ -50,7 +50,7 @@ impl<'a> Overview<'a> {
         let waiting_for = [unready.clone(), self.alerts()].concat();
         Status {
             cluster: self.cluster.founding.cluster().map(|id| id.to_string()).unwrap_or_default(),
-            epoch: self.cx.map.as_ref().map_or(0, flotilla_shard::SlotMap::epoch),
+            epoch: self.cx.map_epoch(),
             level: self.cx.level,
             known_level: self.cx.options.known_level,
             me: self.cx.me.0,
@@ -61,7 +61,11 @@ impl<'a> Overview<'a> {
             map_version: self.cx.map_version(),
             settings: self.cx.members.settings,
             moves: self.moves(),
-            planner_notes: self.cluster.planner_notes(self.cx, now.time),
+            planner_notes: [
+                self.cluster.planner_notes(self.cx, now.time),
+                self.clients.sharding_notes(self.cx),
+            ]
+            .concat(),
             snapshots_received: self.shards.snapshots.received,
             serves: self.serves(),
             loaded_percent: self.shards.loaded_percent(),
@@ -224,13 +228,12 @@ impl<'a> Overview<'a> {
     }
 
     fn shard_statuses(&self) -> Vec<ShardStatus> {
-        let Some(record) = &self.cx.record else { return Vec::new() };
         let mut ranges: BTreeMap<ShardId, Vec<(u16, u16)>> = BTreeMap::new();
         for &(first, last, shard) in self.cx.map.iter().flat_map(SlotMap::ranges) {
             ranges.entry(shard).or_default().push((first.0, last.0));
         }
-        record
-            .shard_ids()
+        self.cx
+            .all_shards()
             .map(|shard| {
                 let (members, voters) = (&self.cx.members, self.cx.members.voters_of(shard));
                 let learns = |node: &NodeId| members.wants(shard, *node) && !voters.contains(node);

@@ -12,7 +12,7 @@ use crate::clients::connection::error_codes::is_unreachable;
 use crate::clients::connection::{RequestKind, WaitingClient};
 use crate::clients::requests::queue::Submission;
 use crate::clients::requests::{BlockedRequest, ReplyTo, Request, Requests};
-use crate::clients::shard_reply::{KeyType, is_error};
+use crate::clients::shard_reply::{KEYS_MOVED, KeyType, is_error};
 use crate::context::Context;
 use crate::transport::codec::BlockedId;
 
@@ -41,13 +41,21 @@ impl BlockedClient {
         spec: &'static Spec,
         args: ArgsBuf,
     ) -> Self {
-        let keys = awaited_keys(spec, args.as_args());
-        let owners = keys.filter_map(|key| cx.map.as_ref()?.owner(slot_of(key)));
+        let (ends, progress) = (StreamEnds::of(&args), Progress::new());
+        let mut it =
+            Self { id, client, spec, args, until: None, shards: SmallVec::new(), ends, progress };
+        it.shards = it.owners(cx);
+        it
+    }
+
+    /// The shards that own the awaited keys now.
+    pub(super) fn owners(&self, cx: &Context) -> SmallVec<[ShardId; 4]> {
+        let keys = awaited_keys(self.spec, self.args.as_args());
+        let owners = keys.filter_map(|key| cx.map.as_ref()?.owner_of(key));
         let mut shards: SmallVec<[ShardId; 4]> = owners.collect();
         shards.sort_unstable();
         shards.dedup();
-        let (ends, progress) = (StreamEnds::of(cx, &args), Progress::new());
-        Self { id, client, spec, args, until: None, shards, ends, progress }
+        shards
     }
 
     /// Reads the type of each awaited key.
@@ -56,7 +64,9 @@ impl BlockedClient {
         let (command, deadline) = (self.args.as_args(), cx.request_deadline());
         for key in awaited_keys(self.spec, command) {
             let slot = slot_of(key);
-            let Some(shard) = cx.map.as_ref().and_then(|map| map.owner(slot)) else { continue };
+            let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_in(slot, key)) else {
+                continue;
+            };
             let args = ArgsBuf::from_slices(&[b"TYPE", key]).with_context_of(command);
             let submission = Submission::single(slot.0, args, reply_to, deadline);
             if requests.submit_own(shard, RequestKind::Read, submission) {
@@ -101,7 +111,9 @@ impl BlockedClient {
 }
 
 fn finding(reply: &[u8], has_data: bool) -> Finding {
-    if is_unreachable(reply) {
+    if reply == KEYS_MOVED {
+        Finding::Moved
+    } else if is_unreachable(reply) {
         Finding::Unreachable
     } else if is_error(reply) {
         Finding::Error

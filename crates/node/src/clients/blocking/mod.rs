@@ -191,6 +191,21 @@ impl BlockedClients {
         }
     }
 
+    /// Registers the clients whose keys have moved with their new shards. They keep their order.
+    pub(crate) fn on_new_map(&mut self, cx: &mut Context, shards: &mut Shards) {
+        for client in self.all.values_mut() {
+            let owners = client.owners(cx);
+            if owners != client.shards {
+                self.registrations.cancel(cx, shards, client);
+                client.shards = owners;
+                self.registrations.follow(cx, shards, client);
+                if !client.progress.is_attempting() {
+                    self.registrations.register(cx, shards, client, &client.shards);
+                }
+            }
+        }
+    }
+
     /// Tells the leaders about the attempts of this pass.
     pub(crate) fn announce_attempts(&mut self, cx: &mut Context, shards: &mut Shards) {
         self.registrations.announce_attempts(cx, shards);

@@ -24,6 +24,8 @@ pub(super) enum Finding {
     Empty,
     /// No leader has got the request.
     Unreachable,
+    /// The request was routed by an older map.
+    Moved,
     /// The request has failed for another reason.
     Error,
 }
@@ -65,7 +67,8 @@ impl Progress {
         match finding {
             Finding::Data | Finding::Error => return Step::Reply(reply),
             Finding::Empty => self.needs_probe = false,
-            Finding::Unreachable => {}
+            Finding::Moved if self.end.is_some() && self.needs_probe => return Step::Attempt,
+            Finding::Unreachable | Finding::Moved => {}
         }
         match self.end.take() {
             // No attempt has reached a leader, so a null reply could be false.
@@ -83,7 +86,7 @@ impl Progress {
         }
         self.probes -= 1;
         match finding {
-            Finding::Data => {
+            Finding::Data | Finding::Moved => {
                 // The other probes no longer count, also if the attempt must wait for the lease.
                 self.probes = 0;
                 Step::Attempt

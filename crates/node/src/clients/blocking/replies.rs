@@ -3,15 +3,15 @@
 use std::mem::take;
 
 use super::{BlockedClients, Env, Outcome};
-use crate::clients::requests::BlockedRequest;
-use crate::clients::shard_reply::is_error;
+use crate::clients::requests::{BlockedRequest, Requests};
+use crate::clients::shard_reply::{KEYS_MOVED, is_error};
 use crate::context::Context;
 use crate::shards::Shards;
 
 /// The replies that await the next pass.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
-    /// The clients whose `$` stream ids were just resolved.
+    /// The clients whose `$` stream ids were just resolved, or must be requested again.
     resolved: Vec<u64>,
     attempts: Vec<Reply>,
     probes: Vec<Reply>,
@@ -38,6 +38,10 @@ impl BlockedClients {
         match request {
             BlockedRequest::Attempt => self.inbox.attempts.push(stored()),
             BlockedRequest::Probe => self.inbox.probes.push(stored()),
+            BlockedRequest::StreamEnd(index) if reply == KEYS_MOVED => {
+                client.ends.on_moved(index);
+                self.inbox.resolved.push(number);
+            }
             // An unresolved `$` ends the wait like a failed probe.
             BlockedRequest::StreamEnd(_) if is_error(reply) && !client.progress.is_attempting() => {
                 client.progress.on_probe_sent();
@@ -64,8 +68,15 @@ impl BlockedClients {
     }
 
     /// Registers the clients whose `$` ids are now resolved.
-    pub(crate) fn register_resolved(&mut self, cx: &mut Context, shards: &mut Shards) {
-        for client in take(&mut self.inbox.resolved).iter().filter_map(|it| self.all.get(it)) {
+    pub(crate) fn register_resolved(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        requests: &mut Requests,
+    ) {
+        for number in take(&mut self.inbox.resolved) {
+            let Some(client) = self.all.get_mut(&number) else { continue };
+            client.ends.request(cx, requests, number, client.args.as_args().database());
             self.registrations.register(cx, shards, client, &client.shards);
         }
     }

@@ -5,7 +5,7 @@
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{stream_ends, with_args_replaced};
-use flotilla_shard::{ShardId, slot_of};
+use flotilla_shard::slot_of;
 
 use crate::clients::connection::RequestKind;
 use crate::clients::requests::queue::Submission;
@@ -19,19 +19,21 @@ pub(super) struct StreamEnds(Vec<StreamEnd>);
 
 #[derive(Debug)]
 struct StreamEnd {
-    shard: ShardId,
     key: Vec<u8>,
     /// The argument index of the id.
     id_at: usize,
     id: Option<Vec<u8>>,
+    is_asked: bool,
 }
 
 impl StreamEnds {
     /// Finds the `$` ids of a command.
-    pub(super) fn of(cx: &Context, args: &ArgsBuf) -> Self {
-        let ends = stream_ends(args.as_args()).into_iter().filter_map(|end| {
-            let shard = cx.map.as_ref()?.owner(slot_of(end.key))?;
-            Some(StreamEnd { shard, key: end.key.to_vec(), id_at: end.id_at, id: None })
+    pub(super) fn of(args: &ArgsBuf) -> Self {
+        let ends = stream_ends(args.as_args()).into_iter().map(|end| StreamEnd {
+            key: end.key.to_vec(),
+            id_at: end.id_at,
+            id: None,
+            is_asked: false,
         });
         Self(ends.collect())
     }
@@ -51,16 +53,31 @@ impl StreamEnds {
         Some(with_args_replaced(args.as_args(), &ids))
     }
 
+    /// Records that a stream has moved to another shard, which the next request asks.
+    pub(super) fn on_moved(&mut self, index: u32) {
+        self.0[index as usize].is_asked = false;
+    }
+
     /// Requests the ids for the blocked client `number`. The reads need the usual deadline, because
     /// a shard's reads time out in their order: a read without a deadline would keep all later
     /// reads waiting.
-    pub(super) fn request(&self, cx: &Context, requests: &mut Requests, number: u64, database: u8) {
-        for (end, index) in self.0.iter().zip(0..) {
+    pub(super) fn request(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        number: u64,
+        database: u8,
+    ) {
+        for (end, index) in self.0.iter_mut().zip(0..).filter(|(end, _)| !end.is_asked) {
+            let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_of(&end.key)) else {
+                continue;
+            };
+            end.is_asked = true;
             let reply_to = ReplyTo::Blocked { number, request: BlockedRequest::StreamEnd(index) };
             let (slot, args) = (slot_of(&end.key).0, commands::last_id(database, &end.key));
             let deadline = cx.request_deadline();
             let submission = Submission::single(slot, args, reply_to, deadline);
-            requests.submit_own(end.shard, RequestKind::Read, submission);
+            requests.submit_own(shard, RequestKind::Read, submission);
         }
     }
 }

@@ -10,6 +10,7 @@ use super::idle_clients::IdleClients;
 use super::long_requests::LongRequests;
 use super::monitors::Monitors;
 use super::output_buffers::OutputBuffers;
+use super::replanning::Replanning;
 use super::schedule::{Connection, Schedule};
 use super::{Client, Conversion};
 use crate::event::{ConnId, Now};
@@ -19,6 +20,8 @@ use crate::event::{ConnId, Now};
 pub(crate) struct Connections {
     pub(super) callers: Callers,
     pub(super) schedule: Schedule,
+    /// The clients whose open commands have met a move of keys.
+    pub(super) replanning: BTreeMap<ConnId, Replanning>,
     pub(super) long_requests: LongRequests,
     pub(super) output_buffers: OutputBuffers,
     pub(super) idle: IdleClients,
@@ -44,6 +47,7 @@ impl Connections {
     pub(crate) fn remove(&mut self, conn: ConnId) -> Option<Box<Caller>> {
         let mut caller = self.callers.remove(conn)?;
         self.schedule.remove(conn);
+        self.replanning.remove(&conn);
         self.output_buffers.remove(conn);
         self.release_long_request(&mut caller);
         self.monitors.remove(conn);

@@ -10,11 +10,10 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::Route;
 use flotilla_resp::{downgrade, encode};
 
-use super::Protocol;
+use super::{Protocol, StartedCommand};
 use crate::clients::stats::timing::TimedCommand;
 
 /// The encoding of a reply.
@@ -72,10 +71,20 @@ pub(super) struct Replies {
     places: VecDeque<Place>,
     /// The number of the front place.
     first: u64,
-    /// The stored commands of some places, ascending. May include places already sent.
-    commands: VecDeque<(u64, ArgsBuf)>,
+    /// The stored commands of some places, ascending.
+    commands: VecDeque<(u64, StartedCommand)>,
+    /// Whether a [`Tail`] has some of the places.
+    is_cut: bool,
     /// The conversions that no job has taken yet.
     conversions: Vec<Conversion>,
+}
+
+/// The places from one on, while the command of that place starts again.
+pub(super) struct Tail {
+    place: u64,
+    pub(super) encoding: Encoding,
+    pub(super) command: TimedCommand,
+    later: VecDeque<Place>,
 }
 
 #[derive(Debug)]
@@ -120,18 +129,57 @@ impl Replies {
         self.first + self.places.len() as u64 - 1
     }
 
-    /// Stores the command of the place that was just reserved.
-    pub(super) fn store_command(&mut self, place: u64, command: ArgsBuf) {
-        while self.commands.front().is_some_and(|(known, _)| *known < self.first) {
-            self.commands.pop_front();
-        }
-        self.commands.push_back((place, command));
+    /// Stores the command of a reserved place.
+    pub(super) fn store_command(&mut self, place: u64, command: StartedCommand) {
+        self.commands
+            .insert(self.commands.partition_point(|(known, _)| *known < place), (place, command));
     }
 
     /// Takes the stored command of a place, if any.
-    pub(super) fn take_command(&mut self, place: u64) -> Option<ArgsBuf> {
+    pub(super) fn take_command(&mut self, place: u64) -> Option<StartedCommand> {
         let at = self.commands.binary_search_by_key(&place, |(known, _)| *known).ok()?;
         self.commands.remove(at).map(|(_, command)| command)
+    }
+
+    /// The stored command of a place, if any.
+    pub(super) fn command_mut(&mut self, place: u64) -> Option<&mut StartedCommand> {
+        let at = self.commands.binary_search_by_key(&place, |(known, _)| *known).ok()?;
+        Some(&mut self.commands[at].1)
+    }
+
+    /// Takes a waiting place and all later ones off the queue, so that the place's command can start
+    /// again as the newest one.
+    pub(super) fn cut_at(&mut self, place: u64) -> Tail {
+        let mut later = self.places.split_off((place - self.first) as usize);
+        let Some(Place::Waiting(encoding, command)) = later.pop_front() else {
+            unreachable!("a refused command has no reply")
+        };
+        self.is_cut = true;
+        Tail { place, encoding, command, later }
+    }
+
+    /// Undoes [`Self::cut_at`]. Returns whether the command has started: it has reserved its place
+    /// again, or `is_done` says that it has its reply.
+    pub(super) fn rejoin(&mut self, mut tail: Tail, is_done: bool) -> bool {
+        let has_place = self.open_places().end > tail.place;
+        if !has_place {
+            let waiting = Place::Waiting(tail.encoding, tail.command);
+            self.places.push_back(if is_done { Place::Held(0..0) } else { waiting });
+        }
+        self.places.append(&mut tail.later);
+        self.is_cut = false;
+        self.release_held();
+        has_place || is_done
+    }
+
+    /// Whether a place waits for its reply.
+    pub(super) fn is_waiting(&self, place: u64) -> bool {
+        matches!(self.places.get(place.wrapping_sub(self.first) as usize), Some(Place::Waiting(..)))
+    }
+
+    /// The number of places that wait for their replies.
+    pub(super) fn waiting(&self) -> usize {
+        self.places.iter().filter(|place| matches!(place, Place::Waiting(..))).count()
     }
 
     /// Sets the reply of a reserved place and returns the place's command. Ignores a place that is
@@ -248,6 +296,11 @@ impl Replies {
     fn advance_front(&mut self) {
         self.places.pop_front();
         self.first += 1;
+        self.release_held();
+    }
+
+    #[inline]
+    fn release_held(&mut self) {
         while let Some(Place::Held(range)) = self.places.front() {
             self.ready.extend_from_slice(&self.held[range.clone()]);
             self.held_live -= range.len();
@@ -268,7 +321,7 @@ impl Replies {
             return;
         }
         let dead = self.held.len() - self.held_live;
-        if dead <= SLACK_BYTES_MAX.max(self.held_live) {
+        if dead <= SLACK_BYTES_MAX.max(self.held_live) || self.is_cut {
             return;
         }
         let mut kept = Vec::with_capacity(self.held_live);

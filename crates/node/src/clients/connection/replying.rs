@@ -1,6 +1,5 @@
 //! A client's replies: their places, their protocol, and back pressure by their expected size.
 
-use flotilla_kv::ArgsBuf;
 use flotilla_resp::encode;
 
 use super::replies::Encoding;
@@ -8,7 +7,7 @@ use super::{Client, Conversion};
 use crate::Options;
 use crate::clients::shard_reply::is_error;
 use crate::clients::stats::errors::Errors;
-use crate::clients::stats::timing::{TimedCommand, line_of, shortened};
+use crate::clients::stats::timing::TimedCommand;
 
 /// Back pressure: with this many reply bytes unsent, a client's further requests wait. A short
 /// request may have a long reply.
@@ -28,9 +27,6 @@ const EXPECTED_MIN_BYTES: usize = 1 << 10;
 /// Replies up to this many bytes are short: a shard's session can store one for every request that
 /// a node may have unacknowledged.
 const SHORT_REPLY_BYTES: usize = 16 << 10;
-
-/// The slow log shows at most this many commands of a transaction.
-const QUEUED_SHOWN_MAX: usize = 30;
 
 impl Client {
     /// Replies to the current command; the reply is given in RESP3.
@@ -91,26 +87,6 @@ impl Client {
     pub fn defer(&mut self) -> u64 {
         let encoding = self.next_encoding();
         self.replies.defer(encoding, self.timed_command())
-    }
-
-    /// Like `defer`, for a command that is executed in parts. Stores a shortened copy of the
-    /// command for [`Client::take_command`].
-    pub(crate) fn defer_with_command(&mut self) -> u64 {
-        let place = self.defer();
-        let queued = self.transaction.commands().unwrap_or_default();
-        let mut command = shortened(self.args());
-        let lines = queued.iter().take(QUEUED_SHOWN_MAX);
-        lines.for_each(|queued| command.push(&line_of(queued.args.as_args())));
-        if let Some(more) = queued.len().checked_sub(QUEUED_SHOWN_MAX).filter(|more| *more > 0) {
-            command.push(format!("... ({more} more commands)").as_bytes());
-        }
-        self.replies.store_command(place, command);
-        place
-    }
-
-    /// Takes the command that `defer_with_command` stored for `place`.
-    pub(crate) fn take_command(&mut self, place: u64) -> Option<ArgsBuf> {
-        self.replies.take_command(place)
     }
 
     /// Sets the reply of a deferred command, given in RESP3. Does nothing if the place is unknown

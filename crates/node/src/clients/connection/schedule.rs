@@ -191,6 +191,11 @@ impl Connections {
         }
     }
 
+    /// Whether `CLIENT PAUSE` is in force.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.schedule.pause.is_on()
+    }
+
     /// Whether this turn may answer more node-local commands.
     pub(crate) fn has_local_budget(&self) -> bool {
         self.schedule.local_bytes < LOCAL_BYTES_PER_TURN

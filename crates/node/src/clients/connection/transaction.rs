@@ -36,7 +36,7 @@ pub(super) struct Queue {
 }
 
 /// A command that waits for `EXEC`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Queued {
     /// The command's entry in the command table.
     pub(crate) spec: &'static Spec,
@@ -44,12 +44,19 @@ pub(crate) struct Queued {
     pub(crate) args: ArgsBuf,
     /// The error that replaces the command if the user has lost the permission.
     pub(crate) denied: Option<Vec<u8>>,
+    /// The reply of a node-local command that has run, in case the transaction is planned again.
+    pub(crate) reply: Option<Vec<u8>>,
 }
 
 impl Transaction {
     /// Opens a transaction.
     pub(super) fn begin() -> Self {
         Self::Open(Box::default())
+    }
+
+    /// A transaction with these commands.
+    pub(super) fn of(commands: Vec<Queued>) -> Self {
+        Self::Open(Box::new(Queue { commands, ..Queue::default() }))
     }
 
     /// Whether a transaction is open.
@@ -160,7 +167,7 @@ impl Transaction {
             let index = args.get(1).and_then(parse_i64).and_then(|index| u8::try_from(index).ok());
             queue.database = index.filter(|index| *index < databases).or(queue.database);
         }
-        queue.commands.push(Queued { spec, args: ArgsBuf::from(args), denied: None });
+        queue.commands.push(Queued { spec, args: ArgsBuf::from(args), denied: None, reply: None });
         encode::simple(out, b"QUEUED");
     }
 }

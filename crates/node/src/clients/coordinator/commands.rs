@@ -24,6 +24,8 @@ pub(crate) struct Commands {
     /// The shards in which the client watches keys.
     pub(super) watched: Vec<ShardId>,
     pub(super) gather: Gather,
+    /// The epoch of the slot map by which the requests were planned.
+    pub(super) map_epoch: u64,
     /// When the commands time out.
     pub(super) deadline: Time,
     /// Whether the shards lock their keys one at a time.
@@ -65,6 +67,7 @@ impl Commands {
             watched: Vec::new(),
             gather,
             deadline: cx.request_deadline(),
+            map_epoch: cx.map_epoch(),
             is_sequential: false,
             scripts: ScriptInput::default(),
             home: HomeHistory::default(),
@@ -127,6 +130,11 @@ impl Commands {
             keys.extend(key_in_other_database(args).map(|(other, key)| (other, key.to_vec())));
         }
         keys
+    }
+
+    /// Whether keys have moved since these commands or their riders were planned.
+    pub(super) fn are_outdated(&self, cx: &Context) -> bool {
+        self.all().any(|commands| commands.map_epoch != cx.map_epoch())
     }
 
     /// Whether enough time is left to learn whether the primary commits.

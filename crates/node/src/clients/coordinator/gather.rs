@@ -11,6 +11,7 @@ use flotilla_resp::encode;
 
 use crate::clients::connection::error_codes::{is_refusal, is_uncertain};
 use crate::clients::requests::errors::PARTLY_APPLIED;
+use crate::clients::shard_reply::KEYS_MOVED;
 
 /// A command that waits for the replies of its parts.
 #[derive(Debug)]
@@ -237,6 +238,9 @@ impl Gather {
         let replies = || self.parts.iter().filter_map(|part| self.reply_of(part));
         if let Some(uncertain) = replies().find(|reply| is_uncertain(reply)) {
             return uncertain.to_vec();
+        }
+        if replies().any(|reply| reply == KEYS_MOVED) {
+            return KEYS_MOVED.to_vec();
         }
         // After a retryable error the client would apply the successful parts twice.
         if self.write && replies().any(is_refusal) && !replies().all(is_refusal) {

@@ -9,6 +9,7 @@
 //! | writes and pops on the keys of a running one | one shared commit | [`sharing`] |
 //! | small writes while others run | one joint transaction | [`joint`] |
 //! | `SCAN` | rounds of reads until the page is full | [`scan`] |
+//! | a move of keys | a copy, and a two-phase commit | [`transfer`] |
 //!
 //! [`first_phase`] and [`second_phase`] are the commit protocol, as state machines without IO. The
 //! [`Coordinator`] turns their steps into requests. Its work for clients, channels and scripts goes
@@ -34,6 +35,7 @@ mod stream_reads;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -43,14 +45,16 @@ use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
+use self::transfer::Transfer;
 use crate::clients::connection::{Connections, RequestKind, WaitingClient};
 use crate::clients::requests::{CoordinatorRequest, ReplyTo, Requests, ShardReply};
+use crate::clients::shard_reply::KEYS_MOVED;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
 
 use borrow::Computation;
-pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
+pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS, TOO_MUCH};
 pub(crate) use commands::{Answers, Commands, shards_of};
 use home::{CallAtHome, HomeRead, Sizes};
 use joint::Joining;
@@ -63,6 +67,7 @@ use shared_read::SharedReads;
 use sharing::Sharing;
 use stream_reads::split_xread;
 use transaction::Transaction;
+pub(crate) use transfer::MoveResult;
 
 /// The cross-shard work that this node coordinates, or finishes for other nodes. The maps' keys
 /// are numbers from [`Requests::next_number`]; each attempt has a number of its own.
@@ -92,6 +97,8 @@ pub(crate) struct Coordinator {
     delayed: BTreeMap<u64, Delayed>,
     /// Transactions whose decision must still reach some shards.
     second_phases: BTreeMap<u64, SecondPhase>,
+    /// The move of keys that this node drives.
+    transfer: Option<Box<Transfer>>,
     /// The time of the next check for orphaned transactions.
     check_at: Time,
     /// When a check first saw each transaction in the lock queue of a local replica.
@@ -121,6 +128,8 @@ pub(crate) enum Effect {
     /// Answer a client, and cancel its watches in these shards. A single reply answers every
     /// command of a batch.
     Reply { client: WaitingClient, watched: Vec<ShardId>, replies: Vec<Vec<u8>> },
+    /// Record the end of a move of keys.
+    Moved(Box<MoveResult>),
     /// Publish the messages of committed scripts.
     Publish(Vec<Message>),
     /// Record the calls and denials of a client's scripts.
@@ -196,6 +205,7 @@ impl Coordinator {
             Request::Peek => self.on_peek_reply(io, number, reply),
             Request::ScanPage => self.on_scan_reply(io, shards, number, reply),
             Request::Query(part) => self.on_query_reply(io, number, part, reply),
+            Request::Transfer => self.on_transfer_reply(io, number, reply),
             Request::Ignored => {}
         }
     }
@@ -209,7 +219,7 @@ impl Coordinator {
     pub(crate) fn lowest(&self) -> Option<u64> {
         let transaction = self.transactions.keys().next();
         let (call, computation) = (self.calls.keys().next(), self.computations.keys().next());
-        [transaction, call, computation, self.offloaded.first()]
+        [transaction, call, computation, self.offloaded.first(), self.switch_number().as_ref()]
             .into_iter()
             .flatten()
             .min()
@@ -231,6 +241,7 @@ impl Coordinator {
             || self.calls.contains_key(&number)
             || self.computations.contains_key(&number)
             || self.offloaded.contains(&number)
+            || self.switch_number() == Some(number)
             || self.second_phases.contains_key(&number)
     }
 }
@@ -247,6 +258,15 @@ impl CoordinatorIo<'_> {
     fn fail(&mut self, commands: Commands, error: impl Into<Vec<u8>>) {
         let error = error.into();
         commands.into_all().for_each(|commands| self.answer(commands, vec![error.clone()]));
+    }
+
+    /// Returns commands that may begin an attempt. After a move, they must be planned again.
+    fn unless_outdated(&mut self, commands: Commands) -> Option<Commands> {
+        if !commands.are_outdated(self.cx) {
+            return Some(commands);
+        }
+        self.fail(commands, KEYS_MOVED);
+        None
     }
 
     /// Queues one shard's requests for the work `number`. The shard executes them atomically.

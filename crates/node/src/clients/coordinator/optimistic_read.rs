@@ -132,7 +132,8 @@ impl Coordinator {
 
     /// Starts an attempt under a new number, since replies to earlier attempts may still arrive.
     fn attempt_read(&mut self, io: &mut CoordinatorIo<'_>, mut read: OptimisticRead) {
-        read.attempts += 1;
+        let Some(commands) = io.unless_outdated(read.commands) else { return };
+        read = OptimisticRead { commands, attempts: read.attempts + 1, ..read };
         if read.attempts > ATTEMPTS_MAX {
             let deadline = io.cx.request_deadline();
             return self.begin(io, Commands { deadline, ..read.commands });

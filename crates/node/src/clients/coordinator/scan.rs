@@ -39,7 +39,7 @@ pub(crate) struct Scan {
     /// The shards asked in this round, and their replies so far.
     asked: Vec<ShardId>,
     replies: Vec<Vec<u8>>,
-    /// The rule that joins the replies, if the round asks all shards.
+    /// The rule that joins the replies, if the round asks several shards.
     merge: Option<Merge>,
     /// The number of keys that each shard was asked for; 0 until a round asks all shards.
     share: usize,
@@ -47,7 +47,7 @@ pub(crate) struct Scan {
 
 impl Scan {
     /// Takes a client's `SCAN`, and pauses that client's pipeline.
-    pub(crate) fn new(client: &mut Client, conn: ConnId) -> Self {
+    pub(crate) fn new(client: &mut Client, conn: ConnId, merge: Option<Merge>) -> Self {
         let args = ArgsBuf::from(client.args());
         let places = vec![client.defer_with_command()];
         Self {
@@ -59,7 +59,7 @@ impl Scan {
             rounds: 0,
             asked: Vec::new(),
             replies: Vec::new(),
-            merge: None,
+            merge,
             share: 0,
         }
     }
@@ -77,9 +77,9 @@ impl Scan {
         let map = cx.map.as_ref()?;
         let position = ScanPosition::of_cursor(parse_cursor(cursor)?, cx.level)?;
         // `MATCH` and `TYPE` may leave few of the keys that the shards have examined.
-        let has_examined_enough = match self.merge {
-            Some(_) => self.share >= self.wanted,
-            None => map.owner(position.slot()) == self.asked.first().copied(),
+        let has_examined_enough = match self.share {
+            1.. => self.share >= self.wanted,
+            0 => map.owner(position.slot()) == self.asked.first().copied(),
         };
         if cursor == b"0" || missing == 0 || has_examined_enough || self.rounds >= ROUNDS_MAX {
             return None;
@@ -89,7 +89,9 @@ impl Scan {
         self.args = ArgsBuf::from_slices(&words).with_context_of(self.args.as_args());
         let (planner, args) = (Planner::of(cx, shards), self.args.as_args());
         let are_ranges_rich = self.share == 0 && added >= missing.div_ceil(4);
-        if are_ranges_rich || cx.level < LEVEL_2 {
+        // On the cluster port, the pinned keys of a node's slots may be in any shard.
+        let follows_slots = self.port_kind == PortKind::Cluster && map.has_pins();
+        if are_ranges_rich || follows_slots || cx.level < LEVEL_2 {
             return Some(planner.plan_scan(args, self.port_kind, map));
         }
         let share = self.share.max(missing.div_ceil(cx.data_shards.len()));

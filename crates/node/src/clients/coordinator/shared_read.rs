@@ -17,6 +17,7 @@ use flotilla_shard::{LEVEL_2, ShardId};
 use super::{Commands, Coordinator, CoordinatorIo};
 use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, ReplyKind, Request, ShardReply};
+use crate::clients::shard_reply::KEYS_MOVED;
 
 /// A read with a longer request goes alone. This also limits the length of a peek.
 const PART_BYTES_MAX: usize = 1 << 10;
@@ -119,6 +120,7 @@ impl SharedRead {
 impl Coordinator {
     /// Begins a cross-shard read.
     pub(crate) fn begin_read(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        let Some(commands) = io.unless_outdated(commands) else { return };
         let may_share = |request: &Request| {
             let args = request.args();
             args.bytes().len() <= PART_BYTES_MAX
@@ -135,6 +137,13 @@ impl Coordinator {
         let read = SharedRead { commands, marks, missing: 0, is_validating: false };
         self.shared_reads.reads.insert(number, Box::new(read));
         self.shared_reads.begin_round(number);
+    }
+
+    /// Ends all shared reads, since the node has a new map and their peeks name no attempt.
+    pub(crate) fn on_new_map(&mut self, io: &mut CoordinatorIo<'_>) {
+        for read in std::mem::take(&mut self.shared_reads).reads.into_values() {
+            io.fail(read.commands, KEYS_MOVED);
+        }
     }
 
     /// Passes each part of a peek's reply to its read.

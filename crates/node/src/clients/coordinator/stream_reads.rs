@@ -15,7 +15,7 @@ pub(super) fn split_xread(requests: &RequestList, map: &SlotMap) -> Option<Reque
     let reads = split(requests).filter(|reads| reads.group.is_none())?;
     let request = |read: StreamRead| {
         let slot = slot_of(&read.key);
-        Some(Request::whole(map.owner(slot)?, slot.0, read.args))
+        Some(Request::whole(map.owner_in(slot, &read.key)?, slot.0, read.args))
     };
     reads.each.into_iter().map(request).collect()
 }

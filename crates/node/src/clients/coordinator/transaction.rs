@@ -123,7 +123,8 @@ impl Coordinator {
     }
 
     /// Begins the joint transaction of commands and their riders.
-    pub(super) fn begin_joint(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+    pub(super) fn begin_joint(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        let Some(mut commands) = io.unless_outdated(commands) else { return };
         let parts = take_parts(&mut commands);
         let shards: BTreeSet<ShardId> = parts.iter().map(|(_, request)| request.shard).collect();
         // Any shard can decide, since none waits for a lock. A leader on this node saves two hops.
@@ -141,9 +142,10 @@ impl Coordinator {
         &mut self,
         io: &mut CoordinatorIo<'_>,
         shards: &[ShardId],
-        mut commands: Commands,
+        commands: Commands,
         parts: Vec<(u32, Request)>,
     ) {
+        let Some(mut commands) = io.unless_outdated(commands) else { return };
         let id = io.cx.transaction_id(io.requests.next_number());
         let attempt = FirstPhase::split(id, shards, commands.is_sequential);
         commands.reset();

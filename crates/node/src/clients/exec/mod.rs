@@ -161,6 +161,9 @@ impl ExecPlanner<'_> {
         later: &[Queued],
     ) -> Result<Member, Vec<u8>> {
         let (spec, args) = (queued.spec, queued.args.as_args());
+        if let Some(reply) = &queued.reply {
+            return Ok(Member::Answered(reply.clone()));
+        }
         if let Some(error) = queued.denied.clone().or_else(|| spec.argument_error(args)) {
             let mut reply = Vec::new();
             encode::error(&mut reply, error);

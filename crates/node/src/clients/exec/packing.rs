@@ -20,7 +20,7 @@ pub(super) const TRANSACTION_MIN: usize = 1_024;
 const RUN_MIN: usize = 32;
 
 /// The key of a command that can go into a pack.
-fn key_of(Queued { spec, args, denied }: &Queued) -> Option<&[u8]> {
+fn key_of(Queued { spec, args, denied, .. }: &Queued) -> Option<&[u8]> {
     let is_valid = denied.is_none() && spec.argument_error(args.as_args()).is_none();
     pack::key_of(spec, args.as_args()).filter(|_| is_valid)
 }
@@ -45,7 +45,7 @@ pub(super) fn plan_run(
         let args = args.as_args();
         let key = args.get(1).unwrap_or_default();
         let slot = slot_of(key);
-        let shard = map.owner(slot).ok_or(NOT_SERVED)?;
+        let shard = map.owner_in(slot, key).ok_or(NOT_SERVED)?;
         may_grow(shards, spec, [shard].into_iter())?;
         let part = *part_of.get_or_insert(shard, || {
             packs.push((shard, slot.0, pack::begin(is_write, args.database())));

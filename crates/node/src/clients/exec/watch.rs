@@ -24,9 +24,9 @@ pub(crate) fn plan_watch(
     let mut by_shard: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
     for key in args.iter().skip(1) {
         let slot = slot_of(key);
-        let shard = map.owner(slot).ok_or_else(|| NOT_SERVED.to_vec())?;
+        let shard = map.owner_in(slot, key).ok_or_else(|| NOT_SERVED.to_vec())?;
         if client.port_kind() == PortKind::Cluster
-            && let Some(moved) = Planner::of(cx, shards).moved(client, slot, shard)
+            && let Some(moved) = Planner::of(cx, shards).moved(client, slot)
         {
             return Err(moved);
         }

@@ -97,6 +97,8 @@ pub(crate) enum NodeAction {
     RequestNextLevel,
     /// `FLOTILLA CHANGE`. The cluster's planner produces the reply.
     ChangeCluster,
+    /// Reply with the placement of keys.
+    DescribeSharding,
     /// `PUBSUB`. The pub/sub part produces the reply.
     DescribeChannels(PubSubVerb),
     /// `SCRIPT EXISTS` and `SCRIPT KILL`. The scripts' part produces the reply.
@@ -106,6 +108,12 @@ pub(crate) enum NodeAction {
 impl NodeAction {
     /// Whether another part of the node produces the command's reply.
     pub(crate) fn writes_reply(&self) -> bool {
-        matches!(self, Self::ChangeCluster | Self::DescribeChannels(_) | Self::DescribeScripts(_))
+        matches!(
+            self,
+            Self::ChangeCluster
+                | Self::DescribeSharding
+                | Self::DescribeChannels(_)
+                | Self::DescribeScripts(_)
+        )
     }
 }

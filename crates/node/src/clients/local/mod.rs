@@ -86,6 +86,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Config(ConfigVerb::ResetStat) => return done(NodeAction::ResetStats, out),
         Local::Debug(verb) => debug::reply(client, verb, out),
         Local::Flotilla(FlotillaVerb::Status) => status_json(client, view, out),
+        Local::Flotilla(FlotillaVerb::Sharding) => return NodeAction::DescribeSharding.into(),
         Local::Flotilla(FlotillaVerb::Change) => return NodeAction::ChangeCluster.into(),
         Local::Flotilla(FlotillaVerb::Importer) => return session::set_importer(client, out),
         Local::Flotilla(FlotillaVerb::Upgrade) => {

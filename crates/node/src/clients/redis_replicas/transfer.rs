@@ -48,6 +48,8 @@ pub(super) struct Transfer {
     greeting: Greeting,
     phase: Phase,
     readers: Vec<FeedReader>,
+    /// The epoch of the slot map by which the readers were chosen.
+    map_epoch: u64,
     merge: Merge,
     losses: Losses,
     /// The version of the functions that the replica has.
@@ -110,6 +112,7 @@ impl Transfer {
             greeting,
             phase: Phase::Opening,
             readers: cx.data_shards.iter().map(reader).collect(),
+            map_epoch: cx.map_epoch(),
             merge: Merge::default(),
             losses: Losses::default(),
             functions: 0,
@@ -165,6 +168,13 @@ impl Transfer {
         let now = io.cx.last_now.time;
         if matches!(self.phase, Phase::Opening) || io.client.is_closing() {
             return Ok(Time::NEVER);
+        }
+        let is_new = |shard| {
+            u64::from(io.cx.generation_of(shard)) > self.map_epoch
+                && self.readers.iter().all(|it| it.shard != shard)
+        };
+        if io.cx.all_shards().any(is_new) {
+            return Err("keys have moved to a new shard".to_owned());
         }
         self.acknowledge(io);
         let mut due_at = now + PAUSE_MAX;

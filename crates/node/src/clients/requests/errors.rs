@@ -14,8 +14,7 @@ pub(crate) const LEAVING: &[u8] =
 /// The error for a command that arrives before the slot map exists.
 pub(crate) const NOT_FOUNDED: &[u8] = b"-LOADING the cluster is not founded yet\r\n";
 
-/// The error for a slot that the addressed shard does not own. This cannot happen while the slot
-/// map is fixed, and a retry is safe.
+/// The error for a slot without an owner.
 pub(crate) const NOT_SERVED: &[u8] = b"-CLUSTERDOWN Hash slot not served\r\n";
 
 /// The error for a command or transaction over several slots on the cluster port.

@@ -59,10 +59,12 @@ pub(crate) struct ClientQueue<'a> {
 }
 
 impl Requests {
-    /// Creates a queue for each shard, once the shards are known.
+    /// Creates the missing queues, and gives each queue its shard's generation.
     pub(crate) fn open_queues(&mut self, cx: &Context) {
-        let queue = |shard: &ShardId| (*shard, RequestQueue::new(cx.options.max_batch_bytes));
-        self.queues = [META].iter().chain(&cx.data_shards).map(queue).collect();
+        for shard in cx.all_shards() {
+            let queue = self.queues.open(shard, cx.options.max_batch_bytes);
+            queue.set_generation(cx.generation_of(shard), self.last_seq);
+        }
     }
 
     /// Takes a new number for a transaction or other work that sends requests.

@@ -39,9 +39,6 @@ const RESEND_MAX_MICROS: u64 = 4_000_000;
 /// writes do not hold up reads.
 const DISK_FULL_MICROS: u64 = 200_000;
 
-/// The ownership generation of every slot, as long as none moves.
-const GENERATION: u32 = 0;
-
 /// The buffered reply of a read that is joined to the next, still unanswered read.
 #[derive(Debug)]
 struct BufferedReply {
@@ -55,6 +52,9 @@ struct BufferedReply {
 pub(crate) struct RequestQueue {
     /// Target size of a batch, bytes. A larger command gets a batch of its own.
     batch_bytes: usize,
+    /// The shard's generation in this node's map, and the last number that was taken before it rose.
+    generation: u32,
+    outdated_until: u64,
     epoch: u64,
     /// Whether anything was sent in this epoch.
     started: bool,
@@ -105,6 +105,8 @@ impl RequestQueue {
             batch_bytes,
             long_bytes: 0,
             epoch: 1,
+            generation: 0,
+            outdated_until: 0,
             started: false,
             announced: false,
             target: None,
@@ -131,6 +133,13 @@ impl RequestQueue {
         }
     }
 
+    /// Sets the generation for the work that gets its number after `last_seq`.
+    pub(crate) fn set_generation(&mut self, generation: u32, last_seq: u64) {
+        if generation != self.generation {
+            (self.generation, self.outdated_until) = (generation, last_seq);
+        }
+    }
+
     /// The owner of the pending write with this seq.
     pub(crate) fn owner_of_write(&self, seq: u64) -> Option<ReplyTo> {
         let at = self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?;
@@ -148,16 +157,21 @@ impl RequestQueue {
         last_seq: &mut u64,
     ) {
         open.begin(kind);
+        let generation = match submission.reply_to {
+            // The attempt has chosen its shards by an older map, so the shard must refuse it.
+            ReplyTo::Coordinator { number, .. } if number <= self.outdated_until => 0,
+            _ => self.generation,
+        };
         if kind == RequestKind::Read {
             let after_seq = if open.logged > 0 { open.last_logged } else { 0 };
             let Submission { slot, joined, args, reply_to, deadline } = submission;
-            let generation = GENERATION;
+
             let read = Read { slot, generation, joined, after_seq, args, reply_to, deadline };
             self.push_read(read);
         } else {
             *last_seq += 1;
             open.last_logged = *last_seq;
-            self.push_write(*last_seq, GENERATION, kind, submission);
+            self.push_write(*last_seq, generation, kind, submission);
         }
     }
 

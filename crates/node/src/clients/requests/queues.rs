@@ -30,6 +30,12 @@ impl RequestQueues {
         self.all.get(&shard).map(|entry| &entry.queue)
     }
 
+    /// Returns the queue of a shard, created if necessary. The caller must not add requests.
+    pub(crate) fn open(&mut self, shard: ShardId, batch_bytes: usize) -> &mut RequestQueue {
+        let new = || QueueEntry { queue: RequestQueue::new(batch_bytes), is_active: false };
+        &mut self.all.get_or_insert(shard, new).queue
+    }
+
     /// Returns the queue of a shard for a change, and marks the queue active.
     #[inline]
     pub(crate) fn get_mut(&mut self, shard: ShardId) -> Option<&mut RequestQueue> {
@@ -72,12 +78,5 @@ impl RequestQueues {
             assert_eq!(entry.is_active, self.active.contains(shard), "flag and active list agree");
             assert!(entry.is_active || entry.queue.is_idle(), "a queue with requests is active");
         }
-    }
-}
-
-impl FromIterator<(ShardId, RequestQueue)> for RequestQueues {
-    fn from_iter<I: IntoIterator<Item = (ShardId, RequestQueue)>>(all: I) -> Self {
-        let entry = |(shard, queue)| (shard, QueueEntry { queue, is_active: false });
-        Self { all: all.into_iter().map(entry).collect(), active: SmallVec::new() }
     }
 }

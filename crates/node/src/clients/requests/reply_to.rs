@@ -21,6 +21,10 @@ pub(crate) enum ReplyTo {
     Users { number: u64 },
     /// The transfer to the Redis replica with this connection.
     Feed { replica: ConnId },
+    /// A read of the slot map, after a shard has refused a request.
+    Map,
+    /// The request with this number of the planner of keys.
+    Planner { number: u64 },
     /// This node's check of the shard's quorum.
     QuorumCheck,
 }
@@ -66,6 +70,8 @@ pub(crate) enum CoordinatorRequest {
     ScanPage,
     /// A script's whole-keyspace query, sent to the data shard with this index.
     Query(u32),
+    /// A step of a move of keys.
+    Transfer,
     /// A request whose reply nobody needs.
     Ignored,
 }
@@ -109,7 +115,7 @@ impl ReplyTo {
             | Self::Blocked { number, .. }
             | Self::Documents { number, .. }
             | Self::Users { number } => number,
-            Self::Feed { .. } | Self::QuorumCheck => 0,
+            Self::Feed { .. } | Self::Map | Self::Planner { .. } | Self::QuorumCheck => 0,
         };
         number as u8 & 0x7f
     }

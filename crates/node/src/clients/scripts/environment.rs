@@ -15,7 +15,7 @@ use super::history::Habits;
 use crate::clients::connection::Connections;
 use crate::clients::coordinator::Answers;
 use crate::clients::pubsub::PubSub;
-use crate::clients::stats::Stats;
+use crate::clients::stats::{Sampled, Samples, Stats};
 use crate::context::Context;
 use crate::shards::Shards;
 use crate::transport::codec::Topic;
@@ -38,12 +38,14 @@ pub(crate) struct NodeView<'a> {
     pub(super) shards: &'a Shards,
     pubsub: &'a PubSub,
     report: CallReport,
+    samples: &'a Samples,
     instructions_max: Option<u64>,
 }
 
 /// The facts that a node computes for one call.
 pub(super) struct CallEnvironment<'a> {
     view: &'a NodeView<'a>,
+    report: CallReport,
     growth_error: Option<String>,
     subscriptions: Option<Vec<Subscription<'a>>>,
     /// The receivers of the channels that the script is likely to use.
@@ -57,12 +59,12 @@ impl<'a> NodeView<'a> {
         shards: &'a Shards,
         pubsub: &'a PubSub,
         connections: &Connections,
-        stats: &Stats,
+        stats: &'a Stats,
     ) -> Self {
         let report =
             if connections.has_monitors() { CallReport::Commands } else { CallReport::Counts };
         let instructions_max = instruction_limit(stats.timing.slow_script_micros);
-        Self { cx, shards, pubsub, report, instructions_max }
+        Self { cx, shards, pubsub, report, samples: &stats.samples, instructions_max }
     }
 
     /// Whether a script with these habits may need a reply of this node, and so a restart.
@@ -117,7 +119,14 @@ impl<'a> CallEnvironment<'a> {
         };
         let receivers = guesses.take(GUESSED_CHANNELS_MAX).map(reply).collect();
         let growth_error = view.growth_error(concerned, flags.unwrap_or_default());
-        Self { view, growth_error, subscriptions, receivers }
+        Self { view, report: view.report, growth_error, subscriptions, receivers }
+    }
+
+    /// Makes the script report its commands, and so its keys, if a sample is due.
+    pub(super) fn sample(&mut self, kind: Sampled) {
+        if self.view.samples.take(self.view.cx, kind) {
+            self.report = CallReport::Commands;
+        }
     }
 
     /// The facts in the form of a user's call, with the replies to earlier node-local commands.
@@ -127,7 +136,7 @@ impl<'a> CallEnvironment<'a> {
         replies: &'b [(ArgsBuf, Vec<u8>)],
     ) -> ScriptSetting<'b> {
         let mut setting = ScriptSetting::default();
-        setting.report = self.view.report;
+        setting.report = self.report;
         setting.instructions_max = self.view.instructions_max;
         setting.permissions = user.permissions_of_scripts();
         setting.growth_error = self.growth_error.as_deref();

@@ -22,6 +22,7 @@ use crate::clients::coordinator::gather::Gather;
 use crate::clients::coordinator::{Answers, Commands, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 use crate::clients::requests::errors::MIXED_KEYSPACE_COMMANDS;
 use crate::clients::requests::{ReplyKind, Request, RequestList, commands};
+use crate::clients::stats::Sampled;
 use crate::event::ConnId;
 use crate::limits::RESTARTS_MAX;
 
@@ -44,6 +45,8 @@ pub(crate) struct Job {
     /// This node's replies to the node-local commands of earlier runs.
     node_replies: Answers,
     restarts: u32,
+    /// The epoch of the slot map at the first run.
+    map_epoch: Option<u64>,
     /// Whether the job was sent on to the shard of its undeclared keys.
     has_moved: bool,
     run: Run,
@@ -105,6 +108,7 @@ impl Job {
             gather,
             node_replies: Answers::new(),
             restarts: 0,
+            map_epoch: None,
             has_moved: false,
             run: Run::default(),
         }
@@ -128,6 +132,7 @@ impl Job {
         history: &mut History,
         user: &User,
     ) -> RequestList {
+        self.map_epoch = Some(view.cx.map_epoch());
         let (shard, mut requests) = (self.shard(), RequestList::new());
         if self.gather.begins_with_check() || self.is_batch() {
             let watcher = self.client.as_ref().filter(|_| !self.watched.is_empty());
@@ -212,7 +217,10 @@ impl Job {
         let Some(client) = self.client else { return VecDeque::new() };
         let job = |(call, &place)| {
             let client = WaitingClient { places: vec![place], ..client.clone() };
-            Self::awaited(client, call, Gather::of_request(place, true), Vec::new())
+            Self {
+                map_epoch: self.map_epoch,
+                ..Self::awaited(client, call, Gather::of_request(place, true), Vec::new())
+            }
         };
         self.commands.into_calls().zip(&client.places).map(job).collect()
     }
@@ -283,6 +291,11 @@ impl Job {
         !self.run.needs.is_empty() || !self.run.notes.questions.is_empty() || self.run.is_at_limit
     }
 
+    /// Whether keys have moved since the job's shard was chosen.
+    pub(super) fn is_outdated(&self, view: &NodeView<'_>) -> bool {
+        self.map_epoch.is_some_and(|epoch| epoch != view.cx.map_epoch())
+    }
+
     pub(super) fn is_pipelined(&self) -> bool {
         self.client.is_none()
     }
@@ -335,7 +348,11 @@ impl Encoder<'_> {
         if self.view.cx.data_shards.len() > 1 {
             self.history.record_text(&call);
         }
-        let environment = CallEnvironment::new(self.view, &call, habits, script.flags, &[shard]);
+        let mut environment =
+            CallEnvironment::new(self.view, &call, habits, script.flags, &[shard]);
+        if self.run.texts.is_empty() {
+            environment.sample(Sampled::Scripts);
+        }
         let mut setting = environment.setting(self.user, &job.node_replies);
         setting.may_ask_for_receivers =
             !job.is_pipelined() && job.restarts < RESTARTS_FOR_RECEIVERS;

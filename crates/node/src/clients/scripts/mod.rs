@@ -42,6 +42,7 @@ use crate::clients::connection::{Connections, WaitingClient};
 use crate::clients::coordinator::{Answers, Commands};
 use crate::clients::documents::documents;
 use crate::clients::requests::{Intent, ReplyTo, Requests};
+use crate::clients::shard_reply::KEYS_MOVED;
 use crate::event::ConnId;
 use crate::shards::Shards;
 use catalog::Catalog;
@@ -104,6 +105,9 @@ impl Scripts {
     /// Sends a job to its shard. A client that has gone can't send requests, so this node itself
     /// runs the job of such a client.
     pub(crate) fn submit(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {
+        if job.is_outdated(&env.view) {
+            return Some(Outcome::Finished(job.end_with(vec![KEYS_MOVED.to_vec()])));
+        }
         let conn = job.conn();
         let Some(caller) = env.connections.get_mut(conn) else {
             return job.relocate(&env.view, &self.history, Vec::new()).map(Outcome::Relocated);
@@ -160,6 +164,7 @@ impl Scripts {
                 self.call_node(env.connections, NodeCalls { conn, commands, suspended });
                 None
             }
+            Restart::Relocate(_) if job.is_outdated(&env.view) => self.submit(env, job),
             Restart::Relocate(keys) => {
                 job.relocate(&env.view, &self.history, keys).map(Outcome::Relocated)
             }
@@ -187,6 +192,16 @@ impl Scripts {
         let suspended = Suspended::InShard(Box::new(job));
         self.call_node(connections, NodeCalls { conn, commands: Vec::new(), suspended });
         true
+    }
+
+    /// Drops the calls of a client's split batch that have not run, and returns their places.
+    pub(crate) fn cancel_batch(&mut self, conn: ConnId) -> Vec<u64> {
+        self.behind.remove(&conn).iter().flatten().map(Job::place).collect()
+    }
+
+    /// Forgets the scripts' runs. Those in a cluster of one shard say nothing about their keys.
+    pub(crate) fn forget_history(&mut self) {
+        self.history = History::default();
     }
 
     /// Queues node-local commands of a client's scripts for the next pass of this turn.

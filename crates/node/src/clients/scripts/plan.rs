@@ -7,7 +7,7 @@ use flotilla_kv::functions::documents_after;
 use flotilla_kv::scripts::{Named, ScriptCall};
 use flotilla_kv::{Args, ArgsBuf, Documents};
 use flotilla_lua::Flags;
-use flotilla_shard::{LEVEL_2, META, ShardId, SlotMap, slot_of};
+use flotilla_shard::{LEVEL_2, META, ShardId, SlotMap};
 use smallvec::SmallVec;
 
 use super::Scripts;
@@ -18,6 +18,7 @@ use crate::clients::connection::{Client, Queued};
 use crate::clients::documents::documents;
 use crate::clients::requests::errors::NOT_FOUNDED;
 use crate::clients::requests::{Request, RequestList};
+use crate::clients::stats::Sampled;
 use crate::event::PortKind;
 use crate::shards::Shards;
 
@@ -112,7 +113,10 @@ impl Scripts {
             // Such a call can't carry permissions.
             of_keys.filter(|_| client.user().may_everything())
         } else if call.keys.is_empty() {
-            self.history.last_shard(&call.sha1).or(cx.data_shards.first().copied())
+            self.history
+                .last_shard(&call.sha1)
+                .filter(|it| cx.data_shards.contains(it))
+                .or(cx.data_shards.first().copied())
         } else {
             of_keys
         };
@@ -243,7 +247,8 @@ impl ScriptCommands {
             let args = self.requests[*index].args();
             let call = script.call(args);
             let (habits, shards) = (history.habits(&call), &view.cx.data_shards);
-            let environment = CallEnvironment::new(view, &call, habits, script.flags, shards);
+            let mut environment = CallEnvironment::new(view, &call, habits, script.flags, shards);
+            environment.sample(Sampled::CrossShardScripts);
             let call = call.to_args_with(&environment.setting(user, &[]));
             self.requests[*index] = request_to(None, call.with_context_of(args));
         }
@@ -256,7 +261,7 @@ pub(super) fn common_shard<'a>(
     map: Option<&SlotMap>,
     keys: impl Iterator<Item = &'a [u8]>,
 ) -> Option<ShardId> {
-    let mut owners = keys.map(|key| map?.owner(slot_of(key)));
+    let mut owners = keys.map(|key| map?.owner_of(key));
     let first = owners.next()?;
     first.filter(|_| owners.all(|owner| owner == first))
 }

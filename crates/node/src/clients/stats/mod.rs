@@ -3,6 +3,7 @@
 pub(crate) mod activity;
 pub(crate) mod command_counts;
 pub(crate) mod errors;
+mod samples;
 pub(crate) mod timing;
 
 use crate::Process;
@@ -10,6 +11,7 @@ use crate::clients::settings::Settings;
 use crate::status::turn_times::TurnTimes;
 use activity::Activity;
 use command_counts::CommandCounts;
+pub(crate) use samples::{Sampled, Samples};
 use timing::Timing;
 
 /// The statistics of a node's client side. The members are independent of each other.
@@ -22,6 +24,7 @@ pub(crate) struct Stats {
     pub(crate) commands: CommandCounts,
     pub(crate) activity: Activity,
     pub(crate) timing: Timing,
+    pub(crate) samples: Samples,
     pub(crate) turn_times: TurnTimes,
     /// The driver's latest report about its process.
     pub(crate) process: Process,

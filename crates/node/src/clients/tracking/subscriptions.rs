@@ -35,6 +35,8 @@ struct Subscription {
     leader: Option<(u64, NodeId)>,
     /// The renewals since the leader's last answer.
     unanswered: u8,
+    /// The shard's generation at the start.
+    generation: u32,
 }
 
 impl Subscriptions {
@@ -54,8 +56,8 @@ impl Subscriptions {
                 self.begin(cx, shards, shard, prefixes.clone());
             }
         }
-        for (slot, message) in changes {
-            if let Some(shard) = cx.map.as_ref().and_then(|map| map.owner(slot)) {
+        for (key, message) in changes {
+            if let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_of(&key)) {
                 self.begin(cx, shards, shard, prefixes.clone());
                 self.by_shard[&shard].send(cx, shards, shard, message);
             }
@@ -115,6 +117,7 @@ impl Subscriptions {
         self.by_shard.iter().any(|(shard, subscription)| {
             subscription.unanswered > UNANSWERED_MAX
                 || subscription.leader != shards.target_of(cx, *shard)
+                || subscription.generation != cx.generation_of(*shard)
         })
     }
 
@@ -134,7 +137,8 @@ impl Subscriptions {
         self.by_shard.entry(shard).or_insert_with(|| {
             self.last_number += 1;
             let (number, leader) = (self.last_number, shards.target_of(cx, shard));
-            let subscription = Subscription { number, leader, unanswered: 0 };
+            let subscription =
+                Subscription { number, leader, unanswered: 0, generation: cx.generation_of(shard) };
             let prefixes = prefixes.map(|prefix| TrackingMessage::AddPrefix(prefix));
             for message in [TrackingMessage::Begin(number)].into_iter().chain(prefixes) {
                 subscription.send(cx, shards, shard, message);

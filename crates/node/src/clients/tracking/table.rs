@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use flotilla_shard::{Slot, slot_of};
 use smallvec::SmallVec;
 
 use crate::event::ConnId;
@@ -15,7 +14,7 @@ use crate::transport::codec::TrackingMessage;
 const KEY_BYTES: usize = 96;
 
 /// A change of the table, for the leader of this slot.
-pub(super) type TableChange = (Slot, TrackingMessage<'static>);
+pub(super) type TableChange = (Vec<u8>, TrackingMessage<'static>);
 
 /// A client that has read a key, and the place behind the reply to its last such read.
 pub(super) type Reader = (ConnId, u64);
@@ -48,7 +47,7 @@ impl Table {
         } else {
             self.readers.insert(key.into(), SmallVec::from_slice(&[reader]));
             self.key_bytes += key.len() + KEY_BYTES;
-            self.changes.push((slot_of(key), TrackingMessage::Track(tracked_hash(key))));
+            self.changes.push((key.to_vec(), TrackingMessage::Track(tracked_hash(key))));
         }
         self.items += 1;
         true
@@ -63,7 +62,7 @@ impl Table {
         if readers.is_empty() {
             self.readers.remove(key);
             self.key_bytes -= key.len() + KEY_BYTES;
-            self.changes.push((slot_of(key), TrackingMessage::Untrack(tracked_hash(key))));
+            self.changes.push((key.to_vec(), TrackingMessage::Untrack(tracked_hash(key))));
         }
     }
 

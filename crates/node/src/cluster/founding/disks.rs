@@ -17,10 +17,11 @@
 //! Invariants: a disk number only increases; a node announces a number only once that is durable.
 
 use flotilla_raft::ReplicaId;
-use flotilla_shard::{FoundingRecord, MemberState, NodeId, ShardId, StorageId};
+use flotilla_shard::{FoundingRecord, MemberState, NodeId, Placement, ShardId, StorageId};
 
 use super::state::NewerDisk;
 use super::{Founding, Witness, describe};
+use crate::shards::replica::first_id;
 use crate::transport::codec::{DiskPosition, Hello, KnownDisk};
 
 /// A disk boots fewer than 2^`BOOTS_BITS` times.
@@ -61,6 +62,11 @@ impl Founding {
         let joined = || self.state.map.as_ref()?.membership.as_ref()?.member(node);
         let first = self.record()?.storage_id(node);
         Some((0, first.or_else(|| joined().map(|member| member.storage_id))?))
+    }
+
+    /// The number of a node's newest known disk, also for this node.
+    pub(crate) fn disk_number(&self, node: NodeId) -> Option<u64> {
+        if node == self.state.me { Some(self.own_disk().0) } else { Some(self.disk_of(node)?.0) }
     }
 
     /// Returns the durable number and id of this disk.
@@ -109,6 +115,27 @@ impl Founding {
         if self.state.replicas.insert(shard, replica) != Some(replica) {
             self.log();
         }
+    }
+
+    /// Takes this disk's place among the first voters of an added shard, once. Returns its id.
+    pub(crate) fn found_shard(
+        &mut self,
+        shard: ShardId,
+        placement: &Placement,
+    ) -> Option<ReplicaId> {
+        let id = first_id(self.state.me, self.state.disk);
+        let is_named = placement.index == 0 && placement.replicas.contains(&id.0);
+        if !is_named || self.state.replicas.contains_key(&shard) || self.is_renewing() {
+            return None;
+        }
+        self.state.first_voters.insert(shard, placement.replicas.clone());
+        self.set_replica(shard, Some(id.0));
+        Some(id)
+    }
+
+    /// The first voters of an added shard. Other replicas learn the voters from their logs.
+    pub(crate) fn first_voters(&self, shard: ShardId) -> &[u64] {
+        self.state.first_voters.get(&shard).map_or(&[], Vec::as_slice)
     }
 
     /// Whether any replica on this disk differs from the founding record.

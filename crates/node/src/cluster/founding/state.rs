@@ -71,6 +71,9 @@ pub(crate) struct NodeState {
     /// since (P21). Empty below feature level 2.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) displaced: BTreeSet<NodeId>,
+    /// The first voters of each added shard that this disk has founded with them (P14).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) first_voters: BTreeMap<ShardId, Vec<u64>>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields so")]
@@ -116,6 +119,7 @@ impl NodeState {
             users: 0,
             addresses: BTreeMap::new(),
             displaced: BTreeSet::new(),
+            first_voters: BTreeMap::new(),
         }
     }
 

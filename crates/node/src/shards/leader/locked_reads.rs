@@ -33,7 +33,7 @@ impl LockedReads {
             let joined = &reads[at..next];
             let is_behind = senders.contains(&joined[0].from())
                 && self.reads.iter().any(|read| read.precedes(&joined[0]));
-            if !is_peek(&joined[0]) && (is_behind || has_to_wait(joined, machine, end)) {
+            if !ignores_locks(&joined[0]) && (is_behind || has_to_wait(joined, machine, end)) {
                 senders.insert(joined[0].from());
                 let later = self.reads.iter().position(|read| joined[0].precedes(read));
                 let place = later.unwrap_or(self.reads.len());
@@ -114,9 +114,11 @@ fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
     last.map_or(reads.len(), |last| at + last + 1)
 }
 
-/// A peek skips the locked keys by itself, and belongs to no connection.
-fn is_peek(read: &LeaderRead) -> bool {
-    entry_of(read.args.as_args()).is_some_and(|spec| spec.role == Role::Peek)
+/// A peek skips the locked keys by itself, and a move reads under its own lock. Neither belongs
+/// to a connection.
+fn ignores_locks(read: &LeaderRead) -> bool {
+    entry_of(read.args.as_args())
+        .is_some_and(|spec| matches!(spec.role, Role::Peek | Role::Transfer))
 }
 
 fn has_to_wait(joined: &[LeaderRead], machine: &Machine, end: u64) -> bool {

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_shard::sharding::Group;
 use flotilla_shard::{Applicant, ClusterMap, NodeId, ShardFacts, ShardId, Site};
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,8 @@ pub(crate) enum Control {
     Allowances(Vec<(ShardId, u64)>),
     /// The sender's view as a Sentinel; only from feature level 2 on.
     Sentinel(SentinelMessage),
+    /// Keys that the sender's clients use together, for meta's leader; only from feature level 2 on.
+    Found(Vec<Group>),
 }
 
 /// A Sentinel's report to the others (P29).

@@ -87,7 +87,7 @@ pub(super) fn keys_of(commands: &Commands, map: &SlotMap) -> Vec<BorrowedKey> {
     let mut known = BTreeSet::new();
     let named = commands.declared_keys().into_iter().chain(commands.scripts.extra_keys.clone());
     let borrowed = |(database, key): (u8, Vec<u8>)| {
-        let shard = map.owner(slot_of(&key))?;
+        let shard = map.owner_of(&key)?;
         Some(BorrowedKey { shard, database, key, value: None, detail: None })
     };
     named.filter(|key| known.insert(key.clone())).filter_map(borrowed).collect()

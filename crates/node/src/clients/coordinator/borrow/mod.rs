@@ -40,7 +40,7 @@ pub(crate) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed:
     many different commands such as INFO, which only a node can answer; pass their results as \
     arguments\r\n";
 
-pub(super) const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB \
+pub(crate) const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB \
     of values from several shards: use the same {tag} in its keys\r\n";
 
 const ALL_KEYS: &[u8] =
@@ -162,6 +162,7 @@ impl Commands {
 impl Coordinator {
     /// Begins a computation: commands of which at least one has keys in several shards.
     pub(crate) fn begin_computation(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        let Some(commands) = io.unless_outdated(commands) else { return };
         if commands.runs_at_home(io.cx.level) {
             self.begin_at_home(io, commands);
         } else {

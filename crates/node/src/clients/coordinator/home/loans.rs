@@ -131,7 +131,7 @@ impl Loans {
     pub(super) fn add(&mut self, map: &SlotMap, keys: Keys) {
         let mut groups: BTreeMap<(ShardId, u8), Vec<Vec<u8>>> = BTreeMap::new();
         for (database, key) in keys {
-            if let Some(shard) = map.owner(slot_of(&key))
+            if let Some(shard) = map.owner_of(&key)
                 && self.known.insert((database, key.clone()))
             {
                 groups.entry((shard, database)).or_default().push(key);

@@ -60,7 +60,7 @@ impl Write {
     }
 
     /// Fails the request without a reply from the shard.
-    pub(super) fn failed(self, may_be_applied: bool) -> FailedRequest {
+    pub(crate) fn failed(self, may_be_applied: bool) -> FailedRequest {
         let (kind, uncertain) = (self.kind(), may_be_applied && !self.is_read);
         FailedRequest { reply_to: self.reply_to, uncertain, kind, args: self.args }
     }
@@ -87,7 +87,7 @@ pub(crate) struct Read {
 
 impl Read {
     /// Fails the read without a reply from the shard.
-    pub(super) fn failed(self) -> FailedRequest {
+    pub(crate) fn failed(self) -> FailedRequest {
         let (uncertain, kind) = (false, RequestKind::Read);
         FailedRequest { reply_to: self.reply_to, uncertain, kind, args: self.args }
     }

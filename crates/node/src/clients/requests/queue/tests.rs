@@ -25,7 +25,7 @@ fn push(
 ) {
     let (slot, args) = (flotilla_shard::slot_of(b"k").0, ArgsBuf::from_slices(args));
     let submission = Submission { slot, joined, args, reply_to, deadline: Time(TIMEOUT) };
-    queue.push_write(seq, GENERATION, kind, submission);
+    queue.push_write(seq, 0, kind, submission);
 }
 
 fn write(queue: &mut RequestQueue, seq: u64, joined: bool) {

@@ -1,0 +1,170 @@
+//! Keeps the order of a client's commands when keys move (P14).
+//!
+//! All open commands of a client were routed by one map. After a refusal or a new map, the client
+//! first *drains*: each open command gets its reply or is refused. Then the refused commands start
+//! again in their order, each in its old place among the replies. Only then do later ones start.
+
+use std::collections::BTreeMap;
+use std::mem::swap;
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Route, Spec};
+use flotilla_raft::Time;
+
+use super::replies::{Encoding, Tail};
+use super::session::{PendingSession, Session};
+use super::transaction::Transaction;
+use super::watch::Watch;
+use super::{Client, Connections, Start, StartedCommand, Wait};
+use crate::clients::shard_reply::KEYS_MOVED;
+use crate::event::ConnId;
+
+/// The state of a client that drains, or starts its refused commands again.
+#[derive(Debug, Default)]
+pub(super) struct Replanning {
+    refused: BTreeMap<u64, StartedCommand>,
+    is_drained: bool,
+}
+
+/// The next step of a client's replanning.
+pub(crate) enum Replan {
+    /// The client goes on with its next commands.
+    Done,
+    /// The client waits for replies, or for the map.
+    Waits,
+    /// This refused command is the client's current one, until [`Connections::end_restart`].
+    Restart(&'static Spec, Box<Restart>),
+}
+
+/// The client's own state, while a refused command starts again.
+pub(crate) struct Restart {
+    place: u64,
+    tail: Tail,
+    command: StartedCommand,
+    current: Current,
+}
+
+/// All that the start of a command reads or changes in its client, and later commands change too.
+struct Current {
+    args: ArgsBuf,
+    last: Option<&'static Spec>,
+    last_input_at: Time,
+    input: (Vec<u8>, usize),
+    session: Session,
+    pending_session: Option<Box<PendingSession>>,
+    transaction: Transaction,
+    watch: Watch,
+    encoding: (Encoding, u8),
+}
+
+impl Current {
+    fn swap_with(&mut self, client: &mut Client) {
+        swap(&mut self.args, &mut client.args);
+        swap(&mut self.last, &mut client.last);
+        swap(&mut self.last_input_at, &mut client.last_input_at);
+        swap(&mut self.input.0, &mut client.buffer);
+        swap(&mut self.input.1, &mut client.start);
+        swap(&mut self.session, &mut client.session);
+        swap(&mut self.pending_session, &mut client.pending_session);
+        swap(&mut self.transaction, &mut client.transaction);
+        swap(&mut self.watch, &mut client.watch);
+        swap(&mut self.encoding.0, &mut client.encoding);
+        swap(&mut self.encoding.1, &mut client.skipped);
+    }
+}
+
+impl Connections {
+    /// Keeps a command that a shard has refused, to start it again.
+    pub(crate) fn replan(&mut self, conn: ConnId, place: u64, command: StartedCommand) {
+        self.drain(conn).refused.insert(place, command);
+    }
+
+    /// Makes all clients with open commands drain, since the node has a new map. A blocked client
+    /// has no other open command.
+    pub(crate) fn drain_all(&mut self) {
+        for conn in self.ids_where(|it| it.client.pending() > 0 && it.blocked_id().is_none()) {
+            self.drain(conn);
+        }
+    }
+
+    /// Wakes the clients that have waited for the map.
+    pub(crate) fn resume_replanning(&mut self) {
+        self.replanning.keys().for_each(|conn| self.schedule.wake(*conn));
+    }
+
+    /// Whether a client must follow [`Self::next_replan`] before its next command.
+    #[inline]
+    pub(crate) fn is_replanning(&self, conn: ConnId) -> bool {
+        !self.replanning.is_empty() && self.replanning.contains_key(&conn)
+    }
+
+    /// Returns a client's next step. `awaits_map` says that the node is reading a newer map.
+    pub(crate) fn next_replan(&mut self, conn: ConnId, awaits_map: bool) -> Replan {
+        let (Some(state), Some(caller)) =
+            (self.replanning.get_mut(&conn), self.callers.get_mut(conn))
+        else {
+            return Replan::Done;
+        };
+        let client = &mut caller.client;
+        if !state.is_drained
+            && client.replies.waiting() == state.refused.len()
+            && (state.refused.is_empty() || !awaits_map)
+        {
+            state.is_drained = true;
+        }
+        if !state.is_drained {
+            caller.wait = Some(Wait::Replies);
+            return Replan::Waits;
+        }
+        let Some((place, mut command)) = state.refused.pop_first() else {
+            self.replanning.remove(&conn);
+            return Replan::Done;
+        };
+        let tail = client.replies.cut_at(place);
+        let spec = tail.command.spec.expect("a command has reserved the place");
+        let queued = std::mem::take(&mut command.queued);
+        let mut current = Current {
+            args: std::mem::take(&mut command.args),
+            last: Some(spec),
+            last_input_at: tail.command.since,
+            input: (Vec::new(), 0),
+            session: Session { identity: command.identity.clone(), ..client.session.clone() },
+            pending_session: None,
+            transaction: if spec.route == Route::Exec {
+                Transaction::of(queued)
+            } else {
+                Transaction::Closed
+            },
+            watch: Watch::new(conn.0),
+            encoding: (tail.encoding, 0),
+        };
+        current.swap_with(client);
+        Replan::Restart(spec, Box::new(Restart { place, tail, command, current }))
+    }
+
+    /// Restores a client after [`Replan::Restart`]. Returns whether the command has started.
+    pub(crate) fn end_restart(&mut self, conn: ConnId, restart: Restart, start: Start) -> bool {
+        let Restart { place, tail, mut command, mut current } = restart;
+        let Some(mut caller) = self.connection(conn) else { return false };
+        current.swap_with(&mut caller.client);
+        let why = if let Start::Wait(why) = start { Some(why) } else { None };
+        let has_started = caller.client.replies.rejoin(tail, why.is_none());
+        caller.wait(why.unwrap_or(Wait::Replies));
+        if !has_started {
+            (command.args, command.queued) = (current.args, current.transaction.take());
+            self.replanning.entry(conn).or_default().refused.insert(place, command);
+        } else if !caller.client.replies.is_waiting(place) {
+            // The new plan has answered the command at once, with an error.
+            caller.client.resolve_session_change(place, KEYS_MOVED);
+            caller.end_document_change();
+        }
+        has_started
+    }
+
+    fn drain(&mut self, conn: ConnId) -> &mut Replanning {
+        self.wake(conn);
+        let state = self.replanning.entry(conn).or_default();
+        state.is_drained = false;
+        state
+    }
+}

@@ -1,0 +1,96 @@
+//! The copy of a command that runs in parts: for the slow log, for finding groups of keys, and to
+//! plan the command again if its keys move.
+
+use flotilla_kv::command::{Route, entry_of};
+use flotilla_kv::{Args, ArgsBuf};
+use flotilla_resp::encode;
+
+use super::Client;
+use super::identity::Identity;
+use super::transaction::Queued;
+use crate::clients::stats::timing::{line_of, shortened};
+
+/// The slow log shows at most this many commands of a transaction.
+const QUEUED_SHOWN_MAX: usize = 30;
+
+/// A command as its client sent it.
+#[derive(Debug)]
+pub(crate) struct StartedCommand {
+    pub(super) args: ArgsBuf,
+    /// The commands of an `EXEC`.
+    pub(super) queued: Vec<Queued>,
+    pub(super) identity: Identity,
+    is_watched: bool,
+    /// Whether the coordinator runs the command.
+    spans_shards: bool,
+}
+
+impl StartedCommand {
+    /// The command itself, or the commands of its transaction.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = Args<'_>> + Clone {
+        let alone = Some(&self.args).filter(|_| !self.is_transaction());
+        self.queued.iter().map(|queued| &queued.args).chain(alone).map(ArgsBuf::as_args)
+    }
+
+    pub(crate) fn is_transaction(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// The reply to a refused command that is not planned again. A move ends the watches of its
+    /// shards, so the transaction of such a watch fails.
+    pub(crate) fn reply_after_move(&self) -> Option<&'static [u8]> {
+        match entry_of(self.args.as_args())?.route {
+            Route::Watch => Some(encode::OK),
+            Route::Exec if self.is_watched => Some(b"_\r\n"),
+            _ => None,
+        }
+    }
+
+    /// The command as the slow log shows it.
+    pub(crate) fn shortened(&self) -> ArgsBuf {
+        let mut command = shortened(self.args.as_args());
+        let lines = self.queued.iter().take(QUEUED_SHOWN_MAX);
+        lines.for_each(|queued| command.push(&line_of(queued.args.as_args())));
+        if let Some(more) = self.queued.len().checked_sub(QUEUED_SHOWN_MAX).filter(|it| *it > 0) {
+            command.push(format!("... ({more} more commands)").as_bytes());
+        }
+        if self.spans_shards {
+            command.push(b"... (keys in several shards)");
+        }
+        command
+    }
+}
+
+impl Client {
+    /// Like `defer`, and stores a copy of the command for [`Client::take_command`].
+    pub(crate) fn defer_with_command(&mut self) -> u64 {
+        let place = self.defer();
+        self.replies.store_command(place, self.started(self.args().into()));
+        place
+    }
+
+    /// Adds the commands of a transaction to the stored `EXEC`.
+    pub(crate) fn store_queued(&mut self, place: u64, queued: Vec<Queued>) {
+        if let Some(command) = self.replies.command_mut(place) {
+            command.queued = queued;
+        }
+    }
+
+    /// Records that the stored command has had keys in several shards.
+    pub(crate) fn note_cross_shard(&mut self, place: u64) {
+        if let Some(command) = self.replies.command_mut(place) {
+            command.spans_shards = true;
+        }
+    }
+
+    /// Takes the stored command of a place.
+    pub(crate) fn take_command(&mut self, place: u64) -> Option<StartedCommand> {
+        self.replies.take_command(place)
+    }
+
+    /// A command of this client with these arguments.
+    pub(crate) fn started(&self, args: ArgsBuf) -> StartedCommand {
+        let (identity, is_watched) = (self.session.identity.clone(), self.watch.keys() > 0);
+        StartedCommand { args, queued: Vec::new(), identity, is_watched, spans_shards: false }
+    }
+}

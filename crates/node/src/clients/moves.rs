@@ -1,0 +1,114 @@
+//! Follows the placement of keys (P14): adopts each new slot map, starts refused commands again,
+//! and carries out the moves that the [planner](super::sharding) wants.
+
+use flotilla_shard::SlotMap;
+use flotilla_shard::sharding::{Group, from_json};
+
+use crate::clients::Clients;
+use crate::clients::connection::{Replan, Start, Wait};
+use crate::clients::coordinator::Coordinator;
+use crate::clients::documents::documents;
+use crate::clients::shard_reply::{KEYS_MOVED, ShardReply, bulk_in};
+use crate::clients::sharding::{Env, Order};
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::shards::Shards;
+
+/// A refused command gets its error once it is this old and the node finds no newer map, microseconds.
+const REPLANNED_MICROS_MAX: u64 = 60_000_000;
+
+impl Clients {
+    /// Puts the placement of the local replica of shard 0 in force.
+    pub(super) fn follow_sharding(&mut self, cx: &mut Context, shards: &mut Shards) {
+        let map = self.sharding.follow(cx, documents(shards));
+        self.adopt_map(cx, shards, map);
+    }
+
+    /// Handles a shard's reply with the map after its last move.
+    pub(super) fn on_map_reply(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        reply: ShardReply<'_>,
+    ) {
+        self.sharding.on_map_read(reply.shard);
+        self.connections.resume_replanning();
+        self.adopt_map(cx, shards, bulk_in(reply.bytes).and_then(from_json));
+    }
+
+    /// Lets the planner take its next step.
+    #[cold]
+    pub(super) fn advance_sharding(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+    ) {
+        self.follow_sharding(cx, shards);
+        let env =
+            &mut Env { cx, shards, planning: &mut cluster.planning, requests: &mut self.requests };
+        if let Some(Order { planned, bytes, replays }) = self.sharding.advance(env) {
+            self.coordinate(cx, |it, io| it.begin_transfer(io, planned, bytes, replays));
+        }
+    }
+
+    /// Takes the groups that a peer has found.
+    pub(crate) fn on_found_groups(&mut self, groups: Vec<Group>) {
+        self.sharding.on_found(groups);
+    }
+
+    /// The work of the planner of keys and its reasons to wait, for the operator.
+    pub(crate) fn sharding_notes(&self, cx: &Context) -> Vec<String> {
+        self.sharding.notes(cx)
+    }
+
+    /// Starts a client's refused commands again. Returns whether its later commands may follow.
+    #[cold]
+    pub(super) fn restart_refused(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        cluster: &mut Cluster,
+        conn: ConnId,
+    ) -> bool {
+        loop {
+            let (spec, restart) =
+                match self.connections.next_replan(conn, self.sharding.awaits_map()) {
+                    Replan::Restart(spec, restart) => (spec, restart),
+                    step => return matches!(step, Replan::Done),
+                };
+            let Some(client) = self.connections.get_mut(conn).map(|it| &mut it.client) else {
+                return false;
+            };
+            let start = if client.is_pipeline_paused() {
+                Start::Wait(Wait::Replies)
+            } else if cx.last_now.time.since(client.last_input_at()) > REPLANNED_MICROS_MAX
+                && cx.map_epoch() == self.sharding.refused_epoch()
+            {
+                client.reply(KEYS_MOVED);
+                Start::Done
+            } else {
+                self.start_command(cx, shards, cluster, conn, spec, cx.last_now)
+            };
+            if !self.connections.end_restart(conn, *restart, start) {
+                return false;
+            }
+        }
+    }
+
+    /// Routes commands by this map from now on, if it is newer than the node's.
+    fn adopt_map(&mut self, cx: &mut Context, shards: &mut Shards, map: Option<SlotMap>) {
+        let Some(map) = map.filter(|map| map.epoch() > cx.map_epoch()) else { return };
+        if cx.data_shards.len() == 1 {
+            self.scripts.forget_history();
+        }
+        (cx.data_shards, cx.map) = (map.shards().into_iter().collect(), Some(map));
+        self.requests.open_queues(cx);
+        self.sharding.on_new_map();
+        self.coordinate(cx, Coordinator::on_new_map);
+        self.connections.drain_all();
+        self.blocked.on_new_map(cx, shards);
+        shards.update_growth_limits(cx, cx.last_now);
+    }
+}
