@@ -32,6 +32,10 @@ const ELASTIC: [&str; 3] = ["moves", "resizes", "stops"];
 /// The additional models of a long run.
 const MORE_ELASTIC: [&str; 5] =
     ["leaves", "left_target", "left_target_of_three", "stopped_target", "all_stop"];
+/// The models of keys that move between shards, searched exhaustively.
+const MOVES: [&str; 3] = ["keys_pipeline", "keys_locks", "keys_leaders"];
+/// The additional models of a long run.
+const MORE_MOVES: [&str; 3] = ["keys_mixed", "keys_return", "keys_faults"];
 /// The number of distinct states per model in CI.
 const STATES: u64 = 42_000;
 /// The minimum number of distinct states over all models in CI.
@@ -78,6 +82,7 @@ fn check(tlc: &Tlc, long: bool) -> anyhow::Result<()> {
         let models: Vec<&str> = MODELS.into_iter().chain(NARROW_MODELS).collect();
         check_models(tlc, "Transactions", &MORE_TRANSACTIONS, None)?;
         check_models(tlc, "Elastic", &MORE_ELASTIC, None)?;
+        check_models(tlc, "Moves", &MORE_MOVES, None)?;
         check_models(tlc, "Raft", &models, Some(LONG_STATES))?
     } else {
         check_models(tlc, "Raft", &MODELS, Some(STATES))?
@@ -85,6 +90,7 @@ fn check(tlc: &Tlc, long: bool) -> anyhow::Result<()> {
     check_models(tlc, "Transactions", &TRANSACTIONS, None)?;
     check_models(tlc, "Elastic", &ELASTIC, None)?;
     check_models(tlc, "Levels", &["levels"], None)?;
+    check_models(tlc, "Moves", &MOVES, None)?;
     let floor = if long { LONG_FLOOR } else { FLOOR };
     if states < floor {
         bail!("{states} distinct states, at least {floor} are wanted");

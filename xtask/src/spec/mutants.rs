@@ -217,14 +217,48 @@ const LEVEL_RULES: [Rule; 4] = [
     ("any_program", "levels"),
 ];
 
+/// The same for `Moves.tla`.
+const MOVE_RULES: [Rule; 29] = [
+    ("no_check", "keys_pipeline"),
+    ("by_key", "keys_pipeline"),
+    ("check_before_session", "keys_pipeline"),
+    ("reroute_open", "keys_pipeline"),
+    ("no_drain", "keys_pipeline"),
+    ("drain_moved_only", "keys_pipeline"),
+    ("write_in_hold", "keys_pipeline"),
+    ("no_effects", "keys_pipeline"),
+    ("early_commit", "keys_pipeline"),
+    ("no_hint", "keys_locks"),
+    ("read_in_hold", "keys_locks"),
+    ("read_checked_early", "keys_locks"),
+    ("hold_jumps_queue", "keys_locks"),
+    ("lock_by_key", "keys_locks"),
+    ("receiver_first", "keys_locks"),
+    ("keep_old_copy", "keys_leaders"),
+    ("older_attempt", "keys_leaders"),
+    ("any_attempt", "keys_leaders"),
+    ("no_digest", "keys_leaders"),
+    ("forget_abort", "keys_leaders"),
+    ("forget_commit", "keys_leaders"),
+    ("release_alone", "keys_leaders"),
+    ("abort_in_doubt", "keys_leaders"),
+    ("any_verdict", "keys_leaders"),
+    ("no_recovery", "keys_leaders"),
+    ("end_in_switch", "keys_leaders"),
+    ("no_fence", "keys_leaders"),
+    ("no_end", "keys_leaders"),
+    ("blind_store", "keys_leaders"),
+];
+
 /// A rule, and a model.
 type Rule = (&'static str, &'static str);
 
 /// The words that select these mutants, their module, and its rules.
-const LEFT_OUT: [(&str, &str, &[Rule]); 3] = [
+const LEFT_OUT: [(&str, &str, &[Rule]); 4] = [
     ("transactions", "Transactions", &TRANSACTION_RULES),
     ("elastic", "Elastic", &ELASTIC_RULES),
     ("elastic levels", "Levels", &LEVEL_RULES),
+    ("moves", "Moves", &MOVE_RULES),
 ];
 
 /// Runs TLC on every mutant whose name has these words. Fails if one survives.
