@@ -12,6 +12,7 @@ use flotilla_cli::login::NodeLogin;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Rejected, resolve};
 
+use crate::groups::Groups;
 use crate::migrate::{compare::Compare, export::Export, import::Import};
 use crate::tls::TlsFlags;
 use crate::units;
@@ -44,13 +45,15 @@ pub(crate) enum Verb {
     Leave(Leave),
     /// Cancel the removal of nodes that `flotilla leave` started
     Stay(Nodes),
-    /// Change a cluster setting, such as the number of replicas
+    /// List the cluster's settings, or change one, such as the number of shards or replicas
     Set(Set),
+    /// List or change the groups of keys that stay together in one shard
+    Groups(Groups),
     /// Show the cluster's feature level, or complete a rolling upgrade with --finish
     Upgrade(Upgrade),
     /// Show the slots of each shard, and preview the effect of adding or removing shards
     Plan(Plan),
-    /// Show the hash slot, shard and nodes of each given key
+    /// Show the hash slot, shard, nodes and group of each given key
     Where(Where),
     /// Back up a running cluster or the data of stopped nodes, or verify a backup
     Backup(Backup),
@@ -81,7 +84,8 @@ pub(crate) struct Up {
     /// placed in different processes [default: 1]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=LANES_MAX.into()))]
     pub(crate) lanes: Option<u16>,
-    /// Number of shards [default: 1]
+    /// Number of shards of a new cluster; `flotilla set shards` changes it later [default: 1, and
+    /// later one per node if there are more nodes than replicas]
     #[arg(long)]
     pub(crate) shards: Option<usize>,
     /// Replicas per shard, including the leader [default: 3, or the number of processes if fewer]
@@ -122,8 +126,8 @@ pub(crate) struct Serve {
     /// Port of this node, needed if several nodes run on one machine [default: the seeds' port]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: Option<u16>,
-    /// Number of shards of a new cluster; cannot be changed later. One shard behaves like a single
-    /// Redis server [default: 1]
+    /// Number of shards of a new cluster; `flotilla set shards` changes it later [default: 1, and
+    /// later one per node if there are more nodes than replicas]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) shards: Option<u16>,
     /// Replicas per shard of a new cluster, including the leader: 1, 3 or 5 [default: 3]
@@ -292,7 +296,7 @@ pub(crate) struct Status {
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60")]
     #[arg(value_parser = units::seconds)]
     pub(crate) wait: Option<u32>,
-    /// Refresh the output whenever nodes or replica moves change, until Ctrl-C
+    /// Refresh the output whenever nodes change, or replicas or keys move, until Ctrl-C
     #[arg(long, conflicts_with = "wait")]
     pub(crate) watch: bool,
     /// Print JSON
@@ -326,14 +330,19 @@ pub(crate) struct Leave {
 /// `flotilla set`
 #[derive(Debug, Args)]
 pub(crate) struct Set {
-    /// Setting to change: replicas (1, 3 or 5), replace-after (such as 5m), copy-rate (such as
-    /// 64mb), moves (on or off), leaders (spread or as-founded), or cache (a database and a size)
-    pub(crate) name: String,
+    /// Setting to change: shards (a number or auto), split-after (such as 10m), replicas (1, 3 or
+    /// 5), replace-after (such as 5m), copy-rate (such as 64mb), moves (on or off), leaders (spread
+    /// or as-founded), or cache (a database and a size). Omit to list the settings
+    #[arg(requires = "value")]
+    pub(crate) name: Option<String>,
     /// New value of the setting; for cache, the number of a database
-    pub(crate) value: String,
+    pub(crate) value: Option<String>,
     /// Only for cache: the budget of the database, such as 2gb, or off. Keys of this database are
     /// evicted to keep the budget
     pub(crate) size: Option<String>,
+    /// For shards: return once the setting is stored, without waiting for the keys to move
+    #[arg(long, requires = "name")]
+    pub(crate) no_wait: bool,
     /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,
@@ -366,11 +375,11 @@ pub(crate) struct Plan {
     #[arg(long, value_name = "K", conflicts_with = "at")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) shards: Option<u32>,
-    /// Show which slots would move if N shards were added; a real cluster's shard count is fixed
+    /// Estimate the moves if N shards were added; `flotilla set shards` may choose other slots
     #[arg(long, value_name = "N", conflicts_with = "remove")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) add: Option<u32>,
-    /// Show which slots would move without this shard; a real cluster's shard count is fixed
+    /// Estimate the moves without this shard; `flotilla set shards` empties the highest shards
     #[arg(long, value_name = "SHARD")]
     pub(crate) remove: Option<u32>,
     /// Print JSON

@@ -18,6 +18,7 @@ pub(crate) fn text(
     authority: Option<&Path>,
 ) -> String {
     let numbers = file.numbers;
+    let with_slots = |it: &Status| it.shards.iter().filter(|it| !it.ranges.is_empty()).count();
     let mut out = format!(
         "\n{}{}, {}, {} of each: ready. Data in {}.\n\n",
         count(numbers.nodes, "node"),
@@ -25,7 +26,7 @@ pub(crate) fn text(
             1 => String::new(),
             lanes => format!(" ({lanes} in each process)"),
         },
-        count(numbers.shards, "shard"),
+        count(nodes.first().map_or(numbers.shards, with_slots), "shard"),
         count(numbers.replicas, "replica"),
         directory.display()
     );
@@ -95,6 +96,7 @@ fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "flotilla".to_owned())
 }
 
-fn count(number: usize, what: &str) -> String {
+/// A number with its noun, in the singular or plural.
+pub(crate) fn count(number: usize, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }

@@ -14,14 +14,11 @@ use crate::restore::{Pipe, addresses};
 use crate::units;
 
 /// Makes a database a cache with a budget, or an ordinary database again.
-pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
+pub(crate) fn set(set: &Set, value: &str) -> anyhow::Result<ExitCode> {
     const EXAMPLE: &str = "flotilla set cache 1 2gb";
-    let database = set.value.parse::<u8>().ok().filter(|database| *database < DATABASES);
+    let database = value.parse::<u8>().ok().filter(|database| *database < DATABASES);
     let database = database.with_context(|| {
-        format!(
-            "cache: '{}' is no database: give a number from 0 to 15, as in {EXAMPLE}",
-            set.value
-        )
+        format!("cache: '{value}' is no database: give a number from 0 to 15, as in {EXAMPLE}",)
     })?;
     let size = set.size.as_ref();
     let size = size.with_context(|| format!("cache: give a size or off, as in {EXAMPLE}"))?;

@@ -21,8 +21,11 @@ pub(crate) struct Numbers {
     /// Nodes per process.
     #[serde(default = "one")]
     pub(crate) lanes: usize,
-    /// The number of shards.
+    /// The number of shards at the founding.
     pub(crate) shards: usize,
+    /// Whether the cluster begins with the setting `shards auto`.
+    #[serde(default)]
+    pub(crate) auto_shards: bool,
     /// Replicas of each shard.
     pub(crate) replicas: usize,
     /// The first node's port.
@@ -133,7 +136,8 @@ mod tests {
     use super::*;
     use flotilla_shard::NodeId;
 
-    const NUMBERS: Numbers = Numbers { nodes: 3, lanes: 1, shards: 2, replicas: 3, port: 7001 };
+    const NUMBERS: Numbers =
+        Numbers { nodes: 3, lanes: 1, shards: 2, auto_shards: false, replicas: 3, port: 7001 };
 
     #[test]
     fn what_was_written_is_read_back() {

@@ -7,6 +7,7 @@ mod cache;
 mod children;
 mod cluster_file;
 mod command_line;
+mod groups;
 mod inspect;
 mod locate;
 mod members;
@@ -18,6 +19,7 @@ mod read_only;
 mod restore;
 mod serve;
 mod settings;
+mod sharding;
 mod shell;
 mod status;
 mod tls;
@@ -62,6 +64,7 @@ fn main() -> ExitCode {
         Verb::Compare(compare) => migrate::compare::run(&compare),
         Verb::Bench(bench) => flotilla_bench::run(&bench),
         Verb::Plan(plan) => plan::run(&plan),
+        Verb::Groups(asked) => groups::run(&asked),
         Verb::Where(asked) => locate::run(&asked),
         Verb::Inspect(asked) => inspect::run(&asked),
     };

@@ -10,15 +10,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::login::Login;
+use flotilla_shard::Settings;
 
 use crate::arguments::{Leave, Nodes, Set};
 use crate::node::host_and_port;
-use crate::status::{ANSWER_TIMEOUT, IF_MAJORITY_IS_LOST, joined, look_at_founded, progress};
+use crate::sharding::{self, Summary};
+use crate::status::{self, ANSWER_TIMEOUT, IF_MAJORITY_IS_LOST, joined, look_at_founded, progress};
 use crate::units;
 use crate::view::ClusterView;
 
 /// The time limit for retrying a request while the meta shard has no leader that can validate it.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 /// The planner learns of a shard's new leader, or of a restarted node, within this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 /// The interval for polling the cluster's status.
@@ -96,21 +98,25 @@ pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Changes a setting.
+/// Changes a setting, or lists all.
 pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
-    let name = set.name.to_lowercase().replace('_', "-");
+    let (Some(name), Some(value)) = (&set.name, &set.value) else { return list_settings(set) };
+    let name = name.to_lowercase().replace('_', "-");
     if name == "cache" {
-        return crate::cache::set(set);
+        return crate::cache::set(set, value);
     }
     if let Some(extra) = &set.size {
         bail!("{name} takes one value: remove '{extra}', or write the value without spaces");
     }
-    let plain = plain_value(&name, &set.value).map_err(|why| anyhow::anyhow!("{name}: {why}"))?;
+    let plain = plain_value(&name, value).map_err(|why| anyhow::anyhow!("{name}: {why}"))?;
+    if name == "shards" {
+        return sharding::set_shards(set, &plain);
+    }
     let moves = change_setting(&set.at, set.login.read()?, &name, &plain)?;
-    let (value, count) = (&set.value, moves.lines().count());
+    let count = moves.lines().count();
     let unit = match name.as_str() {
         _ if value.contains(char::is_alphabetic) => String::new(),
-        "replace-after" => format!(" seconds (minutes are written {value}m)"),
+        "replace-after" | "split-after" => format!(" seconds (minutes are written {value}m)"),
         "copy-rate" => " bytes per second".to_owned(),
         _ => String::new(),
     };
@@ -123,6 +129,38 @@ pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+fn list_settings(set: &Set) -> anyhow::Result<ExitCode> {
+    let (Cluster { view, login }, mut out) =
+        (Cluster::new(&set.at, set.login.read()?)?, std::io::stdout());
+    match sharding::report(&view, &login).map(|report| Summary::of(&report.sharding)) {
+        Ok(it) => {
+            writeln!(out, "shards: {}\nsplit-after: {}s", it.setting(), it.split_after_ms / 1_000)?;
+        }
+        Err(error) => writeln!(out, "shards, split-after: {error:#}")?,
+    }
+    for (name, value) in setting_values(&view.settings) {
+        let unit = if name == "replace-after" { "s" } else { "" };
+        writeln!(out, "{name}: {}{unit}", value.as_deref().unwrap_or("not set"))?;
+    }
+    let node = view.nodes.iter().find(|node| node.up).context("no node answers")?;
+    for cache in status::ask(&node.address, &login)?.cache.databases {
+        writeln!(out, "cache {}: {}", cache.database, cache.budget)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The settings of the cluster map, by the names and values of `flotilla set`.
+pub(crate) fn setting_values(settings: &Settings) -> [(&'static str, Option<String>); 5] {
+    let either = |is, yes: &str, no: &str| Some(if is { yes } else { no }.to_owned());
+    [
+        ("replicas", settings.replicas.map(|count| count.to_string())),
+        ("replace-after", Some((settings.replace_after_ms / 1_000).to_string())),
+        ("copy-rate", settings.copy_rate.map(|rate| rate.to_string())),
+        ("moves", either(settings.moves, "on", "off")),
+        ("leaders", either(settings.spreads_leaders, "spread", "as-founded")),
+    ]
+}
+
 /// Changes a setting, and waits until the cluster has the value. Returns the resulting moves.
 pub(crate) fn change_setting(
     at: &str,
@@ -130,6 +168,11 @@ pub(crate) fn change_setting(
     name: &str,
     value: &str,
 ) -> anyhow::Result<String> {
+    if name == "split-after" {
+        let request = sharding::request(&["SET", name, value]);
+        return sharding::store(&mut Cluster::new(at, login)?, vec![request])
+            .map(|()| String::new());
+    }
     let wanted = flotilla_server::setting(name, value).map_err(refusal)?;
     let words = ["SET", name, value].map(str::to_owned);
     Cluster::new(at, login)?.request_until(&words, |view| wanted.is_in(&view.settings))
@@ -139,7 +182,7 @@ pub(crate) fn change_setting(
 /// lower case.
 fn plain_value(name: &str, value: &str) -> Result<String, String> {
     Ok(match name {
-        "replace-after" => units::seconds(value)?.to_string(),
+        "replace-after" | "split-after" => units::seconds(value)?.to_string(),
         "copy-rate" => units::bytes(value.strip_suffix("/s").unwrap_or(value))?.to_string(),
         _ => value.to_lowercase(),
     })
@@ -150,9 +193,9 @@ pub(crate) fn refusal(text: String) -> anyhow::Error {
 }
 
 /// A cluster's last known state, and the login for it.
-struct Cluster {
-    view: ClusterView,
-    login: Login,
+pub(crate) struct Cluster {
+    pub(crate) view: ClusterView,
+    pub(crate) login: Login,
 }
 
 impl Cluster {
@@ -160,12 +203,12 @@ impl Cluster {
         Self::new(&nodes.at, nodes.login.read()?)
     }
 
-    fn new(at: &str, login: Login) -> anyhow::Result<Self> {
+    pub(crate) fn new(at: &str, login: Login) -> anyhow::Result<Self> {
         Ok(Self { view: look_at_founded(at, &login)?, login })
     }
 
     /// Waits briefly and refreshes the view. Asks any node, since the original one may have left.
-    fn look(&mut self) {
+    pub(crate) fn look(&mut self) {
         thread::sleep(LOOK_EVERY);
         let mut nodes: Vec<_> = self.view.nodes.iter().collect();
         nodes.sort_by_key(|node| (!node.up, !self.view.is_active(node.id)));
@@ -201,9 +244,9 @@ impl Cluster {
     }
 
     /// Submits a request to the meta shard's leader. Returns the resulting moves, one per line.
-    fn request(&mut self, words: &[String]) -> anyhow::Result<String> {
+    pub(crate) fn request(&mut self, words: &[impl AsRef<[u8]>]) -> anyhow::Result<String> {
         let mut command = vec![&b"FLOTILLA"[..], b"CHANGE"];
-        command.extend(words.iter().map(String::as_bytes));
+        command.extend(words.iter().map(AsRef::as_ref));
         let began = Instant::now();
         let no_leader =
             || format!("shard 0 has no leader: start more nodes; {IF_MAJORITY_IS_LOST}");
@@ -212,7 +255,7 @@ impl Cluster {
                 || (text.contains("can't leave now") && began.elapsed() < REPORTED_WITHIN)
         };
         loop {
-            let leader = self.view.shards.first().and_then(|meta| meta.leader);
+            let leader = self.view.meta_leader();
             let reply = leader.with_context(no_leader).and_then(|node| {
                 self.login.connect(&self.view.address(node), 5 * ANSWER_TIMEOUT)?.command(&command)
             });

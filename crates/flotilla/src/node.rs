@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use flotilla_server::{Config, LinkSecrets, NodeOptions, PortSetting, StorageOptions};
+use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, NodeId, Site, partitions};
 
 use crate::arguments::{NodeFlags, NodeOfUp, Run, Sizes};
@@ -132,7 +133,8 @@ pub(crate) fn run_of_up(run: &NodeOfUp) -> anyhow::Result<ExitCode> {
         .with_context(|| format!("there is no {}", run.cluster.display()))?;
     let first = run.node.first().and_then(|node| file.layout.address(NodeId(*node)));
     let (password, site) = (run.password.hash()?, site_of(first.unwrap_or_default()));
-    let options = NodeOptions { password, site, ..node_options(run.sizes) };
+    let first_shards = file.numbers.auto_shards.then_some(ShardCount::Auto);
+    let options = NodeOptions { password, site, first_shards, ..node_options(run.sizes) };
     let nodes = run.node.iter().zip(&run.data).map(|(&node, data)| Config {
         layout: file.layout.clone(),
         me: NodeId(node),

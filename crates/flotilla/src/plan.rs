@@ -60,7 +60,7 @@ impl Known {
 
     fn running(at: &str, login: &Login) -> anyhow::Result<Self> {
         let view = status::look_at_founded(at, login)?;
-        let data = view.shards.iter().filter(|shard| shard.id != 0);
+        let data = view.shards.iter().filter(|shard| shard.slots > 0);
         let nodes = data.map(|shard| {
             (ShardId(shard.id), shard.replicas.iter().map(|replica| replica.node).collect())
         });

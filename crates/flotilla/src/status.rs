@@ -16,6 +16,7 @@ use flotilla_server::{MoveStatus, Status as NodeSays};
 use flotilla_shard::MemberState;
 
 use crate::arguments::Status;
+use crate::sharding::{self, Summary};
 use crate::upgrade::standing;
 use crate::view::{ClusterView, NodeView, ShardView};
 
@@ -41,15 +42,23 @@ pub(crate) fn run(status: &Status) -> anyhow::Result<ExitCode> {
     if status.watch {
         return watch(status, &login);
     }
-    let view = loop {
+    let mut view = loop {
         let looked = look_for_a_moment(&status.at, &login);
         if looked.as_ref().is_ok_and(ClusterView::is_well) || Instant::now() >= until {
             break looked?;
         }
         thread::sleep(WAIT_EVERY);
     };
+    add_sharding(&mut view, &login);
     show(&view, status.json)?;
     Ok(if view.is_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Adds the placement of keys if a node tells it. Returns whether the user may ask for it.
+fn add_sharding(view: &mut ClusterView, login: &Login) -> bool {
+    let report = sharding::report(view, login);
+    view.sharding = report.as_ref().ok().map(|report| Summary::of(&report.sharding));
+    !report.is_err_and(|error| error.is::<Refused>())
 }
 
 fn show(view: &ClusterView, json: bool) -> anyhow::Result<()> {
@@ -61,9 +70,12 @@ fn show(view: &ClusterView, json: bool) -> anyhow::Result<()> {
 /// watching continues without the original node.
 fn watch(status: &Status, login: &Login) -> anyhow::Result<ExitCode> {
     let (mut view, mut shown) = (look_for_a_moment(&status.at, login)?, None);
+    let mut may_ask = true;
     loop {
+        may_ask = may_ask && add_sharding(&mut view, login);
+        let keys = (view.epoch, view.sharding.clone());
         let states = view.nodes.iter().map(|it| (it.id, it.state, it.up, it.ready, it.leads.len()));
-        let news = Some((states.collect::<Vec<_>>(), progress(&view)));
+        let news = Some((states.collect::<Vec<_>>(), progress(&view), keys));
         if news != shown {
             if std::io::stdout().is_terminal() && !status.json {
                 // Clears the screen.
@@ -248,6 +260,9 @@ fn tables(view: &ClusterView) -> String {
     } else {
         format!("cluster {}, epoch {}\n", view.cluster, view.epoch)
     };
+    if let Some(sharding) = &view.sharding {
+        let _ = writeln!(out, "{}", sharding.line());
+    }
     let is_upgrading = view.nodes.iter().any(|node| node.up && node.known_level > view.level);
     if is_upgrading && !view.cluster.is_empty() {
         let _ = writeln!(out, "{}", standing(view));
@@ -325,9 +340,15 @@ fn nodes(view: &ClusterView) -> Table {
 fn shards(view: &ClusterView) -> Table {
     let mut table = table(["shard", "slots", "keys", "leader", "term", "commit", "replicas (lag)"]);
     for shard in &view.shards {
+        let is_surplus = view.sharding.as_ref().is_some_and(|it| shard.id > it.shards);
+        let state = match (is_surplus, shard.slots, shard.keys) {
+            (false, ..) => "",
+            (true, 0, 0) => " (spare)",
+            (true, ..) => " (emptying)",
+        };
         table.add_row([
             shard_name(shard.id),
-            shard.slots.to_string(),
+            format!("{}{state}", shard.slots),
             shard.keys.to_string(),
             shard.leader.map_or_else(|| "none".to_owned(), |node| format!("node {node}")),
             shard.term.to_string(),

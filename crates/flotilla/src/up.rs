@@ -82,6 +82,7 @@ fn asked(up: &Up) -> Numbers {
         nodes,
         lanes,
         shards: up.shards.unwrap_or(DEFAULT_SHARDS),
+        auto_shards: up.shards.is_none(),
         replicas: up.replicas.unwrap_or(DEFAULT_REPLICAS.min(processes)),
         port: up.port.unwrap_or(DEFAULT_PORT),
     }
@@ -106,10 +107,14 @@ impl ClusterFile {
         if same {
             return Ok(self);
         }
+        let advice = match up.shards.filter(|shards| *shards != has.shards) {
+            Some(shards) => format!("; `flotilla set shards {shards}` changes a running cluster"),
+            None => String::new(),
+        };
         bail!(
             "the cluster in {data} was created with different options: --nodes {} --lanes {} \
              --shards {} --replicas {} --port {}; use these options or none, choose another \
-             directory with --data, or remove {data} and everything in it",
+             directory with --data, or remove {data} and everything in it{advice}",
             has.nodes,
             has.lanes,
             has.shards,

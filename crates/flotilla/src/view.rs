@@ -7,6 +7,8 @@ use flotilla_server::{MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status
 use flotilla_shard::{MemberState, Settings, ShardId, Slot, SlotMap, SlotMapError};
 use serde::Serialize;
 
+use crate::sharding::Summary;
+
 /// The whole cluster.
 #[derive(Debug, Serialize)]
 pub(crate) struct ClusterView {
@@ -26,6 +28,8 @@ pub(crate) struct ClusterView {
     pub(crate) moves: Vec<MoveStatus>,
     /// The reasons why the planner does less than an operator may expect.
     pub(crate) planner_notes: Vec<String>,
+    /// The placement of keys. Only `status` asks for it, and the user may lack the permission.
+    pub(crate) sharding: Option<Summary>,
 }
 
 /// One node.
@@ -153,14 +157,25 @@ impl ClusterView {
         let shards: Vec<_> = shard_ids(said).map(|shard| ShardView::merge(shard, said)).collect();
         Self {
             cluster,
-            epoch: newest.map_or(0, |status| status.epoch),
+            epoch: newest_slots(said).map_or(0, |status| status.epoch),
             level: said.values().map(|status| status.level).max().unwrap_or(0),
             nodes: nodes.iter().map(|node| NodeView::merge(node, said, &shards)).collect(),
             shards,
             settings: newest.map(|status| status.settings).unwrap_or_default(),
             moves,
             planner_notes: said.values().flat_map(|it| it.planner_notes.clone()).collect(),
+            sharding: None,
         }
+    }
+
+    /// The node that leads shard 0.
+    pub(crate) fn meta_leader(&self) -> Option<u32> {
+        self.shards.first()?.leader
+    }
+
+    /// Whether keys have ever moved between shards. Until then, each key is in its slot's shard.
+    pub(crate) fn has_moved_keys(&self) -> bool {
+        self.epoch > 1
     }
 
     /// Whether a node is a member and is not leaving.
@@ -249,9 +264,14 @@ impl ClusterView {
 /// The mask for the bits of an incarnation that count starts. The higher bits number the disk.
 const STARTS: u64 = u32::MAX as u64;
 
-/// The node with the newest maps. A node that has left knows only itself.
+/// The node with the newest cluster map. A node that has left knows only itself.
 fn newest(said: &BTreeMap<u32, Status>) -> Option<&Status> {
-    said.values().max_by_key(|status| (status.epoch, status.map_version, status.nodes.len()))
+    said.values().max_by_key(|status| (status.epoch > 0, status.map_version, status.nodes.len()))
+}
+
+/// The node with the newest slot map, among those that know all shards.
+fn newest_slots(said: &BTreeMap<u32, Status>) -> Option<&Status> {
+    said.values().max_by_key(|status| (status.shards.len(), status.epoch))
 }
 
 fn shard_ids(said: &BTreeMap<u32, Status>) -> impl Iterator<Item = u32> {
@@ -330,7 +350,8 @@ impl ShardView {
             })
             .unwrap_or_default();
         members.sort_unstable();
-        let ranges = views.iter().map(|view| view.ranges.clone()).max().unwrap_or_default();
+        let owner = newest_slots(said).and_then(|it| it.shards.iter().find(|it| it.id == shard));
+        let ranges = owner.map(|view| view.ranges.clone()).unwrap_or_default();
         let lead = replicas.iter().find(|(node, _)| Some(*node) == leader);
         Self {
             id: shard,
@@ -437,6 +458,15 @@ mod tests {
         assert_eq!(view.nodes[1].leads, [1]);
         assert!(view.nodes[1].up && !view.nodes[2].up);
         assert_eq!(shard.replicas[2].role, "unknown");
+    }
+
+    #[test]
+    fn the_slots_are_those_of_the_newest_map() {
+        let mut emptied = Status { epoch: 2, ..status(1, "leader", 2) };
+        emptied.shards[0].ranges.clear();
+        let behind = Status { epoch: 1, map_version: 9, ..status(2, "follower", 2) };
+        let view = ClusterView::merge(&BTreeMap::from([(1, emptied), (2, behind)]));
+        assert_eq!((view.epoch, view.shards[0].slots), (2, 0));
     }
 
     /// A rolling restart that goes on while a node still catches up loses the majority.

@@ -4,7 +4,7 @@ use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
 use flotilla_shard::Settings;
 
-use crate::members::change_setting;
+use crate::members::{change_setting, setting_values};
 use crate::status::look_at_founded;
 
 /// The settings that would start a cluster's planner.
@@ -45,22 +45,12 @@ pub(super) fn restore(
 
 /// The saved settings that the cluster lacks, by the names and values of `flotilla set`.
 fn differences(saved: &Settings, present: &Settings) -> Vec<(&'static str, String)> {
-    let words = |settings: &Settings| {
-        let either = |is, yes: &str, no: &str| Some(if is { yes } else { no }.to_owned());
-        [
-            ("replicas", settings.replicas.map(|count| count.to_string())),
-            ("replace-after", Some((settings.replace_after_ms / 1_000).to_string())),
-            ("copy-rate", settings.copy_rate.map(|rate| rate.to_string())),
-            ("moves", either(settings.moves, "on", "off")),
-            ("leaders", either(settings.spreads_leaders, "spread", "as-founded")),
-        ]
-    };
     let mut saved = *saved;
     // No operator has chosen these values, so they are not passed on.
     if has_no_planner(&saved) {
         (saved.moves, saved.spreads_leaders) = (present.moves, present.spreads_leaders);
     }
-    let pairs = words(&saved).into_iter().zip(words(present));
+    let pairs = setting_values(&saved).into_iter().zip(setting_values(present));
     let differing = pairs.filter(|(saved, present)| saved != present);
     differing.filter_map(|((name, value), _)| Some((name, value?))).collect()
 }
