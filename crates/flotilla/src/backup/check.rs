@@ -62,14 +62,17 @@ pub(crate) fn check(directory: &Path, progress: &mut Progress) -> anyhow::Result
             bail!("{name} is intact but does not match the backup's manifest");
         }
     }
-    check_slots(&manifest.shards)?;
+    check_slots(&manifest)?;
     Ok(manifest)
 }
 
-/// Checks that every slot belongs to exactly one shard.
-pub(crate) fn check_slots(shards: &[ShardCopy]) -> anyhow::Result<()> {
+/// Checks that every slot belongs to exactly one shard, unless the manifest resolves conflicts.
+pub(crate) fn check_slots(manifest: &Manifest) -> anyhow::Result<()> {
+    if manifest.owners.is_some() {
+        return Ok(());
+    }
     let mut owners = vec![0_u32; usize::from(SLOTS)];
-    for shard in shards {
+    for shard in &manifest.shards {
         for slot in shard.slots()? {
             let owners = owners.get_mut(usize::from(slot));
             *owners.context("a shard of the backup has a slot out of range")? += 1;

@@ -5,11 +5,15 @@
 //! indexes are always consistent. Otherwise the backup makes a *cut*: it briefly pauses the clients
 //! of all nodes, waits for the open transactions to end, and starts the snapshots of all shards at
 //! once. The pause only makes success likely; the same consistency check decides.
+//!
+//! A move of keys switches their owner in a transaction (P14). So consistent copies own each key
+//! exactly once, provided that no shard was added and left out.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use flotilla_shard::META;
 
 use super::fetch::{Answer, post};
 use super::{Sources, Task, answering};
@@ -61,6 +65,22 @@ impl Task<'_> {
         Ok(open.is_empty())
     }
 
+    /// Whether these indexes are known to cover all data shards that exist by now.
+    pub(super) fn has_all_shards(&self, indexes: &Indexes) -> anyhow::Result<bool> {
+        let (until, mut end) = (Instant::now() + APPLIED_WITHIN, u64::MAX);
+        while Instant::now() < until {
+            let view = self.look()?;
+            let [meta, shards @ ..] = &view.shards[..] else { break };
+            // Shard 0 commits each added shard, so a node that is up to date lists them all.
+            end = Sources::of(&view, META.0).map_or(end, |sources| sources.from.min(end));
+            if answering(meta).any(|replica| replica.applied >= end) {
+                return Ok(shards.iter().all(|shard| indexes.contains_key(&shard.id)));
+            }
+            std::thread::sleep(LOOK_EVERY);
+        }
+        Ok(false)
+    }
+
     /// Makes a cut, lengthening the pause until the open transactions end within it.
     pub(super) fn cut(&self) -> anyhow::Result<Cut> {
         let (until, mut pause) = (Instant::now() + CUT_WITHIN, PAUSE_FIRST);
@@ -101,6 +121,7 @@ impl Task<'_> {
             }
         }
         ensure!(self.are_consistent(&cut.indexes)?, "a transaction began during the pause");
+        ensure!(self.has_all_shards(&cut.indexes)?, "shards are being added, or shard 0 is down");
         Ok(cut)
     }
 

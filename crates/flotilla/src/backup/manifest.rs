@@ -12,10 +12,12 @@ use flotilla_shard::Settings;
 use flotilla_storage::SnapshotFile;
 use serde::{Deserialize, Serialize};
 
+use super::owners::Owners;
+
 /// The manifest's file name.
 pub(crate) const FILE: &str = "manifest.json";
 /// The format version of the manifest and of the files that it lists. Format 1 is the same without
-/// `users`, `settings` and `warnings`.
+/// `users`, `settings`, `owners` and `warnings`.
 const FORMAT: u64 = 2;
 
 /// The description of a backup. 64-bit values other than counts are in hex, because many JSON
@@ -43,12 +45,15 @@ pub(crate) struct Manifest {
     /// The function libraries as `FUNCTION RESTORE` takes them, in hex; left out if there are none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) functions: String,
-    /// The copy of shard 0, if that shard has users.
+    /// The copy of shard 0, if that shard has users, caches or groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) users: Option<ShardCopy>,
     /// The settings of `flotilla set`; a cluster of feature level 0 has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) settings: Option<Settings>,
+    /// Only if data directories end on different sides of a move: the keys that each copy owns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) owners: Option<Owners>,
     /// For a backup from data directories: the data that may be missing or surplus, a line each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
@@ -139,6 +144,7 @@ impl Manifest {
             functions: String::new(),
             users: None,
             settings: None,
+            owners: None,
             warnings: Vec::new(),
             checksum: String::new(),
         }

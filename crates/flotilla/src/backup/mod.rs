@@ -5,7 +5,8 @@
 //! majority of the shard's voters reported after the backup began. Every write acknowledged by then
 //! is in the log of one of these voters, and therefore in the snapshot. Each snapshot is read back
 //! from disk and verified before the next shard is requested. If the snapshots may split a
-//! transaction, all shards are copied again from one point in time ([`consistent`]).
+//! transaction or a move of keys, all shards are copied again from one point in time
+//! ([`consistent`]).
 //!
 //! Without a majority, [`from_data`] makes the same files from the directories of stopped nodes.
 
@@ -15,6 +16,7 @@ mod fetch;
 mod folder;
 mod from_data;
 mod manifest;
+mod owners;
 mod users;
 
 use std::fs::File;
@@ -29,7 +31,7 @@ use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::Audited;
 use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
-use flotilla_shard::{META, Slot, slot_of};
+use flotilla_shard::META;
 use flotilla_storage::SnapshotFile;
 
 use self::consistent::{Cut, Indexes};
@@ -37,12 +39,13 @@ use self::fetch::{Refused, SnapshotRequest, fetch};
 use self::folder::{Folder, settle};
 use crate::arguments::Backup;
 use crate::restore::Pipe;
+use crate::sharding;
 use crate::status::{IF_MAJORITY_IS_LOST, look_at_founded, table};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
 pub(crate) use self::check::{check, read_through};
 pub(crate) use self::manifest::{Manifest, ShardCopy};
-pub(crate) use self::users::{User, read_documents};
+pub(crate) use self::users::{Documents, User, read_documents};
 
 /// The backup fails if no replica of a shard supplies a snapshot within this time.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -168,7 +171,7 @@ impl<'a> Task<'a> {
             if let Some(manifest) = self.copy_all(view, &cut, progress)? {
                 return Ok(manifest);
             }
-            progress.say("transactions span several shards: all shards are copied at one moment");
+            progress.say("transactions or moves span shards: all shards are copied at one moment");
             cut = self.cut()?;
         }
         bail!("nodes lost their snapshots {CUTS_MAX} times: try again when all nodes are up")
@@ -189,7 +192,7 @@ impl<'a> Task<'a> {
     }
 
     /// Copies all data shards one by one, using the cut's snapshots if there are any. Returns
-    /// `None` as soon as the copies may split a transaction.
+    /// `None` as soon as the copies may split a transaction or a move.
     fn copy_all(
         &self,
         view: &ClusterView,
@@ -199,18 +202,13 @@ impl<'a> Task<'a> {
         let began_ms = wall_ms();
         let mut manifest = Manifest::new(&view.cluster, &random_id()?, 0, began_ms);
         let mut seeds = Vec::new();
-        let Slot(marked) = slot_of(RESTORE_MARK);
-        let has_mark = |shard: &&ShardView| {
-            shard.ranges.iter().any(|&(first, last)| (first..=last).contains(&marked))
-        };
-        let mut shards: Vec<_> = view.shards.iter().filter(|shard| shard.id != 0).collect();
-        shards.sort_by_key(|shard| !has_mark(shard));
+        let shards = self.shards_to_copy(view, cut);
         // Feature level 0 has no transactions, and a single shard is always consistent.
         let may_split = view.level > 0 && shards.len() > 1;
         let mut indexes = Indexes::new();
         for shard in shards {
-            let (copy, seed) = self.copy(shard.id, cut, progress)?;
-            indexes.insert(shard.id, copy.index);
+            let (copy, seed) = self.copy(shard, cut, progress)?;
+            indexes.insert(shard, copy.index);
             let is_of_cut = indexes.iter().all(|(of, at)| cut.indexes.get(of) == Some(at));
             if may_split && !is_of_cut && !self.are_consistent(&indexes).unwrap_or(false) {
                 return Ok(None);
@@ -226,6 +224,13 @@ impl<'a> Task<'a> {
             seeds.push(seed);
             manifest.shards.push(copy);
         }
+        // Keys may have moved to a shard that was added after the listing.
+        if view.level > 0
+            && indexes != cut.indexes
+            && !self.has_all_shards(&indexes).unwrap_or(false)
+        {
+            return Ok(None);
+        }
         let seed = *seeds.first().context("the cluster has no shard with keys")?;
         if seeds.iter().any(|other| *other != seed) {
             bail!(
@@ -233,10 +238,22 @@ impl<'a> Task<'a> {
             );
         }
         manifest.shards.sort_by_key(|copy| copy.shard);
-        check::check_slots(&manifest.shards)?;
+        check::check_slots(&manifest)?;
         manifest.hash_seed = manifest::hex(seed);
         manifest.ended = utc(wall_ms());
         Ok(Some(manifest))
+    }
+
+    /// The data shards, beginning with the owner of [`RESTORE_MARK`]. A cut may know added shards.
+    fn shards_to_copy(&self, view: &ClusterView, cut: &Cut) -> Vec<u32> {
+        let listed = view.shards.iter().map(|shard| shard.id).filter(|shard| *shard != META.0);
+        let mut shards: Vec<u32> = listed.chain(cut.indexes.keys().copied()).collect();
+        let report = view.has_moved_keys().then(|| sharding::report(view, &self.login).ok());
+        let map = report.flatten().map(|it| it.sharding.map).or_else(|| view.slot_map().ok());
+        let marked = map.and_then(|map| map.owner_of(RESTORE_MARK)).map(|shard| shard.0);
+        shards.sort_by_key(|shard| (Some(*shard) != marked, *shard));
+        shards.dedup();
+        shards
     }
 
     /// Copies the function libraries.

@@ -1,11 +1,12 @@
-//! The users of a backup, and its settings of eviction. They stay in a snapshot of shard 0, so that
-//! the manifest, which `--json` prints, has no password hashes.
+//! The users of a backup, its settings of eviction and its groups. They stay in a snapshot of shard
+//! 0, so that the manifest, which `--json` prints, has no password hashes.
 
 use std::path::Path;
 
 use anyhow::Context as _;
 use flotilla_kv::cache_settings::CacheSettings;
 use flotilla_kv::{DocumentKind, Restorer};
+use flotilla_shard::sharding::{Sharding, from_json};
 use flotilla_storage::SnapshotReader;
 
 use super::folder::Folder;
@@ -19,7 +20,16 @@ pub(crate) struct User {
     pub(crate) rules: Vec<u8>,
 }
 
-/// Adds the copy of shard 0 to the manifest, or removes its file if the shard has neither.
+/// The parts of shard 0 that a restore sets.
+#[derive(Default)]
+pub(crate) struct Documents {
+    pub(crate) users: Vec<User>,
+    pub(crate) cache: CacheSettings,
+    /// The placement of keys, if it has groups, forbidden prefixes or its own `split-after`.
+    pub(crate) sharding: Option<Sharding>,
+}
+
+/// Adds the copy of shard 0 to the manifest, or removes its file if a restore needs none of it.
 pub(super) fn keep_if_any(
     folder: &Folder,
     meta: ShardCopy,
@@ -27,20 +37,17 @@ pub(super) fn keep_if_any(
 ) -> anyhow::Result<()> {
     let name = meta.file.clone();
     manifest.users = Some(meta);
-    let (users, cache) = read_documents(folder.path(), manifest)?;
-    if users.is_empty() && !cache.evicts() {
+    let Documents { users, cache, sharding } = read_documents(folder.path(), manifest)?;
+    if users.is_empty() && !cache.evicts() && sharding.is_none() {
         manifest.users = None;
         folder.remove(&name)?;
     }
     Ok(())
 }
 
-/// Reads the users and the settings of eviction of the backup in `directory`.
-pub(crate) fn read_documents(
-    directory: &Path,
-    manifest: &Manifest,
-) -> anyhow::Result<(Vec<User>, CacheSettings)> {
-    let Some(ShardCopy { file, .. }) = &manifest.users else { return Ok(Default::default()) };
+/// Reads the documents of the backup in `directory`.
+pub(crate) fn read_documents(directory: &Path, manifest: &Manifest) -> anyhow::Result<Documents> {
+    let Some(ShardCopy { file, .. }) = &manifest.users else { return Ok(Documents::default()) };
     let damaged = || format!("{file} is damaged");
     let mut disk = ReadOnly::new(directory);
     let (_, reader) = SnapshotReader::open(&mut disk, file)?;
@@ -52,5 +59,14 @@ pub(crate) fn read_documents(
     let meta = restorer.finish().with_context(damaged)?;
     let users = meta.documents().into_iter().flat_map(|it| it.iter(DocumentKind::Users));
     let users = users.map(|(name, rules)| User { name: name.to_vec(), rules: rules.to_vec() });
-    Ok((users.collect(), meta.documents().map(CacheSettings::of).unwrap_or_default()))
+    let cache = meta.documents().map(CacheSettings::of).unwrap_or_default();
+    let sharding = meta.documents().and_then(|it| it.sharding().1);
+    let sharding = sharding.map(|bytes| from_json(bytes).with_context(damaged)).transpose()?;
+    Ok(Documents { users: users.collect(), cache, sharding: sharding.filter(has_choices) })
+}
+
+fn has_choices(sharding: &Sharding) -> bool {
+    !sharding.groups.is_empty()
+        || !sharding.forbidden.is_empty()
+        || sharding.split_after_ms != Sharding::founded(sharding.map.clone()).split_after_ms
 }

@@ -3,9 +3,10 @@
 //! The keys are sent as ordinary commands over many connections, so the new cluster may have any
 //! number of nodes and shards. The restore verifies the backup, sets a marker key in the cluster,
 //! writes the keys, reads every key back for comparison, and only then deletes the marker. The
-//! settings come before the keys, and eviction and the users after them.
+//! settings and groups come before the keys, and eviction and the users after them.
 
 mod batch;
+mod groups;
 mod mark;
 mod parts;
 mod pipe;
@@ -24,6 +25,7 @@ use std::thread;
 use anyhow::{Context as _, anyhow, bail};
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
+use flotilla_kv::KeySums;
 use flotilla_resp::Value;
 use serde_json::json;
 
@@ -34,7 +36,7 @@ pub(crate) use self::pipe::{Pipe, Requests};
 use self::users::Users;
 use self::write::{Tally, compare, write};
 use crate::arguments::Restore;
-use crate::backup::{Manifest, check, read_documents, read_through, warnings};
+use crate::backup::{Documents, Manifest, check, read_documents, read_through, warnings};
 use crate::status::look_at_founded;
 
 /// An operation on a batch: writing or comparing.
@@ -49,12 +51,15 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let login = restore.login.read()?;
     let addresses = addresses(&restore.at, &login)?;
     let mut pipe = Pipe::new(addresses.clone(), login.clone(), 0);
-    let (users, cache) = read_documents(&restore.from, &manifest)?;
+    let Documents { users, cache, sharding } = read_documents(&restore.from, &manifest)?;
     let users = if restore.without_users { Vec::new() } else { users };
     let users = Users::check(users, &login, &mut pipe)?;
     let mark = Mark::set(&mut pipe, &manifest, restore.again)?;
     if let Some(saved) = &manifest.settings {
         settings::restore(saved, &addresses.join(","), &login, &mut progress)?;
+    }
+    if let Some(saved) = &sharding {
+        groups::restore(saved, &addresses.join(","), &login, &mut progress);
     }
     let task = Task {
         manifest: &manifest,
@@ -66,7 +71,7 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let written = task.pass("written", write, &mut progress)?;
     progress.say(&format!("written: {} keys", written.there.keys));
     let found = task.pass("compared", compare, &mut progress)?;
-    if found.there.with(found.expired) != totals {
+    if found.there.with(found.expired).with(found.superseded) != totals {
         bail!("verification failed: the restored data does not match the backup's digest");
     }
     if let Some(functions) = manifest.functions()? {
@@ -147,7 +152,7 @@ impl Task<'_> {
         let to_do = Mutex::new(to_do);
         let (sum, failed) = (Mutex::new(Tally::default()), AtomicBool::new(false));
         let all = self.manifest.totals()?.keys;
-        thread::scope(|scope| {
+        let superseded = thread::scope(|scope| {
             let workers: Vec<_> = (0..self.connections)
                 .map(|first| {
                     let (to_do, sum, failed) = (&to_do, &sum, &failed);
@@ -172,7 +177,7 @@ impl Task<'_> {
             }
             fed
         })?;
-        Ok(*lock(&sum))
+        Ok(Tally { superseded, ..*lock(&sum) })
     }
 
     /// Works on batches until there are no more.
@@ -192,15 +197,23 @@ impl Task<'_> {
         }
     }
 
-    /// Reads all shards and hands out their keys in batches.
-    fn feed(&self, send: &mut dyn FnMut(Batch) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let mut batch = Batch::default();
+    /// Reads all shards and hands out their keys in batches. Returns the sums of superseded keys.
+    fn feed(&self, send: &mut dyn FnMut(Batch) -> anyhow::Result<()>) -> anyhow::Result<KeySums> {
+        let (mut batch, mut superseded) = (Batch::default(), KeySums::default());
+        let owners = self.manifest.owners.as_ref();
         for shard in &self.manifest.shards {
             read_through(self.directory, &shard.file, &mut |_, _| (), &mut |item| {
+                if owners.is_some_and(|it| it.is_superseded(shard.shard, item.key())) {
+                    superseded.add_item(item);
+                    return Ok(());
+                }
                 if batch.push(item) { send(std::mem::take(&mut batch)) } else { Ok(()) }
             })?;
         }
-        if batch.items.is_empty() { Ok(()) } else { send(batch) }
+        if !batch.items.is_empty() {
+            send(batch)?;
+        }
+        Ok(superseded)
     }
 }
 

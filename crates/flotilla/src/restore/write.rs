@@ -22,6 +22,8 @@ pub(crate) struct Tally {
     pub(crate) expiring_keys: u64,
     /// Keys that were skipped or missing because they had expired.
     pub(crate) expired: KeySums,
+    /// Keys that were skipped because the backup has the shard to which they have moved.
+    pub(crate) superseded: KeySums,
 }
 
 impl Tally {
@@ -31,6 +33,7 @@ impl Tally {
             there: self.there.with(other.there),
             expiring_keys: self.expiring_keys + other.expiring_keys,
             expired: self.expired.with(other.expired),
+            superseded: self.superseded.with(other.superseded),
         }
     }
 

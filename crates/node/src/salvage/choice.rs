@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use flotilla_raft::{
     Configuration, Entry, EntryKind, Index, Recovered, ReplicaId, SnapshotMeta, Term,
 };
-use flotilla_shard::FoundingReplica;
 
 use super::replay::has_commands;
 
@@ -95,7 +94,7 @@ impl<'a> ReplicaLog<'a> {
 
 impl Route {
     /// The route of a shard that has no entries.
-    pub(super) fn empty(founders: &[FoundingReplica]) -> Self {
+    pub(super) fn empty(founders: &[ReplicaId]) -> Self {
         let mut route = Self::default();
         route.snapshot.configuration = route.configuration(founders);
         route
@@ -117,14 +116,12 @@ impl Route {
     }
 
     /// The newest configuration.
-    pub(super) fn configuration(&self, founders: &[FoundingReplica]) -> Configuration {
+    pub(super) fn configuration(&self, founders: &[ReplicaId]) -> Configuration {
         let mut changes = self.entries.iter().filter(|it| it.kind == EntryKind::Configuration);
         match changes.next_back().and_then(|entry| Configuration::decode(entry.payload.bytes())) {
             Some(configuration) => configuration,
             None if self.snapshot.index > Index(0) => self.snapshot.configuration.clone(),
-            None => Configuration::of_voters(
-                founders.iter().filter(|it| it.voter).map(|it| ReplicaId(it.id)),
-            ),
+            None => Configuration::of_voters(founders.iter().copied()),
         }
     }
 

@@ -17,7 +17,7 @@ mod transactions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::Machine;
-use flotilla_raft::{Index, Recovered, SnapshotMeta};
+use flotilla_raft::{Index, Recovered, ReplicaId, SnapshotMeta};
 use flotilla_shard::{
     ClusterId, ClusterMap, FEATURE_LEVEL, FoundingRecord, META, Membership, Settings, ShardId,
 };
@@ -128,11 +128,12 @@ impl Salvage {
         let (shards, partial) = (BTreeMap::new(), Vec::new());
         let mut salvage = Self { record, map, shards, partial, last_table: None };
         let mut histories = BTreeMap::new();
-        let members =
-            salvage.map.membership.clone().unwrap_or_else(|| Membership::founded(&salvage.record));
-        for (shard, _) in members.placements() {
+        for shard in (0..).map(ShardId) {
+            // The log of shard 0 may name more shards than the nodes' states.
+            let Some(founders) = salvage.first_voters(&states, shard) else { break };
             let logs = replica_logs(directories, &states, shard);
-            histories.extend(salvage.add_shard(shard, &logs, files).map(|it| (shard, it)));
+            histories
+                .extend(salvage.add_shard(shard, &founders, &logs, files).map(|it| (shard, it)));
         }
         let mut resolution = transactions::resolve(&histories, may_cut_back);
         for (shard, history) in &histories {
@@ -192,10 +193,22 @@ impl Salvage {
         &self.partial
     }
 
+    /// The voters of a shard whose log names none. `None` if the cluster has no such shard.
+    fn first_voters(&self, states: &[NodeState], shard: ShardId) -> Option<Vec<ReplicaId>> {
+        if !self.record.replicas_of(shard).is_empty() {
+            return Some(founders(&self.record, shard));
+        }
+        // The map may name later voters, but the logs of a majority of them would name them too.
+        let placed = || Some(&self.map.membership.as_ref()?.placement(shard)?.replicas);
+        let ids = states.iter().find_map(|it| it.first_voters.get(&shard)).or_else(placed)?;
+        Some(ids.iter().copied().map(ReplicaId).collect())
+    }
+
     /// Adds a shard by the best route that can be replayed. Returns `None` if there is none.
     fn add_shard(
         &mut self,
         shard: ShardId,
+        founders: &[ReplicaId],
         logs: &[ReplicaLog<'_>],
         files: &mut dyn SnapshotFiles,
     ) -> Option<ShardHistory> {
@@ -205,7 +218,7 @@ impl Salvage {
         let Some((route, Replayed { table, history, start_clock_ms })) =
             replayer.replay_best(choice::routes(logs), &mut damage)
         else {
-            let route = Route::empty(self.record.replicas_of(shard));
+            let route = Route::empty(founders);
             self.shards.insert(shard, SalvagedShard { damage, route, ..SalvagedShard::default() });
             return None;
         };
@@ -219,7 +232,7 @@ impl Salvage {
             )),
             None => damage.clear(),
         }
-        let configuration = route.configuration(self.record.replicas_of(shard));
+        let configuration = route.configuration(founders);
         let found: BTreeSet<_> = logs.iter().filter_map(|log| log.id).collect();
         let count =
             |voters: &[_]| (voters.iter().filter(|it| found.contains(it)).count(), voters.len());
@@ -266,6 +279,11 @@ fn founding_record(
         states.push(state);
     }
     Ok((first.ok_or(SalvageError::NoDirectory)?.1, states))
+}
+
+/// The voters of a shard in the founding record.
+fn founders(record: &FoundingRecord, shard: ShardId) -> Vec<ReplicaId> {
+    record.replicas_of(shard).iter().filter(|it| it.voter).map(|it| ReplicaId(it.id)).collect()
 }
 
 /// The logs of a shard in all directories.

@@ -152,7 +152,7 @@ impl Logs {
         let log = |((shard, entries), end): ((&ShardId, &Vec<Entry>), u64)| {
             let start = self.snapshots.get(shard).map(|it| it.0).filter(|it| *it <= end);
             let (before, entries) = entries[..end as usize].split_at(start.unwrap_or(0) as usize);
-            let configuration = Route::default().configuration(self.record.replicas_of(*shard));
+            let configuration = Route::default().configuration(&founders(&self.record, *shard));
             let of =
                 |last: &Entry| SnapshotMeta { index: last.index, term: last.term, configuration };
             let snapshot = before.last().map(of).unwrap_or_default();

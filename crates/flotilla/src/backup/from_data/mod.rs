@@ -20,6 +20,7 @@ use flotilla_storage::SnapshotWriter;
 
 use self::directories::Directories;
 use super::folder::Folder;
+use super::owners::Owners;
 use super::{Manifest, ShardCopy, check, functions, random_id, read_back, users};
 use crate::arguments::Backup;
 
@@ -43,6 +44,7 @@ pub(super) fn copy(
     let mut manifest = Manifest::new(&cluster, &random_id()?, seed, began_ms);
     manifest.settings = salvage.settings();
     let shards: Vec<ShardId> = salvage.shards().keys().copied().collect();
+    let mut owners = Owners::default();
     for shard in shards.into_iter().rev() {
         progress.show(|| format!("shard {shard}: writing its snapshot"));
         let table = salvage.table(shard, &mut directories);
@@ -54,8 +56,13 @@ pub(super) fn copy(
         let (file, audited) = read_back(&folder, &name, file, progress)??;
         folder.keep(&name)?;
         let copy = ShardCopy::new(&file, &audited, &source.unwrap_or_default());
-        manifest.warnings.splice(..0, warnings::of_shard(&salvage.shards()[&shard], &copy));
+        let has_pins =
+            table.last_move().is_some_and(|it| it.next.shards_with_pins().contains(&shard));
+        let owns_keys = has_pins || !copy.slots.is_empty();
+        let lines = warnings::of_shard(&salvage.shards()[&shard], &copy, owns_keys);
+        manifest.warnings.splice(..0, lines);
         if shard != META {
+            owners.add(shard, table.last_move());
             manifest.shards.insert(0, copy);
             continue;
         }
@@ -66,7 +73,10 @@ pub(super) fn copy(
             manifest.set_functions(&payload);
         }
     }
-    check::check_slots(&manifest.shards)?;
+    let outdated = owners.outdated(manifest.shards.iter().map(|copy| copy.shard));
+    manifest.warnings.extend(outdated.iter().copied().map(warnings::of_outdated));
+    manifest.owners = (!outdated.is_empty()).then_some(owners);
+    check::check_slots(&manifest)?;
     ensure!(
         manifest.shards.iter().any(|copy| copy.index > 0),
         "no shard with keys has a usable replica here: name other directories\n  {}",

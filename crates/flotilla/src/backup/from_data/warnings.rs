@@ -12,7 +12,7 @@ use crate::backup::ShardCopy;
 const KEYS_PER_LINE: usize = 8;
 
 /// The lines about one shard.
-pub(super) fn of_shard(found: &SalvagedShard, copy: &ShardCopy) -> Vec<String> {
+pub(super) fn of_shard(found: &SalvagedShard, copy: &ShardCopy, owns_keys: bool) -> Vec<String> {
     let is_meta = copy.shard == META.0;
     let mut lines = found.damage.clone();
     if found.directory.is_none() {
@@ -30,7 +30,8 @@ pub(super) fn of_shard(found: &SalvagedShard, copy: &ShardCopy) -> Vec<String> {
             entries(found.cut_entries)
         ));
     }
-    if !found.unchecked_with.is_empty() {
+    // A spare shard can lack a transaction only after a move, which has a warning of its own.
+    if owns_keys && !found.unchecked_with.is_empty() {
         lines.push(format!(
             "if it lacks writes, transactions with {} may be partial: a newer snapshot hides their \
              keys",
@@ -55,6 +56,15 @@ fn summary(found: &SalvagedShard, copy: &ShardCopy) -> String {
         count => format!("; its last {} may never have been acknowledged", entries(count)),
     };
     format!("from {}, {voters} of {all} voters found: {missing}{surplus}", copy.node)
+}
+
+/// The line about a shard that lacks a move of keys which another shard knows.
+pub(super) fn of_outdated(shard: ShardId) -> String {
+    format!(
+        "shard {shard}: a move of keys may be PARTIAL, since these directories lack this shard's \
+         part: keys that moved to the shard may be missing; keys that left it are restored from \
+         their latest owner"
+    )
 }
 
 /// The lines that name the keys of partial transactions, grouped by the shards that lack parts.

@@ -1,0 +1,57 @@
+//! Restores the groups of keys while the cluster is empty, so that no restored key has to move.
+
+use std::time::Duration;
+
+use flotilla_cli::login::Login;
+use flotilla_cli::progress::Progress;
+use flotilla_shard::sharding::{Group, Sharding, to_json};
+
+use crate::banner::count;
+use crate::members::Cluster;
+use crate::sharding::{self, Request, request};
+
+/// The restore goes on if no move ends for this long.
+const PATIENCE: Duration = Duration::from_mins(1);
+
+/// Gives the cluster at `at` the saved groups, forbidden prefixes and `split-after`. The cluster
+/// keeps its number of shards. Groups only affect speed, so a failure withholds no keys.
+pub(super) fn restore(saved: &Sharding, at: &str, login: &Login, progress: &mut Progress) {
+    let mut cluster = match store(saved, at, login) {
+        Ok(cluster) => cluster,
+        Err(error) => {
+            return progress.say(&format!("not all groups of keys are restored: {error:#}"));
+        }
+    };
+    let show = &mut |line: &str| progress.show(|| line.to_owned());
+    let settled = sharding::settle(&mut cluster, PATIENCE, show);
+    let late = settled.err().map(|error| format!("; their keys will move later: {error:#}"));
+    let groups = count(saved.groups.len(), "group");
+    progress.say(&format!("restored {groups} of keys{}", late.unwrap_or_default()));
+}
+
+fn store(saved: &Sharding, at: &str, login: &Login) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::new(at, login.clone())?;
+    let present = sharding::report(&cluster.view, login)?.sharding;
+    let forbid = |prefix: &Vec<u8>| request(&[&b"GROUP"[..], b"FORBID", prefix]);
+    let mut requests: Vec<Request> = saved.forbidden.iter().map(forbid).collect();
+    if saved.split_after_ms != Sharding::founded(saved.map.clone()).split_after_ms {
+        let seconds = (saved.split_after_ms / 1_000).to_string();
+        requests.push(request(&["SET", "split-after", &seconds]));
+    }
+    for group in &saved.groups {
+        // In a cluster of another shape, the planner chooses the shards.
+        let shard = group.shard.filter(|it| saved.shards == present.shards && it.0 <= saved.shards);
+        requests.push(add(&Group { shard, ..group.clone() }));
+    }
+    sharding::store(&mut cluster, requests)?;
+    Ok(cluster)
+}
+
+fn add(group: &Group) -> Request {
+    let mut words = request(&["GROUP", "ADD", &group.name, "REASON"]);
+    words.push(to_json(&group.reason).into_iter().filter(|byte| *byte != b'"').collect());
+    words.extend(group.members.pins.iter().flat_map(|pin| [b"PREFIX".to_vec(), pin.clone()]));
+    words.extend(group.members.keys.iter().flat_map(|key| [b"KEY".to_vec(), key.clone()]));
+    words.extend(group.shard.iter().flat_map(|it| request(&["SHARD", &it.to_string()])));
+    words
+}
