@@ -32,6 +32,7 @@ mod released;
 mod resending;
 mod sentinel;
 mod serving;
+mod sharding;
 mod soak;
 mod stopping;
 mod support;

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
+use crate::sharding::verb;
 use crate::support::{Nodes, Wire, program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
@@ -236,6 +237,12 @@ fn data_of_level_1_opens_in_namespaces_and_is_upgraded() {
         network.ask(program(), &["upgrade", "--finish", "--at", "127.0.0.1:5961"]);
         network.stop();
     }
+    network.serve(data.path());
+    assert!(network.ask(program(), &["set", "-p", "5961"]).starts_with("shards: 16\n"));
+    for shards in ["17", "2"] {
+        network.ask("timeout", &["60", program(), "set", "shards", shards, "-p", "5961"]);
+        assert_eq!(network.digest(5962), CONTENTS_OF_708B51F);
+    }
 }
 
 #[test]
@@ -295,4 +302,23 @@ fn a_snapshot_with_paused_expiry_and_a_log_with_a_feed_replay() {
     succeeded(from_data(&[data.path().join("n1")], &backup));
     succeeded(restore(target.port(1), &backup, &[]));
     assert_eq!(Wire::connect(target.port(1)).expect("the port is open").say("INCR late"), "3");
+}
+
+#[test]
+#[ignore = "needs xz"]
+fn snapshots_with_pins_and_a_log_with_moves_replay() {
+    let data = unpack("moves-of-level-2.tar.xz");
+    let (backup, target) = (data.path().join("backup"), Nodes::start(1));
+    let said = succeeded(from_data(&[data.path().join("n1")], &backup));
+    assert!(!said.contains("PARTIAL") && !said.contains("damage"), "{said}");
+    let manifest = manifest(&backup);
+    assert_eq!((manifest_keys(&manifest), manifest["shards"][2]["keys"].as_u64()), (122, Some(0)));
+    succeeded(restore(target.port(1), &backup, &[]));
+    let mut wire = Wire::connect(target.port(1)).expect("the port is open");
+    assert_eq!(wire.say("MGET key:99 queue:19 single"), "99 19 1");
+    assert_eq!(wire.say("LLEN queue:wait"), "2000");
+    let groups = verb(target.port(1), "groups");
+    for name in ["jobs", "\"queue:\"", "\"single\"", "\"cache:\""] {
+        assert!(groups.contains(name), "{name} is not in {groups}");
+    }
 }

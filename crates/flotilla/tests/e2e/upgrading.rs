@@ -7,6 +7,7 @@ use std::process::Output;
 use flotilla_shard::FEATURE_LEVEL;
 use redis::Commands as _;
 
+use crate::sharding::verb;
 use crate::support::{Nodes, Up, client, flotilla, output_of, status, wait_for};
 
 /// Runs a verb, and returns whether it succeeded, and its output.
@@ -198,6 +199,7 @@ fn a_cluster_that_runs_scripts_goes_from_level_1_to_2_node_by_node() {
     user.arg(&["SETUSER", "ann", "on", ">secret", "~*", "&*", "+@all", "-flushall"]);
     user.exec(&mut client(nodes.port(2))).expect("a user is made");
     run_scripts(&nodes, &mut calls);
+    assert!(!verb(nodes.port(1), "where b").contains("warning"));
     for steps in [&[(1, 2)][..], &[(2, 2), (1, 1)], &[(1, 2), (3, 2)]] {
         for &(node, level) in steps {
             nodes.use_program(former.clone().filter(|_| level == 1));
@@ -205,8 +207,11 @@ fn a_cluster_that_runs_scripts_goes_from_level_1_to_2_node_by_node() {
         }
         run_scripts(&nodes, &mut calls);
     }
+    let (done, text) = ended(&["set", "shards", "5", "-p", &nodes.port(1).to_string()]);
+    assert!(!done && text.contains("need feature level 2"), "{text}");
     let text = output_of(&["upgrade", "--finish", "--at", &format!("127.0.0.1:{}", nodes.port(1))]);
     assert!(text.starts_with("feature level 2"), "{text}");
+    verb(nodes.port(1), "set shards 5");
     replace(&mut nodes, 3, 2);
     run_scripts(&nodes, &mut calls);
 

@@ -25,6 +25,8 @@ pub(super) struct Cluster {
     pub(super) nodes: Seeded,
     /// The place of a node that is told to leave, and so may end.
     pub(super) leaving: Option<usize>,
+    /// The number of shards at the founding.
+    pub(super) shards: u64,
     tls: Login,
     pub(super) password: &'static str,
 }
@@ -41,7 +43,7 @@ impl Cluster {
         nodes.flags.push("--founding-delay-ms=100");
         (1..=seeds).for_each(|place| nodes.serve(place, place));
         nodes.flags.pop();
-        let mut cluster = Self { nodes, leaving: None, tls, password: Seeded::PASSWORD };
+        let mut cluster = Self { nodes, leaving: None, shards, tls, password: Seeded::PASSWORD };
         cluster.wait_until_well();
         cluster
     }

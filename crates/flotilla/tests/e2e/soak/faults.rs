@@ -1,4 +1,4 @@
-//! The operator of a soak, and the accidents: rounds in which each kind strikes once.
+//! The operator of a soak, and the accidents: rounds in which each kind strikes.
 
 use std::path::Path;
 use std::thread::{self, Scope};
@@ -16,6 +16,12 @@ use crate::support::{Process, wait_for};
 
 /// So many values of 16 KiB are written while a node is away, which then has to catch up.
 const BALLAST_KEYS: usize = 100;
+/// The choices for the keys of the operator's group.
+const GROUPS: [&str; 3] = [
+    "--prefix events --prefix order:",
+    "--prefix jobs --prefix page: --key account:hash",
+    "--prefix tokens: --prefix side: --prefix lease --prefix ballast:",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -41,6 +47,10 @@ enum Fault {
     BackupFromData,
     /// A second cluster imports and follows this one, and is audited.
     Follow,
+    /// The number of shards changes, or returns to that of the founding.
+    Reshard,
+    /// The operator's group is added, moved or removed, in turn.
+    Regroup,
 }
 
 /// Strikes until a moment, but at least one whole round. The cluster is well afterwards.
@@ -51,7 +61,8 @@ pub(super) fn strike_until(
     random: &mut Random,
 ) {
     thread::scope(|scope| {
-        let mut operator = Operator { cluster, ledger, random, scope, added: 0 };
+        let shards = cluster.shards;
+        let mut operator = Operator { cluster, ledger, random, scope, added: 0, shards };
         for fault in round(operator.random) {
             operator.strike(fault);
         }
@@ -60,16 +71,19 @@ pub(super) fn strike_until(
             faults.take_while(|_| Instant::now() < until).for_each(|fault| operator.strike(fault));
         }
         operator.cluster.wait_until_well();
+        // All moves must end.
+        operator.run(&format!("set shards {}", operator.shards));
     });
     assert!(ledger.times_seen("strangers at starting nodes") > 0, "no starting node was tried");
 }
 
-/// Each kind of fault once. A node is added before that node is wiped and before any is removed.
+/// Each kind of fault. A node is added before that node is wiped and before any is removed.
 fn round(random: &mut Random) -> Vec<Fault> {
     let mut faults = vec![Fault::Add, Fault::WipeAdded, Fault::Remove];
     let others =
         [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Restart, Fault::Wipe, Fault::Backup];
-    for fault in others.into_iter().chain([Fault::BackupFromData, Fault::Follow]) {
+    let moves = [Fault::Reshard; 2].into_iter().chain([Fault::Regroup; 3]);
+    for fault in others.into_iter().chain([Fault::BackupFromData, Fault::Follow]).chain(moves) {
         faults.insert(random.position(faults.len() + 1), fault);
     }
     faults
@@ -83,6 +97,8 @@ struct Operator<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     /// The place of the node that has joined last.
     added: usize,
+    /// The setting `shards`.
+    shards: u64,
 }
 
 impl Operator<'_, '_> {
@@ -99,7 +115,12 @@ impl Operator<'_, '_> {
             _ => *self.random.pick(&running),
         };
         self.ledger.say(&match fault {
-            Fault::KillAll | Fault::Backup | Fault::BackupFromData | Fault::Follow => {
+            Fault::KillAll
+            | Fault::Backup
+            | Fault::BackupFromData
+            | Fault::Follow
+            | Fault::Reshard
+            | Fault::Regroup => {
                 format!("{fault:?}")
             }
             _ => format!("{fault:?} {}", self.cluster.nodes.address(place)),
@@ -138,13 +159,39 @@ impl Operator<'_, '_> {
                 self.added = place;
                 self.start(place);
             }
+            Fault::Reshard => self.reshard(),
+            Fault::Regroup => self.regroup(),
             Fault::Remove => self.remove(place),
             Fault::Follow => self.follow_and_cut_over(&running),
             Fault::Backup => self.back_up_and_restore(),
             Fault::BackupFromData => self.restore_from_disks(&running),
         }
         self.ledger.saw(&format!("{fault:?}"));
-        self.watch(500, 2_000);
+        // The next fault may strike while keys move.
+        if !matches!(fault, Fault::Reshard | Fault::Regroup) {
+            self.watch(500, 2_000);
+        }
+    }
+
+    fn reshard(&mut self) {
+        let founded = self.cluster.shards;
+        let others: Vec<u64> = (1..=founded + 2).filter(|shards| *shards != founded).collect();
+        self.shards = if self.shards == founded { *self.random.pick(&others) } else { founded };
+        self.run(&format!("set shards {} --no-wait", self.shards));
+    }
+
+    fn regroup(&mut self) {
+        let change = match self.ledger.times_seen("Regroup") % 3 {
+            0 => format!("add soak {}", self.random.pick(&GROUPS)),
+            1 => format!("move soak {}", self.random.between(1, self.shards)),
+            _ => "remove soak".to_owned(),
+        };
+        self.run(&format!("groups {change} --no-wait"));
+    }
+
+    fn run(&mut self, line: &str) {
+        self.ledger.say(line);
+        self.cluster.operate(self.cluster.nodes.verb(&line.split(' ').collect::<Vec<_>>()));
     }
 
     fn watch(&mut self, least_ms: u64, most_ms: u64) {

@@ -1,4 +1,5 @@
-//! All features at once, on the production line of `serve`, while nodes fail, join and leave.
+//! All features at once, on the production line of `serve`, while nodes fail, join and leave, and
+//! keys move.
 //!
 //! [`workloads`] share keys and count what they do in a [`ledger`]; [`strangers`] knock; [`faults`]
 //! strike; an [`audit`] compares the data with the ledger, also in restored backups.
@@ -31,6 +32,8 @@ use self::workloads::Workload;
 const SUCCESSES_PER_MINUTE_MIN: u64 = 5;
 /// On a slow machine the workloads go on for so long after the last fault, to get that far.
 const OVERTIME_MAX: Duration = Duration::from_mins(1);
+/// The keys under these prefixes join no group, so that their calls keep spanning shards.
+const UNGROUPED: [&str; 3] = ["account:", "ranking", "weight:"];
 
 #[test]
 #[ignore = "takes a minute and needs a release build"]
@@ -60,6 +63,9 @@ fn soak(shards: u64) {
     let mut session = cluster.session(random.word());
     session.insist("the first keys are written", workloads::prepare);
     cluster.change_password(&mut session);
+    for prefix in UNGROUPED {
+        cluster.operate(cluster.nodes.verb(&["groups", "forbid", prefix]));
+    }
 
     let mut workloads = workloads::all();
     workloads.extend(strangers::all());
