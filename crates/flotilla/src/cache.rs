@@ -18,7 +18,7 @@ pub(crate) fn set(set: &Set, value: &str) -> anyhow::Result<ExitCode> {
     const EXAMPLE: &str = "flotilla set cache 1 2gb";
     let database = value.parse::<u8>().ok().filter(|database| *database < DATABASES);
     let database = database.with_context(|| {
-        format!("cache: '{value}' is no database: give a number from 0 to 15, as in {EXAMPLE}",)
+        format!("cache: '{value}' is no database: give a number from 0 to 15, as in {EXAMPLE}")
     })?;
     let size = set.size.as_ref();
     let size = size.with_context(|| format!("cache: give a size or off, as in {EXAMPLE}"))?;

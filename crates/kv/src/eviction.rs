@@ -17,7 +17,7 @@ mod hand;
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{LEVEL_2, SLOTS};
+use flotilla_shard::LEVEL_2;
 
 use crate::args::Reader;
 use crate::cache_settings::{CacheSettings, Order};
@@ -206,8 +206,7 @@ impl Machine {
         };
         let of_all = at_limit.and_then(|it| Excess::of(it, keyspace.memory(), allowance));
         let of_caches = settings.budgets.iter().filter_map(|(&database, &budget)| {
-            let slots = self.owned().len() as u128;
-            let share = (u128::from(budget) * slots / u128::from(SLOTS)) as u64;
+            let share = self.owned().share_of(budget);
             let selection = settings.selection_of([database].into_iter().collect());
             Excess::of(selection, keyspace.database_memory(database), share)
         });

@@ -78,6 +78,14 @@ impl SlotSet {
         word.is_some_and(|word| word & (1 << (slot.0 % 64)) != 0)
     }
 
+    /// The shard's part of a budget: that of its slots, but with pinned keys at least an even part.
+    pub(crate) fn share_of(&self, budget: u64) -> u64 {
+        let of_slots = (u128::from(budget) * self.len() as u128 / u128::from(SLOTS)) as u64;
+        let pins =
+            self.pins.as_deref().filter(|(shard, map)| map.shards_with_pins().contains(shard));
+        pins.map_or(of_slots, |(_, map)| of_slots.max(budget / map.shards().len() as u64))
+    }
+
     /// Whether a key of this slot belongs to the shard that has these slots.
     pub(crate) fn has_key(&self, slot: Slot, key: &[u8]) -> bool {
         match self.pins.as_deref() {
@@ -227,7 +235,7 @@ mod tests {
         let mut ownership = Ownership::default();
         ownership.owned.insert(Slot(5));
         assert!(ownership.admits(Slot(5), 0) && !ownership.admits(Slot(6), 0));
-        ownership.generations.insert(5, 2);
+        ownership.generation = 2;
         assert!(ownership.admits(Slot(5), 2) && !ownership.admits(Slot(5), 0));
     }
 }

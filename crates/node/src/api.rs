@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use flotilla_access::Users;
 use flotilla_raft::{Index, Time};
-use flotilla_shard::{Request, ShardId};
+use flotilla_shard::sharding::Edit;
+use flotilla_shard::{Request, ShardId, SlotMap};
 
 use crate::clients::connection::Paused;
 use crate::clients::documents::Freshness;
+use crate::clients::sharding::ShardingReport;
 use crate::event::Now;
 use crate::node::Node;
 use crate::shards::snapshots::on_request::SnapshotAnswer;
@@ -77,6 +79,25 @@ impl Node {
     /// Handles an operator's request on meta's leader. Returns the resulting moves, or the refusal.
     pub fn request(&mut self, request: Request, now: Now) -> Result<Vec<String>, String> {
         self.cluster.on_request(&self.cx, &self.shards, (request, false), now.time)
+    }
+
+    /// Takes an operator's edit of the placement of keys, as `FLOTILLA CHANGE` does. Returns
+    /// whether the edit is in force already.
+    pub fn edit_sharding(&mut self, edit: Edit) -> Result<bool, String> {
+        self.clients.sharding_mut().edit(&self.cx, &self.shards, edit, false)
+    }
+
+    /// Returns the reply of `FLOTILLA SHARDING`.
+    #[must_use]
+    pub fn sharding(&self) -> Option<ShardingReport> {
+        self.clients.sharding().report(&self.cx)
+    }
+
+    /// Returns the map by which the node routes commands, and then the maps of its replicas' last
+    /// moves.
+    pub fn slot_maps(&self) -> impl Iterator<Item = &SlotMap> {
+        let moves = self.shards.replicas.values().filter_map(|it| it.machine()?.last_move());
+        self.cx.map.iter().chain(moves.map(|last| &last.next))
     }
 
     /// Returns the buffer of a completed [`Output::Send`](crate::Output::Send) to the buffer pool.

@@ -58,6 +58,8 @@ pub(crate) struct Context {
     pub(crate) record: Option<FoundingRecord>,
     /// The slot map; `None` before the founding.
     pub(crate) map: Option<SlotMap>,
+    /// The map after the move that shard 0 has recorded, which may have happened already (P14).
+    pub(crate) next_map: Option<SlotMap>,
     /// The shards that own keys; empty before the founding.
     pub(crate) data_shards: Vec<ShardId>,
     /// The newest committed cluster map that is known here.
@@ -143,6 +145,7 @@ impl Context {
             last_now: now,
             record: None,
             map: None,
+            next_map: None,
             data_shards: Vec::new(),
             cluster_map: None,
             members: Membership::default(),

@@ -169,6 +169,8 @@ counters! {
     cached_dropped,
     /// Keys that were evicted, as far as the last processes know.
     keys_evicted,
+/// Committed moves of keys between shards.
+moves_of_keys,
     /// Reads of entries that had left a leader's memory.
     entries_loaded,
     /// Events `+switch-master`.

@@ -74,6 +74,8 @@ pub(crate) enum ClientEvent {
     WakeSessions { at: usize },
     /// A client with a fixed pace dials or sends.
     Poll { party: Party },
+    /// The operator changes the number of shards, or a group.
+    MoveKeys,
     /// A session closes this connection.
     HangUp { session: usize, id: u64 },
     /// A client that does not read asks for large replies.

@@ -81,6 +81,8 @@ features! {
     Sentinel "sentinel" 40,
     /// A Redis that replicates the cluster.
     Replication "replication" 40,
+/// Keys that move between shards: splits, merges and groups.
+Moves "moves" 50,
 }
 
 /// A set of features. As text: `none`, `all`, or names between spaces or commas.
@@ -171,6 +173,10 @@ impl Features {
             let usual = node.max_inline_elements;
             node.max_inline_elements = *Random::new(seed).pick(&[0, 10, 300, usual, usual]);
         }
+        let mut of_moves = Random::new(seed ^ 0x30fe << 40);
+        node.recurrence_ms =
+            if self.has(Feature::Moves) { *of_moves.pick(&[0, 20, 100]) } else { 0 };
+        node.move_keys = *of_moves.pick(&[30, node.move_keys, node.move_keys]);
         if self.has(Feature::Secrets) {
             node.link_secrets = LinkSecrets::new([&b"a secret of the nodes"[..]]);
         }

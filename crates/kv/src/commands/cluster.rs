@@ -30,7 +30,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "asking",
         flag_list: &[Flag::Fast],
         summary: "Marks the next command as following an ASK redirection.",
-        difference: "Has no effect: hash slots never move between shards, so Flotilla never \
+        difference: "Has no effect: all keys of a slot move at once, so Flotilla never \
                      replies with `ASK`.",
         route: Route::Local(Local::Asking),
         ..MODE

@@ -97,6 +97,13 @@ const FEED_OPEN: Spec = Spec {
 const FEED_COPY: Spec =
     Spec { name: "flotilla|feed_copy", run: Run::Read(feeds::copy), ..FEED_OPEN };
 
+impl Spec {
+    /// Whether a command covers all shards of a map. The copy of a feed goes on after a move.
+    pub(crate) fn covers_map(&self) -> bool {
+        self.merge_of_shards().is_some() && self.name != FEED_COPY.name
+    }
+}
+
 /// The machine itself executes the [requests of moves](crate::moves).
 const MOVE: Spec = Spec {
     name: "flotilla|move",

@@ -98,7 +98,8 @@ impl<'a> Recording<'a> {
         }
     }
 
-    /// Records the command, which has run with this reply. It has no context if it failed at a limit.
+    /// Records the command, which has run with this reply. It has no context if it failed at a
+    /// limit.
     pub(super) fn finish(
         mut self,
         keyspace: &Keyspace,

@@ -159,7 +159,8 @@ impl Keyspace {
         keys
     }
 
-    /// Estimates the bytes of the shard, under each pin, and in the slot of each key, in this order.
+    /// Estimates the bytes of the shard, under each pin, and in the slot of each key, in this
+    /// order.
     ///
     /// For the pins, tables are sampled in proportion to their bytes, so no large value is missed.
     pub(crate) fn sizes_of(&self, Members { pins, keys }: &Members) -> Vec<u64> {

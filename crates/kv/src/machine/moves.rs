@@ -224,6 +224,5 @@ fn is_switching(state: &ShardState) -> bool {
 /// Whether a command's origin has chosen the shard by its map. Decisions and feeds outlast a move.
 fn depends_on_map(args: Args<'_>) -> bool {
     let Some(spec) = entry_of(args).filter(|spec| spec.is_own()) else { return true };
-    let is_for_all = spec.merge_of_shards().is_some() && spec.verb() != "feed_copy";
-    spec.has_keys() || is_for_all || is_script(args) || begun_by(args).is_some()
+    spec.has_keys() || spec.covers_map() || is_script(args) || begun_by(args).is_some()
 }

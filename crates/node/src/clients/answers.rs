@@ -313,11 +313,11 @@ impl Clients {
                 self.redis_replicas.on_page(replica, ShardReply::parse(shard, reply));
             }
             ReplyTo::QuorumCheck => {
-                cx.quorum_checks.on_reply(shard, is_error(reply) && reply != KEYS_MOVED)
+                cx.quorum_checks.on_reply(shard, is_error(reply) && reply != KEYS_MOVED);
             }
             ReplyTo::Map => self.on_map_reply(cx, shards, ShardReply::parse(shard, reply)),
             ReplyTo::Planner { number } => {
-                self.sharding.on_reply(number, ShardReply::parse(shard, reply))
+                self.sharding.on_reply(number, ShardReply::parse(shard, reply));
             }
         }
     }

@@ -60,7 +60,10 @@ impl Clients {
             self.connections.schedule_flush(conn);
             let start = self.start_in_order(cx, shards, cluster, conn, spec, now);
             let has_budget = self.connections.has_local_budget() && self.pubsub.has_budget();
-            if matches!(start, Start::Done) && (has_budget || !spec.is_of_node()) {
+            if matches!(start, Start::Done)
+                && (has_budget || !spec.is_of_node())
+                && !self.connections.is_replanning(conn)
+            {
                 continue;
             }
             let Some(mut caller) = self.connections.connection(conn) else { return };

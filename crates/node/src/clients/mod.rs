@@ -180,6 +180,16 @@ impl Clients {
         &mut self.requests
     }
 
+    /// The placement of keys, for the requests of operators and peers.
+    pub(crate) fn sharding_mut(&mut self) -> &mut ShardingState {
+        &mut self.sharding
+    }
+
+    /// The placement of keys.
+    pub(crate) fn sharding(&self) -> &ShardingState {
+        &self.sharding
+    }
+
     /// The connected clients.
     #[inline]
     pub(crate) fn connections(&self) -> &Connections {

@@ -2,7 +2,7 @@
 //! and carries out the moves that the [planner](super::sharding) wants.
 
 use flotilla_shard::SlotMap;
-use flotilla_shard::sharding::{Group, from_json};
+use flotilla_shard::sharding::from_json;
 
 use crate::clients::Clients;
 use crate::clients::connection::{Replan, Start, Wait};
@@ -15,7 +15,8 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
 
-/// A refused command gets its error once it is this old and the node finds no newer map, microseconds.
+/// A refused command gets its error once it is this old and the node finds no newer map,
+/// microseconds.
 const REPLANNED_MICROS_MAX: u64 = 60_000_000;
 
 impl Clients {
@@ -51,16 +52,6 @@ impl Clients {
         if let Some(Order { planned, bytes, replays }) = self.sharding.advance(env) {
             self.coordinate(cx, |it, io| it.begin_transfer(io, planned, bytes, replays));
         }
-    }
-
-    /// Takes the groups that a peer has found.
-    pub(crate) fn on_found_groups(&mut self, groups: Vec<Group>) {
-        self.sharding.on_found(groups);
-    }
-
-    /// The work of the planner of keys and its reasons to wait, for the operator.
-    pub(crate) fn sharding_notes(&self, cx: &Context) -> Vec<String> {
-        self.sharding.notes(cx)
     }
 
     /// Starts a client's refused commands again. Returns whether its later commands may follow.
@@ -100,6 +91,7 @@ impl Clients {
     /// Routes commands by this map from now on, if it is newer than the node's.
     fn adopt_map(&mut self, cx: &mut Context, shards: &mut Shards, map: Option<SlotMap>) {
         let Some(map) = map.filter(|map| map.epoch() > cx.map_epoch()) else { return };
+        let has_skipped = map.epoch() > cx.map_epoch() + 1;
         if cx.data_shards.len() == 1 {
             self.scripts.forget_history();
         }
@@ -108,7 +100,7 @@ impl Clients {
         self.sharding.on_new_map();
         self.coordinate(cx, Coordinator::on_new_map);
         self.connections.drain_all();
-        self.blocked.on_new_map(cx, shards);
+        self.blocked.on_new_map(cx, shards, has_skipped);
         shards.update_growth_limits(cx, cx.last_now);
     }
 }

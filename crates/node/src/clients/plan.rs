@@ -239,6 +239,10 @@ impl<'a> Planner<'a> {
     /// queues the request. Cluster clients know only slots, so a node forwards their pinned keys.
     pub(crate) fn moved(self, client: &Client, slot: Slot) -> Option<Vec<u8>> {
         let shard = self.cx.map.as_ref()?.owner(slot)?;
+        // The slot's old leader may have a newer map, and would send the client back.
+        if self.cx.next_map.as_ref().is_some_and(|next| next.owner(slot) != Some(shard)) {
+            return None;
+        }
         let leader =
             self.shards.leaders.get(shard).1.filter(|leader| self.cx.peers.is_linked(*leader))?;
         let (ip, port) = self.cx.cluster_address(leader)?;

@@ -6,6 +6,7 @@
 //! finds the data of the id that it pops.
 
 use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
+use flotilla_shard::LEVEL_2;
 
 use crate::clients::Clients;
 use crate::clients::connection::{RequestKind, Start, Wait};
@@ -70,6 +71,10 @@ impl Clients {
         }
         if spec.route == Route::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
             return self.start_scan(cx, conn, requests, merge);
+        }
+        if cx.level >= LEVEL_2 && are_cross_shard(cx, &requests) {
+            // If one shard refuses this read, all repeat it: it must not see a later write (P14).
+            self.connections.await_open_commands(conn);
         }
         self.send_requests(cx, conn, spec, requests, merge);
         Start::Done

@@ -63,7 +63,7 @@ impl<'a> Overview<'a> {
             moves: self.moves(),
             planner_notes: [
                 self.cluster.planner_notes(self.cx, now.time),
-                self.clients.sharding_notes(self.cx),
+                self.clients.sharding().notes(self.cx),
             ]
             .concat(),
             snapshots_received: self.shards.snapshots.received,

@@ -143,7 +143,8 @@ impl Sample<'_> {
         if !has_id(name) && name.len() < pin.len() + 2 * ID_BYTES_MIN {
             return None;
         }
-        // A call on two keys of one kind, such as a transfer between accounts, may meet any of them.
+        // A call on two keys of one kind, such as a transfer between accounts, may meet any of
+        // them.
         let siblings = self.declared.iter().filter(|key| has_id(key));
         let ids: BTreeSet<&[u8]> = siblings.map(|key| first_word(&key[pin.len()..])).collect();
         (!self.declared.contains(name) || (is_related && ids.len() <= 1)).then_some(pin)
@@ -167,7 +168,8 @@ fn first_word(name: &[u8]) -> &[u8] {
     name.split(|byte| is_separator(*byte)).find(|word| !word.is_empty()).unwrap_or_default()
 }
 
-/// The prefixes that end with a separator, or with the letters of a word such as `job17`; ascending.
+/// The prefixes that end with a separator, or with the letters of a word such as `job17`;
+/// ascending.
 fn prefixes_of(name: &[u8]) -> impl Iterator<Item = &[u8]> {
     let digits = name.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
     let ends_word = move |end: usize| end + digits == name.len() && before_id(name).is_none();

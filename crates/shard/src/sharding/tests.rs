@@ -1,1 +1,173 @@
-//! Tests.
+//! The planner of keys, and the groups that programs get.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::map::all_slots;
+use crate::{SLOTS, Slot, slot_of};
+
+fn with_shards(shards: u32) -> Sharding {
+    let map = SlotMap::new(1, all_slots(ShardId(1))).expect("one range is valid");
+    let mut sharding = Sharding { shards, ..Sharding::founded(map) };
+    settle(&mut sharding, &Sizes::default(), SLOTS);
+    sharding
+}
+
+/// Carries out all moves, in steps of about this many slots. Returns the number of moved slots.
+fn settle(sharding: &mut Sharding, sizes: &Sizes, step: u16) -> usize {
+    sharding.review_groups(sizes, 0);
+    let mut moved = 0;
+    for _ in 0..1_000 {
+        let Some(whole) = sharding.next_move(|_| true) else { return moved };
+        let last = Slot((whole.slots[0].0.0 + step).min(SLOTS - 1));
+        let Move { from, to, slots, next, .. } = sharding.shortened(&whole, last);
+        for key in keys() {
+            let (before, after, slot) =
+                (sharding.map.owner_of(&key), next.owner_of(&key), slot_of(&key));
+            let is_named = slots.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+            assert!(before == after || (is_named && [before, after] == [Some(from), Some(to)]));
+        }
+        moved += slots.iter().map(|(first, last)| usize::from(last.0 - first.0) + 1).sum::<usize>();
+        sharding.map = next;
+    }
+    panic!("the moves do not end");
+}
+
+const PREFIXES: [&str; 4] = ["a", "a1", "b:", "c"];
+
+fn keys() -> impl Iterator<Item = Vec<u8>> {
+    PREFIXES.iter().flat_map(|prefix| (0..12).map(move |it| format!("{prefix}{it}").into_bytes()))
+}
+
+fn group(pins: &[&str], keys: &[&str], reason: GroupReason) -> Group {
+    let set = |names: &[&str]| names.iter().map(|name| name.as_bytes().to_vec()).collect();
+    Group::new(Members { pins: set(pins), keys: set(keys) }, reason, 0)
+}
+
+#[test]
+fn a_new_shard_takes_only_its_share() {
+    let mut sharding = Sharding { shards: 5, ..with_shards(4) };
+    assert_eq!(settle(&mut sharding, &Sizes::default(), SLOTS), usize::from(SLOTS) / 5);
+    assert!(sharding.map.slot_counts().values().all(|count| count.abs_diff(SLOTS / 5) <= 1));
+}
+
+#[test]
+fn a_pin_goes_by_the_hashed_part() {
+    let mut sharding = with_shards(16);
+    sharding.apply(&Edit::Add(group(&["lock"], &[], GroupReason::Operator))).expect("allowed");
+    settle(&mut sharding, &Sizes::default(), SLOTS);
+    assert_eq!(sharding.map.owner_of(b"queue:{lock7}"), sharding.groups[0].shard);
+    assert_eq!(sharding.map.owner_of(b"lock_queue:{name}"), sharding.map.owner_of(b"name"));
+}
+
+#[test]
+fn a_growing_pin_displaces_slots_and_is_dropped_at_last() {
+    let mut sharding = with_shards(4);
+    let found = Edit::Add(group(&["a"], &[], GroupReason::UsedTogether));
+    sharding.apply(&found).expect("allowed");
+    let mut grow_to = |gib: u64| {
+        let sizes = Sizes {
+            shards: [(ShardId(1), 12 << 30), (ShardId(3), gib << 30)].into(),
+            members: [(b"a".to_vec(), [(ShardId(3), gib << 30)].into())].into(),
+            memory_bytes: 9 << 30,
+        };
+        settle(&mut sharding, &sizes, SLOTS);
+        let slots = sharding.map.slot_counts()[&ShardId(3)];
+        (sharding.map.has_pins(), slots < 2_500, sharding.clone().apply(&found).is_ok())
+    };
+    assert_eq!(grow_to(2), (true, true, true));
+    assert_eq!(grow_to(7), (false, false, false));
+    assert_eq!(grow_to(4), (false, false, false));
+    assert_eq!(grow_to(2), (false, false, true));
+}
+
+fn edits() -> impl Strategy<Value = Edit> {
+    let prefix = || proptest::sample::select(&PREFIXES[..]);
+    prop_oneof![
+        (1..5_u32).prop_map(|shards| Edit::Shards(ShardCount::Fixed(shards))),
+        prefix().prop_map(|it| Edit::Add(group(&[it], &[], GroupReason::Operator))),
+        prefix().prop_map(|it| Edit::Add(group(&[], &[it, "c3"], GroupReason::UsedTogether))),
+        (prefix(), 1..5_u32).prop_map(|(it, shard)| Edit::Move(it.into(), ShardId(shard))),
+        prefix().prop_map(|it| Edit::Remove(it.into())),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 16, rng_seed: RngSeed::Fixed(1), ..Default::default()
+    })]
+
+    #[test]
+    fn moves_end_with_every_key_in_its_place(edits in proptest::collection::vec(edits(), 10)) {
+        let mut sharding = with_shards(3);
+        for edit in edits {
+            _ = sharding.apply(&edit);
+            settle(&mut sharding, &Sizes::default(), 5_000);
+            prop_assert!(sharding.is_settled());
+            prop_assert!(sharding.map.shards().into_iter().eq(sharding.wanted_shards()));
+            for key in keys() {
+                let of_slot = sharding.map.owner(slot_of(&key));
+                let wanted = sharding.group_of(&key).map_or(of_slot, |group| group.shard);
+                prop_assert_eq!(sharding.map.owner_of(&key), wanted);
+            }
+        }
+    }
+}
+
+/// The groups after 20 seconds of calls, each as its pins with a star, and its keys. A call is its
+/// declared keys, and behind `|` its other keys.
+fn found(call: impl Fn(u64) -> String) -> Vec<String> {
+    let (mut finder, mut sharding) = (Finder::default(), with_shards(1));
+    for number in 0..2_000 {
+        let text = call(number);
+        let (declared, used) = text.split_once('|').unwrap_or((&text, ""));
+        let [declared, used] =
+            [declared, used].map(|it| it.split(' ').map(str::as_bytes).collect());
+        for group in finder.sample(&Call { declared, used }, 1 + number / 100) {
+            _ = sharding.apply(&Edit::Add(group));
+        }
+    }
+    let text = |Group { members, .. }: &Group| {
+        let pins = members.pins.iter().map(|pin| format!("{}*", pin.escape_ascii()));
+        pins.chain(members.keys.iter().map(|key| key.escape_ascii().to_string()))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    sharding.groups.iter().map(text).collect()
+}
+
+fn id(number: u64) -> u64 {
+    (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 8
+}
+
+#[test]
+fn each_queue_gets_a_pin_of_its_own() {
+    let groups =
+        found(|n| format!("bull:q{0}:wait bull:q{0}:id|bull:q{0}:{n} bull:q{0}:{n}:lock", n % 20));
+    assert_eq!(groups.len(), 20);
+    assert!((0..20).all(|queue| groups.contains(&format!("bull:q{queue}:*"))), "{groups:?}");
+    let flows = found(|n| format!("bull:a:wait bull:b:wait|bull:a:{n} bull:b:{n}"));
+    assert_eq!(flows, ["bull:a:* bull:b:*"]);
+}
+
+#[test]
+fn pins_are_narrow_and_end_with_any_separator() {
+    assert_eq!(
+        found(|n| format!("rq:queue:default rq:job:{:x}", id(n))),
+        ["rq:job:* rq:queue:default"]
+    );
+    assert_eq!(found(|n| format!("mail/todo mail/task.{n}")), ["mail/task.* mail/todo"]);
+    assert_eq!(found(|n| format!("todo|job{n}")), ["job* todo"]);
+    assert_eq!(found(|_| "d|d:acks.0a1b2c3d-77.x d:default".into()), ["d:acks.* d d:default"]);
+    assert_eq!(found(|_| "shop:stock|shop:orders".into()), ["shop:orders shop:stock"]);
+}
+
+#[test]
+fn accounts_and_users_stay_spread() {
+    let hot = |n| if n % 3 == 0 { 1 } else { id(n) % 1_000_000 };
+    assert_eq!(found(|n| format!("bank:{} bank:{}", hot(n), id(n + 9_999) % 1_000_000)), [""; 0]);
+    assert_eq!(found(|n| format!("bank:total bank:{} bank:{}", id(n), id(n + 9_999))), [""; 0]);
+    assert_eq!(found(|n| format!("board user:{}", id(n))), [""; 0]);
+    assert_eq!(found(|n| format!("{{q}}:wait|{{q}}:{n}")), [""; 0]);
+}

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_node::Inspection;
-use flotilla_shard::ShardId;
+use flotilla_shard::{META, ShardId};
 
 use super::{Checkers, View};
 use crate::clock::Clocks;
@@ -40,7 +40,7 @@ pub(crate) struct ExpiringValue {
 #[derive(Debug, Default)]
 pub(crate) struct ShardClocks {
     owners: Owners,
-    /// The shards among the owners.
+    /// The shards among the owners, and the added ones that have a clock.
     shards: Vec<ShardId>,
     applied: BTreeMap<ShardId, u64>,
     /// Values sent before the owners of slots were known, with their slots.
@@ -49,6 +49,8 @@ pub(crate) struct ShardClocks {
     before_first_clock: BTreeMap<ShardId, Vec<ExpiringValue>>,
     /// Values by the shard clock at which they expire.
     waiting: BTreeMap<ShardId, BTreeMap<u64, Vec<ExpiringValue>>>,
+    /// The same for the clock of any shard.
+    anywhere: BTreeMap<u64, Vec<ExpiringValue>>,
 }
 
 impl ShardClocks {
@@ -91,6 +93,13 @@ impl ShardClocks {
         }
     }
 
+    /// Like `expect`, for a key that may move: any shard may stamp the write, and any may expire
+    /// it. No wall clock is before `earliest_ms`.
+    pub(crate) fn expect_anywhere(&mut self, earliest_ms: u64, expiring: ExpiringValue) {
+        let due = self.bounds_ms().0.min(earliest_ms) + expiring.lives_ms;
+        self.anywhere.entry(due).or_default().push(expiring);
+    }
+
     /// Whether this clock exceeds all that the shard has applied before.
     pub(crate) fn is_news(&self, shard: ShardId, clock_ms: u64) -> bool {
         clock_ms > self.applied.get(&shard).copied().unwrap_or(0)
@@ -108,6 +117,9 @@ impl ShardClocks {
             return Ok(Vec::new());
         }
         self.applied.insert(shard, clock_ms);
+        if shard != META && !self.shards.contains(&shard) {
+            self.shards.push(shard);
+        }
         if clock_ms > furthest_ms {
             let ahead = clock_ms - furthest_ms;
             return Err(format!("its clock is {ahead} ms ahead of every clock there can be"));
@@ -118,7 +130,11 @@ impl ShardClocks {
         let waiting = self.waiting.entry(shard).or_default();
         let later = waiting.split_off(&(clock_ms + 1));
         let due = std::mem::replace(waiting, later);
-        Ok(before_first_clock.into_iter().chain(due.into_values().flatten()).collect())
+        let anywhere = self.anywhere.extract_if(..=clock_ms, |_, _| true).map(|(_, values)| values);
+        Ok(before_first_clock
+            .into_iter()
+            .chain(due.into_values().chain(anywhere).flatten())
+            .collect())
     }
 }
 

@@ -1,85 +1,86 @@
-//! Slot ownership: at every moment each slot belongs to one shard, all nodes that know the same
-//! epoch of the map agree on it, and an epoch never goes back on a node (P1, P14).
+//! Ownership of keys: in every map each slot has one owner, all nodes and replicas that know an
+//! epoch agree on its map, and a running node never returns to an earlier epoch (P1, P14).
 
 use std::collections::BTreeMap;
 
-use flotilla_node::{ShardStatus, Status};
+use flotilla_shard::SlotMap;
 
-/// The number of slots.
-const SLOTS: u32 = 16_384;
+use crate::clock::Micros;
 
-/// The owners of the slots, by epoch of the map.
+/// The maps of a run.
 #[derive(Debug, Default)]
 pub(crate) struct SlotOwnership {
-    maps: BTreeMap<u64, Vec<(u32, Ranges)>>,
-    epochs: BTreeMap<usize, u64>,
+    /// Each map by its epoch, with the time at which it first appeared.
+    maps: BTreeMap<u64, (Micros, SlotMap)>,
+    /// By machine and boot: the epoch of the node's map, and the sum of all its epochs.
+    epochs: BTreeMap<(usize, u64), (u64, u64)>,
 }
-
-type Ranges = Vec<(u16, u16)>;
 
 impl SlotOwnership {
-    /// Checks a node's slot map. Returns whether the node has one.
-    pub(crate) fn check(&mut self, node: usize, status: &Status) -> Result<bool, String> {
-        if status.shards.iter().all(|shard| shard.ranges.is_empty()) {
-            return Ok(false);
+    /// Checks the maps of one boot of a machine, of which the node's own comes first. Returns the
+    /// number of maps that were compared.
+    pub(crate) fn check<'a, I: Iterator<Item = &'a SlotMap>>(
+        &mut self,
+        boot: (usize, u64),
+        maps: impl Fn() -> I,
+        now: Micros,
+    ) -> Result<u64, String> {
+        let epochs = (maps().next().map_or(0, SlotMap::epoch), maps().map(SlotMap::epoch).sum());
+        let before = self.epochs.insert(boot, epochs).unwrap_or_default();
+        if epochs.0 < before.0 {
+            return Err(format!("its map went from epoch {} to {}", before.0, epochs.0));
         }
-        let epoch = self.epochs.entry(node).or_insert(status.epoch);
-        if status.epoch < *epoch {
-            return Err(format!("its map went from epoch {epoch} to {}", status.epoch));
-        }
-        *epoch = status.epoch;
-        let owners = |shard: &ShardStatus| (shard.id, shard.ranges.clone());
-        let map: Vec<(u32, Ranges)> = status.shards.iter().map(owners).collect();
-        partition(&map)?;
-        let known = self.maps.entry(status.epoch).or_insert_with(|| map.clone());
-        if *known != map {
-            return Err(format!(
-                "its map of epoch {} differs from that of other nodes",
-                status.epoch
-            ));
-        }
-        Ok(true)
+        maps().take_while(|_| epochs != before).try_fold(0, |count, map| {
+            let (_, known) = self.maps.entry(map.epoch()).or_insert_with(|| (now, map.clone()));
+            if known != map || !map.is_complete() {
+                return Err(format!(
+                    "its map of epoch {} has a gap, or differs from another",
+                    map.epoch()
+                ));
+            }
+            Ok(count + 1)
+        })
     }
-}
 
-/// Every slot has one owner.
-fn partition(map: &[(u32, Ranges)]) -> Result<(), String> {
-    let mut ranges: Vec<(u16, u16)> = map.iter().flat_map(|(_, ranges)| ranges.clone()).collect();
-    ranges.sort_unstable();
-    let mut next = 0;
-    for (first, last) in ranges {
-        if u32::from(first) != next {
-            return Err(format!("slot {next} or {first} does not have exactly one owner"));
-        }
-        next = u32::from(last) + 1;
+    pub(crate) fn newest_epoch(&self) -> u64 {
+        self.maps.keys().next_back().copied().unwrap_or(0)
     }
-    if next == SLOTS { Ok(()) } else { Err(format!("slot {next} has no owner")) }
+
+    /// The number of committed moves.
+    pub(crate) fn moves(&self) -> u64 {
+        self.maps.len().saturating_sub(1) as u64
+    }
+
+    /// The maps that were in force between two times.
+    pub(crate) fn maps_between(
+        &self,
+        from: Micros,
+        to: Micros,
+    ) -> impl Iterator<Item = &SlotMap> + Clone {
+        let later = || self.maps.values().skip(1);
+        let (first, last) =
+            (later().filter(|it| it.0 < from).count(), later().filter(|it| it.0 <= to).count());
+        self.maps.values().take(last + 1).skip(first).map(|(_, map)| map)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use flotilla_shard::{ShardId, Slot};
+
     use super::*;
 
-    fn status(epoch: u64, shards: &[&[(u16, u16)]]) -> Status {
-        let shards = shards.iter().enumerate().map(|(at, ranges)| ShardStatus {
-            id: at as u32,
-            ranges: ranges.to_vec(),
-            ..ShardStatus::default()
-        });
-        Status { epoch, shards: shards.collect(), ..Status::default() }
-    }
-
     #[test]
-    fn a_map_is_a_partition_and_the_same_everywhere() {
+    fn notices_forks_gaps_and_earlier_epochs() {
         let mut slots = SlotOwnership::default();
-        let whole = status(3, &[&[], &[(0, 99)], &[(100, 16_383)]]);
-        assert_eq!(slots.check(0, &status(0, &[&[]])), Ok(false));
-        assert_eq!(slots.check(0, &whole), Ok(true));
-        assert_eq!(slots.check(1, &whole), Ok(true));
-        assert!(slots.check(1, &status(3, &[&[], &[(0, 98)], &[(99, 16_383)]])).is_err());
-        assert!(slots.check(0, &status(2, &[&[(0, 16_383)]])).is_err());
-        for wrong in [&[(0, 9), (11, 16_383)][..], &[(0, 9), (9, 16_383)], &[(0, 16_382)]] {
-            assert!(slots.check(2, &status(9, &[wrong])).is_err(), "{wrong:?}");
-        }
+        let mut check = |machine, epoch, last, shard| {
+            let map =
+                SlotMap::new(epoch, vec![(Slot(0), Slot(last), ShardId(shard))]).expect("valid");
+            slots.check((machine, 1), || std::iter::once(&map), 0).is_ok()
+        };
+        assert!(check(0, 2, 16_383, 1) && check(1, 2, 16_383, 1));
+        assert!(!check(2, 2, 16_383, 2));
+        assert!(!check(3, 3, 16_382, 1));
+        assert!(!check(0, 1, 16_383, 1));
     }
 }

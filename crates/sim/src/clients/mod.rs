@@ -8,6 +8,7 @@
 //! | [`cachers`] | tracked reads of the sessions' keys | later reads |
 //! | [`eviction`] | budgets and policies | the sessions' model; the size of the cache |
 //! | [`listeners`] | `SENTINEL` | the state of the machines; each other |
+//! | [`moves`] | numbers of shards, and groups | all other clients; the end of all moves |
 //! | [`redis_replicas`] | `PSYNC` | a new copy |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
@@ -16,6 +17,7 @@ pub(crate) mod cachers;
 pub(crate) mod eviction;
 pub(crate) mod listeners;
 mod logins;
+pub(crate) mod moves;
 mod poller;
 pub(crate) mod redis_replicas;
 pub(crate) mod scripted;
@@ -60,6 +62,7 @@ impl Clients {
         let (scripted, logins) = (ScriptedClients::default(), Logins::default());
         let (cachers, listeners) = (Cachers::start(cluster), Listeners::start(cluster));
         let (operator, replicas) = (CacheOperator::start(cluster), RedisReplicas::start(cluster));
+        moves::start(cluster);
         Self { basic, workers, sessions, scripted, cachers, operator, listeners, replicas, logins }
     }
 
@@ -86,6 +89,7 @@ impl Clients {
             ClientEvent::Poll { party: Party::RedisReplica { at } } => {
                 self.replicas.poll(cluster, at);
             }
+            ClientEvent::MoveKeys => moves::edit(cluster, sessions.present_keys()),
             ClientEvent::Poll { .. } => self.operator.poll(cluster),
             ClientEvent::ReadsAgain { id } => {
                 cluster.network.pause(id, 0, false);

@@ -63,6 +63,8 @@ struct Connection {
     watch: Option<u64>,
     /// The lowest clock of a shard when that watch began, milliseconds.
     watch_clock_ms: u64,
+    /// The epoch of its node's slot map when the watch was sent.
+    watch_epoch: u64,
     /// Whether a failed command has left unknown which keys are watched.
     is_watch_unknown: bool,
 }
@@ -70,6 +72,8 @@ struct Connection {
 /// A call without all its replies.
 #[derive(Debug)]
 struct Pending {
+    /// The epoch of the node's slot map when the call was sent.
+    map_epoch: u64,
     call: Call,
     number: u64,
     generation: usize,
@@ -97,7 +101,8 @@ pub(crate) struct Sessions {
 impl Sessions {
     pub(super) fn new(seed: u64, config: &Config) -> Self {
         let mut composer = Composer::new(seed, config.features, config.workload.filler);
-        composer.has_one_shard = config.layout.shard_ids().count() == 1;
+        composer.has_one_shard =
+            config.layout.shard_ids().count() == 1 && !config.features.has(Feature::Moves);
         Self {
             all: Vec::new(),
             composer,
@@ -294,7 +299,10 @@ impl Sessions {
             process => process.as_ref().map_or(0, |process| process.node.level()),
         };
         let (clock_ms, replies) = (cluster.checkers.shard_clocks.bounds_ms().0, Vec::new());
-        let pending = Pending { call, number, generation, sent, clock_ms, level, replies };
+        let map = cluster.node_at(connection.machine).and_then(|node| node.slot_maps().next());
+        let map_epoch = map.map_or(0, flotilla_shard::SlotMap::epoch);
+        let pending =
+            Pending { map_epoch, call, number, generation, sent, clock_ms, level, replies };
         connection.waiting.push_back(pending);
     }
 

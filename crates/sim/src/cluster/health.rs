@@ -1,7 +1,5 @@
 //! Questions about the health of the machines, and about the faults that can explain an error.
 
-use flotilla_shard::META;
-
 use super::{BEGIN, Cluster};
 use crate::clock::{MILLI, Micros};
 use crate::family::{CALM, LOCKS};
@@ -29,7 +27,7 @@ impl Cluster {
 
     /// Whether a running node lacks payloads in its log, or the state of a replica.
     pub(crate) fn lacks_payloads(&self, at: usize) -> bool {
-        let shards = std::iter::once(META).chain(self.config.layout.shard_ids());
+        let shards = self.checkers.voters.keys().copied();
         self.machines[at].process.as_ref().is_some_and(|process| {
             let holes = shards.map(|shard| process.log.holes(shard)).sum::<usize>();
             holes > 0 || !process.node.is_whole()
@@ -74,6 +72,9 @@ impl Cluster {
             let left = replicas.iter().filter(|node| counts(position(**node))).count();
             left > replicas.len() / 2
         });
+        let mut added = self.checkers.voters.values().skip(1 + layout.shards.len());
+        let data =
+            data && added.all(|it| it.iter().filter(|at| counts(**at)).count() > it.len() / 2);
         let voters = layout.nodes.len().min(META_VOTERS);
         data && (0..voters).filter(|&node| counts(node)).count() > voters / 2
     }

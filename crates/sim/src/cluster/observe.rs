@@ -136,6 +136,26 @@ impl Cluster {
         }
     }
 
+    /// Records the first voters of added shards, and checks the slot maps of a machine.
+    pub(super) fn observe_keys(&mut self, at: usize) {
+        let Some(process) = &self.machines[at].process else { return };
+        for (shard, placement) in
+            process.node.members().placements().skip(self.checkers.voters.len())
+        {
+            let machines = placement.voters.iter().filter_map(|node| self.hosts.machines.get(node));
+            self.checkers.voters.insert(shard, machines.copied().collect());
+        }
+        match self.checkers.slots.check(
+            (at, self.machines[at].boots),
+            || process.node.slot_maps(),
+            self.now,
+        ) {
+            Ok(count) => self.counters.maps_checked += count,
+            Err(reason) => self.fail(format!("node {}: {reason}", at + 1)),
+        }
+        self.counters.moves_of_keys = self.checkers.slots.moves();
+    }
+
     /// Records a new highest feature level; from then on every disk must refuse older programs.
     pub(super) fn observe_level(&mut self, at: usize, boot: u64) {
         let founded = self.machines[at].founded;

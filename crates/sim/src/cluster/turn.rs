@@ -101,6 +101,7 @@ impl Cluster {
         if spins {
             self.fail(format!("node {} spins without input or output", at + 1));
         }
+        self.observe_keys(at);
         if self.machines[at].boots == boot && self.config.changes_membership() {
             self.observe_voters(at);
         }
@@ -256,6 +257,10 @@ impl Cluster {
                 if text.contains("does not catch up") || text.contains("has stalled") =>
             {
                 self.hosts.gave_up_a_copy = true;
+            }
+            // The next attempt replays nothing, and would hide this bug.
+            Notice::Warning(text) if text.contains("the copy differs") => {
+                self.fail(format!("node {}: {text}", at + 1));
             }
             // Checksums catch a disk's damage earlier. A repair by peers would hide this bug.
             Notice::Warning(text) if text.contains("can't be loaded (malformed snapshot") => {

@@ -183,7 +183,10 @@ fn latest_level(features: Features) -> Features {
 
 /// For families that bear no faults besides their own.
 fn undisturbed(features: Features) -> Features {
-    latest_level(features).without(Feature::Memory).without(Feature::Eviction)
+    latest_level(features)
+        .without(Feature::Memory)
+        .without(Feature::Eviction)
+        .without(Feature::Moves)
 }
 
 /// For such families that also need their keys to stay.

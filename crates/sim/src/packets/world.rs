@@ -438,6 +438,7 @@ impl World {
 fn options(random: &mut Random) -> Options {
     Options {
         election_timeout_ms: 150,
+        recurrence_ms: 0,
         heartbeat_ms: 25,
         request_timeout_ms: *random.pick(&[1_500, 20_000]),
         snapshot_log_bytes: NO_SNAPSHOT_BYTES,

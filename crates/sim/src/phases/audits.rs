@@ -22,8 +22,8 @@ const MILLION: u64 = 1_000_000;
 /// A healthy cluster answers within this time.
 const ANSWERED_WITHIN: Micros = 5_000_000;
 
-/// Sends a fresh write and a read to every shard through every node except `but`, and checks each
-/// node's slot map. No request may fail.
+/// Sends a fresh write and a read to every shard through every node except `but`. No request
+/// may fail.
 pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), String> {
     let (nodes, has_flushes) = (world.cluster.machines.len(), world.cluster.config.has_flushes());
     for at in (0..nodes).filter(|at| !but.contains(at)) {
@@ -33,9 +33,6 @@ pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), St
         };
         let status = process.node.status(now);
         is_ready(at, &status)?;
-        let judged = world.cluster.checkers.slots.check(at, &status);
-        let judged = judged.map_err(|wrong| format!("node {}: {wrong}", at + 1))?;
-        world.cluster.counters.maps_checked += u64::from(judged);
         let mut commands = Vec::new();
         for shard in status.shards.iter().filter(|shard| !shard.ranges.is_empty()) {
             let within = |slot: u16| {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use flotilla_shard::{LEVEL_2, ShardId};
 
 use crate::check::{bounds, histories, liveness};
-use crate::clients::eviction;
+use crate::clients::{eviction, moves};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
 use crate::config::Ending;
@@ -47,6 +47,8 @@ const ANSWERED_WITHIN: Micros = 10 * SECOND;
 const UNLOCKED_WITHIN: Micros = 2 * SECOND;
 /// All replicas agree within this time after the last request.
 const CONVERGED_WITHIN: Micros = 5 * SECOND;
+/// Moves of keys end within this many times [`ANSWERED_WITHIN`], also on slow links.
+const MOVE_WAITS_MAX: u32 = 6;
 /// An upper bound of the clients' times to live.
 const LIVES_MAX: Micros = 2 * SECOND;
 
@@ -122,6 +124,7 @@ fn repair_all(world: &mut World) -> Result<(), String> {
     await_followers(world, &reached)?;
     await_latest_level(world)?;
     world.clients.stop_random_commands();
+    await_moves(world)?;
     Ok(())
 }
 
@@ -184,6 +187,22 @@ fn wait_for_stragglers(
         world.run_for(SECOND / 10)?;
     }
     Ok(())
+}
+
+/// Waits until no key moves any more. Each move extends the wait.
+fn await_moves(world: &mut World) -> Result<(), String> {
+    let mut waits = 0;
+    loop {
+        let epoch = world.cluster.checkers.slots.newest_epoch();
+        let settled = await_clients(world, |it| moves::check_settled(&it.cluster).err());
+        waits += 1;
+        if settled.is_ok()
+            || waits == MOVE_WAITS_MAX
+            || world.cluster.checkers.slots.newest_epoch() == epoch
+        {
+            return settled;
+        }
+    }
 }
 
 /// Finishes the upgrade as an operator would, if all nodes are up.

@@ -136,8 +136,9 @@ impl Incoming {
         Some(())
     }
 
-    /// Converts the times of deliveries and consumers, which `DUMP` writes as times of day. A stream
-    /// above the limit of `DUMP` keeps them, so its idle times are off by the offsets' difference.
+    /// Converts the times of deliveries and consumers, which `DUMP` writes as times of day. A
+    /// stream above the limit of `DUMP` keeps them, so its idle times are off by the offsets'
+    /// difference.
     fn shift_streams(&mut self, from_ahead_ms: u64, to_ahead_ms: u64) {
         let streams = self.state.keyspace.keys_where(|it| it.value.kind() == Some(Kind::Stream));
         for (database, key) in streams {

@@ -192,10 +192,11 @@ impl BlockedClients {
     }
 
     /// Registers the clients whose keys have moved with their new shards. They keep their order.
-    pub(crate) fn on_new_map(&mut self, cx: &mut Context, shards: &mut Shards) {
+    /// If the node has skipped a map, any key may have moved away and back.
+    pub(crate) fn on_new_map(&mut self, cx: &mut Context, shards: &mut Shards, has_skipped: bool) {
         for client in self.all.values_mut() {
             let owners = client.owners(cx);
-            if owners != client.shards {
+            if has_skipped || owners != client.shards {
                 self.registrations.cancel(cx, shards, client);
                 client.shards = owners;
                 self.registrations.follow(cx, shards, client);

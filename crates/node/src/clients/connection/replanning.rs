@@ -87,6 +87,11 @@ impl Connections {
         }
     }
 
+    /// Makes a client's next command wait for the open ones, which may all start again.
+    pub(crate) fn await_open_commands(&mut self, conn: ConnId) {
+        self.drain(conn);
+    }
+
     /// Wakes the clients that have waited for the map.
     pub(crate) fn resume_replanning(&mut self) {
         self.replanning.keys().for_each(|conn| self.schedule.wake(*conn));

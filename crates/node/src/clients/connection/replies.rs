@@ -147,8 +147,8 @@ impl Replies {
         Some(&mut self.commands[at].1)
     }
 
-    /// Takes a waiting place and all later ones off the queue, so that the place's command can start
-    /// again as the newest one.
+    /// Takes a waiting place and all later ones off the queue, so that the place's command can
+    /// start again as the newest one.
     pub(super) fn cut_at(&mut self, place: u64) -> Tail {
         let mut later = self.places.split_off((place - self.first) as usize);
         let Some(Place::Waiting(encoding, command)) = later.pop_front() else {

@@ -18,9 +18,11 @@ use crate::clients::shard_reply::{bulk_in, split_code};
 
 /// The wait before a request is repeated, microseconds.
 const PAUSE_MICROS: u64 = 20_000;
-/// If the copy has not caught up after three times its bytes and this many pages, the writers are
+/// If the copy has not caught up after twice its bytes and this many pages, the writers are
 /// too fast. The rest then travels under the locks.
-const SPARE_PAGES: u64 = 64;
+const SPARE_PAGES: u64 = 32;
+/// The spare pages are larger by this factor, to outrun the writers.
+const SPARE_PAGE_FACTOR: usize = 4;
 /// The locks are given up after this many election timeouts.
 const LOCKED_TIMEOUTS_MAX: u64 = 3;
 
@@ -90,7 +92,9 @@ impl Transfer {
 
     fn read_page(&mut self, io: &mut CoordinatorIo<'_>) {
         let Move { number, from, .. } = self.result.planned;
-        self.send(io, (Stage::Page, from), [moves::page(number, self.pages, page_bytes(io))]);
+        let factor = if self.bytes_left < spare_bytes(io) { SPARE_PAGE_FACTOR } else { 1 };
+        let page = moves::page(number, self.pages, factor * page_bytes(io));
+        self.send(io, (Stage::Page, from), [page]);
         self.pages += 1;
     }
 
@@ -137,6 +141,7 @@ impl Transfer {
                 self.send(io, (Stage::Switch, *to), requests);
             }
             // A backup pauses the nodes so that all transactions end (P25).
+            None if io.connections.is_paused() && self.bytes_left == 0 => return false,
             None if io.connections.is_paused() => self.due_at = now + PAUSE_MICROS,
             None if is_last || self.bytes_left == 0 => {
                 let id = io.cx.transaction_id(io.requests.next_number());
@@ -171,6 +176,10 @@ fn page_bytes(io: &CoordinatorIo<'_>) -> usize {
     io.cx.options.max_batch_bytes / 4
 }
 
+fn spare_bytes(io: &CoordinatorIo<'_>) -> u64 {
+    SPARE_PAGES * (SPARE_PAGE_FACTOR * page_bytes(io)) as u64
+}
+
 impl Coordinator {
     /// Runs a move that shard 0 has recorded, with its bytes. Without them, only ends the move,
     /// which another node has begun.
@@ -196,7 +205,7 @@ impl Coordinator {
             number: 0,
             pages: 0,
             pieces: 0,
-            bytes_left: 3 * bytes.unwrap_or(0) + SPARE_PAGES * page_bytes(io) as u64,
+            bytes_left: 2 * bytes.unwrap_or(0) + spare_bytes(io),
             switch: None,
             due_at: Time::NEVER,
         }));
@@ -215,14 +224,15 @@ impl Coordinator {
         let Move { from, to, .. } = transfer.result.planned;
         match transfer.stage {
             Stage::End(_) if reply.is_error() => {
-                transfer.due_at = io.cx.last_now.time + PAUSE_MICROS
+                transfer.due_at = io.cx.last_now.time + PAUSE_MICROS;
             }
             Stage::End(shard) if shard == from => {
                 transfer.result.is_committed = reply.kind == ReplyKind::Integer(1);
                 transfer.end_in(io, to);
             }
             Stage::End(_) => {
-                io.effects.extend(self.transfer.take().map(|it| Effect::Moved(Box::new(it.result))))
+                io.effects
+                    .extend(self.transfer.take().map(|it| Effect::Moved(Box::new(it.result))));
             }
             _ => {
                 if transfer.on_reply(io, reply) {
@@ -243,7 +253,10 @@ impl Coordinator {
             Stage::End(shard) => transfer.end_in(io, shard),
             _ if transfer.switch.is_none() => transfer.read_page(io),
             _ => {
-                self.end_transfer(io, Some("the shards would have been locked for too long".into()))
+                self.end_transfer(
+                    io,
+                    Some("the shards would have been locked for too long".into()),
+                );
             }
         }
     }

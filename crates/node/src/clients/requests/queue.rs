@@ -52,7 +52,8 @@ struct BufferedReply {
 pub(crate) struct RequestQueue {
     /// Target size of a batch, bytes. A larger command gets a batch of its own.
     batch_bytes: usize,
-    /// The shard's generation in this node's map, and the last number that was taken before it rose.
+    /// The shard's generation in this node's map, and the last number that was taken before it
+    /// rose.
     generation: u32,
     outdated_until: u64,
     epoch: u64,

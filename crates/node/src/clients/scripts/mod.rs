@@ -135,6 +135,9 @@ impl Scripts {
         let job = self.running.remove(&run)?;
         if job.needs_restart() {
             self.restart(env, job)
+        } else if job.is_outdated(&env.view) {
+            // A run under an older map says nothing about the shards of the script's keys.
+            Some(Outcome::Finished(job.finish(&mut History::default())))
         } else {
             Some(Outcome::Finished(job.finish(&mut self.history)))
         }

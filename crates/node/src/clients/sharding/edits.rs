@@ -19,11 +19,11 @@ use crate::cluster::requests::{NOT_META_LEADER, millis};
 use crate::context::Context;
 use crate::shards::Shards;
 
-const USAGE: &str = "ERR usage: FLOTILLA CHANGE [DRYRUN] GROUP ADD name [PREFIX prefix]… [KEY key]… \
-    [SHARD number] | MOVE name shard | REMOVE name | FORBID prefix | ALLOW prefix";
+const USAGE: &str = "ERR usage: FLOTILLA CHANGE [DRYRUN] GROUP ADD name [PREFIX prefix]… \
+    [KEY key]… [SHARD number] | MOVE name shard | REMOVE name | FORBID prefix | ALLOW prefix";
 
 impl ShardingState {
-    /// Checks a request, and queues it unless this is a dry run. `None` for requests about nodes.
+    /// Answers `FLOTILLA CHANGE`. `None` for requests about nodes.
     pub(crate) fn on_request(
         &mut self,
         cx: &Context,
@@ -32,22 +32,36 @@ impl ShardingState {
     ) -> Option<Result<Vec<String>, String>> {
         let is_dry_run = args.get(2)?.eq_ignore_ascii_case(b"dryrun");
         let words: Vec<&[u8]> = args.iter().skip(2 + usize::from(is_dry_run)).collect();
-        Some(sharding_edit(&words, today(cx))?.and_then(|edit| {
-            if cx.level < LEVEL_2 {
-                return Err(needs_level("moving keys", LEVEL_2, cx.level));
-            }
-            let stored =
-                self.stored.as_ref().filter(|_| leads_meta(shards)).ok_or(NOT_META_LEADER)?;
-            let mut next = stored.sharding.clone();
-            next.apply(&edit).map_err(|why| format!("ERR {why}"))?;
-            let is_in_force =
-                next == stored.sharding && stored.is_written && !self.planner.has_edits();
-            if !is_in_force && !is_dry_run {
-                self.planner.queue(edit);
-                self.wake();
-            }
-            Ok((!is_in_force).then(|| "accepted".to_owned()).into_iter().collect())
-        }))
+        let done =
+            sharding_edit(&words, today(cx))?.and_then(|it| self.edit(cx, shards, it, is_dry_run));
+        Some(
+            done.map(
+                |is_in_force| if is_in_force { Vec::new() } else { vec!["accepted".to_owned()] },
+            ),
+        )
+    }
+
+    /// Checks an edit, and queues it unless this is a dry run. Returns whether it is in force
+    /// already.
+    pub(crate) fn edit(
+        &mut self,
+        cx: &Context,
+        shards: &Shards,
+        edit: Edit,
+        is_dry_run: bool,
+    ) -> Result<bool, String> {
+        if cx.level < LEVEL_2 {
+            return Err(needs_level("moving keys", LEVEL_2, cx.level));
+        }
+        let stored = self.stored.as_ref().filter(|_| leads_meta(shards)).ok_or(NOT_META_LEADER)?;
+        let mut next = stored.sharding.clone();
+        next.apply(&edit).map_err(|why| format!("ERR {why}"))?;
+        let is_in_force = next == stored.sharding && stored.is_written && !self.planner.has_edits();
+        if !is_in_force && !is_dry_run {
+            self.planner.queue(edit);
+            self.wake();
+        }
+        Ok(is_in_force)
     }
 }
 

@@ -69,7 +69,8 @@ pub(crate) struct Env<'a> {
 pub struct ShardingReport {
     /// The placement, with the node's newest map.
     pub sharding: Sharding,
-    /// The estimated bytes of each group, as far as the node has measured them as leader of shard 0.
+    /// The estimated bytes of each group, as far as the node has measured them as leader of shard
+    /// 0.
     pub group_bytes: Vec<Option<u64>>,
     /// The planner's work and its reasons to wait, on the leader of shard 0.
     pub notes: Vec<String>,
@@ -79,7 +80,7 @@ impl ShardingState {
     /// Reads the document again if it has changed. Returns its map in that case.
     pub(crate) fn follow(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         documents: Option<&Documents>,
     ) -> Option<SlotMap> {
         let (version, bytes) = documents.map_or((0, None), Documents::sharding);
@@ -92,6 +93,7 @@ impl ShardingState {
             self.wake();
         }
         self.poll_at = cx.last_now.time + tick_micros(cx);
+        cx.next_map = sharding.moving.as_ref().map(|moving| moving.next.clone());
         Some(self.stored.insert(Stored { sharding, version, is_written }).sharding.map.clone())
     }
 

@@ -35,6 +35,8 @@ const DOUBLINGS_MAX: u32 = 5;
 /// A node that has both shards needs no room for a move up to this size, so that a new node can
 /// relieve a full cluster.
 const SMALL_MOVE_BYTES: u64 = 64 << 20;
+const TOO_LARGE: &str =
+    "keys that are used together fill two thirds of a node's memory: see `flotilla groups`";
 
 /// A recorded move that the coordinator is to carry out; without bytes, only to end.
 #[derive(Debug)]
@@ -52,7 +54,7 @@ pub(super) struct Planner {
     /// The number of the write that is in flight, and the number of edits in it.
     writing: Option<(u64, usize)>,
     stage: Stage,
-    /// The failed moves in a row, and whether the copy of one has differed.
+    /// The failed moves in a row, and whether the copy of the last one has differed.
     failures: u32,
     has_differed: bool,
     /// No move begins before this time.
@@ -107,8 +109,8 @@ impl Planner {
         next.is_auto |= first == Some(ShardCount::Auto);
         for edit in &self.edits {
             let sizes = self.measuring.sizes();
-            if !matches!(edit, Edit::Add(it) if is_found(edit) && !sizes.may_join(&next.joined_by(it)))
-            {
+            let is_too_large = |group| !sizes.may_join(&next.joined_by(group));
+            if !matches!(edit, Edit::Add(group) if is_found(edit) && is_too_large(group)) {
                 // The operator gets a refusal with the next repetition of the request.
                 _ = next.apply(edit);
             }
@@ -161,7 +163,7 @@ impl Planner {
             });
             pause = (tick_micros(cx) / 4) << self.failures.min(DOUBLINGS_MAX);
             (self.failures, self.obstacle) = (self.failures + 1, Some(text));
-            self.has_differed |= result.has_differed;
+            self.has_differed = result.has_differed;
         }
         (self.not_before, self.stage) = (cx.last_now.time + pause, Stage::Ended(result));
     }
@@ -195,7 +197,7 @@ impl Planner {
         let is_too_large =
             |group| sharding.shards > 1 && self.measuring.sizes().is_too_large(group);
         let large = (sharding.groups.iter().any(is_too_large) || !sharding.oversized.is_empty())
-            .then(|| "keys that are used together fill two thirds of a node's memory: see `flotilla groups`".to_owned());
+            .then(|| TOO_LARGE.to_owned());
         [moving, self.obstacle.clone(), self.splitting.note(cx, sharding), large]
             .into_iter()
             .flatten()

@@ -131,6 +131,7 @@ struct Peer {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a node has a few of these in its life")]
 enum Phase {
     Blank,
     Proposed(FoundingRecord),

@@ -36,7 +36,8 @@ pub(crate) enum Control {
     Allowances(Vec<(ShardId, u64)>),
     /// The sender's view as a Sentinel; only from feature level 2 on.
     Sentinel(SentinelMessage),
-    /// Keys that the sender's clients use together, for meta's leader; only from feature level 2 on.
+    /// Keys that the sender's clients use together, for meta's leader; only from feature level 2
+    /// on.
     Found(Vec<Group>),
 }
 

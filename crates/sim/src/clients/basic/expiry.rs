@@ -6,6 +6,7 @@ use super::BasicClients;
 use crate::check::shard_clock::ExpiringValue;
 use crate::clock::{Micros, right_ms};
 use crate::cluster::Cluster;
+use crate::features::Feature;
 use crate::history::{Answer, Call, OperationId};
 use crate::marks::Mark;
 use crate::workload::Command;
@@ -40,7 +41,12 @@ impl BasicClients {
         }
         let (key_name, value) = (key.to_string(), value.to_vec());
         let expiring = ExpiringValue { key: key_name, value, lives_ms };
-        cluster.checkers.shard_clocks.expect(slot_of(key.as_bytes()).0, expiring);
+        if cluster.config.features.has(Feature::Moves) {
+            let earliest_ms = right_ms(cluster.now) - cluster.config.wall_error_ms();
+            cluster.checkers.shard_clocks.expect_anywhere(earliest_ms, expiring);
+        } else {
+            cluster.checkers.shard_clocks.expect(slot_of(key.as_bytes()).0, expiring);
+        }
     }
 
     /// Counts a read that finds a key expired.

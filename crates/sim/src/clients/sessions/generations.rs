@@ -1,6 +1,8 @@
 //! The history of each generation of keys, and its preparation for [`crate::check::sequential`].
 
-use flotilla_shard::{FEATURE_LEVEL, LEVEL_2, slot_of};
+use std::collections::BTreeMap;
+
+use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
 
 use super::Sessions;
 use crate::check::sequential::{self, Kind, Operation};
@@ -146,7 +148,7 @@ impl Sessions {
     fn history_of(&self, cluster: &Cluster, number: usize) -> Vec<Operation> {
         let generation = &self.generations[number];
         let Generation { theme, operations, known_until, .. } = generation;
-        let shards = keys_by_shard(cluster, &theme.keys);
+
         let own = operations.iter().map(|(it, _)| it).filter(|it| !it.is_optional);
         let ended = own.map(|it| it.returned).max().unwrap_or(0).min(*known_until);
         let ended = generation.first_undefined_range().map_or(ended, |sent| ended.min(sent - 1));
@@ -157,6 +159,7 @@ impl Sessions {
         {
             operation.is_optional |= operation.returned > ended;
             let used = operation.steps.iter().fold(0, |all, (step, _)| all | step.keys);
+            let shards = keys_by_shard(cluster, &theme.keys, &operation);
             let concerned = shards.iter().filter(|keys| **keys & used & operation.view != 0);
             if is_split {
                 // One `SCAN` may read several pages of a shard.
@@ -176,11 +179,12 @@ impl Sessions {
     }
 }
 
-fn keys_by_shard(cluster: &Cluster, keys: &Keys) -> Vec<KeySet> {
-    let of_shard = |ranges: &Vec<(u16, u16)>| {
-        let owns = |slot| ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot));
-        let owned = keys.names.iter().enumerate().filter(|(_, key)| owns(slot_of(key).0));
-        owned.map(|(at, _)| 1 << at).sum()
-    };
-    cluster.checkers.shard_clocks.owned().values().map(of_shard).collect()
+/// The sets of keys that share a shard throughout an operation.
+fn keys_by_shard(cluster: &Cluster, keys: &Keys, operation: &Operation) -> Vec<KeySet> {
+    let maps = cluster.checkers.slots.maps_between(operation.sent, operation.returned);
+    let mut sets: BTreeMap<Vec<_>, KeySet> = BTreeMap::new();
+    for (at, key) in keys.names.iter().enumerate() {
+        *sets.entry(maps.clone().map(|map| map.owner_of(key)).collect()).or_default() |= 1 << at;
+    }
+    sets.into_values().collect()
 }

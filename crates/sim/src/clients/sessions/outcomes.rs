@@ -79,6 +79,7 @@ impl Sessions {
             Call::Watch(_) if is_done => {
                 if connection.watch.is_none() {
                     connection.watch_clock_ms = pending.clock_ms;
+                    connection.watch_epoch = pending.map_epoch;
                 }
                 return Ok(Kind::Watch(*connection.watch.get_or_insert(pending.number)));
             }
@@ -100,7 +101,9 @@ impl Sessions {
                     .1
                     .saturating_sub(connection.watch_clock_ms);
                 let has_jumped = cluster.counters.fault(Fault::ClocksAhead) > 0;
-                let is_excused = has_jumped && age_ms >= WATCH_LIFETIME_MS;
+                let slots = &cluster.checkers.slots;
+                let has_moved = slots.moves() > 0 && slots.newest_epoch() > connection.watch_epoch;
+                let is_excused = has_moved || (has_jumped && age_ms >= WATCH_LIFETIME_MS);
                 cluster.counters.watches_checked += u64::from(has_run && watch.is_some());
                 return match (watch, last) {
                     _ if was_unknown || !has_run => Ok(Kind::Plain),

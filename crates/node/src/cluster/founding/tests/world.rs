@@ -28,6 +28,7 @@ pub(super) enum Step {
 }
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a test has few of these")]
 enum Packet {
     Hello,
     Founding(FoundingMessage),
