@@ -125,6 +125,9 @@ fn times_of_day_are_those_of_the_wall_clock() {
         ("SET gone v", "+OK"),
         ("PEXPIREAT gone 3600000", ":1"),
         ("GET gone", "_"),
+        ("HSET h f v", ":1"),
+        ("HPEXPIREAT h 70368744177663 FIELDS 1 f", "*1 :1"),
+        ("DEL h", ":1"),
     ] {
         assert_eq!(single.line(line), reply, "{line}");
     }

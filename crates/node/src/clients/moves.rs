@@ -69,10 +69,13 @@ impl Clients {
                     Replan::Restart(spec, restart) => (spec, restart),
                     step => return matches!(step, Replan::Done),
                 };
+            let is_paused = self.connections.connection(conn).is_some_and(|it| it.is_paused(spec));
             let Some(client) = self.connections.get_mut(conn).map(|it| &mut it.client) else {
                 return false;
             };
-            let start = if client.is_pipeline_paused() {
+            let start = if is_paused {
+                Start::Wait(Wait::Pause)
+            } else if client.is_pipeline_paused() {
                 Start::Wait(Wait::Replies)
             } else if cx.last_now.time.since(client.last_input_at()) > REPLANNED_MICROS_MAX
                 && cx.map_epoch() == self.sharding.refused_epoch()

@@ -28,7 +28,8 @@ use crate::event::Notice;
 
 /// The most edits that wait; their senders repeat the others.
 const EDITS_MAX: usize = 512;
-/// After a move, clients get this multiple of the time for which its shards were locked.
+/// After a move, clients get this multiple of the time for which its shards were locked,
+/// and at least the time that the move took.
 const PAUSE_FACTOR: u64 = 3;
 /// After failed moves, the pause doubles this often.
 const DOUBLINGS_MAX: u32 = 5;
@@ -57,6 +58,8 @@ pub(super) struct Planner {
     /// The failed moves in a row, and whether the copy of the last one has differed.
     failures: u32,
     has_differed: bool,
+    /// The start of the last move that this node has recorded.
+    begun_at: Time,
     /// No move begins before this time.
     not_before: Time,
     /// The reason why no move is under way, although one is due.
@@ -148,7 +151,8 @@ impl Planner {
     }
 
     pub(super) fn on_move_ended(&mut self, cx: &mut Context, result: MoveResult) {
-        let mut pause = (PAUSE_FACTOR * result.locked_micros).min(tick_micros(cx));
+        let took = cx.last_now.time.since(self.begun_at);
+        let mut pause = (PAUSE_FACTOR * result.locked_micros).max(took).min(tick_micros(cx));
         self.obstacle = None;
         if result.is_committed {
             (self.failures, self.has_differed) = (0, false);
@@ -279,6 +283,7 @@ impl Planner {
             return Stage::Idle;
         }
         self.obstacle.take_if(|_| self.failures == 0);
+        self.begun_at = now;
         (next.moves, next.moving) = (planned.number, Some(planned.clone()));
         Stage::Recording(planned, bytes)
     }
