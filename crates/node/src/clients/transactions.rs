@@ -42,11 +42,6 @@ impl Clients {
     fn carry_out(&mut self, cx: &mut Context, effect: Effect) {
         match effect {
             Effect::Reply { client, watched, replies } => {
-                if cx.data_shards.len() > 1
-                    && let Some(caller) = self.connections.get_mut(client.conn)
-                {
-                    caller.client.note_cross_shard(client.places[0]);
-                }
                 self.answer_waiting(cx, &client, &watched, &replies);
             }
             Effect::Moved(result) => self.sharding.on_move_ended(cx, *result),

@@ -21,8 +21,6 @@ pub(crate) struct StartedCommand {
     pub(super) queued: Vec<Queued>,
     pub(super) identity: Identity,
     is_watched: bool,
-    /// Whether the coordinator runs the command.
-    spans_shards: bool,
 }
 
 impl StartedCommand {
@@ -54,9 +52,7 @@ impl StartedCommand {
         if let Some(more) = self.queued.len().checked_sub(QUEUED_SHOWN_MAX).filter(|it| *it > 0) {
             command.push(format!("... ({more} more commands)").as_bytes());
         }
-        if self.spans_shards {
-            command.push(b"... (keys in several shards)");
-        }
+
         command
     }
 }
@@ -76,13 +72,6 @@ impl Client {
         }
     }
 
-    /// Records that the stored command has had keys in several shards.
-    pub(crate) fn note_cross_shard(&mut self, place: u64) {
-        if let Some(command) = self.replies.command_mut(place) {
-            command.spans_shards = true;
-        }
-    }
-
     /// Takes the stored command of a place.
     pub(crate) fn take_command(&mut self, place: u64) -> Option<StartedCommand> {
         self.replies.take_command(place)
@@ -91,6 +80,6 @@ impl Client {
     /// A command of this client with these arguments.
     pub(crate) fn started(&self, args: ArgsBuf) -> StartedCommand {
         let (identity, is_watched) = (self.session.identity.clone(), self.watch.keys() > 0);
-        StartedCommand { args, queued: Vec::new(), identity, is_watched, spans_shards: false }
+        StartedCommand { args, queued: Vec::new(), identity, is_watched }
     }
 }
