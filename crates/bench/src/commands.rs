@@ -14,10 +14,18 @@ const PREFIX: &[u8] = b"key:";
 /// The length of a key in bytes.
 pub(crate) const KEY_BYTES: usize = PREFIX.len() + DIGITS;
 
-/// The templates of GET and SET.
+/// The number of keys in an MGET.
+const MGET_KEYS: u64 = 10;
+/// A rate limiter with a fixed window of a minute.
+const LIMITER: &[u8] = b"local n = redis.call('INCR', KEYS[1]) \
+    if n == 1 then redis.call('PEXPIRE', KEYS[1], 60000) end return n";
+
+/// The templates of the commands.
 #[derive(Debug)]
 pub(crate) struct Commands {
     get: Vec<u8>,
+    mget: Vec<u8>,
+    limit: Vec<u8>,
     /// The SET command up to, but excluding, the value's length.
     set: Vec<u8>,
     /// The largest value; smaller values are its prefixes.
@@ -33,7 +41,10 @@ impl Commands {
         encode_command(&[b"SET", &key, b""], &mut set);
         set.truncate(set.len() - b"$0\r\n\r\n".len());
         let value = (b'a'..=b'z').cycle().take(value_bytes_max).collect();
-        Self { get, set, value }
+        let (mut mget, mut limit) = (Vec::new(), Vec::new());
+        encode_command(&[&[&b"MGET"[..]][..], &[&key[..]; MGET_KEYS as usize]].concat(), &mut mget);
+        encode_command(&[b"EVAL", LIMITER, b"1", &[b"limit:", &key[..]].concat()], &mut limit);
+        Self { get, mget, limit, set, value }
     }
 
     /// Returns a value of the given length.
@@ -44,6 +55,21 @@ impl Commands {
     /// Appends a GET of this key.
     pub(crate) fn get(&self, key: u64, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.get);
+        number_last_key(key, out);
+    }
+
+    /// Appends an MGET of this key and its neighbours by number, which lie in unrelated slots.
+    pub(crate) fn mget(&self, key: u64, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.mget);
+        let words = out.rchunks_mut(b"$16\r\n\r\n".len() + KEY_BYTES).take(MGET_KEYS as usize);
+        for (word, number) in words.zip(key.saturating_sub(MGET_KEYS - 1)..) {
+            number_last_key(number, word);
+        }
+    }
+
+    /// Appends a call of the rate limiter for this key.
+    pub(crate) fn limit(&self, key: u64, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.limit);
         number_last_key(key, out);
     }
 

@@ -98,6 +98,14 @@ impl Connection {
                 self.wire.get(key, commands, &mut self.unsent)
             }
             Kind::Write => self.wire.set(key, value_bytes, commands, &mut self.unsent),
+            Kind::ReadMany => {
+                commands.mget(key, &mut self.unsent);
+                0
+            }
+            Kind::Limit => {
+                commands.limit(key, &mut self.unsent);
+                0
+            }
         };
         let then_set =
             matches!(kind, Kind::Modify | Kind::CacheAside).then_some((key, value_bytes));

@@ -11,6 +11,7 @@ use super::commands::KEYS_MAX;
 use super::keys::Distribution;
 use super::sizes::Sizes;
 use super::workload::{Mix, Workload};
+use crate::wire::Protocol;
 
 /// The default number of rounds in a comparison: enough for a confidence interval.
 const ROUNDS_OF_COMPARISON: usize = 7;
@@ -159,6 +160,14 @@ impl Bench {
     pub(crate) fn mixes(&self) -> anyhow::Result<Vec<Mix>> {
         let is_new = |at: usize| !self.workload[..at].contains(&self.workload[at]);
         ensure!((0..self.workload.len()).all(is_new), "--workload names a workload twice");
+        let has_etcd =
+            self.at.iter().chain(&self.vs).any(|it| Protocol::of_address(it).0 == Protocol::Etcd);
+        let needs_plain_port =
+            self.workload.iter().any(|it| matches!(it, Workload::Mget | Workload::Eval));
+        ensure!(
+            !(needs_plain_port && (has_etcd || self.cluster)),
+            "the workloads mget and eval run neither on etcd nor with --cluster"
+        );
         let mut mixes: Vec<Mix> = match self.read_share {
             Some(share) => vec![Mix::of_share(share)],
             None => self.workload.iter().map(|workload| workload.mix()).collect(),

@@ -18,10 +18,10 @@ const TICK_MILLIS: u64 = 10;
 const LISTENS: &str = "0A";
 
 /// Cumulative CPU times at one moment. Only differences between samples are meaningful.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Sample {
-    /// The time of all servers; `None` if one is not visible.
-    pub(crate) servers: Option<Duration>,
+    /// The time of each server; empty if one is not visible.
+    pub(crate) servers: Vec<Duration>,
     /// The time of this process.
     pub(crate) generator: Option<Duration>,
     /// The time of the whole machine.
@@ -41,7 +41,7 @@ impl Sample {
         let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
         let (machine, stolen) = busy_and_stolen(&stat).unzip();
         Self {
-            servers: if servers.is_empty() { None } else { servers.iter().map(time).sum() },
+            servers: servers.iter().map(time).collect::<Option<_>>().unwrap_or_default(),
             generator: process_time(Path::new("/proc/self/task")),
             machine,
             stolen,

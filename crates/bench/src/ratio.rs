@@ -77,6 +77,8 @@ pub(crate) struct Ratios {
     pub(crate) p999: Option<Ratio>,
     /// The ratio of the servers' CPU time per operation.
     pub(crate) servers_cpu: Option<Ratio>,
+    /// The same for the busiest server of each system.
+    pub(crate) busiest_server_cpu: Option<Ratio>,
 }
 
 impl Ratios {
@@ -94,6 +96,7 @@ impl Ratios {
             p50: ratio(|row| Some(row.latency_micros.p50)),
             p99: ratio(|row| Some(row.latency_micros.p99)),
             p999: ratio(|row| Some(row.latency_micros.p999)),
+            busiest_server_cpu: ratio(|row| row.cpu_micros_per_operation.busiest_server),
             servers_cpu: ratio(|row| row.cpu_micros_per_operation.servers),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A full parser would copy each value, which costs a load generator more than the rest of its
 //! work. This parser skips a value's bytes, however they are split across reads, and understands
-//! only the replies to SET and GET.
+//! no nested arrays.
 
 use std::fmt;
 
@@ -16,6 +16,9 @@ pub(crate) struct Replies {
     line: Vec<u8>,
     /// The remaining bytes of the current value, including its CRLF.
     body: usize,
+    /// The remaining elements of the current array, and whether one was null.
+    elements: usize,
+    has_null: bool,
 }
 
 /// A reply.
@@ -43,6 +46,7 @@ impl fmt::Display for NoReply {
 enum Head<'a> {
     Whole(Reply<'a>),
     Body(usize),
+    Array(usize),
 }
 
 impl Replies {
@@ -60,7 +64,7 @@ impl Replies {
                 if self.body > 0 {
                     return Ok(());
                 }
-                on_reply(Reply::Value);
+                self.complete(Reply::Value, &mut on_reply);
             }
             let Some(end) = bytes.iter().position(|&byte| byte == b'\n') else {
                 return self.keep(bytes);
@@ -76,9 +80,21 @@ impl Replies {
                 &joined
             };
             match head(line)? {
-                Head::Whole(reply) => on_reply(reply),
+                Head::Whole(reply) => self.complete(reply, &mut on_reply),
+                Head::Array(count) if count > 0 && self.elements == 0 => self.elements = count,
+                Head::Array(_) => return Err(NoReply),
                 Head::Body(length) => self.body = length,
             }
+        }
+    }
+
+    /// Reports a reply, or an array at its last element. An array with a null counts as null.
+    fn complete(&mut self, reply: Reply<'_>, on_reply: &mut impl FnMut(Reply<'_>)) {
+        self.elements = self.elements.saturating_sub(1);
+        if self.elements > 0 {
+            self.has_null |= reply == Reply::Null;
+        } else {
+            on_reply(if std::mem::take(&mut self.has_null) { Reply::Null } else { reply });
         }
     }
 
@@ -94,6 +110,7 @@ fn head(line: &[u8]) -> Result<Head<'_>, NoReply> {
         b'+' | b':' => Ok(Head::Whole(Reply::Value)),
         b'-' => Ok(Head::Whole(Reply::Error(text))),
         b'_' if text.is_empty() => Ok(Head::Whole(Reply::Null)),
+        b'*' => length(text).map(Head::Array).ok_or(NoReply),
         b'$' if text == b"-1" => Ok(Head::Whole(Reply::Null)),
         b'$' => length(text).map(|length| Head::Body(length + 2)).ok_or(NoReply),
         _ => Err(NoReply),

@@ -141,7 +141,7 @@ impl Report {
             format!("{of}{}", ratios.to)
         });
         let mut header = vec!["system", "workload", "per second", "p50", "p99", "p99.9", "max"];
-        header.extend(["servers' CPU", "all but generator", "generator"]);
+        header.extend(["servers' CPU", "busiest", "all but generator", "generator"]);
         if is_open {
             header.insert(2, "asked for");
         }
@@ -166,7 +166,7 @@ fn cells(row: &Row, has_hits: bool, has_ratio: bool) -> Vec<String> {
     cells.extend(row.offered_per_second.map(|rate| format!("{rate:.0}")));
     cells.push(format!("{:.0}", row.operations_per_second));
     let times = [latency.p50, latency.p99, latency.p999, latency.max].map(Some);
-    let costs = [cpu.servers, cpu.machine_without_generator, cpu.generator];
+    let costs = [cpu.servers, cpu.busiest_server, cpu.machine_without_generator, cpu.generator];
     cells.extend(times.into_iter().chain(costs).map(micros));
     if has_hits {
         cells.push(row.hit_ratio.map_or_else(String::new, |it| format!("{:.1} %", 100.0 * it)));

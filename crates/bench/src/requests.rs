@@ -20,11 +20,16 @@ pub(crate) enum Kind {
     Modify,
     /// GET, then SET of the same key if there was no value
     CacheAside,
+    /// MGET of ten keys
+    ReadMany,
+    /// EVAL of a rate limiter
+    Limit,
 }
 
 impl Kind {
     /// All kinds, in the order of their discriminants.
-    pub(crate) const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Modify, Self::CacheAside];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Read, Self::Write, Self::Modify, Self::CacheAside, Self::ReadMany, Self::Limit];
 
     /// The name used in reports.
     pub(crate) fn name(self) -> &'static str {
@@ -33,6 +38,8 @@ impl Kind {
             Self::Write => "write",
             Self::Modify => "read_modify_write",
             Self::CacheAside => "cache_aside",
+            Self::ReadMany => "mget",
+            Self::Limit => "eval",
         }
     }
 }
@@ -86,8 +93,8 @@ impl Requests {
         let limit = |share: f64| (share * DRAWS as f64) as u64;
         let read_limit = limit(mix.reads);
         let modify_limit = limit(mix.reads + mix.modifies);
-        let read = if mix.fills_misses { Kind::CacheAside } else { Kind::Read };
-        let order = Order::Random { read, read_limit, modify_limit };
+
+        let order = Order::Random { read: mix.read, read_limit, modify_limit };
         let keys = Keys::new(keys, mix.distribution);
         let keys = if mix.has_scans { keys.with_scans() } else { keys };
         Self { random: SplitMix64::new(seed), keys, sizes, order, places: None }
@@ -128,7 +135,7 @@ impl Requests {
             }
         };
         let value_bytes = match kind {
-            Kind::Read => 0,
+            Kind::Read | Kind::ReadMany | Kind::Limit => 0,
             Kind::Write | Kind::Modify | Kind::CacheAside => self.sizes.draw(&mut self.random),
         };
         Some(Operation { kind, key, value_bytes })

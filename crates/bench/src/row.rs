@@ -101,6 +101,8 @@ pub(crate) struct Latency {
 pub(crate) struct Cpu {
     /// The time of all servers together.
     pub(crate) servers: Option<f64>,
+    /// The time of the busiest server, which limits a cluster with one server per machine.
+    pub(crate) busiest_server: Option<f64>,
     /// The time of this process.
     pub(crate) generator: Option<f64>,
     /// The time of the whole machine except this process: servers, kernel threads and everything
@@ -143,6 +145,11 @@ impl Row {
             time(&after).zip(time(&before)).map(|(after, before)| after.saturating_sub(before))
         };
         let each = |time: Duration| micros(time) / tally.answered.max(1) as f64;
+        let servers = before
+            .servers
+            .iter()
+            .zip(&after.servers)
+            .map(|(before, after)| after.saturating_sub(*before));
         let generator = spent(|sample| sample.generator);
         let machine = spent(|sample| sample.machine).zip(generator);
         let processors = after.processors as f64;
@@ -160,12 +167,12 @@ impl Row {
             targets: system.targets.iter().map(ToString::to_string).collect(),
             workload: mix.name,
             label: mix.label(),
-            read_share: mix.reads,
+            read_share: if mix.read == Kind::Limit { 0.0 } else { mix.reads },
             distribution: mix.distribution.name(),
             offered_per_second: rate,
             operations: tally.answered,
             nulls: tally.nulls,
-            hit_ratio: mix.fills_misses.then_some(hit_ratio),
+            hit_ratio: (mix.read == Kind::CacheAside).then_some(hit_ratio),
             errors: tally.errors,
             unanswered: tally.unanswered,
             broken_connections: tally.broken,
@@ -177,7 +184,8 @@ impl Row {
             latency_micros_of,
             longest_gap_millis: micros(tally.longest_gap) / 1_000.0,
             cpu_micros_per_operation: Cpu {
-                servers: spent(|sample| sample.servers).map(each),
+                servers: servers.clone().reduce(Duration::saturating_add).map(each),
+                busiest_server: servers.max().map(each),
                 generator: generator.map(each),
                 machine_without_generator: machine
                     .map(|(machine, generator)| each(machine.saturating_sub(generator))),
@@ -268,7 +276,7 @@ pub(crate) mod tests {
     fn sample(millis: u64) -> Sample {
         let time = |millis| Some(Duration::from_millis(millis));
         Sample {
-            servers: time(millis),
+            servers: [millis / 4, millis * 3 / 4].map(Duration::from_millis).into(),
             generator: time(millis / 2),
             machine: time(millis * 2),
             stolen: time(millis / 20),
@@ -295,6 +303,7 @@ pub(crate) mod tests {
         let row = row(10_000, 0);
         let cpu = row.cpu_micros_per_operation;
         assert_eq!(cpu.servers, Some(100.0));
+        assert_eq!(cpu.busiest_server, Some(75.0));
         assert_eq!(cpu.generator, Some(50.0));
         assert_eq!(cpu.machine_without_generator, Some(150.0));
         assert!((row.operations_per_second - 5_000.0).abs() < 1e-9);

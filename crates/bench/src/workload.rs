@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 
 use super::keys::Distribution;
+use crate::requests::Kind;
 
 /// A named mix of operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -25,6 +26,10 @@ pub(crate) enum Workload {
     Cache,
     /// Like cache, but a quarter of the operations are scans: runs of keys in their order
     CacheScans,
+    /// MGET of ten keys
+    Mget,
+    /// EVAL of a rate limiter, which counts and sets an expiry
+    Eval,
 }
 
 /// The fraction of each kind of operation, and the key distribution.
@@ -36,8 +41,8 @@ pub(crate) struct Mix {
     pub(crate) reads: f64,
     /// The fraction that GET a key, wait for its value, and then SET it. The rest are a single SET.
     pub(crate) modifies: f64,
-    /// Whether a GET that finds no value is followed by a SET.
-    pub(crate) fills_misses: bool,
+    /// The operation that takes the share of the GETs.
+    pub(crate) read: Kind,
     /// Whether scans interrupt the keys of the distribution.
     pub(crate) has_scans: bool,
     /// The key distribution.
@@ -55,12 +60,19 @@ impl Workload {
             Self::YcsbB => ("ycsb-b", 0.95, 0.0, Distribution::Zipfian),
             Self::YcsbC => ("ycsb-c", 1.0, 0.0, Distribution::Zipfian),
             Self::YcsbF => ("ycsb-f", 0.5, 0.5, Distribution::Zipfian),
+            Self::Mget => ("mget", 1.0, 0.0, Distribution::Uniform),
+            Self::Eval => ("eval", 1.0, 0.0, Distribution::Uniform),
             Self::Cache => ("cache", 1.0, 0.0, Distribution::Zipfian),
             Self::CacheScans => ("cache-scans", 1.0, 0.0, Distribution::Zipfian),
         };
         let has_scans = self == Self::CacheScans;
-        let fills_misses = has_scans || self == Self::Cache;
-        Mix { name, reads, modifies, fills_misses, has_scans, distribution }
+        let read = match self {
+            Self::Cache | Self::CacheScans => Kind::CacheAside,
+            Self::Mget => Kind::ReadMany,
+            Self::Eval => Kind::Limit,
+            _ => Kind::Read,
+        };
+        Mix { name, reads, modifies, read, has_scans, distribution }
     }
 }
 

@@ -449,7 +449,8 @@ fn is_of_slot(args: Args<'_>, slot: u16) -> bool {
         // Keys in several slots of one shard: an unsplit command is routed by its first key.
         Ok(None) => {
             let first = spec.keys(args).ok().and_then(|mut keys| keys.next());
-            spec.combine.is_none() && first.is_some_and(|(_, key)| slot_of(key) == Slot(slot))
+            (spec.combine.is_none() || !spec.is_write())
+                && first.is_some_and(|(_, key)| slot_of(key) == Slot(slot))
         }
         Err(_) => true,
     }

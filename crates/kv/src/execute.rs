@@ -287,7 +287,7 @@ fn compare_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool,
     }
     let mut has_several = false;
     for (slot, key) in slots.filter(|&(slot, _)| Some(slot) != first) {
-        if !scope.owned.has_key(slot, key) || spec.combine.is_some() {
+        if !scope.owned.has_key(slot, key) || (spec.combine.is_some() && spec.is_write()) {
             return Err(Failure::CrossSlot);
         }
         has_several = true;

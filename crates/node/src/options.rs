@@ -21,6 +21,8 @@ pub struct Options {
     /// The interval at which followers not needed for a quorum get entries, microseconds; at most
     /// the heartbeat interval. 0 sends all entries to all followers at once.
     pub reserve_micros: u64,
+    /// A follower serves a batch of reads itself if forwarding would cost about this many bytes.
+    pub follower_read_bytes: usize,
     /// The delay before a leader transfers a shard to its preferred leader, milliseconds. The delay
     /// grows if the leadership comes back. 0 for never.
     pub preferred_leader_delay_ms: u64,
@@ -128,6 +130,7 @@ impl Default for Options {
             election_timeout_ms: 400,
             heartbeat_ms: 60,
             reserve_micros: 10_000,
+            follower_read_bytes: 1 << 10,
             preferred_leader_delay_ms: 10_000,
             idle_entry_ms: 3_600_000,
             request_timeout_ms: 4_500,

@@ -30,6 +30,19 @@ impl Raft {
         }
     }
 
+    /// Sends a follower its deferred entries and the commit index now. A leader's host calls this
+    /// when reads at that follower wait for the commit index.
+    pub fn update_follower(&mut self, to: ReplicaId, effects: &mut Vec<Effect>) {
+        let Some((sender, leader)) = self.sender() else { return };
+        let Leader { progress, loads, .. } = leader;
+        let Some(progress) = progress.iter_mut().find(|known| known.id == to) else { return };
+        let sent = effects.len();
+        sender.send_appends_now(progress, loads, effects);
+        if effects.len() == sent {
+            sender.send_heartbeat(progress, effects);
+        }
+    }
+
     /// Sends every follower the entries that it lacks.
     pub(crate) fn broadcast_appends(&mut self, effects: &mut Vec<Effect>) {
         let Some((sender, leader)) = self.sender() else { return };

@@ -173,6 +173,8 @@ impl Features {
             let usual = node.max_inline_elements;
             node.max_inline_elements = *Random::new(seed).pick(&[0, 10, 300, usual, usual]);
         }
+        node.follower_read_bytes =
+            *Random::new(seed ^ 0xf011 << 40).pick(&[0, 0, 16, node.follower_read_bytes]);
         let mut of_moves = Random::new(seed ^ 0x30fe << 40);
         node.recurrence_ms =
             if self.has(Feature::Moves) { *of_moves.pick(&[0, 20, 100]) } else { 0 };

@@ -21,10 +21,11 @@
 //! | parked | on arrival, and when the user changes | when planned after the wait |
 //! | blocked on a key | on arrival, and when the user changes | before it blocks |
 
+use flotilla_kv::args::Args;
 use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Role, Route, Spec};
 use flotilla_kv::following::READ_ONLY;
 use flotilla_raft::Time;
-use flotilla_shard::slot_of;
+use flotilla_shard::{LEVEL_2, slot_of};
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Connection, OpenRequests, Start, Wait};
@@ -32,6 +33,7 @@ use crate::clients::documents::DocumentState;
 use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::{Decision, needs_cluster};
 use crate::clients::documents::reloads::Reload;
+use crate::clients::plan::shard_of;
 use crate::clients::pubsub::message_of;
 use crate::clients::replication::changes_data;
 use crate::clients::requests::errors::LEAVING;
@@ -289,7 +291,7 @@ impl<'a> FastPath<'a> {
         caller: &mut Caller,
         spec: &Spec,
     ) -> Option<Start> {
-        let (key, map) = (single_key(caller, spec)?, cx.map.as_ref()?);
+        let (key, map) = (routing_key(cx, caller, spec)?, cx.map.as_ref()?);
         if self.shards.growth.may_refuse(spec) {
             return None;
         }
@@ -317,13 +319,25 @@ impl<'a> FastPath<'a> {
     }
 }
 
-/// Returns the key of a single-key command that is forwarded to its shard, not redirected.
-fn single_key<'a>(caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
+/// Returns the first key of a command that is forwarded whole to its shard, not redirected.
+fn routing_key<'a>(cx: &Context, caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
     let is_fast_path = matches!(spec.route, Route::Keyed)
-        && spec.has_one_key()
+        && (spec.has_one_key() || is_read_in_one_shard(cx, spec, caller.client.args()))
         && spec.role != Role::Sort
         && caller.client.port_kind() == PortKind::Plain;
     if is_fast_path { caller.client.args().get(1) } else { None }
+}
+
+/// Whether a command is a short `MGET` or the like, and one shard has all its keys.
+#[inline(never)]
+fn is_read_in_one_shard(cx: &Context, spec: &Spec, args: Args<'_>) -> bool {
+    const WORDS_MAX: usize = 256;
+    let has_one_owner = |map| shard_of(spec, args, map).is_some_and(|(.., is_common)| is_common);
+    spec.combine.is_some()
+        && !spec.is_write()
+        && cx.level >= LEVEL_2
+        && args.len() <= WORDS_MAX
+        && (cx.data_shards.len() == 1 || cx.map.as_ref().is_some_and(has_one_owner))
 }
 
 /// Whether a command starts only after all earlier replies of its client.

@@ -283,7 +283,11 @@ pub(crate) fn whole_request(spec: &Spec, args: &ArgsBuf, map: &SlotMap) -> Optio
 }
 
 /// The shard and the slot of a command's first key, and whether that shard has all its keys.
-fn shard_of(spec: &Spec, args: Args<'_>, map: &SlotMap) -> Option<(ShardId, Slot, bool)> {
+pub(super) fn shard_of(
+    spec: &Spec,
+    args: Args<'_>,
+    map: &SlotMap,
+) -> Option<(ShardId, Slot, bool)> {
     let mut keys = spec.keys(args).ok()?.map(|(_, key)| key);
     let first = keys.next()?;
     let slot = slot_of(first);

@@ -131,9 +131,14 @@ impl Planning {
         let address = Some(cx.address_of(node)).filter(|_| !is_heard(&node))?;
         let has_joined_there = |id| cx.members.member(id).is_some_and(|it| it.address == address);
         let was_first = has_joined_there(node) || self.displaced.contains(&node);
-        cx.members.node_ids().filter(|later| *later > node && is_heard(later)).find(|later| {
-            has_joined_there(*later) && (cx.address_of(*later) == address || was_first)
-        })
+        // A blank node may get a new number, and yet take the place of an earlier member.
+        let is_unused = has_joined_there(node) && cx.members.votes_of(node).next().is_none();
+        cx.members.node_ids().filter(|other| is_heard(other) && has_joined_there(*other)).find(
+            |other| {
+                let is_there = cx.address_of(*other) == address;
+                if *other > node { is_there || was_first } else { is_there && is_unused }
+            },
+        )
     }
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod max_memory;
 pub(crate) mod offload;
 pub(crate) mod peer_messages;
 pub(crate) mod raft_driver;
+pub(crate) mod read_index;
 pub(crate) mod repair;
 pub(crate) mod replica;
 pub(crate) mod replicas;

@@ -22,7 +22,7 @@ pub(crate) const APPLIED_PER_TURN: usize = 1 << 20;
 const STALL_NOTICE_MICROS: u64 = 5_000_000;
 
 /// An entry may hold the event loop this many times as long as a read.
-const ENTRY_PER_READ: usize = 5;
+pub(crate) const ENTRY_PER_READ: usize = 5;
 
 impl Shards {
     /// Passes one input to a Raft core and executes all resulting effects.
@@ -306,6 +306,13 @@ impl Shards {
                 lead.serve(shard, replica.applied, machine, limits, &mut self.replies);
                 if let Some(heavy) = lead.heavy_reads.as_ref().filter(|_| cx.level >= LEVEL_2) {
                     cx.queue_control(heavy.origin(), &Control::LongRead(shard));
+                }
+                if !lead.lagging_readers.is_empty() {
+                    let mut effects = self.effect_pool.pop().unwrap_or_default();
+                    for follower in lead.lagging_readers.drain(..) {
+                        replica.raft.update_follower(follower, &mut effects);
+                    }
+                    self.execute_effects(cx, shard, effects, now);
                 }
             }
         }

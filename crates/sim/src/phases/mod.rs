@@ -125,7 +125,8 @@ fn repair_all(world: &mut World) -> Result<(), String> {
     await_latest_level(world)?;
     world.clients.stop_random_commands();
     await_moves(world)?;
-    Ok(())
+    // A leadership transfer may be under way.
+    await_all(world, |it| liveness::are_ready(it.view(), &it.lost_machines()))
 }
 
 /// Waits until no request from before the `repair` is open, and all keys that were written before

@@ -54,9 +54,32 @@ impl Conversation {
     /// Sends a pipeline and waits for its replies. An error among them fails the run.
     pub(super) fn ask(self, world: &mut World, commands: &[&[&str]]) -> Result<Vec<Value>, String> {
         self.send(world, commands);
+        self.await_success(world, commands[0][0])
+    }
+
+    /// Like [`Self::ask`] for one command, but ends the cut if the reply is late: another client's
+    /// transaction may have locked the shard, and wait behind the cut.
+    pub(super) fn ask_during_cut(
+        self,
+        world: &mut World,
+        command: &[&str],
+    ) -> Result<Vec<Value>, String> {
+        self.send(world, &[command]);
+        let until = world.now() + SECOND / 2;
+        while !world.clients.scripted.is_ready(self.0) {
+            if world.now() >= until {
+                world.cluster.set_cut([]);
+                break;
+            }
+            world.run_for(MILLI)?;
+        }
+        self.await_success(world, command[0])
+    }
+
+    fn await_success(self, world: &mut World, name: &str) -> Result<Vec<Value>, String> {
         let replies = self.replies(world)?;
         match replies.iter().find_map(Value::as_error) {
-            Some(error) => Err(format!("a scenario's {} got {error}", commands[0][0])),
+            Some(error) => Err(format!("a scenario's {name} got {error}")),
             None => Ok(replies),
         }
     }

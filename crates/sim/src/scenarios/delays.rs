@@ -63,8 +63,8 @@ fn read_late_at_home(world: &mut World, stage: &Stage) -> Result<(), String> {
     world.cluster.set_cut([(lent.leader, home.leader)]);
     reader.send(world, &[&["SDIFF", &home.key, &lent.key]]);
     world.run_for(MOMENT)?;
-    writer.ask(world, &[&["SADD", &lent.key, "x"]])?;
-    writer.ask(world, &[&["SADD", &home.key, "x"]])?;
+    writer.ask_during_cut(world, &["SADD", &lent.key, "x"])?;
+    writer.ask_during_cut(world, &["SADD", &home.key, "x"])?;
     world.cluster.set_cut([]);
     match &reader.replies(world)?[..] {
         [Value::Array(members)] if members.is_empty() => Ok(()),
@@ -83,8 +83,8 @@ fn store_data_late(world: &mut World, stage: &Stage) -> Result<(), String> {
     world.cluster.set_cut([(queue.leader, data.leader)]);
     producer.send(world, &[&["SET", &data.key, "x"], &["LPUSH", &queue.key, "id"]]);
     world.run_for(MOMENT)?;
-    let has_id = worker.ask(world, &[&["LLEN", &queue.key]])? == [Value::Integer(1)];
-    let has_data = worker.ask(world, &[&["EXISTS", &data.key]])? == [Value::Integer(1)];
+    let has_id = worker.ask_during_cut(world, &["LLEN", &queue.key])? == [Value::Integer(1)];
+    let has_data = worker.ask_during_cut(world, &["EXISTS", &data.key])? == [Value::Integer(1)];
     world.cluster.set_cut([]);
     producer.replies(world)?;
     if has_id && !has_data {

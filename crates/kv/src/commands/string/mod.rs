@@ -12,6 +12,7 @@ use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max};
 use crate::keyspace::Found;
 use crate::parse::parse_i64;
 use flotilla_resp::encode;
+use flotilla_shard::slot_of;
 
 /// Before a multi-value reply grows beyond this many bytes, the total length is checked. Otherwise
 /// each oversized request would copy its values only to be rejected.
@@ -31,6 +32,9 @@ pub(crate) fn mget(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     // A value of another type counts as absent here.
     let string = |key| call.string(key).unwrap_or(None);
     let mut is_checked = false;
+    if call.has_several_slots {
+        call.keyspace.prefetch(keys().map(|key| (slot_of(key).0, Some(key))));
+    }
     encode::array_header(out, call.args.len() - 1);
     for key in keys() {
         let found = string(key);

@@ -101,6 +101,8 @@ impl Progress {
     /// Ends the wait with the reply `end`, unless a probe or the attempt in flight finds data.
     pub(super) fn on_timeout(&mut self, end: Vec<u8>) -> Step {
         let must_wait = self.is_attempting || (self.needs_probe && self.probes > 0);
+        // The reply of an earlier interruption stays: the keys may have data.
+        let end = self.end.take().unwrap_or(end);
         if !must_wait {
             return Step::Reply(end);
         }
@@ -111,7 +113,7 @@ impl Progress {
     /// Ends the wait with the reply `end` whatever the keys hold, unless the attempt in flight
     /// finds data.
     pub(super) fn interrupt(&mut self, end: Vec<u8>) -> Step {
-        self.needs_probe = false;
+        (self.needs_probe, self.end) = (false, None);
         self.on_timeout(end)
     }
 
@@ -153,6 +155,15 @@ mod tests {
         progress.on_probe_sent();
         assert_eq!(progress.on_timeout("null".into()), Step::Wait);
         progress
+    }
+
+    #[test]
+    fn a_timeout_keeps_the_error_of_an_interruption() {
+        let mut progress = Progress::new();
+        progress.on_attempt_sent();
+        assert_eq!(progress.interrupt("stop".into()), Step::Wait);
+        assert_eq!(progress.on_timeout("null".into()), Step::Wait);
+        assert_eq!(progress.on_attempt_reply(Finding::Unreachable, "down".into()), reply("stop"));
     }
 
     #[test]

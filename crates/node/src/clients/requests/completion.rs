@@ -58,7 +58,11 @@ impl Requests {
         now: Time,
     ) -> Option<(Read, JoinedReplies)> {
         let queue = self.queues.get_mut(shard)?;
-        let read = queue.complete_read(id, epoch, now)?;
+        let Some(read) = queue.complete_read(id, epoch, now) else {
+            queue.on_read_index(id, reply);
+            return None;
+        };
+        queue.note_reply(reply.len());
         if read.joined {
             queue.keep(id, read, reply);
             return None;

@@ -108,7 +108,7 @@ impl Requests {
     pub(crate) fn send_remote(
         &mut self,
         cx: &mut Context,
-        shards: &Shards,
+        shards: &mut Shards,
         shard: ShardId,
         low_water_mark: u64,
         now: Time,
@@ -116,6 +116,14 @@ impl Requests {
         let (origin, names_senders) = (cx.origin, cx.level > 0);
         let (confirming_term, mut first) = (shards.confirming_term_of(shard), true);
         let Some(queue) = self.queues.get_mut(shard) else { return };
+        if queue.has_reads() {
+            if let Some(machine) = shards.replicas.get_mut(shard).and_then(Replica::machine_mut) {
+                machine.set_read_level(cx.level);
+            }
+            // A leader that evicts keys must see their uses (P27).
+            let replica = shards.replicas.get(shard).filter(|_| !shards.cache.settings.evicts());
+            queue.read_at_follower(cx, replica, &mut shards.replies);
+        }
         let Some(outbox) = queue.target().and_then(|(_, node)| cx.peers.outbox(node)) else {
             return;
         };

@@ -12,6 +12,7 @@
 //! which lies among the sent writes and behind the first.
 
 mod completion;
+mod follower_reads;
 mod pending;
 mod sending;
 
@@ -90,6 +91,7 @@ pub(crate) struct RequestQueue {
     unsent_reads: VecDeque<u64>,
     /// Reads behind writes that wait for disk space at the target; sent after those writes.
     held_reads: VecDeque<u64>,
+    local: follower_reads::FollowerReads,
     next_read: u64,
     last_seq: u64,
     /// The seq of the latest attempt of a blocked client.
@@ -127,6 +129,7 @@ impl RequestQueue {
             buffered: BTreeMap::new(),
             unsent_reads: VecDeque::new(),
             held_reads: VecDeque::new(),
+            local: follower_reads::FollowerReads::default(),
             next_read: 1,
             last_seq: 0,
             last_attempt: 0,
@@ -313,6 +316,7 @@ impl RequestQueue {
         self.unsent_bytes = self.writes.iter().map(Write::bytes).sum();
         self.unsent_reads = self.reads.keys().copied().collect();
         self.held_reads.clear();
+        self.local.take();
         self.buffered.clear();
         self.progress_at = now;
     }

@@ -30,6 +30,14 @@ impl AccessTimes {
         }
     }
 
+    /// Records reads of unknown keys. Returns false if the times of single keys are kept.
+    pub(crate) fn on_unknown_reads(&mut self, now_ms: u64) -> bool {
+        if self.buckets.is_empty() {
+            self.any_key = Some(seconds(now_ms));
+        }
+        self.buckets.is_empty()
+    }
+
     /// Records the commands of a batch of writes.
     pub(crate) fn on_writes(&mut self, batch: Chunk<'_>, now_ms: u64) {
         if self.buckets.is_empty() {

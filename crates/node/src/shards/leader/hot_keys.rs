@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::access_times::entry_with_keys;
 
 /// The mean number of commands from one sample to the next.
-const MEAN_GAP: usize = 32;
+pub(crate) const MEAN_GAP: usize = 32;
 const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 const BUCKETS: usize = 256;
 const HALF_LIFE_MS: u64 = 60_000;
@@ -64,8 +64,9 @@ impl HotKeys {
         }
     }
 
+    /// Counts a command that stands for [`MEAN_GAP`] commands.
     #[cold]
-    fn sample(&mut self, args: Args<'_>, now_ms: u64) {
+    pub(super) fn sample(&mut self, args: Args<'_>, now_ms: u64) {
         self.samples += 1;
         // Irregular gaps: a client may repeat its commands with any period.
         self.gap = (self.samples.wrapping_mul(GOLDEN_RATIO) >> 32) as usize % (2 * MEAN_GAP - 1);

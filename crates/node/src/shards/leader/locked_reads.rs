@@ -13,6 +13,7 @@ use flotilla_kv::command::{Role, entry_of};
 use flotilla_raft::Index;
 
 use crate::shards::leader::LeaderRead;
+use crate::shards::read_index::parse_request;
 
 /// Reads that wait for locked keys, each connection's in the order sent.
 #[derive(Debug, Default)]
@@ -115,10 +116,11 @@ fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
 }
 
 /// A peek skips the locked keys by itself, and a move reads under its own lock. Neither belongs
-/// to a connection.
+/// to a connection. The leader declines a request for a read index while there are locks.
 fn ignores_locks(read: &LeaderRead) -> bool {
     entry_of(read.args.as_args())
         .is_some_and(|spec| matches!(spec.role, Role::Peek | Role::Transfer))
+        || parse_request(read.args.as_args()).is_some()
 }
 
 fn has_to_wait(joined: &[LeaderRead], machine: &Machine, end: u64) -> bool {

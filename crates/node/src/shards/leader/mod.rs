@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 use flotilla_kv::command::table_version;
 use flotilla_kv::entry::{Chunk, EntryWriter, Origin};
 use flotilla_kv::machine::Machine;
-use flotilla_raft::{Index, RequestId, Term, Time};
+use flotilla_raft::{Index, ReplicaId, RequestId, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::shards::disk_full::Shortage;
@@ -99,6 +99,8 @@ pub(crate) struct LeaderState {
     /// The nodes whose clients cache values of this shard.
     pub(crate) trackers: Trackers,
     pub(crate) eviction: Eviction,
+    /// The followers that have got a read index above their applied index.
+    pub(crate) lagging_readers: Vec<ReplicaId>,
     hot_keys: HotKeys,
     access_times: AccessTimes,
     next_request: u64,
@@ -135,6 +137,7 @@ impl LeaderState {
             wakeups: WakeupRegistry::default(),
             trackers: Trackers::default(),
             eviction: Eviction::default(),
+            lagging_readers: Vec::new(),
             hot_keys: HotKeys::default(),
             access_times: AccessTimes::default(),
             next_request: 1,

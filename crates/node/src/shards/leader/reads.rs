@@ -23,11 +23,12 @@ use super::hot_keys::HotKeys;
 use super::reservations::ReadWait;
 use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
 use crate::options::SERVED_BYTES_PER_TURN;
+use crate::shards::read_index::{ReadIndex, parse_request};
 use crate::shards::replies::{Answer, Replies};
 use crate::transport::codec::ConfirmingTerm;
 
 /// The leader stops serving reads once the pending replies have this many bytes.
-pub(super) const SERVED_BYTES: usize = 4 << 20;
+pub(crate) const SERVED_BYTES: usize = 4 << 20;
 /// The cost of a `KEYS` and of a `SCAN`, in reply bytes.
 const KEYS_BYTES: usize = SERVED_BYTES_PER_TURN;
 const SCAN_BYTES: usize = 256 << 10;
@@ -243,6 +244,9 @@ impl LeaderState {
         if self.locked.needs_check(applied) {
             self.resume_unlocked(machine, applied);
         }
+        // A read index must not overtake the reads that have waited for locks.
+        let has_locks = machine.lock_queue_end().is_some()
+            || self.ready.get(1).is_some_and(|it| it.has_passed_locks);
         while let Some(group) = self.ready.front_mut().filter(|_| self.heavy_reads.is_none()) {
             if group.index > applied || replies.bytes.len() + work >= SERVED_BYTES {
                 return;
@@ -270,6 +274,27 @@ impl LeaderState {
                 }
                 let (start, place) = (replies.bytes.len(), (read.slot, read.generation));
                 let (args, out) = (read.args.as_args(), &mut replies.bytes);
+                if read.slot == WHOLE_SHARD
+                    && let Some((known, samples)) = parse_request(args)
+                {
+                    if !has_locks && self.access_times.on_unknown_reads(now_ms) {
+                        samples.for_each(|sample| self.hot_keys.sample(sample, now_ms));
+                        let lagging = read.confirming_term.filter(|_| known < applied);
+                        self.lagging_readers.extend(lagging.map(|it| it.replica));
+                        let has_blocked_clients = self.wakeups.has_clients();
+                        ReadIndex { index: applied, clock_ms: now_ms, has_blocked_clients }
+                            .encode(out);
+                    }
+                    let reply = Some(start..out.len());
+                    replies.push(
+                        shard,
+                        read.origin,
+                        Answer::Read { id: read.id, epoch: read.epoch, reply },
+                    );
+                    served += 1;
+                    continue;
+                }
+
                 let Some(outcome) = machine.try_read(args, place, now_ms, elements_max, out) else {
                     let rest = group.reads[served..].iter().take_while(|read| read.joined).count();
                     let end = group.reads.len().min(served + rest + 1);

@@ -100,6 +100,11 @@ enum Wait {
 }
 
 impl WakeupRegistry {
+    /// Whether any client is registered.
+    pub(crate) fn has_clients(&self) -> bool {
+        !self.all.is_empty()
+    }
+
     /// Registers a blocked client. Returns true if it must be woken at once, for an error.
     pub(crate) fn register(
         &mut self,

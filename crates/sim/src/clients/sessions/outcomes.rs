@@ -35,7 +35,11 @@ impl Sessions {
         let Judge { ran, is_uncertain, marks, .. } = judge;
         let steps: Vec<_> = ran
             .into_iter()
-            .map(|(step, reply, in_script)| (self.in_context(at, step, in_script), reply.cloned()))
+            .map(|(step, reply, in_script)| {
+                let has_counts = in_script && step.spec.group == "stream";
+                let reply = reply.map(if has_counts { before_lua } else { Value::clone });
+                (self.in_context(at, step, in_script), reply)
+            })
             .collect();
         for mark in marks {
             cluster.counters.marks.reach(mark);
@@ -301,5 +305,14 @@ fn operation(
         clocks_ms: (pending.clock_ms.saturating_sub(error_ms), highest_ms.saturating_add(error_ms)),
         connection,
         call: pending.number,
+    }
+}
+
+/// Undoes the overflow of the highest delivery count on its way through a Lua number.
+fn before_lua(reply: &Value) -> Value {
+    match reply {
+        Value::Integer(i64::MIN) => Value::Integer(i64::MAX),
+        Value::Array(parts) => Value::Array(parts.iter().map(before_lua).collect()),
+        other => other.clone(),
     }
 }

@@ -119,6 +119,7 @@ impl RequestQueue {
     /// Passes the unsent reads to `send`, if they may be sent now. Call this after `next_batch`.
     /// While writes wait for disk space, a read behind a write of its own connection waits too.
     pub(crate) fn send_reads(&mut self, now: Time, mut send: impl FnMut(u64, ReadToSend<'_>)) {
+        self.send_index_request(&mut send);
         let disk_full = self.sent < self.writes.len();
         if !disk_full {
             self.release_held_reads();
@@ -179,10 +180,14 @@ impl RequestQueue {
         self.progress_at = now;
     }
 
-    /// Whether the queue has unsent requests.
+    /// Whether the queue has unsent requests, or reads to serve.
     pub(crate) fn has_unsent(&self) -> bool {
-        let reads = self.unsent_reads.len() + self.held_reads.len();
-        self.sent < self.writes.len() || reads > 0
+        self.sent < self.writes.len() || self.has_reads()
+    }
+
+    /// Whether the queue has reads to send or to serve.
+    pub(crate) fn has_reads(&self) -> bool {
+        self.unsent_reads.len() + self.held_reads.len() > 0 || self.local.has_answer()
     }
 
     pub(super) fn nothing_in_flight(&self) -> bool {
