@@ -64,7 +64,7 @@ pub use audit::{Audit, Audited, KeySums};
 pub use item::SnapshotItem;
 pub use pieces::SnapshotKey;
 pub(crate) use restore::KeyLoader;
-pub use restore::Restorer;
+pub use restore::{DetachedPart, Restorer};
 
 use std::collections::VecDeque;
 

@@ -4,6 +4,9 @@
 //! work to its driver, and meanwhile sends heartbeats and serves all other shards. A job owns all
 //! that it needs, and runs the same code as the event loop would.
 
+use flotilla_kv::snapshot::DetachedPart;
+use flotilla_shard::ShardId;
+
 use crate::clients::connection::Conversion;
 use crate::clients::coordinator::ComputationJob;
 use crate::event::{ConnId, Now};
@@ -18,6 +21,7 @@ pub struct Job(Work);
 #[derive(Debug)]
 enum Work {
     Table(Box<TableJob>),
+    Load(ShardId, Box<DetachedPart>),
     Computation(Box<ComputationJob>),
     Conversion(ConnId, Conversion),
 }
@@ -27,6 +31,7 @@ impl Job {
     pub fn run(&mut self) {
         match &mut self.0 {
             Work::Table(job) => job.run(),
+            Work::Load(_, part) => part.build(),
             Work::Computation(job) => job.run(),
             Work::Conversion(_, job) => job.run(),
         }
@@ -41,6 +46,9 @@ impl Node {
         if let Some((conn, conversion)) = clients.connections_mut().take_conversion() {
             return Some(Job(Work::Conversion(conn, conversion)));
         }
+        if let Some((shard, part)) = shards.loading.detached.pop() {
+            return Some(Job(Work::Load(shard, part.into())));
+        }
         let table = shards.take_job().map(Work::Table);
         table.or_else(|| clients.take_computation_job().map(Work::Computation)).map(Job)
     }
@@ -51,6 +59,7 @@ impl Node {
         match job.0 {
             _ if cx.stopped => {}
             Work::Table(job) => shards.finish_job(cx, *job, now),
+            Work::Load(shard, part) => shards.attach_part(cx, shard, *part, now),
             Work::Computation(job) => clients.finish_computation_job(cx, *job),
             Work::Conversion(conn, job) => clients.connections_mut().finish_conversion(conn, job),
         }

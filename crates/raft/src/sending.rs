@@ -41,6 +41,7 @@ impl Raft {
         if effects.len() == sent {
             sender.send_heartbeat(progress, effects);
         }
+        self.due = self.next_due();
     }
 
     /// Sends every follower the entries that it lacks.

@@ -110,13 +110,24 @@ impl Keyspace {
     }
 
     /// Takes over all keys of a copy. Feeds and events show no change.
-    pub(crate) fn adopt(&mut self, mut copy: Self) {
+    pub(crate) fn adopt(&mut self, copy: Self) {
+        self.take_tables(copy, |keys, source| keys.table(source.slot(), source.database()));
+    }
+
+    /// Takes over the tables of a snapshot's part under their numbers, and breaks no watch.
+    pub(crate) fn restore_tables(&mut self, part: Self) {
+        let observers = self.observers.take();
+        self.take_tables(part, |_, source| source);
+        self.observers = observers;
+    }
+
+    fn take_tables(&mut self, mut copy: Self, place: fn(&Self, TableId) -> TableId) {
         self.has_had_tree |= copy.has_had_tree;
         let mut from = Slot(0).into();
         while let Some(source) = copy.slots.next_used(from) {
             from = source.next();
             let table = std::mem::take(copy.slots.obtain(source));
-            let at = self.table(source.slot(), source.database());
+            let at = place(self, source);
             if self.slots.obtain(at).len() == 0 && self.feeds().is_none() {
                 self.replace_table(at, table);
                 continue;

@@ -10,6 +10,7 @@
 //! | function | the function's name; empty for a script |
 
 use flotilla_lua::sha1;
+use smallvec::SmallVec;
 
 use super::ScriptSetting;
 use crate::args::{Args, ArgsBuf};
@@ -67,9 +68,9 @@ impl<'a> ScriptCall<'a> {
         let (text, function) = (self.text.unwrap_or_default(), self.function.unwrap_or_default());
         let head: [&[u8]; KEYS_AT] =
             [b"FLOTILLA", b"EVAL", how, &self.sha1, text, function.as_bytes(), count.as_bytes()];
-        let mut args = ArgsBuf::new();
-        head.iter().chain(&self.keys).chain(&self.args).for_each(|word| args.push(word));
-        args
+        let words: SmallVec<[&[u8]; 32]> =
+            head.iter().chain(&self.keys).chain(&self.args).copied().collect();
+        ArgsBuf::from_slices(&words)
     }
 
     /// Parses a script call; `None` for another command or a malformed call.
@@ -83,9 +84,8 @@ impl<'a> ScriptCall<'a> {
         let text = words.next().filter(|text| !text.is_empty());
         let function = std::str::from_utf8(words.next()?).ok().filter(|name| !name.is_empty());
         let count = usize::try_from(parse_i64(words.next()?)?).ok()?;
-        let rest: Vec<&[u8]> = words.collect();
-        let (keys, args) = rest.split_at_checked(count)?;
-        let (keys, args) = (keys.to_vec(), args.to_vec());
+        (args.len() - KEYS_AT).checked_sub(count)?;
+        let (keys, args) = (words.by_ref().take(count).collect(), words.collect());
         Some(Self { sha1, text, function, is_read_only, keys, args })
     }
 }
@@ -105,6 +105,9 @@ pub fn declared_keys(args: Args<'_>) -> Vec<&[u8]> {
 pub(crate) fn is_script(args: Args<'_>) -> bool {
     let is_ours = args.name().is_some_and(|name| name.len() == 8);
     is_ours && args.len() >= KEYS_AT && {
+        if args.name() == Some(b"FLOTILLA") && args.get(1) == Some(b"EVAL") {
+            return true;
+        }
         let spec = args.name().and_then(find).and_then(|spec| spec.subcommand(args.get(1)?));
         spec.is_some_and(|spec| spec.role == Role::RunScript)
     }

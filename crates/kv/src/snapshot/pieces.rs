@@ -121,6 +121,11 @@ impl Decoder {
         Self { hasher: Some(KeyHasher::new(hash_seed)), ..Self::default() }
     }
 
+    /// Whether the next piece may begin a key.
+    pub(super) fn is_between_keys(&self) -> bool {
+        self.hasher.is_some() && !self.has_end && self.open.is_none() && self.tree.is_none()
+    }
+
     /// Passes the pieces of the next chunk to `take`. The work is linear in the chunk's length.
     ///
     /// # Errors

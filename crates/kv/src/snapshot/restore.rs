@@ -1,7 +1,10 @@
 //! Building a machine from a snapshot, one chunk of pieces at a time.
 
+use std::sync::Arc;
+
 use flotilla_shard::{ClusterMap, Slot};
 
+use super::PART_MAX;
 use super::pieces::{Decoder, Piece, SnapshotKey};
 use crate::args::Malformed;
 use crate::keyspace::{Keyspace, TableId, Watches};
@@ -14,12 +17,35 @@ use crate::session::{NodeSession, Session};
 pub struct Restorer {
     decoder: Decoder,
     builder: StateBuilder,
+    /// Each detached part holds a clone.
+    token: Arc<()>,
+}
+
+/// A part with whole keys, whose tables another thread can build.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct DetachedPart {
+    bytes: Vec<u8>,
+    keys: Keyspace,
+    outcome: Result<(), Malformed>,
+    token: Arc<()>,
+}
+
+impl DetachedPart {
+    /// Builds the tables.
+    pub fn build(&mut self) {
+        self.outcome = KeyLoader::new(self.keys.hash_seed()).load(&self.bytes, &mut self.keys);
+    }
 }
 
 impl Restorer {
     /// Starts a restore with the cluster's hash seed.
     pub fn new(hash_seed: u64) -> Self {
-        Self { decoder: Decoder::default(), builder: StateBuilder::new(hash_seed) }
+        Self {
+            decoder: Decoder::default(),
+            builder: StateBuilder::new(hash_seed),
+            token: Arc::default(),
+        }
     }
 
     /// Restores the next whole pieces.
@@ -36,6 +62,34 @@ impl Restorer {
             }
             piece => self.builder.take(piece),
         })
+    }
+
+    /// Takes the next part, which has keys, in place of [`Self::chunk`]. Returns `None` if the part may
+    /// begin or end within a key.
+    #[doc(hidden)]
+    pub fn detach(&self, bytes: &mut Vec<u8>) -> Option<DetachedPart> {
+        (self.decoder.is_between_keys() && bytes.len() < PART_MAX).then(|| DetachedPart {
+            bytes: std::mem::take(bytes),
+            keys: Keyspace::new(self.builder.machine.state.keyspace.hash_seed()),
+            outcome: Ok(()),
+            token: Arc::clone(&self.token),
+        })
+    }
+
+    /// Adds the keys of a part that was built. Ignores the parts of other restorers.
+    #[doc(hidden)]
+    pub fn attach(&mut self, part: DetachedPart) -> Result<(), Malformed> {
+        if Arc::ptr_eq(&part.token, &self.token) {
+            part.outcome?;
+            self.builder.machine.state.keyspace.restore_tables(part.keys);
+        }
+        Ok(())
+    }
+
+    /// The number of parts that are detached.
+    #[doc(hidden)]
+    pub fn detached(&self) -> usize {
+        Arc::strong_count(&self.token) - 1
     }
 
     /// Bytes of the keys and values that are restored so far, as [`Machine::bytes`] counts them.

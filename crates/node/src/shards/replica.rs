@@ -10,10 +10,11 @@ mod apply;
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::machine::{Answers, Machine};
-use flotilla_kv::snapshot::Restorer;
+use flotilla_kv::snapshot::{DetachedPart, Restorer};
 use flotilla_raft::{Entry, Index, Raft, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{Membership, NodeId, ShardId};
 
+use crate::event::SnapshotChunk;
 use crate::shards::leader::LeaderState;
 use crate::shards::offload::{Offloaded, TableChange};
 use crate::shards::repair::Backoff;
@@ -53,6 +54,9 @@ pub(crate) fn later_id(term: Term, serial: u64, node: NodeId) -> Option<ReplicaI
 pub(crate) fn first_id(node: NodeId, disk: u64) -> ReplicaId {
     ReplicaId((disk % NODE_MASK + 1) << SERIAL_SHIFT | u64::from(node.0))
 }
+
+/// The event loop builds the tables of a snapshot's part itself while jobs have this many parts.
+const DETACHED_PARTS_MAX: usize = 4;
 
 const TERM_SHIFT: u32 = 32;
 const SERIAL_SHIFT: u32 = 16;
@@ -409,13 +413,14 @@ impl Replica {
 
     /// Returns the snapshot index and number of the next chunk to request. The first chunk is read
     /// alone, since it gives the chunk count. Then reads run up to `ahead` chunks ahead of loading,
-    /// and one past the last chunk, which marks the end.
+    /// and at last one past the last chunk, which marks the end.
     pub(crate) fn next_chunk_to_read(&mut self, ahead: u32) -> Option<(Index, u32)> {
-        let State::Loading { meta, next, chunks, requested, .. } = &mut self.state else {
+        let State::Loading { restorer, meta, next, chunks, requested, .. } = &mut self.state else {
             return None;
         };
         let number = *requested;
-        let wanted = number <= *chunks && number < next.saturating_add(ahead);
+        let may_end = *next == *chunks && restorer.detached() == 0;
+        let wanted = number < *chunks + u32::from(may_end) && number < next.saturating_add(ahead);
         *requested += u32::from(wanted);
         wanted.then_some((meta.index, number))
     }
@@ -459,13 +464,14 @@ impl Replica {
     }
 
     /// Loads chunk `number` of a snapshot with `of` chunks. Returns the number of the next chunk,
-    /// or `None` when the table is complete.
+    /// or `None` when the table is complete. May leave the chunk to a job, in `detached`.
     pub(crate) fn load(
         &mut self,
         index: Index,
         number: u32,
         of: u32,
-        chunk: Option<&[u8]>,
+        chunk: Option<SnapshotChunk>,
+        detached: &mut Vec<(ShardId, DetachedPart)>,
     ) -> Result<Option<u32>, String> {
         let State::Loading { restorer, meta, next, chunks, .. } = &mut self.state else {
             return Ok(None);
@@ -474,9 +480,16 @@ impl Replica {
             return Ok(Some(*next));
         }
         *chunks = of;
-        if let Some(chunk) = chunk {
-            restorer.chunk(chunk).map_err(|error| error.to_string())?;
+        if let Some(SnapshotChunk { slots, mut content }) = chunk {
+            let has_room = slots.is_some() && restorer.detached() < DETACHED_PARTS_MAX;
+            match has_room.then(|| restorer.detach(&mut content)).flatten() {
+                Some(part) => detached.push((self.shard, part)),
+                None => restorer.chunk(&content).map_err(|error| error.to_string())?,
+            }
             *next += 1;
+            return Ok(Some(*next));
+        }
+        if restorer.detached() > 0 {
             return Ok(Some(*next));
         }
         let restorer = std::mem::replace(restorer, Box::new(Restorer::new(self.hash_seed)));

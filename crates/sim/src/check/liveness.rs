@@ -33,7 +33,7 @@ pub(crate) fn reached(view: View<'_>) -> BTreeMap<ShardId, u64> {
     reached
 }
 
-/// Checks that every replica of every data shard has applied entries beyond `reached`.
+/// Checks that every replica of these shards has applied entries beyond `reached`.
 pub(crate) fn check_progress(
     view: View<'_>,
     reached: &BTreeMap<ShardId, u64>,
@@ -41,8 +41,8 @@ pub(crate) fn check_progress(
     for (at, machine) in view.machines.iter().enumerate() {
         let Some(process) = &machine.process else { continue };
         for replica in process.node.inspect() {
-            let before = reached.get(&replica.shard).copied().unwrap_or(0);
-            if replica.shard != flotilla_shard::META && replica.applied.0 <= before {
+            if let Some(before) = reached.get(&replica.shard).filter(|it| replica.applied.0 <= **it)
+            {
                 return Err(format!(
                     "node {} shard {}: a fresh write after {before} was not applied",
                     at + 1,

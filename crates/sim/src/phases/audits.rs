@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_shard::slot_of;
+use flotilla_shard::{ShardId, slot_of};
 
 use crate::check::histories::last_state;
 use crate::check::liveness::is_ready;
@@ -23,8 +23,12 @@ const MILLION: u64 = 1_000_000;
 const ANSWERED_WITHIN: Micros = 5_000_000;
 
 /// Sends a fresh write and a read to every shard through every node except `but`. No request
-/// may fail.
-pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), String> {
+/// may fail. Returns the shards that get a write: a spare shard has no keys.
+pub(crate) fn ask_every_shard(
+    world: &mut World,
+    but: &[usize],
+) -> Result<BTreeSet<ShardId>, String> {
+    let mut written = BTreeSet::new();
     let (nodes, has_flushes) = (world.cluster.machines.len(), world.cluster.config.has_flushes());
     for at in (0..nodes).filter(|at| !but.contains(at)) {
         let now = world.cluster.machines[at].clocks.read(world.now());
@@ -34,6 +38,7 @@ pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), St
         let status = process.node.status(now);
         is_ready(at, &status)?;
         let mut commands = Vec::new();
+        let map = process.node.sharding().ok_or("a ready node has no map")?.sharding.map;
         for shard in status.shards.iter().filter(|shard| !shard.ranges.is_empty()) {
             let within = |slot: u16| {
                 shard.ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot))
@@ -43,6 +48,7 @@ pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), St
             let names = (0..).map(|number| format!("{prefix}last-{at}-{now}-{number}"));
             let mut names = names.filter(|name| within(slot_of(name.as_bytes()).0));
             let name = names.next().expect("every slot has names");
+            written.extend(map.owner_of(name.as_bytes()));
             let value = format!("{at}:{}", shard.id);
             for mut command in [Command::set(&name, value.as_bytes()), Command::get(&name)] {
                 // A session may remove the key at any time, so the key has no history.
@@ -52,7 +58,7 @@ pub(crate) fn ask_every_shard(world: &mut World, but: &[usize]) -> Result<(), St
         }
         world.clients.basic.add_auditor(&mut world.cluster, at, commands);
     }
-    Ok(())
+    Ok(written)
 }
 
 /// Reads every key once more, through some node.

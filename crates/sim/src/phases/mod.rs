@@ -72,9 +72,10 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     let repair = world.now();
     repair_all(world)?;
     let ended = world.now();
-    let before = liveness::reached(world.view());
+    let mut before = liveness::reached(world.view());
     let out = world.cluster.lost_machines();
-    ask_every_shard(world, &out)?;
+    let written = ask_every_shard(world, &out)?;
+    before.retain(|shard, _| written.contains(shard));
     await_answers(world, 0, world.now() + ANSWERED_WITHIN - GRACE)?;
     check_times(world, &out)?;
     await_quiet(world, repair, ended)?;

@@ -14,6 +14,7 @@
 mod completion;
 mod follower_reads;
 mod pending;
+mod read_table;
 mod sending;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,6 +25,8 @@ use flotilla_kv::execute::padding;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
+use self::follower_reads::FollowerReads;
+use self::read_table::ReadTable;
 use crate::clients::connection::{OpenRequests, RequestKind};
 use crate::clients::requests::ReplyTo;
 use crate::clients::requests::window::LONG_BYTES;
@@ -84,14 +87,14 @@ pub(crate) struct RequestQueue {
     gap: Range<usize>,
     /// Bytes of the commands of the unsent writes.
     unsent_bytes: usize,
-    reads: BTreeMap<u64, Read>,
+    reads: ReadTable,
     /// Buffered replies of joined reads. A restart drops them and resends all the joined reads,
     /// because the parts of a command must see the same state.
     buffered: BTreeMap<u64, BufferedReply>,
     unsent_reads: VecDeque<u64>,
     /// Reads behind writes that wait for disk space at the target; sent after those writes.
     held_reads: VecDeque<u64>,
-    local: follower_reads::FollowerReads,
+    local: FollowerReads,
     next_read: u64,
     last_seq: u64,
     /// The seq of the latest attempt of a blocked client.
@@ -125,11 +128,11 @@ impl RequestQueue {
             sent: 0,
             gap: 0..0,
             unsent_bytes: 0,
-            reads: BTreeMap::new(),
+            reads: ReadTable::default(),
             buffered: BTreeMap::new(),
             unsent_reads: VecDeque::new(),
             held_reads: VecDeque::new(),
-            local: follower_reads::FollowerReads::default(),
+            local: FollowerReads::default(),
             next_read: 1,
             last_seq: 0,
             last_attempt: 0,
@@ -190,7 +193,7 @@ impl RequestQueue {
         let count = open.reads as usize;
         let Some(first) = self.unsent_reads.len().checked_sub(count) else { return false };
         let is_own = |id: &u64| {
-            let read = self.reads.get(id);
+            let read = self.reads.get(*id);
             read.is_some_and(|read| read.reply_to.conn() == conn && read.slot != WHOLE_SHARD)
         };
         if !self.unsent_reads.range(first..).all(is_own) {
@@ -314,7 +317,7 @@ impl RequestQueue {
         self.last_urgent = 0;
         self.sent = 0;
         self.unsent_bytes = self.writes.iter().map(Write::bytes).sum();
-        self.unsent_reads = self.reads.keys().copied().collect();
+        self.unsent_reads = self.reads.ids().collect();
         self.held_reads.clear();
         self.local.take();
         self.buffered.clear();
@@ -325,7 +328,7 @@ impl RequestQueue {
     pub(crate) fn deadline(&self) -> Time {
         let write =
             self.writes.get(self.untimed_prefix_len()).map_or(Time::NEVER, |write| write.deadline);
-        let read = self.reads.first_key_value().map_or(Time::NEVER, |(_, read)| read.deadline);
+        let read = self.reads.first().map_or(Time::NEVER, |(_, read)| read.deadline);
         let resend = if self.target.is_none() {
             Time::NEVER
         } else if !self.unsent_reads.is_empty() {

@@ -167,7 +167,9 @@ impl Shards {
             let shard = replica.shard;
             let is_deferred = self.waits_for_transfer(cx, shard, size, now.time);
             let grown = replica.applied > replica.snapshot.index;
-            if grown && !is_deferred && replica.has_table() {
+            // A snapshot during the replay of the log would copy each key that the replay changes.
+            let is_urgent = size.is_early || size.is_times(UNTHROTTLE_FACTOR);
+            if grown && !is_deferred && replica.has_table() && (is_urgent || replica.is_loaded()) {
                 self.snapshots.due.push_back(shard);
                 self.snapshots.round_began = Some(now.time);
             }

@@ -8,30 +8,33 @@
 //! [`REJECT_AFTER_MICROS`] the leader rejects its queued requests, none of which it has proposed,
 //! and clients get `LOADING`.
 
+use flotilla_kv::snapshot::DetachedPart;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use crate::context::Context;
 use crate::event::{Notice, Now, Output};
 use crate::shards::Shards;
-use crate::shards::replica::Replica;
+use crate::shards::replica::{Replica, State};
 
 /// The number of chunks requested before they are needed, so that the disk and the decompressing
 /// thread work while the lane loads.
-const READ_AHEAD: u32 = 4;
+const READ_AHEAD: u32 = 8;
 /// The loading time after which clients get `LOADING`, microseconds. Shorter than the silence after
 /// which a request queue considers its leader unreachable.
 const REJECT_AFTER_MICROS: u64 = 500_000;
 /// The interval between progress notices, microseconds.
 const NOTICE_MICROS: u64 = 1_000_000;
 
-/// The timing of the current loading phase.
+/// The timing and the jobs of the current loading phase.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
     /// The time since which some table has been loading.
     since: Option<Time>,
     /// The time of the last progress notice.
     reported_at: Option<Time>,
+    /// The parts that jobs are to build.
+    pub(crate) detached: Vec<(ShardId, DetachedPart)>,
 }
 
 impl Shards {
@@ -55,10 +58,30 @@ impl Shards {
         }
     }
 
+    /// Adds the keys that a job has built to the table that is being loaded.
+    pub(crate) fn attach_part(
+        &mut self,
+        cx: &mut Context,
+        shard: ShardId,
+        part: DetachedPart,
+        now: Now,
+    ) {
+        let Some(replica) = self.replicas.get_mut(shard).filter(|it| it.is_reading()) else {
+            return;
+        };
+        let State::Loading { restorer, .. } = &mut replica.state else { return };
+        if let Err(error) = restorer.attach(part) {
+            self.lose_state(cx, shard, &error.to_string(), now);
+            self.load_next(cx);
+        } else {
+            self.request_chunks(cx, shard);
+        }
+    }
+
     /// Rejects queued requests and notifies the operator if loading takes long.
     pub(crate) fn watch_loading(&mut self, cx: &mut Context, now: Now) {
         if !self.replicas.summary().is_loading {
-            self.loading = Loading::default();
+            (self.loading.since, self.loading.reported_at) = (None, None);
             return;
         }
         let since = *self.loading.since.get_or_insert(now.time);

@@ -269,8 +269,7 @@ impl Shards {
     ) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let loaded = result.and_then(|read| {
-            let content = read.chunk.as_ref().map(|chunk| &chunk.content[..]);
-            replica.load(index, number, read.chunks, content)
+            replica.load(index, number, read.chunks, read.chunk, &mut self.loading.detached)
         });
         match loaded {
             Ok(Some(_)) => self.request_chunks(cx, shard),

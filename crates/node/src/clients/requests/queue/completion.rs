@@ -110,7 +110,7 @@ impl RequestQueue {
     }
 
     pub(super) fn take_read(&mut self, id: u64) -> Option<Read> {
-        let read = self.reads.remove(&id)?;
+        let read = self.reads.remove(id)?;
         self.bytes -= read.args.as_args().bytes().len();
         self.buffered.remove(&id);
         Some(read)
@@ -198,14 +198,14 @@ impl RequestQueue {
     /// Removes the reads that are due by `until`. Reads have no effect, so none is uncertain.
     pub(crate) fn fail_reads(&mut self, until: Time) -> Vec<FailedRequest> {
         let mut failed = Vec::new();
-        while let Some((&id, read)) = self.reads.first_key_value()
+        while let Some((id, read)) = self.reads.first()
             && read.deadline <= until
         {
             failed.extend(self.take_read(id).map(Read::failed));
         }
         if !failed.is_empty() {
-            self.held_reads.retain(|id| self.reads.contains_key(id));
-            self.unsent_reads.retain(|id| self.reads.contains_key(id));
+            self.held_reads.retain(|id| self.reads.get(*id).is_some());
+            self.unsent_reads.retain(|id| self.reads.get(*id).is_some());
         }
         failed
     }

@@ -142,7 +142,7 @@ impl RequestQueue {
         };
         now >= self.local.paused_until.max(self.not_before)
             && self.held_reads.is_empty()
-            && self.unsent_reads.iter().all(|id| self.reads.get(id).is_none_or(is_plain))
+            && self.unsent_reads.iter().all(|id| self.reads.get(*id).is_none_or(is_plain))
     }
 
     fn keep_unsent(&mut self, applied: Index, now: Time) {
@@ -152,7 +152,7 @@ impl RequestQueue {
         let mut args = read_index::request(applied);
         // An odd gap: a client may repeat its commands with an even period.
         let samples = self.unsent_reads.iter().filter(|id| id.is_multiple_of(MEAN_GAP as u64 - 1));
-        for read in samples.filter_map(|id| self.reads.get(id)) {
+        for read in samples.filter_map(|id| self.reads.get(*id)) {
             let sample = read.args.as_args().bytes();
             if sample.len() <= READ_BYTES {
                 args.push(sample);
@@ -200,7 +200,7 @@ impl RequestQueue {
         let elements_max = cx.options.inline_elements_max(replica.shard) / ENTRY_PER_READ;
         let mut expiring = machine.expiring_by(clock_ms);
         let ids = self.local.kept.iter().take_while(|id| **id < end);
-        let mut reads = ids.filter_map(|id| Some((*id, self.reads.get(id)?)));
+        let mut reads = ids.filter_map(|id| Some((*id, self.reads.get(*id)?)));
         // The first unserved id and the number of answers, after the last whole command.
         let (mut whole, mut outcome) = ((0, replies.items.len()), Some(()));
         for number in 0_usize.. {

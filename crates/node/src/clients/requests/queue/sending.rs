@@ -132,7 +132,7 @@ impl RequestQueue {
         }
         let lowest = self.writes.front().map_or(u64::MAX, |write| write.seq);
         while let Some(id) = self.unsent_reads.pop_front() {
-            let Some(read) = self.reads.get(&id) else { continue };
+            let Some(read) = self.reads.get(id) else { continue };
             let mut after_writes = read.after_seq >= lowest;
             if disk_full && after_writes {
                 if self.is_behind_own_write(read) {
