@@ -12,12 +12,16 @@ fn main() {
     files.retain(|path| path.extension().is_some_and(|extension| extension == "c"));
     // The same build gives the same bytes.
     files.sort();
+    let own = "src/vm/constants.c";
+    println!("cargo:rerun-if-changed={own}");
     let mut build = cc::Build::new();
     if env::var_os("CARGO_FEATURE_SANITIZE").is_some() {
         sanitize(&mut build);
     }
     build
         .files(files)
+        .file(own)
+        .include(directory)
         .define("LUA_USE_ULONGJMP", None)
         // The same results on all processors.
         .flag("-ffp-contract=off")

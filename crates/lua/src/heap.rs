@@ -5,6 +5,8 @@
 //! - Allocations are rounded up to a size class, and each class has a free list.
 //! - [`Heap::image`] copies the used part, and [`Heap::restore`] writes such a copy back. After a
 //!   restore, the same allocations return the same addresses, whatever ran in between.
+//! - A restore skips the image's *constants*, such as byte code, if they are still in place. So
+//!   the repeated call of a script does not copy its code.
 #![allow(unsafe_code, reason = "a region of raw memory that C code allocates from")]
 
 mod poison;
@@ -12,6 +14,7 @@ mod poison;
 use std::io;
 use std::ops::Range;
 use std::ptr::{self, NonNull};
+use std::sync::Arc;
 
 use rustix::mm::{
     Advice, MapFlags, MprotectFlags, ProtFlags, madvise, mmap_anonymous, mprotect, munmap,
@@ -68,6 +71,8 @@ pub(crate) struct Heap {
     high_bytes: usize,
     /// The bytes of the region that stay in memory after this run.
     kept_bytes: usize,
+    /// The constants of the last restored image, until one of them is freed.
+    resident: Option<Arc<[Range<usize>]>>,
 }
 
 /// The header of a free block: a pointer to the next free block of its class.
@@ -90,8 +95,9 @@ struct State {
 
 /// A snapshot of the used part of a region.
 pub(crate) struct Image {
-    /// The copied ranges of the region. `bytes` holds their content, concatenated.
+    /// The copied ranges of the region, each list ascending. `bytes` holds their content, concatenated.
     parts: Vec<Range<usize>>,
+    constants: Arc<[Range<usize>]>,
     bytes: Vec<u8>,
     /// The ranges outside any block, which are poisoned for the address sanitizer.
     forbidden: Vec<Range<usize>>,
@@ -129,6 +135,7 @@ impl Heap {
             state,
             high_bytes: 0,
             kept_bytes: KEPT_BYTES,
+            resident: None,
         })
     }
 
@@ -195,8 +202,14 @@ impl Heap {
         poison::forbid(block, class_bytes(class));
         self.state.free[class] = block;
         self.state.used_bytes -= bytes;
+        let start = block.addr() - self.base.addr().get();
+        if bytes >= SKIPPED_BYTES_MIN {
+            self.resident.take_if(|all| {
+                all.get(all.partition_point(|it| it.start < start))
+                    .is_some_and(|it| it.start < start + bytes)
+            });
+        }
         if bytes >= HUGE_BYTES {
-            let start = block.addr() - self.base.addr().get();
             self.give_back(start + UNIT..start + bytes);
         }
     }
@@ -255,26 +268,30 @@ impl Heap {
         changed.expect("the system has memory for the script");
     }
 
-    /// Copies the current heap for [`Self::restore`].
-    pub(crate) fn image(&self) -> Image {
+    /// Copies the current heap for [`Self::restore`]. Each of the `constants` is a range of addresses
+    /// within one block, which nobody writes before the block is freed.
+    pub(crate) fn image(&self, constants: &[Range<usize>]) -> Image {
         let (base, end) = (self.base.as_ptr(), self.state.end_bytes);
         let forbidden = poison::forbidden(base, end);
         poison::allow(base, end);
-        let (parts, mut bytes) = (self.parts_in_use(), Vec::new());
+        let large = constants.iter().filter(|it| it.len() >= SKIPPED_BYTES_MIN);
+        let mut constants: Vec<_> =
+            large.map(|it| it.start - base.addr()..it.end - base.addr()).collect();
+        constants.sort_unstable_by_key(|it| it.start);
+        let (parts, mut bytes) = (self.parts_in_use(constants.clone()), Vec::new());
         // SAFETY: this part of the region is used, so it is mapped and was written.
         let used = unsafe { std::slice::from_raw_parts(base, end) };
-        bytes.reserve_exact(parts.iter().map(Range::len).sum());
-        for part in &parts {
+        bytes.reserve_exact(parts.iter().chain(&constants).map(Range::len).sum());
+        for part in parts.iter().chain(&constants) {
             bytes.extend_from_slice(&used[part.clone()]);
         }
         poison::forbid_all(base, &forbidden);
-        Image { parts, bytes, forbidden, state: self.state.clone() }
+        Image { parts, constants: constants.into(), bytes, forbidden, state: self.state.clone() }
     }
 
-    /// The used ranges of the region, without the interior of large free blocks. The Lua compiler
+    /// The used ranges of the region, without `gaps` and the interior of large free blocks. The Lua compiler
     /// leaves many such blocks, which every run would otherwise copy.
-    fn parts_in_use(&self) -> Vec<Range<usize>> {
-        let mut gaps = Vec::new();
+    fn parts_in_use(&self, mut gaps: Vec<Range<usize>>) -> Vec<Range<usize>> {
         for class in class(SKIPPED_BYTES_MIN)..CLASSES {
             let mut block = self.state.free[class];
             while !block.is_null() {
@@ -292,11 +309,17 @@ impl Heap {
 
     /// Restores the heap from an image, which must have been taken of this heap.
     pub(crate) fn restore(&mut self, image: &Image) {
-        let Image { parts, bytes, forbidden, state } = image;
+        let Image { parts, constants, bytes, forbidden, state } = image;
         poison::allow(self.base.as_ptr(), self.state.end_bytes);
         self.state.clone_from(state);
         let mut rest = &bytes[..];
-        for part in parts {
+        let resident = self.resident.replace(Arc::clone(constants));
+        let missing = if resident.is_some_and(|it| Arc::ptr_eq(&it, constants)) {
+            &[]
+        } else {
+            &constants[..]
+        };
+        for part in parts.iter().chain(missing) {
             let copy = rest.split_off(..part.len()).expect("the image has the bytes of its parts");
             // SAFETY: the copy was taken from this range of the region.
             unsafe { self.base.add(part.start).as_ptr().copy_from(copy.as_ptr(), copy.len()) };
@@ -374,6 +397,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_constant_is_copied_again_once_it_was_freed_or_replaced() {
+        let mut heap = Heap::new(1 << 20).expect("there is memory");
+        let (empty, block) = (heap.image(&[]), heap.allocate(1_000));
+        // SAFETY: each restore of `image` makes `block` a live block of 1,000 bytes.
+        unsafe {
+            block.write_bytes(7, 1_000);
+            let image = heap.image(std::slice::from_ref(&(block.addr()..block.addr() + 1_000)));
+            for is_freed in [true, false] {
+                heap.restore(&image);
+                if is_freed {
+                    heap.resize(block, 1_000, 0);
+                } else {
+                    heap.restore(&empty);
+                }
+                heap.allocate(1_000).write_bytes(9, 1_000);
+                heap.restore(&image);
+                assert_eq!(std::slice::from_raw_parts(block, 1_000), [7; 1_000]);
+            }
+        }
+    }
+
+    #[test]
     fn every_size_fits_in_its_class_and_wastes_at_most_a_quarter() {
         for bytes in (1..5000).chain((1..400).map(|step| step * 999_983)) {
             let size = class_bytes(class(bytes));
@@ -390,7 +435,7 @@ mod tests {
         unsafe {
             let first = heap.resize(ptr::null_mut(), 0, 100);
             first.write_bytes(7, 100);
-            let image = heap.image();
+            let image = heap.image(&[]);
             let second = heap.resize(ptr::null_mut(), 0, 3 << 20);
             second.write_bytes(1, 3 << 20);
             first.write_bytes(8, 100);

@@ -14,6 +14,7 @@ mod stack;
 use std::any::Any;
 use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
+use std::ops::Range;
 use std::panic::resume_unwind;
 use std::ptr;
 
@@ -354,8 +355,15 @@ impl Machine {
     /// Takes a snapshot for [`Self::restore`]. Charges all pending work first, so that the machine
     /// continues exactly like a restored one.
     pub(crate) fn save(&mut self) -> Moment {
+        unsafe extern "C" fn add(all: *mut c_void, start: *const c_void, bytes: usize) {
+            // SAFETY: `all` is the vector below, which nothing else uses meanwhile.
+            unsafe { (*all.cast::<Vec<Range<usize>>>()).push(start.addr()..start.addr() + bytes) };
+        }
+        let mut constants: Vec<Range<usize>> = Vec::new();
+        // SAFETY: no Lua code runs, and the function only reads the state.
+        unsafe { ffi::flotilla_visit_constants(self.lua.state, add, (&raw mut constants).cast()) };
         let host = self.settled();
-        Moment { memory: host.heap.image(), spent: host.spent, steps: host.steps }
+        Moment { memory: host.heap.image(&constants), spent: host.spent, steps: host.steps }
     }
 
     /// Charges all pending work and resets the other counters, without taking a snapshot.

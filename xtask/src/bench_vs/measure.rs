@@ -133,7 +133,7 @@ impl<'a> Run<'a> {
         peer: Option<(Kind, &Peer)>,
         filled: bool,
     ) -> anyhow::Result<Measurement> {
-        let Options { seconds, rounds, quick, .. } = *self.options;
+        let Options { seconds, rounds, quick, no_gate, .. } = *self.options;
         let mut bench = flotilla();
         bench.args(["bench", "--json", "--at", &ours.addresses(point.clients)?]);
         bench.args(["--pids", &joined(&ours.pids())]).args(&point.arguments);
@@ -142,7 +142,7 @@ impl<'a> Run<'a> {
             bench.arg("--filled");
         }
         bench.args(["--warmup", &(seconds * WARMUP_SHARE).to_string()]);
-        if !quick {
+        if !quick && !no_gate {
             bench.arg("--gate").arg("--redis-data").arg(&self.data);
         }
         if let Some((_, peer)) = peer {

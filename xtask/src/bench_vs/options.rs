@@ -26,6 +26,9 @@ pub(crate) struct Options {
     /// Run a smoke test: few rows, short runs, no check for noise
     #[arg(long)]
     pub(super) quick: bool,
+    /// Do not probe the machine for noise, and repeat no run
+    #[arg(long)]
+    pub(super) no_gate: bool,
     /// Store the servers' data below this directory
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     pub(super) data: PathBuf,

@@ -10,7 +10,7 @@ use super::points::Group;
 use super::syncs::Synced;
 
 /// The table's columns before those of the peers.
-const HEADER: &str = "| | Flotilla | p50 | CPU |";
+const HEADER: &str = "| | Flotilla | p50 | CPU | rate × | busiest × |";
 
 /// Renders all measurements as Markdown.
 pub(super) fn markdown(all: &[Measurement], synced: &[Synced], foot: &str) -> String {
@@ -55,12 +55,18 @@ pub(super) fn markdown(all: &[Measurement], synced: &[Synced], foot: &str) -> St
 /// Renders one workload: Flotilla as measured against the first peer, then each peer.
 fn line(row: &[&Measurement]) -> String {
     let ours = &row[0].ours;
+    let times = |of| {
+        number(ours, &format!("/ratios/{of}/median"))
+            .map_or_else(|| "–".to_owned(), |it| format!("{it:.2}"))
+    };
     let mut out = format!(
-        "| {} | {} | {} | {} |",
+        "| {} | {} | {} | {} | {} | {} |",
         row[0].point.title,
         speed(ours),
         micros(number(ours, "/latency_micros/p50")),
         micros(number(ours, "/cpu_micros_per_operation/servers")),
+        times("operations_per_second"),
+        times("busiest_server_cpu"),
     );
     for kind in Kind::ALL {
         let theirs = row.iter().find(|one| one.peer == Some(kind));
@@ -197,10 +203,11 @@ pub(super) mod tests {
         all.pop();
         let page = markdown(&all, &synced, "a machine");
         for line in [
-            "| | Flotilla | p50 | CPU | redis-server | etcd |",
-            "|---|--:|--:|--:|--:|--:|",
-            "| **Closed loop** ||||||",
-            "| SET, 16 connections | 1,234,567 · 123 µs | 8.0 µs | ? | 2,000 · 123 µs | – |",
+            "| | Flotilla | p50 | CPU | rate × | busiest × | redis-server | etcd |",
+            "|---|--:|--:|--:|--:|--:|--:|--:|",
+            "| **Closed loop** ||||||||",
+            "| SET, 16 connections | 1,234,567 · 123 µs | 8.0 µs | ? | 1.50 | – | \
+             2,000 · 123 µs | – |",
             "Syncs of each server while clients got their replies: redis: 101 for 100;",
             "- SET, 16 connections: it was loud",
         ] {

@@ -4,9 +4,9 @@ use super::options::Options;
 use super::peers::Kind;
 
 /// The number of shards, unless a row varies it.
-const SHARDS: u32 = 3;
+const SHARDS: u32 = 1;
 /// The number of connections, unless a row varies it.
-const CONNECTIONS: u32 = 64;
+const CONNECTIONS: u32 = 50;
 /// With larger values there are fewer keys, so that filling takes no longer than measuring.
 const FILL_BYTES: u64 = 64 << 20;
 const KEYS: u64 = 100_000;
@@ -18,6 +18,10 @@ const LOADS: [u32; 4] = [25, 50, 75, 90];
 /// A group of related rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Group {
+    /// Common commands on three nodes with one shard.
+    Default,
+    /// The same on five nodes with five shards.
+    FiveNodes,
     /// Closed loop: numbers of connections, with and without a pipeline.
     Closed,
     /// Clients on the leader only, or on the followers only.
@@ -50,6 +54,7 @@ pub(super) enum Clients {
 /// The configuration of the Flotilla cluster and of the peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Setup {
+    pub(super) nodes: u16,
     pub(super) shards: u32,
     /// Whether snapshots are written all the time.
     pub(super) snapshots: bool,
@@ -71,7 +76,9 @@ pub(super) struct Point {
 }
 
 impl Group {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 11] = [
+        Self::Default,
+        Self::FiveNodes,
         Self::Closed,
         Self::Placing,
         Self::Open,
@@ -86,6 +93,8 @@ impl Group {
     /// The name on the command line.
     pub(super) fn name(self) -> &'static str {
         match self {
+            Self::Default => "default",
+            Self::FiveNodes => "five-nodes",
             Self::Closed => "closed",
             Self::Placing => "placing",
             Self::Open => "open",
@@ -101,6 +110,8 @@ impl Group {
     /// The heading on the page.
     pub(super) fn title(self) -> &'static str {
         match self {
+            Self::Default => "Three nodes, one shard",
+            Self::FiveNodes => "Five nodes, five shards",
             Self::Closed => "Closed loop",
             Self::Placing => "Closed loop, one shard, clients on some nodes only",
             Self::Open => "Open loop, at a share of each system's own peak",
@@ -116,6 +127,8 @@ impl Group {
     /// The group's rows.
     pub(super) fn points(self, options: &Options) -> Vec<Point> {
         let points = match self {
+            Self::Default => common(self, 3, SHARDS),
+            Self::FiveNodes => common(self, 5, 5),
             Self::Closed => closed(),
             Self::Placing => placing(),
             Self::Open => open(),
@@ -159,7 +172,7 @@ impl Point {
         Self {
             group,
             title,
-            setup: Setup { shards: SHARDS, snapshots: false, follower_dead: false },
+            setup: Setup { nodes: 3, shards: SHARDS, snapshots: false, follower_dead: false },
             clients: Clients::AllNodes,
             arguments: arguments.split_whitespace().map(str::to_owned).collect(),
             peers: Kind::ALL.to_vec(),
@@ -170,9 +183,30 @@ impl Point {
 /// SET and GET.
 const WORKLOADS: [(&str, &str); 2] = [("set", "SET"), ("get", "GET")];
 
+fn common(group: Group, nodes: u16, shards: u32) -> Vec<Point> {
+    let rows = [
+        ("SET", "set"),
+        ("GET", "get"),
+        ("SET, pipeline depth 16", "set --pipeline 16"),
+        ("GET, pipeline depth 16", "get --pipeline 16"),
+        ("MGET of ten keys", "mget"),
+        ("EVAL of a rate limiter", "eval"),
+    ];
+    let point = |(title, workload): (&str, &str)| {
+        let arguments = format!("--connections {CONNECTIONS} --workload {workload}");
+        let mut point = Point::new(group, title.to_owned(), &arguments);
+        (point.setup.nodes, point.setup.shards) = (nodes, shards);
+        point.peers.retain(|kind| {
+            *kind == Kind::Redis || (nodes == 3 && matches!(workload, "set" | "get"))
+        });
+        point
+    };
+    rows.map(point).into()
+}
+
 fn closed() -> Vec<Point> {
     let mut points = Vec::new();
-    // The single connection comes last, because it needs a different cluster.
+
     for connections in [16, 64, 256, 1] {
         for pipeline in [1, 16] {
             for (workload, name) in WORKLOADS {
@@ -186,7 +220,7 @@ fn closed() -> Vec<Point> {
                 let mut point = Point::new(Group::Closed, title, &arguments);
                 if connections == 1 {
                     point.title = point.title.replace("connections", "connection");
-                    point.setup.shards = 1;
+
                     point.clients = Clients::Leader;
                 }
                 points.push(point);
@@ -205,7 +239,7 @@ fn placing() -> Vec<Point> {
             let arguments = format!("--connections {CONNECTIONS} --workload {workload}");
             let title = format!("{name}, {CONNECTIONS} connections {place}");
             let mut point = Point::new(Group::Placing, title, &arguments);
-            point.setup.shards = 1;
+
             point.clients = clients;
             points.push(point);
         }
@@ -259,7 +293,7 @@ fn ycsb(quick: bool) -> Vec<Point> {
 
 fn shards() -> Vec<Point> {
     let mut points = Vec::new();
-    for shards in [1, 8, 64, 1_024] {
+    for shards in [1, 3, 16, 1_024] {
         for (workload, name) in WORKLOADS {
             let arguments = format!("--connections {CONNECTIONS} --workload {workload}");
             let plural = if shards == 1 { "" } else { "s" };
@@ -289,7 +323,7 @@ fn follower_dead() -> Vec<Point> {
         let arguments = format!("--connections {CONNECTIONS} --workload {workload}");
         let title = format!("{name}, {CONNECTIONS} connections");
         let mut point = Point::new(Group::FollowerDead, title, &arguments);
-        point.setup = Setup { shards: 1, snapshots: false, follower_dead: true };
+        point.setup.follower_dead = true;
         point
     };
     WORKLOADS.into_iter().map(point).collect()
@@ -300,7 +334,7 @@ fn leader_killed() -> Vec<Point> {
     let arguments = "--connections 16 --workload set --rate 500 --keys 1000";
     let title = "SET, 500 a second on all nodes".to_owned();
     let mut point = Point::new(Group::LeaderKilled, title, arguments);
-    point.setup.shards = 1;
+
     point.peers = vec![Kind::Etcd];
     vec![point]
 }

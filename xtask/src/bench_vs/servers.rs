@@ -12,8 +12,7 @@ use crate::cluster::{Cluster, Shape};
 
 /// The name of the cluster's data directory.
 pub(super) const OURS: &str = "flotilla";
-/// The number of nodes.
-const NODES: u16 = 3;
+
 /// The first node's port. Each cluster takes new ports, since the previous one may still be
 /// closing.
 const FIRST_PORT: u16 = 7301;
@@ -37,11 +36,13 @@ impl Ours {
     pub(super) fn start(setup: Setup, data: &Path, number: u16) -> anyhow::Result<Self> {
         let port = FIRST_PORT + PORTS_PER_CLUSTER * (number % CLUSTERS);
         let more: &[&str] = if setup.snapshots { &SNAPSHOTS } else { &[] };
+        // As `serve` places them.
+        let more = &[more, &["--spread-leaders"]].concat();
         let data = &data.join(OURS);
-        let shape = Shape { nodes: NODES, shards: setup.shards, port, data, more };
+        let shape = Shape { nodes: setup.nodes, shards: setup.shards, port, data, more };
         let cluster = Cluster::start(&shape)?;
         let nodes = nodes(cluster.process(), port)?;
-        ensure!(nodes.len() == usize::from(NODES), "not all nodes' processes can be seen");
+        ensure!(nodes.len() == usize::from(setup.nodes), "not all nodes' processes can be seen");
         Ok(Self { cluster, nodes })
     }
 

@@ -54,7 +54,7 @@ pub fn next_reply<'a>(replies: &mut &'a [u8]) -> &'a [u8] {
 }
 
 /// Takes the bulk string with which `replies` begin.
-pub(super) fn next_bulk<'a>(replies: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn next_bulk<'a>(replies: &mut &'a [u8]) -> Option<&'a [u8]> {
     let all = replies.strip_prefix(b"$")?;
     let digits = all.iter().position(|byte| *byte == b'\r')?;
     let length: usize = str::from_utf8(&all[..digits]).ok()?.parse().ok()?;

@@ -48,9 +48,12 @@ impl Machine {
                 };
                 let mut sink = AnswerSink::new(answers, &head, is_answered);
                 let mut commands = chunk.commands_with_sender();
+                // A run of scripts or transactions would look at the same commands again and again.
+                let mut follows_group = false;
                 while commands.len() > 0 {
-                    let prefetches =
-                        commands.len() >= PREFETCH_MIN && at.state.lock_queue().is_none();
+                    let prefetches = commands.len() >= PREFETCH_MIN
+                        && at.state.lock_queue().is_none()
+                        && !std::mem::take(&mut follows_group);
                     let hashes = prefetches.then(|| {
                         let next =
                             commands.clone().map(|(command, _)| (command.slot, command.args));
@@ -60,6 +63,7 @@ impl Machine {
                         let Some((command, sender)) = commands.next() else { break };
                         if command.slot == WHOLE_SHARD || at.state.lock_queue().is_some() {
                             at.execute_joined(command, sender, &mut commands, &mut sink);
+                            follows_group = true;
                             break;
                         }
                         let hash = hashes.as_ref().map(|hashes| hashes[number]);

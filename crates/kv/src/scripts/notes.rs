@@ -9,11 +9,12 @@
 //! | `C`, `K`, `H` | the command, key or channel that the user was denied |
 //! | others | see [`ScriptCalls`] |
 
-use flotilla_resp::{Value, encode, parse_value};
+use flotilla_resp::encode;
 
 use super::ScriptCalls;
 use super::ScriptReply;
 use crate::args::{Args, ArgsBuf};
+use crate::execute::pack::next_bulk;
 use crate::permissions::Denied;
 
 /// One run keeps at most this many questions, and as many denials.
@@ -38,12 +39,11 @@ pub struct ScriptNotes {
 impl ScriptNotes {
     /// Splits a shard's answer into the notes and the rest; `None` if the answer has no notes.
     pub fn read(answer: &[u8]) -> Option<(Self, Vec<u8>)> {
-        let (header, rest) = answer.split_at(answer.iter().position(|byte| *byte == b'$')?);
+        let (header, mut rest) = answer.split_at(answer.iter().position(|byte| *byte == b'$')?);
         if !header.starts_with(b">") || !rest.starts_with(b"$4\r\nNOTE") {
             return None;
         }
-        let Ok(Some((Value::Push(elements), _))) = parse_value(answer) else { return None };
-        let mut words = elements.iter().skip(1).filter_map(Value::as_bytes);
+        let mut words = std::iter::from_fn(|| next_bulk(&mut rest)).skip(1);
         let (mut notes, inner) = (Self::default(), words.next()?.to_vec());
         while let (Some(tag), Some(text)) = (words.next(), words.next()) {
             match DENIALS.iter().find(|(_, known)| *known == tag) {

@@ -57,6 +57,11 @@ unsafe extern "C-unwind" {
     pub(super) fn lua_pushvalue(state: *mut State, index: c_int);
     pub(super) fn lua_remove(state: *mut State, index: c_int);
     pub(super) fn lua_insert(state: *mut State, index: c_int);
+    pub(super) fn flotilla_visit_constants(
+        state: *mut State,
+        visit: unsafe extern "C" fn(*mut c_void, *const c_void, usize),
+        context: *mut c_void,
+    );
     pub(super) fn lua_replace(state: *mut State, index: c_int);
     pub(super) fn lua_checkstack(state: *mut State, count: c_int) -> c_int;
     pub(super) fn lua_isnumber(state: *mut State, index: c_int) -> c_int;
