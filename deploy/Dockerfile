@@ -1,4 +1,4 @@
-# docker build -f deploy/Dockerfile -t flotilla .
+# docker build -f deploy/Dockerfile -t localhost/flotilla:0.1.0 .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
@@ -6,5 +6,9 @@ RUN cargo build --release --locked -p flotilla
 
 FROM debian:bookworm-slim
 COPY --from=build /source/target/release/flotilla /usr/local/bin/
+RUN install -d -o 65532 -g 65532 /data
 USER 65532:65532
+WORKDIR /data
+VOLUME /data
+ENV FLOTILLA_DATA=/data/node
 ENTRYPOINT ["flotilla"]

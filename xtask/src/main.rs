@@ -14,6 +14,7 @@ mod elastic;
 mod gates;
 mod joined;
 mod mutants;
+mod package;
 mod replay;
 mod sectors;
 mod sim_many;
@@ -67,6 +68,8 @@ enum Verb {
     Mutants(mutants::Options),
     #[command(hide = true)]
     MutantsWorker(mutants::WorkerOptions),
+    /// Build a tarball, a Debian package and an OCI image into target/package
+    Package(package::Options),
     /// Step through a trace of the simulator (`h` lists the commands), or draw it
     Replay(replay::Options),
     /// Corrupt the disk sectors of small clusters one at a time, and check that all heal
@@ -113,6 +116,7 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Memory(options) => gates::memory(&options),
         Verb::Mutants(options) => mutants::run(&options),
         Verb::MutantsWorker(options) => mutants::worker(&options),
+        Verb::Package(options) => package::run(&options),
         Verb::Replay(options) => replay::run(&options),
         Verb::Sectors(options) => sectors::run(&options),
         Verb::SectorsWorker(options) => sectors::worker(&options),

@@ -18,6 +18,10 @@ pub enum HttpResource {
     Status,
     /// A copy of all keys. Requires permission to run `DUMP` on every key.
     Backup,
+    /// The output of `FLOTILLA SHARDING`.
+    Groups,
+    /// The output of `SLOWLOG GET`.
+    SlowLog,
 }
 
 /// The reason why an HTTP request is denied.
@@ -43,12 +47,16 @@ impl Users {
         let user: &Arc<User> = user.ok_or(HttpDenial::Unauthenticated)?;
         let words: [&[u8]; 2] = match resource {
             HttpResource::Status => [b"FLOTILLA", b"STATUS"],
+            HttpResource::Groups => [b"FLOTILLA", b"SHARDING"],
+            HttpResource::SlowLog => [b"SLOWLOG", b"GET"],
             HttpResource::Backup => [b"DUMP", b"*"],
         };
         let request = ArgsBuf::from_slices(&words);
         let spec = resolve(request.as_args()).map_err(|_| HttpDenial::Forbidden)?;
         let may = match resource {
-            HttpResource::Status => user.check(spec, request.as_args()).is_ok(),
+            HttpResource::Status | HttpResource::Groups | HttpResource::SlowLog => {
+                user.check(spec, request.as_args()).is_ok()
+            }
             HttpResource::Backup => user.may_with_all_keys(spec, request.as_args()),
         };
         if may { Ok(()) } else { Err(HttpDenial::Forbidden) }

@@ -221,14 +221,14 @@ mod tests {
     #[test]
     fn cpu_times_grow_with_work() {
         let me = [std::process::id()];
-        let before = Sample::take(&me, &[]).servers.expect("this kernel counts");
+        let before = Sample::take(&me, &[]).servers[0];
         let until = Instant::now() + Duration::from_secs(20);
         // Sampling itself uses CPU time.
-        while Sample::take(&me, &[]).servers <= Some(before) {
+        while Sample::take(&me, &[]).servers[0] <= before {
             assert!(Instant::now() < until, "20 s of work took no CPU time");
         }
-        assert_eq!(Sample::take(&[], &[]).servers, None);
-        assert_eq!(Sample::take(&[u32::MAX], &[]).servers, None);
+        assert!(Sample::take(&[], &[]).servers.is_empty());
+        assert!(Sample::take(&[u32::MAX], &[]).servers.is_empty());
     }
 
     #[test]

@@ -146,6 +146,15 @@ mod tests {
     }
 
     #[test]
+    fn an_array_is_one_reply() {
+        let (mut replies, mut nulls) = (Replies::default(), Vec::new());
+        for byte in b"*2\r\n$-1\r\n$1\r\nx\r\n*1\r\n$1\r\ny\r\n".chunks(1) {
+            replies.feed(byte, |reply| nulls.push(reply == Reply::Null)).expect("it is valid");
+        }
+        assert_eq!(nulls, [true, false]);
+    }
+
+    #[test]
     fn replies_are_the_same_wherever_the_stream_is_cut() {
         let expected = ["value", "value", "null", "value", "value", "ERR no such", "null"];
         for first in 0..=STREAM.len() {
@@ -166,7 +175,7 @@ mod tests {
             b"$-2\r\n",
             b"$1x\r\n",
             b"$99999999999\r\n",
-            b"*1\r\n",
+            b"*1\r\n*1\r\n",
             b"+OK\n",
             &b"+".repeat(LINE_BYTES_MAX + 1),
         ] {

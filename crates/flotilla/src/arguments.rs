@@ -69,6 +69,11 @@ pub(crate) enum Verb {
     Bench(Box<Bench>),
     /// Examine a node's log, snapshot or data directory (read-only)
     Inspect(Inspect),
+    /// Write man pages and shell completions
+    Manuals {
+        /// Directory that holds man/, such as /usr/local/share
+        share: PathBuf,
+    },
     /// Run one process of `up` (internal)
     #[command(hide = true)]
     NodeOfUp(NodeOfUp),

@@ -35,14 +35,15 @@ pub(crate) fn text(
             continue;
         };
         let http = status.nodes.iter().find(|node| node.id == status.me).map(|node| node.http_port);
-        let health = match http {
+        let page = match http {
             Some(0) | None => String::new(),
-            Some(port) => format!("   http://127.0.0.1:{port}/readyz"),
+            Some(port) => format!("   http://127.0.0.1:{port}/"),
         };
         let process = status.process;
-        writeln!(out, "  node {}   {address}{health}   process {process}", at + 1)
+        writeln!(out, "  node {}   {address}{page}   process {process}", at + 1)
             .expect("a string takes everything");
     }
+    out.push_str("\nEach http address has a page that shows the cluster.\n");
     let at = |node: usize| &file.layout.nodes[node.min(numbers.nodes - 1)];
     let port = |node: usize| usize::from(numbers.port) + node.min(numbers.nodes - 1);
     let program = program();

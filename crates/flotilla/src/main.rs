@@ -10,6 +10,7 @@ mod command_line;
 mod groups;
 mod inspect;
 mod locate;
+mod manuals;
 mod members;
 mod migrate;
 mod node;
@@ -63,6 +64,7 @@ fn main() -> ExitCode {
         Verb::Export(export) => migrate::export::run(&export),
         Verb::Compare(compare) => migrate::compare::run(&compare),
         Verb::Bench(bench) => flotilla_bench::run(&bench),
+        Verb::Manuals { share } => manuals::run(&share),
         Verb::Plan(plan) => plan::run(&plan),
         Verb::Groups(asked) => groups::run(&asked),
         Verb::Where(asked) => locate::run(&asked),

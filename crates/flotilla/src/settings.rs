@@ -50,7 +50,7 @@ pub(crate) fn arguments(
 ) -> Result<Arguments, Error> {
     // Treat an empty variable as unset, since some environments can't omit one.
     let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
-    let mut command = Arguments::command().mut_subcommands(client::with_config_flag);
+    let mut command = command();
     let words = normalized(&command, words.into_iter().collect())?;
     let verb = words.get(1).and_then(|word| command.find_subcommand(word)).cloned();
     // Errors in the arguments are reported below, by the unmodified parser.
@@ -79,6 +79,11 @@ pub(crate) fn arguments(
     }
     let mut matches = command.try_get_matches_from(words)?;
     Arguments::from_arg_matches_mut(&mut matches)
+}
+
+/// The definition of all subcommands and flags.
+pub(crate) fn command() -> Command {
+    Arguments::command().mut_subcommands(client::with_config_flag)
 }
 
 /// The arguments that have a key.

@@ -349,7 +349,9 @@ fn a_shard_refuses_what_was_sent_to_it_wrongly() {
     assert_eq!(told(Some(Slot(1)), "GET foo"), cross);
     assert_eq!(told(None, "GET foo"), cross);
     assert_eq!(told(None, "SET foo 1"), cross);
-    assert_eq!(told(Some(Slot(12182)), "MGET foo bar"), cross);
+    assert_eq!(told(Some(Slot(12182)), "DEL foo bar"), cross);
+    assert_eq!(told(Some(Slot(1)), "MGET foo bar"), cross);
+    assert_eq!(told(Some(Slot(12182)), "MGET foo bar"), "*2 _ _");
     assert_eq!(told(Some(Slot(12182)), "FLUSHALL"), cross);
     assert_eq!(
         told(Some(Slot(12182)), "SET foo"),

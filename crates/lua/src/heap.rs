@@ -95,7 +95,8 @@ struct State {
 
 /// A snapshot of the used part of a region.
 pub(crate) struct Image {
-    /// The copied ranges of the region, each list ascending. `bytes` holds their content, concatenated.
+    /// The copied ranges of the region, each list ascending. `bytes` holds their content,
+    /// concatenated.
     parts: Vec<Range<usize>>,
     constants: Arc<[Range<usize>]>,
     bytes: Vec<u8>,
@@ -268,8 +269,8 @@ impl Heap {
         changed.expect("the system has memory for the script");
     }
 
-    /// Copies the current heap for [`Self::restore`]. Each of the `constants` is a range of addresses
-    /// within one block, which nobody writes before the block is freed.
+    /// Copies the current heap for [`Self::restore`]. Each of the `constants` is a range of
+    /// addresses within one block, which nobody writes before the block is freed.
     pub(crate) fn image(&self, constants: &[Range<usize>]) -> Image {
         let (base, end) = (self.base.as_ptr(), self.state.end_bytes);
         let forbidden = poison::forbidden(base, end);
@@ -289,8 +290,8 @@ impl Heap {
         Image { parts, constants: constants.into(), bytes, forbidden, state: self.state.clone() }
     }
 
-    /// The used ranges of the region, without `gaps` and the interior of large free blocks. The Lua compiler
-    /// leaves many such blocks, which every run would otherwise copy.
+    /// The used ranges of the region, without `gaps` and the interior of large free blocks. The Lua
+    /// compiler leaves many such blocks, which every run would otherwise copy.
     fn parts_in_use(&self, mut gaps: Vec<Range<usize>>) -> Vec<Range<usize>> {
         for class in class(SKIPPED_BYTES_MIN)..CLASSES {
             let mut block = self.state.free[class];

@@ -87,7 +87,7 @@ pub use offload::Job;
 pub use options::{FORMER_DISK_IS_LOST, Options, Serve};
 pub use shards::max_memory::memory_bytes;
 pub use shards::snapshots::on_request::SnapshotAnswer;
-pub use status::figures::Figures;
+pub use status::figures::{Figures, SlowCommand};
 pub use status::inspect::Inspection;
 pub use status::{
     CacheDatabase, CacheStatus, MoveStatus, NodeStatus, Process, ReplicaStatus, SentinelStatus,

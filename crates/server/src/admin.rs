@@ -1,5 +1,5 @@
-//! The HTTP port: liveness, readiness, status, metrics, and shard snapshots for backups. The port
-//! has its own thread, so that HTTP requests take no time from the lane.
+//! The HTTP port: liveness, readiness, status, metrics, a page, and shard snapshots for backups.
+//! The port has its own thread, so that HTTP requests take no time from the lane.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::backup::{AdminEnd, Refusal};
 use crate::config::ServerError;
 use crate::console::{Level, log_line};
 use crate::limits::HTTP_CONNECTIONS_MAX;
-use crate::metrics;
 use crate::tls::{Session, Tls};
 use crate::watch::{PublishedUsers, SharedState};
 use crate::worker::spawn;
+use crate::{metrics, page};
 
 /// The header with an approximate upper bound on the size of a copy, bytes.
 const BYTES_AT_MOST: &str = "flotilla-bytes-at-most";
@@ -79,8 +79,13 @@ async fn serve(
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .with_state(Arc::clone(&shared));
-    let status =
-        Router::new().route("/status.json", get(status_json)).with_state(Arc::clone(&shared));
+    let mut status =
+        Router::new().route("/status.json", get(status_json)).route("/page.json", get(page_json));
+    for (path, kind, text) in page::FILES {
+        status = status
+            .route(path, get(move |State(shared), headers| page_file(shared, headers, kind, text)));
+    }
+    let status = status.with_state(Arc::clone(&shared));
     let figures = Router::new()
         .route("/metrics", get(metrics_text))
         .with_state((Arc::clone(&shared), tls.clone()));
@@ -193,6 +198,44 @@ async fn status_json(State(shared): State<Arc<SharedState>>, headers: HeaderMap)
     let body = serde_json::to_string(&shared.status().unwrap_or_default())
         .expect("a status has only strings, numbers and lists");
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+/// Responds with a file of the status page.
+async fn page_file(
+    shared: Arc<SharedState>,
+    headers: HeaderMap,
+    kind: &'static str,
+    text: &'static str,
+) -> Result<Response, Response> {
+    authorize(&shared, &headers, HttpResource::Status).await?;
+    Ok((
+        [(header::CONTENT_TYPE, kind), (header::CONTENT_SECURITY_POLICY, page::SECURITY_POLICY)],
+        text,
+    )
+        .into_response())
+}
+
+/// Responds with the data of the status page that the user may see.
+async fn page_json(
+    State(shared): State<Arc<SharedState>>,
+    headers: HeaderMap,
+) -> Result<Response, Response> {
+    authorize(&shared, &headers, HttpResource::Status).await?;
+    let Some(status) = shared.status().filter(|_| shared.is_responsive()) else {
+        return Err(readyz(State(shared)).await.into_response());
+    };
+    let (groups, slow_log) = tokio::join!(
+        authorize(&shared, &headers, HttpResource::Groups),
+        authorize(&shared, &headers, HttpResource::SlowLog)
+    );
+    let data = shared.page().clone();
+    let mut body = data.json(groups.is_ok(), slow_log.is_ok());
+    body["status"] = serde_json::json!(status);
+    Ok((
+        [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")],
+        body.to_string(),
+    )
+        .into_response())
 }
 
 /// Responds with the node's metrics for Prometheus. Needs the same permission as the status.

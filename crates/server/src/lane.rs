@@ -608,12 +608,14 @@ impl Lane {
         if self.publishes {
             let status = self.node.status(self.clock.now());
             self.is_published_unready = !status.ready;
-            self.shared.publish(Report {
+            let report = Report {
                 status,
                 figures: self.node.figures(),
                 sync_times: self.frames.sync_times().clone(),
                 certificate_expires_at: None,
-            });
+            };
+            self.shared.page().update(&self.node, &report);
+            self.shared.publish(report);
         }
     }
 

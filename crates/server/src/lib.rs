@@ -16,7 +16,7 @@
 //! | file remover | removing obsolete files |
 //! | helper | snapshot files, and other slow work that no client waits for |
 //! | job | commands on many elements, for which only their own shard waits |
-//! | admin | `/healthz`, `/readyz`, `/status.json`, `/metrics`; copies of shards for backups |
+//! | admin | health checks, status, metrics and the page; copies of shards for backups |
 //! | resolver | one lookup of a host name per thread |
 //! | certificates | reloading TLS certificates when their files change |
 //! | signals, watchdog | clean shutdown; ending a process whose lane is stuck |
@@ -45,6 +45,7 @@ mod metrics;
 mod network;
 mod outbox;
 mod own_address;
+mod page;
 mod ports;
 mod preallocation;
 mod probe;

@@ -1,5 +1,6 @@
 //! The state that a lane shares with other threads: liveness, published status and stop requests.
 
+use std::ops::DerefMut;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use flotilla_node::{Durations, Figures, Freshness, Status, Users};
 use crate::allocator::return_freed_memory;
 use crate::config::ServerError;
 use crate::console::{Level, log_line};
+use crate::page::PageData;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use crate::sync::thread;
@@ -56,6 +58,7 @@ pub(crate) struct SharedState {
     recovered: AtomicU8,
     report: Mutex<Option<Report>>,
     users: Mutex<Option<PublishedUsers>>,
+    page: Mutex<PageData>,
 }
 
 impl SharedState {
@@ -124,6 +127,11 @@ impl SharedState {
     pub(crate) fn status(&self) -> Option<Status> {
         let report = self.report.lock().unwrap_or_else(PoisonError::into_inner);
         report.as_ref().map(|report| report.status.clone())
+    }
+
+    /// Locks the data of the status page. The lane waits for this lock.
+    pub(crate) fn page(&self) -> impl DerefMut<Target = PageData> {
+        self.page.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Publishes the node's users.

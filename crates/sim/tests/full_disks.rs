@@ -22,7 +22,7 @@ fn script(seed: u64, every: u64) -> Script {
 #[test]
 fn a_node_lives_through_a_full_disk() {
     let mut total = flotilla_sim::Marks::default();
-    for seed in 0..4 {
+    for seed in 0..8 {
         let every = if seed % 2 == 0 { 60_000 } else { 400_000 };
         let report = run(seed, script(seed, every).config(), None);
         let report = report.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));

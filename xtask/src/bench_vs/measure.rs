@@ -269,7 +269,7 @@ mod tests {
     fn a_node_that_was_killed_is_no_caveat() {
         let gone = "the node at 127.0.0.1:7302 does not answer";
         let report = json!({ "caveats": [gone, "this program is a debug build"] });
-        let mut setup = Setup { shards: 1, snapshots: false, follower_dead: true };
+        let mut setup = Setup { nodes: 3, shards: 1, snapshots: false, follower_dead: true };
         assert_eq!(caveats(&report, setup), ["this program is a debug build"]);
         setup.follower_dead = false;
         assert_eq!(caveats(&report, setup).len(), 2);

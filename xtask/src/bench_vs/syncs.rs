@@ -60,7 +60,7 @@ impl Synced {
 pub(super) fn check(run: &mut Run<'_>) -> anyhow::Result<Vec<Synced>> {
     eprintln!("Does each server sync before it acknowledges?");
     let directory = run.next_directory()?;
-    let setup = Setup { shards: 1, snapshots: false, follower_dead: false };
+    let setup = Setup { nodes: 3, shards: 1, snapshots: false, follower_dead: false };
     let ours = run.start_ours(setup, &directory)?;
     let leader = ours.addresses(Clients::Leader)?;
     let mut all =

@@ -138,19 +138,40 @@ fn ip(words: &str) {
 #[test]
 #[ignore = "needs ip, and network namespaces"]
 fn in_namespaces_the_unit_serves_with_changing_addresses() {
-    let unit = include_str!("../../../../deploy/flotilla.service").replace("\\\n", "");
-    let line = unit.lines().find_map(|it| it.strip_prefix("ExecStart=/usr/local/bin/flotilla "));
-    let machines = Machines::new("unit", ["db1", "db2", "db3"]);
-    machines.serve_with_changing_addresses(line.expect("the unit starts the program"));
+    let settings = include_str!("../../../../deploy/flotilla.toml")
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .filter_map(|line| line.split_once(" = "));
+    let flags: Vec<_> =
+        settings.map(|(key, value)| format!("--{key} {}", value.trim_matches('"'))).collect();
+    Machines::new("unit", ["db1", "db2", "db3"])
+        .serve_with_changing_addresses(&format!("serve {}", flags.join(" ")));
+}
+
+#[test]
+#[ignore = "needs ip, and network namespaces"]
+fn in_namespaces_the_compose_file_serves_with_changing_addresses() {
+    let line =
+        list_in(include_str!("../../../../deploy/compose.yaml"), "command:").replace("/run", "");
+    Machines::new("compose", ["db1", "db2", "db3"]).serve_with_changing_addresses(&line);
 }
 
 #[test]
 #[ignore = "needs ip, and network namespaces"]
 fn in_namespaces_the_stateful_set_serves_with_changing_addresses() {
-    let manifest = include_str!("../../../../deploy/kubernetes.yaml");
-    let args = manifest.lines().map(str::trim).skip_while(|line| *line != "args:").skip(1);
-    let args: Vec<&str> = args.map_while(|line| line.strip_prefix("- ")).collect();
-    let names =
-        ["flotilla-0.flotilla-nodes", "flotilla-1.flotilla-nodes", "flotilla-2.flotilla-nodes"];
-    Machines::new("pods", names).serve_with_changing_addresses(&args.join(" "));
+    let line = list_in(include_str!("../../../../deploy/chart/templates/cluster.yaml"), "args:")
+        .replace("{{ $name }}", "flotilla")
+        .replace("{{ $domain }}", "flotilla-nodes.shop.svc.cluster.local");
+    let names = [
+        "flotilla-0.flotilla-nodes.shop.svc.cluster.local",
+        "flotilla-1.flotilla-nodes.shop.svc.cluster.local",
+        "flotilla-2.flotilla-nodes.shop.svc.cluster.local",
+    ];
+    Machines::new("pods", names).serve_with_changing_addresses(&line);
+}
+
+/// The items of the YAML list under `key`, between spaces.
+fn list_in(yaml: &str, key: &str) -> String {
+    let lines = yaml.lines().map(str::trim).skip_while(|line| *line != key).skip(1);
+    lines.map_while(|line| line.strip_prefix("- ")).collect::<Vec<_>>().join(" ")
 }

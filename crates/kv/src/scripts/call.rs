@@ -105,9 +105,6 @@ pub fn declared_keys(args: Args<'_>) -> Vec<&[u8]> {
 pub(crate) fn is_script(args: Args<'_>) -> bool {
     let is_ours = args.name().is_some_and(|name| name.len() == 8);
     is_ours && args.len() >= KEYS_AT && {
-        if args.name() == Some(b"FLOTILLA") && args.get(1) == Some(b"EVAL") {
-            return true;
-        }
         let spec = args.name().and_then(find).and_then(|spec| spec.subcommand(args.get(1)?));
         spec.is_some_and(|spec| spec.role == Role::RunScript)
     }

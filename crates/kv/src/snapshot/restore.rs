@@ -64,8 +64,8 @@ impl Restorer {
         })
     }
 
-    /// Takes the next part, which has keys, in place of [`Self::chunk`]. Returns `None` if the part may
-    /// begin or end within a key.
+    /// Takes the next part, which has keys, in place of [`Self::chunk`]. Returns `None` if the part
+    /// may begin or end within a key.
     #[doc(hidden)]
     pub fn detach(&self, bytes: &mut Vec<u8>) -> Option<DetachedPart> {
         (self.decoder.is_between_keys() && bytes.len() < PART_MAX).then(|| DetachedPart {

@@ -25,7 +25,31 @@ pub struct Figures {
     pub process: Process,
 }
 
+/// An entry of the slow log.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct SlowCommand {
+    unix_seconds: u64,
+    micros: u64,
+    command: String,
+}
+
 impl Node {
+    /// Returns the newest entries of the slow log.
+    pub fn slow_commands(&self, count: usize) -> Vec<SlowCommand> {
+        let entries = self.clients.stats().timing.slow_log.entries().take(count);
+        entries
+            .map(|entry| {
+                let words: Vec<_> =
+                    entry.args.as_args().iter().map(String::from_utf8_lossy).collect();
+                SlowCommand {
+                    unix_seconds: entry.unix_seconds,
+                    micros: entry.micros,
+                    command: words.join(" "),
+                }
+            })
+            .collect()
+    }
+
     /// Returns this node's counters.
     pub fn figures(&self) -> Figures {
         let (clients, shards) = (&self.clients, &self.shards);

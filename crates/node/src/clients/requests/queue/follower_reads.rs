@@ -16,6 +16,7 @@ use flotilla_shard::LEVEL_2;
 
 use super::{Read, ReadToSend, RequestQueue};
 use crate::clients::requests::ReplyTo;
+use crate::clients::shard_reply::is_error;
 use crate::context::Context;
 use crate::shards::leader::hot_keys::MEAN_GAP;
 use crate::shards::leader::reads::SERVED_BYTES;
@@ -81,8 +82,8 @@ impl RequestQueue {
         }
     }
 
-    /// Serves the kept reads that have their index, and keeps the unsent reads if that is cheaper than
-    /// forwarding. Without a `replica`, all reads are left to [`Self::send_reads`].
+    /// Serves the kept reads that have their index, and keeps the unsent reads if that is cheaper
+    /// than forwarding. Without a `replica`, all reads are left to [`Self::send_reads`].
     pub(crate) fn read_at_follower(
         &mut self,
         cx: &Context,
@@ -183,8 +184,8 @@ impl RequestQueue {
         );
     }
 
-    /// Serves the kept reads below `end`, up to a budget. Returns `None` at a read that the leader must
-    /// serve.
+    /// Serves the kept reads below `end`, up to a budget. Returns `None` at a read that the leader
+    /// must serve.
     fn serve(
         &mut self,
         cx: &Context,
@@ -224,7 +225,7 @@ impl RequestQueue {
                 && !(has_blocked_clients && may_read_queue(read))
                 && machine.try_read(args, place, clock_ms, elements_max, &mut replies.bytes)
                     == Some(ReadOutcome::Done)
-                && replies.bytes.get(start) != Some(&b'-');
+                && !is_error(&replies.bytes[start..]);
             if !is_served {
                 outcome = None;
                 break;

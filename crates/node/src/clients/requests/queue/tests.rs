@@ -397,7 +397,11 @@ fn a_restart_asks_for_all_parts_of_a_command_again() {
     let mut queue = RequestQueue::new(BATCH_BYTES);
     queue.set_target(LEADER, Time(0));
     (0..3).for_each(|_| read(&mut queue, 0));
-    queue.reads.values_mut().take(2).for_each(|read| read.joined = true);
+    let join = |queue: &mut RequestQueue, id| {
+        let read = queue.reads.remove(id).expect("the read is pending");
+        queue.reads.insert(id, Read { joined: true, ..read });
+    };
+    (1..3).for_each(|id| join(&mut queue, id));
     let send = |queue: &mut RequestQueue| {
         let mut asked = Vec::new();
         queue.send_reads(Time(0), |_, read| asked.push(read.id));
@@ -419,7 +423,7 @@ fn a_restart_asks_for_all_parts_of_a_command_again() {
 
     // Parts beyond the reply limit are not buffered.
     (0..3).for_each(|_| read(&mut queue, 0));
-    queue.reads.values_mut().for_each(|read| read.joined = true);
+    (4..7).for_each(|id| join(&mut queue, id));
     assert_eq!(send(&mut queue), [4, 5, 6]);
     let half = vec![b'x'; MAX_REPLY_BYTES / 2];
     (4..7).for_each(|id| answer(&mut queue, id, 2, &half));

@@ -1,0 +1,9 @@
+// A BullMQ worker with a backlog of 1,000 jobs; each job adds the next. Prints a line per job.
+import { Queue, Worker } from "bullmq";
+
+const connection = { url: process.env.URL, maxRetriesPerRequest: null };
+const queue = new Queue("mail", { connection });
+const job = { name: "send", data: { text: "x".repeat(200) } };
+await queue.addBulk(Array.from({ length: 1000 }, () => job));
+const work = async () => void (await queue.add(job.name, job.data));
+new Worker("mail", work, { connection, concurrency: 20 }).on("completed", () => console.log());

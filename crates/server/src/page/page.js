@@ -1,0 +1,206 @@
+// Draws /page.json once a second. Strings reach the document only as text nodes.
+"use strict";
+
+/**
+ * @typedef {[number, number]} Slots
+ * @typedef {{id: number, ip: string, port: number, linked: boolean, state: string, zone: string}} Member
+ * @typedef {{id: number, ranges: Slots[], voters: number[], leader: ?number}} Shard
+ * @typedef {{shard: number, keys: number, bytes: number, survivable_losses: ?number}} Replica
+ * @typedef {{shard: number, from: number[], to: number[]}} ReplicaMove
+ * @typedef {{me: number, cluster: string, serves: boolean, waiting_for: string[], shortages: string[],
+ *   nodes: Member[], shards: Shard[], replicas: Replica[], moves: ReplicaMove[]}} Status
+ * @typedef {{from: number, to: number, slots: Slots[]}} KeyMove
+ * @typedef {{name: string, shard: ?number, members: string[]}} Group
+ * @typedef {{unix_seconds: number, micros: number, command: string}} SlowCommand
+ * @typedef {{status: Status, samples: Record<string, number>[], moving: ?KeyMove, groups: ?Group[],
+ *   slow_commands: ?SlowCommand[]}} Page
+ * @typedef {Node | string} Child
+ */
+
+const SLOTS = 16384;
+const SVG_TAGS = ["svg", "path", "circle", "text", "title", "polyline"];
+
+/** @type {(tag: string, attributes: Record<string, string | number>, ...children: Child[]) => HTMLElement} */
+const element = (tag, attributes, ...children) => {
+  const space = SVG_TAGS.includes(tag) ? "2000/svg" : "1999/xhtml";
+  const made = /** @type {HTMLElement} */ (document.createElementNS(`http://www.w3.org/${space}`, tag));
+  for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, String(value));
+  made.append(...children);
+  return made;
+};
+
+/** Replaces an element's content if it differs, so that selections stay. @type {(id: string, ...children: Child[]) => void} */
+const show = (id, ...children) => {
+  const target = /** @type {Element} */ (document.getElementById(id));
+  const next = /** @type {Element} */ (target.cloneNode());
+  next.append(...children);
+  if (!next.isEqualNode(target)) target.replaceChildren(...next.childNodes);
+};
+
+/** @type {(heads: string[], rows: Child[][]) => Element} */
+const table = (heads, rows) => {
+  if (rows.length === 0) return element("p", {}, "None.");
+  const lines = [heads, ...rows].map((cells, at) => cells.map((cell) => element(at ? "td" : "th", {}, cell)));
+  return element("table", {}, ...lines.map((cells) => element("tr", {}, ...cells)));
+};
+
+/** @type {(color: string, text: string) => Element} */
+const dot = (color, text) => {
+  const made = element("span", { class: "dot" }, text);
+  made.style.setProperty("--dot", color);
+  return made;
+};
+
+/** @type {(lines: string[]) => Element[]} */
+const items = (lines) => lines.map((line) => element("li", {}, line));
+/** @type {(shard: number) => string} */
+const colorOf = (shard) => `oklch(0.68 0.13 ${(shard * 137.5 + 110) % 360})`;
+/** @type {(node: Member) => string} */
+const stateColor = (node) => (node.linked ? "var(--well)" : "var(--failure)");
+/** @type {(shard: ?number) => Child} */
+const shardLabel = (shard) => (shard ? dot(colorOf(shard), String(shard)) : "–");
+/** @type {(number: number) => string} */
+const whole = (number) => Math.round(number).toLocaleString("en");
+/** @type {(bytes: number) => string} */
+const size = (bytes) => (bytes < 2 ** 30 ? `${(bytes / 2 ** 20).toFixed(1)} MiB` : `${(bytes / 2 ** 30).toFixed(2)} GiB`);
+/** @type {(micros: number) => string} */
+const duration = (micros) => (micros < 1000 ? `${micros} µs` : `${(micros / 1000).toFixed(1)} ms`);
+/** @type {(ranges: Slots[]) => number} */
+const slotCount = (ranges) => ranges.reduce((sum, [first, last]) => sum + last - first + 1, 0);
+
+/** @type {(state: string, verdict: string, losses: string, reasons: string[]) => void} */
+const showVerdict = (state, verdict, losses, reasons) => {
+  document.getElementById("health")?.setAttribute("data-state", state);
+  show("verdict", verdict);
+  show("losses", losses);
+  show("reasons", ...items(reasons));
+};
+
+/** @param {Status} status */
+function showHealth(status) {
+  const lost = status.nodes.filter((node) => !node.linked).map((node) => node.id);
+  const margins = status.shards.map(({ id, voters }) => {
+    const living = voters.filter((node) => !lost.includes(node));
+    const ofLeader = status.replicas.find((replica) => replica.shard === id)?.survivable_losses;
+    return { living, spare: Math.min(living.length - (voters.length >> 1) - 1, ofLeader ?? Infinity) };
+  });
+  const spare = Math.min(...margins.map((it) => it.spare));
+  const needed = [...new Set(margins.flatMap((it) => (it.spare === 0 ? it.living : [])))].sort((a, b) => a - b);
+  const losses =
+    spare > 0
+      ? `Any ${spare === 1 ? "one node" : `${spare} nodes`} may fail: every shard keeps its majority.`
+      : `A shard would stop without node ${needed.join(" or ")}.`;
+  const reasons = [...lost.map((id) => `node ${id} is out of reach`), ...status.waiting_for, ...status.shortages];
+  if (!status.serves || spare < 0) showVerdict("failure", "Some keys are not served", "", reasons);
+  else if (reasons.length > 0) showVerdict("warning", "Serving, with warnings", losses, reasons);
+  else showVerdict("well", "All is well", losses, []);
+}
+
+/** The point at a share of a full turn. @type {(radius: number, turn: number) => number[]} */
+const point = (radius, turn) => [radius * Math.sin(2 * Math.PI * turn), -radius * Math.cos(2 * Math.PI * turn)];
+
+/** Two arcs for each range, since one arc can't close a circle. @type {(radius: number, ranges: Slots[]) => string} */
+const arcs = (radius, ranges) =>
+  ranges
+    .map(([first, last]) => [first, (first + last + 1) / 2, last + 1].map((slot) => point(radius, slot / SLOTS)))
+    .map((points) => `M${points.join(`A${radius},${radius} 0 0 1 `)}`)
+    .join("");
+
+/** @param {Page} page */
+function showRing({ status: { shards, nodes, moves }, moving }) {
+  const parts = shards.map(({ id, ranges }) =>
+    element("path", { d: arcs(105, ranges), stroke: colorOf(id) }, element("title", {}, `shard ${id}`)),
+  );
+  const lines = moves.map(({ shard, from, to }) =>
+    to.length > 0 ? `Node ${to.join(", ")} gets a replica of shard ${shard}.` : `Node ${from.join(", ")} gives up shard ${shard}.`,
+  );
+  if (moving) {
+    parts.push(element("path", { class: "moving", d: arcs(123, moving.slots), stroke: colorOf(moving.to) }));
+    lines.push(`Keys of ${whole(slotCount(moving.slots))} slots move from shard ${moving.from} to shard ${moving.to}.`);
+  }
+  for (const [at, node] of nodes.entries()) {
+    const [x, y] = point(58, at / nodes.length);
+    const r = Math.min(19, 150 / nodes.length);
+    const label = element("text", { x, y }, `${r > 17 ? "node " : ""}${node.id}`);
+    parts.push(element("circle", { cx: x, cy: y, r, stroke: stateColor(node) }), label);
+  }
+  show("ring", ...parts);
+  show("moves", ...items(lines));
+}
+
+/** @param {Status} status */
+function showPlacement({ nodes, shards, replicas }) {
+  const withKeys = shards.filter((shard) => shard.id > 0);
+  const nodeRows = nodes.map((node) => [
+    String(node.id),
+    dot(stateColor(node), node.linked ? node.state.toLowerCase() : "out of reach"),
+    `${node.ip}:${node.port}${node.zone && ` (${node.zone})`}`,
+    withKeys.flatMap((shard) => (shard.leader === node.id ? shard.id : [])).join(", ") || "–",
+  ]);
+  const shardRows = withKeys.map(({ id, ranges, leader, voters }) => {
+    const here = replicas.find((replica) => replica.shard === id);
+    const data = here ? [whole(here.keys), size(here.bytes)] : ["elsewhere", ""];
+    return [shardLabel(id), whole(slotCount(ranges)), leader ? `node ${leader}` : "none", voters.join(", "), ...data];
+  });
+  show("nodes", table(["node", "state", "address", "leads shards"], nodeRows));
+  show("shards", table(["shard", "slots", "leader", "on nodes", "keys", "size"], shardRows));
+}
+
+/** @param {Page["samples"]} samples */
+function showCharts(samples) {
+  const last = samples.at(-1);
+  if (!last) return;
+  const span = last.uptime_ms - samples[0].uptime_ms || 1;
+  show("span", `This node in the last ${whole(span / 1000)} seconds`);
+  /** @type {(title: string, field: string, format: (value: number) => string) => Element} */
+  const chart = (title, field, format) => {
+    const peak = Math.max(...samples.map((sample) => sample[field]));
+    const points = samples.map((it) => [100 - (100 * (last.uptime_ms - it.uptime_ms)) / span, 100 - (100 * it[field]) / (peak || 1)]);
+    const line = element("polyline", { points: points.join(" ") });
+    const caption = element("figcaption", {}, `${title}; peak ${format(peak)}`);
+    const drawing = element("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" }, line);
+    return element("figure", {}, element("strong", {}, format(last[field])), caption, drawing);
+  };
+  show(
+    "charts",
+    chart("commands/s", "commands_per_second", whole),
+    chart("errors/s", "errors_per_second", whole),
+    chart("p99 latency", "p99_micros", duration),
+    chart("memory", "memory_bytes", size),
+  );
+}
+
+/** @param {Page} page */
+function showUsersText({ groups, slow_commands }) {
+  /** @type {(command: string) => string} */
+  const withheld = (command) => `This user lacks +${command}, or the node can't confirm its users.`;
+  const groupRows = groups?.map((it) => [element("code", {}, it.name), shardLabel(it.shard), element("code", {}, it.members.join("\n"))]);
+  const slowRows = slow_commands?.map((it) => [
+    new Date(it.unix_seconds * 1000).toLocaleTimeString(),
+    duration(it.micros),
+    element("code", {}, it.command),
+  ]);
+  show("groups", groupRows ? table(["group", "shard", "pins and keys"], groupRows) : withheld("flotilla|sharding"));
+  show("slow", slowRows ? table(["at", "took", "command"], slowRows) : withheld("slowlog|get"));
+}
+
+async function refresh() {
+  try {
+    // Without the credentials that the page's own address may hold.
+    const response = await fetch(`${location.origin}${location.pathname}page.json`, { signal: AbortSignal.timeout(5000) });
+    if (!response.ok) throw new Error(await response.text());
+    /** @type {Page} */
+    const page = await response.json();
+    show("viewpoint", `cluster ${page.status.cluster.slice(0, 8)}, as node ${page.status.me} sees it`);
+    showHealth(page.status);
+    showRing(page);
+    showPlacement(page.status);
+    showCharts(page.samples);
+    showUsersText(page);
+  } catch (error) {
+    showVerdict("unknown", "This node gives no status", "The figures below are old. Open the page of another node.", [String(error)]);
+  }
+  setTimeout(refresh, 1000);
+}
+
+refresh();

@@ -1,0 +1,135 @@
+//! `cargo xtask package`: a tarball, a Debian package and an OCI image of one binary.
+//!
+//! The binary needs a glibc at least as new as that of the machine that has built it. The image
+//! holds that machine's libraries, and nothing else.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+
+use crate::{cluster, root, target};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The user and group of the image.
+const USER: &str = "65532:65532";
+/// The files of the Debian package from the repository: mode, source, and place.
+const DEBIAN_FILES: [(&str, &str, &str); 7] = [
+    ("644", "LICENSE", "usr/share/doc/flotilla/copyright"),
+    ("644", "deploy/flotilla.service", "lib/systemd/system/flotilla.service"),
+    ("644", "deploy/flotilla.toml", "etc/flotilla/flotilla.toml"),
+    ("644", "deploy/debian/conffiles", "DEBIAN/conffiles"),
+    ("755", "deploy/debian/postinst", "DEBIAN/postinst"),
+    ("755", "deploy/debian/prerm", "DEBIAN/prerm"),
+    ("644", "README.md", "usr/share/doc/flotilla/README.md"),
+];
+
+/// The options of the verb.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Package this binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+}
+
+/// Runs the verb.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    for tool in ["strip", "dpkg-deb", "buildah"] {
+        output(root(), &[tool, "--version"])?;
+    }
+    cluster::use_or_build(options.program.as_deref())?;
+    let out = target().join("package");
+    if out.exists() {
+        fs::remove_dir_all(&out)?;
+    }
+    let work = &out.join("work");
+    fs::create_dir_all(work)?;
+    let program = cluster::program();
+    fs::copy(&program, work.join("flotilla"))
+        .with_context(|| format!("can't read {}", program.display()))?;
+    output(work, &["strip", "--strip-debug", "flotilla"])?;
+    let name = format!("../flotilla-{VERSION}-linux-{}", std::env::consts::ARCH);
+    fs::copy(root().join("LICENSE"), work.join("LICENSE"))?;
+    output(
+        work,
+        &[
+            "tar",
+            "--owner=0",
+            "--group=0",
+            "-czf",
+            &format!("{name}.tar.gz"),
+            "flotilla",
+            "LICENSE",
+        ],
+    )?;
+    debian_package(work)?;
+    image(work, &format!("{name}.oci.tar"))?;
+    fs::remove_dir_all(work)?;
+    eprintln!("written into {}:\n{}", out.display(), output(&out, &["ls"])?);
+    Ok(())
+}
+
+fn debian_package(work: &Path) -> anyhow::Result<()> {
+    output(work, &["install", "-D", "flotilla", "deb/usr/bin/flotilla"])?;
+    for (mode, source, place) in DEBIAN_FILES {
+        output(
+            work,
+            &[
+                "install",
+                "-D",
+                "-m",
+                mode,
+                &root().join(source).to_string_lossy(),
+                &format!("deb/{place}"),
+            ],
+        )?;
+    }
+    output(work, &["./flotilla", "manuals", "deb/usr/share"])?;
+    output(work, &["gzip", "-9nr", "deb/usr/share/man"])?;
+    let glibc = output(work, &["getconf", "GNU_LIBC_VERSION"])?;
+    let control = include_str!("../../deploy/debian/control")
+        .replace("@VERSION@", VERSION)
+        .replace("@ARCHITECTURE@", &output(work, &["dpkg", "--print-architecture"])?)
+        .replace("@GLIBC@", glibc.trim_start_matches("glibc "));
+    fs::write(work.join("deb/DEBIAN/control"), control)?;
+    output(work, &["dpkg-deb", "--root-owner-group", "-Zgzip", "--build", "deb", ".."]).map(drop)
+}
+
+fn image(work: &Path, file: &str) -> anyhow::Result<()> {
+    output(work, &["install", "-D", "flotilla", "image/usr/bin/flotilla"])?;
+    for library in
+        output(work, &["ldd", "flotilla"])?.split_whitespace().filter(|it| it.starts_with('/'))
+    {
+        output(work, &["install", "-D", library, &format!("image{library}")])?;
+    }
+    fs::create_dir_all(work.join("owned/data"))?;
+    let storage = fs::canonicalize(work)?.join("storage");
+    let storage = storage.to_string_lossy();
+    let buildah = |line: &str| {
+        let mut words =
+            vec!["buildah", "--storage-driver=vfs", "--root", &storage, "--runroot", &storage];
+        words.extend(line.split(' '));
+        output(work, &words)
+    };
+    buildah("from --name new scratch")?;
+    buildah("copy new image /")?;
+    buildah(&format!("copy --chown {USER} new owned /"))?;
+    buildah(&format!("config --user {USER} --workingdir /data --volume /data --port 7000 new"))?;
+    buildah("config --env PATH=/usr/bin --env FLOTILLA_DATA=/data/node new")?;
+    buildah(r#"config --entrypoint ["flotilla"] new"#)?;
+    buildah(&format!("commit --quiet --rm new oci-archive:{file}:localhost/flotilla:{VERSION}"))
+        .map(drop)
+}
+
+/// Runs a program in a directory, and returns its output.
+fn output(directory: &Path, words: &[&str]) -> anyhow::Result<String> {
+    let done = Command::new(words[0])
+        .args(&words[1..])
+        .current_dir(directory)
+        .stderr(Stdio::inherit())
+        .output();
+    let done = done.with_context(|| format!("can't run {}: is it installed?", words[0]))?;
+    ensure!(done.status.success(), "{} has failed", words.join(" "));
+    Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+}
