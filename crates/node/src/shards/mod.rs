@@ -34,6 +34,7 @@ use crate::shards::cache::Cache;
 use crate::shards::growth::Growth;
 use crate::shards::leader::clock::Clock;
 use crate::shards::leader::idle_entry::next_idle_check;
+use crate::shards::leader::pace::Pace;
 use crate::shards::leader::preferred::Handbacks;
 use crate::shards::leader_table::Leaders;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
@@ -75,6 +76,8 @@ pub(crate) struct Shards {
     pub(crate) idle_check_at: Time,
     /// The time of this node's last proposal.
     pub(crate) proposed_at: Time,
+    /// Aligns the proposals with the entries of other leaders.
+    pub(crate) pace: Pace,
     /// The times from proposal to application of the local leaders' entries.
     pub(crate) commit_times: Durations,
     /// The number of times that a local replica became leader.
@@ -133,6 +136,7 @@ impl Shards {
             handbacks: Handbacks::default(),
             idle_check_at,
             proposed_at: Time(0),
+            pace: Pace::default(),
             commit_times: Durations::default(),
             elections_won: 0,
             next_stall_notice_at: Time(0),

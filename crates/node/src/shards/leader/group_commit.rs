@@ -89,8 +89,14 @@ impl Shards {
         if !replicas.has_work && replicas.staged == 0 && !replicas.expires {
             return;
         }
-        let is_batching = self.delays_proposal(now.time);
-        if replicas.staged > 0 && !is_batching {
+        if self.writes_entry_of_lower_node(cx) {
+            self.pace.on_entry(now.time);
+        }
+        let is_batching = replicas.staged > 0 && self.proposal_at(cx, now.time) > now.time;
+        if is_batching {
+            self.pace.on_delay(replicas.staged, now.time);
+        } else if replicas.staged > 0 {
+            self.pace.on_proposal(replicas.staged, now.time);
             self.end_group_commit(now.time);
         }
         let is_busy = |it: &Summary| it.has_work || it.staged > 0 || it.expires;
@@ -102,15 +108,33 @@ impl Shards {
         }
     }
 
-    /// Whether staged commands keep waiting for more, until the in-flight entries are applied.
-    fn delays_proposal(&self, now: Time) -> bool {
+    /// Whether the next write has an entry of a leader that sets this node's [pace](super::pace).
+    fn writes_entry_of_lower_node(&self, cx: &Context) -> bool {
+        let leader = |it: &Replica| it.node_of(it.raft.leader()?);
+        cx.log_writes.waiting.iter().any(|(shard, write)| {
+            !write.entries.is_empty()
+                && self.replicas.get(*shard).and_then(leader).is_some_and(|node| node < cx.me)
+        })
+    }
+
+    /// The latest time at which the staged commands are proposed.
+    fn proposal_at(&self, cx: &Context, now: Time) -> Time {
         let Summary { staged, staged_shards, in_flight, has_blocked_reads, .. } =
             self.replicas.summary();
-        in_flight > 0
-            && staged < FULL_ENTRY.max(staged_shards as usize * FULL_ENTRY_OF_MANY)
-            && staged + in_flight >= GROUP_COMMIT_MIN
-            && !has_blocked_reads
-            && now < self.group_commit_ends_at()
+        if has_blocked_reads
+            || staged >= FULL_ENTRY.max(staged_shards as usize * FULL_ENTRY_OF_MANY)
+        {
+            return now;
+        }
+        if let Some(until) = self.pace.holds_until(staged, now)
+            && (in_flight > 0 || !cx.log_writes.is_due())
+        {
+            until.min(self.proposed_at + GROUP_COMMIT_MICROS_MAX).max(now)
+        } else if in_flight > 0 && staged + in_flight >= GROUP_COMMIT_MIN {
+            self.group_commit_ends_at().max(now)
+        } else {
+            now
+        }
     }
 
     /// The end of the group-commit window. The window grows with the number of entries to be made,
@@ -140,8 +164,7 @@ impl Shards {
         let now = cx.last_now.time;
         match self.replicas.summary().staged {
             0 => Time::NEVER,
-            _ if self.delays_proposal(now) => self.group_commit_ends_at(),
-            _ => now,
+            _ => self.proposal_at(cx, now),
         }
     }
 

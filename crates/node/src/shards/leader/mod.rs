@@ -10,6 +10,7 @@ pub(crate) mod group_commit;
 pub(crate) mod hot_keys;
 pub(crate) mod idle_entry;
 pub(crate) mod locked_reads;
+pub(crate) mod pace;
 pub(crate) mod preferred;
 pub(crate) mod reads;
 pub(crate) mod reservations;

@@ -216,7 +216,7 @@ impl RequestQueue {
             };
             let (args, start, place) =
                 (read.args.as_args(), replies.bytes.len(), (read.slot, read.generation));
-            if start >= SERVED_BYTES && whole.0 > 0 {
+            if start >= SERVED_BYTES && (whole.0 > 0 || number == 0) {
                 break;
             }
             // Only the leader can tell whether an error is final: it knows access times and maps.
