@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::{cargo, succeed, target};
@@ -74,6 +75,13 @@ impl Cluster {
             Some(status) => bail!("flotilla up has ended ({status}); see its errors above"),
             None => Ok(()),
         }
+    }
+
+    /// Stops the nodes as Ctrl-C does, and waits for them.
+    pub(crate) fn stop(mut self) -> anyhow::Result<()> {
+        kill_process(Pid::from_child(&self.up), Signal::INT)?;
+        self.up.wait()?;
+        Ok(())
     }
 
     /// The process id of `flotilla up`, the parent of the nodes.

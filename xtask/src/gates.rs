@@ -33,10 +33,10 @@ pub(crate) struct Update {
     pub(crate) write: bool,
 }
 
-/// Builds a benchmark of the node with a cargo profile, and returns its executable.
-fn build(bench: &str, profile: &str) -> anyhow::Result<PathBuf> {
-    let words = "bench --workspace --no-run --message-format json-render-diagnostics";
-    let mut build = cargo(&format!("{words} --bench {bench} --profile {profile}"));
+/// Builds a benchmark of the node with these flags of cargo, and returns its executable.
+fn build(bench: &str, flags: &str) -> anyhow::Result<PathBuf> {
+    let words = "bench --no-run --message-format json-render-diagnostics";
+    let mut build = cargo(&format!("{words} --bench {bench} {flags}"));
     let output =
         build.stderr(std::process::Stdio::inherit()).output().context("can't run cargo")?;
     if !output.status.success() {

@@ -216,8 +216,7 @@ pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Resu
         // Debug information slows the start of every test, and the build of functions with fifty
         // arms.
         command.env("CARGO_PROFILE_DEV_DEBUG", "false");
-        command
-            .envs([("CARGO_PROFILE_RELEASE_DEBUG", "false"), ("CARGO_PROFILE_RELEASE_LTO", "off")]);
+
         let name = shown(&command);
         let output = command.stderr(Stdio::piped()).output();
         let output = output.with_context(|| format!("can't run {name}"))?;

@@ -3,13 +3,15 @@
 //! The binary needs a glibc at least as new as that of the machine that has built it. The image
 //! holds that machine's libraries, and nothing else.
 
+mod optimized;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
 
-use crate::{cluster, root, target};
+use crate::{root, target};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The user and group of the image.
@@ -38,14 +40,14 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     for tool in ["strip", "dpkg-deb", "buildah"] {
         output(root(), &[tool, "--version"])?;
     }
-    cluster::use_or_build(options.program.as_deref())?;
+    let program = options.program.clone().map_or_else(optimized::build, Ok)?;
     let out = target().join("package");
     if out.exists() {
         fs::remove_dir_all(&out)?;
     }
     let work = &out.join("work");
     fs::create_dir_all(work)?;
-    let program = cluster::program();
+
     fs::copy(&program, work.join("flotilla"))
         .with_context(|| format!("can't read {}", program.display()))?;
     output(work, &["strip", "--strip-debug", "flotilla"])?;

@@ -90,7 +90,7 @@ await page.setViewportSize({ width: 380, height: 700 });
 assert(await page.evaluate(() => document.documentElement.scrollWidth <= 380));
 await shoot("narrow");
 nodes[2].kill("SIGKILL");
-await shows("verdict", "Some keys are not served");
+await shows("verdict", "This node can't serve some keys");
 nodes[0].kill("SIGKILL");
 await shows("verdict", "This node gives no status");
 await browser.close();

@@ -28,7 +28,7 @@ struct Asked {
 /// Runs the verb. With `write`, records the result as the new bound.
 pub(crate) fn run(write: bool) -> anyhow::Result<()> {
     // Optimization takes minutes, and does not change the counts.
-    let program = build("allocations", "dev")?;
+    let program = build("allocations", "--workspace --profile dev")?;
     let output = Command::new(&program).output().context("can't run the bench")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let asked = parse(&String::from_utf8_lossy(&output.stdout))?;

@@ -59,7 +59,7 @@ impl Counted {
 /// Runs the verb. With `write`, records the result as the new bound.
 pub(crate) fn run(write: bool) -> anyhow::Result<()> {
     check_installed()?;
-    let program = build("instructions", "release")?;
+    let program = build("instructions", "--package flotilla-node --profile dist")?;
     let directory = target().join("instructions");
     fs::create_dir_all(&directory)
         .with_context(|| format!("can't make {}", directory.display()))?;

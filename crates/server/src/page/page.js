@@ -82,16 +82,20 @@ function showHealth(status) {
   const margins = status.shards.map(({ id, voters }) => {
     const living = voters.filter((node) => !lost.includes(node));
     const ofLeader = status.replicas.find((replica) => replica.shard === id)?.survivable_losses;
-    return { living, spare: Math.min(living.length - (voters.length >> 1) - 1, ofLeader ?? Infinity) };
+    return { living, isSure: typeof ofLeader === "number", spare: Math.min(living.length - (voters.length >> 1) - 1, ofLeader ?? Infinity) };
   });
   const spare = Math.min(...margins.map((it) => it.spare));
   const needed = [...new Set(margins.flatMap((it) => (it.spare === 0 ? it.living : [])))].sort((a, b) => a - b);
+  // Only a leader knows whether its followers are up to date.
+  const proviso = margins.every((it) => it.isSure)
+    ? ": every shard keeps its majority"
+    : ", unless a replica is still catching up; flotilla status tells";
   const losses =
     spare > 0
-      ? `Any ${spare === 1 ? "one node" : `${spare} nodes`} may fail: every shard keeps its majority.`
+      ? `Any ${spare === 1 ? "one node" : `${spare} nodes`} may fail${proviso}.`
       : `A shard would stop without node ${needed.join(" or ")}.`;
   const reasons = [...lost.map((id) => `node ${id} is out of reach`), ...status.waiting_for, ...status.shortages];
-  if (!status.serves || spare < 0) showVerdict("failure", "Some keys are not served", "", reasons);
+  if (!status.serves || spare < 0) showVerdict("failure", "This node can't serve some keys", "", reasons);
   else if (reasons.length > 0) showVerdict("warning", "Serving, with warnings", losses, reasons);
   else showVerdict("well", "All is well", losses, []);
 }

@@ -1,0 +1,52 @@
+//! Builds the packages' binary with profile-guided optimization: a first build counts its branches
+//! under `flotilla bench`, and a second is optimized by these counts.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+
+use super::output;
+use crate::cluster::{self, Cluster, Shape};
+use crate::{cargo, root, succeed, target};
+
+const PORT: u16 = 7301;
+/// The arguments of each training run of `flotilla bench`.
+const TRAINING: [&str; 3] =
+    ["--connections 1", "--connections 50", "--connections 50 --pipeline 16"];
+
+/// Builds the binary, and returns its path.
+pub(super) fn build() -> anyhow::Result<PathBuf> {
+    output(root(), &["llvm-profdata", "--version"])
+        .context("put the llvm-profdata of rustc's LLVM on the PATH: see docs/deploy.md")?;
+    fs::create_dir_all(target())?;
+    let work = tempfile::tempdir_in(fs::canonicalize(target())?)?;
+    let work = work.path();
+    let program = compile(&format!("-Cprofile-generate={}", work.join("counts").display()))?;
+    cluster::use_or_build(Some(&program))?;
+    for shards in [1, 3] {
+        let data = &work.join(format!("data-{shards}"));
+        let nodes = Cluster::start(&Shape { nodes: 3, shards, port: PORT, data, more: &[] })?;
+        for load in TRAINING {
+            let mut bench = cluster::flotilla();
+            let all = [0, 1, 2].map(|node| format!("127.0.0.1:{}", PORT + node)).join(",");
+            bench.args(["bench", "--at", &all, "--json", "--seconds", "1", "--warmup", "0"]);
+            bench.args(["--workload", "set,get,mixed,mget,eval"]).args(load.split(' '));
+            cluster::json_of(bench)?;
+        }
+        // A process writes its counts only when it exits by itself.
+        nodes.stop()?;
+    }
+    output(work, &["llvm-profdata", "merge", "-o", "merged", "counts"])?;
+    compile(&format!("-Cprofile-use={}", work.join("merged").display()))
+}
+
+/// Builds all crates fully optimized, with one more flag of rustc.
+fn compile(flag: &str) -> anyhow::Result<PathBuf> {
+    // With a named target, the flags spare build scripts and macros.
+    let host = output(root(), &["rustc", "--print", "host-tuple"])?;
+    let mut build = cargo(&format!("build --quiet --profile dist --bin flotilla --target {host}"));
+    build.env("CARGO_ENCODED_RUSTFLAGS", ["-Copt-level=3", "-Ccodegen-units=1", flag].join("\x1f"));
+    succeed(build)?;
+    Ok(target().join(host).join("dist/flotilla"))
+}
