@@ -245,6 +245,9 @@ fn the_sender_refuses_all_new_commands_of_the_older_map() {
     for line in ["INCR m:n", "INCR stays", "DBSIZE", "FLUSHALL"] {
         assert_eq!(scene.from.run(line), REFUSED, "{line}");
     }
+    let read =
+        scene.from.machine.read(args("DBSIZE").as_args(), WHOLE_SHARD, 0, 0, &mut Vec::new());
+    assert_eq!(read, flotilla_kv::machine::ReadOutcome::NotOwner);
     scene.from.seq = 0;
     assert_eq!(scene.from.run("INCR m:n"), ":1\r\n", "the session answers a retry");
 }

@@ -6,6 +6,7 @@
 
 mod caches;
 mod disks;
+mod moves;
 mod requests;
 mod sentinels;
 mod transactions;
@@ -27,13 +28,14 @@ const LOWER: ShardId = ShardId(1);
 type Scenario = fn(&mut World, &Stage) -> Result<(), String>;
 
 /// Every run has all scenarios.
-const SCENARIOS: [Scenario; 17] = [
+const SCENARIOS: [Scenario; 19] = [
     wakeups::wake_after_a_fault,
     wakeups::time_out_beside_data,
     wakeups::revoke_a_right,
     wakeups::invalidate_after_a_fault,
     wakeups::invalidate_behind_a_late_reply,
     requests::read_one_shard_late,
+    requests::read_at_a_deaf_follower,
     requests::split_a_batch,
     requests::retry_on_full_disks,
     requests::disorder_frames,
@@ -45,6 +47,7 @@ const SCENARIOS: [Scenario; 17] = [
     disks::restore_an_image,
     disks::lose_writes,
     disks::rot_snapshots,
+    moves::overtake_requests,
 ];
 
 pub(super) fn run_idle(world: &mut World) -> Result<(), String> {

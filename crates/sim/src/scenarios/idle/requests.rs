@@ -28,6 +28,38 @@ pub(super) fn read_one_shard_late(world: &mut World, stage: &Stage) -> Result<()
     }
 }
 
+/// A follower gets its read index late (P6). A client's second read must be no older than its first,
+/// nor than a write that has ended before it.
+pub(super) fn read_at_a_deaf_follower(world: &mut World, stage: &Stage) -> Result<(), String> {
+    let Stage { lower: shard, third: follower, .. } = stage;
+    let (get, near) = (["GET", &shard.key], key_in(world, LOWER, "near"));
+    let (reader, other) =
+        (Conversation::open(world, *follower)?, Conversation::open(world, *follower)?);
+    for (value, is_forwarded) in [("1", false), ("2", true)] {
+        reader.ask(world, &[&get[..]; 40])?;
+        world.run_for(3 * MOMENT)?;
+        world.cluster.set_cut([(shard.leader, *follower)]);
+        reader.send(world, &[&get]);
+        if is_forwarded {
+            world.run_for(MOMENT)?;
+            other.send(world, &[&["DBSIZE"], &["DEL", &near]]);
+            reader.send(world, &[&get]);
+        }
+        world.run_for(MOMENT)?;
+        ask(world, shard.leader, &["SET", &shard.key, value])?;
+        reader.send(world, &[&get]);
+        world.run_for(MOMENT)?;
+        world.cluster.set_cut([]);
+        let replies = reader.replies(world)?;
+        if !replies.iter().map(Value::as_bytes).is_sorted()
+            || replies.last().and_then(Value::as_bytes) != Some(value.as_bytes())
+        {
+            return Err(format!("a follower serves outdated values: {replies:?}"));
+        }
+    }
+    other.replies(world).map(drop)
+}
+
 /// One call of a batch needs another shard. The calls and the next command must count in order.
 pub(super) fn split_a_batch(world: &mut World, stage: &Stage) -> Result<(), String> {
     let script = "redis.call('SET', ARGV[1], 'x') return redis.call('INCR', KEYS[1])";

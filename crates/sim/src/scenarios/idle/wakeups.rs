@@ -134,7 +134,7 @@ fn open_cacher(world: &mut World, at: usize) -> Result<Conversation, String> {
     cacher.ask(world, &[&["HELLO", "3"], &["CLIENT", "TRACKING", "ON"]]).map(|_| cacher)
 }
 
-fn expect_element(world: &mut World, worker: Conversation) -> Result<(), String> {
+pub(super) fn expect_element(world: &mut World, worker: Conversation) -> Result<(), String> {
     match &worker.replies(world)?[..] {
         [Value::Array(_) | Value::Bulk(_)] => Ok(()),
         replies => Err(format!("a key has an element, but its blocked client got {replies:?}")),
