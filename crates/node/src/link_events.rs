@@ -265,7 +265,9 @@ impl Node {
                 cx.queue_control(node, &Control::StopSeen);
             }
             (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
-            (Control::Found(groups), Some(_)) => self.clients.sharding_mut().on_found(groups),
+            (Control::Found(groups), Some(node)) => {
+                self.clients.sharding_mut().on_found(node, groups);
+            }
             (Control::Report(report), Some(node)) => {
                 cluster.planning.on_report(node, report, now.time);
             }

@@ -78,7 +78,8 @@ impl Sharding {
     }
 
     /// Ends, limits and places groups. The sizes cover all that is [measured](Self::measured).
-    pub fn review_groups(&mut self, sizes: &Sizes, today: u32) {
+    /// Among equally suited shards, a new group gets one that is `near` its clients.
+    pub fn review_groups(&mut self, sizes: &Sizes, near: &[ShardId], today: u32) {
         self.oversized.retain(|pin| sizes.pin_exceeds(pin, 1) != Some(false));
         for group in self.groups.iter_mut().filter(|it| it.reason < GroupReason::UndeclaredKeys) {
             let is_oversized = |pin: &Vec<u8>| sizes.pin_exceeds(pin, 2) == Some(true);
@@ -88,11 +89,11 @@ impl Sharding {
             let is_used = today <= group.used_on + UNUSED_DAYS_MAX;
             (is_used || group.reason == GroupReason::Operator) && !group.members.is_empty()
         });
-        self.place_groups(sizes);
+        self.place_groups(sizes, near);
         self.displace_slots(sizes);
     }
 
-    fn place_groups(&mut self, sizes: &Sizes) {
+    fn place_groups(&mut self, sizes: &Sizes, near: &[ShardId]) {
         let mut counts: BTreeMap<ShardId, usize> = self.wanted_shards().map(|it| (it, 0)).collect();
         for group in &mut self.groups {
             match group.shard.and_then(|shard| counts.get_mut(&shard)) {
@@ -104,7 +105,8 @@ impl Sharding {
             let (parts, total) = (sizes.by_shard(&group.members), sizes.of(group));
             let bytes_in = |shard: &ShardId| parts.get(shard).copied().unwrap_or(0);
             let rank = |it: &ShardId| {
-                (bytes_in(it) <= LARGE_BYTES.max(total / 2), counts[it], total - bytes_in(it))
+                let holds_little = bytes_in(it) <= LARGE_BYTES.max(total / 2);
+                (holds_little, counts[it], !near.contains(it), total - bytes_in(it))
             };
             let best = counts.keys().copied().min_by_key(rank).expect("there is a shard");
             if let Some(shard) = group.shard {

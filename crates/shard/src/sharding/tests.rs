@@ -16,7 +16,7 @@ fn with_shards(shards: u32) -> Sharding {
 
 /// Carries out all moves, in steps of about this many slots. Returns the number of moved slots.
 fn settle(sharding: &mut Sharding, sizes: &Sizes, step: u16) -> usize {
-    sharding.review_groups(sizes, 0);
+    sharding.review_groups(sizes, &[], 0);
     let mut moved = 0;
     for _ in 0..1_000 {
         let Some(whole) = sharding.next_move(|_| true) else { return moved };
@@ -50,6 +50,16 @@ fn a_new_shard_takes_only_its_share() {
     let mut sharding = Sharding { shards: 5, ..with_shards(4) };
     assert_eq!(settle(&mut sharding, &Sizes::default(), SLOTS), usize::from(SLOTS) / 5);
     assert!(sharding.map.slot_counts().values().all(|count| count.abs_diff(SLOTS / 5) <= 1));
+}
+
+#[test]
+fn groups_go_near_their_clients_but_do_not_pile_up() {
+    let mut sharding = with_shards(4);
+    for (pin, shard) in [("a", 3), ("b", 1)] {
+        sharding.apply(&Edit::Add(group(&[pin], &[], GroupReason::UsedTogether))).expect("allowed");
+        sharding.review_groups(&Sizes::default(), &[ShardId(3)], 0);
+        assert_eq!(sharding.groups.last().and_then(|it| it.shard), Some(ShardId(shard)));
+    }
 }
 
 #[test]

@@ -52,6 +52,8 @@ pub(crate) struct Order {
 pub(super) struct Planner {
     is_leading: bool,
     edits: Vec<Edit>,
+    /// The node whose clients use the newest found group. Its own shards save them a hop.
+    pub(super) last_finder: Option<NodeId>,
     /// The number of the write that is in flight, and the number of edits in it.
     writing: Option<(u64, usize)>,
     stage: Stage,
@@ -121,7 +123,13 @@ impl Planner {
         self.splitting.advance(env.cx, &mut next);
         env.planning.want_shards(env.cx, next.shards);
         if self.measuring.advance(env, &next) {
-            next.review_groups(self.measuring.sizes(), today(env.cx));
+            let is_near = |shard: &ShardId| {
+                env.shards
+                    .target_of(env.cx, *shard)
+                    .is_some_and(|(_, leader)| Some(leader) == self.last_finder)
+            };
+            let near: Vec<_> = next.wanted_shards().filter(is_near).collect();
+            next.review_groups(self.measuring.sizes(), &near, today(env.cx));
         }
         let order = self.advance_move(env, &mut next);
         if next != stored.sharding || !stored.is_written && (first.is_some() || self.has_edits()) {

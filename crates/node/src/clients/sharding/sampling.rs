@@ -3,7 +3,7 @@
 use flotilla_kv::command::{Route, entry_of};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_shard::sharding::{Call, Edit, Finder, Group, GroupReason, Members};
-use flotilla_shard::{META, hashed_part};
+use flotilla_shard::{META, NodeId, hashed_part};
 
 use super::{Env, ShardingState, today};
 use crate::clients::connection::StartedCommand;
@@ -76,7 +76,8 @@ impl ShardingState {
     }
 
     /// Takes groups that this node or a peer has found, as the leader of shard 0.
-    pub(crate) fn on_found(&mut self, groups: Vec<Group>) {
+    pub(crate) fn on_found(&mut self, node: NodeId, groups: Vec<Group>) {
+        self.planner.last_finder = Some(node);
         for group in groups {
             self.planner.queue(Edit::Add(group));
         }
@@ -86,7 +87,7 @@ impl ShardingState {
     pub(super) fn report_found(&mut self, env: &mut Env<'_>) {
         let found = std::mem::take(&mut self.sampler.found);
         match env.shards.target_of(env.cx, META).filter(|_| !found.is_empty()) {
-            Some((_, leader)) if leader == env.cx.me => self.on_found(found),
+            Some((_, leader)) if leader == env.cx.me => self.on_found(leader, found),
             Some((_, leader)) => env.cx.queue_control(leader, &Control::Found(found)),
             None => {}
         }
