@@ -28,8 +28,8 @@ pub(super) fn read_one_shard_late(world: &mut World, stage: &Stage) -> Result<()
     }
 }
 
-/// A follower gets its read index late (P6). A client's second read must be no older than its first,
-/// nor than a write that has ended before it.
+/// A follower gets its read index late (P6). A client's second read must be no older than its
+/// first, nor than a write that has ended before it.
 pub(super) fn read_at_a_deaf_follower(world: &mut World, stage: &Stage) -> Result<(), String> {
     let Stage { lower: shard, third: follower, .. } = stage;
     let (get, near) = (["GET", &shard.key], key_in(world, LOWER, "near"));
