@@ -152,8 +152,9 @@ fn heal(world: &mut World, healing: &mut Healing) -> Result<(), String> {
         world.run_for(POLL_INTERVAL)?;
     }
     healing.cut |= world.cluster.counters.marks.count(Mark::CutTail) > cuts;
-    let before = liveness::reached(world.view());
-    ask_every_shard(world, &[])?;
+    let mut before = liveness::reached(world.view());
+    let written = ask_every_shard(world, &[])?;
+    before.retain(|shard, _| written.contains(shard));
     await_answers(world, 0, until)?;
     read_every_key(world);
     await_answers(world, 0, until + HEALED_WITHIN)?;
