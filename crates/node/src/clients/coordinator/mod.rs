@@ -153,7 +153,7 @@ impl Coordinator {
     }
 
     fn begin_now(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
-        if commands.requests.iter().any(|request| request.spans_shards) {
+        if commands.is_computation() {
             self.begin_computation(io, commands);
         } else {
             self.join_or_begin(io, commands);

@@ -47,8 +47,9 @@ impl Sharing {
         {
             return None;
         }
-        if requests.iter().all(|it| !it.spans_shards && it.slot != WHOLE_SHARD) {
-            return Some(Self::Split(sorted(requests.iter().map(|it| it.slot).collect())));
+        if !commands.is_computation() {
+            let slots = sorted(requests.iter().map(|it| it.slot).collect());
+            return (!slots.contains(&WHOLE_SHARD)).then_some(Self::Split(slots));
         }
         if commands.runs_at_home(level) {
             let keys = Some(commands.declared_keys()).filter(|keys| !keys.is_empty());

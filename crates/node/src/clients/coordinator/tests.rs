@@ -172,6 +172,23 @@ fn transactions_on_the_same_keys_share_their_commits() {
     assert!(host.node.clients.coordinator.is_idle());
 }
 
+/// Regression: the call got `CROSSSLOT`, or the flush reached only the call's home.
+#[test]
+fn a_call_shares_no_commit_with_a_flush_on_the_same_keys() {
+    for flush_at in [1, 2] {
+        let mut host = host();
+        let [one, other, third] = [1, 2, 3].map(|shard| key(&host, "a", shard));
+        ask(&mut host, &format!("SET {third} x"));
+        let flush = format!("MULTI\nDEL {one}\nDEL {other}\nFLUSHALL\nEXEC");
+        let call = format!("SUNIONSTORE {one} {other}");
+        let mut replies =
+            ask_all(&mut host, 3, |it| if it == flush_at { &flush } else { &call }.clone());
+        assert!(replies.remove(flush_at as usize).ends_with("*3 :0 :0 +OK"));
+        assert_eq!(replies, [":0"; 2]);
+        assert_eq!(ask(&mut host, "DBSIZE"), ":0");
+    }
+}
+
 #[test]
 fn concurrent_commands_on_different_keys_share_their_requests() {
     let mut host = host();

@@ -150,6 +150,11 @@ impl Computation {
 }
 
 impl Commands {
+    /// Whether some command has keys in several shards, and can't be split.
+    pub(super) fn is_computation(&self) -> bool {
+        self.requests.iter().any(|request| request.spans_shards)
+    }
+
     /// Whether commands that can't be split run in their home, and not on this node.
     pub(super) fn runs_at_home(&self, level: u8) -> bool {
         level >= LEVEL_2
