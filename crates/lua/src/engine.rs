@@ -142,15 +142,12 @@ impl Engine {
     ) -> R {
         self.last = Dialect::of(level);
         let interpreter = &mut self.interpreters[self.last as usize];
-        interpreter.machine.set_budget(instructions.unwrap_or(self.instructions));
-        let result = work(interpreter);
-        interpreter.machine.release_memory();
-        result
+        interpreter.within(instructions.unwrap_or(self.instructions), work)
     }
 
     /// The work of the last run, in instructions.
     pub fn spent(&self) -> u64 {
-        self.interpreters[self.last as usize].machine.spent()
+        self.interpreters[self.last as usize].last_machine().spent()
     }
 
     /// The part of [`Engine::spent`] that is charged for compiling the script or loading its
@@ -167,6 +164,6 @@ impl Engine {
     ///
     /// At levels 0 and 1 a refused allocation is an ordinary error, which a script can catch.
     pub fn stopped(&self) -> Option<Limit> {
-        self.interpreters[self.last as usize].machine.stopped()
+        self.interpreters[self.last as usize].last_machine().stopped()
     }
 }

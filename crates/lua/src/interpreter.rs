@@ -1,10 +1,12 @@
-//! The interpreter: one Lua state for many scripts.
+//! The interpreter: a few Lua states for many scripts.
 //!
 //! Every run starts from a memory image. The image is either that of the freshly created state or,
 //! for a recurring script, a cached image taken after compilation. A script cannot tell the two
-//! cases apart.
+//! cases apart, nor the states. Short scripts share the first state. Long ones are spread over the
+//! others, where their byte code stays in place between calls.
 
 use flotilla_resp::Value;
+use rustix::process::{Resource, getrlimit};
 
 use crate::convert::Replies;
 use crate::dialect::Dialect;
@@ -16,11 +18,21 @@ use crate::session::Session;
 use crate::vm::{Call, End, Fault, Lua, Machine, Moment};
 use crate::{bits, json, math, messagepack, random, redis, sha1_hex, stdlib_guards, structs};
 
+/// A text of this length is long.
+const LONG_BYTES: usize = 4 << 10;
+/// The states for long texts. Each keeps about a megabyte, and reserves 4 GiB of addresses.
+const LONG_STATES_MAX: usize = 8;
+
 /// Runs the scripts of one dialect.
 pub(crate) struct Interpreter {
-    pub(crate) machine: Machine,
-    /// The state before any script was loaded.
-    empty: Moment,
+    /// Each state, with its image before any script was loaded.
+    states: Vec<(Machine, Moment)>,
+    /// The state of the present or last run.
+    current: usize,
+    /// The long texts that were cached so far.
+    long_texts: usize,
+    memory_bytes: usize,
+    instructions: u64,
     cache: ScriptCache,
     /// The work before the last run's first instruction; 0 if the run did not get that far.
     pub(crate) loading_work: u64,
@@ -29,6 +41,8 @@ pub(crate) struct Interpreter {
 /// A compiled script, or a library that was loaded.
 pub(crate) struct Program {
     pub(crate) moment: Moment,
+    /// The state of which `moment` was taken.
+    state: usize,
     /// The SHA-1 of a script in hexadecimal digits.
     sha1: String,
     flags: Flags,
@@ -39,6 +53,20 @@ pub(crate) struct Program {
 impl Interpreter {
     /// Creates an interpreter whose scripts may hold up to `memory_bytes`.
     pub(crate) fn new(dialect: Dialect, memory_bytes: usize) -> Result<Self, Error> {
+        let (states, cache) =
+            (vec![Self::new_state(dialect, memory_bytes)?], ScriptCache::default());
+        Ok(Self {
+            states,
+            current: 0,
+            long_texts: 0,
+            memory_bytes,
+            instructions: 0,
+            cache,
+            loading_work: 0,
+        })
+    }
+
+    fn new_state(dialect: Dialect, memory_bytes: usize) -> Result<(Machine, Moment), Error> {
         let mut machine = Machine::new(dialect, memory_bytes)?;
         let (standard, more_json) = match dialect {
             Dialect::Level1 => (stdlib_guards::level_1::FUNCTIONS, [].as_slice()),
@@ -66,7 +94,42 @@ impl Interpreter {
         let is_wanted = |line: &&str| dialect >= Dialect::Level2 || !line.ends_with("-- level 2\n");
         machine.arrange(&lines.filter(is_wanted).collect::<String>());
         let empty = machine.save();
-        Ok(Self { machine, empty, cache: ScriptCache::default(), loading_work: 0 })
+        Ok((machine, empty))
+    }
+
+    /// Does some work within a budget of instructions, and releases its memory.
+    pub(crate) fn within<R>(&mut self, instructions: u64, work: impl FnOnce(&mut Self) -> R) -> R {
+        (self.current, self.instructions) = (0, instructions);
+        let result = work(self);
+        self.machine().release_memory();
+        result
+    }
+
+    /// The machine of the last run.
+    pub(crate) fn last_machine(&self) -> &Machine {
+        &self.states[self.current].0
+    }
+
+    fn machine(&mut self) -> &mut Machine {
+        &mut self.states[self.current].0
+    }
+
+    /// Chooses the state for a long text. A process with limited addresses keeps them for its data.
+    fn next_long_state(&mut self) -> usize {
+        let state = 1 + self.long_texts % LONG_STATES_MAX;
+        self.long_texts += 1;
+        if state >= self.states.len() && getrlimit(Resource::As).current.is_none() {
+            let dialect = self.machine().lua().dialect();
+            self.states.extend(Self::new_state(dialect, self.memory_bytes));
+        }
+        state.min(self.states.len() - 1)
+    }
+
+    /// Brings the current state to the point before any script.
+    fn clear(&mut self) {
+        let (machine, empty) = &mut self.states[self.current];
+        machine.set_budget(self.instructions);
+        machine.restore(empty);
     }
 
     /// Runs a script and returns its reply.
@@ -74,19 +137,19 @@ impl Interpreter {
         self.loading_work = 0;
         if let Err(text) = self.begin(run) {
             // If cached, this script would stop at its first instruction, with the same reply.
-            let is_stopped = self.machine.stopped() == Some(Limit::Instructions)
-                && self.machine.lua().dialect() >= Dialect::Level2;
+            let is_stopped = self.machine().stopped() == Some(Limit::Instructions)
+                && self.machine().lua().dialect() >= Dialect::Level2;
             return if is_stopped { self.refusal() } else { Value::Error(text) };
         }
-        self.loading_work = self.machine.spent();
+        self.loading_work = self.machine().spent();
         let arguments = match run.function {
-            None => push_globals(self.machine.lua(), run).map(|()| 0),
-            Some(name) => push_arguments(&mut self.machine, name, run).map(|()| 2),
+            None => push_globals(self.machine().lua(), run).map(|()| 0),
+            Some(name) => push_arguments(self.machine(), name, run).map(|()| 2),
         };
         let Ok(arguments) = arguments else { return self.refusal() };
-        match self.machine.execute(arguments, redis::describe_error, call) {
+        match self.machine().execute(arguments, redis::describe_error, call) {
             End::Value => {
-                Replies::new(self.machine.lua()).take(0).unwrap_or_else(|_| self.refusal())
+                Replies::new(self.machine().lua()).take(0).unwrap_or_else(|_| self.refusal())
             }
             End::Error(text) => Value::Error(text),
             End::Stopped => self.refusal(),
@@ -97,36 +160,43 @@ impl Interpreter {
     fn begin(&mut self, run: &Run<'_>) -> Result<(), String> {
         let is_library = run.function.is_some();
         if let Some(program) = self.cache.find(run) {
-            self.machine.restore(&program.moment);
-            *self.machine.lua().session() = program.session(run)?;
+            self.current = program.state;
+            let machine = &mut self.states[self.current].0;
+            machine.set_budget(self.instructions);
+            machine.restore(&program.moment);
+            *machine.lua().session() = program.session(run)?;
             return Ok(());
+        }
+        let is_wanted = is_library || self.cache.is_wanted(run.script);
+        if is_wanted && run.script.len() >= LONG_BYTES {
+            self.current = self.next_long_state();
         }
         let program = if is_library {
             let library = Some(self.load_library(run.script)?);
             let (sha1, flags) = (String::new(), Flags::default());
-            Program { moment: self.machine.save(), sha1, flags, library }
+            Program { moment: self.machine().save(), state: self.current, sha1, flags, library }
         } else {
             let flags = self.compile(run.script)?;
             let (sha1, library) = (sha1_hex(run.script), None);
-            if !self.cache.is_wanted(run.script) {
+            if !is_wanted {
                 let session = session_of(run, sha1, flags);
-                self.machine.settle();
-                *self.machine.lua().session() = session;
+                self.machine().settle();
+                *self.machine().lua().session() = session;
                 return Ok(());
             }
-            Program { moment: self.machine.save(), sha1, flags, library }
+            Program { moment: self.machine().save(), state: self.current, sha1, flags, library }
         };
         let session = program.session(run);
         self.cache.add(run.script, is_library, program);
-        *self.machine.lua().session() = session?;
+        *self.machine().lua().session() = session?;
         Ok(())
     }
 
     /// Compiles a script and leaves its function on the stack.
     pub(crate) fn compile(&mut self, script: &[u8]) -> Result<Flags, String> {
-        self.machine.restore(&self.empty);
+        self.clear();
         let flags = Flags::of(script)?.unwrap_or_default();
-        self.machine.load(without_mark(script), c"@user_script").map_err(|text| {
+        self.machine().load(without_mark(script), c"@user_script").map_err(|text| {
             let text = text.replace(['\r', '\n'], " ");
             format!("ERR Error compiling script (new function): {text}")
         })?;
@@ -135,25 +205,25 @@ impl Interpreter {
 
     /// Runs the code of a library, which registers its functions.
     pub(crate) fn load_library(&mut self, code: &[u8]) -> Result<Library, String> {
-        self.machine.restore(&self.empty);
-        let name = name_of_library(code, self.machine.lua().dialect())?;
-        *self.machine.lua().session() = Session { is_loading: true, ..Session::default() };
-        self.machine.load(without_mark(code), c"@user_function").map_err(|text| {
+        self.clear();
+        let name = name_of_library(code, self.machine().lua().dialect())?;
+        *self.machine().lua().session() = Session { is_loading: true, ..Session::default() };
+        self.machine().load(without_mark(code), c"@user_function").map_err(|text| {
             let text = text.replace(['\r', '\n'], " ");
             format!("ERR Error compiling function: {text}")
         })?;
-        self.machine.begin_loading();
+        self.machine().begin_loading();
         let mut call = |_: &crate::Command<'_>| Value::Null;
-        let refusal = match self.machine.execute(0, redis::describe_error, &mut call) {
+        let refusal = match self.machine().execute(0, redis::describe_error, &mut call) {
             End::Value => None,
             End::Error(text) => Some(text),
-            End::Stopped => Some(self.machine.stop()),
+            End::Stopped => Some(self.machine().stop()),
         };
         if let Some(text) = refusal {
             return Err(format!("ERR Error registering functions: {text}"));
         }
-        self.machine.end_loading();
-        let functions = std::mem::take(&mut self.machine.lua().session().registered);
+        self.machine().end_loading();
+        let functions = std::mem::take(&mut self.machine().lua().session().registered);
         if functions.is_empty() {
             return Err("ERR No functions registered".to_owned());
         }
@@ -162,7 +232,7 @@ impl Interpreter {
 
     /// The error for a fault outside of Lua code, where only a limit can cause one.
     fn refusal(&mut self) -> Value {
-        Value::Error(self.machine.stop())
+        Value::Error(self.machine().stop())
     }
 }
 
@@ -219,4 +289,29 @@ fn push_values(lua: &mut Lua, values: &[&[u8]]) -> Result<(), Fault> {
         lua.set_element(lua.absolute(-2), index + 1)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_scripts_get_states_of_their_own_and_notice_nothing() {
+        let mut interpreter = Interpreter::new(Dialect::Level2, 8 << 20).expect("there is memory");
+        // The order of the keys shows the addresses of the tables.
+        let code = "local t, s = {}, '' for i = 1, 9 do t[{}] = i end \
+            for _, i in pairs(t) do s = s .. i end return s";
+        let mut round = || -> (Vec<_>, Vec<_>) {
+            let outcomes = (0..10).map(|number| {
+                let text = format!("{}{code} .. {number}", " ".repeat(LONG_BYTES));
+                let run = Run { script: text.as_bytes(), ..Run::default() };
+                let reply = interpreter.within(1_000_000, |it| it.run(&run, &mut |_| Value::Null));
+                assert_eq!(reply.as_bytes().map(<[u8]>::len), Some(10));
+                ((reply, interpreter.last_machine().spent()), interpreter.current)
+            });
+            outcomes.unzip()
+        };
+        let expected = (round().0, vec![1, 2, 3, 4, 5, 6, 7, 8, 1, 2]);
+        assert_eq!([round(), round()], [expected.clone(), expected]);
+    }
 }

@@ -35,9 +35,14 @@ impl Cached {
 impl ScriptCache {
     /// Returns the cached program for a run, if any.
     pub(crate) fn find(&mut self, run: &Run<'_>) -> Option<&Program> {
-        let is_text = |text: &[u8]| std::ptr::eq(text, run.script) || text == run.script;
-        let is_it = |it: &Cached| it.is_library == run.function.is_some() && is_text(&it.text);
-        let at = self.programs.iter().position(is_it)?;
+        let position = |is_same: fn(&[u8], &[u8]) -> bool| {
+            let is_it = |it: &Cached| {
+                it.is_library == run.function.is_some() && is_same(&it.text, run.script)
+            };
+            self.programs.iter().position(is_it)
+        };
+        let at =
+            position(|one, other| std::ptr::eq(one, other)).or_else(|| position(<[u8]>::eq))?;
         self.programs[..=at].rotate_right(1);
         let cached = &mut self.programs[0];
         if let Some(owner) = run.owner.filter(|owner| std::ptr::eq(Arc::as_ptr(owner), run.script))
