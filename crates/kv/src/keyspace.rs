@@ -54,13 +54,13 @@ pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
 pub(crate) use self::dry_run::{KeyBackup, LockedKey};
 pub(crate) use self::feeds::{CopyError, Feeds, Lease};
 pub(crate) use self::item::Flat;
-pub(crate) use self::moving::MovingKeys;
+pub(crate) use self::moving::{MovingKeys, MovingWatch};
 use self::observers::Observers;
 pub use self::observers::{AwaitedChanges, AwaitedKey, KeyEvent};
 pub(crate) use self::snapshot_view::{OldItem, Written};
 pub(crate) use self::usage::Aging;
 pub(crate) use self::victims::{Candidate, Position, Victim};
-pub(crate) use self::watches::{Watched, Watcher, Watches};
+pub(crate) use self::watches::{WatchEntry, Watched, Watcher, Watches};
 
 use self::change::Change;
 use self::free_queue::FreeQueue;

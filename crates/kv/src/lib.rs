@@ -100,6 +100,8 @@ pub use scope::{Scope, SlotSet};
 pub use snapshot::{Audit, Audited, KeySums, Part, Restorer, SnapshotItem, SnapshotKey, Walked};
 #[doc(hidden)]
 pub use state::ShardState;
+#[doc(hidden)]
+pub use transactions::WatchCheck;
 pub use transactions::{OpenTransaction, TransactionId, TransactionRole};
 #[doc(hidden)]
 pub use values::serialize::{Loss, Server};

@@ -74,6 +74,11 @@ pub(crate) const DRY_RUN_BYTES_MAX: usize = 256 << 20;
 /// The oldest watch breaks, and its `EXEC` returns null. Every replica stores the watches.
 pub(crate) const WATCHED_KEYS_MAX: usize = 100_000;
 
+/// Watched keys that one move takes to another shard.
+///
+/// The other watches of the moving keys break. They travel while both shards are locked.
+pub(crate) const MOVED_WATCHES_MAX: usize = 10_000;
+
 /// Time for which a shard stores a watch.
 ///
 /// The shard drops the watch, since its client's node may never come back.

@@ -23,7 +23,7 @@
 //! | `File` | pieces of a snapshot | keys with their values; a value may go on in the next item |
 //! | `Command` | `DEL`, a key | the key is gone |
 //! | `Replay` | a key; time, offset and seed; a command | a change of a large value; without a command, a purge of fields |
-//! | `End` | keys, digest, time and offset | the sums that the copy must have |
+//! | `End` | keys, digest, time and offset; JSON | the sums that the copy must have, and the watches of its keys |
 
 use flotilla_shard::ShardId;
 use flotilla_shard::sharding::{Members, Move, Sharding, to_json};

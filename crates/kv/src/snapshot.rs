@@ -31,6 +31,7 @@
 //! | 21 | 1 + 4 + 4 | document of such a kind: kind, length of the name, of name and bytes; bodies follow |
 //! | 22 | 4 | the shard's script cache: its length; bodies follow |
 //! | 23 | 4 | first the shard's moves as JSON, then each page that it has received: the length; bodies follow |
+//! | 24 | as 16, + 1 + length | a watched key of feature level 2, with the part of its name that decides on its shard |
 //!
 //! A tree entry consists of its score (8 bytes, sorted sets only), then each element: its code, the
 //! length if the text has a separate allocation (4 bytes), and the payload. Entries are written in
@@ -73,7 +74,7 @@ use smallvec::SmallVec;
 
 use crate::documents::Documents;
 use crate::hashing::hash_words;
-use crate::keyspace::{OldItem, Written};
+use crate::keyspace::{OldItem, WatchEntry, Written};
 use crate::machine::Machine;
 use crate::scope::SlotSet;
 use crate::session::Reply;
@@ -109,6 +110,7 @@ const DOCUMENTS: u8 = 20;
 const DOCUMENT: u8 = 21;
 const SCRIPTS: u8 = 22;
 const MOVES: u8 = 23;
+const NAMED_WATCH: u8 = 24;
 /// The table number that marks a broken watch.
 const NO_TABLE: u32 = u32::MAX;
 
@@ -290,7 +292,7 @@ impl Machine {
         if let Some(databases) = self.state.keyspace.swapped_databases() {
             add(DATABASES, &[&databases], None);
         }
-        for (watcher, key, since_ms) in
+        for WatchEntry { watcher, key, name, since_ms } in
             self.state.keyspace.watches().iter().flat_map(|it| it.iter())
         {
             let words = [watcher.incarnation, watcher.client, since_ms].map(u64::to_le_bytes);
@@ -299,7 +301,12 @@ impl Machine {
             let (node, table) = (watcher.node.to_le_bytes(), table.to_le_bytes());
             let fields: [&[u8]; 6] =
                 [&node, &incarnation, &client, &since, &table, &hash.to_le_bytes()];
-            add(WATCH, &fields, None);
+            match name {
+                Some(name) => {
+                    add(NAMED_WATCH, &[&fields.concat(), &[name.len() as u8], &name], None)
+                }
+                None => add(WATCH, &fields, None),
+            }
         }
         for (index, word) in self.checkpoint_pieces() {
             add(CHECKPOINT, &[&index.to_le_bytes(), &word.to_le_bytes()], None);

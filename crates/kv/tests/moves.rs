@@ -242,7 +242,7 @@ fn the_sender_refuses_all_new_commands_of_the_older_map() {
     scene.begin();
     scene.switch();
     scene.from.generation = 0;
-    for line in ["INCR m:n", "INCR stays", "DBSIZE", "FLUSHALL"] {
+    for line in ["INCR m:n", "INCR stays", "DBSIZE", "FLUSHALL", "FLOTILLA UNTOUCHED 1 1 1/1"] {
         assert_eq!(scene.from.run(line), REFUSED, "{line}");
     }
     let read =
@@ -292,4 +292,29 @@ fn a_flush_or_a_swap_stops_a_move() {
         scene.from.run(line);
         assert_eq!(scene.read_page(), None, "{line}");
     }
+}
+
+#[test]
+fn intact_watches_follow_their_keys_through_restarts() {
+    let mut scene = Scene::new();
+    scene.from.run("SET m:kept v");
+    scene.to.run("SWAPDB 0 1");
+    for (client, key) in [(1, "m:kept"), (2, "m:absent"), (3, "m:early"), (4, "m:late")] {
+        assert_eq!(scene.from.run(&format!("FLOTILLA WATCH 1 1 {client} {key} stays")), OK);
+    }
+    scene.from.run("SET m:early v");
+    scene.from.restart();
+    scene.begin();
+    scene.switch();
+    scene.to.restart();
+    scene.to.run("SET m:late v");
+    // A further key does not hide that the first one has come without its watch.
+    assert_eq!(scene.to.run("FLOTILLA WATCH 1 1 3 m:more"), OK);
+    let holds =
+        |shard: &mut Shard, check| shard.run(&format!("FLOTILLA UNTOUCHED 1 1 {check}")) == OK;
+    assert_eq!(
+        ["1/1", "2/1", "3/2", "4/1"].map(|it| holds(&mut scene.to, it)),
+        [true, true, false, false]
+    );
+    assert_eq!(["1/1", "2/2"].map(|it| holds(&mut scene.from, it)), [true, false]);
 }

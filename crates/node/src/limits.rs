@@ -48,6 +48,11 @@ pub(crate) const CONFIG_PATTERNS_MAX: usize = 1_024;
 /// `CONFIG SET` fails. The node keeps the text in memory.
 pub(crate) const SETTING_BYTES_MAX: usize = 1 << 10;
 
+/// Keys that one connection watches.
+///
+/// `WATCH` fails. Each key counts with its name and 64 bytes.
+pub(crate) const WATCHED_BYTES_MAX: usize = 64 << 20;
+
 /// Time from `WATCH` to `EXEC`.
 ///
 /// A later `EXEC` returns null. The node gives up a watch before the shards do, because clocks

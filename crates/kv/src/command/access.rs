@@ -137,8 +137,7 @@ mod tests {
         for spec in every.filter(is_of_data) {
             let writes =
                 [spec.key_flag_list, spec.other_key_flag_list].map(|it| key_use_of(it).writes);
-            let writes_only_metadata =
-                matches!(spec.name, "xreadgroup" | "flotilla|watch" | "flotilla|watchmore");
+            let writes_only_metadata = matches!(spec.name, "xreadgroup" | "flotilla|watch");
             let changes_key = spec.is_write() && !writes_only_metadata;
             assert_eq!(writes.contains(&true), changes_key, "{}", spec.name);
         }

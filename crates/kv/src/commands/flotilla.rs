@@ -297,13 +297,6 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     },
     WATCH,
     Spec {
-        name: "flotilla|watchmore",
-        summary: "Adds keys to a watch, unless the shard has dropped that watch.",
-        level: 2,
-        run: Run::Write(watch::watch_more),
-        ..WATCH
-    },
-    Spec {
         name: "flotilla|versions",
         arity: 2,
         flag_list: &[Flag::ReadOnly],

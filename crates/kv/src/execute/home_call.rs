@@ -12,7 +12,7 @@ use super::{ELEMENT_BYTES, Failure, WriteCall};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Role, entry_of};
 use crate::limits::SHORT_ELEMENTS_MAX;
-use crate::transactions::{TransactionId, number};
+use crate::transactions::{TransactionId, WatchCheck, number};
 
 const FLAGS_AT: usize = 8;
 const PARCELS_AT: usize = 9;
@@ -37,7 +37,7 @@ pub struct HomeCall<'a> {
     /// Whether the call waits for locked keys.
     pub waits: bool,
     /// The number of the client's watch in the home, or 0.
-    pub watch: u64,
+    pub watch: WatchCheck,
     /// Whether the client watches keys in any shard.
     pub is_watched: bool,
     /// Whether the call runs off the event loop, under the full limits. Only the home sets this.
@@ -57,7 +57,7 @@ impl<'a> HomeCall<'a> {
             args.push(number.to_string().as_bytes());
         }
         args.push(if self.waits { b"WAIT" } else { b"TRY" });
-        args.push(self.watch.to_string().as_bytes());
+        args.push(self.watch.to_word().as_bytes());
         let flags = [self.is_long.then_some(b'L'), self.is_watched.then_some(b'W')];
         args.push(&flags.into_iter().flatten().collect::<Vec<_>>());
         args.push(&encode_parcels(self.parcels.iter().copied()));
@@ -90,7 +90,7 @@ impl<'a> HomeCall<'a> {
             id: TransactionId::of(args, 2)?,
             home: u32::try_from(number(args, 5)?).ok()?,
             waits: may_wait(args),
-            watch: number(args, 7)?,
+            watch: WatchCheck::of(args, 7)?,
             is_watched: args.get(FLAGS_AT)?.contains(&b'W'),
             is_long: is_long_call(args),
             parcels: decode_parcels(args.get(PARCELS_AT)?)?,
@@ -250,7 +250,7 @@ mod tests {
                 id: TransactionId { node: 1, incarnation: 2, number: 3 },
                 home: 4,
                 waits: parcels.is_empty(),
-                watch: 5,
+                watch: WatchCheck { number: 5, keys: 2 },
                 is_watched: parcels.is_empty(),
                 is_long: !parcels.is_empty(),
                 parcels,

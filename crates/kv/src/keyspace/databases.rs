@@ -99,14 +99,15 @@ impl Keyspace {
         self.touch_all_in(|at| tables.contains(&at.database()), &tables);
         if let Some(observers) = &mut self.observers {
             observers.note_swap();
-            let watches = &mut observers.watches;
             // The remaining watches are on absent keys: each follows its database.
-            let keys = watches.keys_in(|at| tables.contains(&at.database())).into_iter();
-            let moved = keys.map(|(at, hash)| {
-                let other = if at.database() == tables[0] { tables[1] } else { tables[0] };
-                ((at, hash), (TableId::new(at.slot().0, other), hash))
+            observers.watches.rewrite(|mut entry| {
+                if let Some((at, _)) = &mut entry.key
+                    && let Some(side) = tables.iter().position(|it| *it == at.database())
+                {
+                    *at = TableId::new(at.slot().0, tables[1 - side]);
+                }
+                Some(entry)
             });
-            watches.move_keys(&moved.collect::<Vec<_>>());
         }
         self.databases.swap(one.into(), other.into());
     }

@@ -7,7 +7,7 @@ use std::mem;
 use super::item::ItemView;
 use super::observers::Observers;
 use super::slot_table::SlotTable;
-use super::{DATABASES, Keyspace, TableId, Watcher};
+use super::{DATABASES, Keyspace, TableId};
 use crate::values::{Owned, Value};
 
 /// A key, by its slot and its hash.
@@ -43,14 +43,6 @@ impl Keyspace {
     pub(super) fn earliest_key(&self, at: TableId) -> Option<LockedKey> {
         let (_, hash) = self.slots.get(at).and_then(SlotTable::earliest_expiry)?;
         Some((at.slot().0, hash))
-    }
-
-    /// The keys that a client watches; `None` if one of them was touched or has expired, or if the
-    /// client has no watch.
-    pub(crate) fn untouched(&self, watcher: Watcher, now_ms: u64) -> Option<Vec<LockedKey>> {
-        let keys = self.watches()?.keys_of(watcher)?;
-        let is_untouched = keys.iter().all(|key| !self.has_expired(key, now_ms));
-        is_untouched.then(|| keys.iter().map(|(at, hash)| (at.slot().0, *hash)).collect())
     }
 
     /// Starts a dry run on these keys. If the commands empty the shard or a database (`empties`),

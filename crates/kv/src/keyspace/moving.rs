@@ -10,7 +10,8 @@ use super::item::ItemView;
 use super::slot_table::{SlotTable, digest_of, memory_of};
 use super::sub_table::SubTable;
 use super::totals::factor;
-use super::{DATABASES, Entry, Feeds, Keyspace, TableId, Watches};
+use super::{DATABASES, Entry, Feeds, Keyspace, TableId, WatchEntry, Watcher, Watches};
+use crate::limits::MOVED_WATCHES_MAX;
 use crate::scope::SlotSet;
 
 /// A move ends with the slot in which it reaches these bytes.
@@ -27,6 +28,10 @@ pub(crate) struct MovingKeys {
     slots: SlotSet,
 }
 
+/// A watched key on its way: the watcher's three numbers, and the key's slot, database, hash and
+/// name.
+pub(crate) type MovingWatch = ((u32, u64, u64), Slot, u8, u64, Box<[u8]>);
+
 impl MovingKeys {
     pub(crate) fn of(planned: Move) -> Self {
         Self { slots: SlotSet::from_ranges(&planned.slots), planned }
@@ -35,6 +40,14 @@ impl MovingKeys {
     /// Whether a key of the sender moves.
     pub(super) fn contains(&self, slot: Slot, key: &[u8]) -> bool {
         self.slots.contains(slot) && self.planned.next.owner_in(slot, key) == Some(self.planned.to)
+    }
+
+    /// Whether a watched key leaves the sender. One without a name may, and so counts as touched.
+    fn takes_watch(&self, entry: &WatchEntry) -> bool {
+        entry.key.is_some_and(|(at, _)| match &entry.name {
+            Some(name) => self.contains(at.slot(), name),
+            None => self.slots.contains(at.slot()),
+        })
     }
 
     /// Whether all keys that the sender has in one of the slots move.
@@ -93,8 +106,27 @@ impl Keyspace {
         tables.fold((0, 0), add)
     }
 
+    /// The intact watches of the moving keys.
+    pub(crate) fn watches_of(&self, keys: &MovingKeys) -> Vec<MovingWatch> {
+        let entries = self.watches().into_iter().flat_map(Watches::iter);
+        let moving = entries.filter(|entry| keys.takes_watch(entry)).filter_map(|entry| {
+            let (Watcher { node, incarnation, client }, (at, hash)) = (entry.watcher, entry.key?);
+            Some((
+                (node, incarnation, client),
+                at.slot(),
+                self.database_of(at.database()),
+                hash,
+                entry.name?,
+            ))
+        });
+        moving.take(MOVED_WATCHES_MAX).collect()
+    }
+
     /// Removes the keys that another shard has adopted. Feeds and events show no change.
     pub(crate) fn release(&mut self, keys: &MovingKeys) {
+        if let Some(observers) = &mut self.observers {
+            observers.watches.rewrite(|entry| Some(entry).filter(|it| !keys.takes_watch(it)));
+        }
         let mut from = Slot(0).into();
         while let Some(at) = { self.tables_from(keys, from).next().map(|(at, _)| at) } {
             from = at.next();
@@ -109,9 +141,15 @@ impl Keyspace {
         }
     }
 
-    /// Takes over all keys of a copy. Feeds and events show no change.
-    pub(crate) fn adopt(&mut self, copy: Self) {
+    /// Takes over all keys of a copy, and their watches. Feeds and events show no change.
+    pub(crate) fn adopt(&mut self, copy: Self, watches: Vec<MovingWatch>, since_ms: u64) {
         self.take_tables(copy, |keys, source| keys.table(source.slot(), source.database()));
+        for ((node, incarnation, client), slot, database, hash, name) in watches {
+            let (watcher, key) =
+                (Watcher { node, incarnation, client }, Some((self.table(slot, database), hash)));
+            let entry = WatchEntry { watcher, key, name: Some(name), since_ms };
+            self.observers.get_or_insert_default().watches.add(entry);
+        }
     }
 
     /// Takes over the tables of a snapshot's part under their numbers, and breaks no watch.
@@ -146,12 +184,11 @@ impl Keyspace {
         self.free_queue = copy.free_queue;
     }
 
-    /// Tells the observers that the shard has gained or lost keys: all watches end, blocked clients
-    /// are registered again, and clients drop their caches.
+    /// Tells the observers that the shard has gained or lost keys: blocked clients are registered
+    /// again, and clients drop their caches.
     pub(crate) fn note_move(&mut self) {
         self.note_flush();
         if let Some(observers) = &mut self.observers {
-            observers.watches = Watches::default();
             observers.note_swap();
         }
     }

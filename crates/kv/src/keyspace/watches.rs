@@ -3,16 +3,21 @@
 //! Watches are replicated state: on all replicas the same entry breaks a watch, namely the first
 //! entry that touches one of its keys. So a transaction can check its watch within its own entry.
 //! Keys are identified by their hashes; a collision causes a needless retry of a transaction.
+//! A watched key that moves to another shard takes its watches along (P14).
 //!
 //! Invariants: `watchers` and `keys` hold the same pairs, and `count` is the number of pairs plus
 //! the number of watchers; a broken watch has no keys, and stays broken until it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Keyspace;
+use flotilla_shard::hashed_part;
+use flotilla_shard::sharding::NAME_BYTES_MAX;
+
 use super::slots::TableId;
+use super::{Keyspace, LockedKey};
 use crate::hashing::hash_words;
 use crate::limits::{WATCH_LIFETIME_MS, WATCHED_KEYS_MAX};
+use crate::transactions::CheckedWatch;
 
 /// A client that watches keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +31,19 @@ pub(crate) struct Watcher {
 
 /// A key, by its table and hash.
 pub(crate) type Watched = (TableId, u64);
+
+/// The part of a watched key that decides on its shard. Below feature level 2, there is none.
+pub(crate) type WatchedName = Option<Box<[u8]>>;
+
+/// A key of a watch.
+#[derive(Clone, Debug)]
+pub(crate) struct WatchEntry {
+    pub(crate) watcher: Watcher,
+    /// `None` stands for a broken watch.
+    pub(crate) key: Option<Watched>,
+    pub(crate) name: WatchedName,
+    pub(crate) since_ms: u64,
+}
 
 /// All watches of a shard.
 #[derive(Clone, Debug, Default)]
@@ -41,31 +59,33 @@ pub(crate) struct Watches {
 #[derive(Clone, Debug)]
 struct Watch {
     since_ms: u64,
-    keys: BTreeSet<Watched>,
+    keys: BTreeMap<Watched, WatchedName>,
     is_broken: bool,
 }
 
 impl Watch {
     fn new(since_ms: u64) -> Self {
-        Self { since_ms, keys: BTreeSet::new(), is_broken: false }
+        Self { since_ms, keys: BTreeMap::new(), is_broken: false }
     }
 }
 
 impl Watches {
-    /// Adds a key to a client's watch; `None` marks the watch as broken.
-    pub(crate) fn add(&mut self, watcher: Watcher, key: Option<Watched>, now_ms: u64) {
+    /// Adds a key to a client's watch. The entry's time counts only for a new watch.
+    pub(crate) fn add(&mut self, WatchEntry { watcher, key, name, since_ms }: WatchEntry) {
         // A snapshot lists watches by client, not by age.
-        let is_older = self.watchers.is_empty() || now_ms < self.oldest_ms;
+        let is_older = self.watchers.is_empty() || since_ms < self.oldest_ms;
         if is_older {
-            self.oldest_ms = now_ms;
+            self.oldest_ms = since_ms;
         }
         let count = &mut self.count;
         let watch = self.watchers.entry(watcher).or_insert_with(|| {
             *count += 1;
-            Watch::new(now_ms)
+            Watch::new(since_ms)
         });
         watch.is_broken |= key.is_none();
-        let Some(key) = key.filter(|key| !watch.is_broken && watch.keys.insert(*key)) else {
+        let Some(key) =
+            key.filter(|key| !watch.is_broken && watch.keys.insert(*key, name).is_none())
+        else {
             return;
         };
         self.keys.entry(key).or_default().insert(watcher);
@@ -95,12 +115,12 @@ impl Watches {
         self.forget_keys(watcher, &keys);
     }
 
-    /// Ends a watch, and returns its keys if it existed and was not broken.
-    pub(crate) fn remove(&mut self, watcher: Watcher) -> Option<BTreeSet<Watched>> {
-        let watch = self.watchers.remove(&watcher)?;
-        self.count -= 1;
-        self.forget_keys(watcher, &watch.keys);
-        (!watch.is_broken).then_some(watch.keys)
+    /// Ends a watch.
+    fn remove(&mut self, watcher: Watcher) {
+        if let Some(watch) = self.watchers.remove(&watcher) {
+            self.count -= 1;
+            self.forget_keys(watcher, &watch.keys);
+        }
     }
 
     /// The start time of a client's watch, if there is one.
@@ -109,13 +129,13 @@ impl Watches {
     }
 
     /// The keys that a client watches, if its watch is there and not broken.
-    pub(crate) fn keys_of(&self, watcher: Watcher) -> Option<&BTreeSet<Watched>> {
+    fn keys_of(&self, watcher: Watcher) -> Option<&BTreeMap<Watched, WatchedName>> {
         self.watchers.get(&watcher).filter(|watch| !watch.is_broken).map(|watch| &watch.keys)
     }
 
-    fn forget_keys(&mut self, watcher: Watcher, keys: &BTreeSet<Watched>) {
+    fn forget_keys(&mut self, watcher: Watcher, keys: &BTreeMap<Watched, WatchedName>) {
         self.count -= keys.len();
-        for key in keys {
+        for key in keys.keys() {
             if let Some(watchers) = self.keys.get_mut(key) {
                 watchers.remove(&watcher);
                 if watchers.is_empty() {
@@ -132,16 +152,9 @@ impl Watches {
         }
     }
 
-    /// Moves watched keys to other tables.
-    pub(crate) fn move_keys(&mut self, moved: &[(Watched, Watched)]) {
-        let taken: Vec<_> = moved.iter().map(|(old, _)| self.keys.remove(old)).collect();
-        for ((old, _), watcher) in pairs(moved, &taken) {
-            self.watchers.entry(watcher).and_modify(|watch| _ = watch.keys.remove(old));
-        }
-        for ((_, new), watcher) in pairs(moved, &taken) {
-            self.watchers.entry(watcher).and_modify(|watch| _ = watch.keys.insert(*new));
-            self.keys.entry(*new).or_default().insert(watcher);
-        }
+    /// Changes each entry, and drops those for which `change` gives `None`.
+    pub(super) fn rewrite(&mut self, change: impl FnMut(WatchEntry) -> Option<WatchEntry>) {
+        std::mem::take(self).iter().filter_map(change).for_each(|entry| self.add(entry));
     }
 
     /// The watched keys of some tables.
@@ -167,18 +180,18 @@ impl Watches {
         self.watchers.is_empty()
     }
 
-    /// All (watcher, key, start time) triples; a broken watch has no key.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Watcher, Option<Watched>, u64)> {
-        self.watchers.iter().flat_map(|(watcher, watch)| {
-            let broken = watch.is_broken.then_some(None);
-            let keys = broken.into_iter().chain(watch.keys.iter().copied().map(Some));
-            keys.map(|key| (*watcher, key, watch.since_ms))
+    /// All entries.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = WatchEntry> {
+        self.watchers.iter().flat_map(|(&watcher, watch)| {
+            let keys = watch.keys.iter().map(|(key, name)| (Some(*key), name.clone()));
+            let keys = watch.is_broken.then_some((None, None)).into_iter().chain(keys);
+            keys.map(move |(key, name)| WatchEntry { watcher, key, name, since_ms: watch.since_ms })
         })
     }
 
     /// A hash of all watches.
     pub(crate) fn digest(&self) -> u64 {
-        self.iter().fold(0, |sum, (watcher, key, since_ms)| {
+        self.iter().fold(0, |sum, WatchEntry { watcher, key, since_ms, .. }| {
             let who = hash_words(watcher.node.into(), watcher.incarnation, watcher.client);
             let key = key.map_or(0, |(at, hash)| hash_words(at.number().into(), hash, 1));
             sum.wrapping_add(hash_words(who, key, since_ms))
@@ -186,30 +199,35 @@ impl Watches {
     }
 }
 
-/// Pairs each key with each of its watchers.
-fn pairs<'a, K>(
-    keys: &'a [K],
-    watchers: &'a [Option<BTreeSet<Watcher>>],
-) -> impl Iterator<Item = (&'a K, Watcher)> {
-    let with_key = |(key, watchers): (&'a K, &'a Option<BTreeSet<Watcher>>)| {
-        watchers.iter().flatten().map(move |watcher| (key, *watcher))
-    };
-    keys.iter().zip(watchers).flat_map(with_key)
-}
-
 impl Keyspace {
-    /// Starts a client's watch on a key.
-    pub(crate) fn watch(&mut self, watcher: Watcher, at: TableId, key: &[u8], now_ms: u64) {
-        let hash = self.hasher.hash(key);
-        self.observers.get_or_insert_default().watches.add(watcher, Some((at, hash)), now_ms);
+    /// Starts a client's watch on a key. Only a watch that `may_move` stores the key's name.
+    pub(crate) fn watch(
+        &mut self,
+        watcher: Watcher,
+        (at, key): (TableId, &[u8]),
+        may_move: bool,
+        since_ms: u64,
+    ) {
+        let name =
+            may_move.then(|| hashed_part(key).iter().take(NAME_BYTES_MAX).copied().collect());
+        let entry = WatchEntry { watcher, key: Some((at, self.hasher.hash(key))), name, since_ms };
+        self.observers.get_or_insert_default().watches.add(entry);
     }
 
-    /// Ends a client's watch; returns whether the watch existed and no key was touched or expired.
-    pub(crate) fn unwatch(&mut self, watcher: Watcher, now_ms: u64) -> bool {
-        let Some(observers) = &mut self.observers else { return false };
-        let keys = observers.watches.remove(watcher);
-        self.drop_idle_observers();
-        keys.is_some_and(|keys| !keys.iter().any(|key| self.has_expired(key, now_ms)))
+    /// The keys that a client watches; `None` if one of them was touched, has expired or is
+    /// missing.
+    pub(crate) fn untouched(&self, watch: CheckedWatch, now_ms: u64) -> Option<Vec<LockedKey>> {
+        let keys = self.watches()?.keys_of(watch.watcher).filter(|it| it.len() >= watch.keys)?;
+        let is_untouched = keys.keys().all(|key| !self.has_expired(key, now_ms));
+        is_untouched.then(|| keys.keys().map(|(at, hash)| (at.slot().0, *hash)).collect())
+    }
+
+    /// Ends a client's watch.
+    pub(crate) fn unwatch(&mut self, watcher: Watcher) {
+        if let Some(observers) = &mut self.observers {
+            observers.watches.remove(watcher);
+            self.drop_idle_observers();
+        }
     }
 
     /// Restores the watches of a snapshot, after all its keys are restored.
@@ -228,7 +246,7 @@ impl Keyspace {
     }
 
     /// Whether a watched key has expired but was not purged yet.
-    pub(super) fn has_expired(&self, &(at, hash): &Watched, now_ms: u64) -> bool {
+    fn has_expired(&self, &(at, hash): &Watched, now_ms: u64) -> bool {
         let of_hash = self.slots.get(at).map(|table| table.with_hash(&self.hasher, hash));
         of_hash.into_iter().flatten().any(|item| item.is_expired(now_ms))
     }
@@ -247,21 +265,31 @@ mod tests {
         Watcher { node: 1, incarnation: 2, client }
     }
 
+    fn entry(client: u64, key: Watched, since_ms: u64) -> WatchEntry {
+        WatchEntry { watcher: watcher(client), key: Some(key), name: None, since_ms }
+    }
+
     #[test]
     fn a_touch_ends_the_watches_of_that_key() {
         let (one, other) = ((TableId::new(1, 0), 7), (TableId::new(2, 0), 7));
         let mut watches = Watches::default();
         for (client, key) in [(1, one), (1, other), (2, other), (3, one)] {
-            watches.add(watcher(client), Some(key), 5);
+            watches.add(entry(client, key, 5));
         }
         watches.touch(one);
-        watches.add(watcher(1), Some(one), 6);
+        watches.add(entry(1, one, 6));
         let left = [(1, None), (2, Some(other)), (3, None)];
-        assert!(watches.iter().eq(left.map(|(client, key)| (watcher(client), key, 5))));
+        assert!(
+            watches
+                .iter()
+                .map(|it| (it.watcher, it.key, it.since_ms))
+                .eq(left.map(|(client, key)| (watcher(client), key, 5)))
+        );
         assert_eq!((watches.count, watches.keys.len()), (4, 1));
-        watches.move_keys(&[(one, other), (other, one)]);
-        assert_eq!(watches.remove(watcher(2)), Some(BTreeSet::from([one])));
-        assert!([1, 3].iter().all(|client| watches.remove(watcher(*client)).is_none()));
+        watches.rewrite(|it| Some(WatchEntry { key: it.key.and(Some(one)), ..it }));
+        assert_eq!(watches.keys_of(watcher(2)), Some(&BTreeMap::from([(one, None)])));
+        assert!([1, 3].iter().all(|client| watches.keys_of(watcher(*client)).is_none()));
+        (1..=3).for_each(|client| watches.remove(watcher(client)));
         assert!(watches.is_empty() && watches.digest() == 0 && watches.keys.is_empty());
     }
 
@@ -269,20 +297,20 @@ mod tests {
     fn the_oldest_watches_go() {
         let mut watches = Watches::default();
         for client in 0..=WATCHED_KEYS_MAX as u64 / 2 {
-            watches.add(watcher(client), Some((TableId::new(1, 0), client)), client);
+            watches.add(entry(client, (TableId::new(1, 0), client), client));
         }
-        assert!(watches.count == WATCHED_KEYS_MAX && watches.remove(watcher(0)).is_none());
+        assert!(watches.count == WATCHED_KEYS_MAX && watches.keys_of(watcher(0)).is_none());
         watches.expire(WATCH_LIFETIME_MS + 9);
-        assert!(watches.remove(watcher(9)).is_none() && watches.remove(watcher(10)).is_some());
+        assert!(watches.keys_of(watcher(9)).is_none() && watches.keys_of(watcher(10)).is_some());
     }
 
     #[test]
     fn a_client_with_too_many_keys_has_a_broken_watch() {
         let mut watches = Watches::default();
         for hash in 0..=WATCHED_KEYS_MAX as u64 {
-            watches.add(watcher(1), Some((TableId::new(1, 0), hash)), 5);
+            watches.add(entry(1, (TableId::new(1, 0), hash), 5));
         }
-        assert!(watches.remove(watcher(1)).is_none() && watches.is_empty());
+        assert!(watches.keys_of(watcher(1)).is_none() && watches.count == 1);
     }
 
     /// A restored replica adds watches in another order, yet must drop each at the same entry.
@@ -290,9 +318,9 @@ mod tests {
     fn watches_expire_in_whatever_order_they_were_added() {
         let mut watches = Watches::default();
         for (client, since_ms) in [(1, 9), (2, 5)] {
-            watches.add(watcher(client), Some((TableId::new(1, 0), client)), since_ms);
+            watches.add(entry(client, (TableId::new(1, 0), client), since_ms));
         }
         watches.expire(WATCH_LIFETIME_MS + 5);
-        assert!(watches.remove(watcher(2)).is_none() && watches.remove(watcher(1)).is_some());
+        assert!(watches.keys_of(watcher(2)).is_none() && watches.keys_of(watcher(1)).is_some());
     }
 }

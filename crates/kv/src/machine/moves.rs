@@ -164,7 +164,7 @@ impl Execution<'_> {
         keyspace.end_sending(&self.ownership.owned);
         keyspace.note_move();
         match self.moves.incoming.take() {
-            Some(incoming) => keyspace.adopt(incoming.into_keys(self.clock_ms, keyspace.ahead_ms)),
+            Some(incoming) => incoming.commit_into(keyspace, self.clock_ms),
             None => keyspace.release(&keys),
         }
         self.moves.committed = Some(keys.planned);
@@ -224,5 +224,9 @@ fn is_switching(state: &ShardState) -> bool {
 /// Whether a command's origin has chosen the shard by its map. Decisions and feeds outlast a move.
 fn depends_on_map(args: Args<'_>) -> bool {
     let Some(spec) = entry_of(args).filter(|spec| spec.is_own()) else { return true };
-    spec.has_keys() || spec.covers_map() || is_script(args) || begun_by(args).is_some()
+    spec.has_keys()
+        || spec.covers_map()
+        || spec.role == Role::CheckWatch
+        || is_script(args)
+        || begun_by(args).is_some()
 }

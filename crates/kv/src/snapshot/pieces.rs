@@ -6,16 +6,17 @@ use flotilla_shard::{SLOTS, Slot, slot_of};
 use super::trees::OpenTree;
 use super::{
     BODY, CHECKPOINT, DATABASE, DATABASES, DOCUMENT, DOCUMENTS, END, FORMAT, HEAD, KEY, MAP, MOVES,
-    NO_TABLE, NODE, OWNED, PACKED_KEY, RECORD, SCRIPTS, SESSION, TRANSACTIONS, TREE_KEY, WATCH,
+    NAMED_WATCH, NO_TABLE, NODE, OWNED, PACKED_KEY, RECORD, SCRIPTS, SESSION, TRANSACTIONS,
+    TREE_KEY, WATCH,
 };
 use crate::args::{Malformed, Reader};
 use crate::entry::WHOLE_SHARD;
 use crate::hashing::KeyHasher;
-use crate::keyspace::{DATABASES as DATABASES_MAX, TableId, Watched, Watcher};
+use crate::keyspace::{DATABASES as DATABASES_MAX, TableId, WatchEntry, Watcher};
 use crate::values::{Value, packed};
 
 /// One piece, with the whole body that follows it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Piece<'a> {
     Head {
         hash_seed: u64,
@@ -63,7 +64,7 @@ pub(super) enum Piece<'a> {
     Key(SnapshotKey<'a>, Value<'a>, u8),
     Databases([u8; 16]),
     /// A watcher, the watched key, and the watch's start time.
-    Watch(Watcher, Option<Watched>, u64),
+    Watch(WatchEntry),
     End {
         keys: u64,
         hash: u64,
@@ -308,7 +309,7 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
             let kind = reader.u8("kind of documents")?;
             Piece::Documents(kind, reader.u64("version of documents")?)
         }
-        WATCH => {
+        WATCH | NAMED_WATCH => {
             let watcher = Watcher {
                 node: reader.u32("node of a watch")?,
                 incarnation: reader.u64("incarnation of a watch")?,
@@ -320,7 +321,12 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
             if key.is_none() && (table, hash) != (NO_TABLE, 0) {
                 return Err(Malformed::new("table of a watch"));
             }
-            Piece::Watch(watcher, key, since_ms)
+            let mut name = None;
+            if kind == NAMED_WATCH {
+                let len = reader.u8("length of a watched name")?;
+                name = Some(reader.take(len.into(), "watched name")?.into());
+            }
+            Piece::Watch(WatchEntry { watcher, key, name, since_ms })
         }
         NODE => Piece::Node {
             id: reader.u32("node")?,

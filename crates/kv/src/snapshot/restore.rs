@@ -171,11 +171,11 @@ impl StateBuilder {
                 let order = self.machine.state.keyspace.restore_databases(databases);
                 order.ok_or(Malformed::new("snapshot: databases"))?;
             }
-            Piece::Watch(watcher, key, since_ms) => {
-                if self.watches.since_ms(watcher).is_some_and(|known_ms| known_ms != since_ms) {
+            Piece::Watch(entry) => {
+                if self.watches.since_ms(entry.watcher).is_some_and(|ms| ms != entry.since_ms) {
                     return Err(Malformed::new("snapshot: time of a watch"));
                 }
-                self.watches.add(watcher, key, since_ms);
+                self.watches.add(entry);
             }
             Piece::Checkpoint { index: 0, hash: word } => {
                 let ahead_ms = word.checked_sub(1);

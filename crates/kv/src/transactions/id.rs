@@ -53,6 +53,48 @@ impl Watcher {
     }
 }
 
+/// The watch that a request asks a shard to check. The default stands for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WatchCheck {
+    /// The number that the client's node has given the watch.
+    pub number: u64,
+    /// The keys that the shard must have in the watch; 0 below feature level 2. So a watch fails if
+    /// a shard has dropped it, or a key has moved without it.
+    pub keys: usize,
+}
+
+impl WatchCheck {
+    /// The word of a request: `number`, or `number/keys`.
+    #[must_use]
+    pub fn to_word(self) -> String {
+        let Self { number, keys } = self;
+        if keys == 0 { number.to_string() } else { format!("{number}/{keys}") }
+    }
+
+    /// Parses the word at `at`.
+    pub(crate) fn of(args: Args<'_>, at: usize) -> Option<Self> {
+        let word = std::str::from_utf8(args.get(at)?).ok()?;
+        let (number, keys) = word.split_once('/').unwrap_or((word, "0"));
+        Some(Self { number: number.parse().ok()?, keys: keys.parse().ok()? })
+    }
+}
+
+/// A [`WatchCheck`] with the node that has sent it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CheckedWatch {
+    pub(crate) watcher: Watcher,
+    pub(crate) keys: usize,
+}
+
+impl CheckedWatch {
+    /// Parses the node behind the subcommand, and the check at `at`.
+    pub(crate) fn of(args: Args<'_>, at: usize) -> Option<Self> {
+        let (node, incarnation) = (number(args, 2)?.try_into().ok()?, number(args, 3)?);
+        let WatchCheck { number: client, keys } = WatchCheck::of(args, at)?;
+        Some(Self { watcher: Watcher { node, incarnation, client }, keys })
+    }
+}
+
 /// Parses the argument at `at` as a number.
 pub(crate) fn number(args: Args<'_>, at: usize) -> Option<u64> {
     std::str::from_utf8(args.get(at)?).ok()?.parse().ok()

@@ -12,8 +12,8 @@ mod lock_queue;
 mod outcomes;
 mod state;
 
-pub use id::TransactionId;
-pub(crate) use id::number;
+pub(crate) use id::{CheckedWatch, number};
+pub use id::{TransactionId, WatchCheck};
 pub(crate) use lock_queue::{LockQueue, LockSet, Place, Prepared, ReplayContext, State};
 pub(crate) use state::Transactions;
 

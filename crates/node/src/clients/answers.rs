@@ -237,13 +237,7 @@ impl Clients {
     }
 
     /// Delivers the final reply of a command that was executed in parts.
-    pub(crate) fn answer_combined(
-        &mut self,
-        cx: &Context,
-        conn: ConnId,
-        place: u64,
-        mut reply: &[u8],
-    ) {
+    pub(crate) fn answer_combined(&mut self, cx: &Context, conn: ConnId, place: u64, reply: &[u8]) {
         self.pubsub.on_final_reply(conn, place, reply);
         let Some(caller) = self.connections.get_mut(conn) else { return };
         if caller.client.is_replica()
@@ -258,10 +252,7 @@ impl Clients {
         if reply == KEYS_MOVED
             && let Some(command) = command.take()
         {
-            let Some(answer) = command.reply_after_move() else {
-                return self.connections.replan(conn, place, command);
-            };
-            reply = answer;
+            return self.connections.replan(conn, place, command);
         }
         caller.end_document_change();
         caller.client.resolve_session_change(place, reply);

@@ -256,7 +256,7 @@ fn check_node(
 #[cold]
 fn reject(caller: &mut Caller, spec: &'static Spec, error: &[u8]) -> Verdict {
     caller.client.reject(spec, error);
-    let ends_watch = spec.route == Route::Exec && !caller.client.watch.shards().is_empty();
+    let ends_watch = spec.route == Route::Exec && caller.client.watch.keys() > 0;
     if ends_watch { Verdict::WatchEnded } else { Verdict::Rejected }
 }
 

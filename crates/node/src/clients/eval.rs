@@ -89,7 +89,7 @@ impl Clients {
         let members = places.iter().map(|_| Member::Parts(1, None)).collect();
         let gather = Gather::of_batch(places[0], true, members, vec![Vec::new(); places.len()]);
         let client = WaitingClient::pause(&mut caller.client, conn, places, true);
-        self.submit_job(cx, shards, Job::awaited(client, calls, gather, Vec::new()));
+        self.submit_job(cx, shards, Job::awaited(client, calls, gather));
         next.flatten().map_or(Start::Done, Start::Next)
     }
 
@@ -187,12 +187,12 @@ impl Clients {
     }
 
     fn finish_job(&mut self, cx: &mut Context, finished: Finished) {
-        let Finished { conn, place, client, watched, replies, notes, messages } = finished;
+        let Finished { conn, place, client, replies, notes, messages } = finished;
         self.tracking.on_script_end(conn, &notes.calls);
         self.record_notes(conn, notes, cx.last_now);
         self.pubsub.publish(cx, &mut self.connections, messages);
         match client {
-            Some(client) => self.answer_waiting(cx, &client, &watched, &replies),
+            Some(client) => self.answer_waiting(cx, &client, &replies),
             None => self.answer_combined(cx, conn, place, &replies[0]),
         }
     }

@@ -81,8 +81,7 @@ impl Clients {
             if let Some(number) = caller.blocked_id() {
                 self.blocked.remove(cx, shards, number);
             }
-            let (watch, watched) = caller.client.watch.end();
-            self.requests.unwatch(cx, watch, &watched);
+            self.requests.unwatch(cx, &caller.client.watch.end().checks(cx));
             self.tracking.set_mode(cx, shards, &mut caller.client, None);
             self.sentinel.on_closed(conn);
             self.redis_replicas.on_closed(cx, &mut self.requests, conn);

@@ -1,7 +1,6 @@
 //! Starts `EXEC` and `WATCH` as [`exec`](super::exec) has planned them.
 
 use flotilla_kv::command::{Combine, Merge, Route};
-use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Queued, Start, Wait, WaitingClient};
@@ -16,14 +15,12 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
 
-/// A transaction that has started: its plan, and the client's watch, which has ended.
+/// A transaction that has started.
 struct Started {
     plan: ExecPlan,
     conn: ConnId,
     /// The place of the reply.
     place: u64,
-    watch: u64,
-    watched: Vec<ShardId>,
 }
 
 impl Clients {
@@ -54,12 +51,11 @@ impl Clients {
             self.connections.show_transaction(conn, cx.last_now);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        let place = caller.client.defer_with_command();
-        let (watch, watched) = caller.client.watch.end();
+        let place = caller.client.defer_exec();
         let mut queued = caller.client.queued().unwrap_or_default().iter();
         let publishes = queued.any(|it| matches!(it.spec.route, Route::Publish(_)));
-        let session = (plan.is_watched || publishes).then(|| caller.client.save_session());
-        let mut started = Started { plan, conn, place, watch, watched };
+        let session = (plan.is_watched() || publishes).then(|| caller.client.save_session());
+        let mut started = Started { plan, conn, place };
         let is_provisional = self.execute_local_members(cx, shards, cluster, &mut started);
         if let Some(session) = session.filter(|_| is_provisional)
             && let Some(caller) = self.connections.get_mut(conn)
@@ -75,8 +71,8 @@ impl Clients {
         let Some(caller) = self.connections.get(conn) else { return Start::Done };
         let requests = match plan_watch(cx, shards, &caller.client) {
             Ok(requests) => requests,
-            Err(refusal) => {
-                self.connections.reply(conn, &refusal);
+            Err(reply) => {
+                self.connections.reply(conn, &reply);
                 return Start::Done;
             }
         };
@@ -84,11 +80,13 @@ impl Clients {
             return Start::Wait(why);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        for request in &requests {
-            caller.client.note_watch(request.shard, request.positions.len());
-        }
-        let (place, merge) = (caller.client.defer_with_command(), Merge::Combine(Combine::AllOk));
+        let (place, merge) = (caller.client.defer_watch(), Merge::Combine(Combine::AllOk));
         let gather = Gather::new(place, true, merge, positions_of(&requests));
+        if requests.len() > 1 {
+            // If one shard refuses, all register their keys again: no later read may come first
+            // (P14).
+            self.connections.await_open_commands(conn);
+        }
         self.submit_gathered(cx, conn, Intent::Write, requests, gather);
         Start::Done
     }
@@ -96,8 +94,7 @@ impl Clients {
     /// Cancels a client's watches.
     pub(crate) fn end_watch(&mut self, cx: &Context, conn: ConnId) {
         if let Some(caller) = self.connections.get_mut(conn) {
-            let (watch, watched) = caller.client.watch.end();
-            self.requests.unwatch(cx, watch, &watched);
+            self.requests.unwatch(cx, &caller.client.watch.end().checks(cx));
         }
     }
 
@@ -133,7 +130,7 @@ impl Clients {
         cx: &mut Context,
         shards: &mut Shards,
         cluster: &mut Cluster,
-        Started { plan, conn, place, .. }: &mut Started,
+        Started { plan, conn, place }: &mut Started,
     ) -> bool {
         let Some(caller) = self.connections.get_mut(*conn) else { return false };
         let mut all = caller.client.take_queued();
@@ -155,7 +152,7 @@ impl Clients {
                 *member = Member::Answered(reply);
                 messages.push(message);
             } else if queued.spec.is_of_node() && !queued.spec.has_keys() {
-                is_provisional |= plan.is_watched;
+                is_provisional |= !plan.watch.is_empty();
                 let reply = self.answer_queued(cx, shards, cluster, *conn, queued.clone());
                 *member = Member::Answered(queued.reply.insert(reply).clone());
             }
@@ -184,11 +181,11 @@ impl Clients {
 
     /// Sends a transaction on its path.
     fn submit_transaction(&mut self, cx: &mut Context, shards: &Shards, started: Started) {
-        let Started { mut plan, conn, place, watch, watched } = started;
+        let Started { mut plan, conn, place } = started;
         let gather = plan.take_gather(place);
-        let ExecPlan { requests, path, is_write, .. } = plan;
+        let ExecPlan { requests, path, is_write, watch, .. } = plan;
         let Some(caller) = self.connections.get_mut(conn) else { return };
-        let mut pause = || WaitingClient {
+        let pause = || WaitingClient {
             watch,
             ..WaitingClient::pause(&mut caller.client, conn, vec![place], is_write)
         };
@@ -202,7 +199,7 @@ impl Clients {
                 self.submit_gathered(cx, conn, intent, requests, gather);
             }
             ExecPath::ShardWithScripts(scripts) => {
-                let job = Job::awaited(pause(), scripts.into_commands(requests), gather, watched);
+                let job = Job::awaited(pause(), scripts.into_commands(requests), gather);
                 self.submit_job(cx, shards, job);
             }
             ExecPath::CrossShardRead => {
@@ -210,7 +207,7 @@ impl Clients {
                 self.begin_cross_shard_read(cx, commands);
             }
             ExecPath::CrossShard => {
-                let commands = Commands::new(cx, pause(), requests, gather).watching(watched);
+                let commands = Commands::new(cx, pause(), requests, gather);
                 self.begin_cross_shard(cx, commands);
             }
         }

@@ -132,7 +132,7 @@ impl Clients {
         finished: impl IntoIterator<Item = FinishedChange>,
     ) {
         for FinishedChange { client, reply } in finished {
-            self.answer_waiting(cx, &client, &[], &[reply]);
+            self.answer_waiting(cx, &client, &[reply]);
         }
     }
 

@@ -1,7 +1,6 @@
 //! Passes commands, replies and timers to the coordinator, and carries out its effects.
 
 use flotilla_kv::command::{Merge, Spec};
-use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
 use crate::clients::connection::error_codes::is_refusal;
@@ -41,8 +40,8 @@ impl Clients {
 
     fn carry_out(&mut self, cx: &mut Context, effect: Effect) {
         match effect {
-            Effect::Reply { client, watched, replies } => {
-                self.answer_waiting(cx, &client, &watched, &replies);
+            Effect::Reply { client, replies } => {
+                self.answer_waiting(cx, &client, &replies);
             }
             Effect::Moved(result) => self.sharding.on_move_ended(cx, *result),
             Effect::Publish(messages) => self.pubsub.publish(cx, &mut self.connections, messages),
@@ -173,11 +172,13 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         client: &WaitingClient,
-        watched: &[ShardId],
+
         replies: &[impl AsRef<[u8]>],
     ) {
-        let WaitingClient { conn, ref places, watch, usual_bytes, is_write, .. } = *client;
-        self.requests.unwatch(cx, watch, watched);
+        let WaitingClient { conn, ref places, ref watch, usual_bytes, is_write, .. } = *client;
+        if replies[0].as_ref() != KEYS_MOVED {
+            self.requests.unwatch(cx, watch);
+        }
         self.pubsub.on_final_reply(conn, places[0], replies[0].as_ref());
         let blocked_id = self.connections.get(conn).and_then(Caller::blocked_id);
         if self.blocked.take_reply(blocked_id, replies[0].as_ref()) {

@@ -121,7 +121,7 @@ impl Clients {
         let has_lease = documents.is_current();
         match call(blocked, &mut Env { cx, shards, requests, connections, has_lease }) {
             None => {}
-            Some(Outcome::Reply(client, reply)) => self.answer_waiting(cx, &client, &[], &[reply]),
+            Some(Outcome::Reply(client, reply)) => self.answer_waiting(cx, &client, &[reply]),
             Some(Outcome::CrossShard(client, request)) => {
                 let gather = Gather::of_request(client.places[0], client.is_write);
                 let requests = RequestList::from_iter([request]);

@@ -4,7 +4,7 @@ use flotilla_kv::execute::home_call::HomeCall;
 use flotilla_kv::execute::lending::{self, Loan};
 use flotilla_kv::{
     Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Origin, TABLE_VERSION, TransactionId,
-    WHOLE_SHARD,
+    WHOLE_SHARD, WatchCheck,
 };
 use flotilla_raft::{Entry, EntryKind, Payload, Term};
 use flotilla_shard::{Layout, NodeId, StorageId, slot_of};
@@ -109,7 +109,10 @@ impl Logs {
     }
 
     fn prepare(&mut self, id: TransactionId, shard: u32, primary: u32, args: ArgsBuf) -> Vec<u8> {
-        self.append(shard, &[commands::hold(id, ShardId(primary), Locking::Wait, 0), args])
+        self.append(
+            shard,
+            &[commands::hold(id, ShardId(primary), Locking::Wait, WatchCheck::default()), args],
+        )
     }
 
     /// Moves 10 from each secondary to the primary: two entries in each shard.
@@ -124,7 +127,7 @@ impl Logs {
 
     fn commit(&mut self, id: TransactionId, secondaries: &[u32], primary: u32, args: ArgsBuf) {
         let shards: Vec<_> = secondaries.iter().copied().map(ShardId).collect();
-        self.append(primary, &[commands::run(id, 0, &shards), args]);
+        self.append(primary, &[commands::run(id, WatchCheck::default(), &shards), args]);
         for shard in secondaries {
             self.append(*shard, &[commands::finish(id, true)]);
         }
@@ -379,7 +382,10 @@ fn a_commit_that_a_later_leader_has_replaced_is_cut_off() {
     let mut logs = Logs::new();
     let id = logs.begin();
     logs.prepare(id, 1, 2, logs.command(1, "DECRBY 10"));
-    logs.append(2, &[commands::run(id, 0, &[ShardId(1)]), logs.command(2, "INCRBY 10")]);
+    logs.append(
+        2,
+        &[commands::run(id, WatchCheck::default(), &[ShardId(1)]), logs.command(2, "INCRBY 10")],
+    );
     logs.append(1, &[commands::finish(id, false)]);
     assert_eq!(logs.salvage([3, 2, 1]).whole(), [100; 3]);
 }
@@ -410,7 +416,7 @@ fn a_lender_gets_the_values_that_its_home_has_kept() {
             id,
             home: 2,
             waits: true,
-            watch: 0,
+            watch: WatchCheck::default(),
             is_watched: false,
             is_long: false,
             parcels: vec![(1, &parcel)],

@@ -63,8 +63,8 @@ struct Connection {
     watch: Option<u64>,
     /// The lowest clock of a shard when that watch began, milliseconds.
     watch_clock_ms: u64,
-    /// The epoch of its node's slot map when the watch was sent.
-    watch_epoch: u64,
+    /// Whether the watch began below feature level 2, and so cannot follow a key that moves.
+    is_watch_old: bool,
     /// Whether a failed command has left unknown which keys are watched.
     is_watch_unknown: bool,
 }
@@ -72,8 +72,6 @@ struct Connection {
 /// A call without all its replies.
 #[derive(Debug)]
 struct Pending {
-    /// The epoch of the node's slot map when the call was sent.
-    map_epoch: u64,
     call: Call,
     number: u64,
     generation: usize,
@@ -299,10 +297,7 @@ impl Sessions {
             process => process.as_ref().map_or(0, |process| process.node.level()),
         };
         let (clock_ms, replies) = (cluster.checkers.shard_clocks.bounds_ms().0, Vec::new());
-        let map = cluster.node_at(connection.machine).and_then(|node| node.slot_maps().next());
-        let map_epoch = map.map_or(0, flotilla_shard::SlotMap::epoch);
-        let pending =
-            Pending { map_epoch, call, number, generation, sent, clock_ms, level, replies };
+        let pending = Pending { call, number, generation, sent, clock_ms, level, replies };
         connection.waiting.push_back(pending);
     }
 

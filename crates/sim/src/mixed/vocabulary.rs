@@ -28,7 +28,7 @@ const EXCLUDED: [(&str, &str); 8] = [
     (
         "flotilla|attempt flotilla|close flotilla|documents flotilla|eval flotilla|finish \
          flotilla|hold flotilla|mark flotilla|resolve flotilla|run flotilla|untouched \
-         flotilla|unwatch flotilla|watch flotilla|watchmore flotilla|versions",
+         flotilla|unwatch flotilla|watch flotilla|versions",
         "nodes send these to each other",
     ),
 ];

@@ -2,6 +2,7 @@
 
 mod backups;
 mod groups;
+mod watches;
 
 use std::collections::BTreeSet;
 use std::thread;

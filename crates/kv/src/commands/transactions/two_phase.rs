@@ -6,8 +6,7 @@ use crate::execute::home_call::is_home_call;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 use crate::feed::Tag;
 use crate::hashing::hash_words;
-use crate::keyspace::Watcher;
-use crate::transactions::{TransactionId, number};
+use crate::transactions::{CheckedWatch, TransactionId, number};
 use flotilla_resp::encode;
 
 /// The reply to a request of a transaction that was aborted.
@@ -28,7 +27,7 @@ pub(crate) struct Hold {
     /// Whether the keys join those that the transaction has locked here before.
     pub(crate) extends: bool,
     /// The client, if the client watches keys in this shard.
-    pub(crate) watcher: Option<Watcher>,
+    pub(crate) watcher: Option<CheckedWatch>,
 }
 
 impl Hold {
@@ -78,14 +77,12 @@ pub(crate) fn begun_by(args: Args<'_>) -> Option<TransactionId> {
 }
 
 /// The client whose watch a command checks.
-pub(crate) fn watcher_in(args: Args<'_>) -> Option<Watcher> {
+pub(crate) fn watcher_in(args: Args<'_>) -> Option<CheckedWatch> {
     if is_subcommand(args, b"untouched") {
-        return Watcher::of(args);
+        return CheckedWatch::of(args, 4);
     }
     let client = if is_subcommand(args, b"run") { 5 } else { 7 };
-    let TransactionId { node, incarnation, .. } = begun_by(args)?;
-    let client = number(args, client).filter(|client| *client > 0)?;
-    Some(Watcher { node, incarnation, client })
+    begun_by(args).and_then(|_| CheckedWatch::of(args, client)).filter(|it| it.watcher.client > 0)
 }
 
 /// `HOLD` and `FINISH`: only replies, since the machine updates the lock queue for them.
@@ -124,9 +121,9 @@ pub(crate) fn run(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fai
 /// `FLOTILLA ATTEMPT node incarnation client`: lets all joined commands run, unless a key that the
 /// client watches in this shard has changed. The watch stays in place.
 pub(crate) fn attempt(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let watcher = Watcher::of(call.args).ok_or(INVALID_ID)?;
-    let watches = watcher.client > 0;
-    if watches && call.state.keyspace.untouched(watcher, call.scope.now_ms).is_none() {
+    let watch = CheckedWatch::of(call.args, 4).ok_or(INVALID_ID)?;
+    let watches = watch.watcher.client > 0;
+    if watches && call.state.keyspace.untouched(watch, call.scope.now_ms).is_none() {
         call.state.context.is_aborted = true;
         encode::null(out);
     } else {

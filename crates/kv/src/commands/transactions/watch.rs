@@ -3,26 +3,18 @@
 
 use crate::execute::{Failure, Lookup, WriteCall};
 use crate::keyspace::Watcher;
+use crate::transactions::CheckedWatch;
 use flotilla_resp::encode;
+use flotilla_shard::LEVEL_2;
 
 /// `FLOTILLA WATCH node incarnation client key [key ...]`
 pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
+    let may_move = call.state.context.level >= LEVEL_2;
     for key in call.args.iter().skip(5) {
         let at = call.table_of(key);
         call.state.keyspace.purge_key(at, key, call.state.expiry_clock(call.scope.now_ms));
-        call.state.keyspace.watch(watcher, at, key, call.scope.now_ms);
-    }
-    encode::ok(out);
-    Ok(())
-}
-
-/// `FLOTILLA WATCHMORE node incarnation client key [key ...]`: adds keys to a watch. A watch that
-/// the shard has dropped must not begin anew without its earlier keys.
-pub(crate) fn watch_more(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let watcher = watcher(call)?;
-    if call.state.keyspace.watches().and_then(|watches| watches.since_ms(watcher)).is_some() {
-        return watch(call, out);
+        call.state.keyspace.watch(watcher, (at, key), may_move, call.scope.now_ms);
     }
     encode::ok(out);
     Ok(())
@@ -31,7 +23,7 @@ pub(crate) fn watch_more(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<
 /// `FLOTILLA UNWATCH node incarnation client`
 pub(crate) fn unwatch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
-    call.state.keyspace.unwatch(watcher, call.scope.now_ms);
+    call.state.keyspace.unwatch(watcher);
     encode::ok(out);
     Ok(())
 }
@@ -39,8 +31,10 @@ pub(crate) fn unwatch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(),
 /// `FLOTILLA UNTOUCHED node incarnation client`: ends a watch, and answers null if one of its keys
 /// was touched. The joined commands are then skipped.
 pub(crate) fn untouched(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let watcher = watcher(call)?;
-    if call.state.keyspace.unwatch(watcher, call.scope.now_ms) {
+    let watch = CheckedWatch::of(call.args, 4).ok_or(Failure::NotInteger)?;
+    let is_untouched = call.state.keyspace.untouched(watch, call.scope.now_ms).is_some();
+    call.state.keyspace.unwatch(watch.watcher);
+    if is_untouched {
         encode::ok(out);
     } else {
         call.state.context.is_aborted = true;

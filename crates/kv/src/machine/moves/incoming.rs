@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use flotilla_resp::parse_value;
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::sharding::from_json;
+use flotilla_shard::{LEVEL_2, SLOTS, slot_of};
 
 use crate::args::{Args, ArgsBuf};
 use crate::feed::{Tag, take_item};
 use crate::hashing::chain;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{DATABASES, Keyspace, MovingWatch};
 use crate::machine::FREED_PER_ENTRY;
 use crate::moves::from_word;
 use crate::scope::{Scope, SlotSet};
@@ -30,13 +31,21 @@ pub(super) struct Incoming {
     loader: KeyLoader,
     /// The sender's clock and its offset, while the copy has the sums of the locked sender.
     verified_at: Option<(u64, u64)>,
+    watches: Vec<MovingWatch>,
 }
 
 impl Incoming {
     pub(super) fn new(hash_seed: u64) -> Self {
         let (mut state, loader) = (ShardState::new(hash_seed), KeyLoader::new(hash_seed));
         state.set_level(LEVEL_2);
-        Self { pieces: Vec::new(), digest: 0, state, loader, verified_at: None }
+        Self {
+            pieces: Vec::new(),
+            digest: 0,
+            state,
+            loader,
+            verified_at: None,
+            watches: Vec::new(),
+        }
     }
 
     /// Applies the next piece. Returns false if it is malformed, or has other sums than the copy.
@@ -48,9 +57,15 @@ impl Incoming {
             .all(|(tag, words)| self.apply(tag, words).is_some())
     }
 
+    /// Adds the keys and their watches to the shard.
+    pub(super) fn commit_into(mut self, keyspace: &mut Keyspace, now_ms: u64) {
+        let watches = std::mem::take(&mut self.watches);
+        keyspace.adopt(self.into_keys(now_ms, keyspace.ahead_ms), watches, now_ms);
+    }
+
     /// The keys, with their times on the receiver's clock. Whatever had expired at the sender has
     /// expired there too, even if that clock is behind.
-    pub(super) fn into_keys(mut self, now_ms: u64, ahead_ms: u64) -> Keyspace {
+    fn into_keys(mut self, now_ms: u64, ahead_ms: u64) -> Keyspace {
         let (sent_ms, sent_ahead_ms) = self.verified_at.expect("only a verified copy is adopted");
         let convert = |at_ms: u64| {
             let shifted = at_ms.saturating_add(ahead_ms).saturating_sub(sent_ahead_ms).max(1);
@@ -129,6 +144,9 @@ impl Incoming {
             }
             _ => {
                 let [count, digest, now_ms, ahead_ms] = from_word(first)?;
+                self.watches = words.get(1).and_then(from_json).unwrap_or_default();
+                self.watches
+                    .retain(|(_, slot, database, ..)| slot.0 < SLOTS && *database < DATABASES);
                 let is_equal = (count, digest) == (keyspace.len(), keyspace.digest());
                 self.verified_at = Some(is_equal.then_some((now_ms, ahead_ms))?);
             }

@@ -48,7 +48,12 @@ impl Machine {
                 if page[0] == Progress::CaughtUp as u8 && is_switching(&self.state) {
                     let (count, digest) = keyspace.sums_of(keys);
                     let sums = to_word([count, digest, self.clock_ms, keyspace.ahead_ms]);
-                    push_item(Tag::End, 0, &[&sums], &mut page);
+                    push_item(
+                        Tag::End,
+                        0,
+                        &[&sums, &to_json(&keyspace.watches_of(keys))],
+                        &mut page,
+                    );
                 }
                 Some(page)
             }

@@ -8,7 +8,6 @@ use flotilla_kv::command::Spec;
 use flotilla_raft::Time;
 use flotilla_resp::limits::{ARGUMENTS_MAX, INLINE_BYTES_MAX};
 use flotilla_resp::{Limits, RequestDecoder};
-use flotilla_shard::ShardId;
 
 use super::replies::{Encoding, Replies};
 use super::replying::EXPECTED_INITIAL_BYTES;
@@ -141,11 +140,6 @@ impl Client {
     /// The number of bytes in the driver's send buffer.
     pub(crate) fn unsent(&self) -> usize {
         self.unsent
-    }
-
-    /// Records that the client watches `keys` more keys in `shard`.
-    pub(crate) fn note_watch(&mut self, shard: ShardId, keys: usize) {
-        self.watch.add(shard, keys, self.last_input_at);
     }
 
     /// The client's id, as in `CLIENT ID`.

@@ -96,3 +96,4 @@ pub(crate) use subscriptions::{Subscription, Subscriptions};
 pub(crate) use tracking_mode::{TrackedKeys, TrackingMode};
 pub(crate) use transaction::Queued;
 pub(crate) use waiting_client::WaitingClient;
+pub(crate) use watch::WatchChecks;

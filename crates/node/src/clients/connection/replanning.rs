@@ -140,7 +140,7 @@ impl Connections {
             } else {
                 Transaction::Closed
             },
-            watch: Watch::new(conn.0),
+            watch: command.watch.take().map_or_else(|| Watch::new(conn.0), |watch| *watch),
             encoding: (tail.encoding, 0),
         };
         current.swap_with(client);
@@ -157,6 +157,7 @@ impl Connections {
         caller.wait(why.unwrap_or(Wait::Replies));
         if !has_started {
             (command.args, command.queued) = (current.args, current.transaction.take());
+            command.watch = Some(Box::new(current.watch));
             self.replanning.entry(conn).or_default().refused.insert(place, command);
         } else if !caller.client.replies.is_waiting(place) {
             // The new plan has answered the command at once, with an error.

@@ -1,13 +1,12 @@
 //! The copy of a command that runs in parts: for the slow log, for finding groups of keys, and to
 //! plan the command again if its keys move.
 
-use flotilla_kv::command::{Route, entry_of};
 use flotilla_kv::{Args, ArgsBuf};
-use flotilla_resp::encode;
 
 use super::Client;
 use super::identity::Identity;
 use super::transaction::Queued;
+use super::watch::Watch;
 use crate::clients::stats::timing::{line_of, shortened};
 
 /// The slow log shows at most this many commands of a transaction.
@@ -20,7 +19,8 @@ pub(crate) struct StartedCommand {
     /// The commands of an `EXEC`.
     pub(super) queued: Vec<Queued>,
     pub(super) identity: Identity,
-    is_watched: bool,
+    /// The watch that a `WATCH` or an `EXEC` has found.
+    pub(super) watch: Option<Box<Watch>>,
 }
 
 impl StartedCommand {
@@ -32,16 +32,6 @@ impl StartedCommand {
 
     pub(crate) fn is_transaction(&self) -> bool {
         !self.queued.is_empty()
-    }
-
-    /// The reply to a refused command that is not planned again. A move ends the watches of its
-    /// shards, so the transaction of such a watch fails.
-    pub(crate) fn reply_after_move(&self) -> Option<&'static [u8]> {
-        match entry_of(self.args.as_args())?.route {
-            Route::Watch => Some(encode::OK),
-            Route::Exec if self.is_watched => Some(b"_\r\n"),
-            _ => None,
-        }
     }
 
     /// The command as the slow log shows it.
@@ -60,8 +50,25 @@ impl StartedCommand {
 impl Client {
     /// Like `defer`, and stores a copy of the command for [`Client::take_command`].
     pub(crate) fn defer_with_command(&mut self) -> u64 {
-        let place = self.defer();
-        self.replies.store_command(place, self.started(self.args().into()));
+        self.defer_with_watch(None)
+    }
+
+    /// Like `defer_with_command` for `WATCH`, and adds its keys to the watch.
+    pub(crate) fn defer_watch(&mut self) -> u64 {
+        let before = self.watch.add(self.args.as_args(), self.last_input_at);
+        self.defer_with_watch(Some(before))
+    }
+
+    /// Like `defer_with_command` for `EXEC`, and ends the watch.
+    pub(crate) fn defer_exec(&mut self) -> u64 {
+        let watch = Some(self.watch.end()).filter(|watch| watch.keys() > 0);
+        self.defer_with_watch(watch)
+    }
+
+    fn defer_with_watch(&mut self, watch: Option<Watch>) -> u64 {
+        let (place, watch) = (self.defer(), watch.map(Box::new));
+        self.replies
+            .store_command(place, StartedCommand { watch, ..self.started(self.args().into()) });
         place
     }
 
@@ -79,7 +86,7 @@ impl Client {
 
     /// A command of this client with these arguments.
     pub(crate) fn started(&self, args: ArgsBuf) -> StartedCommand {
-        let (identity, is_watched) = (self.session.identity.clone(), self.watch.keys() > 0);
-        StartedCommand { args, queued: Vec::new(), identity, is_watched }
+        let identity = self.session.identity.clone();
+        StartedCommand { args, queued: Vec::new(), identity, watch: None }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flotilla_access::User;
 
-use super::Client;
+use super::{Client, WatchChecks};
 use crate::event::ConnId;
 
 /// A client that waits for a transaction, a script or a key.
@@ -14,8 +14,8 @@ pub(crate) struct WaitingClient {
     pub(crate) conn: ConnId,
     /// The places in the reply queue, one per command of the batch.
     pub(crate) places: Vec<u64>,
-    /// The number of the watch that the transaction checks, if the client watches keys.
-    pub(crate) watch: u64,
+    /// The checks of the client's watch, on which the transaction depends.
+    pub(crate) watch: WatchChecks,
     /// The expected reply size to restore afterwards, bytes.
     pub(crate) usual_bytes: usize,
     /// Whether the transaction writes.
@@ -33,6 +33,6 @@ impl WaitingClient {
         is_write: bool,
     ) -> Self {
         let (usual_bytes, user) = (client.pause_pipeline(), Arc::clone(client.user()));
-        Self { conn, places, watch: 0, usual_bytes, is_write, user }
+        Self { conn, places, watch: WatchChecks::new(), usual_bytes, is_write, user }
     }
 }

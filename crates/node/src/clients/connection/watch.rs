@@ -1,48 +1,64 @@
-//! The keys that a client watches (`WATCH`), as far as its node knows them. The shards keep the
-//! keys themselves (P8).
+//! The keys that a client watches (`WATCH`). Their shards notice changes (P8); the node keeps the
+//! names, since keys may move before `EXEC` (P14).
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_kv::{Args, WatchCheck};
 use flotilla_raft::Time;
-use flotilla_shard::ShardId;
+use flotilla_shard::{LEVEL_2, ShardId, slot_of};
 
-use crate::limits::WATCH_AGE_MAX_MICROS;
+use crate::context::Context;
+use crate::limits::{WATCH_AGE_MAX_MICROS, WATCHED_BYTES_MAX};
 
 /// A watch's number has its client's id in this many low bits, and a counter above them.
 const CLIENT_BITS: u32 = 40;
+/// The memory of a watched key besides its name, bytes.
+const KEY_BYTES: usize = 64;
 
 /// A client's current or next watch.
 #[derive(Debug)]
 pub(crate) struct Watch {
     number: u64,
-    shards: Vec<ShardId>,
-    keys: usize,
+    /// The database and the name of each key.
+    keys: BTreeSet<(u8, Vec<u8>)>,
+    bytes: usize,
     since: Time,
 }
 
+/// The checks of one watch, by the shards that have its keys.
+pub(crate) type WatchChecks = BTreeMap<ShardId, WatchCheck>;
+
 impl Watch {
-    /// The first watch of the client with this id.
-    pub(super) fn new(client_id: u64) -> Self {
-        Self { number: client_id, shards: Vec::new(), keys: 0, since: Time(0) }
+    /// A watch without keys. A client's first watch has the client's id as its number.
+    pub(super) fn new(number: u64) -> Self {
+        Self { number, keys: BTreeSet::new(), bytes: 0, since: Time(0) }
     }
 
-    /// Records `keys` more keys in `shard`.
-    pub(super) fn add(&mut self, shard: ShardId, keys: usize, now: Time) {
-        if self.keys == 0 {
+    /// Whether the keys of a `WATCH` stay within the limit.
+    pub(crate) fn has_room_for(&self, args: Args<'_>) -> bool {
+        self.bytes + args.bytes().len() + args.len() * KEY_BYTES <= WATCHED_BYTES_MAX
+    }
+
+    /// Adds the keys of a `WATCH`. Returns the watch with which that command can start again.
+    pub(super) fn add(&mut self, args: Args<'_>, now: Time) -> Self {
+        if self.keys.is_empty() {
             self.since = now;
         }
-        self.keys += keys;
-        if !self.shards.contains(&shard) {
-            self.shards.push(shard);
+        let mut before = Self::new(self.number);
+        let keys = args.iter().skip(1).map(|key| (args.database(), key.to_vec()));
+        before.keys.extend(keys.clone().filter(|key| self.keys.contains(key)));
+        for key in keys {
+            let bytes = key.1.len() + KEY_BYTES;
+            self.bytes += if self.keys.insert(key) { bytes } else { 0 };
         }
+        before
     }
 
-    /// Ends the watch, and returns its number and its shards. The next watch gets another number,
-    /// since a shard that misses the end keeps this watch.
-    pub(crate) fn end(&mut self) -> (u64, Vec<ShardId>) {
-        let number = self.number;
-        if std::mem::take(&mut self.keys) > 0 {
-            self.number = (number + (1 << CLIENT_BITS)) & i64::MAX.unsigned_abs();
-        }
-        (number, std::mem::take(&mut self.shards))
+    /// Ends the watch, and returns it. The next watch gets another number, since a shard that
+    /// misses the end keeps this watch.
+    pub(crate) fn end(&mut self) -> Self {
+        let step = u64::from(!self.keys.is_empty()) << CLIENT_BITS;
+        std::mem::replace(self, Self::new((self.number + step) & i64::MAX.unsigned_abs()))
     }
 
     /// The number by which the shards know the watch.
@@ -50,18 +66,30 @@ impl Watch {
         self.number
     }
 
-    /// The shards with watched keys.
-    pub(crate) fn shards(&self) -> &[ShardId] {
-        &self.shards
+    /// The checks under the node's present map.
+    pub(crate) fn checks(&self, cx: &Context) -> WatchChecks {
+        let mut checks = WatchChecks::new();
+        for shard in
+            self.keys.iter().filter_map(|(_, key)| cx.map.as_ref()?.owner_in(slot_of(key), key))
+        {
+            let check = checks.entry(shard).or_insert(WatchCheck { number: self.number, keys: 0 });
+            check.keys += usize::from(cx.level >= LEVEL_2);
+        }
+        checks
+    }
+
+    /// Whether a key is watched.
+    pub(crate) fn contains(&self, database: u8, key: &[u8]) -> bool {
+        self.keys.contains(&(database, key.to_vec()))
     }
 
     /// The number of watched keys.
     pub(crate) fn keys(&self) -> usize {
-        self.keys
+        self.keys.len()
     }
 
     /// Whether the shards may have dropped the watch by now. The keys then count as modified.
     pub(crate) fn is_too_old(&self, now: Time) -> bool {
-        self.keys > 0 && now.since(self.since) > WATCH_AGE_MAX_MICROS
+        !self.keys.is_empty() && now.since(self.since) > WATCH_AGE_MAX_MICROS
     }
 }

@@ -1,15 +1,15 @@
 //! A client's commands on their way through the coordinator, with the state that outlives a retry.
 
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::scripts::{declared_keys, key_in_other_database};
+use flotilla_kv::{ArgsBuf, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use super::gather::Gather;
 use super::home::HomeHistory;
 use super::sharing::Sharing;
-use crate::clients::connection::WaitingClient;
+use crate::clients::connection::{WaitingClient, WatchChecks};
 use crate::clients::requests::{Request, RequestList};
 use crate::context::Context;
 
@@ -21,8 +21,6 @@ pub(crate) type Answers = Vec<(ArgsBuf, Vec<u8>)>;
 pub(crate) struct Commands {
     pub(super) client: WaitingClient,
     pub(super) requests: RequestList,
-    /// The shards in which the client watches keys.
-    pub(super) watched: Vec<ShardId>,
     pub(super) gather: Gather,
     /// The epoch of the slot map by which the requests were planned.
     pub(super) map_epoch: u64,
@@ -64,7 +62,6 @@ impl Commands {
         Self {
             client,
             requests,
-            watched: Vec::new(),
             gather,
             deadline: cx.request_deadline(),
             map_epoch: cx.map_epoch(),
@@ -75,11 +72,6 @@ impl Commands {
             riders: Vec::new(),
             expects_element: false,
         }
-    }
-
-    /// Makes the commands depend on the client's watches in these shards.
-    pub(crate) fn watching(self, watched: Vec<ShardId>) -> Self {
-        Self { watched, ..self }
     }
 
     /// Lets the scripts use these undeclared keys, each with its database.
@@ -142,16 +134,16 @@ impl Commands {
         self.deadline.since(cx.last_now.time) >= cx.deadline_slack()
     }
 
-    /// The number of the watch that `shard` must check, or 0.
-    pub(super) fn watch_in(&self, shard: ShardId) -> u64 {
-        if self.watched.contains(&shard) { self.client.watch } else { 0 }
+    /// The watch that `shard` must check.
+    pub(super) fn watch_in(&self, shard: ShardId) -> WatchCheck {
+        self.client.watch.get(&shard).copied().unwrap_or_default()
     }
 }
 
 /// The shards of the requests and the watches, sorted and without duplicates.
-pub(crate) fn shards_of(requests: &[Request], watched: &[ShardId]) -> Vec<ShardId> {
+pub(crate) fn shards_of(requests: &[Request], watch: &WatchChecks) -> Vec<ShardId> {
     let mut shards: Vec<ShardId> = requests.iter().map(|request| request.shard).collect();
-    shards.extend(watched);
+    shards.extend(watch.keys());
     shards.sort_unstable();
     shards.dedup();
     shards

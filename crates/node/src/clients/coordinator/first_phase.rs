@@ -10,7 +10,7 @@
 //! coordinator releases all locks, and the next attempt asks one shard at a time, ascending.
 
 use flotilla_kv::execute::home_call::Parcels;
-use flotilla_kv::{ArgsBuf, TransactionId};
+use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
 use flotilla_shard::ShardId;
 
 use super::second_phase::{Decision, SecondPhase};
@@ -186,13 +186,13 @@ impl FirstPhase {
             .with_results(self.results.clone())
     }
 
-    /// The `HOLD` command, which also checks the watch with this number unless that is 0.
-    pub(super) fn hold(&self, watch: u64) -> ArgsBuf {
+    /// The `HOLD` command, which also checks a watch.
+    pub(super) fn hold(&self, watch: WatchCheck) -> ArgsBuf {
         commands::hold(self.id, self.primary, self.locking, watch)
     }
 
-    /// The `RUN` command, which also checks the watch with this number unless that is 0.
-    pub(super) fn run(&self, watch: u64) -> ArgsBuf {
+    /// The `RUN` command, which also checks a watch.
+    pub(super) fn run(&self, watch: WatchCheck) -> ArgsBuf {
         commands::run(self.id, watch, &self.secondaries)
     }
 

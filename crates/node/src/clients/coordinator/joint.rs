@@ -109,7 +109,8 @@ impl Coordinator {
         self.send_last_commit(io);
         for waiting in std::mem::take(&mut self.joining.waiting).into_values() {
             let is_cut_off = |commands: &Commands| {
-                io.unreachable_among(&shards_of(&commands.requests, &[])).is_some()
+                io.unreachable_among(&shards_of(&commands.requests, &commands.client.watch))
+                    .is_some()
             };
             let (cut_off, mut members): (Vec<_>, Vec<_>) =
                 waiting.into_iter().partition(is_cut_off);

@@ -125,9 +125,8 @@ pub(crate) struct CoordinatorIo<'a> {
 /// Work that the coordinator leaves to its caller.
 #[derive(Debug)]
 pub(crate) enum Effect {
-    /// Answer a client, and cancel its watches in these shards. A single reply answers every
-    /// command of a batch.
-    Reply { client: WaitingClient, watched: Vec<ShardId>, replies: Vec<Vec<u8>> },
+    /// Answer a client, and cancel its watch. A single reply answers every command of a batch.
+    Reply { client: WaitingClient, replies: Vec<Vec<u8>> },
     /// Record the end of a move of keys.
     Moved(Box<MoveResult>),
     /// Publish the messages of committed scripts.
@@ -145,7 +144,7 @@ impl Coordinator {
         if let Some(parts) = map.and_then(|map| split_xread(&commands.requests, map)) {
             commands.gather.split_only_request(parts.len(), Merge::Streams);
             commands.requests = parts;
-            if commands.watched.is_empty() {
+            if commands.client.watch.is_empty() {
                 return self.begin_read(io, commands);
             }
         }
@@ -249,9 +248,9 @@ impl Coordinator {
 impl CoordinatorIo<'_> {
     /// Answers the client of these commands, one reply for each command.
     fn answer(&mut self, commands: Commands, replies: Vec<Vec<u8>>) {
-        let Commands { client, watched, sharing, .. } = commands;
+        let Commands { client, sharing, .. } = commands;
         self.ended.extend(sharing);
-        self.effects.push(Effect::Reply { client, watched, replies });
+        self.effects.push(Effect::Reply { client, replies });
     }
 
     /// Answers each of these commands and of their riders with the same error.

@@ -101,8 +101,7 @@ impl Scan {
 
     /// Sends the client its page, or an error.
     fn answer(self, io: &mut CoordinatorIo<'_>, reply: Vec<u8>) {
-        let (client, watched, replies) = (self.client, Vec::new(), vec![reply]);
-        io.effects.push(Effect::Reply { client, watched, replies });
+        io.effects.push(Effect::Reply { client: self.client, replies: vec![reply] });
     }
 
     /// Takes the replies of a complete round, as one reply.

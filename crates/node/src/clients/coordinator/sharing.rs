@@ -41,7 +41,7 @@ impl Sharing {
     fn of(commands: &Commands, level: u8) -> Option<Self> {
         let requests = &commands.requests;
         let bytes: usize = requests.iter().map(|it| it.args().bytes().len()).sum();
-        if !commands.watched.is_empty()
+        if !commands.client.watch.is_empty()
             || requests.len() > OWN_REQUESTS_MAX
             || bytes > OWN_BYTES_MAX
         {

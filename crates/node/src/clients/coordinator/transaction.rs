@@ -41,13 +41,10 @@ pub(super) struct Results {
 impl Transaction {
     pub(super) fn new(
         attempt: FirstPhase,
-        mut commands: Commands,
+        commands: Commands,
         parts: Vec<(u32, Request)>,
         results: Option<Results>,
     ) -> Self {
-        // The watches end in the order of the participants.
-        let watched = attempt.participants().filter(|shard| commands.watched.contains(shard));
-        commands.watched = watched.collect();
         Self { attempt, commands, parts, results, is_joint: false }
     }
 
@@ -114,7 +111,7 @@ fn take_parts(commands: &mut Commands) -> Vec<(u32, Request)> {
 impl Coordinator {
     /// Begins a transaction in which each shard executes its own commands.
     pub(super) fn begin_split(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
-        let shards = shards_of(&commands.requests, &commands.watched);
+        let shards = shards_of(&commands.requests, &commands.client.watch);
         if let Some(shard) = io.unreachable_among(&shards) {
             return self.delay(io, shard, commands, Self::begin_split);
         }

@@ -5,7 +5,7 @@
 //! ends with `end` in both shards, whose reply alone says whether the move has happened.
 
 use flotilla_kv::moves::{self, COPY_DIFFERS, Progress};
-use flotilla_kv::{ArgsBuf, WHOLE_SHARD};
+use flotilla_kv::{ArgsBuf, WHOLE_SHARD, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 use flotilla_shard::sharding::Move;
@@ -137,7 +137,7 @@ impl Transfer {
             Some((attempt, _)) if is_last => {
                 // From here on, only the receiver can end the transaction.
                 self.due_at = Time::NEVER;
-                let requests = [attempt.run(0), moves::adopt(*number)];
+                let requests = [attempt.run(WatchCheck::default()), moves::adopt(*number)];
                 self.send(io, (Stage::Switch, *to), requests);
             }
             // A backup pauses the nodes so that all transactions end (P25).
@@ -161,7 +161,8 @@ impl Transfer {
     fn take_step(&mut self, io: &mut CoordinatorIo<'_>, step: &Step<'_>) -> bool {
         match (step, &self.switch) {
             (Step::Lock(shards), Some((attempt, _))) => {
-                let requests = [attempt.hold(0), moves::hold(self.result.planned.number)];
+                let requests =
+                    [attempt.hold(WatchCheck::default()), moves::hold(self.result.planned.number)];
                 self.send(io, (Stage::Switch, shards[0]), requests);
             }
             (Step::Locked, _) => self.read_page(io),

@@ -18,7 +18,7 @@ use flotilla_shard::{LEVEL_2, ShardId};
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::error_codes::is_refusal;
-use crate::clients::connection::{Client, Queued};
+use crate::clients::connection::{Client, Queued, WatchChecks};
 use crate::clients::coordinator::gather::{Gather, Member};
 use crate::clients::coordinator::scan::count_of;
 use crate::clients::coordinator::shards_of;
@@ -59,8 +59,7 @@ pub(super) struct ExecPlan {
     pub(super) path: ExecPath,
     /// Whether the transaction needs the shards' logs.
     pub(super) is_write: bool,
-    /// Whether the client watches keys.
-    pub(super) is_watched: bool,
+    pub(super) watch: WatchChecks,
 }
 
 /// The way in which a transaction runs.
@@ -78,11 +77,16 @@ pub(super) enum ExecPath {
 }
 
 impl ExecPlan {
+    /// Whether the client watches keys.
+    pub(super) fn is_watched(&self) -> bool {
+        !self.watch.is_empty()
+    }
+
     /// Whether the client's earlier commands must have their replies first.
     pub(super) fn needs_idle_client(&self, cx: &Context) -> bool {
         // A `WATCH` may still wait for the locks of a transaction over several shards, or behind a
         // script. Below level 2, a shard does not keep the check of the watch behind it.
-        let may_overtake = self.is_watched && (cx.data_shards.len() > 1 || cx.level < LEVEL_2);
+        let may_overtake = self.is_watched() && (cx.data_shards.len() > 1 || cx.level < LEVEL_2);
         may_overtake || !matches!(self.path, ExecPath::Node | ExecPath::Shard)
     }
 
@@ -96,7 +100,7 @@ impl ExecPlan {
         }
         let members = std::mem::take(&mut self.members);
         let gather = Gather::of_transaction(place, self.is_write, members, positions);
-        let has_check = has_scripts || (self.is_watched && matches!(self.path, ExecPath::Shard));
+        let has_check = has_scripts || (self.is_watched() && matches!(self.path, ExecPath::Shard));
         if has_check { gather.with_leading_check() } else { gather }
     }
 }
@@ -221,11 +225,11 @@ impl ExecPlanner<'_> {
         if client.port_kind() == PortKind::Cluster && !requests.windows(2).all(same_slot) {
             return Err(SEVERAL_SLOTS.to_vec());
         }
-        let (watched, queued) = (client.watch.shards(), client.queued().unwrap_or_default());
-        let is_watched = !watched.is_empty();
+        let (watch, queued) = (client.watch.checks(cx), client.queued().unwrap_or_default());
+        let is_watched = !watch.is_empty();
         let is_write = is_watched || has_scripts || queued.iter().any(|it| it.spec.is_write());
         let spans_shards = requests.iter().any(|request| request.spans_shards);
-        let path = if spans_shards || shards_of(&requests, watched).len() > 1 {
+        let path = if spans_shards || shards_of(&requests, &watch).len() > 1 {
             if cx.level == 0 {
                 return Err(SEVERAL_SHARDS.to_vec());
             }
@@ -244,13 +248,13 @@ impl ExecPlanner<'_> {
         } else if has_scripts {
             ExecPath::ShardWithScripts(Box::new(scripts))
         } else {
-            if let Some(&shard) = watched.first() {
-                let check = commands::untouched(cx.transaction_id(client.watch.number()));
+            if let Some((&shard, &check)) = watch.first_key_value() {
+                let check = commands::untouched(cx, check);
                 requests.insert(0, Request::whole(shard, WHOLE_SHARD, check));
             }
             if requests.is_empty() { ExecPath::Node } else { ExecPath::Shard }
         };
-        Ok(ExecPlan { requests, members, path, is_write, is_watched })
+        Ok(ExecPlan { requests, members, path, is_write, watch })
     }
 }
 

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{LEVEL_2, ShardId, slot_of};
+use flotilla_resp::encode;
+use flotilla_shard::{ShardId, slot_of};
 
 use crate::clients::connection::Client;
 use crate::clients::plan::Planner;
@@ -13,7 +14,11 @@ use crate::context::Context;
 use crate::event::PortKind;
 use crate::shards::Shards;
 
-/// Plans one request for each shard with a watched key, or returns the reply that rejects `WATCH`.
+const TOO_MANY: &[u8] =
+    b"-ERR the keys are not watched, since this connection would watch more than \
+    64 MiB of keys: send UNWATCH, or watch fewer keys\r\n";
+
+/// Plans one request for each shard with a new key, or returns the reply if no shard is needed.
 pub(crate) fn plan_watch(
     cx: &Context,
     shards: &Shards,
@@ -21,6 +26,9 @@ pub(crate) fn plan_watch(
 ) -> Result<RequestList, Vec<u8>> {
     let args = client.args();
     let Some(map) = &cx.map else { return Err(NOT_FOUNDED.to_vec()) };
+    if !client.watch.has_room_for(args) {
+        return Err(TOO_MANY.to_vec());
+    }
     let mut by_shard: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
     for key in args.iter().skip(1) {
         let slot = slot_of(key);
@@ -30,12 +38,17 @@ pub(crate) fn plan_watch(
         {
             return Err(moved);
         }
-        by_shard.entry(shard).or_default().push(key);
+        // Registered again, a touched key would look untouched in its next shard.
+        if !client.watch.contains(args.database(), key) {
+            by_shard.entry(shard).or_default().push(key);
+        }
+    }
+    if by_shard.is_empty() {
+        return Err(encode::OK.to_vec());
     }
     let request = |(shard, keys): (ShardId, Vec<&[u8]>)| {
-        let continues = cx.level >= LEVEL_2 && client.watch.shards().contains(&shard);
         let watch = cx.transaction_id(client.watch.number());
-        let args = commands::watch(watch, continues, &keys).with_context_of(args);
+        let args = commands::watch(watch, &keys).with_context_of(args);
         let mut request = Request::whole(shard, slot_of(keys[0]).0, args);
         request.positions = (0..keys.len() as u32).collect();
         request

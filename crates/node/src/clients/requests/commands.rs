@@ -9,7 +9,7 @@
 //! | `FINISH` | transaction, `COMMIT` or `ABORT` | apply the decision, and unlock |
 //! | `deliver` | transaction, changed values | commit, store the values, and unlock |
 //! | `CLOSE` | transaction | forget the decision |
-//! | `WATCH`, `WATCHMORE` | watch, keys | begin or extend a watch |
+//! | `WATCH` | watch, keys | begin or extend a watch |
 //! | `UNWATCH` | watch | end a watch |
 //! | `UNTOUCHED` | watch | skip the joined commands if the watch is broken |
 //! | `ATTEMPT` | watch | do the same, and undo the commands if a script must restart |
@@ -18,9 +18,12 @@
 //! | `VERSIONS` | | report the versions of the cluster's documents |
 //!
 //! A transaction, or a watch in first position, is three numbers: node, incarnation and number.
+//! Where a watch is checked, its number is a [`WatchCheck`].
 
-use flotilla_kv::{ArgsBuf, TransactionId};
+use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
 use flotilla_shard::ShardId;
+
+use crate::context::Context;
 
 /// The way in which `HOLD` takes its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,19 +36,24 @@ pub(crate) enum Locking {
     More,
 }
 
-/// Builds `HOLD`. `watch` is the number of a watch to check, or 0.
-pub(crate) fn hold(id: TransactionId, primary: ShardId, locking: Locking, watch: u64) -> ArgsBuf {
+/// Builds `HOLD`.
+pub(crate) fn hold(
+    id: TransactionId,
+    primary: ShardId,
+    locking: Locking,
+    watch: WatchCheck,
+) -> ArgsBuf {
     let locking = match locking {
         Locking::Wait => "WAIT",
         Locking::Try => "TRY",
         Locking::More => "MORE",
     };
-    with_id("HOLD", id, &[&primary.0.to_string(), locking, &watch.to_string()])
+    with_id("HOLD", id, &[&primary.0.to_string(), locking, &watch.to_word()])
 }
 
-/// Builds `RUN`. `watch` is the number of a watch to check, or 0.
-pub(crate) fn run(id: TransactionId, watch: u64, secondaries: &[ShardId]) -> ArgsBuf {
-    let mut words = vec![watch.to_string()];
+/// Builds `RUN`.
+pub(crate) fn run(id: TransactionId, watch: WatchCheck, secondaries: &[ShardId]) -> ArgsBuf {
+    let mut words = vec![watch.to_word()];
     words.extend(secondaries.iter().map(|shard| shard.0.to_string()));
     with_id("RUN", id, &words)
 }
@@ -70,9 +78,9 @@ pub(crate) fn close(id: TransactionId) -> ArgsBuf {
     with_id::<&str>("CLOSE", id, &[])
 }
 
-/// Builds `WATCH`, or `WATCHMORE` if the shard must know the watch already.
-pub(crate) fn watch(watch: TransactionId, continues: bool, keys: &[&[u8]]) -> ArgsBuf {
-    with_id(if continues { "WATCHMORE" } else { "WATCH" }, watch, keys)
+/// Builds `WATCH`.
+pub(crate) fn watch(watch: TransactionId, keys: &[&[u8]]) -> ArgsBuf {
+    with_id("WATCH", watch, keys)
 }
 
 /// Builds `UNWATCH`.
@@ -81,13 +89,13 @@ pub(crate) fn unwatch(watch: TransactionId) -> ArgsBuf {
 }
 
 /// Builds `UNTOUCHED`.
-pub(crate) fn untouched(watch: TransactionId) -> ArgsBuf {
-    with_id::<&str>("UNTOUCHED", watch, &[])
+pub(crate) fn untouched(cx: &Context, watch: WatchCheck) -> ArgsBuf {
+    with_check("UNTOUCHED", cx, watch)
 }
 
 /// Builds `ATTEMPT`. A watch with the number 0 is never broken.
-pub(crate) fn attempt(watch: TransactionId) -> ArgsBuf {
-    with_id::<&str>("ATTEMPT", watch, &[])
+pub(crate) fn attempt(cx: &Context, watch: WatchCheck) -> ArgsBuf {
+    with_check("ATTEMPT", cx, watch)
 }
 
 /// Builds `MARK` for a first key.
@@ -121,6 +129,12 @@ fn with_id<W: AsRef<[u8]>>(verb: &str, id: TransactionId, words: &[W]) -> ArgsBu
     all.extend(id.iter().map(String::as_bytes));
     all.extend(words.iter().map(AsRef::as_ref));
     ArgsBuf::from_slices(&all)
+}
+
+fn with_check(verb: &str, cx: &Context, watch: WatchCheck) -> ArgsBuf {
+    let TransactionId { node, incarnation, .. } = cx.transaction_id(watch.number);
+    let words = ["FLOTILLA", verb, &node.to_string(), &incarnation.to_string(), &watch.to_word()];
+    ArgsBuf::from_slices(&words.map(str::as_bytes))
 }
 
 fn with_key(verb: &[u8], database: u8, key: &[u8]) -> ArgsBuf {

@@ -20,7 +20,7 @@ use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::{META, NodeId, ShardId};
 
-use crate::clients::connection::{Caller, OpenRequests, RequestKind};
+use crate::clients::connection::{Caller, OpenRequests, RequestKind, WatchChecks};
 pub(crate) use crate::clients::shard_reply::{ReplyKind, ShardReply};
 use crate::context::Context;
 use crate::event::ConnId;
@@ -142,11 +142,11 @@ impl Requests {
         }
     }
 
-    /// Cancels the watch with this number in these shards.
-    pub(crate) fn unwatch(&mut self, cx: &Context, watch: u64, shards: &[ShardId]) {
+    /// Cancels a watch in its shards.
+    pub(crate) fn unwatch(&mut self, cx: &Context, watch: &WatchChecks) {
         let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
-        for shard in shards {
-            let args = commands::unwatch(cx.transaction_id(watch));
+        for (shard, check) in watch {
+            let args = commands::unwatch(cx.transaction_id(check.number));
             let write = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
             self.submit_own(*shard, RequestKind::Write, write);
         }

@@ -38,8 +38,6 @@ pub(crate) struct Job {
     /// The client, unless the call is pipelined.
     client: Option<WaitingClient>,
     commands: ScriptCommands,
-    /// The shards in which the client watches keys.
-    watched: Vec<ShardId>,
     /// The replies of the present run. A transaction's first part says whether its commands ran.
     gather: Gather,
     /// This node's replies to the node-local commands of earlier runs.
@@ -90,7 +88,6 @@ pub(crate) struct Finished {
     pub(crate) place: u64,
     /// The client, unless the call was pipelined.
     pub(crate) client: Option<WaitingClient>,
-    pub(crate) watched: Vec<ShardId>,
     /// One reply for each call of a batch, and otherwise one.
     pub(crate) replies: Vec<Vec<u8>>,
     pub(crate) notes: ScriptNotes,
@@ -104,7 +101,6 @@ impl Job {
             conn,
             client: None,
             commands,
-            watched: Vec::new(),
             gather,
             node_replies: Answers::new(),
             restarts: 0,
@@ -114,15 +110,10 @@ impl Job {
         }
     }
 
-    /// Creates a job whose client waits, and watches keys in the shards `watched`.
-    pub(crate) fn awaited(
-        client: WaitingClient,
-        commands: ScriptCommands,
-        gather: Gather,
-        watched: Vec<ShardId>,
-    ) -> Self {
+    /// Creates a job whose client waits.
+    pub(crate) fn awaited(client: WaitingClient, commands: ScriptCommands, gather: Gather) -> Self {
         let job = Self::pipelined(client.conn, commands, gather);
-        Self { client: Some(client), watched, ..job }
+        Self { client: Some(client), ..job }
     }
 
     /// Begins a run, and returns the requests for the shard.
@@ -135,9 +126,9 @@ impl Job {
         self.map_epoch = Some(view.cx.map_epoch());
         let (shard, mut requests) = (self.shard(), RequestList::new());
         if self.gather.begins_with_check() || self.is_batch() {
-            let watcher = self.client.as_ref().filter(|_| !self.watched.is_empty());
-            let watch = view.cx.transaction_id(watcher.map_or(0, |client| client.watch));
-            requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(watch)));
+            let watch = self.client.as_ref().and_then(|client| client.watch.get(&shard));
+            let watch = watch.copied().unwrap_or_default();
+            requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(view.cx, watch)));
         }
         let mut run = Run { sent_at: view.cx.last_now.time, ..Run::default() };
         let mut encoder = Encoder { job: self, view, history, user, run: &mut run };
@@ -219,7 +210,7 @@ impl Job {
             let client = WaitingClient { places: vec![place], ..client.clone() };
             Self {
                 map_epoch: self.map_epoch,
-                ..Self::awaited(client, call, Gather::of_request(place, true), Vec::new())
+                ..Self::awaited(client, call, Gather::of_request(place, true))
             }
         };
         self.commands.into_calls().zip(&client.places).map(job).collect()
@@ -241,8 +232,8 @@ impl Job {
 
     /// Ends the job with these replies.
     pub(super) fn end_with(self, replies: Vec<Vec<u8>>) -> Finished {
-        let Self { conn, client, watched, gather, run: Run { notes, messages, .. }, .. } = self;
-        Finished { conn, place: gather.place, client, watched, replies, notes, messages }
+        let Self { conn, client, gather, run: Run { notes, messages, .. }, .. } = self;
+        Finished { conn, place: gather.place, client, replies, notes, messages }
     }
 
     /// Rewrites the job for the coordinator. A pipelined job never restarts, and gives `None`.
@@ -256,7 +247,7 @@ impl Job {
         mut extra_keys: Keys,
     ) -> Option<Commands> {
         let shard = self.shard();
-        let Self { client, commands, watched, mut gather, .. } = self;
+        let Self { client, commands, mut gather, .. } = self;
         let client = client?;
         let is_own = |(_, key): &(u8, Vec<u8>)| {
             common_shard(view.cx.map.as_ref(), [&key[..]].into_iter()) == Some(shard)
@@ -268,7 +259,7 @@ impl Job {
         }
         let requests = commands.for_node(view, history, &client.user);
         gather.remove_leading_check();
-        let commands = Commands::new(view.cx, client, requests, gather).watching(watched);
+        let commands = Commands::new(view.cx, client, requests, gather);
         Some(commands.with_extra_keys(extra_keys))
     }
 
@@ -276,8 +267,8 @@ impl Job {
     /// Returns whether there is such a shard. A job moves once at most.
     fn move_to_keys(&mut self, map: Option<&SlotMap>, keys: &Keys) -> bool {
         let [request] = &mut self.commands.requests[..] else { return false };
-        let may_move =
-            !self.has_moved && self.watched.is_empty() && request.args().get(2) == Some(b"0");
+        let is_watched = self.client.as_ref().is_some_and(|client| !client.watch.is_empty());
+        let may_move = !self.has_moved && !is_watched && request.args().get(2) == Some(b"0");
         let shard = common_shard(map, keys.iter().map(|(_, key)| key.as_slice()));
         let Some(shard) = shard.filter(|shard| may_move && *shard != request.shard) else {
             return false;
@@ -395,13 +386,13 @@ mod tests {
         let client = WaitingClient {
             conn: ConnId(1),
             places: vec![0],
-            watch: 0,
+            watch: [].into(),
             usual_bytes: 0,
             is_write: true,
             user: Arc::new(User::new(b"ann")),
         };
         let commands = TransactionScripts::default().into_commands(requests);
-        Job::awaited(client, commands, Gather::of_request(0, true), Vec::new())
+        Job::awaited(client, commands, Gather::of_request(0, true))
     }
 
     /// Restarts a job whose script has used these keys. `far` is in shard 2, the rest in shard 3.

@@ -1,6 +1,7 @@
 //! Records the outcome of each call: its commands, its watch, its messages, or its change.
 
 use flotilla_resp::Value;
+use flotilla_shard::LEVEL_2;
 
 use super::judge::Judge;
 use super::{Pending, Sessions};
@@ -83,7 +84,7 @@ impl Sessions {
             Call::Watch(_) if is_done => {
                 if connection.watch.is_none() {
                     connection.watch_clock_ms = pending.clock_ms;
-                    connection.watch_epoch = pending.map_epoch;
+                    connection.is_watch_old = pending.level < LEVEL_2;
                 }
                 return Ok(Kind::Watch(*connection.watch.get_or_insert(pending.number)));
             }
@@ -105,8 +106,7 @@ impl Sessions {
                     .1
                     .saturating_sub(connection.watch_clock_ms);
                 let has_jumped = cluster.counters.fault(Fault::ClocksAhead) > 0;
-                let slots = &cluster.checkers.slots;
-                let has_moved = slots.moves() > 0 && slots.newest_epoch() > connection.watch_epoch;
+                let has_moved = connection.is_watch_old && cluster.checkers.slots.moves() > 0;
                 let is_excused = has_moved || (has_jumped && age_ms >= WATCH_LIFETIME_MS);
                 cluster.counters.watches_checked += u64::from(has_run && watch.is_some());
                 return match (watch, last) {

@@ -181,7 +181,7 @@ impl Coordinator {
         let mut shards: Vec<ShardId> = keys.iter().map(|borrowed| borrowed.shard).collect();
         let method = Method::of(&commands.requests);
         let primary = shards.get(method.primary_key()).or(shards.first()).copied().unwrap_or(META);
-        shards.extend(&commands.watched);
+        shards.extend(commands.client.watch.keys());
         shards.extend(commands.requests.iter().any(is_of_meta).then_some(META));
         shards.sort_unstable();
         shards.dedup();

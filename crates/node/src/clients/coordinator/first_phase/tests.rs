@@ -63,7 +63,13 @@ fn writing_back() -> FirstPhase {
 #[test]
 fn the_primary_commits_after_all_secondaries_have_prepared() {
     let mut phase = prepared();
-    assert_eq!([shown(&phase.hold(7)), shown(&phase.run(0))], ["HOLD 3 TRY 7", "RUN 0 1 2"]);
+    assert_eq!(
+        [
+            shown(&phase.hold(WatchCheck { number: 7, keys: 2 })),
+            shown(&phase.run(WatchCheck::default()))
+        ],
+        ["HOLD 3 TRY 7/2", "RUN 0 1 2"]
+    );
     assert_eq!(reply(&mut phase, 3, OK), Step::Committed);
     assert_eq!(second_phase(&phase, ""), ["FINISH COMMIT to [1, 2]", "CLOSE to [3]"]);
 }
@@ -75,7 +81,7 @@ fn a_busy_shard_causes_a_retry_that_waits_in_one_shard_at_a_time() {
     assert_eq!(reply(&mut phase, 2, BUSY), Step::Retry);
     assert_eq!(second_phase(&phase, ""), ["FINISH ABORT to [1, 2]"]);
     let mut phase = FirstPhase::split(ID, &SHARDS, true);
-    assert_eq!(shown(&phase.hold(0)), "HOLD 3 WAIT 0");
+    assert_eq!(shown(&phase.hold(WatchCheck::default())), "HOLD 3 WAIT 0");
     assert_eq!(phase.advance(), lock(&[1]));
     assert_eq!(second_phase(&phase, ""), ["FINISH ABORT to [1]"]);
     assert_eq!(reply(&mut phase, 1, OK), lock(&[2]));
@@ -84,7 +90,10 @@ fn a_busy_shard_causes_a_retry_that_waits_in_one_shard_at_a_time() {
 
 #[test]
 fn a_single_secondary_may_wait_at_once() {
-    assert_eq!(shown(&FirstPhase::split(ID, &SHARDS[1..], false).hold(0)), "HOLD 3 WAIT 0");
+    assert_eq!(
+        shown(&FirstPhase::split(ID, &SHARDS[1..], false).hold(WatchCheck::default())),
+        "HOLD 3 WAIT 0"
+    );
 }
 
 #[test]
@@ -125,7 +134,7 @@ fn a_broken_watch_fails_and_an_abort_by_recovery_retries() {
 fn a_write_back_also_unlocks_the_lenders_without_writes() {
     let mut phase = writing_back();
     assert_eq!(reply(&mut phase, 3, OK), Step::Locked);
-    assert_eq!(shown(&phase.run(0)), "RUN 0 2 3");
+    assert_eq!(shown(&phase.run(WatchCheck::default())), "RUN 0 2 3");
     assert_eq!(reply(&mut phase, 1, OK), Step::Committed);
     assert_eq!(second_phase(&phase, ""), ["FINISH COMMIT to [2, 3]", "CLOSE to [1]"]);
 }

@@ -88,7 +88,7 @@ impl CallAtHome {
             home: loans.home.0,
             waits: attempt.may_primary_wait(),
             watch: commands.watch_in(loans.home),
-            is_watched: !commands.watched.is_empty(),
+            is_watched: !commands.client.watch.is_empty(),
             is_long: false,
             parcels: parcels.iter().map(|(shard, parcel)| (*shard, &parcel[..])).collect(),
             commands: encoded
@@ -119,7 +119,7 @@ impl Coordinator {
         if !shards.is_empty() && is_optimistic(&commands) {
             return self.begin_home_read(io, commands, loans);
         }
-        shards.extend(commands.watched.iter().filter(|shard| **shard != home));
+        shards.extend(commands.client.watch.keys().filter(|shard| **shard != home));
         if let Some(shard) = io.unreachable_among(&shards).or(io.unreachable_among(&[home])) {
             return self.delay(io, shard, commands, Self::begin_computation);
         }

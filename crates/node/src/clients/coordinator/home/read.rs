@@ -30,7 +30,7 @@ pub(in crate::clients::coordinator) fn is_optimistic(commands: &Commands) -> boo
     let [request] = &commands.requests[..] else { return false };
     let is_read = entry_of(request.args())
         .is_some_and(|spec| !spec.is_write() && !spec.reads_pattern_keys(request.args()));
-    is_read && commands.watched.is_empty() && commands.home.failed_reads < ATTEMPTS_MAX
+    is_read && commands.client.watch.is_empty() && commands.home.failed_reads < ATTEMPTS_MAX
 }
 
 impl HomeRead {
