@@ -41,7 +41,7 @@ async def main():
     assert await (await third.enqueue_job("double", 4, _defer_by=0.5)).result(timeout=60) == 8
 
     both = await asyncio.gather(*(pool.enqueue_job("sleeps", _job_id="one") for pool in (second, third)))
-    assert both.count(None) == 1, "a job that is unique was taken twice"
+    assert both.count(None) == 1, f"a unique job must be taken once: {both}"
     job = next(job for job in both if job)
     await asyncio.sleep(0.2)
     assert await job.abort(timeout=60)

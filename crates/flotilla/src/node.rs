@@ -5,14 +5,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use flotilla_server::{Config, LinkSecrets, NodeOptions, PortSetting, StorageOptions};
+use flotilla_server::{Config, LinkSecrets, NodeOptions, PortSetting, StorageOptions, used_memory};
 use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, NodeId, Site, partitions};
 
 use crate::arguments::{NodeFlags, NodeOfUp, Run, Sizes};
 use crate::cluster_file::ClusterFile;
 use crate::tls::Trial;
-use crate::used_memory;
 
 /// Runs one node of a list of partitions, or several, until the process is told to stop.
 pub(crate) fn run_listed(run: &Run) -> anyhow::Result<ExitCode> {

@@ -127,6 +127,7 @@ impl<'a> Args<'a> {
     }
 
     /// The arguments in order, the name first.
+    #[inline]
     pub fn iter(&self) -> ArgsIter<'a> {
         ArgsIter { rest: &self.bytes[4..], left: self.len() }
     }
@@ -264,6 +265,7 @@ impl ArgsBuf {
     }
 
     /// Removes the name and all arguments, and keeps the allocation.
+    #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.extend_from_slice(&[0; 4]);
@@ -303,11 +305,13 @@ impl ArgsBuf {
     }
 
     /// Allocated bytes, used or not.
+    #[inline]
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
 
     /// The command as a view.
+    #[inline]
     pub fn as_args(&self) -> Args<'_> {
         Args { bytes: &self.bytes }
     }
@@ -341,6 +345,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next `len` bytes.
+    #[inline]
     pub(crate) fn take(&mut self, len: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
         let (taken, rest) = self.rest.split_at_checked(len).ok_or(Malformed::new(what))?;
         self.rest = rest;
@@ -348,6 +353,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next `N` bytes.
+    #[inline]
     pub(crate) fn array<const N: usize>(
         &mut self,
         what: &'static str,
@@ -358,21 +364,25 @@ impl<'a> Reader<'a> {
     }
 
     /// The next byte.
+    #[inline]
     pub(crate) fn u8(&mut self, what: &'static str) -> Result<u8, Malformed> {
         self.array::<1>(what).map(|[byte]| byte)
     }
 
     /// The next two bytes.
+    #[inline]
     pub(crate) fn u16(&mut self, what: &'static str) -> Result<u16, Malformed> {
         self.array(what).map(u16::from_le_bytes)
     }
 
     /// The next four bytes.
+    #[inline]
     pub(crate) fn u32(&mut self, what: &'static str) -> Result<u32, Malformed> {
         self.array(what).map(u32::from_le_bytes)
     }
 
     /// The next eight bytes.
+    #[inline]
     pub(crate) fn u64(&mut self, what: &'static str) -> Result<u64, Malformed> {
         self.array(what).map(u64::from_le_bytes)
     }
@@ -384,6 +394,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Encodes a length.
+#[inline]
 fn length_field(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("requests are limited far below 4 GiB (P15)").to_le_bytes()
 }

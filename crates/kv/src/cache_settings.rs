@@ -84,6 +84,7 @@ impl CacheSettings {
     }
 
     /// Whether any key may be evicted.
+    #[inline]
     pub fn evicts(&self) -> bool {
         self.policy.0.is_some() || !self.budgets.is_empty()
     }

@@ -460,6 +460,7 @@ fn is_slot(slot: u16) -> bool {
     slot < SLOTS || slot == WHOLE_SHARD
 }
 
+#[inline]
 fn length(len: usize) -> u32 {
     u32::try_from(len).expect("batches and requests are limited far below 4 GiB (P15)")
 }

@@ -58,6 +58,7 @@ pub(crate) fn are_equal(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && if a.len() <= 16 { ends(a) == ends(b) } else { a == b }
 }
 
+#[inline]
 const fn halves(sixteen: [u8; 16]) -> (u64, u64) {
     let both = u128::from_le_bytes(sixteen);
     (both as u64, (both >> 64) as u64)
@@ -68,6 +69,7 @@ pub(crate) const MIX_CONSTANTS: [u64; 4] =
     [0x6a09_e667_f3bc_c908, 0xbb67_ae85_84ca_a73b, 0x3c6e_f372_fe94_f82b, 0xa54f_f53a_5f1d_36f1];
 
 /// XORs the halves of the 128-bit product, so every bit of both factors affects the result.
+#[inline]
 const fn fold(a: u64, b: u64) -> u64 {
     let product = (a as u128) * (b as u128);
     product as u64 ^ (product >> 64) as u64

@@ -60,7 +60,7 @@ pub use self::observers::{AwaitedChanges, AwaitedKey, KeyEvent};
 pub(crate) use self::snapshot_view::{OldItem, Written};
 pub(crate) use self::usage::Aging;
 pub(crate) use self::victims::{Candidate, Position, Victim};
-pub(crate) use self::watches::{WatchEntry, Watched, Watcher, Watches};
+pub(crate) use self::watches::{CheckedWatch, WatchEntry, Watched, Watcher, Watches};
 
 use self::change::Change;
 use self::free_queue::FreeQueue;
@@ -340,6 +340,19 @@ impl Keyspace {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> R,
     ) -> Result<R, WrongKind> {
+        let (mut edit, mut result) = (Some(edit), None);
+        self.edit_once(at, key, now_ms, &mut |open| result = edit.take().map(|edit| edit(open)))?;
+        Ok(result.expect("the edit has run once"))
+    }
+
+    /// The body of [`Self::edit`], which is compiled for each collection instead of each command.
+    fn edit_once<T: Collection>(
+        &mut self,
+        at: TableId,
+        key: &[u8],
+        now_ms: u64,
+        edit: &mut dyn FnMut(&mut T),
+    ) -> Result<(), WrongKind> {
         let hash = self.hasher.hash(key);
         let found = self.slots.get(at).and_then(|table| table.locate(hash, key));
         let found = found.filter(|(_, item)| !item.is_expired(now_ms));
@@ -349,12 +362,13 @@ impl Keyspace {
                 (packed::for_edit(packed), item.expires_at_ms())
             }
             Some((bucket, _, Value::Large(large))) if T::takes(large.kind()) => {
-                return Ok(self.change(at, |change| change.edit_tree(hash, key, bucket, edit)));
+                self.change(at, |change| change.edit_tree(hash, key, bucket, edit));
+                return Ok(());
             }
             Some(_) => return Err(WrongKind),
         };
         let mut open = T::open(&self.hasher, Form::Packed(packed));
-        let result = edit(&mut open);
+        edit(&mut open);
         let is_empty = open.is_empty();
         match open.close() {
             (_, false) => {}
@@ -364,7 +378,7 @@ impl Keyspace {
             }
             (Form::Tree(tree), _) => self.set_large(at, key, tree.into(), expires_at_ms),
         }
-        Ok(result)
+        Ok(())
     }
 
     /// Appends `tail` to a key's value and returns the new length. A key that is absent or expired

@@ -73,6 +73,7 @@ impl SlotSet {
     }
 
     /// Whether the slot is in the set; `false` for an invalid slot number.
+    #[inline]
     pub fn contains(&self, slot: Slot) -> bool {
         let word = self.words.get(usize::from(slot.0) / 64);
         word.is_some_and(|word| word & (1 << (slot.0 % 64)) != 0)

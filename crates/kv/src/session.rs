@@ -344,11 +344,13 @@ impl Reply {
     }
 
     /// Length of the reply in bytes.
+    #[inline]
     fn len(&self) -> usize {
         self.bytes().len()
     }
 
     /// The bytes.
+    #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Ok => encode::OK,

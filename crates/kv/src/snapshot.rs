@@ -303,7 +303,7 @@ impl Machine {
                 [&node, &incarnation, &client, &since, &table, &hash.to_le_bytes()];
             match name {
                 Some(name) => {
-                    add(NAMED_WATCH, &[&fields.concat(), &[name.len() as u8], &name], None)
+                    add(NAMED_WATCH, &[&fields.concat(), &[name.len() as u8], &name], None);
                 }
                 None => add(WATCH, &fields, None),
             }

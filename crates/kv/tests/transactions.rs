@@ -269,3 +269,14 @@ fn a_prepared_sort_with_patterns_stores_only_at_the_commit() {
         assert_eq!(shard.replies(1, &["LLEN l"]), [length], "{decision}");
     }
 }
+
+#[test]
+fn the_check_of_a_watch_waits_for_a_transaction_that_holds_the_key() {
+    for check in ["FLOTILLA UNTOUCHED 2 1 5/1", "FLOTILLA ATTEMPT 2 1 5/1"] {
+        let mut shard = Shard::new();
+        shard.replies(2, &["FLOTILLA WATCH 2 1 5 a"]);
+        shard.replies(1, &["FLOTILLA HOLD 1 1 9 1 WAIT 0", "SET a 1"]);
+        assert_eq!(shard.replies(2, &[check, "INCR b"]), [""; 0], "{check}");
+        assert_eq!(shard.replies(1, &["FLOTILLA FINISH 1 1 9 COMMIT"])[1], "_ ", "{check}");
+    }
+}

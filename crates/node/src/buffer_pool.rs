@@ -22,6 +22,7 @@ pub(crate) struct BufferPool {
 
 impl BufferPool {
     /// Returns a command buffer, which may still contain an earlier command.
+    #[inline]
     pub(crate) fn command(&mut self) -> ArgsBuf {
         self.commands.pop().unwrap_or_default()
     }

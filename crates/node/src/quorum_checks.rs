@@ -6,8 +6,6 @@
 //! The member's former disk is away from the moment at which the other disk runs, and is no part of
 //! a later quorum.
 
-use std::collections::BTreeMap;
-
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -16,6 +14,7 @@ use crate::clients::connection::RequestKind;
 use crate::clients::requests::queue::Submission;
 use crate::clients::requests::{ReplyTo, commands};
 use crate::node::Node;
+use crate::small_map::SmallMap;
 
 /// The interval between two reads of a shard, microseconds.
 const CHECK_EVERY: u64 = 100_000;
@@ -26,9 +25,9 @@ pub(crate) struct QuorumChecks {
     /// The time of the next reads, if a disk waits.
     due: Time,
     /// The time at which each unanswered read was sent.
-    pending: BTreeMap<ShardId, Time>,
+    pending: SmallMap<ShardId, Time>,
     /// The time at which the last successful read of each shard was sent.
-    confirmed: BTreeMap<ShardId, Time>,
+    confirmed: SmallMap<ShardId, Time>,
 }
 
 impl QuorumChecks {

@@ -2,9 +2,10 @@
 //!
 //! A node has few peers and usually few shards, and iterates over them several times a turn. A
 //! vector needs a few instructions per element, and a lookup is cheaper than in a tree. Insertion
-//! and removal move the other elements, but both are rare here.
+//! and removal move the other elements, but both are rare here. Besides, each type of `BTreeMap`
+//! adds a quarter of a second to the build.
 
-use std::ops::Range;
+use std::ops::{Index, Range};
 
 use flotilla_shard::{NodeId, ShardId};
 
@@ -12,6 +13,18 @@ use flotilla_shard::{NodeId, ShardId};
 pub(crate) trait Key: Copy + Ord {
     /// The number, in the order of the keys.
     fn number(self) -> u32;
+}
+
+impl Key for u32 {
+    fn number(self) -> u32 {
+        self
+    }
+}
+
+impl<T: Copy + Ord> Key for (ShardId, T) {
+    fn number(self) -> u32 {
+        self.0.0
+    }
 }
 
 impl Key for NodeId {
@@ -27,7 +40,7 @@ impl Key for ShardId {
 }
 
 /// A map that is sorted by key.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SmallMap<K, V>(Vec<(K, V)>);
 
 impl<K, V> Default for SmallMap<K, V> {
@@ -65,6 +78,34 @@ impl<K: Key, V> SmallMap<K, V> {
         &mut self.0[place].1
     }
 
+    /// Returns the value of `key`; inserts the default if there is none.
+    pub(crate) fn get_or_default(&mut self, key: K) -> &mut V
+    where
+        V: Default,
+    {
+        self.get_or_insert(key, V::default)
+    }
+
+    /// Whether `key` has a value.
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
+        self.place(key).is_ok()
+    }
+
+    /// Removes the keys that `stays` rejects.
+    pub(crate) fn retain(&mut self, mut stays: impl FnMut(&K, &mut V) -> bool) {
+        self.0.retain_mut(|(key, value)| stays(key, value));
+    }
+
+    /// Removes and returns the entries whose keys `goes` accepts.
+    pub(crate) fn take_where(&mut self, goes: impl Fn(&K) -> bool) -> Vec<(K, V)> {
+        self.0.extract_if(.., |(key, _)| goes(key)).collect()
+    }
+
+    /// Removes all keys.
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
+
     /// Sets the value of `key` and returns the previous one.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.place(&key) {
@@ -93,7 +134,9 @@ impl<K: Key, V> SmallMap<K, V> {
     }
 
     /// The keys and values, in key order.
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + ExactSizeIterator {
+    pub(crate) fn iter(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = (&K, &V)> + ExactSizeIterator + Clone {
         self.0.iter().map(|(key, value)| (key, value))
     }
 
@@ -108,7 +151,7 @@ impl<K: Key, V> SmallMap<K, V> {
     }
 
     /// The values, in the order of their keys.
-    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> + Clone {
         self.iter().map(|(_, value)| value)
     }
 
@@ -141,12 +184,35 @@ impl<K: Key, V> SmallMap<K, V> {
     }
 }
 
+impl<K: Key, V> Index<&K> for SmallMap<K, V> {
+    type Output = V;
+
+    fn index(&self, key: &K) -> &V {
+        self.get(key).expect("the key is in the map")
+    }
+}
+
+impl<K, V> IntoIterator for SmallMap<K, V> {
+    type Item = (K, V);
+    type IntoIter = std::vec::IntoIter<(K, V)>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.0.into_iter()
+    }
+}
+
+impl<K: Key, V> Extend<(K, V)> for SmallMap<K, V> {
+    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, all: I) {
+        for (key, value) in all {
+            self.insert(key, value);
+        }
+    }
+}
+
 impl<K: Key, V> FromIterator<(K, V)> for SmallMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(all: I) -> Self {
         let mut map = Self::default();
-        for (key, value) in all {
-            map.insert(key, value);
-        }
+        map.extend(all);
         map
     }
 }
@@ -154,12 +220,6 @@ impl<K: Key, V> FromIterator<(K, V)> for SmallMap<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    impl Key for u32 {
-        fn number(self) -> u32 {
-            self
-        }
-    }
 
     #[test]
     fn keys_are_found_and_in_order() {

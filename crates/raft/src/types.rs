@@ -80,6 +80,7 @@ impl Time {
     pub const NEVER: Self = Self(u64::MAX);
 
     /// Microseconds since `earlier`, or 0.
+    #[inline]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -123,6 +124,7 @@ impl Payload {
     }
 
     /// The bytes.
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.block[self.start as usize..self.end as usize]
     }

@@ -1,4 +1,7 @@
-//! Makes mimalloc return unused memory to the system while a node is idle.
+//! The allocator: mimalloc with a count of its bytes. An idle node makes it return unused memory.
+
+use cap::Cap;
+use mimalloc::MiMalloc;
 
 /// The size of a block that the allocator maps separately from the system, bytes.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -22,4 +25,12 @@ pub(crate) fn return_freed_memory() {
 pub(crate) fn release_empty_pages() {
     // SAFETY: the function has no preconditions, and frees no block that is in use.
     unsafe { libmimalloc_sys::mi_collect(false) }
+}
+
+#[global_allocator]
+static ALLOCATOR: Cap<MiMalloc> = Cap::new(MiMalloc, usize::MAX);
+
+/// Memory that this process has allocated and not freed, bytes.
+pub fn used_memory() -> u64 {
+    ALLOCATOR.allocated() as u64
 }

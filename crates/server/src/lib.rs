@@ -66,6 +66,7 @@ mod tests;
 #[cfg(all(test, feature = "threads"))]
 mod threads;
 
+pub use allocator::used_memory;
 pub use clock::wall_ms;
 pub use config::{Config, PortSetting, ServerError};
 pub use console::warn;

@@ -198,6 +198,7 @@ impl FoundingRecord {
     }
 
     /// The storage id of `node`, if it exists.
+    #[inline]
     pub fn storage_id(&self, node: NodeId) -> Option<StorageId> {
         self.storage_ids.get(node.position()?).copied()
     }

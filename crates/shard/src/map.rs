@@ -104,6 +104,7 @@ impl SlotMap {
 
     /// The shard that owns `slot`, by one table lookup. Returns `None` for a slot without an owner
     /// or above 16383.
+    #[inline]
     pub fn owner(&self, slot: Slot) -> Option<ShardId> {
         // The table is too large for the first cache, and most clusters have one shard.
         if let [(first, last, shard)] = self.ranges[..] {

@@ -49,6 +49,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
 /// there are any, and otherwise the whole key.
 #[doc(hidden)]
 #[must_use]
+#[inline]
 pub fn hashed_part(key: &[u8]) -> &[u8] {
     if !has_brace(key) {
         return key;

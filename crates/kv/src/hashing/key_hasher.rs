@@ -27,6 +27,7 @@ impl KeyHasher {
     }
 
     /// The hash of a key.
+    #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> u64 {
         let hash = rapidhash_v3_seeded(key, &self.secrets);
         #[cfg(test)]

@@ -270,7 +270,7 @@ fn header_of(record: &[u8]) -> [u8; HEADER] {
 
 /// The item at the front of these bytes. The flag for a packed collection is stored with the item's
 /// offset, not here.
-#[inline]
+#[inline(always)]
 fn view_of(record: &[u8]) -> ItemView<'_> {
     let header = header_of(record);
     let (key_at, key_len) = key_place(header);

@@ -301,12 +301,13 @@ impl SlotTable {
     }
 
     /// Prefetches the table's hot fields. The result only keeps the loads from being optimized out.
+    #[inline(always)]
     pub(super) fn read(&self) -> u64 {
         self.changed_at ^ self.first.len() as u64
     }
 
     /// The memory that most likely begins with the item for this hash, for prefetching.
-    #[inline]
+    #[inline(always)]
     pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
         self.table(hash).likely_item(hash)
     }

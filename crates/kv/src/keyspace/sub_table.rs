@@ -296,7 +296,7 @@ impl SubTable {
 
     /// The memory that most likely begins with the item for this hash, for prefetching. Does not
     /// compare the key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
         let Self { refs, arena, large } = self;
         let item_ref = refs.find(spread(hash), |_| true)?;

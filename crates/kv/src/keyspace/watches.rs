@@ -15,9 +15,8 @@ use flotilla_shard::sharding::NAME_BYTES_MAX;
 
 use super::slots::TableId;
 use super::{Keyspace, LockedKey};
-use crate::hashing::hash_words;
+use crate::hashing::{chain, hash_words};
 use crate::limits::{WATCH_LIFETIME_MS, WATCHED_KEYS_MAX};
-use crate::transactions::CheckedWatch;
 
 /// A client that watches keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +26,13 @@ pub(crate) struct Watcher {
     pub(crate) incarnation: u64,
     /// The number that the node has given the client's watch.
     pub(crate) client: u64,
+}
+
+/// A watch that a request checks, with the number of keys that it must have.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CheckedWatch {
+    pub(crate) watcher: Watcher,
+    pub(crate) keys: usize,
 }
 
 /// A key, by its table and hash.
@@ -191,9 +197,10 @@ impl Watches {
 
     /// A hash of all watches.
     pub(crate) fn digest(&self) -> u64 {
-        self.iter().fold(0, |sum, WatchEntry { watcher, key, since_ms, .. }| {
+        self.iter().fold(0, |sum, WatchEntry { watcher, key, name, since_ms }| {
             let who = hash_words(watcher.node.into(), watcher.incarnation, watcher.client);
             let key = key.map_or(0, |(at, hash)| hash_words(at.number().into(), hash, 1));
+            let key = name.map_or(key, |name| chain(key, &name));
             sum.wrapping_add(hash_words(who, key, since_ms))
         })
     }

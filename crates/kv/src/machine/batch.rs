@@ -27,7 +27,7 @@ impl Machine {
     pub(super) fn apply_batch(
         &mut self,
         chunk: &Chunk<'_>,
-        answers_origin: &impl Fn(Origin) -> bool,
+        answers_origin: &dyn Fn(Origin) -> bool,
         answers: &mut Answers,
     ) -> usize {
         let head = chunk.head();
@@ -162,6 +162,7 @@ pub(super) fn small_batch_commands(entry: EntryView<'_>) -> impl Iterator<Item =
 }
 
 /// The command's scope, if the shard owns the slot at the generation that the command names.
+#[inline]
 pub(super) fn scope_of(
     ownership: &Ownership,
     slot: u16,

@@ -202,7 +202,7 @@ impl Machine {
     /// Resumes all groups that waited for keys that are now unlocked.
     pub(super) fn resume_unlocked(
         &mut self,
-        is_answered: &impl Fn(Origin) -> bool,
+        is_answered: &dyn Fn(Origin) -> bool,
         answers: &mut Answers,
     ) {
         while let Some((number, place)) = self.state.transactions.pop_runnable() {

@@ -144,7 +144,9 @@ pub(super) fn locks_of(
             keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
         } else if !spec.is_own() || spec.merge_of_shards().is_some() {
             whole = true;
-        } else if let Some(watcher) = two_phase::watcher_in(*args) {
+        } else if let Some(watcher) = two_phase::watcher_in(*args)
+            .or_else(|| two_phase::attempted_watch(*args).filter(|_| level >= LEVEL_2))
+        {
             keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
         }
     }

@@ -224,9 +224,6 @@ fn is_switching(state: &ShardState) -> bool {
 /// Whether a command's origin has chosen the shard by its map. Decisions and feeds outlast a move.
 fn depends_on_map(args: Args<'_>) -> bool {
     let Some(spec) = entry_of(args).filter(|spec| spec.is_own()) else { return true };
-    spec.has_keys()
-        || spec.covers_map()
-        || spec.role == Role::CheckWatch
-        || is_script(args)
-        || begun_by(args).is_some()
+    let is_transaction = spec.role == Role::CheckWatch || begun_by(args).is_some();
+    spec.has_keys() || spec.covers_map() || is_script(args) || is_transaction
 }

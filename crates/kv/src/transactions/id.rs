@@ -1,7 +1,7 @@
 //! Transaction ids.
 
 use crate::args::{Args, ArgsBuf, Malformed, Reader};
-use crate::keyspace::Watcher;
+use crate::keyspace::{CheckedWatch, Watcher};
 
 /// Identifies a cross-shard transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,13 +77,6 @@ impl WatchCheck {
         let (number, keys) = word.split_once('/').unwrap_or((word, "0"));
         Some(Self { number: number.parse().ok()?, keys: keys.parse().ok()? })
     }
-}
-
-/// A [`WatchCheck`] with the node that has sent it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CheckedWatch {
-    pub(crate) watcher: Watcher,
-    pub(crate) keys: usize,
 }
 
 impl CheckedWatch {

@@ -12,7 +12,7 @@ mod lock_queue;
 mod outcomes;
 mod state;
 
-pub(crate) use id::{CheckedWatch, number};
+pub(crate) use id::number;
 pub use id::{TransactionId, WatchCheck};
 pub(crate) use lock_queue::{LockQueue, LockSet, Place, Prepared, ReplayContext, State};
 pub(crate) use state::Transactions;

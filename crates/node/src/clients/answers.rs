@@ -262,6 +262,7 @@ impl Clients {
             self.stats.timing.set_shortened_example(conn, command.shortened());
         }
         if let Some(command) = &command {
+            caller.client.note_watch_reply(command, reply);
             self.sharding.on_call_ended(cx, &self.stats.samples, (conn, command), reply);
         }
     }

@@ -69,6 +69,15 @@ impl Clients {
     /// Starts `WATCH`.
     pub(super) fn start_watch(&mut self, cx: &mut Context, shards: &Shards, conn: ConnId) -> Start {
         let Some(caller) = self.connections.get(conn) else { return Start::Done };
+        let (client, is_idle) = (&caller.client, caller.client.pending() == 0);
+        if !is_idle && client.watch.repeats_unconfirmed(client.args()) {
+            return Start::Wait(Wait::Replies);
+        }
+        if is_idle && !client.watch.has_begun() {
+            // The keys of a failed `WATCH` would fail the next transaction.
+            self.end_watch(cx, conn);
+        }
+        let Some(caller) = self.connections.get(conn) else { return Start::Done };
         let requests = match plan_watch(cx, shards, &caller.client) {
             Ok(requests) => requests,
             Err(reply) => {

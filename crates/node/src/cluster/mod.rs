@@ -34,6 +34,7 @@ use crate::cluster::stopping::Stopping;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
 use crate::shards::Shards;
+use crate::small_map::SmallMap;
 
 /// The interval between notices of the nodes that the founding waits for, microseconds.
 const WAITING_NOTICE_MICROS: u64 = 2_000_000;
@@ -52,7 +53,7 @@ pub(crate) struct Cluster {
     /// Links to disks that the cluster does not know.
     pub(crate) unknown_disks: BTreeMap<ConnId, UnknownDisk>,
     /// The nodes of which a replaced disk has called lately.
-    older_disks: BTreeMap<NodeId, OlderDisk>,
+    older_disks: SmallMap<NodeId, OlderDisk>,
 
     /// The id that this disk gets if it must be renewed.
     pub(crate) fresh_id: StorageId,
@@ -89,7 +90,7 @@ impl Cluster {
             objections: Objections::default(),
             waiting_reported_at: Time(0),
             unknown_disks: BTreeMap::new(),
-            older_disks: BTreeMap::new(),
+            older_disks: SmallMap::default(),
             fresh_id: StorageId(boot.storage_id),
             votes_allowed_at: None,
             wait_reason: None,

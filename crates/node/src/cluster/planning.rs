@@ -4,7 +4,7 @@
 //! reset with each term, so that a new leader does not consider a node dead that has merely not
 //! reported yet. Clusters of `run` and `up` send no reports before their first join or request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{
@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::small_map::SmallMap;
 use crate::transport::codec::{Control, Report};
 
 /// The age at which a contact with a node, or a report, expires; in election timeouts.
@@ -35,9 +36,9 @@ pub(crate) struct Planning {
     /// The term in which this node leads meta, and since when.
     began: Option<(Term, Time)>,
     /// Each node's last report and its arrival time.
-    reports: BTreeMap<NodeId, (Time, Report)>,
+    reports: SmallMap<NodeId, (Time, Report)>,
     /// The time at which a report last named each node as reachable.
-    heard_at: BTreeMap<NodeId, Time>,
+    heard_at: SmallMap<NodeId, Time>,
     /// The silent members that had moved to an address before another node joined there.
     displaced: BTreeSet<NodeId>,
     requests: Vec<Request>,
@@ -295,7 +296,7 @@ impl Cluster {
 
 /// Whether no data shard can act on an older map any more: its leader and a majority of its voters
 /// have the present map on disk. Any later leader gets that map ahead of a vote from one of them.
-fn are_all_shards_current(cx: &Context, current: &BTreeMap<NodeId, &Report>) -> bool {
+fn are_all_shards_current(cx: &Context, current: &SmallMap<NodeId, &Report>) -> bool {
     let is_current = |(shard, facts): &&(ShardId, ShardFacts)| {
         let voters = facts.voters.iter().filter(|(_, node)| current.contains_key(node));
         *shard != META && 2 * voters.count() > facts.voters.len()

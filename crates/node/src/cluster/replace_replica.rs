@@ -16,8 +16,6 @@
 //! a node without a live replica accepts it; so no two disks, and no disk twice, are the same
 //! replica. A node that crashes before its new id is durable requests another id.
 
-use std::collections::BTreeMap;
-
 use flotilla_raft::{Input, ReplicaId, Term, Time};
 use flotilla_shard::{META, NodeId, ShardId};
 
@@ -28,6 +26,7 @@ use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, later_id, node_in};
+use crate::small_map::SmallMap;
 use crate::transport::codec::{
     AssignmentRequest, Capacity, Control, PacketKind, ReplicaAssignment, ReplicaRequest,
 };
@@ -41,11 +40,11 @@ pub(crate) struct Assignments {
     /// The time of this node's next request.
     due: Time,
     /// The last replica of each shard that this node has deleted in this boot.
-    pub(crate) deleted: BTreeMap<ShardId, ReplicaId>,
+    pub(crate) deleted: SmallMap<ShardId, ReplicaId>,
     /// The ids that this node has assigned as leader, by shard and node.
-    assigned: BTreeMap<(ShardId, NodeId), Assigned>,
+    assigned: SmallMap<(ShardId, NodeId), Assigned>,
     /// The term and time of the first request to replace a replica that is itself a replacement.
-    first_requested: BTreeMap<(ShardId, NodeId), (Term, Time)>,
+    first_requested: SmallMap<(ShardId, NodeId), (Term, Time)>,
 }
 
 /// An assigned replica id.
@@ -234,7 +233,7 @@ impl Assignments {
     /// Whether a node repeats its request in this term. The first request may be a stale one from a
     /// link with a backlog, which the previous leader has answered since.
     fn is_repeated(&mut self, who: (ShardId, NodeId), term: Term, now: Time) -> bool {
-        let first_requested = self.first_requested.entry(who).or_insert((term, now));
+        let first_requested = self.first_requested.get_or_insert(who, || (term, now));
         if first_requested.0 != term {
             *first_requested = (term, now);
         }

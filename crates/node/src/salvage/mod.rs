@@ -26,6 +26,7 @@ use self::choice::{ReplicaLog, Route};
 use self::replay::{Replayed, Replayer};
 use self::transactions::{Commits, ShardHistory};
 use crate::cluster::founding::NodeState;
+use crate::small_map::SmallMap;
 
 pub use self::transactions::{CUT_BACK_MS_MAX, PartialTransaction};
 
@@ -127,7 +128,7 @@ impl Salvage {
         let map = maps.max_by_key(|map| map.version).ok_or(SalvageError::NoDirectory)?;
         let (shards, partial) = (BTreeMap::new(), Vec::new());
         let mut salvage = Self { record, map, shards, partial, last_table: None };
-        let mut histories = BTreeMap::new();
+        let mut histories = SmallMap::default();
         for shard in (0..).map(ShardId) {
             // The log of shard 0 may name more shards than the nodes' states.
             let Some(founders) = salvage.first_voters(&states, shard) else { break };
@@ -136,7 +137,7 @@ impl Salvage {
                 .extend(salvage.add_shard(shard, &founders, &logs, files).map(|it| (shard, it)));
         }
         let mut resolution = transactions::resolve(&histories, may_cut_back);
-        for (shard, history) in &histories {
+        for (shard, history) in histories.iter() {
             let found = salvage.shards.get_mut(shard).expect("each shard was added");
             found.cut_entries = found.route.truncate(Index(resolution.ends[shard]));
             found.unconfirmed_entries = replay::unconfirmed_entries(&found.route.entries);

@@ -11,6 +11,8 @@ use flotilla_kv::TransactionId;
 use flotilla_kv::machine::{Commit, Participation, TransactionHistory};
 use flotilla_shard::ShardId;
 
+use crate::small_map::SmallMap;
+
 /// A log is cut back by at most this much of its shard's time, in milliseconds.
 pub const CUT_BACK_MS_MAX: u64 = 3_000;
 
@@ -18,7 +20,7 @@ pub const CUT_BACK_MS_MAX: u64 = 3_000;
 pub(super) type Commits = BTreeMap<TransactionId, Option<Vec<u8>>>;
 
 /// The index of each shard's last entry.
-type Ends = BTreeMap<ShardId, u64>;
+type Ends = SmallMap<ShardId, u64>;
 
 /// A transaction of which the tables may have only a part.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +47,7 @@ pub(super) struct ShardHistory {
 #[derive(Debug, Default)]
 pub(super) struct Resolution {
     pub(super) ends: Ends,
-    pub(super) commits: BTreeMap<ShardId, Commits>,
+    pub(super) commits: SmallMap<ShardId, Commits>,
     pub(super) partial: Vec<PartialTransaction>,
 }
 
@@ -64,9 +66,9 @@ enum Status<'a> {
 }
 
 /// Decides all transactions. A shard without a history has lost all its keys, and does not count.
-pub(super) fn resolve(shards: &BTreeMap<ShardId, ShardHistory>, may_cut_back: bool) -> Resolution {
-    let mut parts: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-    for (shard, history) in shards {
+pub(super) fn resolve(shards: &SmallMap<ShardId, ShardHistory>, may_cut_back: bool) -> Resolution {
+    let mut parts: BTreeMap<_, SmallMap<_, _>> = BTreeMap::new();
+    for (shard, history) in shards.iter() {
         for (id, part) in history.transactions.parts() {
             parts.entry(*id).or_default().insert(*shard, part);
         }
@@ -113,8 +115,8 @@ fn consistent_cut(all: &[Transaction<'_>], mut ends: Ends) -> Option<Ends> {
 /// A transaction, as all logs together show it.
 struct Transaction<'a> {
     id: TransactionId,
-    parts: BTreeMap<ShardId, &'a Participation>,
-    shards: &'a BTreeMap<ShardId, ShardHistory>,
+    parts: SmallMap<ShardId, &'a Participation>,
+    shards: &'a SmallMap<ShardId, ShardHistory>,
 }
 
 impl<'a> Transaction<'a> {
@@ -129,7 +131,7 @@ impl<'a> Transaction<'a> {
                     lacking.push(shard);
                 }
                 if matches!(status, Status::Missing | Status::Prepared) {
-                    let commits = resolution.commits.entry(shard).or_default();
+                    let commits = resolution.commits.get_or_default(shard);
                     commits.insert(self.id, self.results_for(shard).cloned());
                 }
             }
@@ -143,9 +145,9 @@ impl<'a> Transaction<'a> {
     }
 
     /// The status of each participant at these ends; empty if no log has a commit.
-    fn statuses(&self, ends: &Ends) -> BTreeMap<ShardId, Status<'a>> {
+    fn statuses(&self, ends: &Ends) -> SmallMap<ShardId, Status<'a>> {
         if self.parts.values().all(|part| part.commit.is_none()) {
-            return BTreeMap::new();
+            return SmallMap::default();
         }
         let listed = self.decision().and_then(|(_, commit)| commit.secondaries.as_ref());
         let others =

@@ -31,6 +31,7 @@ use crate::shards::Shards;
 use crate::shards::leader::eviction::Eviction;
 use crate::shards::max_memory::LEAST_BYTES;
 use crate::shards::replica::Replica;
+use crate::small_map::SmallMap;
 use crate::transport::codec::Control;
 
 /// The reserve for a snapshot is this part of the limit; all reserves are three times as much.
@@ -75,7 +76,7 @@ pub(crate) struct Cache {
     /// process use less than their share.
     overhead: Option<i64>,
     /// The last known sizes of the local tables.
-    tables: BTreeMap<ShardId, TableSize>,
+    tables: SmallMap<ShardId, TableSize>,
     /// While the process is above its limit: since when the data has not shrunk, and its size then.
     above_limit: Option<(Time, u64)>,
     /// The options `max_pending_bytes` and `max_unread_bytes`, before a plan has lowered them.

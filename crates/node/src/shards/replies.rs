@@ -72,6 +72,7 @@ pub(crate) struct Replies {
 
 impl Replies {
     /// Adds an answer of `shard` to `origin`.
+    #[inline]
     pub(crate) fn push(&mut self, shard: ShardId, origin: Origin, answer: Answer) {
         self.items.push((shard, origin, answer));
     }

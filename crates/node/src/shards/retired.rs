@@ -22,7 +22,7 @@ impl Shards {
         if self.snapshots.receiving.get(&shard).is_some_and(|it| !it.finishing) {
             self.abort_receiving(cx, shard);
         }
-        for (_, sending) in self.snapshots.sending.extract_if(.., |key, _| key.0 == shard) {
+        for (_, sending) in self.snapshots.sending.take_where(|key| key.0 == shard) {
             cx.links.remove(sending.conn);
             cx.outputs.push(Output::Close { conn: sending.conn });
         }

@@ -1,7 +1,5 @@
 //! The node's view of itself and the cluster.
 
-use std::collections::BTreeMap;
-
 use flotilla_kv::cache_settings::Policy;
 use flotilla_raft::{FollowerState, FollowerStatus, RoleName, Status as RaftStatus, Time};
 use flotilla_shard::{META, NodeId, Placement, ShardId, SlotMap};
@@ -15,6 +13,7 @@ use crate::shards::Shards;
 use crate::shards::offload::TableFigures;
 use crate::shards::replica::{Replica, State};
 use crate::shards::snapshots::Sending;
+use crate::small_map::SmallMap;
 use crate::transport::codec::Capacity;
 use crate::{
     CacheDatabase, CacheStatus, MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status,
@@ -228,9 +227,9 @@ impl<'a> Overview<'a> {
     }
 
     fn shard_statuses(&self) -> Vec<ShardStatus> {
-        let mut ranges: BTreeMap<ShardId, Vec<(u16, u16)>> = BTreeMap::new();
+        let mut ranges: SmallMap<ShardId, Vec<(u16, u16)>> = SmallMap::default();
         for &(first, last, shard) in self.cx.map.iter().flat_map(SlotMap::ranges) {
-            ranges.entry(shard).or_default().push((first.0, last.0));
+            ranges.get_or_default(shard).push((first.0, last.0));
         }
         self.cx
             .all_shards()

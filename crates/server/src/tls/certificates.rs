@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
-use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
+use yasna::{BERReader, parse_der};
 
 use super::TlsConfig;
 use super::advice::{VERSION_1, explain};
@@ -92,8 +92,7 @@ pub(super) struct Identity {
 impl Identity {
     pub(super) fn read(chain: &Path, key: &Path) -> Result<Self, String> {
         let (private, certificates) = (read_key(key)?, read_certificates(chain)?);
-        let own = X509Certificate::from_der(&certificates[0]);
-        if own.is_ok_and(|(_, own)| own.version() == X509Version::V1) {
+        if signed_fields(&certificates[0]).is_some_and(|fields| !has_version(&fields)) {
             return Err(format!("the certificate {} {VERSION_1}", chain.display()));
         }
         Ok(Self { chain: certificates, key: private })
@@ -101,11 +100,7 @@ impl Identity {
 
     /// Returns the earliest expiry in the chain.
     fn expires_at(&self) -> Option<i64> {
-        let ends = self.chain.iter().filter_map(|certificate| {
-            let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-            Some(certificate.validity().not_after.timestamp())
-        });
-        ends.min()
+        self.chain.iter().filter_map(|certificate| expiry_of(certificate)).min()
     }
 
     /// Builds the configuration for incoming connections.
@@ -214,4 +209,32 @@ fn describe_error(file: &Path, what: &str, error: &pem::Error) -> String {
         ),
         error => format!("{} is not a valid {what} in the PEM format: {error}", file.display()),
     }
+}
+
+/// The end of a certificate's validity, in seconds since 1970.
+fn expiry_of(certificate: &[u8]) -> Option<i64> {
+    let fields = signed_fields(certificate)?;
+    // Serial number, algorithm and issuer come before the validity.
+    let end = elements(fields.get(usize::from(has_version(&fields)) + 3)?)?.pop()?;
+    let time = parse_der(&end, |it| Ok(*it.read_utctime()?.datetime()))
+        .or_else(|_| parse_der(&end, |it| Ok(*it.read_generalized_time()?.datetime())));
+    Some(time.ok()?.unix_timestamp())
+}
+
+/// The fields of `TBSCertificate` (RFC 5280, section 4.1).
+fn signed_fields(certificate: &[u8]) -> Option<Vec<Vec<u8>>> {
+    elements(elements(certificate)?.first()?)
+}
+
+/// Whether the fields begin with a version, which version 1 leaves out.
+fn has_version(fields: &[Vec<u8>]) -> bool {
+    const VERSION_TAG: u8 = 0xA0;
+    fields.first().is_some_and(|field| field.starts_with(&[VERSION_TAG]))
+}
+
+fn elements(sequence: &[u8]) -> Option<Vec<Vec<u8>>> {
+    fn element(reader: BERReader<'_, '_>) -> yasna::ASN1Result<Vec<u8>> {
+        reader.read_der()
+    }
+    parse_der(sequence, |reader| reader.collect_sequence_of(element)).ok()
 }

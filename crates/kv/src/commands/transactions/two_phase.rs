@@ -6,7 +6,8 @@ use crate::execute::home_call::is_home_call;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 use crate::feed::Tag;
 use crate::hashing::hash_words;
-use crate::transactions::{CheckedWatch, TransactionId, number};
+use crate::keyspace::CheckedWatch;
+use crate::transactions::{TransactionId, number};
 use flotilla_resp::encode;
 
 /// The reply to a request of a transaction that was aborted.
@@ -83,6 +84,11 @@ pub(crate) fn watcher_in(args: Args<'_>) -> Option<CheckedWatch> {
     }
     let client = if is_subcommand(args, b"run") { 5 } else { 7 };
     begun_by(args).and_then(|_| CheckedWatch::of(args, client)).filter(|it| it.watcher.client > 0)
+}
+
+/// The watch that an `ATTEMPT` checks.
+pub(crate) fn attempted_watch(args: Args<'_>) -> Option<CheckedWatch> {
+    is_subcommand(args, b"attempt").then(|| CheckedWatch::of(args, 4))?
 }
 
 /// `HOLD` and `FINISH`: only replies, since the machine updates the lock queue for them.
@@ -167,6 +173,7 @@ fn is_subcommand(args: Args<'_>, verb: &[u8]) -> bool {
     has_keyword_at(args, 0, b"flotilla") && has_keyword_at(args, 1, verb)
 }
 
+#[inline]
 fn has_keyword_at(args: Args<'_>, at: usize, word: &[u8]) -> bool {
     args.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word))
 }

@@ -2,8 +2,7 @@
 //! the watch by the client's node, the incarnation of that node, and a number from that node.
 
 use crate::execute::{Failure, Lookup, WriteCall};
-use crate::keyspace::Watcher;
-use crate::transactions::CheckedWatch;
+use crate::keyspace::{CheckedWatch, Watcher};
 use flotilla_resp::encode;
 use flotilla_shard::LEVEL_2;
 

@@ -101,6 +101,17 @@ mod tests {
     }
 
     #[test]
+    fn a_watch_that_has_failed_may_be_sent_again() {
+        let (mut host, lost, well) = half_dead();
+        let [lost, well] = [lost, well].map(|key| format!("WATCH {key}\r\n"));
+        assert_eq!(answers(&mut host, &lost), ["-CLUSTERDOWN"]);
+        assert_eq!(answers(&mut host, &format!("{well}MULTI\r\nEXEC\r\n")), ["+OK", "+OK", "*0"]);
+        for (line, code) in [(&well, "+OK"), (&lost, "-CLUSTERDOWN"), (&lost, "-CLUSTERDOWN")] {
+            assert_eq!(answers(&mut host, line), [code]);
+        }
+    }
+
+    #[test]
     fn one_that_did_nothing_may_be() {
         let (mut host, lost, well) = half_dead();
         assert_eq!(answers(&mut host, &format!("INCR {well}\r\n")), [":1"]);

@@ -2,6 +2,7 @@
 //! plan the command again if its keys move.
 
 use flotilla_kv::{Args, ArgsBuf};
+use flotilla_resp::encode;
 
 use super::Client;
 use super::identity::Identity;
@@ -57,6 +58,15 @@ impl Client {
     pub(crate) fn defer_watch(&mut self) -> u64 {
         let before = self.watch.add(self.args.as_args(), self.last_input_at);
         self.defer_with_watch(Some(before))
+    }
+
+    /// Records the reply to a command, if that is a `WATCH` of the present watch.
+    pub(crate) fn note_watch_reply(&mut self, command: &StartedCommand, reply: &[u8]) {
+        if command.watch.as_ref().is_some_and(|it| it.number() == self.watch.number())
+            && reply == encode::OK
+        {
+            self.watch.confirm(command.args.as_args());
+        }
     }
 
     /// Like `defer_with_command` for `EXEC`, and ends the watch.

@@ -33,6 +33,6 @@ impl WaitingClient {
         is_write: bool,
     ) -> Self {
         let (usual_bytes, user) = (client.pause_pipeline(), Arc::clone(client.user()));
-        Self { conn, places, watch: WatchChecks::new(), usual_bytes, is_write, user }
+        Self { conn, places, watch: WatchChecks::default(), usual_bytes, is_write, user }
     }
 }

@@ -1,7 +1,7 @@
 //! The keys that a client watches (`WATCH`). Their shards notice changes (P8); the node keeps the
 //! names, since keys may move before `EXEC` (P14).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use flotilla_kv::{Args, WatchCheck};
 use flotilla_raft::Time;
@@ -9,6 +9,7 @@ use flotilla_shard::{LEVEL_2, ShardId, slot_of};
 
 use crate::context::Context;
 use crate::limits::{WATCH_AGE_MAX_MICROS, WATCHED_BYTES_MAX};
+use crate::small_map::SmallMap;
 
 /// A watch's number has its client's id in this many low bits, and a counter above them.
 const CLIENT_BITS: u32 = 40;
@@ -19,19 +20,19 @@ const KEY_BYTES: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Watch {
     number: u64,
-    /// The database and the name of each key.
-    keys: BTreeSet<(u8, Vec<u8>)>,
+    /// The database and the name of each key, and whether its `WATCH` has succeeded.
+    keys: BTreeMap<(u8, Vec<u8>), bool>,
     bytes: usize,
     since: Time,
 }
 
 /// The checks of one watch, by the shards that have its keys.
-pub(crate) type WatchChecks = BTreeMap<ShardId, WatchCheck>;
+pub(crate) type WatchChecks = SmallMap<ShardId, WatchCheck>;
 
 impl Watch {
     /// A watch without keys. A client's first watch has the client's id as its number.
     pub(super) fn new(number: u64) -> Self {
-        Self { number, keys: BTreeSet::new(), bytes: 0, since: Time(0) }
+        Self { number, keys: BTreeMap::new(), bytes: 0, since: Time(0) }
     }
 
     /// Whether the keys of a `WATCH` stay within the limit.
@@ -45,13 +46,32 @@ impl Watch {
             self.since = now;
         }
         let mut before = Self::new(self.number);
-        let keys = args.iter().skip(1).map(|key| (args.database(), key.to_vec()));
-        before.keys.extend(keys.clone().filter(|key| self.keys.contains(key)));
-        for key in keys {
-            let bytes = key.1.len() + KEY_BYTES;
-            self.bytes += if self.keys.insert(key) { bytes } else { 0 };
+        for key in keys_of(args) {
+            match self.keys.get(&key) {
+                Some(true) => _ = before.keys.insert(key, true),
+                Some(false) => {}
+                None => {
+                    self.bytes += key.1.len() + KEY_BYTES;
+                    self.keys.insert(key, false);
+                }
+            }
         }
         before
+    }
+
+    /// Records that a `WATCH` has succeeded.
+    pub(super) fn confirm(&mut self, args: Args<'_>) {
+        self.keys.extend(keys_of(args).map(|key| (key, true)));
+    }
+
+    /// Whether a `WATCH` repeats a key of one that is still open or has failed.
+    pub(crate) fn repeats_unconfirmed(&self, args: Args<'_>) -> bool {
+        keys_of(args).any(|key| self.keys.get(&key) == Some(&false))
+    }
+
+    /// Whether any `WATCH` has succeeded.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.keys.values().any(|is_confirmed| *is_confirmed)
     }
 
     /// Ends the watch, and returns it. The next watch gets another number, since a shard that
@@ -68,19 +88,19 @@ impl Watch {
 
     /// The checks under the node's present map.
     pub(crate) fn checks(&self, cx: &Context) -> WatchChecks {
-        let mut checks = WatchChecks::new();
+        let mut checks = WatchChecks::default();
         for shard in
-            self.keys.iter().filter_map(|(_, key)| cx.map.as_ref()?.owner_in(slot_of(key), key))
+            self.keys.keys().filter_map(|(_, key)| cx.map.as_ref()?.owner_in(slot_of(key), key))
         {
-            let check = checks.entry(shard).or_insert(WatchCheck { number: self.number, keys: 0 });
+            let check = checks.get_or_insert(shard, || WatchCheck { number: self.number, keys: 0 });
             check.keys += usize::from(cx.level >= LEVEL_2);
         }
         checks
     }
 
-    /// Whether a key is watched.
+    /// Whether a `WATCH` of this key has succeeded.
     pub(crate) fn contains(&self, database: u8, key: &[u8]) -> bool {
-        self.keys.contains(&(database, key.to_vec()))
+        self.keys.get(&(database, key.to_vec())) == Some(&true)
     }
 
     /// The number of watched keys.
@@ -92,4 +112,8 @@ impl Watch {
     pub(crate) fn is_too_old(&self, now: Time) -> bool {
         !self.keys.is_empty() && now.since(self.since) > WATCH_AGE_MAX_MICROS
     }
+}
+
+fn keys_of(args: Args<'_>) -> impl Iterator<Item = (u8, Vec<u8>)> {
+    args.iter().skip(1).map(move |key| (args.database(), key.to_vec()))
 }

@@ -13,11 +13,10 @@
 //! Invariants: `settled <= version`; neither descends. A grantor counts a grant for longer than its
 //! holder does, so the monotonic clocks may differ in rate by a fifth.
 
-use std::collections::BTreeMap;
-
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
+use crate::small_map::SmallMap;
 use crate::transport::codec::LeaseMessage;
 
 /// A lease lasts this many ticks.
@@ -40,7 +39,7 @@ pub(crate) struct Lease {
     recent: Option<u64>,
     version_at_tick: u64,
     settled: u64,
-    peers: BTreeMap<NodeId, PeerLease>,
+    peers: SmallMap<NodeId, PeerLease>,
     /// Grants from before this boot may last until this time.
     forgotten_until: Time,
     /// The times of asking for the last lease, and for the last one from meta's majority.
@@ -73,7 +72,7 @@ impl Lease {
             recent: None,
             version_at_tick: 0,
             settled: 0,
-            peers: BTreeMap::new(),
+            peers: SmallMap::default(),
             forgotten_until: now + GRANT_TICKS * tick_micros,
             renewed_at: None,
             renewed_by_meta_at: None,
@@ -115,7 +114,7 @@ impl Lease {
         now: Time,
     ) -> Option<LeaseMessage> {
         let unknown = PeerLease { holds_until: self.forgotten_until, ..PeerLease::default() };
-        let peer = self.peers.entry(from).or_insert(unknown);
+        let peer = self.peers.get_or_insert(from, || unknown);
         (peer.version, peer.settled) = (message.version, message.settled);
         peer.granted_at = peer.granted_at.max(message.grants.map(|at| Time(at).min(now)));
         let asks_at = message.asks_at?;

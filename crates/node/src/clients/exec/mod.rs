@@ -248,7 +248,7 @@ impl ExecPlanner<'_> {
         } else if has_scripts {
             ExecPath::ShardWithScripts(Box::new(scripts))
         } else {
-            if let Some((&shard, &check)) = watch.first_key_value() {
+            if let Some((&shard, &check)) = watch.iter().next() {
                 let check = commands::untouched(cx, check);
                 requests.insert(0, Request::whole(shard, WHOLE_SHARD, check));
             }

@@ -1,8 +1,6 @@
 //! Plans `WATCH`: a write that registers the client and its keys in their shards. That client's
 //! transaction then begins with a check of the watch, in the same entry.
 
-use std::collections::BTreeMap;
-
 use flotilla_resp::encode;
 use flotilla_shard::{ShardId, slot_of};
 
@@ -13,6 +11,7 @@ use crate::clients::requests::{Request, RequestList, commands};
 use crate::context::Context;
 use crate::event::PortKind;
 use crate::shards::Shards;
+use crate::small_map::SmallMap;
 
 const TOO_MANY: &[u8] =
     b"-ERR the keys are not watched, since this connection would watch more than \
@@ -29,7 +28,7 @@ pub(crate) fn plan_watch(
     if !client.watch.has_room_for(args) {
         return Err(TOO_MANY.to_vec());
     }
-    let mut by_shard: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
+    let mut by_shard: SmallMap<ShardId, Vec<&[u8]>> = SmallMap::default();
     for key in args.iter().skip(1) {
         let slot = slot_of(key);
         let shard = map.owner_in(slot, key).ok_or_else(|| NOT_SERVED.to_vec())?;
@@ -40,7 +39,7 @@ pub(crate) fn plan_watch(
         }
         // Registered again, a touched key would look untouched in its next shard.
         if !client.watch.contains(args.database(), key) {
-            by_shard.entry(shard).or_default().push(key);
+            by_shard.get_or_default(shard).push(key);
         }
     }
     if by_shard.is_empty() {

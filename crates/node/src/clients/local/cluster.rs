@@ -13,7 +13,7 @@
 //! Source: the shapes of Redis 7's replies, and the fields that its clients read.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use flotilla_kv::command::ClusterVerb;
@@ -22,6 +22,7 @@ use flotilla_shard::{META, SLOTS, Slot, slot_of};
 
 use super::{View, error_about, integer, text};
 use crate::clients::connection::{Client, Protocol, reachable_ip};
+use crate::small_map::SmallMap;
 use crate::{NodeStatus, PortKind, ShardStatus, Status};
 
 /// `CLUSTER` and its subcommands, except `HELP`.
@@ -94,9 +95,9 @@ pub(super) struct Topology<'a> {
     status: &'a Status,
     /// The address that the client connected to, `ip:port`.
     dialled: &'a str,
-    nodes: BTreeMap<u32, &'a NodeStatus>,
+    nodes: SmallMap<u32, &'a NodeStatus>,
     /// The node shown as master, by shard.
-    masters: BTreeMap<u32, u32>,
+    masters: SmallMap<u32, u32>,
     /// All nodes shown as the master of some shard.
     leading: BTreeSet<u32>,
 }
@@ -104,13 +105,13 @@ pub(super) struct Topology<'a> {
 impl<'a> Topology<'a> {
     /// Builds the topology for a client that connected to `dialled` (`ip:port`).
     pub(super) fn new(status: &'a Status, dialled: &'a str) -> Self {
-        let nodes: BTreeMap<_, _> = status.nodes.iter().map(|node| (node.id, node)).collect();
+        let nodes: SmallMap<_, _> = status.nodes.iter().map(|node| (node.id, node)).collect();
         let known = |node: &u32| nodes.contains_key(node);
         let master = |shard: &ShardStatus| {
             let fallback = || shard.voters.iter().chain(&shard.learners).copied().find(known);
             shard.leader.filter(known).or_else(fallback)
         };
-        let masters: BTreeMap<_, _> = data_shards(status)
+        let masters: SmallMap<_, _> = data_shards(status)
             .filter_map(|shard| master(shard).map(|node| (shard.id, node)))
             .collect();
         let leading = masters.values().copied().collect();

@@ -12,13 +12,15 @@ use flotilla_kv::feed::Tag;
 use flotilla_resp::encode_command;
 use flotilla_shard::{META, ShardId};
 
+use crate::small_map::SmallMap;
+
 /// The encoded id of a transaction.
 type Id = Vec<u8>;
 
 /// The units that have arrived and are not in the stream yet.
 #[derive(Debug, Default)]
 pub(super) struct Merge {
-    shards: BTreeMap<ShardId, Queue>,
+    shards: SmallMap<ShardId, Queue>,
     bytes: usize,
 }
 
@@ -55,7 +57,7 @@ struct Unit {
 impl Merge {
     /// Adds a shard's next item.
     pub(super) fn push(&mut self, shard: ShardId, tag: Tag, words: Args<'_>) {
-        let queue = self.shards.entry(shard).or_default();
+        let queue = self.shards.get_or_default(shard);
         self.bytes += words.bytes().len();
         queue.open.bytes += words.bytes().len();
         let id = || words.get(0).unwrap_or_default().to_vec();
@@ -82,15 +84,15 @@ impl Merge {
     /// Appends all units that wait for no other shard. Returns whether the others have advanced,
     /// or there are no others.
     pub(super) fn drain(&mut self, out: &mut Vec<u8>) -> bool {
-        let mut is_stuck = BTreeMap::new();
-        is_stuck.extend(self.shards.iter().map(|(shard, it)| (*shard, !it.units.is_empty())));
-        while let Some(shard) = self.shards.keys().copied().find(|it| self.is_ready(*it)) {
+        let mut is_stuck: SmallMap<_, _> =
+            self.shards.iter().map(|(shard, it)| (*shard, !it.units.is_empty())).collect();
+        while let Some(shard) = { self.shards.keys().copied().find(|it| self.is_ready(*it)) } {
             let parts = self.pop(shard);
             self.bytes -= parts.iter().map(|part| part.bytes).sum::<usize>();
             write_atomically(&parts, out);
             is_stuck.remove(&shard);
         }
-        !is_stuck.into_values().any(|it| it)
+        !is_stuck.values().copied().any(|it| it)
     }
 
     /// The size of the waiting items.
@@ -113,7 +115,7 @@ impl Merge {
 
     /// Takes a shard's first unit, and the other parts of its transaction.
     fn pop(&mut self, shard: ShardId) -> Vec<Unit> {
-        let queue = self.shards.entry(shard).or_default();
+        let queue = self.shards.get_or_default(shard);
         let Some((unit, role)) = queue.units.pop_front() else { return Vec::new() };
         let mut parts = vec![unit];
         match role {

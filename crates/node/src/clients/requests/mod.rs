@@ -145,7 +145,7 @@ impl Requests {
     /// Cancels a watch in its shards.
     pub(crate) fn unwatch(&mut self, cx: &Context, watch: &WatchChecks) {
         let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
-        for (shard, check) in watch {
+        for (shard, check) in watch.iter() {
             let args = commands::unwatch(cx.transaction_id(check.number));
             let write = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
             self.submit_own(*shard, RequestKind::Write, write);

@@ -13,6 +13,7 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use super::key_names::may_use_undeclared_keys;
+use crate::small_map::SmallMap;
 
 /// A text up to this many bytes is always sent.
 const SHORT_TEXT_BYTES: usize = 256;
@@ -44,7 +45,7 @@ struct TextHistory {
     /// The shard that has last run the script.
     last_shard: Option<ShardId>,
     /// When each shard last used the text, and whether it did so from its cache.
-    used: BTreeMap<ShardId, (Time, bool)>,
+    used: SmallMap<ShardId, (Time, bool)>,
 }
 
 /// The commands that a script may call, by its text and its runs.

@@ -386,7 +386,7 @@ mod tests {
         let client = WaitingClient {
             conn: ConnId(1),
             places: vec![0],
-            watch: [].into(),
+            watch: crate::clients::connection::WatchChecks::default(),
             usual_bytes: 0,
             is_write: true,
             user: Arc::new(User::new(b"ann")),

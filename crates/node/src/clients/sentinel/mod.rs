@@ -17,6 +17,7 @@ use crate::clients::connection::{Caller, Client, Connections};
 use crate::clients::pubsub::encode_push;
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::small_map::SmallMap;
 use crate::status::{NodeStatus, SentinelStatus};
 use crate::transport::codec::{Assignment, Control, SentinelMessage, Topic};
 use crate::transport::peers::Peer;
@@ -42,7 +43,7 @@ pub(crate) struct Sentinel {
     /// The assignments that this node has adopted and not passed on.
     unsent: Vec<Assignment>,
     /// The serving nodes that each peer hears, by its last report on the present link.
-    reports: BTreeMap<NodeId, Vec<NodeId>>,
+    reports: SmallMap<NodeId, Vec<NodeId>>,
     /// This node's last report.
     reported: Nodes,
     /// The peers that have got that report and all assignments on their present links.

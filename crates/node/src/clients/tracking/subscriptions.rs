@@ -3,14 +3,13 @@
 //! A subscription holds for one term and one link. The node renews it at a remote leader, and so
 //! notices a leader that has fallen silent or has never got the subscription.
 
-use std::collections::BTreeMap;
-
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
 use super::table::TableChange;
 use crate::context::Context;
 use crate::shards::Shards;
+use crate::small_map::SmallMap;
 use crate::transport::codec::TrackingMessage;
 
 /// The renewals per election timeout.
@@ -21,7 +20,7 @@ const UNANSWERED_MAX: u8 = 5;
 /// The subscriptions of a node.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
-    by_shard: BTreeMap<ShardId, Subscription>,
+    by_shard: SmallMap<ShardId, Subscription>,
     last_number: u64,
     /// Whether all subscriptions must end before the next message.
     must_restart: bool,
@@ -65,7 +64,7 @@ impl Subscriptions {
         if cx.last_now.time >= self.renew_at {
             let interval = cx.options.election_timeout_ms * 1_000 / RENEWALS_PER_TIMEOUT;
             self.renew_at = cx.last_now.time + interval;
-            for (shard, it) in &mut self.by_shard {
+            for (shard, it) in self.by_shard.iter_mut() {
                 if it.leader.is_some_and(|(_, node)| node != cx.me) {
                     it.unanswered = it.unanswered.saturating_add(1);
                     it.send(cx, shards, *shard, TrackingMessage::Renew(it.number));
@@ -83,7 +82,7 @@ impl Subscriptions {
         adds: bool,
     ) {
         let change = if adds { TrackingMessage::AddPrefix } else { TrackingMessage::RemovePrefix };
-        for (shard, subscription) in &self.by_shard {
+        for (shard, subscription) in self.by_shard.iter() {
             subscription.send(cx, shards, *shard, change(prefix));
         }
     }
@@ -134,7 +133,7 @@ impl Subscriptions {
         shard: ShardId,
         prefixes: impl Iterator<Item = &'a Vec<u8>>,
     ) {
-        self.by_shard.entry(shard).or_insert_with(|| {
+        self.by_shard.get_or_insert(shard, || {
             self.last_number += 1;
             let (number, leader) = (self.last_number, shards.target_of(cx, shard));
             let subscription =

@@ -1,11 +1,11 @@
 //! Messages for the operator about the founding: which node is affected, and what to do.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use flotilla_shard::{ClusterId, FoundingRecord, Layout, Membership, NodeId, ShardId, StorageId};
 
 use crate::options::FORMER_DISK_IS_LOST;
+use crate::small_map::SmallMap;
 use crate::transport::codec::Hello;
 
 /// The cluster knows another disk at this node's address.
@@ -220,7 +220,7 @@ pub(super) fn duplicate_disks(layout: &Layout, (one, other): (NodeId, NodeId)) -
 pub(super) fn obstacle(
     layout: &Layout,
     ids: &[StorageId],
-    proposals: &BTreeMap<NodeId, &FoundingRecord>,
+    proposals: &SmallMap<NodeId, &FoundingRecord>,
 ) -> String {
     let replaced: Vec<String> = layout
         .node_ids()

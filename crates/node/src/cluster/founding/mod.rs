@@ -42,6 +42,7 @@ use flotilla_shard::{
     ClusterId, FoundingRecord, Layout, MemberState, Membership, NodeId, ShardId, StorageId,
 };
 
+use crate::small_map::SmallMap;
 use crate::transport::codec::{DiskPosition, Hello, Purpose};
 
 pub(crate) use crate::transport::codec::FoundingMessage;
@@ -64,7 +65,7 @@ pub(crate) struct Founding {
     /// The layout in force: that of the record, once there is one.
     layout: Layout,
     /// The other nodes of the layout.
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SmallMap<NodeId, Peer>,
     /// The highest feature level that this binary supports.
     known_level: u8,
     /// The start options of this boot.
@@ -387,7 +388,7 @@ impl Founding {
         }
         let peers = self.peers.iter().filter_map(|(&node, peer)| Some((node, peer.proposal()?)));
         let own = self.state.proposed.as_ref().map(|record| (self.state.me, record));
-        let proposals: BTreeMap<NodeId, &FoundingRecord> = peers.chain(own).collect();
+        let proposals: SmallMap<NodeId, &FoundingRecord> = peers.chain(own).collect();
         let first = *proposals.values().next()?;
         let contradict = |record: &&FoundingRecord| record.storage_ids != ids || **record != *first;
         let contradicted = proposals.values().any(contradict);

@@ -4,8 +4,6 @@
 //! are faster, their commands wait while eviction makes progress, and are never refused. Above
 //! the limit, reads follow the entry in flight: Redis evicts before the next command.
 
-use std::collections::BTreeMap;
-
 use flotilla_kv::eviction::{Choice, Evictor, Excess};
 use flotilla_raft::{Index, Input, Payload, Time};
 use flotilla_shard::{META, NodeId, ShardId};
@@ -14,6 +12,7 @@ use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::replica::{Replica, State};
+use crate::small_map::SmallMap;
 
 /// A node's allowance counts for this many election timeouts.
 const ALLOWANCE_TIMEOUTS: u64 = 5;
@@ -26,7 +25,7 @@ const STEP_MICROS: u64 = 100;
 #[derive(Debug, Default)]
 pub(crate) struct Eviction {
     /// The bytes that each node with a replica has room for, and the time of that report.
-    allowances: BTreeMap<NodeId, (u64, Time)>,
+    allowances: SmallMap<NodeId, (u64, Time)>,
     evictor: Evictor,
     /// The last eviction entry.
     proposed: Index,

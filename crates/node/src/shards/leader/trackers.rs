@@ -13,13 +13,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::context::Context;
 use crate::prefixes::prefixes_of;
 use crate::shards::Shards;
+use crate::small_map::SmallMap;
 use crate::transport::codec::{PacketKind, TrackingItem, TrackingMessage, put_tracking};
 use crate::transport::peers::Peer;
 
 /// The subscriptions of a shard, by node.
 #[derive(Debug, Default)]
 pub(crate) struct Trackers {
-    subscriptions: BTreeMap<NodeId, Subscription>,
+    subscriptions: SmallMap<NodeId, Subscription>,
 }
 
 #[derive(Debug, Default)]
@@ -83,7 +84,7 @@ impl Trackers {
 
     fn on_change(&self, shard: ShardId, change: ChangedKey<'_>, out: &mut Vec<Invalidation>) {
         let (ChangedKey { key, writer, kind }, hash) = (change, tracked_hash(change.key));
-        for (&node, subscription) in &self.subscriptions {
+        for (&node, subscription) in self.subscriptions.iter() {
             let has_prefix = || prefixes_of(&subscription.prefixes, key).next().is_some();
             if kind == ChangeKind::Flush
                 || subscription.hashes.contains_key(&hash)

@@ -32,6 +32,7 @@ use crate::event::Now;
 use crate::shards::Shards;
 use crate::shards::offload::TableChange;
 use crate::shards::replica::{Replica, State};
+use crate::small_map::SmallMap;
 use crate::transport::codec::{
     BlockedId, LinkError, PacketKind, WakeupItem, WakeupItems, WakeupMessage, put_wakeup,
 };
@@ -68,7 +69,7 @@ pub(crate) struct WakeupRegistry {
     timeouts: BTreeSet<(Time, BlockedClient)>,
     /// The nodes that have left a wakeup unanswered, each with the keys for which its clients were
     /// passed over since. A stopped node so delays others once, however many clients it has.
-    silent: BTreeMap<NodeId, BTreeSet<AwaitedKey>>,
+    silent: SmallMap<NodeId, BTreeSet<AwaitedKey>>,
     /// The number of checks so far.
     checks: u64,
     pub(crate) reservations: Reservations,
@@ -272,7 +273,7 @@ impl WakeupRegistry {
             return self.set_state(client, Wait::Woken(key, now + ATTEMPT_TIMEOUT_MICROS));
         }
         if has_arrived == Some(false) {
-            self.silent.entry(client.1).or_default();
+            self.silent.get_or_default(client.1);
         }
         self.set_state(client, Wait::Over);
     }

@@ -15,8 +15,6 @@
 //! A node that may evict keys keeps the log on disk (P27), by deferring its own snapshots. There, a
 //! follower that needs entries from the disk counts as a copy too.
 
-use std::collections::BTreeMap;
-
 use flotilla_raft::{FollowerState, Index, ReplicaId, Time};
 use flotilla_shard::{NodeId, ShardId};
 
@@ -25,6 +23,7 @@ use crate::event::{Notice, Now};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::snapshots::{FULL_FACTOR, paced};
+use crate::small_map::SmallMap;
 
 /// A copy without progress is given up after this many election timeouts: 30 s by default.
 const STALLED_TIMEOUTS: u64 = 75;
@@ -42,13 +41,13 @@ const HALVINGS_MAX: u32 = 2;
 /// The copies of shards that are led here.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
-    copies: BTreeMap<(ShardId, ReplicaId), Copy>,
+    copies: SmallMap<(ShardId, ReplicaId), Copy>,
     /// The shards whose writes are delayed.
-    delays: BTreeMap<ShardId, Delay>,
+    delays: SmallMap<ShardId, Delay>,
     /// The time of the next progress check.
     check_at: Time,
     /// The nodes to which a copy has stalled, and until when the planner gets that report.
-    stalled: BTreeMap<NodeId, Time>,
+    stalled: SmallMap<NodeId, Time>,
     rate: Rate,
 }
 
@@ -273,7 +272,7 @@ impl Shards {
             return;
         };
         let appended = raft.appended_bytes();
-        let delay = delays.entry(shard).or_insert(Delay { appended, until: now });
+        let delay = delays.get_or_insert(shard, || Delay { appended, until: now });
         let bytes = appended.saturating_sub(std::mem::replace(&mut delay.appended, appended));
         if bytes > 0 {
             delay.until = paced(delay.until, bytes, rate, now).min(now + DELAY_MICROS_MAX);

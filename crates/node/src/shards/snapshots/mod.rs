@@ -15,13 +15,14 @@ pub(crate) mod on_request;
 pub(crate) mod receive;
 pub(crate) mod send;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use flotilla_raft::{Index, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{NodeId, ShardId};
 
 use crate::event::{ConnId, SnapshotChunk};
 use crate::shards::replica::Replica;
+use crate::small_map::SmallMap;
 use crate::transport::codec::{Snapshot, SnapshotOutcome, SnapshotReply};
 
 /// The bytes serialized in one slice: at most about 200 µs.
@@ -357,11 +358,11 @@ pub(crate) struct Snapshots {
     /// The snapshot being created.
     pub(crate) creating: Option<Creating>,
     /// The snapshots being sent, by shard and receiver.
-    pub(crate) sending: BTreeMap<(ShardId, ReplicaId), Sending>,
+    pub(crate) sending: SmallMap<(ShardId, ReplicaId), Sending>,
     /// The time of each receiver's last refusal.
-    pub(crate) refused: BTreeMap<(ShardId, ReplicaId), Time>,
+    pub(crate) refused: SmallMap<(ShardId, ReplicaId), Time>,
     /// The time at which each node last reported that it receives another shard.
-    pub(crate) busy: BTreeMap<NodeId, Time>,
+    pub(crate) busy: SmallMap<NodeId, Time>,
     /// The shard whose next snapshot a follower waits for, and when the core last asked for it.
     pub(crate) awaited: Option<(ShardId, Time)>,
     /// The number of snapshots that this node has received since its start.
@@ -369,7 +370,7 @@ pub(crate) struct Snapshots {
     /// The rate limiter for sending.
     pub(crate) pace: Pace,
     /// The snapshots being received.
-    pub(crate) receiving: BTreeMap<ShardId, Receiving>,
+    pub(crate) receiving: SmallMap<ShardId, Receiving>,
     /// The earliest start of the next snapshot, after the last one failed on a full disk.
     pub(crate) not_before: Time,
     /// Whether the next snapshot is incremental even on a full disk. Toggles at each such failure.
@@ -379,7 +380,7 @@ pub(crate) struct Snapshots {
     /// The earliest start of the next round while capacity is low.
     pub(crate) paused_until: Option<Time>,
     /// The number of outstanding driver answers for aborted files.
-    stale_appends: BTreeMap<ShardId, u32>,
+    stale_appends: SmallMap<ShardId, u32>,
     /// The log's growth on disk, where small entries take more space than their payloads.
     pub(crate) on_disk: LogOnDisk,
     /// Set while the log is full: replicas with at least this many committed bytes above their
@@ -405,7 +406,7 @@ impl Snapshots {
                 if creating.finishing {
                     return false;
                 }
-                *self.stale_appends.entry(shard).or_default() += creating.appends_open;
+                *self.stale_appends.get_or_default(shard) += creating.appends_open;
                 self.creating = None;
                 true
             }
@@ -417,7 +418,7 @@ impl Snapshots {
     pub(crate) fn abort_receiving(&mut self, shard: ShardId) -> bool {
         let Some(receiving) = self.receiving.remove(&shard) else { return false };
         let open = receiving.number - receiving.stored + u32::from(receiving.finishing);
-        *self.stale_appends.entry(shard).or_default() += open;
+        *self.stale_appends.get_or_default(shard) += open;
         true
     }
 

@@ -37,6 +37,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a byte.
+    #[inline]
     pub(crate) fn byte(&mut self, field: &'static str) -> Result<u8, LinkError> {
         self.array(field).map(|[byte]| byte)
     }
@@ -56,6 +57,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a LEB128 number. Overlong forms are refused, so that the encoding is unique.
+    #[inline]
     pub(crate) fn number(&mut self, field: &'static str) -> Result<u64, LinkError> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
@@ -110,6 +112,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Appends a LEB128 number.
+#[inline]
 pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);

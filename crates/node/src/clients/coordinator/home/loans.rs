@@ -12,6 +12,7 @@ use flotilla_shard::{ShardId, SlotMap, slot_of};
 use crate::clients::coordinator::Outgoing;
 use crate::clients::requests::{CoordinatorRequest, commands};
 use crate::limits::BORROWED_BYTES_MAX;
+use crate::small_map::SmallMap;
 
 /// A node trusts the size of a value for this long.
 const SIZE_LIFETIME_MICROS: u64 = 2_000_000;
@@ -115,9 +116,9 @@ impl Loans {
         loans.add(map, declared);
         let declared = loans.groups.len();
         loans.add(map, undeclared);
-        let mut ranks: BTreeMap<ShardId, (u64, bool)> = BTreeMap::new();
+        let mut ranks: SmallMap<ShardId, (u64, bool)> = SmallMap::default();
         for (at, group) in loans.groups.iter().enumerate() {
-            let (bytes, is_declared) = ranks.entry(group.shard).or_default();
+            let (bytes, is_declared) = ranks.get_or_default(group.shard);
             *bytes += group.keys().map(|key| sizes.of(group.database, key, now)).sum::<u64>();
             *is_declared |= at < declared;
         }

@@ -56,7 +56,8 @@ fn a_node_is_ready_beside_a_snapshot_that_the_log_has_overtaken() {
     let needless = std::mem::replace(&mut receiving.meta.index, Index(1_000));
     host.node.shards.snapshots.receiving.insert(SHARDS[0], receiving);
     assert!(!host.status().ready);
-    host.node.shards.snapshots.receiving.entry(SHARDS[0]).and_modify(|it| it.meta.index = needless);
+    host.node.shards.snapshots.receiving.get_mut(&SHARDS[0]).expect("a copy runs").meta.index =
+        needless;
     assert!(host.status().ready);
 }
 

@@ -1,0 +1,94 @@
+//! The `flotilla` program: nodes, local clusters, a shell, and the operator's tools.
+
+mod arguments;
+mod backup;
+mod banner;
+mod cache;
+mod children;
+mod cluster_file;
+mod command_line;
+mod groups;
+mod inspect;
+mod locate;
+mod manuals;
+mod members;
+mod migrate;
+mod node;
+mod plan;
+mod print;
+mod read_only;
+mod restore;
+mod serve;
+mod settings;
+mod sharding;
+mod shell;
+mod status;
+mod tls;
+mod units;
+mod up;
+mod upgrade;
+mod view;
+
+use std::process::ExitCode;
+
+use crate::arguments::Verb;
+
+/// Runs the verb on the command line.
+pub fn run() -> ExitCode {
+    let arguments = settings::arguments(std::env::args_os(), |name| std::env::var_os(name))
+        .unwrap_or_else(|error| arguments::explained(error).exit());
+    let outcome = match arguments.verb {
+        Verb::Up(up) => up::run(&up),
+        Verb::Run(run) => node::run_listed(&run),
+        Verb::Serve(serve) => serve::run(&serve),
+        Verb::Leave(leave) => members::leave(&leave),
+        Verb::Stay(nodes) => members::stay(&nodes),
+        Verb::Set(set) => members::set(&set),
+        Verb::NodeOfUp(node) => node::run_of_up(&node),
+        Verb::Shell(shell) => shell::run(&shell),
+        Verb::Status(status) => status::run(&status),
+        Verb::Upgrade(upgrade) => upgrade::run(&upgrade),
+        Verb::Backup(backup) => backup::run(&backup),
+        Verb::Restore(restore) => restore::run(&restore),
+        Verb::Import(import) => migrate::import::run(&import),
+        Verb::Export(export) => migrate::export::run(&export),
+        Verb::Compare(compare) => migrate::compare::run(&compare),
+        Verb::Bench(bench) => flotilla_bench::run(&bench),
+        Verb::Manuals { share } => manuals::run(&share),
+        Verb::Plan(plan) => plan::run(&plan),
+        Verb::Groups(asked) => groups::run(&asked),
+        Verb::Where(asked) => locate::run(&asked),
+        Verb::Inspect(asked) => inspect::run(&asked),
+    };
+    match outcome {
+        Ok(code) => code,
+        Err(error) if is_closed_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) => {
+            let text = format!("error: {error:#}\n");
+            let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Whether the reader of standard output, such as `head`, has closed the pipe. A broken network
+/// connection differs in that its error always has context.
+fn is_closed_pipe(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+    kind == Some(std::io::ErrorKind::BrokenPipe) && error.chain().count() == 1
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::Context as _;
+
+    use super::*;
+
+    #[test]
+    fn a_broken_connection_is_no_closed_pipe() {
+        let broken = || Err::<(), _>(std::io::Error::from(std::io::ErrorKind::BrokenPipe));
+        assert!(is_closed_pipe(&broken().expect_err("it is broken").into()));
+        let connection = broken().context("the connection broke").expect_err("it is broken");
+        assert!(!is_closed_pipe(&connection));
+    }
+}
