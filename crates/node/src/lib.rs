@@ -41,6 +41,7 @@ mod cluster;
 mod cluster_events;
 mod context;
 mod event;
+mod id_map;
 pub mod limits;
 mod link_events;
 mod log_writes;

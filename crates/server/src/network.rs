@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_node::{ConnId, Event, PortKind};
+use foldhash::fast::FixedState;
 use mio::net::TcpListener;
 use mio::{Token, Waker};
 
@@ -55,7 +56,7 @@ pub(crate) struct Network {
     listeners: Vec<Listener>,
     connections: Vec<Option<Connection>>,
     free: Vec<usize>,
-    index_by_id: HashMap<ConnId, usize>,
+    index_by_id: HashMap<ConnId, usize, FixedState>,
     ready_peers: Vec<usize>,
     ready_clients: Vec<usize>,
     dirty_peers: Vec<usize>,
@@ -109,7 +110,7 @@ impl Network {
             listeners: Vec::new(),
             connections: Vec::new(),
             free: Vec::new(),
-            index_by_id: HashMap::new(),
+            index_by_id: HashMap::default(),
             ready_peers: Vec::new(),
             ready_clients: Vec::new(),
             dirty_peers: Vec::new(),

@@ -16,8 +16,6 @@ pub(crate) mod requests;
 pub(crate) mod rollback_detection;
 pub(crate) mod stopping;
 
-use std::collections::BTreeMap;
-
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, StorageId};
 
@@ -33,6 +31,7 @@ use crate::cluster::rollback_detection::OlderDisk;
 use crate::cluster::stopping::Stopping;
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
+use crate::id_map::IdMap;
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 
@@ -51,7 +50,7 @@ pub(crate) struct Cluster {
     /// The time of the last notice of the nodes that the founding waits for.
     waiting_reported_at: Time,
     /// Links to disks that the cluster does not know.
-    pub(crate) unknown_disks: BTreeMap<ConnId, UnknownDisk>,
+    pub(crate) unknown_disks: IdMap<ConnId, UnknownDisk>,
     /// The nodes of which a replaced disk has called lately.
     older_disks: SmallMap<NodeId, OlderDisk>,
 
@@ -89,7 +88,7 @@ impl Cluster {
             founding,
             objections: Objections::default(),
             waiting_reported_at: Time(0),
-            unknown_disks: BTreeMap::new(),
+            unknown_disks: IdMap::default(),
             older_disks: SmallMap::default(),
             fresh_id: StorageId(boot.storage_id),
             votes_allowed_at: None,

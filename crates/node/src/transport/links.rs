@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use flotilla_shard::NodeId;
 
 use crate::event::{ConnId, Connected};
+use crate::id_map::IdMap;
 use crate::transport::authentication::Nonces;
 use crate::transport::codec::{Directory, FrameNumber, FrameReader, Hello, Purpose};
 
@@ -72,7 +73,7 @@ impl Link {
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     all: BTreeMap<ConnId, Box<Link>>,
-    pub(crate) new_connections: BTreeMap<ConnId, NewConnection>,
+    pub(crate) new_connections: IdMap<ConnId, NewConnection>,
 }
 
 impl Links {

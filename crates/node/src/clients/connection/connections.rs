@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, VecDeque};
 use flotilla_raft::Time;
 
 use super::caller::Caller;
-use super::callers::Callers;
 use super::idle_clients::IdleClients;
 use super::long_requests::LongRequests;
 use super::monitors::Monitors;
@@ -14,14 +13,15 @@ use super::replanning::Replanning;
 use super::schedule::{Connection, Schedule};
 use super::{Client, Conversion};
 use crate::event::{ConnId, Now};
+use crate::id_map::IdMap;
 
 /// All client connections of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
-    pub(super) callers: Callers,
+    pub(super) callers: IdMap<ConnId, Caller>,
     pub(super) schedule: Schedule,
     /// The clients whose open commands have met a move of keys.
-    pub(super) replanning: BTreeMap<ConnId, Replanning>,
+    pub(super) replanning: IdMap<ConnId, Replanning>,
     pub(super) long_requests: LongRequests,
     pub(super) output_buffers: OutputBuffers,
     pub(super) idle: IdleClients,
@@ -40,12 +40,12 @@ impl Connections {
 
     /// Adds a client.
     pub(crate) fn insert(&mut self, conn: ConnId, client: Client) {
-        self.callers.insert(conn, Box::new(Caller::new(client)));
+        self.callers.insert(conn, Caller::new(client));
     }
 
     /// Removes a client, and releases its share of this table's budgets.
-    pub(crate) fn remove(&mut self, conn: ConnId) -> Option<Box<Caller>> {
-        let mut caller = self.callers.remove(conn)?;
+    pub(crate) fn remove(&mut self, conn: ConnId) -> Option<Caller> {
+        let mut caller = self.callers.remove(&conn)?;
         self.schedule.remove(conn);
         self.replanning.remove(&conn);
         self.output_buffers.remove(conn);
@@ -57,7 +57,7 @@ impl Connections {
     /// Buffers received bytes. Returns false if `conn` is not a client's connection.
     #[inline(always)]
     pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8], now: Now) -> bool {
-        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        let Some(caller) = self.callers.get_mut(&conn) else { return false };
         caller.feed(bytes, now);
         self.long_requests.note(caller.client.unread());
         self.schedule.on_input(conn, caller.subscriptions.has_any());
@@ -67,13 +67,13 @@ impl Connections {
     /// The client of a connection, mutably.
     #[inline]
     pub(crate) fn get_mut(&mut self, conn: ConnId) -> Option<&mut Caller> {
-        self.callers.get_mut(conn)
+        self.callers.get_mut(&conn)
     }
 
     /// The client of a connection, with access to its scheduling.
     #[inline]
     pub(crate) fn connection(&mut self, conn: ConnId) -> Option<Connection<'_>> {
-        let caller = self.callers.get_mut(conn)?;
+        let caller = self.callers.get_mut(&conn)?;
         Some(Connection {
             conn,
             caller,
@@ -104,7 +104,7 @@ impl Connections {
     /// The client of a connection.
     #[inline]
     pub(crate) fn get(&self, conn: ConnId) -> Option<&Caller> {
-        self.callers.get(conn)
+        self.callers.get(&conn)
     }
 
     /// All clients, in the order of their ids.
@@ -114,12 +114,12 @@ impl Connections {
 
     /// The ids of the clients that match a filter, in order.
     pub(crate) fn ids_where(&self, is_wanted: impl Fn(&Caller) -> bool) -> Vec<ConnId> {
-        self.callers.iter().filter(|(_, caller)| is_wanted(caller)).map(|(conn, _)| conn).collect()
+        self.callers.iter().filter(|(_, caller)| is_wanted(caller)).map(|(conn, _)| *conn).collect()
     }
 
     /// The number of clients.
     pub(crate) fn len(&self) -> u64 {
-        self.callers.len()
+        self.callers.len() as u64
     }
 
     /// Whether a client's connection has broken, although its commands still run.

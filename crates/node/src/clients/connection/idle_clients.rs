@@ -91,7 +91,7 @@ impl Connections {
             let client = &caller.client;
             client.pending() == 0 && !caller.is_waiting() && !client.is_listening()
         });
-        let clients = clients.map(|(conn, caller)| (conn, caller.client.last_input_at()));
+        let clients = clients.map(|(conn, caller)| (*conn, caller.client.last_input_at()));
         // A connection to the plain port becomes a client with its first bytes.
         let silent = cx.links.new_connections.keys().map(|conn| (*conn, Time(0)));
         let since = |conn, input_at: Time| input_at.max(*before.get(&conn).unwrap_or(&now));

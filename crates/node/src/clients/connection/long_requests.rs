@@ -129,7 +129,7 @@ impl Connections {
 
     /// Accounts for a change in a client's buffered requests; may pause or resume clients.
     pub(crate) fn account_long_request(&mut self, conn: ConnId) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.callers.get_mut(&conn) else { return };
         let waiting = caller.waiting_bytes();
         let bytes = if waiting >= LONG_BYTES { waiting } else { 0 };
         if bytes == caller.long_request.bytes {
@@ -150,7 +150,7 @@ impl Connections {
 
     fn resume_paused(&mut self) {
         while let Some(next) = self.long_requests.next() {
-            if let Some(caller) = self.callers.get_mut(next)
+            if let Some(caller) = self.callers.get_mut(&next)
                 && caller.long_request.is_paused()
             {
                 self.long_requests.resume(&mut caller.long_request);

@@ -42,7 +42,6 @@
 
 mod admission;
 mod caller;
-mod callers;
 mod client;
 mod connections;
 mod description;

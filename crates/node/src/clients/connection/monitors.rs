@@ -90,7 +90,7 @@ impl Connections {
     /// Shows the monitors a transaction that starts: its queued commands, then `EXEC`.
     pub(crate) fn show_transaction(&mut self, conn: ConnId, now: Now) {
         if self.monitors.has_any()
-            && let Some(caller) = self.callers.get(conn)
+            && let Some(caller) = self.callers.get(&conn)
         {
             let client = &caller.client;
             for queued in client.queued().unwrap_or_default() {
@@ -116,7 +116,7 @@ impl Connections {
         } else {
             self.monitors.remove(conn);
         }
-        if let Some(caller) = self.callers.get_mut(conn) {
+        if let Some(caller) = self.callers.get_mut(&conn) {
             caller.client.set_monitor(is_monitor);
         }
     }
@@ -127,7 +127,7 @@ impl Connections {
             return;
         }
         for conn in &self.monitors.conns {
-            if let Some(caller) = self.callers.get_mut(*conn) {
+            if let Some(caller) = self.callers.get_mut(conn) {
                 caller.client.push_lines(self.monitors.lines.as_bytes());
                 self.schedule.flush(*conn);
             }

@@ -49,7 +49,7 @@ impl Connections {
         stats: &mut Stats,
     ) -> Option<Flushed> {
         while let Some(conn) = self.schedule.next_to_flush() {
-            let Some(caller) = self.callers.get_mut(conn) else { continue };
+            let Some(caller) = self.callers.get_mut(&conn) else { continue };
             while let Some(conversion) = caller.client.take_conversion() {
                 self.conversions.push_back((conn, conversion));
             }

@@ -112,7 +112,7 @@ impl Connections {
     ) {
         let buffers = &mut self.output_buffers;
         let new = Backlog { bytes: 0, progress_at: now, over_since: None };
-        let backlog = if let Some(caller) = self.callers.get_mut(conn) {
+        let backlog = if let Some(caller) = self.callers.get_mut(&conn) {
             caller.client.set_unsent(bytes);
             if bytes == 0 {
                 return buffers.remove(conn);
@@ -163,8 +163,7 @@ impl Connections {
     fn take_over_soft_limit(&mut self, settings: &Settings, now: Time) -> Vec<(ConnId, Closing)> {
         let mut late = Vec::new();
         for (conn, backlog) in &mut self.output_buffers.clients {
-            let is_subscriber =
-                self.callers.get(*conn).is_some_and(|it| it.subscriptions.has_any());
+            let is_subscriber = self.callers.get(conn).is_some_and(|it| it.subscriptions.has_any());
             let limit = settings.output_limit(is_subscriber);
             if limit.soft_bytes == 0 || (backlog.bytes as u64) < limit.soft_bytes {
                 backlog.over_since = None;
@@ -189,7 +188,7 @@ impl Connections {
         }
         let may_grow = |(conn, backlog): &(&ConnId, &Backlog)| {
             now.since(backlog.progress_at) >= STUCK_MICROS
-                || self.callers.get(**conn).is_some_and(|it| it.client.is_listening())
+                || self.callers.get(*conn).is_some_and(|it| it.client.is_listening())
         };
         let behind = self.output_buffers.clients.iter().filter(may_grow);
         let mut behind: Vec<_> = behind.map(|(conn, it)| (Reverse(it.bytes), *conn)).collect();

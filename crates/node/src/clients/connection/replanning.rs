@@ -106,7 +106,7 @@ impl Connections {
     /// Returns a client's next step. `awaits_map` says that the node is reading a newer map.
     pub(crate) fn next_replan(&mut self, conn: ConnId, awaits_map: bool) -> Replan {
         let (Some(state), Some(caller)) =
-            (self.replanning.get_mut(&conn), self.callers.get_mut(conn))
+            (self.replanning.get_mut(&conn), self.callers.get_mut(&conn))
         else {
             return Replan::Done;
         };
@@ -158,7 +158,7 @@ impl Connections {
         if !has_started {
             (command.args, command.queued) = (current.args, current.transaction.take());
             command.watch = Some(Box::new(current.watch));
-            self.replanning.entry(conn).or_default().refused.insert(place, command);
+            self.replanning.get_or_default(conn).refused.insert(place, command);
         } else if !caller.client.replies.is_waiting(place) {
             // The new plan has answered the command at once, with an error.
             caller.client.resolve_session_change(place, KEYS_MOVED);
@@ -169,7 +169,7 @@ impl Connections {
 
     fn drain(&mut self, conn: ConnId) -> &mut Replanning {
         self.wake(conn);
-        let state = self.replanning.entry(conn).or_default();
+        let state = self.replanning.get_or_default(conn);
         state.is_drained = false;
         state
     }

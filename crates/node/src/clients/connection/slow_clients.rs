@@ -13,7 +13,7 @@ const OVERRUN: &str = "ERR this connection is closed, and later commands were no
 impl Connections {
     /// Records the end of a client's input. Returns false if `conn` is not a client's connection.
     pub(crate) fn on_ended(&mut self, conn: ConnId) -> bool {
-        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        let Some(caller) = self.callers.get_mut(&conn) else { return false };
         caller.ended = true;
         self.wake(conn);
         true
@@ -22,7 +22,7 @@ impl Connections {
     /// Handles a broken connection whose client has sent commands that have not started. As in
     /// Redis, those commands still run. Returns false if the client can be dropped at once.
     pub(crate) fn outlives_connection(&mut self, conn: ConnId, now: Time) -> bool {
-        let Some(caller) = self.callers.get_mut(conn) else { return false };
+        let Some(caller) = self.callers.get_mut(&conn) else { return false };
         if !caller.has_input() || caller.is_congested || caller.blocked_id().is_some() {
             return false;
         }
@@ -54,14 +54,14 @@ impl Connections {
         });
         let (now, timeout) = (cx.last_now.time, cx.options.request_timeout_ms * 1_000);
         let is_over = |conn: &ConnId, since: &mut Time| {
-            now.since(*since) >= timeout || self.callers.get(*conn).is_none()
+            now.since(*since) >= timeout || self.callers.get(conn).is_none()
         };
         self.gone.extract_if(.., is_over).map(|(conn, _)| conn).collect()
     }
 
     /// Records that the driver's send buffer for a client has become congested, or has drained.
     pub(crate) fn on_congested(&mut self, conn: ConnId, congested: bool) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.callers.get_mut(&conn) else { return };
         caller.is_congested = congested;
         if !congested {
             self.wake(conn);
@@ -70,7 +70,7 @@ impl Connections {
 
     /// Closes a client that keeps sending requests without reading the replies.
     pub(crate) fn on_overrun(&mut self, conn: ConnId) {
-        let Some(caller) = self.callers.get_mut(conn) else { return };
+        let Some(caller) = self.callers.get_mut(&conn) else { return };
         caller.client.close_with_error(OVERRUN);
         caller.stop();
         self.schedule.flush(conn);

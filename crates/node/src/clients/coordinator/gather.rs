@@ -1,7 +1,6 @@
 //! Scatter/gather: collects and combines the partial replies of a command over several slots or
 //! shards.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use flotilla_kv::command::{Merge, PartReply, is_null};
@@ -12,6 +11,7 @@ use flotilla_resp::encode;
 use crate::clients::connection::error_codes::{is_refusal, is_uncertain};
 use crate::clients::requests::errors::PARTLY_APPLIED;
 use crate::clients::shard_reply::KEYS_MOVED;
+use crate::id_map::IdMap;
 
 /// A command that waits for the replies of its parts.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Gather {
 /// [`ReplyTo::Part`]: crate::clients::requests::ReplyTo::Part
 #[derive(Debug, Default)]
 pub(crate) struct Gathers {
-    all: BTreeMap<u64, Gather>,
+    all: IdMap<u64, Gather>,
     last_id: u64,
 }
 

@@ -51,6 +51,7 @@ use crate::clients::requests::{CoordinatorRequest, ReplyTo, Requests, ShardReply
 use crate::clients::shard_reply::KEYS_MOVED;
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::id_map::IdMap;
 use crate::shards::Shards;
 
 use borrow::Computation;
@@ -74,29 +75,29 @@ pub(crate) use transfer::MoveResult;
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
     /// Transactions that are not decided yet.
-    transactions: BTreeMap<u64, Transaction>,
+    transactions: IdMap<u64, Transaction>,
     /// Calls that run in their home, and are not decided yet.
-    calls: BTreeMap<u64, CallAtHome>,
-    home_reads: BTreeMap<u64, HomeRead>,
+    calls: IdMap<u64, CallAtHome>,
+    home_reads: IdMap<u64, HomeRead>,
     sizes: Sizes,
     /// Commands that wait for borrowed values.
-    computations: BTreeMap<u64, Computation>,
+    computations: IdMap<u64, Computation>,
     /// The numbers of the computations that are in jobs.
     offloaded: BTreeSet<u64>,
     /// The jobs that the driver has not taken yet.
     jobs: VecDeque<ComputationJob>,
     shared_reads: SharedReads,
-    reads: BTreeMap<u64, OptimisticRead>,
-    scans: BTreeMap<u64, Scan>,
+    reads: IdMap<u64, OptimisticRead>,
+    scans: IdMap<u64, Scan>,
     /// Whole-keyspace queries of scripts.
-    queries: BTreeMap<u64, PendingQuery>,
+    queries: IdMap<u64, PendingQuery>,
     /// Commands that wait to share the next transaction on their keys.
     waiting: BTreeMap<Sharing, VecDeque<Commands>>,
     joining: Joining,
     /// Commands that wait for an unreachable shard before they take locks.
-    delayed: BTreeMap<u64, Delayed>,
+    delayed: IdMap<u64, Delayed>,
     /// Transactions whose decision must still reach some shards.
-    second_phases: BTreeMap<u64, SecondPhase>,
+    second_phases: IdMap<u64, SecondPhase>,
     /// The move of keys that this node drives.
     transfer: Option<Box<Transfer>>,
     /// The time of the next check for orphaned transactions.

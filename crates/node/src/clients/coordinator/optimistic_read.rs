@@ -5,8 +5,6 @@
 //! current at the last reply of the first round. This takes no locks and writes nothing. If the
 //! keys keep changing, the read falls back to a locking transaction.
 
-use std::collections::btree_map::Entry;
-
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::entry_of;
 use flotilla_shard::{ShardId, slot_of};
@@ -152,20 +150,20 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        let Entry::Occupied(mut entry) = self.reads.entry(number) else { return };
+        let Some(read) = self.reads.get_mut(&number) else { return };
         if reply.kind == ReplyKind::Refused {
-            return io.fail(entry.remove().commands, reply.bytes);
+            return io.fail(self.reads.take(number).commands, reply.bytes);
         }
-        match entry.get_mut().on_reply(request, reply.bytes) {
+        match read.on_reply(request, reply.bytes) {
             ReadState::Pending => {}
-            ReadState::Read => entry.get_mut().send_round(io, number, true),
+            ReadState::Read => read.send_round(io, number, true),
             ReadState::Changed => {
-                let read = entry.remove();
+                let read = self.reads.take(number);
                 self.attempt_read(io, read);
             }
             ReadState::Validated => {
-                let replies = entry.get().commands.gather.answers();
-                io.answer(entry.remove().commands, replies);
+                let replies = read.commands.gather.answers();
+                io.answer(self.reads.take(number).commands, replies);
             }
         }
     }

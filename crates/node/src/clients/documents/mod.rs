@@ -26,6 +26,7 @@ use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply, Version
 use crate::clients::shard_reply::version_in;
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::id_map::IdMap;
 use crate::shards::Shards;
 use crate::transport::codec::{Control, LeaseMessage};
 
@@ -68,7 +69,7 @@ pub(crate) struct DocumentState {
     /// The committed changes whose replies wait.
     changes: Vec<Change>,
     /// The clients that wait for meta's version, by the number of the request.
-    version_checks: BTreeMap<u64, ConnId>,
+    version_checks: IdMap<u64, ConnId>,
     /// The clients that have called a script which this node lacks but the cluster may have.
     lookups: BTreeMap<ConnId, Lookup>,
 }
@@ -99,7 +100,7 @@ impl DocumentState {
             at_gate: BTreeSet::new(),
             lookups: BTreeMap::new(),
             changes: Vec::new(),
-            version_checks: BTreeMap::new(),
+            version_checks: IdMap::default(),
         }
     }
 

@@ -29,6 +29,7 @@ use crate::clients::connection::{Client, Connections};
 use crate::clients::requests::{RequestList, Requests, ShardReply};
 use crate::context::Context;
 use crate::event::{ConnId, Notice};
+use crate::id_map::IdMap;
 
 const NEEDS_MARKER: &str = "ERR the size of the file is not known beforehand: send REPLCONF capa \
                             eof first, as Redis and redis-cli do";
@@ -38,7 +39,7 @@ const PAGE_BYTES_MIN: usize = 1 << 10;
 /// The connections that have sent a command of a replica.
 #[derive(Debug)]
 pub(crate) struct RedisReplicas {
-    greetings: BTreeMap<ConnId, Greeting>,
+    greetings: IdMap<ConnId, Greeting>,
     transfers: BTreeMap<ConnId, Transfer>,
     due_at: Time,
 }
@@ -59,12 +60,12 @@ pub(crate) struct RedisReplicaStatus {
 
 impl RedisReplicas {
     pub(crate) fn new() -> Self {
-        Self { greetings: BTreeMap::new(), transfers: BTreeMap::new(), due_at: Time::NEVER }
+        Self { greetings: IdMap::default(), transfers: BTreeMap::new(), due_at: Time::NEVER }
     }
 
     /// Executes `REPLCONF`.
     pub(crate) fn configure(&mut self, conn: ConnId, client: &mut Client) {
-        match self.greetings.entry(conn).or_default().configure(client.args()) {
+        match self.greetings.get_or_default(conn).configure(client.args()) {
             Ok(Configured::Options) => client.reply(flotilla_resp::encode::OK),
             Ok(Configured::Ack(offset)) => {
                 if let Some(transfer) = self.transfers.get_mut(&conn) {

@@ -17,7 +17,7 @@ mod pending;
 mod read_table;
 mod sending;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -31,6 +31,7 @@ use crate::clients::connection::{OpenRequests, RequestKind};
 use crate::clients::requests::ReplyTo;
 use crate::clients::requests::window::LONG_BYTES;
 use crate::event::ConnId;
+use crate::id_map::IdMap;
 
 pub(crate) use pending::{FailedRequest, Read, ReadToSend, Submission, Write};
 
@@ -90,7 +91,7 @@ pub(crate) struct RequestQueue {
     reads: ReadTable,
     /// Buffered replies of joined reads. A restart drops them and resends all the joined reads,
     /// because the parts of a command must see the same state.
-    buffered: BTreeMap<u64, BufferedReply>,
+    buffered: IdMap<u64, BufferedReply>,
     unsent_reads: VecDeque<u64>,
     /// Reads behind writes that wait for disk space at the target; sent after those writes.
     held_reads: VecDeque<u64>,
@@ -129,7 +130,7 @@ impl RequestQueue {
             gap: 0..0,
             unsent_bytes: 0,
             reads: ReadTable::default(),
-            buffered: BTreeMap::new(),
+            buffered: IdMap::default(),
             unsent_reads: VecDeque::new(),
             held_reads: VecDeque::new(),
             local: FollowerReads::default(),
@@ -320,7 +321,7 @@ impl RequestQueue {
         self.unsent_reads = self.reads.ids().collect();
         self.held_reads.clear();
         self.local.take();
-        self.buffered.clear();
+        self.buffered = IdMap::default();
         self.progress_at = now;
     }
 

@@ -33,7 +33,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use flotilla_kv::command::{Route, ScriptVerb, Spec};
 use flotilla_kv::{Args, ArgsBuf};
@@ -44,6 +44,7 @@ use crate::clients::documents::documents;
 use crate::clients::requests::{Intent, ReplyTo, Requests};
 use crate::clients::shard_reply::KEYS_MOVED;
 use crate::event::ConnId;
+use crate::id_map::IdMap;
 use crate::shards::Shards;
 use catalog::Catalog;
 pub(crate) use catalog::ScriptError;
@@ -59,11 +60,11 @@ pub(crate) struct Scripts {
     catalog: Catalog,
     history: History,
     /// The jobs that wait for their shard's replies, by the number of their run.
-    running: BTreeMap<u64, Job>,
+    running: IdMap<u64, Job>,
     last_run: u64,
     node_calls: Vec<NodeCalls>,
     /// The calls of batches that were split, each behind its client's running call.
-    behind: BTreeMap<ConnId, VecDeque<Job>>,
+    behind: IdMap<ConnId, VecDeque<Job>>,
 }
 
 /// The lower layers of the node, borrowed for one call.

@@ -29,6 +29,7 @@ use crate::clients::requests::ReplyTo;
 use crate::clients::settings::Settings;
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::id_map::IdMap;
 use crate::prefixes::prefixes_of;
 use crate::shards::Shards;
 use outbox::Outbox;
@@ -45,7 +46,7 @@ pub(crate) struct Tracking {
     subscriptions: Subscriptions,
     outbox: Outbox,
     /// The keys that are tracked only for a client's one running script, which may read none.
-    script_keys: BTreeMap<ConnId, Vec<Vec<u8>>>,
+    script_keys: IdMap<ConnId, Vec<Vec<u8>>>,
     /// The setting `tracking-table-max-keys`; 0 for no limit.
     keys_max: usize,
     /// The number of times that all caches were dropped because invalidations may have been lost.

@@ -13,8 +13,6 @@ mod key;
 mod method;
 mod script_access;
 
-use std::collections::btree_map::Entry;
-
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::ELEMENT_BYTES;
 use flotilla_kv::scripts::Stop;
@@ -212,20 +210,19 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        let Entry::Occupied(mut entry) = self.computations.entry(number) else { return };
-        let computation = entry.get_mut();
+        let Some(computation) = self.computations.get_mut(&number) else { return };
         let error = match computation.on_reply(request, reply) {
             Step::Lock(next) => return next.iter().for_each(|it| computation.borrow_from(io, *it)),
             Step::Retry => None,
             Step::TimedOut(shard) => Some(errors::not_locked(io.cx, shard).into_bytes()),
             Step::Failed(error) => Some(error.to_vec()),
             _ if computation.is_ready() => {
-                let computation = entry.remove();
+                let computation = self.computations.take(number);
                 return self.compute(io, computation, shards.clock.of_cluster_ms(io.cx));
             }
             _ => return,
         };
-        let Computation { attempt, commands, .. } = entry.remove();
+        let Computation { attempt, commands, .. } = self.computations.take(number);
         self.send_decision(io, &attempt);
         match error {
             Some(error) => io.fail(commands, error),

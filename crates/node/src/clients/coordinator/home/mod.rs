@@ -15,7 +15,6 @@
 mod loans;
 mod read;
 
-use std::collections::btree_map::Entry;
 use std::slice::Iter;
 
 use flotilla_kv::command::{Spec, entry_of};
@@ -149,15 +148,14 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        let Entry::Occupied(mut entry) = self.calls.entry(number) else { return };
-        let call = entry.get_mut();
+        let Some(call) = self.calls.get_mut(&number) else { return };
         let CoordinatorRequest::Loan(index) = request else {
             let step = call.attempt.on_reply(reply);
             return self.take_home_step(io, number, step);
         };
         let sizes = (&mut self.sizes, io.cx.last_now.time);
         if let Err(why) = call.loans.on_reply(index, reply.bytes, sizes) {
-            let CallAtHome { attempt, commands, loans, .. } = entry.remove();
+            let CallAtHome { attempt, commands, loans, .. } = self.calls.take(number);
             self.send_decision(io, &attempt);
             self.without_loan(io, commands, &loans, &why, reply);
         } else if call.attempt.is_locked() {

@@ -3,8 +3,6 @@
 //! The other shards lend their values with a mark. The home answers the read. If the marks are
 //! still the same afterwards, all values were current at the home's read.
 
-use std::collections::btree_map::Entry;
-
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::lending::read_at_home;
 
@@ -76,18 +74,17 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        let Entry::Occupied(mut entry) = self.home_reads.entry(number) else { return };
+        let Some(read) = self.home_reads.get_mut(&number) else { return };
         if reply.kind == ReplyKind::Refused {
-            return io.fail(entry.remove().commands, reply.bytes);
+            return io.fail(self.home_reads.take(number).commands, reply.bytes);
         }
-        let read = entry.get_mut();
         let is_validating = read.commands.gather.is_complete();
         read.missing -= 1;
         match request {
             CoordinatorRequest::Loan(index) => {
                 let sizes = (&mut self.sizes, io.cx.last_now.time);
                 if let Err(why) = read.loans.on_reply(index, reply.bytes, sizes) {
-                    let HomeRead { commands, loans, .. } = entry.remove();
+                    let HomeRead { commands, loans, .. } = self.home_reads.take(number);
                     return self.without_loan(io, commands, &loans, &why, reply);
                 }
             }
@@ -96,7 +93,7 @@ impl Coordinator {
             }
             CoordinatorRequest::HomeMark(index) => {
                 if !read.marks.iter().any(|(of, mark)| *of == index && mark == reply.bytes) {
-                    let mut commands = entry.remove().commands;
+                    let mut commands = self.home_reads.take(number).commands;
                     commands.home.failed_reads += 1;
                     return self.begin_computation(io, commands);
                 }
@@ -108,7 +105,7 @@ impl Coordinator {
         }
         if read.missing == 0 && is_validating {
             let replies = read.commands.gather.answers();
-            io.answer(entry.remove().commands, replies);
+            io.answer(self.home_reads.take(number).commands, replies);
         } else if read.missing == 0 {
             read.ask_home(io, number);
         }

@@ -1,0 +1,145 @@
+//! A map by sequential ids: a hash table for lookups, and a set for iterating in the ids' order.
+//!
+//! All such maps share the code of their set, whereas each type of `BTreeMap` is compiled anew.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasherDefault, Hash, Hasher};
+
+use hashbrown::HashMap;
+
+/// A map that iterates in the order of its keys.
+#[derive(Debug)]
+pub(crate) struct IdMap<K, V> {
+    /// The values are boxed, since the table never shrinks.
+    map: HashMap<K, Box<V>, BuildHasherDefault<NumberHasher>>,
+    order: BTreeSet<K>,
+}
+
+/// A multiplicative hash, which suffices for sequential ids.
+#[derive(Debug, Default)]
+struct NumberHasher(u64);
+
+impl Hasher for NumberHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.write_u64(u64::from(*byte));
+        }
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = (self.0 ^ number).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+impl<K, V> Default for IdMap<K, V> {
+    fn default() -> Self {
+        Self { map: HashMap::default(), order: BTreeSet::new() }
+    }
+}
+
+impl<K: Copy + Ord + Hash, V> IdMap<K, V> {
+    /// Sets the value of `id`.
+    pub(crate) fn insert(&mut self, id: K, value: V) {
+        self.order.insert(id);
+        self.map.insert(id, Box::new(value));
+    }
+
+    /// Removes `id` and returns its value.
+    pub(crate) fn remove(&mut self, id: &K) -> Option<V> {
+        let value = self.map.remove(id)?;
+        self.order.remove(id);
+        Some(*value)
+    }
+
+    /// Removes an id that the caller has just found.
+    pub(crate) fn take(&mut self, id: K) -> V {
+        self.remove(&id).expect("the id is in the map")
+    }
+
+    /// The value of `id`.
+    #[inline]
+    pub(crate) fn get(&self, id: &K) -> Option<&V> {
+        self.map.get(id).map(|value| &**value)
+    }
+
+    /// The value of `id`.
+    #[inline]
+    pub(crate) fn get_mut(&mut self, id: &K) -> Option<&mut V> {
+        self.map.get_mut(id).map(|value| &mut **value)
+    }
+
+    /// Returns the value of `id`; inserts the default if there is none.
+    pub(crate) fn get_or_default(&mut self, id: K) -> &mut V
+    where
+        V: Default,
+    {
+        self.order.insert(id);
+        self.map.entry(id).or_default()
+    }
+
+    /// Whether `id` has a value.
+    pub(crate) fn contains_key(&self, id: &K) -> bool {
+        self.map.contains_key(id)
+    }
+
+    /// The number of ids.
+    pub(crate) fn len(&self) -> usize {
+        self.map.len()
+    }
+
+    /// Whether the map is empty.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.map.is_empty()
+    }
+
+    /// The ids, in order.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.order.iter()
+    }
+
+    /// The ids with their values, in order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.keys().filter_map(|id| Some((id, self.get(id)?)))
+    }
+
+    /// The values, in the order of their ids.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
+    }
+
+    /// Visits up to `count` values with ids below `last`, newest first, and returns the last id
+    /// visited. The sweep descends because new ids could keep an ascending one from ending.
+    pub(crate) fn visit_descending(
+        &mut self,
+        last: K,
+        count: usize,
+        mut visit: impl FnMut(&mut V),
+    ) -> Option<K> {
+        let mut reached = None;
+        for id in self.order.range(..last).rev().take(count) {
+            reached = Some(*id);
+            if let Some(value) = self.map.get_mut(id) {
+                visit(value);
+            }
+        }
+        reached
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_come_in_the_order_of_their_ids() {
+        let mut map = IdMap::default();
+        (1..100_u64).rev().for_each(|id| map.insert(id, id));
+        assert_eq!((*map.get_or_default(0), map.remove(&99), map.remove(&99)), (0, Some(99), None));
+        assert_eq!(map.visit_descending(50, 2, |_| {}), Some(48));
+        assert!(map.keys().eq(map.values()) && map.values().copied().eq(0..99));
+    }
+}
