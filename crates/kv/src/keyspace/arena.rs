@@ -80,6 +80,11 @@ impl Arena {
         Self { chunks, expected: as_u32(bytes), ..Self::default() }
     }
 
+    /// The chunk to which [`Self::push`] adds.
+    pub(super) fn last_chunk(&self) -> Option<&Vec<u8>> {
+        self.chunks.last()
+    }
+
     /// Adds an item and returns its offset; `None` if the item is not small or the arena is full.
     pub(super) fn push(
         &mut self,

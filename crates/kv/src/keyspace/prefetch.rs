@@ -18,6 +18,9 @@ use crate::args::Args;
 /// and few enough that the data is still in the L1 cache when it is needed.
 pub const LOOKED_AT: usize = 32;
 
+/// With this many keys, the lists of sub-tables and of chunks are no longer in a cache.
+const MANY_KEYS: u64 = 4_000_000;
+
 /// Bytes of a CPU cache line.
 pub(super) const CACHE_LINE: usize = 64;
 
@@ -47,6 +50,9 @@ impl Keyspace {
         }
         let tables = &tables[..count];
         read(tables.iter().map(|table| table.map_or(0, SlotTable::read)));
+        if self.totals.keys >= MANY_KEYS {
+            prefetch_large_tables(tables, &hashes);
+        }
         let mut items = [None; LOOKED_AT];
         for (item, (table, &hash)) in items.iter_mut().zip(tables.iter().zip(&hashes)) {
             *item = table.and_then(|table| table.likely_item(hash));
@@ -56,6 +62,17 @@ impl Keyspace {
         read(items.map(|item| item[0] ^ item.get(CACHE_LINE).unwrap_or(&0)));
         hashes
     }
+}
+
+/// Loads the sub-tables of split slots, and the places to which new keys would go.
+#[inline(never)]
+fn prefetch_large_tables(tables: &[Option<&SlotTable>], hashes: &[u64]) {
+    read(tables.iter().flatten().map(|table| table.read_rest()));
+    let mut chunks = [None; LOOKED_AT];
+    for (chunk, (table, &hash)) in chunks.iter_mut().zip(tables.iter().zip(hashes)) {
+        *chunk = table.and_then(|table| table.last_chunk(hash));
+    }
+    read(chunks.iter().flatten().map(|chunk| chunk.last().copied().unwrap_or(0)));
 }
 
 /// Forces these values to be loaded, and discards them.

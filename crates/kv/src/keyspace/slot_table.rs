@@ -8,6 +8,7 @@
 //! multiples of 2^25, so that a SCAN cursor can name each boundary; `expiries` has (time, hash) for
 //! exactly the items that expire or have expiring fields; `totals` are the sums over the items.
 
+use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::offset_of;
 
@@ -306,6 +307,16 @@ impl SlotTable {
         self.changed_at ^ self.first.len() as u64
     }
 
+    /// Like [`Self::read`], for the list of further sub-tables.
+    pub(super) fn read_rest(&self) -> u64 {
+        self.rest.first_key_value().map_or(0, |(low, table)| low ^ table.len() as u64)
+    }
+
+    /// The chunk to which an item with this hash would be added, for prefetching.
+    pub(super) fn last_chunk(&self, hash: u64) -> Option<&Vec<u8>> {
+        self.table(hash).last_chunk()
+    }
+
     /// The memory that most likely begins with the item for this hash, for prefetching.
     #[inline(always)]
     pub(super) fn likely_item(&self, hash: u64) -> Option<&[u8]> {
@@ -399,7 +410,17 @@ impl SlotTable {
         if self.rest.is_empty() {
             return &self.first;
         }
-        self.rest.range(..=hash).next_back().map_or(&self.first, |(_, table)| table)
+        self.table_of_several(hash)
+    }
+
+    /// The outer sub-tables need no search: most split tables have two, and a load fills the last.
+    #[inline(never)]
+    fn table_of_several(&self, hash: u64) -> &SubTable {
+        match self.rest.last_key_value() {
+            Some((low, last)) if *low <= hash => last,
+            _ if self.rest.len() == 1 => &self.first,
+            _ => self.rest.range(..=hash).next_back().map_or(&self.first, |(_, table)| table),
+        }
     }
 
     #[inline(always)]
@@ -407,7 +428,17 @@ impl SlotTable {
         if self.rest.is_empty() {
             return &mut self.first;
         }
-        self.rest.range_mut(..=hash).next_back().map_or(&mut self.first, |(_, table)| table)
+        self.table_of_several_mut(hash)
+    }
+
+    #[inline(never)]
+    fn table_of_several_mut(&mut self, hash: u64) -> &mut SubTable {
+        let table = match self.rest.last_key_value() {
+            Some((low, _)) if *low <= hash => self.rest.last_entry().map(OccupiedEntry::into_mut),
+            _ if self.rest.len() == 1 => None,
+            _ => self.rest.range_mut(..=hash).next_back().map(|(_, table)| table),
+        };
+        table.unwrap_or(&mut self.first)
     }
 
     /// The first and the last hash of the sub-table that covers `hash`.

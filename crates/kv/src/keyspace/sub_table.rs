@@ -306,6 +306,11 @@ impl SubTable {
         })
     }
 
+    /// The chunk to which a small item would be added.
+    pub(super) fn last_chunk(&self) -> Option<&Vec<u8>> {
+        self.arena.last_chunk()
+    }
+
     /// The items whose key has this hash, in no order.
     pub(super) fn with_hash<'a>(
         &'a self,
@@ -380,6 +385,10 @@ impl SubTable {
 
     fn add_ref(&mut self, hasher: &KeyHasher, hash: u64, item_ref: ItemRef) {
         let Self { refs, arena, large } = self;
+        if refs.len() == refs.capacity() {
+            // The table grows, and reads all keys in the order of their buckets.
+            arena.prefetch();
+        }
         let hash_of = |item_ref: &ItemRef| spread(item_ref.hash(hasher, arena, large));
         refs.insert_unique(spread(hash), item_ref, hash_of);
     }
@@ -387,6 +396,7 @@ impl SubTable {
     /// Passes all items with their hashes to `emit`.
     fn drain(self, hasher: &KeyHasher, mut emit: impl FnMut(u64, Removed<'_>)) {
         let Self { refs, arena, large } = self;
+        arena.prefetch();
         let mut large: Vec<Option<Item>> = large.into_iter().map(Some).collect();
         for item_ref in refs {
             let item = match item_ref.large() {
