@@ -73,7 +73,7 @@ impl ShardState {
 
     /// Executes a command like `write`, with the hash of the first argument if that hash is known.
     /// Returns false if the command has failed at a limit on its work or on its reply.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write_hashed(
         &mut self,
         scope: &Scope<'_>,

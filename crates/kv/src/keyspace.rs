@@ -255,7 +255,7 @@ impl Keyspace {
     }
 
     /// Like `set`, for a key whose hash is known.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn set_hashed(
         &mut self,
         at: TableId,

@@ -127,7 +127,7 @@ impl Execution<'_> {
 
     /// Executes a command at most once and appends its reply to `out`. `hash` is the hash of the
     /// first argument, if known.
-    #[inline]
+    #[inline(always)]
     pub(super) fn execute(
         &mut self,
         command: &ChunkCommand<'_>,

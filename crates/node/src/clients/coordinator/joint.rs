@@ -89,10 +89,12 @@ impl Coordinator {
     /// When the waiting transactions begin, unless something happens before.
     #[inline]
     pub(super) fn members_due_at(&self, cx: &Context) -> Time {
-        let Joining { waiting, since, returning: (returning, until), .. } = &self.joining;
-        if waiting.is_empty() {
-            return Time::NEVER;
-        }
+        if self.joining.waiting.is_empty() { Time::NEVER } else { self.wait_ends_at(cx) }
+    }
+
+    #[inline(never)]
+    fn wait_ends_at(&self, cx: &Context) -> Time {
+        let Joining { since, returning: (returning, until), .. } = &self.joining;
         let busy = cx.options.busy_commands;
         let undecided = self.transactions.values().take(busy).map(Transaction::members);
         if undecided.sum::<usize>() >= busy {
