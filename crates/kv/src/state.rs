@@ -8,6 +8,9 @@ use crate::keyspace::{KeyBackup, Keyspace};
 use crate::scripts::{Attempt, ScriptCache};
 use crate::transactions::{LockQueue, LockSet, ReplayContext, Transactions};
 
+/// The scripts whose compilation an entry remembers: fewer than the Lua engine caches.
+const COMPILED_MAX: usize = 32;
+
 /// A shard's keys, transactions, documents and scripts.
 #[derive(Debug)]
 pub struct ShardState {
@@ -33,6 +36,8 @@ pub(crate) struct EntryContext {
     pub(crate) generated_bytes: usize,
     /// Instructions that the entry's scripts have run.
     pub(crate) script_work: u64,
+    /// The SHA-1s of the scripts whose compilation is part of `script_work`.
+    compiled: Vec<[u8; 20]>,
     /// Whether a script of level 2 or later is running.
     pub(crate) is_in_script: bool,
     /// Whether the commands come from the append-only file of a Redis.
@@ -90,6 +95,7 @@ impl ShardState {
         self.set_level(level);
         self.set_random_seed(index);
         self.context.script_work = 0;
+        self.context.compiled.clear();
     }
 
     /// The random seed for the next command of this entry: equal on all replicas.
@@ -199,5 +205,15 @@ impl EntryContext {
     pub(crate) fn note_script(&mut self, work: u64) {
         self.script_work += work;
         self.generated_bytes += work as usize;
+    }
+
+    /// Accounts for the compilation of a script, unless this entry has done so.
+    pub(crate) fn note_compilation(&mut self, sha1: [u8; 20], work: u64) {
+        if !self.compiled.contains(&sha1) {
+            self.script_work += work;
+            if self.compiled.len() < COMPILED_MAX {
+                self.compiled.push(sha1);
+            }
+        }
     }
 }

@@ -41,6 +41,10 @@ impl Shard {
 
     /// Applies joined commands of a node in one entry, and gives the replies that it has brought.
     fn apply(&mut self, node: u32, requests: &[ArgsBuf]) -> Vec<ScriptReply> {
+        self.apply_entry(node, requests, true)
+    }
+
+    fn apply_entry(&mut self, node: u32, requests: &[ArgsBuf], joins: bool) -> Vec<ScriptReply> {
         let origin = Origin { node, incarnation: 1, nonce: 1, lane: 0 };
         let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: Some(Vec::new()) };
         let mut chunk = ChunkWriter::begin(&head);
@@ -50,7 +54,7 @@ impl Shard {
             let first = keys.and_then(|spec| spec.keys(args).ok()?.next());
             let slot = first.map_or(WHOLE_SHARD, |(_, key)| slot_of(key).0);
             self.seq += 1;
-            chunk.push(self.seq, slot, 0, at + 1 < requests.len(), args);
+            chunk.push(self.seq, slot, 0, joins && at + 1 < requests.len(), args);
         }
         let mut entry = EntryWriter::new(self.version, self.now_ms, None);
         if !requests.is_empty() {
@@ -253,31 +257,25 @@ fn a_script_waits_for_keys_that_others_hold() {
 fn scripts_that_do_much_wait_for_the_next_entry() {
     let mut shard = Shard::at_level_1();
     let long = "for i = 1, 9e6 do end return redis.call('INCR', KEYS[1])";
-    let mut chunk = Vec::new();
-    for _ in 0..5 {
-        chunk.push(script(long, &["n"], &[]));
-    }
-    // Each is a command of its own, and all are in one entry.
-    let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
-    let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: Some(Vec::new()) };
-    let mut writer = ChunkWriter::begin(&head);
-    for args in &chunk {
-        shard.seq += 1;
-        writer.push(shard.seq, WHOLE_SHARD, 0, false, args.as_args());
-    }
-    let mut entry = EntryWriter::new(shard.version, shard.now_ms, None);
-    entry.push_chunk(&writer.finish());
-    let entry = entry.finish();
-    for machine in &mut shard.machines {
-        let mut answers = Answers::default();
-        machine.apply(machine.applied_index() + 1, &entry, &mut answers).expect("all is well");
-        assert_eq!(answers.len(), 3);
+    assert_eq!(shard.apply_entry(1, &vec![script(long, &["n"], &[]); 5], false).len(), 3);
+    for machine in &shard.machines {
         assert_eq!(machine.next_expiry_ms(), Some(0), "the leader sees to the next entry");
     }
     shard.machines[1] = restored(&mut shard.machines[1]);
     let next = shard.apply(2, &[request("GET n")]);
     assert_eq!(next.iter().map(text).collect::<Vec<_>>(), [":4 ", ":5 ", "$1 5 "]);
     assert_eq!(shard.machines[0].next_expiry_ms(), None);
+}
+
+#[test]
+fn an_entry_is_charged_once_for_the_compilation_of_each_script() {
+    let answered = |scripts: usize| {
+        let call =
+            |at| script(&format!("{}return {}", " ".repeat(300_000), at % scripts), &[], &[]);
+        Shard::whole().apply_entry(1, &(0..32).map(call).collect::<Vec<_>>(), false).len()
+    };
+    assert_eq!(answered(2), 32);
+    assert!(answered(32) < 32);
 }
 
 #[test]

@@ -318,3 +318,15 @@ fn intact_watches_follow_their_keys_through_restarts() {
     );
     assert_eq!(["1/1", "2/2"].map(|it| holds(&mut scene.from, it)), [true, false]);
 }
+
+#[test]
+fn watches_beyond_the_limit_of_a_move_break() {
+    let mut scene = Scene::new();
+    let keys: Vec<String> = (0..10_000).map(|number| format!("m:{number}")).collect();
+    assert_eq!(scene.from.run(&format!("FLOTILLA WATCH 1 1 1 {}", keys.join(" "))), OK);
+    assert_eq!(scene.from.run("FLOTILLA WATCH 1 1 2 m:more"), OK);
+    scene.begin();
+    scene.switch();
+    let holds = |check| scene.to.run(&format!("FLOTILLA UNTOUCHED 1 1 {check}")) == OK;
+    assert_eq!(["1/10000", "2/1"].map(holds), [true, false]);
+}

@@ -36,7 +36,7 @@ pub struct HomeCall<'a> {
     pub home: u32,
     /// Whether the call waits for locked keys.
     pub waits: bool,
-    /// The number of the client's watch in the home, or 0.
+    /// The check of the client's watch in the home.
     pub watch: WatchCheck,
     /// Whether the client watches keys in any shard.
     pub is_watched: bool,

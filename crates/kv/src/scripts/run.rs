@@ -32,9 +32,12 @@ pub(crate) const ELEMENT_WORK: u64 = 20;
 /// This many bytes of a reply, and from level 2 on of a command, count as one instruction.
 const BYTES_PER_INSTRUCTION: u64 = 4;
 
-/// From level 2 on, an entry is charged this fraction of a script's compilation: the engine nearly
-/// always has the compiled script, and only copies it.
+/// From level 2 on, an entry is charged this fraction of a script's loading, since the engine
+/// nearly always has the loaded script. The compilation counts once for all calls in the entry.
 const LOADING_DISCOUNT: u64 = 32;
+
+/// Each call is charged this fraction of the compilation, for a copy of the script's constants.
+const COPYING_DISCOUNT: u64 = 1024;
 
 /// A short script may take this many more instructions for each byte of its text, up to a maximum,
 /// so that its compilation alone does not make it long.
@@ -166,16 +169,20 @@ pub fn run_script_with(
     let run = Run { script, owner, function, keys, args, seed, level, instructions };
     let mut runner = Runner::new(host, setting, access);
     runner.host.state.context.is_in_script = level >= LEVEL_2;
-    let (mut reply, work, stopped) = with_engine(|engine| {
+    let (mut reply, work, loading, stopped) = with_engine(|engine| {
         let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));
         // The loading of a stopped script may have ended on some replicas only.
         let is_discounted = level >= LEVEL_2 && engine.stopped().is_none();
         let loading = if is_discounted { engine.spent_loading() } else { 0 };
-        (reply, engine.spent() - loading + loading / LOADING_DISCOUNT, engine.stopped())
+        (reply, engine.spent() - loading, loading, engine.stopped())
     });
     let Runner { host: ScriptHost { state, .. }, mut run, limit_error, .. } = runner;
     state.context.is_in_script = false;
-    state.context.note_script(work);
+    // The rest of the loading builds a library's tables, which each call copies.
+    let compiling = loading.min(for_loading);
+    let copying = compiling / COPYING_DISCOUNT + (loading - compiling) / LOADING_DISCOUNT;
+    state.context.note_script(work + copying);
+    state.context.note_compilation(call.sha1, compiling / LOADING_DISCOUNT);
     if is_short && stopped == Some(Limit::Instructions) {
         run.stop = Some(Stop::IsLong);
     } else if stopped.is_some() {
