@@ -1,7 +1,7 @@
 //! The family `copies` (P24): a wiped node returns with a slow disk, and needs one snapshot per
 //! shard; or with a disk that stalls, and no leader keeps a log for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::FollowerState;
 
@@ -14,6 +14,8 @@ use crate::world::World;
 const SLOW_FOR: Micros = 8 * SECOND;
 /// A leader gives up a stalled copy within this many election timeouts.
 const GIVEN_UP_AFTER: u64 = 80;
+/// The disk stalls for this many election timeouts.
+const STALLED_FOR: u64 = GIVEN_UP_AFTER + 10;
 
 pub(super) fn copy_to_slow_disk(world: &mut World) -> Result<(), String> {
     let at = wipe_after_snapshots(world)?;
@@ -53,18 +55,27 @@ pub(super) fn copy_to_stalled_disk(world: &mut World) -> Result<(), String> {
     await_step(world, "a snapshot has arrived", |it| {
         it.config.layout.shard_ids().any(|shard| it.has_applied(at, shard))
     })?;
-    let stall = GIVEN_UP_AFTER * world.cluster.config.node.election_timeout_ms * 1_000;
-    world.cluster.machines[at].disk_stalled_until = world.now() + stall;
-    world.run_for(stall)?;
-    world.cluster.machines[at].disk_slowness = 1;
-    for (shard, core) in
-        world.cluster.leaders().filter(|(shard, _)| world.cluster.has_applied(at, *shard))
-    {
-        let held = core.kept_log_bytes() - core.log_bytes();
-        if held > 0 && !core.configuration().learners.is_empty() {
-            return Err(format!("shard {shard} keeps {held} bytes for a stalled copy"));
+    let timeout = world.cluster.config.node.election_timeout_ms * 1_000;
+    world.cluster.machines[at].disk_stalled_until = world.now() + STALLED_FOR * timeout;
+    // A copy stalls only once its learner lacks an entry, which a quiet shard commits late.
+    let mut lagging_for = BTreeMap::new();
+    for _ in 0..STALLED_FOR {
+        world.run_for(timeout)?;
+        for (shard, core) in world.cluster.leaders() {
+            let (status, learners) = (core.status(), &core.configuration().learners);
+            let mut lagging = status.followers.iter().filter(|it| it.matched < status.commit);
+            if !lagging.any(|it| learners.contains(&it.id)) {
+                continue;
+            }
+            let timeouts = lagging_for.entry(shard).or_insert(0);
+            *timeouts += 1;
+            let held = core.kept_log_bytes() - core.log_bytes();
+            if *timeouts == GIVEN_UP_AFTER && held > 0 && world.cluster.has_applied(at, shard) {
+                return Err(format!("shard {shard} keeps {held} bytes for a stalled copy"));
+            }
         }
     }
+    world.cluster.machines[at].disk_slowness = 1;
     Ok(())
 }
 
