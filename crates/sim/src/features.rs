@@ -81,8 +81,8 @@ features! {
     Sentinel "sentinel" 40,
     /// A Redis that replicates the cluster.
     Replication "replication" 40,
-/// Keys that move between shards: splits, merges and groups.
-Moves "moves" 50,
+    /// Keys that move between shards: splits, merges and groups.
+    Moves "moves" 50,
 }
 
 /// A set of features. As text: `none`, `all`, or names between spaces or commas.

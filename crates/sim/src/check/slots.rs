@@ -31,8 +31,9 @@ impl SlotOwnership {
             return Err(format!("its map went from epoch {} to {}", before.0, epochs.0));
         }
         maps().take_while(|_| epochs != before).try_fold(0, |count, map| {
+            let is_new = !self.maps.contains_key(&map.epoch());
             let (_, known) = self.maps.entry(map.epoch()).or_insert_with(|| (now, map.clone()));
-            if known != map || !map.is_complete() {
+            if known != map || (is_new && !map.is_complete()) {
                 return Err(format!(
                     "its map of epoch {} has a gap, or differs from another",
                     map.epoch()
