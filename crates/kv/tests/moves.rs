@@ -80,10 +80,15 @@ impl Shard {
     }
 
     fn restart(&mut self) {
-        let (mut bytes, mut restorer) = (Vec::new(), Restorer::new(7));
+        let mut bytes = Vec::new();
         self.machine.start_snapshot();
         while !self.machine.walk_snapshot(1 << 20, &mut bytes).complete {}
-        restorer.chunk(&bytes).expect("the snapshot is intact");
+        self.restore(&bytes);
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) {
+        let mut restorer = Restorer::new(7);
+        restorer.chunk(snapshot).expect("the snapshot is intact");
         self.machine = restorer.finish().expect("the snapshot is whole");
     }
 }
@@ -317,6 +322,16 @@ fn intact_watches_follow_their_keys_through_restarts() {
         [true, true, false, false]
     );
     assert_eq!(["1/1", "2/2"].map(|it| holds(&mut scene.from, it)), [true, false]);
+}
+
+#[test]
+fn a_watch_in_a_snapshot_of_level_2_follows_its_key() {
+    let mut scene = Scene::new();
+    scene.from.restore(include_bytes!("fixtures/watch-of-level-2.snap"));
+    (scene.from.seq, scene.from.clock_ms) = (2, START_MS + 2);
+    scene.begin();
+    scene.switch();
+    assert_eq!(scene.to.run("FLOTILLA UNTOUCHED 1 1 1/1"), OK);
 }
 
 #[test]

@@ -5,9 +5,10 @@ mod lines;
 use std::path::Path;
 
 use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::execute::home_call::HomeCall;
 use flotilla_kv::{
     Answers, ArgsBuf, Audit, ChunkHead, ChunkWriter, EntryWriter, KeySums, Machine, Origin,
-    Restorer, TABLE_VERSION, WHOLE_SHARD,
+    Restorer, TABLE_VERSION, TransactionId, WHOLE_SHARD, WatchCheck,
 };
 use flotilla_shard::{SLOTS, Slot, slot_of};
 use lines::request;
@@ -172,6 +173,29 @@ fn home_decides_once() {
     let told = shard.replies(2, &["FLOTILLA FINISH 2 1 1 ABORT"]);
     assert_eq!(told, ["+OK ", "-ABORTED the transaction was taken for dead ", "_ "]);
     assert_eq!(shard.replies(2, &["GET a"]), ["$1 1 "]);
+}
+
+#[test]
+fn recovery_finds_the_results_of_a_call_or_prevents_the_call() {
+    let (mut shard, push) = (Shard::new(), request("RPOPLPUSH a b"));
+    let call = |number| HomeCall {
+        id: TransactionId { node: 1, incarnation: 1, number },
+        home: 1,
+        waits: true,
+        watch: WatchCheck::default(),
+        is_watched: false,
+        is_long: false,
+        // Shard 2 lends the absent key `b`.
+        parcels: vec![(2, b"\0\0\0\0\0\0\0\0\0\x01\0\0\0b\0\0\0\0")],
+        commands: vec![push.as_args()],
+    };
+    shard.apply(1, &["RPUSH a stays moves"]);
+    shard.apply_args(1, &[call(5).to_args()]);
+    let results = shard.replies(2, &["FLOTILLA RESOLVE 1 1 5"]);
+    assert!(results[0].contains("moves"), "{results:?}");
+    assert_eq!(shard.replies(2, &["FLOTILLA RESOLVE 1 1 6"]), [":0 "]);
+    shard.apply_args(1, &[call(6).to_args()]);
+    assert_eq!(shard.replies(1, &["LRANGE a 0 -1"]), ["*1 $5 stays "]);
 }
 
 /// Whatever a command does, it does the same when it is tried first and done later.

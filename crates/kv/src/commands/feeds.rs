@@ -78,7 +78,9 @@ fn numbers<const N: usize>(args: Args<'_>) -> Result<[u64; N], Failure> {
 mod tests {
     use flotilla_shard::{LEVEL_2, slot_of};
 
+    use crate::execute::lending::LentValue;
     use crate::feed::Cursor;
+    use crate::keyspace::{DatabaseSet, Position};
     use crate::limits::FEEDS_MAX;
     use crate::{ArgsBuf, Scope, ShardState, SlotSet};
 
@@ -100,6 +102,37 @@ mod tests {
         run(state, 1, "SET k v PXAT 3");
         run(state, 2, "FLOTILLA feed_open id 999");
         assert!(run(state, 3, "FLOTILLA WATCH 1 1 1 k").is_some_and(|it| it.contains("DEL")));
+    }
+
+    #[test]
+    fn an_eviction_and_the_deletion_of_a_lent_key_have_effects() {
+        let evict = |state: &mut ShardState| {
+            let (mut victims, all) = (Vec::new(), (DatabaseSet::ALL, false));
+            state
+                .keyspace
+                .visit_candidates(Position::default(), all, |it| victims.push(it.chosen()));
+            state.keyspace.evict(&victims);
+        };
+        let return_absent = |state: &mut ShardState| {
+            let parcel = b"\0\0\0\0\0\0\0\0\0\x01\0\0\0k\0\0\0\0";
+            assert!(LentValue::all(parcel).all(|value| value.store(state, 2)));
+        };
+        for remove in [evict, return_absent] {
+            let state = &mut ShardState::new(1);
+            run(state, 1, "SET k v");
+            run(state, 2, "FLOTILLA feed_open id 999");
+            remove(state);
+            assert!(run(state, 3, "GET k").is_some_and(|it| it.contains("DEL")));
+        }
+    }
+
+    #[test]
+    fn a_replica_that_joins_a_feed_late_refuses_reads_of_earlier_effects() {
+        let state = &mut ShardState::new(1);
+        state.begin_entry(5, LEVEL_2);
+        assert!(run(state, 1, "FLOTILLA feed_ack id 999 0 0 0").is_none());
+        let later = Cursor { part: 6, ..Cursor::default() };
+        assert!(state.keyspace.effects_page(b"id", later, 999).is_some());
     }
 
     #[test]

@@ -450,6 +450,21 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_leftover_of_an_unfinished_replacement_is_removed() {
+        let (mut host, shard) = (Host::with_shards(1, None, BTreeMap::new()), ShardId(1));
+        let me = host.node.cx.me;
+        let here = |shards: &Shards| shards.replicas.get(shard).expect("it is founded").on_node(me);
+        let living = here(&host.node.shards)[0];
+        let leftover = later_id(Term(1), 1, me).expect("these numbers are small");
+        host.node.shards.add_learner(&mut host.node.cx, shard, leftover, host.now);
+        host.wait(1_000);
+        let crate::Node { cx, shards, cluster, .. } = &mut host.node;
+        assert_eq!(here(shards), [living, leftover]);
+        cluster.advance_membership(cx, shards, (shard, me), (living, true), (1, 1), host.now);
+        assert_eq!(here(shards), [living]);
+    }
+
     /// The request waited on a busy link, and the previous leader answered it meanwhile.
     #[test]
     fn a_request_of_long_ago_replaces_nobody() {

@@ -255,7 +255,8 @@ fn a_timeout_does_not_hide_data_that_was_there() {
         ("BLPOP none 0.001", "*-1\r\n"),
     ] {
         let mut host = host(1);
-        for write in ["RPUSH list a", "ZADD zset 1 a", "XADD s 1-1 f v"] {
+        host.ask_as(OTHERS[0], "SELECT 3");
+        for write in ["SELECT 3", "RPUSH list a", "ZADD zset 1 a", "XADD s 1-1 f v"] {
             host.ask(write);
         }
         let term = lose_leader(&mut host);
@@ -278,6 +279,17 @@ fn a_reader_counts_as_blocked_once_the_end_of_its_stream_is_known() {
     host.node.shards.leaders.learn(ShardId(1), term, host.node.cx.me);
     host.wait(100_000);
     assert_eq!(host.node.clients.blocked.clients().count(), 1);
+}
+
+#[test]
+fn a_stop_waits_for_a_write_but_not_for_a_blocked_client() {
+    let mut host = host(1);
+    host.ask_as(OTHERS[0], "BLPOP queue 0");
+    host.wait(10_000);
+    assert!(!host.node.has_pending_requests());
+    lose_leader(&mut host);
+    host.ask("SET k v");
+    assert!(host.node.has_pending_requests());
 }
 
 #[test]

@@ -80,3 +80,18 @@ impl OpenRequests {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_stays_out_of_the_log_while_an_earlier_read_does() {
+        let mut open = OpenRequests::default();
+        open.begin(RequestKind::Write);
+        open.begin(RequestKind::Read);
+        assert_eq!(open.kind_of(false, true), RequestKind::Read);
+        open.complete(RequestKind::Read);
+        assert_eq!(open.kind_of(false, true), RequestKind::LoggedRead);
+    }
+}

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_kv::Machine;
+
+use super::{Replica, TableChange};
 use crate::event::{ConnId, Event};
 use crate::testing::Host;
 
@@ -75,4 +78,18 @@ fn a_command_over_two_shards_takes_a_job_for_each_step() {
     }
     assert_eq!(host.take_answer(), ":1000\r\n");
     assert_eq!(jobs, 2, "the union in the shard of the set, and the restore of the result");
+}
+
+#[test]
+fn a_change_to_a_table_that_is_away_is_made_on_its_return() {
+    let mut host = host();
+    let map = host.node.cx.map.as_ref().expect("the node is founded");
+    let shard = map.owner_of(b"a").expect("every key has a shard");
+    let table = host.node.shards.replicas.get_mut(shard).and_then(Replica::machine_mut);
+    table.expect("the table is here").start_snapshot();
+    host.ask("SINTERCARD 2 {a}set {a}set");
+    host.node.shards.change_table(shard, TableChange::CancelSnapshot);
+    assert_eq!(release(&mut host), ":1000\r\n");
+    let table = host.node.shards.replicas.get(shard).and_then(Replica::machine);
+    assert_eq!(table.map(Machine::is_writing_snapshot), Some(false));
 }

@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::clients::requests::{CoordinatorRequest, ReplyTo};
+use crate::shards::read_index::ReadIndex;
+use crate::shards::replies::Replies;
+use crate::testing::Host;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::{Chunk, Origin};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
@@ -38,8 +41,12 @@ fn waiting(failed: Vec<FailedRequest>) -> Vec<ReplyTo> {
 }
 
 fn read(queue: &mut RequestQueue, after_seq: u64) {
+    read_of_generation(queue, 0, after_seq);
+}
+
+fn read_of_generation(queue: &mut RequestQueue, generation: u32, after_seq: u64) {
     let args = ArgsBuf::from_slices(&[b"GET", b"k"]);
-    let (slot, generation, deadline) = (1, 0, Time(TIMEOUT));
+    let (slot, deadline) = (flotilla_shard::slot_of(b"k").0, Time(TIMEOUT));
     let (joined, reply_to) = (false, to(99));
     queue.push_read(Read { slot, generation, joined, after_seq, args, reply_to, deadline });
 }
@@ -442,4 +449,44 @@ fn parts_of_one_command_are_never_separated() {
     write(&mut queue, 4, false);
     assert_eq!(sent(&mut queue, 0), Some((1, Some(vec![1, 2, 3, 4]), vec![1, 2, 3])));
     assert_eq!(sent(&mut queue, 0), Some((1, None, vec![4])));
+}
+
+/// A queue that keeps the reads 1 and 3 for a replica, and has asked for the read indexes 2 and 4.
+fn keeping_two_reads() -> (Host, RequestQueue) {
+    let (mut host, mut queue) = (Host::with_shards(1, None, [].into()), started());
+    host.wait(100_000);
+    host.node.cx.options.follower_read_bytes = 0;
+    let map = host.node.cx.map.as_ref().expect("the node is founded");
+    for request in [2, 4] {
+        read_of_generation(&mut queue, map.generation(flotilla_shard::ShardId(1)), 0);
+        assert_eq!(served_and_sent(&host, &mut queue), (0, vec![request]));
+    }
+    (host, queue)
+}
+
+/// The number of reads that the host's replica serves, and the ids that go to the leader.
+fn served_and_sent(host: &Host, queue: &mut RequestQueue) -> (usize, Vec<u64>) {
+    let (mut replies, mut sent) = (Replies::default(), Vec::new());
+    let replica = host.node.shards.replicas.get(flotilla_shard::ShardId(1));
+    queue.read_at_follower(&host.node.cx, replica, &mut replies);
+    queue.send_reads(host.now.time, |_, read| sent.push(read.id));
+    (replies.items.len(), sent)
+}
+
+#[test]
+fn a_read_index_serves_only_the_reads_before_its_request() {
+    let (host, mut queue) = keeping_two_reads();
+    let (index, mut reply) = (flotilla_raft::Index(1), Vec::new());
+    ReadIndex { index, clock_ms: 0, has_blocked_clients: false }.encode(&mut reply);
+    for request in [2, 4] {
+        queue.on_read_index(request, &reply);
+        assert_eq!(served_and_sent(&host, &mut queue), (1, Vec::new()));
+    }
+}
+
+#[test]
+fn a_forwarded_read_goes_behind_the_kept_reads() {
+    let (host, mut queue) = keeping_two_reads();
+    read(&mut queue, 2);
+    assert_eq!(served_and_sent(&host, &mut queue), (0, vec![1, 3, 5]));
 }
