@@ -210,13 +210,8 @@ pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Resu
             text.extend_from_slice(SWITCH.as_bytes());
         }
         write(&folder.join("tree"), &all)?;
-        let mut command = cargo(words);
-        command.args(["--message-format", "json"]).current_dir(folder.join("tree"));
-        command.env("CARGO_TARGET_DIR", folder.join("built")).env("RUSTFLAGS", "--cap-lints allow");
-        // Debug information slows the start of every test, and the build of functions with fifty
-        // arms.
-        command.env("CARGO_PROFILE_DEV_DEBUG", "false");
-
+        let mut command = cargo_in(folder, words);
+        command.args(["--message-format", "json"]);
         let name = shown(&command);
         let output = command.stderr(Stdio::piped()).output();
         let output = output.with_context(|| format!("can't run {name}"))?;
@@ -241,6 +236,16 @@ pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Resu
         }
         eprintln!("{} changes do not compile", unviable.len());
     }
+}
+
+/// A cargo command for the tree that [`build`] has copied to `folder`.
+pub(crate) fn cargo_in(folder: &Path, words: &str) -> Command {
+    let mut command = cargo(words);
+    command.current_dir(folder.join("tree"));
+    command.env("CARGO_TARGET_DIR", folder.join("built")).env("RUSTFLAGS", "--cap-lints allow");
+    // Debug information slows the start of every test, and the build of functions with fifty arms.
+    command.env("CARGO_PROFILE_DEV_DEBUG", "false");
+    command
 }
 
 /// The file, line and message of each compiler error.

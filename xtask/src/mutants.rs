@@ -2,9 +2,11 @@
 //!
 //! The entries of `mutants/*.txt` go into one copy of the tree behind a switch ([`crate::joined`]),
 //! so the simulator is built once. Each mutant then runs with its own seeds, until a seed fails
-//! only with the mutant or the time limit is reached.
+//! only with the mutant or the time limit is reached. With `--hints`, a mutant that names a test
+//! faces that test instead.
 #![expect(clippy::print_stdout, reason = "the table is what was asked for")]
 
+mod by_test;
 mod entry;
 mod hunt;
 mod table;
@@ -24,7 +26,7 @@ use entry::{Entry, Mutant};
 use hunt::{Outcome, Prey, hunt};
 pub(crate) use worker::{WorkerOptions, worker};
 
-/// The directory of the entries.
+/// The directory of the entries, and that of their build in the target directory.
 const FOLDER: &str = "mutants";
 /// The step with which a sample walks through the mutants, since neighbours in a file are similar.
 const STRIDE: usize = 61;
@@ -38,6 +40,9 @@ pub(crate) struct Options {
     /// The CPU time within which each mutant must be caught
     #[arg(long, default_value_t = 60)]
     seconds: u64,
+    /// Use the family or the test that a mutant names, in place of the standard seeds
+    #[arg(long)]
+    hints: bool,
     /// The number of parallel workers
     #[arg(long, default_value_t = cores())]
     jobs: NonZeroUsize,
@@ -85,7 +90,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let mutants: Vec<&Mutant> = entries.iter().filter_map(Entry::mutant).collect();
     let chosen = options.choose(&mutants)?;
     let (program, unviable) = join(&mutants)?;
-    let chosen: Vec<usize> = chosen.into_iter().filter(|at| !unviable.contains_key(at)).collect();
+    let viable = chosen.into_iter().filter(|at| !unviable.contains_key(at));
+    let (chosen, tested): (Vec<_>, Vec<_>) =
+        viable.partition(|&at| !options.hints || mutants[at].test.is_none());
     let prey: Vec<Prey> = chosen.iter().map(|&at| options.prey(mutants[at], at)).collect();
     eprintln!("{} mutants, the seeds follow from --base {}", chosen.len(), options.base);
     let ended = |at: usize, outcome: &Outcome| tell(mutants[chosen[at]], chosen[at], outcome);
@@ -106,6 +113,15 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         chosen.iter().map(|&at| rows[mutants[at].id.as_str()].as_str()).collect();
     let printed = format!("{}\n{}\n", table::HEAD, ordered.join("\n"));
     println!("{printed}\n{}", table::summary(&printed));
+    for at in tested {
+        let Mutant { id, is, test, .. } = mutants[at];
+        let test = test.as_deref().unwrap_or_default();
+        if by_test::is_caught(&target().join(FOLDER), at, test)? {
+            println!("{id} is caught by `cargo test {test}`");
+        } else {
+            wrong.push(format!("{id} survives its test: {is}"));
+        }
+    }
     none_failed(&wrong)
 }
 
@@ -122,7 +138,7 @@ fn join(mutants: &[&Mutant]) -> anyhow::Result<(PathBuf, BTreeMap<usize, String>
         }
     }
     let joined = Joined::new(root(), &edits)?;
-    let built = build(&target().join("mutants"), &joined, "build --release --package xtask")?;
+    let built = build(&target().join(FOLDER), &joined, "build --release --package xtask")?;
     let why = |words: &String| format!("it does not compile: {words}");
     unviable.extend(built.unviable.iter().map(|(&number, words)| (number, why(words))));
     let program =
@@ -141,7 +157,7 @@ impl Options {
             eprintln!("{}: there is no family {:?}", mutant.id, mutant.family);
         }
         let budget = self.seconds * 1_000_000;
-        Prey { number, base, family, budget }
+        Prey { number, base, family: family.filter(|_| self.hints), budget }
     }
 }
 

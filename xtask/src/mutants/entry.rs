@@ -37,6 +37,8 @@ pub(super) struct Mutant {
     pub(super) breaks: String,
     /// A family of scenarios that reaches the bug.
     pub(super) family: Option<String>,
+    /// The arguments of a `cargo test` that catches the bug in place of the simulator.
+    pub(super) test: Option<String>,
     /// The edits that reintroduce the bug.
     pub(super) edits: Vec<Replacement>,
 }
@@ -114,7 +116,8 @@ fn mutant(id: &str, lines: &mut Peekable<Lines<'_>>) -> anyhow::Result<Mutant> {
             "is" => mutant.is = value,
             "breaks" => mutant.breaks = value,
             "family" => mutant.family = Some(value),
-            _ => bail!("'{key}' is none of is, breaks, family, edit"),
+            "test" => mutant.test = Some(value),
+            _ => bail!("'{key}' is none of is, breaks, family, test, edit"),
         }
     }
     if mutant.is.is_empty() || mutant.breaks.is_empty() || mutant.edits.is_empty() {
@@ -218,7 +221,7 @@ mod tests {
     use crate::root;
 
     const TEXT: &str = "Words about the file.\n\nmutant XX-1\nis: a thing\n  and more of it\n\
-        breaks: ES LM\nfamily: votes\nedit a/b.rs\n<<<\n  one\n\n  two\n===\n>>>\n\
+        breaks: ES LM\nfamily: votes\ntest: -p a b\nedit a/b.rs\n<<<\n  one\n\n  two\n===\n>>>\n\
         edit a/c.rs\n<<<\nmutant\n===\n# x\n>>>\n\n\
         excluded XX-2\nis: another\nbecause: it can't be\n";
 
@@ -234,6 +237,7 @@ mod tests {
             is: "a thing and more of it".to_owned(),
             breaks: "ES LM".to_owned(),
             family: Some("votes".to_owned()),
+            test: Some("-p a b".to_owned()),
             edits: vec![edit("a/b.rs", "  one\n\n  two", ""), edit("a/c.rs", "mutant", "# x")],
         };
         let [id, is, because] = ["XX-2", "another", "it can't be"].map(str::to_owned);

@@ -1,6 +1,6 @@
 //! A worker process with one active mutant, which runs seeds until one fails.
 
-use flotilla_sim::{Config, Random, config_of, family, run};
+use flotilla_sim::{Random, config_of, family, run};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::cpu;
@@ -21,7 +21,7 @@ pub(crate) struct WorkerOptions {
     from: u64,
     /// The CPU time limit in microseconds
     budget: u64,
-    /// The family of every other run
+    /// The family of all runs
     family: Option<String>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn worker(options: &WorkerOptions) -> anyhow::Result<()> {
     let first = Random::new(base).word() % SEEDS;
     for number in from.. {
         let seed = first + number;
-        let config = config(seed, number, options.family.as_ref());
+        let config = options.family.as_ref().map_or_else(|| config_of(seed), |it| family(it, seed));
         println!("begin {number} {seed} {}", config.family);
         let began = cpu::of_thread();
         // The limit has a resolution of whole seconds.
@@ -51,13 +51,6 @@ pub(crate) fn worker(options: &WorkerOptions) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-fn config(seed: u64, number: u64, hint: Option<&String>) -> Config {
-    match hint {
-        Some(name) if number.is_multiple_of(2) => family(name, seed),
-        _ => config_of(seed),
-    }
 }
 
 fn limit(current: u64) -> Rlimit {
