@@ -133,10 +133,15 @@ fn borrow_with_a_wrong_clock(world: &mut World) -> Result<(), String> {
     let at = world.cluster.random.position(world.cluster.machines.len());
     world.cluster.machines[at].clocks.set_wall(*world.cluster.random.pick(&[-60_000, 60_000]));
     await_reply(world, at, &[b"SET", KEYS[0], b"x", b"PX", b"30000"], Shape::Ok)?;
-    let copies = b"return redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]), 'PX', 20000)";
-    await_reply(world, at, &[&[&b"EVAL"[..], copies, b"8"], &KEYS[..]].concat(), Shape::Ok)?;
+    let copies = "return redis.call('SET', KEYS[2], redis.call('GET', KEYS[1]), 'PX', 20000)";
     let lives = b"local ms = redis.call('PTTL', KEYS[1]) assert(ms > 17000 and ms < 21000, ms)";
-    await_reply(world, at, &[b"EVAL", lives, b"1", KEYS[1]], Shape::Value)?;
+    // A script runs in a shard's log, unless it flushes a database. No client uses database 9.
+    for flush in ["", "redis.call('SELECT', 9) redis.call('FLUSHDB') redis.call('SELECT', 0)"] {
+        let script = format!("{flush} {copies}");
+        let words = [&[b"EVAL", script.as_bytes(), b"8"], &KEYS[..]].concat();
+        await_reply(world, at, &words, Shape::Ok)?;
+        await_reply(world, at, &[b"EVAL", lives, b"1", KEYS[1]], Shape::Value)?;
+    }
     world.cluster.machines[at].clocks.set_wall(0);
     Ok(())
 }
