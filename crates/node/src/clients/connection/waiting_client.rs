@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use flotilla_access::User;
+use flotilla_kv::WatchCheck;
+use flotilla_shard::ShardId;
 
 use super::{Client, WatchChecks};
 use crate::event::ConnId;
@@ -34,5 +36,10 @@ impl WaitingClient {
     ) -> Self {
         let (usual_bytes, user) = (client.pause_pipeline(), Arc::clone(client.user()));
         Self { conn, places, watch: WatchChecks::default(), usual_bytes, is_write, user }
+    }
+
+    /// The watch that `shard` must check.
+    pub(crate) fn watch_in(&self, shard: ShardId) -> WatchCheck {
+        self.watch.get(&shard).copied().unwrap_or_default()
     }
 }

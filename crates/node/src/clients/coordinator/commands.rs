@@ -1,8 +1,8 @@
 //! A client's commands on their way through the coordinator, with the state that outlives a retry.
 
+use flotilla_kv::ArgsBuf;
 use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::scripts::{declared_keys, key_in_other_database};
-use flotilla_kv::{ArgsBuf, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
@@ -132,11 +132,6 @@ impl Commands {
     /// Whether enough time is left to learn whether the primary commits.
     pub(super) fn has_time_to_commit(&self, cx: &Context) -> bool {
         self.deadline.since(cx.last_now.time) >= cx.deadline_slack()
-    }
-
-    /// The watch that `shard` must check.
-    pub(super) fn watch_in(&self, shard: ShardId) -> WatchCheck {
-        self.client.watch.get(&shard).copied().unwrap_or_default()
     }
 }
 

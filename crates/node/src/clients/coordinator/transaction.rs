@@ -84,7 +84,7 @@ impl Transaction {
 
     /// Asks a secondary to prepare.
     fn prepare(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
-        let hold = self.attempt.hold(self.commands.watch_in(shard));
+        let hold = self.attempt.hold(self.commands.client.watch_in(shard));
         let hold = (CoordinatorRequest::Prepare, WHOLE_SHARD, hold);
         self.send(io, shard, hold, self.commands.deadline);
     }
@@ -96,7 +96,7 @@ impl Transaction {
         let is_blocked = callers.any(|caller| caller.blocked_id().is_some());
         let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
         let primary = self.attempt.primary();
-        let run = self.attempt.run(self.commands.watch_in(primary));
+        let run = self.attempt.run(self.commands.client.watch_in(primary));
         self.send(io, primary, (CoordinatorRequest::Commit, WHOLE_SHARD, run), deadline);
     }
 }

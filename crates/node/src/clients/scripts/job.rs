@@ -126,8 +126,7 @@ impl Job {
         self.map_epoch = Some(view.cx.map_epoch());
         let (shard, mut requests) = (self.shard(), RequestList::new());
         if self.gather.begins_with_check() || self.is_batch() {
-            let watch = self.client.as_ref().and_then(|client| client.watch.get(&shard));
-            let watch = watch.copied().unwrap_or_default();
+            let watch = self.client.as_ref().map(|it| it.watch_in(shard)).unwrap_or_default();
             requests.push(Request::whole(shard, WHOLE_SHARD, commands::attempt(view.cx, watch)));
         }
         let mut run = Run { sent_at: view.cx.last_now.time, ..Run::default() };

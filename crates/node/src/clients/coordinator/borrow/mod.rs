@@ -80,7 +80,7 @@ impl ComputationJob {
 impl Computation {
     /// Asks a shard to lock its keys and to answer the queries about them.
     fn borrow_from(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
-        let hold = self.attempt.hold(self.commands.watch_in(shard));
+        let hold = self.attempt.hold(self.commands.client.watch_in(shard));
         let mut requests = vec![(CoordinatorRequest::Borrow, WHOLE_SHARD, hold)];
         if shard == META {
             requests.push((CoordinatorRequest::Ignored, WHOLE_SHARD, commands::lock_meta()));

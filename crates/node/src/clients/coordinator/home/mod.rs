@@ -65,7 +65,7 @@ pub(super) struct CallAtHome {
 impl CallAtHome {
     /// Asks a shard to lock its keys and, unless it is the home, to lend their values.
     fn lock(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
-        let hold = self.attempt.hold(self.commands.watch_in(shard));
+        let hold = self.attempt.hold(self.commands.client.watch_in(shard));
         let own = self.loans.at_home().filter(|group| group.shard == shard);
         let requests = std::iter::once((CoordinatorRequest::Lend, WHOLE_SHARD, hold))
             .chain(self.loans.requests(shard))
@@ -86,7 +86,7 @@ impl CallAtHome {
             id: attempt.id(),
             home: loans.home.0,
             waits: attempt.may_primary_wait(),
-            watch: commands.watch_in(loans.home),
+            watch: commands.client.watch_in(loans.home),
             is_watched: !commands.client.watch.is_empty(),
             is_long: false,
             parcels: parcels.iter().map(|(shard, parcel)| (*shard, &parcel[..])).collect(),
