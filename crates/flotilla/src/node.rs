@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use flotilla_server::{Config, LinkSecrets, NodeOptions, PortSetting, StorageOptions, used_memory};
+use flotilla_server::{Config, LinkSecrets, NodeOptions, PortSetting, StorageOptions};
 use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, NodeId, Site, partitions};
 
@@ -88,7 +88,6 @@ impl NodeFlags {
             },
             storage: storage_options(self.sizes),
             max_memory: self.limits.max_memory,
-            used_memory,
             parent: None,
         })
     }
@@ -147,7 +146,6 @@ pub(crate) fn run_of_up(run: &NodeOfUp) -> anyhow::Result<ExitCode> {
         options: options.clone(),
         storage: storage_options(run.sizes),
         max_memory: run.limits.max_memory,
-        used_memory,
         parent: Some(run.parent),
     });
     start(nodes.collect())

@@ -31,6 +31,6 @@ pub(crate) fn release_empty_pages() {
 static ALLOCATOR: Cap<MiMalloc> = Cap::new(MiMalloc, usize::MAX);
 
 /// Memory that this process has allocated and not freed, bytes.
-pub fn used_memory() -> u64 {
+pub(crate) fn used_memory() -> u64 {
     ALLOCATOR.allocated() as u64
 }

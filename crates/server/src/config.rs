@@ -47,9 +47,6 @@ pub struct Config {
     /// The memory limit of the process with all its nodes, bytes; `None` for a share of the
     /// machine's or the container's memory.
     pub max_memory: Option<u64>,
-    /// Returns the memory usage of the process, bytes: [`crate::resident_memory`], or a more exact
-    /// count from the program's allocator.
-    pub used_memory: fn() -> u64,
     /// The process that this one must not outlive.
     pub parent: Option<u32>,
 }

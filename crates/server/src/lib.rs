@@ -66,7 +66,6 @@ mod tests;
 #[cfg(all(test, feature = "threads"))]
 mod threads;
 
-pub use allocator::used_memory;
 pub use clock::wall_ms;
 pub use config::{Config, PortSetting, ServerError};
 pub use console::warn;
@@ -76,7 +75,6 @@ pub use flotilla_node::{
     SENTINEL_MASTER_NAME, Serve, ShardStatus, Status, memory_bytes, setting,
 };
 pub use flotilla_storage::Options as StorageOptions;
-pub use memory::resident_memory;
 pub use own_address::{is_local, resolve};
 pub use ports::{
     CLUSTER_PORT_DISTANCE, HTTP_PORT_DISTANCE, SENTINEL_PORT_DISTANCE, connect, listen,

@@ -12,6 +12,7 @@ use flotilla_node::MemoryUse;
 use flotilla_shard::Layout;
 use rustix::process::{Resource, getrlimit};
 
+use crate::allocator::used_memory;
 use crate::config::Config;
 
 /// The default share of the machine's or the container's memory for all nodes there, percent. The
@@ -24,7 +25,6 @@ const NO_LIMIT: u64 = 1 << 60;
 /// The memory of this process, which its nodes share.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
-    used: fn() -> u64,
     max_bytes: Arc<AtomicU64>,
     max_at_start: u64,
     other_nodes: u32,
@@ -39,7 +39,6 @@ impl Memory {
         };
         let max_bytes = config.max_memory.unwrap_or_else(share);
         Self {
-            used: config.used_memory,
             max_bytes: Arc::new(AtomicU64::new(max_bytes)),
             max_at_start: max_bytes,
             other_nodes: nodes_here as u32 - 1,
@@ -55,7 +54,7 @@ impl Memory {
     /// Returns the current usage and limit.
     pub(crate) fn measure(&self) -> MemoryUse {
         MemoryUse {
-            used_bytes: (self.used)(),
+            used_bytes: used_memory(),
             max_bytes: self.max_bytes.load(Ordering::Relaxed),
             other_nodes: self.other_nodes,
         }
@@ -110,7 +109,7 @@ fn limits_of_groups(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Vec
 
 /// Returns the resident set size of this process, bytes: for programs whose allocator does not
 /// report its usage.
-pub fn resident_memory() -> u64 {
+pub(crate) fn resident_memory() -> u64 {
     let pages = read_to_string("/proc/self/statm")
         .ok()
         .and_then(|text| text.split(' ').nth(1).and_then(|resident| resident.parse::<u64>().ok()));
