@@ -93,7 +93,9 @@ pub(crate) fn await_balance(world: &mut World) -> Result<(), String> {
         if world.cluster.level() == Some(0) {
             world.cluster.raise_level(0, 0);
         }
-        if let Some(at) = member_that_needs_new_seeds(&world.cluster) {
+        let cluster = &world.cluster;
+        if let Some(at) = member_that_needs_new_seeds(cluster).or_else(|| stranded_member(cluster))
+        {
             world.cluster.process_ends(at, Loss::Nothing);
         }
         let mut pending_work = balance::pending_work(world.view());
@@ -134,4 +136,23 @@ fn member_that_needs_new_seeds(cluster: &Cluster) -> Option<usize> {
     let all_run = cluster.machines.iter().all(|machine| machine.process.is_some());
     let is_stuck = all_run && (0..seeds.len()).all(is_blank) && !members.clone().any(knows_a_seed);
     members.next().filter(|_| is_stuck)
+}
+
+/// A member that the operator must restart for another reason: the member has moved, and its seeds
+/// have moved on before the member reached them. No chain of known addresses, in either direction,
+/// then joins the member to the first seed (P21).
+fn stranded_member(cluster: &Cluster) -> Option<usize> {
+    let known_addresses = |at: usize| {
+        let nodes = cluster.status_of(at)?.nodes.into_iter();
+        let seeds = cluster.hosts.seeds.get(&at)?.iter().cloned();
+        Some(nodes.map(|node| format!("{}:{}", node.ip, node.port)).chain(seeds).collect())
+    };
+    let machines = 0..cluster.machines.len();
+    let known: Vec<Vec<String>> = machines.clone().map(known_addresses).collect::<Option<_>>()?;
+    let knows = |one: usize, other: usize| known[one].contains(&cluster.hosts.addresses[other]);
+    let (mut reached, mut unreached) = (vec![0], machines.skip(1).collect::<Vec<_>>());
+    while let Some(one) = reached.pop() {
+        reached.extend(unreached.extract_if(.., |other| knows(one, *other) || knows(*other, one)));
+    }
+    unreached.into_iter().find(|at| cluster.members_of(*at).is_some())
 }
