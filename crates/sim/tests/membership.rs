@@ -64,3 +64,15 @@ fn an_id_counts_although_its_leader_was_deposed_in_the_same_turn() {
 fn a_node_that_replays_many_jobs_gets_the_time_for_them() {
     passes(Scenario::LongReplay);
 }
+
+/// Only some seeds have a shard whose move the planner can miss, so the scenario runs five times.
+#[test]
+fn a_new_voter_does_not_stop_while_its_shard_needs_it() {
+    let runs = (0..).map(|seed| (seed, family_with("planning", seed, Features::NONE)));
+    let runs = runs.filter(|(_, config)| config.scenario == Some(Scenario::TargetStops));
+    for (seed, config) in runs.take(5) {
+        if let Err(failure) = run(seed, config, None) {
+            panic!("{failure}");
+        }
+    }
+}

@@ -5,7 +5,7 @@ use flotilla_shard::{ShardId, StorageId};
 use super::HELLO_BYTES_MAX;
 use crate::event::{ConnId, Event};
 use crate::testing::{Host, PEER};
-use crate::transport::codec::{FrameNumber, FrameWriter, Hello, PacketKind, Purpose};
+use crate::transport::codec::{Announcement, FrameNumber, FrameWriter, Hello, PacketKind, Purpose};
 use crate::transport::peers::{DIAL_MICROS_MAX, REDIAL_MICROS_MAX, SILENT_MICROS};
 
 #[test]
@@ -88,6 +88,20 @@ fn only_bytes_before_the_hello_count_against_its_limit() {
         host.tell(Event::Received { conn, bytes: &writer.take()[..=HELLO_BYTES_MAX] });
         assert_eq!(host.closed.contains(&conn), !has_hello, "{:?}", host.warnings);
     }
+}
+
+/// The peer may have restarted, or the former link may have lost the announcement.
+#[test]
+fn a_new_link_gets_the_announcement_again() {
+    let (mut host, conn) = with_leader();
+    let Host { node, now, .. } = &mut host;
+    let hello = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
+    let peer = node.cx.peers.map.get_mut(&PEER).expect("the peer was added");
+    let announcement = Announcement { generation: 7, ..Announcement::default() };
+    peer.flush(Vec::new(), &mut FrameNumber::default(), &announcement, 0, 0);
+    assert!(!peer.has_output(&announcement));
+    peer.on_up(conn, Hello { from: PEER, ..hello });
+    assert!(peer.has_output(&announcement));
 }
 
 /// A node with a peer that is linked and leads all shards.
