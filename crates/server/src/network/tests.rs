@@ -146,6 +146,8 @@ fn a_congested_client_is_reported_and_still_read_from() {
         world.turn();
     }
     reading.join().expect("the reader succeeds").expect("everything arrives");
+    // The turn that sends the last bytes only queues their events.
+    world.turn();
     assert_eq!(world.delivered.congested, [true, false]);
     let unsent = &world.delivered.unsent;
     assert!(unsent[0] > sent / 2 && unsent.last() == Some(&0), "{unsent:?}");
