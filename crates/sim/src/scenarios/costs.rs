@@ -33,7 +33,10 @@ pub(super) fn check_costs(seed: u64, config: &Config) -> Result<(), String> {
     if commits[0].iter().zip(commits[1]).any(|(one, many)| many > one + 1) {
         return Err(format!("the commits of a pipeline grow with the shards: {commits:?}"));
     }
-    let bytes = [bytes_per_call(&mut many, SIZES[0])?, bytes_per_call(&mut many, SIZES[1])?];
+    // A late packet counts for the next call, so the cheapest call may lie below the true cost. The
+    // baseline is therefore the second cheapest.
+    let baseline = bytes_per_call(&mut many, SIZES[0])?.map(|costs| costs[1]);
+    let bytes = [baseline, bytes_per_call(&mut many, SIZES[1])?.map(|costs| costs[0])];
     let grows = |(few, many): (&u64, u64)| many > few + few / 4 || many > CALL_BYTES_MAX;
     if bytes[0].iter().zip(bytes[1]).any(grows) {
         return Err(format!("the bytes between nodes grow with a value: {bytes:?}"));
@@ -62,7 +65,7 @@ pub(super) fn quiet_world(seed: u64, config: &Config, shards: usize) -> Result<W
 /// The bytes between nodes for a script on a large and a small key, for `SINTER` of a small set
 /// with a large one, and for `ZRANGESTORE` of ten. The large values are in the lower shard, which
 /// is not the first choice for a home.
-fn bytes_per_call(world: &mut World, size: usize) -> Result<[u64; 3], String> {
+fn bytes_per_call(world: &mut World, size: usize) -> Result<[Vec<u64>; 3], String> {
     let [board, online] = ["board", "online"].map(|name| key_in(world, ShardId(1), name));
     let [games, friends, top] = ["games", "friends", "top"].map(|it| key_in(world, ShardId(2), it));
     let origin = (await_leader(world, ShardId(1))? + 1) % 3;
@@ -76,7 +79,7 @@ fn bytes_per_call(world: &mut World, size: usize) -> Result<[u64; 3], String> {
         client.ask(world, &[&zadd, &sadd])?;
     }
     client.ask(world, &[&["SADD", &friends, &members[7], "stranger"]])?;
-    let mut cost = |call: &[&str]| least_cost(world, client, &[call], |it| it.counters.link_bytes);
+    let mut cost = |call: &[&str]| costs_of(world, client, &[call], |it| it.counters.link_bytes);
     Ok([
         cost(&["EVAL", SCORE, "2", &board, &games])?,
         cost(&["SINTER", &friends, &online])?,
@@ -90,29 +93,30 @@ fn commits_per_pipeline(world: &mut World) -> Result<[u64; 2], String> {
     let client = Conversation::open(world, 0)?;
     let entries = |it: &Cluster| it.leaders().map(|(_, raft)| raft.last_index().0).sum();
     let mut cost = |script| {
-        least_cost(world, client, &[&["EVAL", script, "1", "{mail}"][..]; PIPELINE], entries)
+        costs_of(world, client, &[&["EVAL", script, "1", "{mail}"][..]; PIPELINE], entries)
     };
-    Ok([cost(ON_DECLARED_KEY)?, cost(ON_UNDECLARED_KEY)?])
+    Ok([cost(ON_DECLARED_KEY)?[0], cost(ON_UNDECLARED_KEY)?[0]])
 }
 
-/// The least rise of a count during a pipeline and the work that follows its replies.
-fn least_cost(
+/// The rises of a count during runs of a pipeline and the work that follows its replies, sorted.
+fn costs_of(
     world: &mut World,
     client: Conversation,
     pipeline: &[&[&str]],
     count: fn(&Cluster) -> u64,
-) -> Result<u64, String> {
+) -> Result<Vec<u64>, String> {
     // The first call creates its keys and finds its home.
     client.ask(world, pipeline)?;
-    let mut least = u64::MAX;
+    let mut costs = Vec::new();
     for _ in 0..CALLS {
         let before = count(&world.cluster);
         client.ask(world, pipeline)?;
         world.run_for(SECOND / 50)?;
         await_step(world, "the call's entries are in all logs", |it| is_at_rest(it))?;
-        least = least.min(count(&world.cluster).saturating_sub(before));
+        costs.push(count(&world.cluster).saturating_sub(before));
     }
-    Ok(least)
+    costs.sort_unstable();
+    Ok(costs)
 }
 
 /// Whether no leader has an open transaction, and every replica has its leader's entries. A count
