@@ -2,7 +2,8 @@
 //!
 //! While the node catches up, it decodes no command, so that the current users decide on each. A
 //! node that is cut off runs the commands with which an operator finds out why, by the users that
-//! it knows. Other commands wait for the request timeout, and are then rejected.
+//! it knows. Other commands wait for the request timeout, and are then rejected. A node that
+//! leaves the cluster rejects them at once, since it may never catch up.
 
 use flotilla_kv::command::{
     ClientVerb, ConfigVerb, Family, Flag, FlotillaVerb, Local, Route, Spec,
@@ -11,7 +12,7 @@ use flotilla_raft::Time;
 
 use super::{DocumentState, Freshness};
 use crate::clients::connection::{Caller, Connections, LeaseWait};
-use crate::clients::requests::errors::{IF_NODES_ARE_LOST, NOT_FOUNDED};
+use crate::clients::requests::errors::{IF_NODES_ARE_LOST, LEAVING, NOT_FOUNDED};
 use crate::context::Context;
 use crate::event::ConnId;
 
@@ -60,6 +61,10 @@ impl DocumentState {
         }
         if cx.map.is_none() {
             return Decision::Reject(NOT_FOUNDED.to_vec());
+        }
+        if cx.is_draining {
+            caller.note_refusal();
+            return Decision::Reject(LEAVING.to_vec());
         }
         if self.delay(cx, conn, caller) {
             return Decision::Wait;

@@ -102,6 +102,19 @@ fn a_node_with_stale_users_does_not_claim_that_a_right_is_missing() {
 }
 
 #[test]
+fn a_node_that_has_left_keeps_no_administrator_waiting() {
+    let mut host = with_ann();
+    let Host { node, now, .. } = &mut host;
+    node.handle(*now, Event::Received { conn: ANN, bytes: b"CONFIG SET timeout 60\r\n" });
+    node.cx.is_draining = true;
+    node.clients.documents.set_freshness(Freshness::CutOff);
+    node.clients.drain(&mut node.cx, &mut node.shards, &mut node.cluster, ANN, *now);
+    host.wait(10_000);
+    let reply = host.take_answer_of(ANN);
+    assert!(reply.starts_with("-UNAVAILABLE this node leaves"), "{reply}");
+}
+
+#[test]
 fn a_node_that_catches_up_does_not_claim_that_a_waiting_command_lacks_a_right() {
     let mut host = with_ann();
     let Host { node, now, .. } = &mut host;
