@@ -5,7 +5,7 @@ use flotilla_shard::META;
 use flotilla_shard::sharding::{Edit, Group, GroupReason, Members};
 
 use super::{Conversation, LOWER, MOMENT, Stage, ask};
-use crate::wait::{await_leader, await_step};
+use crate::wait::await_step;
 use crate::world::World;
 
 /// A node learns of a move before the former shard gets its requests. Writes must keep their order,
@@ -49,9 +49,15 @@ pub(super) fn overtake_requests(world: &mut World, stage: &Stage) -> Result<(), 
 
 /// Changes the placement, and leaves the time that a small move usually takes.
 fn edit(world: &mut World, edit: Edit) -> Result<(), String> {
-    let at = await_leader(world, META)?;
-    let process = world.cluster.machines[at].process.as_mut().expect("a leader runs");
-    process.node.edit_sharding(edit).map_err(|why| format!("an edit is refused: {why:?}"))?;
-    world.cluster.schedule_turn(at);
+    let mut answer = Ok(false);
+    // A leader that has just been elected says `TRYAGAIN`.
+    await_step(world, "the leader of shard 0 answers an edit", |cluster| {
+        let Some(at) = cluster.leader_of(META) else { return false };
+        let process = cluster.machines[at].process.as_mut().expect("a leader runs");
+        answer = process.node.edit_sharding(edit.clone());
+        cluster.schedule_turn(at);
+        !answer.as_ref().is_err_and(|why| why.starts_with("TRYAGAIN"))
+    })?;
+    answer.map_err(|why| format!("an edit is refused: {why:?}"))?;
     world.run_for(15 * MOMENT)
 }
