@@ -27,7 +27,7 @@ mod planner;
 mod ring;
 mod slot;
 
-pub use cluster_map::{ClusterMap, ClusterMapError, FEATURE_LEVEL, LEVEL_2};
+pub use cluster_map::{ClusterMap, ClusterMapError, FEATURE_LEVEL, LEVEL_2, LEVEL_3};
 pub use founding::{
     FOUNDING_FORMAT_VERSION, FoundingError, FoundingRecord, FoundingReplica, META_VOTERS,
 };

@@ -6,6 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use flotilla_shard::FEATURE_LEVEL;
 use tempfile::TempDir;
 
 use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
@@ -210,7 +211,7 @@ fn data_of_the_first_release_opens_and_is_upgraded() {
 fn data_of_level_1_opens_in_namespaces_and_is_upgraded() {
     let data = unpack("written-by-708b51f.tar.xz");
     let mut network = Network::new("level-1");
-    for level in [1, 2] {
+    for level in [1, FEATURE_LEVEL] {
         network.serve(data.path());
         let said = network.ask(program(), &["upgrade", "--at", "127.0.0.1:5961"]);
         assert!(said.starts_with(&format!("feature level {level}")), "{said}");
