@@ -54,6 +54,14 @@ impl Users {
         self.find(name).filter(|user| user.accepts(&password))
     }
 
+    /// The user name of a login, for a log. Hides a password that was given in place of the name.
+    pub fn loggable_name(&self, name: &[u8]) -> String {
+        let hash = PasswordHash::of(name);
+        let is_password = self.find(name).is_none()
+            && self.iter().any(|user| !user.needs_no_password() && user.accepts(&hash));
+        if is_password { "(redacted)".to_owned() } else { String::from_utf8_lossy(name).into() }
+    }
+
     /// All users, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<User>> {
         let (before, behind) = (..DEFAULT.to_vec(), DEFAULT.to_vec()..);

@@ -14,6 +14,7 @@ use flotilla_kv::command::{Rejected, resolve};
 
 use crate::groups::Groups;
 use crate::migrate::{compare::Compare, export::Export, import::Import};
+use crate::node_flags::Operation;
 use crate::tls::TlsFlags;
 use crate::units;
 
@@ -79,6 +80,19 @@ pub(crate) enum Verb {
     NodeOfUp(NodeOfUp),
 }
 
+impl Verb {
+    /// The flags of the nodes that the subcommand starts, if it starts any.
+    pub(crate) fn operation(&self) -> Option<Operation> {
+        match self {
+            Self::Up(Up { operation, .. }) | Self::NodeOfUp(NodeOfUp { operation, .. }) => {
+                Some(*operation)
+            }
+            Self::Serve(Serve { node, .. }) | Self::Run(Run { node, .. }) => Some(node.operation),
+            _ => None,
+        }
+    }
+}
+
 /// `flotilla up`
 #[derive(Debug, Args)]
 pub(crate) struct Up {
@@ -113,6 +127,8 @@ pub(crate) struct Up {
     pub(crate) password: FirstPassword,
     #[command(flatten)]
     pub(crate) limits: Limits,
+    #[command(flatten)]
+    pub(crate) operation: Operation,
     #[command(flatten)]
     pub(crate) sizes: Sizes,
 }
@@ -217,6 +233,8 @@ pub(crate) struct NodeFlags {
     #[command(flatten)]
     pub(crate) limits: Limits,
     #[command(flatten)]
+    pub(crate) operation: Operation,
+    #[command(flatten)]
     pub(crate) sizes: Sizes,
 }
 
@@ -242,6 +260,8 @@ pub(crate) struct NodeOfUp {
     pub(crate) password: FirstPassword,
     #[command(flatten)]
     pub(crate) limits: Limits,
+    #[command(flatten)]
+    pub(crate) operation: Operation,
     #[command(flatten)]
     pub(crate) sizes: Sizes,
 }

@@ -1,7 +1,6 @@
 //! The processes of a local cluster, each with one node or several.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -9,10 +8,10 @@ use std::time::{Duration, Instant};
 use std::os::unix::process::CommandExt as _;
 
 use anyhow::Context as _;
-use flotilla_cli::login::FirstPassword;
+use flotilla_server::LogFormat;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::arguments::{Limits, Sizes};
+use crate::arguments::{Sizes, Up};
 use crate::cluster_file::{CLUSTER_FILE, ClusterFile};
 use crate::tls::Trial;
 
@@ -41,12 +40,11 @@ impl Children {
     /// Starts all nodes. Must be called on the main thread, because the nodes exit when the thread
     /// that started them does.
     pub(crate) fn start(
-        directory: &Path,
+        up: &Up,
         file: &ClusterFile,
-        (limits, sizes): (Limits, Sizes),
-        password: &FirstPassword,
         trial: Option<&Trial>,
     ) -> anyhow::Result<Self> {
+        let Up { data: directory, limits, sizes, password, operation, .. } = up;
         let program = std::env::current_exe().context("can't find the flotilla executable")?;
         let mut children = Self { running: Vec::new() };
         let processes: Vec<_> = file.numbers.nodes_by_process().collect();
@@ -54,7 +52,7 @@ impl Children {
         for nodes in processes {
             let name = name(&nodes);
             let mut command = Command::new(&program);
-            command.arg("node-of-up");
+            command.arg("node-of-up").args(operation.words());
             command.arg("--cluster").arg(directory.join(CLUSTER_FILE));
             for node in nodes {
                 command.args(["--node", &node.to_string()]);
@@ -68,7 +66,7 @@ impl Children {
             if let Some(trial) = trial {
                 command.arg("--trial-tls").arg(trial.directory());
             }
-            let Sizes { segment_bytes, snapshot_log_bytes, known_level } = sizes;
+            let Sizes { segment_bytes, snapshot_log_bytes, known_level } = *sizes;
             for (name, number) in [
                 ("--max-memory", memory),
                 ("--segment-bytes", segment_bytes),
@@ -83,7 +81,9 @@ impl Children {
             command.process_group(0);
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
             let mut child = command.spawn().with_context(|| format!("can't start {name}"))?;
-            let lines = child.stderr.take().map(|lines| prefix_lines(name.clone(), lines));
+            let is_json = operation.log_format == LogFormat::Json;
+            let prefix = if is_json { String::new() } else { format!("{name} | ") };
+            let lines = child.stderr.take().map(|lines| prefix_lines(prefix, lines));
             children.running.push(Running { name, child, lines });
         }
         Ok(children)
@@ -140,11 +140,11 @@ fn name(nodes: &[usize]) -> String {
     format!("node{} {}", if nodes.len() == 1 { "" } else { "s" }, numbers.join(" and "))
 }
 
-/// Forwards a process's output, with `name` as the prefix of each line.
-fn prefix_lines(name: String, lines: ChildStderr) -> JoinHandle<()> {
+/// Forwards a process's output, with a prefix on each line.
+fn prefix_lines(prefix: String, lines: ChildStderr) -> JoinHandle<()> {
     thread::spawn(move || {
         for line in BufReader::new(lines).split(b'\n').map_while(Result::ok) {
-            let mut text = format!("{name} | ").into_bytes();
+            let mut text = prefix.clone().into_bytes();
             text.extend_from_slice(&line);
             text.push(b'\n');
             let _ = std::io::stderr().lock().write_all(&text);

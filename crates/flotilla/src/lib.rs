@@ -14,6 +14,7 @@ mod manuals;
 mod members;
 mod migrate;
 mod node;
+mod node_flags;
 mod plan;
 mod print;
 mod read_only;
@@ -31,12 +32,17 @@ mod view;
 
 use std::process::ExitCode;
 
+use flotilla_server::{LogFormat, LogLevel};
+
 use crate::arguments::Verb;
 
 /// Runs the verb on the command line.
 pub fn run() -> ExitCode {
     let arguments = settings::arguments(std::env::args_os(), |name| std::env::var_os(name))
         .unwrap_or_else(|error| arguments::explained(error).exit());
+    let log = arguments.verb.operation().map(|it| (it.log_level, it.log_format));
+    let (log_level, log_format) = log.unwrap_or_default();
+    flotilla_server::start_log(log_level, log_format);
     let outcome = match arguments.verb {
         Verb::Up(up) => up::run(&up),
         Verb::Run(run) => node::run_listed(&run),
@@ -63,6 +69,10 @@ pub fn run() -> ExitCode {
     match outcome {
         Ok(code) => code,
         Err(error) if is_closed_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) if log_format == LogFormat::Json => {
+            flotilla_server::log_line(LogLevel::Error, format_args!("{error:#}"));
+            ExitCode::FAILURE
+        }
         Err(error) => {
             let text = format!("error: {error:#}\n");
             let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());

@@ -80,11 +80,10 @@ impl NodeFlags {
             tls: self.tls.config(lane)?,
             data: if lane == 0 { data.to_owned() } else { beside(data, port) },
             options: NodeOptions {
-                password: self.password.hash()?,
                 link_secrets: secrets.unwrap_or_default(),
                 accepts_remote_joins: self.authenticates_links() || self.insecure,
                 site: Site { zone, ..site_of(&format!("{host}:{}", port - lane)) },
-                ..node_options(self.sizes)
+                ..sized(self.operation.options(&self.password)?, self.sizes)
             },
             storage: storage_options(self.sizes),
             max_memory: self.limits.max_memory,
@@ -130,9 +129,10 @@ pub(crate) fn run_of_up(run: &NodeOfUp) -> anyhow::Result<ExitCode> {
     let file = ClusterFile::read(&run.cluster)?
         .with_context(|| format!("there is no {}", run.cluster.display()))?;
     let first = run.node.first().and_then(|node| file.layout.address(NodeId(*node)));
-    let (password, site) = (run.password.hash()?, site_of(first.unwrap_or_default()));
+    let site = site_of(first.unwrap_or_default());
     let first_shards = file.numbers.auto_shards.then_some(ShardCount::Auto);
-    let options = NodeOptions { password, site, first_shards, ..node_options(run.sizes) };
+    let options = sized(run.operation.options(&run.password)?, run.sizes);
+    let options = NodeOptions { site, first_shards, ..options };
     let nodes = run.node.iter().zip(&run.data).map(|(&node, data)| Config {
         layout: file.layout.clone(),
         me: NodeId(node),
@@ -166,8 +166,7 @@ fn wish(asked: Option<u16>, lane: u16) -> anyhow::Result<PortSetting> {
     })
 }
 
-fn node_options(sizes: Sizes) -> NodeOptions {
-    let mut options = NodeOptions::default();
+fn sized(mut options: NodeOptions, sizes: Sizes) -> NodeOptions {
     options.snapshot_log_bytes = sizes.snapshot_log_bytes.unwrap_or(options.snapshot_log_bytes);
     options.known_level = sizes.known_level.unwrap_or(options.known_level);
     options

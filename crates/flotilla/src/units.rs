@@ -39,6 +39,11 @@ pub(crate) fn seconds(text: &str) -> Result<u32, String> {
     Ok(seconds.ok_or("give a duration in whole seconds, such as 30s, 5m or 1.5h")?)
 }
 
+/// Parses a short time into milliseconds. The unit is required, since either is plausible.
+pub(crate) fn millis(text: &str) -> Option<u64> {
+    quantity(text, &[(&["ms"], 1), (&SECONDS[0].0[1..], 1_000)]).map(|(millis, _)| millis)
+}
+
 /// Multiplies a decimal number by its unit. Returns the integer part, and whether it is exact.
 fn quantity(text: &str, units: &[(&[&str], u64)]) -> Option<(u64, bool)> {
     let text = text.trim().to_lowercase();

@@ -44,6 +44,8 @@ pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
         Some(found) => found.checked_against(up)?,
         None => ClusterFile::new(asked(up), up.spread_leaders)?,
     };
+    // Wrong flags fail here, before anything is created.
+    up.operation.options(&up.password)?;
     let login = up.password.login()?;
     check_ports(&file)?;
     let sentinels = sentinel_ports(&file);
@@ -54,9 +56,8 @@ pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
 
     let stop = stop_signals()?;
     let trial = up.tls.then(|| Trial::at(&up.data)).transpose()?;
-    let sizes = (up.limits, up.sizes);
-    let mut children = Children::start(&up.data, &file, sizes, &up.password, trial.as_ref())?;
-    let Some(nodes) = wait_until_ready(&file, &mut children, &login, &stop)? else {
+    let mut children = Children::start(up, &file, trial.as_ref())?;
+    let Some(nodes) = wait_until_ready(up, &file, &mut children, &login, &stop)? else {
         children.stop();
         return Ok(ExitCode::SUCCESS);
     };
@@ -181,6 +182,7 @@ fn is_asked_to_stop(stop: &Receiver<()>) -> bool {
 
 /// Waits until all remaining members are ready and returns their statuses; `None` on a stop signal.
 fn wait_until_ready(
+    up: &Up,
     file: &ClusterFile,
     children: &mut Children,
     login: &Login,
@@ -213,7 +215,9 @@ fn wait_until_ready(
         for (_, address) in missing {
             match ask(address, login) {
                 Ok(status) if status.ready => ready.push(status),
-                Err(error) if error.is::<Refused>() => return Err(error),
+                Err(error) if error.is::<Refused>() && !up.operation.reset_default_user => {
+                    return Err(error);
+                }
                 _ => {}
             }
         }

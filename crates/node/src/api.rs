@@ -14,7 +14,7 @@ use crate::event::Now;
 use crate::node::Node;
 use crate::shards::snapshots::on_request::SnapshotAnswer;
 use crate::status::report::Overview;
-use crate::{Process, Status};
+use crate::{Options, Process, Status};
 
 impl Node {
     /// This node's view of itself and the cluster.
@@ -128,10 +128,9 @@ impl Node {
         self.shards.growth.max_memory_asked.take()
     }
 
-    /// The setting `loglevel`, by Redis's names: `debug`, `verbose`, `notice`, `warning`,
-    /// `nothing`.
-    pub fn log_level(&self) -> &str {
-        self.clients.settings().text("loglevel")
+    /// The options in force, with the changes of `CONFIG SET`.
+    pub fn options(&self) -> &Options {
+        &self.cx.options
     }
 
     /// The disk space reserved for snapshots, bytes, including those of other nodes on the same

@@ -7,6 +7,8 @@
 use flotilla_raft::{Entry, Index, SnapshotMeta, Time, Write};
 use flotilla_shard::{NodeId, ShardId, Slot};
 
+use crate::log_line::LogLine;
+
 /// The two clocks, read by the driver once a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
@@ -406,15 +408,6 @@ pub enum Notice {
         /// The new level.
         level: u8,
     },
-    /// This node became or ceased to be the leader of a shard.
-    Leading {
-        /// The shard.
-        shard: ShardId,
-        /// The term.
-        term: u64,
-        /// Whether this node leads now.
-        leads: bool,
-    },
     /// This node transfers a shard's leadership back to the preferred leader.
     TransfersToPreferred {
         /// The shard.
@@ -425,6 +418,8 @@ pub enum Notice {
         /// The progress of all tables together.
         percent: u8,
     },
+    /// An event with a topic and fields.
+    Log(Box<LogLine>),
     /// An informational message.
     Info(String),
     /// A warning.

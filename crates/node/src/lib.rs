@@ -44,6 +44,7 @@ mod event;
 mod id_map;
 pub mod limits;
 mod link_events;
+mod log_line;
 mod log_writes;
 mod node;
 mod offload;
@@ -56,6 +57,7 @@ mod small_map;
 mod status;
 #[cfg(test)]
 mod testing;
+mod timeouts;
 mod timers;
 mod transport;
 
@@ -83,6 +85,7 @@ pub use clients::stats::command_counts::CommandCount;
 pub use cluster::requests::setting;
 pub use event::*;
 pub use flotilla_access::{HttpDenial, HttpResource, LinkSecrets, PasswordHash, Secrets, Users};
+pub use log_line::{LogLevel, LogLine, LogTopic};
 pub use node::Node;
 pub use offload::Job;
 pub use options::{FORMER_DISK_IS_LOST, Options, Serve};
@@ -94,6 +97,7 @@ pub use status::{
     CacheDatabase, CacheStatus, MoveStatus, NodeStatus, Process, ReplicaStatus, SentinelStatus,
     ShardStatus, Status, TrackingStatus,
 };
+pub use timeouts::Timeouts;
 pub use transport::codec::{PREFACE as LINK_PREFACE, describe_link};
 
 /// Counts of durations in microseconds, in the buckets of the Prometheus metrics.

@@ -33,7 +33,7 @@ impl Node {
                 self.cx.links.new_connections.insert(conn, newcomer);
             }
             PortKind::Cluster | PortKind::Sentinel => {
-                self.clients.connect(&self.cx, conn, connected, now);
+                self.clients.connect(&mut self.cx, conn, connected, now);
             }
         }
     }
@@ -55,7 +55,7 @@ impl Node {
 
     fn become_client(&mut self, conn: ConnId, now: Now) {
         if let Some(newcomer) = self.cx.links.new_connections.remove(&conn) {
-            self.clients.connect(&self.cx, conn, newcomer.connected, now);
+            self.clients.connect(&mut self.cx, conn, newcomer.connected, now);
             self.clients.on_received(conn, &newcomer.buffer, now);
         }
     }
@@ -214,6 +214,7 @@ impl Node {
                 let admitted = ReplicaAssignment::decode(body).map_err(to_text)?;
                 cluster.on_replica_assignment(cx, shards, admitted, now);
             }
+            PacketKind::Options => cluster.on_options(cx, node, body).map_err(to_text)?,
             PacketKind::Wakeups => shards.on_wakeup_packet(cx, node, body).map_err(to_text)?,
             PacketKind::Channels => clients.on_channels(cx, node, body).map_err(to_text)?,
             PacketKind::Tracking => clients.on_tracking(cx, shards, node, body).map_err(to_text)?,
@@ -276,6 +277,7 @@ impl Node {
             }
             (Control::Lease(message), Some(node)) => {
                 clients.on_lease_message(cx, node, message, now.time);
+                cluster.compare_options(cx, node);
             }
             (Control::LongRead(shard), Some(_)) => clients.requests_mut().on_long_read(cx, shard),
             (Control::Allowances(allowances), Some(node)) => {

@@ -5,6 +5,8 @@ use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{META, ShardId, Site};
 
+use crate::log_line::LogLevel;
+
 /// The file in a data directory with which an operator sets [`Options::former_disk_is_lost`].
 pub const FORMER_DISK_IS_LOST: &str = "former-disk-is-lost";
 
@@ -18,6 +20,9 @@ pub struct Options {
     pub election_timeout_ms: u64,
     /// The interval between an idle leader's heartbeats, milliseconds.
     pub heartbeat_ms: u64,
+    /// The interval at which the lease on the documents is renewed, milliseconds; `None` for half
+    /// the election timeout. The lease is safe only if all nodes have the same interval (P19).
+    pub lease_tick_ms: Option<u64>,
     /// The interval at which followers not needed for a quorum get entries, microseconds; at most
     /// the heartbeat interval. 0 sends all entries to all followers at once.
     pub reserve_micros: u64,
@@ -82,6 +87,10 @@ pub struct Options {
     pub former_disk_is_lost: bool,
     /// The initial password of the user `default`; `None` if that user needs no password.
     pub password: Option<PasswordHash>,
+    /// Whether the node gives the user `default` that password and all rights, once per start.
+    pub resets_default_user: bool,
+    /// The lowest level that is logged.
+    pub log_level: LogLevel,
     /// The highest feature level that the program knows; tests set a lower or higher one.
     pub known_level: u8,
     /// The secrets that authenticate links; none if links need no proof.
@@ -129,6 +138,7 @@ impl Default for Options {
         Self {
             election_timeout_ms: 400,
             heartbeat_ms: 60,
+            lease_tick_ms: None,
             reserve_micros: 10_000,
             follower_read_bytes: 1 << 10,
             preferred_leader_delay_ms: 10_000,
@@ -154,6 +164,8 @@ impl Default for Options {
             stream_block_entries: None,
             former_disk_is_lost: false,
             password: None,
+            resets_default_user: false,
+            log_level: LogLevel::Info,
             known_level: flotilla_shard::FEATURE_LEVEL,
             link_secrets: LinkSecrets::default(),
             accepts_remote_joins: false,

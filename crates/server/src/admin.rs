@@ -32,7 +32,7 @@ use crate::limits::HTTP_CONNECTIONS_MAX;
 use crate::tls::{Session, Tls};
 use crate::watch::{PublishedUsers, SharedState};
 use crate::worker::spawn;
-use crate::{metrics, page};
+use crate::{http_log, metrics, page};
 
 /// The header with an approximate upper bound on the size of a copy, bytes.
 const BYTES_AT_MOST: &str = "flotilla-bytes-at-most";
@@ -93,17 +93,18 @@ async fn serve(
         .route("/backup/{shard}/{from}/{bytes_per_second}", post(backup))
         .route("/backup/pause/{millis}", post(pause))
         .route("/backup/cut/{shards}", post(cut))
-        .with_state((shared, Arc::new(backups)));
+        .with_state((Arc::clone(&shared), Arc::new(backups)));
     let routes = health.clone().merge(status).merge(figures).merge(copies);
     let health = health.fallback(needs_certificate);
     let permits = Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await.map_err(std::io::Error::other)?;
-        let Ok((socket, _)) = listener.accept().await else {
+        let Ok((socket, client)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let (routes, health, tls) = (routes.clone(), health.clone(), tls.clone());
+        let routes = http_log::logged(&routes, &shared, client);
+        let (health, tls) = (health.clone(), tls.clone());
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).half_close(true);
         // Without kernel support, a client that never reads keeps its connection.
@@ -346,7 +347,7 @@ async fn authorize(
 }
 
 /// Parses the name and password of a header `Authorization: Basic …` [RFC 7617].
-fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+pub(crate) fn credentials(header: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, text) = header.split_at_checked(6)?;
     let both = scheme
         .eq_ignore_ascii_case(b"basic ")

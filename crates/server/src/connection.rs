@@ -19,7 +19,7 @@ pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that the remote side gets to close its half of a closed connection. Without that wait,
 /// unread incoming bytes would make the kernel discard the last outgoing bytes.
 pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest time that a half-closed client stays connected without being sent any reply.
+/// The least time that a half-closed client stays connected without being sent any reply.
 pub(crate) const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The lifecycle phase of a connection.
@@ -203,11 +203,11 @@ impl Connection {
     }
 
     /// Whether this is a link to a node whose host has owed an acknowledgement for too long.
-    pub(crate) fn is_silent(&mut self, now: Instant) -> bool {
+    pub(crate) fn is_silent(&mut self, now: Instant, limit: Duration) -> bool {
         let is_link = self.kind == Kind::Peer && self.phase != Phase::Dialing;
         is_link
             && AckSample::at(&self.socket)
-                .is_some_and(|sample| self.silence.lasts(now, sample) >= HOST_SILENCE)
+                .is_some_and(|sample| self.silence.lasts(now, sample) >= limit)
     }
 
     /// Returns whether the dial has succeeded; `None` while the dial is in progress.

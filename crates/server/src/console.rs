@@ -1,89 +1,169 @@
-//! The node's log on standard error: one line per event, `time level words key=value`.
+//! The node's log: a backend of the crate `log` that writes to standard error and never blocks.
+//!
+//! A record passes the level of its thread's node and the [rate limit](rate_limit) of its kind, and
+//! becomes one line of text or JSON ([`mod@format`]).
 
-use std::cell::Cell;
+mod format;
+mod rate_limit;
+
+use std::cell::RefCell;
 use std::fmt;
 use std::io::{StderrLock, Write as _};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use flotilla_node::Notice;
+pub(crate) use flotilla_node::LogLevel as Level;
+use flotilla_node::{LogLine, LogTopic, Notice};
 use flotilla_shard::NodeId;
+use log::{LevelFilter, Log, Metadata, Record};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use self::format::Line;
+pub use self::format::LogFormat;
+use self::rate_limit::RateLimit;
 use crate::clock::wall_ms;
-use crate::timestamp::utc;
 
 /// The least interval between "waiting for" lines.
 const WAITING_REPEAT: Duration = Duration::from_secs(2);
 
-/// The severity of a log line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
-    /// Normal operation.
-    Info,
-    /// An operator should investigate.
-    Warning,
-    /// The node, or one of its shards, stops.
-    Error,
-}
+static LOGGER: OnceLock<Logger> = OnceLock::new();
 
 thread_local! {
-    /// The node that this thread belongs to, where the process runs several.
-    static NODE: Cell<Option<NodeId>> = const { Cell::new(None) };
-    /// The lowest level that this thread prints.
-    static LEAST_LEVEL: Cell<Level> = const { Cell::new(Level::Info) };
+    /// The node that this thread belongs to.
+    static NODE: RefCell<Option<Arc<NodeLog>>> = const { RefCell::new(None) };
 }
 
-/// Sets the lowest level that this thread prints, by a name of Redis's `loglevel`. The reason for a
-/// stop is always printed.
-pub(crate) fn set_log_level(name: &str) {
-    LEAST_LEVEL.set(match name {
-        "nothing" => Level::Error,
-        "warning" => Level::Warning,
-        _ => Level::Info,
-    });
+/// The state that the threads of one node share.
+struct NodeLog {
+    /// The node's number, if several nodes write to one log.
+    label: Option<NodeId>,
+    /// The most detailed [`log::Level`] that is written.
+    level: AtomicUsize,
 }
 
-/// Labels this thread's future log lines with a node.
-pub(crate) fn set_node_label(node: NodeId) {
-    NODE.set(Some(node));
+struct Logger {
+    /// The level of threads that belong to no node.
+    level: log::Level,
+    writer: Mutex<Writer>,
 }
 
-/// Wraps the body of a new thread so that the thread inherits the caller's node label.
-pub(crate) fn inherit_node_label<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T {
-    let node = NODE.get();
+impl Logger {
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Log for Logger {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        let of_node = NODE.with_borrow(|node| Some(node.as_ref()?.level.load(Ordering::Relaxed)));
+        metadata.level() as usize <= of_node.unwrap_or(self.level as usize)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        if self.enabled(record.metadata()) {
+            let line = Line::of(record, NODE.with_borrow(|node| node.as_ref()?.label));
+            let mut writer = self.writer();
+            if writer.rate_limit.admits(&line, Instant::now()) {
+                writer.write(&line);
+            }
+        }
+    }
+
+    /// Ends the rate limit's windows that are over, and reports their suppressed lines.
+    fn flush(&self) {
+        let mut writer = self.writer();
+        for summary in writer.rate_limit.end_windows(Instant::now()) {
+            writer.write(&summary);
+        }
+    }
+}
+
+struct Writer {
+    format: LogFormat,
+    rate_limit: RateLimit,
+    /// The number of lines dropped because standard error would have blocked.
+    dropped: u64,
+}
+
+impl Writer {
+    fn write(&mut self, line: &Line) {
+        if self.dropped > 0 {
+            let text = format!("dropped {} log lines: standard error was blocked", self.dropped);
+            if self.try_write(&Line::new(log::Level::Warn, "node", &text)) {
+                self.dropped = 0;
+            }
+        }
+        self.dropped += u64::from(!self.try_write(line));
+    }
+
+    fn try_write(&self, line: &Line) -> bool {
+        let mut console = std::io::stderr().lock();
+        is_writable(&console)
+            && console.write_all(line.text(self.format, wall_ms()).as_bytes()).is_ok()
+    }
+}
+
+/// Starts the log of this process. Only the first call counts.
+pub fn start_log(level: Level, format: LogFormat) {
+    let writer = Mutex::new(Writer { format, rate_limit: RateLimit::default(), dropped: 0 });
+    if log::set_logger(LOGGER.get_or_init(|| Logger { level: severity(level), writer })).is_ok() {
+        log::set_max_level(LevelFilter::Debug);
+    }
+}
+
+/// Whether the log is in JSON.
+pub(crate) fn is_json() -> bool {
+    LOGGER.get().is_some_and(|logger| logger.writer().format == LogFormat::Json)
+}
+
+/// Makes this thread, and the threads that it starts, log for a node.
+pub(crate) fn enter_node(label: Option<NodeId>, level: Level) {
+    NODE.set(Some(Arc::new(NodeLog { label, level: AtomicUsize::new(severity(level) as usize) })));
+}
+
+/// Sets the lowest level that the threads of this thread's node write.
+pub(crate) fn set_log_level(level: Level) {
+    if let Some(node) = NODE.with_borrow(Clone::clone) {
+        node.level.store(severity(level) as usize, Ordering::Relaxed);
+    }
+}
+
+/// Wraps the body of a new thread so that the thread logs for the caller's node.
+pub(crate) fn inherit_node<T>(run: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let node = NODE.with_borrow(Clone::clone);
     move || {
         NODE.set(node);
         run()
     }
 }
 
-/// Prints one log line. Write errors are ignored.
-pub(crate) fn log_line(level: Level, text: impl fmt::Display) {
-    if level < LEAST_LEVEL.get() {
-        return;
-    }
-    let level = match level {
-        Level::Info => "info",
-        Level::Warning => "warning",
-        Level::Error => "error",
-    };
-    let node = NODE.get().map_or_else(String::new, |node| format!(" node={node}"));
-    let line = format!("{} {level}{node} {text}\n", utc(wall_ms()));
-    let mut console = std::io::stderr().lock();
-    if !is_writable(&console) {
-        DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
-        return;
-    }
-    let dropped = DROPPED_LINES.swap(0, Ordering::Relaxed);
-    if dropped > 0 {
-        let _ = writeln!(console, "dropped {dropped} log lines: standard error was blocked");
-    }
-    let _ = console.write_all(line.as_bytes());
+/// Logs a line about the node itself.
+pub fn log_line(level: Level, text: impl fmt::Display) {
+    log::log!(target: LogTopic::Node.target(), severity(level), "{text}");
 }
 
-/// The number of lines dropped because standard error would have blocked.
-static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
+/// Logs a line with a topic and fields.
+pub(crate) fn log_event(line: &LogLine) {
+    let fields: Vec<_> = line.fields.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    log::logger().log(
+        &Record::builder()
+            .level(severity(line.level))
+            .target(line.topic.target())
+            .args(format_args!("{}", line.message))
+            .key_values(&fields.as_slice())
+            .build(),
+    );
+}
+
+fn severity(level: Level) -> log::Level {
+    match level {
+        Level::Debug => log::Level::Debug,
+        Level::Info => log::Level::Info,
+        Level::Warning => log::Level::Warn,
+        Level::Error => log::Level::Error,
+    }
+}
 
 /// Whether standard error accepts a line without blocking. A pipe that nobody reads would block the
 /// lane, and with the lane all clients.
@@ -99,7 +179,7 @@ pub fn warn(text: impl fmt::Display) {
     log_line(Level::Warning, text);
 }
 
-/// Prints a node's notices, and rate-limits repeated ones.
+/// Logs a node's notices.
 #[derive(Debug, Default)]
 pub(crate) struct Console {
     waiting: Option<(Vec<String>, Instant)>,
@@ -119,18 +199,11 @@ impl Console {
                     format_args!("the cluster has reached feature level={level}"),
                 );
             }
-            Notice::Leading { shard, term, leads: true } => {
-                log_line(Level::Info, format_args!("leads shard={shard} term={term}"));
-            }
-            Notice::Leading { shard, term, leads: false } => {
-                log_line(Level::Info, format_args!("stopped leading shard={shard} term={term}"));
-            }
-            Notice::TransfersToPreferred { shard } => {
-                log_line(
-                    Level::Info,
-                    format_args!("transferring leadership to the preferred node shard={shard}"),
-                );
-            }
+            Notice::TransfersToPreferred { shard } => log_event(
+                &LogLine::info(LogTopic::Election, "transferring leadership to the preferred node")
+                    .with("shard", shard),
+            ),
+            Notice::Log(line) => log_event(line),
             Notice::Loading { percent } => {
                 log_line(Level::Info, format_args!("loading percent={percent}"));
             }

@@ -48,8 +48,8 @@ const SCRUB_BYTES: u64 = 1 << 20;
 const CHORE_RETRY: Duration = Duration::from_secs(5);
 /// The time allowed for leadership transfers at shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time then allowed for replies to pending requests; longer than the request timeout.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time then allowed for replies to pending requests, beyond the request timeout.
+const DRAIN_SLACK: Duration = Duration::from_millis(500);
 /// The time allowed for those replies while a shard has no leader, as when the whole cluster stops.
 const LEADERLESS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -373,7 +373,11 @@ impl Lane {
                 }
             }
             Output::Notice(Notice::Fatal(reason)) => return Err(ServerError::Node(reason)),
-            Output::Notice(notice) => self.console.notice(&notice),
+            Output::Notice(notice) => {
+                self.console.notice(&notice);
+                // Every `CONFIG SET` has a line, which the former level still decides on.
+                set_log_level(self.node.options().log_level);
+            }
         }
         Ok(())
     }
@@ -604,7 +608,7 @@ impl Lane {
         }
         self.published = Some(now);
         self.node.note_process(usage::process());
-        set_log_level(self.node.log_level());
+        log::logger().flush();
         if self.publishes {
             let status = self.node.status(self.clock.now());
             self.is_published_unready = !status.ready;
@@ -652,9 +656,10 @@ impl Lane {
     fn stop(mut self) -> Result<(), ServerError> {
         self.network.stop_listening();
         let began = Instant::now();
+        let timeout = Duration::from_millis(self.node.options().request_timeout_ms) + DRAIN_SLACK;
         let has_time = |lane: &Self| {
             let is_served = lane.node.reaches_leaders();
-            began.elapsed() < if is_served { DRAIN_TIMEOUT } else { LEADERLESS_DRAIN_TIMEOUT }
+            began.elapsed() < if is_served { timeout } else { LEADERLESS_DRAIN_TIMEOUT }
         };
         let owes =
             |lane: &Self| lane.network.has_pending_requests() || lane.node.has_pending_requests();

@@ -38,6 +38,7 @@ mod console;
 mod disk;
 mod frames;
 mod helper;
+mod http_log;
 mod lane;
 mod limits;
 mod memory;
@@ -68,11 +69,12 @@ mod threads;
 
 pub use clock::wall_ms;
 pub use config::{Config, PortSetting, ServerError};
-pub use console::warn;
+pub use console::{LogFormat, log_line, start_log, warn};
 pub use disk::create_durably;
 pub use flotilla_node::{
-    LinkSecrets, MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash, ReplicaStatus,
-    SENTINEL_MASTER_NAME, Serve, ShardStatus, Status, memory_bytes, setting,
+    LinkSecrets, LogLevel, MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash,
+    ReplicaStatus, SENTINEL_MASTER_NAME, Serve, ShardStatus, Status, Timeouts, memory_bytes,
+    setting,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use own_address::{is_local, resolve};

@@ -23,7 +23,7 @@ use foldhash::fast::FixedState;
 use mio::net::TcpListener;
 use mio::{Token, Waker};
 
-use crate::connection::{Connection, Kind, Phase};
+use crate::connection::{Connection, HALF_CLOSED_TIMEOUT, Kind, Phase};
 use crate::tls::Tls;
 use encryption::Refusals;
 use readiness::{Readiness, ReadyEvents};
@@ -86,6 +86,10 @@ pub(crate) struct Network {
     stopping: bool,
     /// The time of the last check for links to dead hosts.
     links_checked_at: Instant,
+    /// The silence after which the host of a link counts as dead.
+    host_silence: Duration,
+    /// The longest time that a half-closed client stays connected without a reply.
+    half_closed_timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -130,7 +134,17 @@ impl Network {
             woken: false,
             stopping: false,
             links_checked_at: Instant::now(),
+            host_silence: HOST_SILENCE,
+            half_closed_timeout: HALF_CLOSED_TIMEOUT,
         })
+    }
+
+    /// Extends the time limits of sockets beyond the node's own timeouts.
+    pub(crate) fn fit_timeouts(&mut self, options: &flotilla_node::Options) {
+        let silence = options.beyond_election_micros(HOST_SILENCE.as_micros() as u64);
+        self.host_silence = Duration::from_micros(silence);
+        let request_timeout = Duration::from_millis(options.request_timeout_ms);
+        self.half_closed_timeout = HALF_CLOSED_TIMEOUT.max(request_timeout * 4 / 3);
     }
 
     /// Returns the limit of accepted connections.
@@ -238,7 +252,10 @@ impl Network {
         }
         self.links_checked_at = now;
         for at in 0..self.connections.len() {
-            if self.connections[at].as_mut().is_some_and(|link| link.is_silent(now)) {
+            if self.connections[at]
+                .as_mut()
+                .is_some_and(|link| link.is_silent(now, self.host_silence))
+            {
                 self.on_broken(at);
             }
         }

@@ -54,8 +54,9 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
     let memory = nodes.first().map(|node| Memory::of(node, nodes.len()));
     let (mut ready, mut lanes) = (Vec::new(), Lanes::default());
     for node in nodes {
-        let network =
+        let mut network =
             Network::new(clients_max).map_err(ServerError::system("can't watch sockets"))?;
+        network.fit_timeouts(&node.options);
         let shared = Arc::new(SharedState::default());
         lanes.all.push((Arc::clone(&shared), network.waker()));
         ready.push((node, network, shared));
@@ -67,9 +68,9 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
     }
     let run = |(node, network, shared): (Config, Network, Arc<SharedState>)| {
         let all_end = EndAll(&lanes);
-        if several {
-            console::set_node_label(node.me);
-        }
+        // `up` names the node in front of a line of text, but passes JSON on as it is.
+        let has_label = several || (parent.is_some() && console::is_json());
+        console::enter_node(has_label.then_some(node.me), node.options.log_level);
         let ended = run_node(&node, network, Arc::clone(&shared), memory.clone());
         shared.end();
         if matches!(ended, Err(ServerError::Left(_))) && parent.is_some() {

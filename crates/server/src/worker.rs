@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::allocator::release_empty_pages;
 use crate::config::ServerError;
-use crate::console::inherit_node_label;
+use crate::console::inherit_node;
 use crate::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use crate::sync::thread;
 
@@ -131,7 +131,7 @@ fn next_job<J>(jobs: &Receiver<J>) -> Option<J> {
 pub(crate) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), ServerError> {
     thread::Builder::new()
         .name(name.to_owned())
-        .spawn(inherit_node_label(run))
+        .spawn(inherit_node(run))
         .map(drop)
         .map_err(ServerError::system("can't start a thread"))
 }

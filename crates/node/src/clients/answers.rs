@@ -10,6 +10,7 @@ use crate::clients::requests::{Due, Failure, ReplyTo, ShardReply, to_answer};
 use crate::clients::shard_reply::{KEYS_MOVED, is_error};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
+use crate::log_line::{LogLine, LogTopic};
 use crate::shards::Shards;
 use crate::shards::replies::Answer;
 use crate::transport::codec::{LinkError, Replies};
@@ -116,6 +117,11 @@ impl Clients {
                 cx.notifications.fenced = Some((shard, *min_incarnation));
             }
             Answer::Refused { .. } => {
+                if cx.logs_details() {
+                    let line =
+                        LogLine::debug(LogTopic::Client, "a replica refused requests; retrying");
+                    cx.log(line.with("shard", shard));
+                }
                 let failures = self.requests.on_refused(cx, shard, answer, now.time);
                 self.fail_all(cx, shards, shard, failures);
             }
@@ -195,8 +201,10 @@ impl Clients {
         shard: ShardId,
         failures: Vec<Failure>,
     ) {
-        if failures.is_empty() {
-            return;
+        let Some(first) = failures.first() else { return };
+        if cx.logs_details() {
+            let line = LogLine::debug(LogTopic::Client, "requests failed").with("shard", shard);
+            cx.log(line.with("times", failures.len()).with("reason", first.error.trim_end()));
         }
         self.connections.release_throttled();
         for Failure { request, .. } in &failures {

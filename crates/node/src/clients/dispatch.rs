@@ -39,6 +39,7 @@ use crate::clients::replication::changes_data;
 use crate::clients::requests::errors::LEAVING;
 use crate::clients::requests::queue::Submission;
 use crate::clients::requests::{ReplyTo, Requests};
+use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
@@ -175,6 +176,14 @@ impl Clients {
             return Start::Wait(Wait::Replies);
         }
         match spec.route {
+            Route::Meta | Route::EveryShard(_) if audit::is_administrative(spec) => {
+                let line = audit::requested(client, spec, client.args());
+                let start = self.start_in_shards(cx, shards, conn, spec, now);
+                if !matches!(start, Start::Wait(_)) {
+                    cx.log(line);
+                }
+                start
+            }
             Route::Keyed | Route::Meta | Route::EveryShard(_) | Route::Scan => {
                 self.start_in_shards(cx, shards, conn, spec, now)
             }

@@ -11,6 +11,7 @@ use crate::clients::scripts::{
     Env, Finished, Job, NodeCalls, NodeView, Outcome, Pipelining, ScriptCommands, ScriptError,
     Scripts, Suspended, is_script,
 };
+use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
@@ -159,14 +160,22 @@ impl Clients {
     }
 
     /// Passes the notes of finished scripts to the statistics, the monitors and the ACL log.
-    pub(crate) fn record_notes(&mut self, conn: ConnId, mut notes: ScriptNotes, now: Now) {
-        self.stats.commands.add_calls_of_scripts(&notes.calls);
+    pub(crate) fn record_notes(&mut self, cx: &mut Context, conn: ConnId, mut notes: ScriptNotes) {
+        let mut administrative = Vec::new();
+        self.stats.commands.add_calls_of_scripts(&notes.calls, |spec| {
+            if audit::is_administrative(spec) {
+                administrative.push(spec);
+            }
+        });
         for args in &notes.calls.shown {
-            self.connections.show_script_command(args.as_args(), now);
+            self.connections.show_script_command(args.as_args(), cx.last_now);
         }
         self.sharding.note_script(conn, std::mem::take(&mut notes.calls.shown));
         if let Some(caller) = self.connections.get_mut(conn) {
-            self.acl.log_script_denials(&mut caller.client, notes.denials, now);
+            self.acl.log_script_denials(cx, &mut caller.client, notes.denials);
+            for spec in administrative {
+                cx.log(audit::action(&caller.client, spec, "called by a script"));
+            }
         }
     }
 
@@ -189,7 +198,7 @@ impl Clients {
     fn finish_job(&mut self, cx: &mut Context, finished: Finished) {
         let Finished { conn, place, client, replies, notes, messages } = finished;
         self.tracking.on_script_end(conn, &notes.calls);
-        self.record_notes(conn, notes, cx.last_now);
+        self.record_notes(cx, conn, notes);
         self.pubsub.publish(cx, &mut self.connections, messages);
         match client {
             Some(client) => self.answer_waiting(cx, &client, &replies),

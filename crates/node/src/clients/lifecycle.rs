@@ -9,11 +9,18 @@ use crate::clients::Clients;
 use crate::clients::connection::{Caller, Client, Closing, Connected, Flushed};
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now, Output, PortKind};
+use crate::log_line::{LogLine, LogTopic};
 use crate::shards::Shards;
 
 impl Clients {
     /// Registers a new client connection.
-    pub(crate) fn connect(&mut self, cx: &Context, conn: ConnId, connected: Connected, now: Now) {
+    pub(crate) fn connect(
+        &mut self,
+        cx: &mut Context,
+        conn: ConnId,
+        connected: Connected,
+        now: Now,
+    ) {
         self.stats.accepted += 1;
         if connected.port_kind == PortKind::Sentinel {
             self.sentinel.on_connected(conn, &connected.remote);
@@ -22,6 +29,7 @@ impl Clients {
         if now.time >= self.documents.current_until() {
             client.distrust_default_login();
         }
+        log_connection(cx, &client, "client connected");
         self.connections.insert(conn, client);
     }
 
@@ -51,7 +59,7 @@ impl Clients {
         while let Some(flushed) = self.connections.flush(cx, &self.settings, &mut self.stats) {
             let Flushed { conn, has_denials, closing } = flushed;
             if has_denials {
-                self.log_denials(conn, cx.last_now);
+                self.log_denials(cx, conn);
             }
             if let Some(closing) = closing {
                 self.close(cx, shards, conn, closing);
@@ -72,6 +80,8 @@ impl Clients {
         closing: Closing,
     ) {
         if let Some(mut caller) = self.connections.remove(conn) {
+            self.acl.log_denials(cx, &mut caller.client);
+            log_connection(cx, &caller.client, "client closed");
             if let Closing::Abort(why) = closing {
                 let (remote, bytes) = (caller.client.remote(), caller.client.unsent());
                 cx.notice(Notice::Warning(format!(
@@ -149,5 +159,12 @@ impl Clients {
     fn waits(&self, caller: &Caller) -> bool {
         let is_blocked = caller.blocked_id().is_some_and(|number| self.blocked.is_waiting(number));
         (caller.client.pending() > 0 && !is_blocked) || caller.is_waiting()
+    }
+}
+
+fn log_connection(cx: &mut Context, client: &Client, message: &str) {
+    if cx.logs_details() {
+        let line = LogLine::debug(LogTopic::Client, message);
+        cx.log(line.with("id", client.id()).with("client", client.remote()));
     }
 }

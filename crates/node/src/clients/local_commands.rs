@@ -13,6 +13,7 @@ use crate::clients::Clients;
 use crate::clients::connection::{ClientChange, Closing, Queued, Start};
 use crate::clients::local::{self, Change, NodeAction, Reconfigured};
 use crate::clients::requests::errors::NOT_FOUNDED;
+use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
 use crate::context::Context;
@@ -107,7 +108,7 @@ impl Clients {
         now: Now,
     ) -> Option<(Change, Vec<u8>)> {
         if spec.route == Route::Local(Local::Acl(AclVerb::Log)) {
-            self.log_denials(conn, now);
+            self.log_denials(cx, conn);
         }
         let (client, mut reply) = (&self.connections.get(conn)?.client, Vec::new());
         let view = Overview { cx, shards, cluster, clients: self, now };
@@ -116,7 +117,13 @@ impl Clients {
             self.connections.charge_local_reply(reply.len());
         }
         if let Some(action) = change.action.take() {
+            let is_administrative = action.is_administrative();
             self.perform(cx, shards, cluster, conn, action, &mut reply);
+            if is_administrative && let Some(caller) = self.connections.get(conn) {
+                // A change that shard 0 stores gets another line.
+                let is_pending = change.users.is_some() || change.policy.is_some();
+                cx.log(audit::local(&caller.client, spec, (!is_pending).then_some(&reply)));
+            }
         }
         Some((change, reply))
     }
@@ -196,6 +203,7 @@ impl Clients {
             self.connections.watch_timeouts(now.time);
             self.pubsub.share_event_classes(cx, &self.settings);
             cx.options.stream_block_entries = self.settings.stream_block_entries();
+            cx.options.log_level = self.settings.log_level();
         }
         if let Some(max_bytes) = max_memory {
             shards.change_max_memory(cx, max_bytes, now);

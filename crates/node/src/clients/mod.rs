@@ -107,7 +107,7 @@ impl Clients {
             sharding: ShardingState::default(),
             acl,
             documents: DocumentState::new(cx),
-            settings: Settings::default(),
+            settings: Settings::new(cx.options.log_level),
             stats: Stats::new(&Settings::default()),
         }
     }
@@ -209,11 +209,6 @@ impl Clients {
     /// This node's knowledge of the cluster's users, functions and scripts.
     pub(crate) fn documents(&self) -> &DocumentState {
         &self.documents
-    }
-
-    /// The settings that `CONFIG SET` changes.
-    pub(crate) fn settings(&self) -> &Settings {
-        &self.settings
     }
 
     /// The statistics.

@@ -10,6 +10,7 @@ use crate::clients::exec::{ExecPath, ExecPlan, ExecPlanner, plan_watch};
 use crate::clients::pubsub::message_of;
 use crate::clients::requests::{Intent, positions_of};
 use crate::clients::scripts::{Job, NodeView};
+use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::ConnId;
@@ -147,11 +148,11 @@ impl Clients {
         let (mut is_provisional, mut messages) = (false, Vec::new());
         for member in &mut plan.members {
             if let Member::Packed(_, parts) = member {
-                commands.by_ref().take(parts.len()).for_each(|it| self.note_queued(*conn, it));
+                commands.by_ref().take(parts.len()).for_each(|it| self.note_queued(cx, *conn, it));
                 continue;
             }
             let Some(queued) = commands.next() else { break };
-            self.note_queued(*conn, queued);
+            self.note_queued(cx, *conn, queued);
             if matches!(member, Member::Answered(reply) if !reply.is_empty()) {
                 // The command was rejected or needs no shard.
             } else if let Route::Publish(kind) = queued.spec.route {
@@ -175,12 +176,18 @@ impl Clients {
         is_provisional
     }
 
-    /// Counts a command of a transaction that starts, and tracks its keys.
-    fn note_queued(&mut self, conn: ConnId, queued: &Queued) {
+    /// Counts and logs a command of a transaction that starts, and tracks its keys.
+    fn note_queued(&mut self, cx: &mut Context, conn: ConnId, queued: &Queued) {
         if self.connections.is_replanning(conn) {
             return;
         }
         self.stats.commands.count(queued.spec);
+        if audit::is_administrative(queued.spec)
+            && queued.denied.is_none()
+            && let Some(caller) = self.connections.get(conn)
+        {
+            cx.log(audit::requested(&caller.client, queued.spec, queued.args.as_args()));
+        }
         if self.tracking.is_used()
             && let Some(caller) = self.connections.get_mut(conn)
         {

@@ -10,6 +10,7 @@ use crate::clients::coordinator::Commands;
 use crate::clients::coordinator::gather::Gather;
 use crate::clients::documents::documents;
 use crate::clients::requests::positions_of;
+use crate::clients::users::audit;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
@@ -41,6 +42,7 @@ impl Clients {
                 let gather = Gather::new(place, true, merge, positions_of(&requests));
                 let waiting = WaitingClient::pause(client, conn, vec![place], true);
                 client.become_replica();
+                cx.log(audit::from_client(client, "a Redis replica copies all data"));
                 self.begin_cross_shard(cx, Commands::new(cx, waiting, requests, gather));
             }
             Err(text) => client.reply_error(text),

@@ -11,7 +11,7 @@ use crate::clients::requests::ShardReply;
 use crate::clients::users::{FinishedChange, Revocation, UserChange};
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::event::{ConnId, Now};
+use crate::event::ConnId;
 use crate::shards::Shards;
 
 /// The reply to a blocked command whose client is disconnected.
@@ -42,15 +42,16 @@ impl Clients {
 
     /// Handles the reply of shard 0 to a change of users.
     pub(super) fn on_users_reply(&mut self, cx: &mut Context, number: u64, reply: ShardReply<'_>) {
+        self.acl.on_reset_reply(cx, number, reply);
         let finished = self.acl.on_reply(number, reply);
         self.answer_user_changes(cx, finished);
         self.documents.request_update();
     }
 
     /// Moves a client's denials to the ACL log.
-    pub(crate) fn log_denials(&mut self, conn: ConnId, now: Now) {
+    pub(crate) fn log_denials(&mut self, cx: &mut Context, conn: ConnId) {
         if let Some(caller) = self.connections.get_mut(conn) {
-            self.acl.log_denials(&mut caller.client, now);
+            self.acl.log_denials(cx, &mut caller.client);
         }
     }
 
@@ -88,6 +89,9 @@ impl Clients {
         // The source of an import decides which keys go.
         let evicts_until = if cx.importer > 0 { Time(0) } else { self.documents.current_until() };
         shards.set_cache_settings(cx, settings, evicts_until);
+        if self.documents.is_current() {
+            self.acl.apply_first_password(cx, &mut self.requests);
+        }
         let finished = self.acl.retry_changes(cx, &mut self.requests, &mut self.connections);
         self.answer_user_changes(cx, finished);
         for reply in self.documents.acknowledge_changes(cx, &mut self.requests, now) {
@@ -131,7 +135,8 @@ impl Clients {
         cx: &mut Context,
         finished: impl IntoIterator<Item = FinishedChange>,
     ) {
-        for FinishedChange { client, reply } in finished {
+        for FinishedChange { client, reply, line } in finished {
+            cx.log(line);
             self.answer_waiting(cx, &client, &[reply]);
         }
     }

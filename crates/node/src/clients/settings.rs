@@ -13,6 +13,7 @@ pub(crate) use output_limits::OutputLimit;
 use output_limits::OutputLimits;
 
 use crate::limits::SETTING_BYTES_MAX;
+use crate::log_line::LogLevel;
 use crate::shards::max_memory::size_bytes;
 
 const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
@@ -114,6 +115,16 @@ pub(crate) struct Settings {
 pub(crate) type Changed = (&'static str, String);
 
 impl Settings {
+    /// The settings of a node that starts with this log level.
+    pub(crate) fn new(log_level: LogLevel) -> Self {
+        Self { changed: [("loglevel", log_level.setting().to_owned())].into(), ..Self::default() }
+    }
+
+    /// The setting `loglevel`.
+    pub(crate) fn log_level(&self) -> LogLevel {
+        LogLevel::parse(self.text("loglevel")).expect("every choice names a level")
+    }
+
     /// All settings and their values, some under two names.
     pub(crate) fn all(&self) -> impl Iterator<Item = Changed> {
         let value =

@@ -45,7 +45,7 @@ impl Clients {
             }
             Effect::Moved(result) => self.sharding.on_move_ended(cx, *result),
             Effect::Publish(messages) => self.pubsub.publish(cx, &mut self.connections, messages),
-            Effect::Notes(conn, notes) => self.record_notes(conn, notes, cx.last_now),
+            Effect::Notes(conn, notes) => self.record_notes(cx, conn, notes),
             Effect::Ask { conn, questions, commands } => {
                 let calls =
                     NodeCalls { conn, commands: questions, suspended: Suspended::OnNode(commands) };

@@ -8,7 +8,7 @@
 use flotilla_raft::Time;
 use flotilla_shard::{Applicant, META, MemberState, Membership, NodeId, Request, Survey, grant};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, move_log};
 use crate::context::Context;
 use crate::event::{ConnId, Notice, Now};
 use crate::shards::Shards;
@@ -102,6 +102,11 @@ impl Cluster {
                 (_, MemberState::Left) => "has left and can be switched off".to_owned(),
             };
             cx.notice(Notice::Info(format!("node {node} {news}")));
+        }
+        if self.has_started() {
+            for line in move_log::changes(&before, &cx.members) {
+                cx.log(line);
+            }
         }
         let was_serving = !cx.is_draining || !self.has_started();
         cx.is_draining = cx.has_no_voters_left();

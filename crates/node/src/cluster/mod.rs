@@ -8,12 +8,14 @@ pub(crate) mod founding;
 pub(crate) mod founding_gossip;
 pub(crate) mod hello;
 pub(crate) mod joining;
+mod move_log;
 pub(crate) mod move_replica;
 pub(crate) mod objections;
 pub(crate) mod planning;
 pub(crate) mod replace_replica;
 pub(crate) mod requests;
 pub(crate) mod rollback_detection;
+mod start_options;
 pub(crate) mod stopping;
 
 use flotilla_raft::Time;
@@ -74,6 +76,8 @@ pub(crate) struct Cluster {
     join_at: Time,
     pub(crate) planning: Planning,
     stopping: Option<Stopping>,
+    /// The link on which each peer was told the options of this node.
+    told_options: SmallMap<NodeId, ConnId>,
 }
 
 impl Cluster {
@@ -102,6 +106,7 @@ impl Cluster {
             join_at: now,
             planning: Planning::default(),
             stopping: None,
+            told_options: SmallMap::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod disk_full;
+mod election_log;
 pub(crate) mod forwarded;
 pub(crate) mod growth;
 pub(crate) mod leader;
@@ -31,6 +32,7 @@ use crate::Durations;
 use crate::context::Context;
 use crate::event::Now;
 use crate::shards::cache::Cache;
+use crate::shards::election_log::ElectionLog;
 use crate::shards::growth::Growth;
 use crate::shards::leader::clock::Clock;
 use crate::shards::leader::idle_entry::next_idle_check;
@@ -68,6 +70,7 @@ pub(crate) struct Shards {
     pub(crate) repaired: u64,
 
     pub(crate) leaders: Leaders,
+    election_log: ElectionLog,
     /// The wall clocks of other nodes.
     pub(crate) clock: Clock,
     /// The pending leadership transfers to preferred leaders.
@@ -132,6 +135,7 @@ impl Shards {
             garbage: Vec::new(),
             repaired: 0,
             leaders: Leaders::default(),
+            election_log: ElectionLog::default(),
             clock: Clock::default(),
             handbacks: Handbacks::default(),
             idle_check_at,
@@ -215,6 +219,7 @@ impl Shards {
         let mut config = Config::new(id, cx.seed ^ u64::from(shard.0) << 32);
         config.election_timeout = cx.options.election_timeout_ms * 1_000;
         config.heartbeat_interval = cx.options.heartbeat_ms * 1_000;
+        config.stall_timeout = cx.options.beyond_election_micros(config.stall_timeout);
         // A change of documents waits for all nodes, so meta delays no follower.
         let reserve_micros = if shard == META { 0 } else { cx.options.reserve_micros };
         config.reserve_period = reserve_micros.min(config.heartbeat_interval);

@@ -218,6 +218,7 @@ impl Shards {
 
     fn on_note(&mut self, cx: &mut Context, shard: ShardId, note: Note, now: Now) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
+        self.election_log.on_note(cx, replica, &note);
         match note {
             Note::BecameLeader { term, was_handed } => {
                 let mut lead = LeaderState::new(term, cx.options.max_entry_bytes);
@@ -232,15 +233,13 @@ impl Shards {
                 self.elections_won += 1;
                 self.leaders.learn(shard, term.0, cx.me);
                 self.schedule_handback(cx, shard, was_handed, now);
-                cx.notice(Notice::Leading { shard, term: term.0, leads: true });
             }
-            Note::SteppedDown { term } => {
+            Note::SteppedDown { .. } => {
                 if let Some(mut lead) = replica.lead.take() {
                     lead.wakeups.end(&mut replica.state);
                     lead.give_up(shard, &mut self.replies);
                 }
                 self.leaders.forget(shard, cx.me);
-                cx.notice(Notice::Leading { shard, term: term.0, leads: false });
             }
             Note::Stalled { what } if now.time >= self.next_stall_notice_at => {
                 self.next_stall_notice_at = now.time + STALL_NOTICE_MICROS;

@@ -124,7 +124,7 @@ impl Context {
     pub(crate) fn is_receiving_from(&self, node: NodeId, now: Now) -> bool {
         let link = |peer: &Peer| self.links.get(peer.link?);
         self.peers.map.get(&node).is_some_and(|peer| {
-            now.time.since(peer.heard_at) < SILENT_MICROS
+            now.time.since(peer.heard_at) < self.options.beyond_election_micros(SILENT_MICROS)
                 && link(peer).is_some_and(|link| link.reader.unfinished() > 0)
         })
     }
@@ -132,6 +132,8 @@ impl Context {
     /// Returns the link of a peer that has been silent for too long.
     pub(crate) fn silent_link(&self, node: NodeId, now: Now) -> Option<ConnId> {
         let peer = self.peers.map.get(&node)?;
-        peer.link.filter(|_| now.time.since(peer.heard_at) >= SILENT_MICROS)
+        peer.link.filter(|_| {
+            now.time.since(peer.heard_at) >= self.options.beyond_election_micros(SILENT_MICROS)
+        })
     }
 }

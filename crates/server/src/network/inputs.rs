@@ -10,7 +10,7 @@ use socket2::{SockRef, TcpKeepalive};
 
 use super::encryption::HANDSHAKES_PER_TURN;
 use super::{DEADLINE_CHECK, Network, READ_BUFFER_BYTES, token};
-use crate::connection::{Connection, Encryption, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Phase};
+use crate::connection::{Connection, Encryption, FLUSH_TIMEOUT, Kind, Phase};
 use crate::console::{Level, log_line};
 
 /// The most bytes read from one connection per turn.
@@ -157,7 +157,7 @@ impl Network {
             Phase::Open if connection.kind == Kind::Client => {
                 connection.phase = Phase::HalfClosed;
                 self.pending_events.push_back(Event::Ended { conn: connection.id });
-                self.set_deadline(at, Instant::now() + HALF_CLOSED_TIMEOUT);
+                self.set_deadline(at, Instant::now() + self.half_closed_timeout);
             }
             Phase::Flushing if connection.has_unsent() => {}
             _ => self.on_broken(at),

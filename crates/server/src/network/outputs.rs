@@ -8,7 +8,7 @@ use flotilla_node::{ConnId, Event};
 use mio::net::TcpStream;
 
 use super::{CLIENT_CONGESTED_BYTES, Network};
-use crate::connection::{Connection, FLUSH_TIMEOUT, HALF_CLOSED_TIMEOUT, Kind, Phase};
+use crate::connection::{Connection, FLUSH_TIMEOUT, Kind, Phase};
 use crate::console::{Level, log_line};
 use crate::limits::CLIENT_UNSENT_BYTES_MAX;
 use crate::ports::begin_to_connect;
@@ -80,7 +80,7 @@ impl Network {
         if matches!(result, Ok(true)) {
             // A client that is still reading its replies gets more time.
             connection.deadline = match connection.phase {
-                Phase::HalfClosed => Some(Instant::now() + HALF_CLOSED_TIMEOUT),
+                Phase::HalfClosed => Some(Instant::now() + self.half_closed_timeout),
                 Phase::Flushing => Some(Instant::now() + FLUSH_TIMEOUT),
                 _ => connection.deadline,
             };

@@ -9,7 +9,6 @@ mod tls;
 
 use super::inputs::TOO_MANY_CLIENTS;
 use super::*;
-use crate::connection::HALF_CLOSED_TIMEOUT;
 
 /// The events delivered to the node, with the bytes of each connection joined.
 #[derive(Debug, Default)]

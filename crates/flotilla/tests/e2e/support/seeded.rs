@@ -8,7 +8,7 @@ use flotilla_cli::login::Login;
 use flotilla_server::{Authority, Status, TlsClient};
 use tempfile::TempDir;
 
-use super::{PortRange, Process, SEGMENT_BYTES, flotilla, status, wait_for};
+use super::{PortRange, Process, SEGMENT_BYTES, Wire, flotilla, status, wait_for};
 
 /// The most places that a test uses.
 const PLACES: usize = 8;
@@ -56,6 +56,29 @@ impl Seeded {
         (1..=3).for_each(|place| cluster.serve(place, place));
         cluster.wait_until_well();
         cluster
+    }
+
+    /// A single seed with one shard and these flags, ready to serve.
+    pub(crate) fn start_alone(flags: &[&'static str]) -> Self {
+        let mut cluster = Self::blank();
+        cluster.seeds = vec![1];
+        cluster.flags = [&["--founding-delay-ms=0", "--replicas=1"], flags].concat();
+        cluster.serve(1, 1);
+        wait_for("the node is ready", || cluster.status(1).ready.then_some(()));
+        cluster
+    }
+
+    /// Starts the node of a place with flags that only this node gets.
+    pub(crate) fn serve_with(&mut self, place: usize, flags: &[&'static str]) {
+        let common = self.flags.len();
+        self.flags.extend(flags);
+        self.serve(place, place);
+        self.flags.truncate(common);
+    }
+
+    /// A connection to the node at a place, which must listen soon.
+    pub(crate) fn wire(&self, place: usize) -> Wire {
+        wait_for("the node listens", || Wire::connect(self.port(place)).ok())
     }
 
     /// Has later nodes ask for a password and take TLS only, also from each other. Verbs read

@@ -90,7 +90,7 @@ enum Startup {
 impl DocumentState {
     /// Creates the state of a starting node.
     pub(crate) fn new(cx: &Context) -> Self {
-        let tick_micros = cx.options.election_timeout_ms * 1_000 / 2;
+        let tick_micros = cx.options.lease_tick_micros();
         Self {
             lease: Lease::new(tick_micros, cx.started.time),
             freshness: Freshness::CatchingUp,

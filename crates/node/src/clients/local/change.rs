@@ -106,6 +106,23 @@ pub(crate) enum NodeAction {
 }
 
 impl NodeAction {
+    /// Whether the log records who has asked for the action.
+    pub(crate) fn is_administrative(&self) -> bool {
+        matches!(
+            self,
+            Self::ChangeCluster
+                | Self::RequestNextLevel
+                | Self::Reconfigure(_)
+                | Self::Close(_)
+                | Self::Pause { .. }
+                | Self::EndPause
+                | Self::Monitor
+                | Self::ResetAclLog
+                | Self::ResetSlowLog
+                | Self::ResetStats
+        )
+    }
+
     /// Whether another part of the node produces the command's reply.
     pub(crate) fn writes_reply(&self) -> bool {
         matches!(

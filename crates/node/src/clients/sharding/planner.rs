@@ -25,6 +25,7 @@ use crate::clients::requests::{ReplyTo, ShardReply};
 use crate::clients::shard_reply::bulk_in;
 use crate::context::Context;
 use crate::event::Notice;
+use crate::log_line::{LogLine, LogTopic};
 
 /// The most edits that wait; their senders repeat the others.
 const EDITS_MAX: usize = 512;
@@ -164,6 +165,15 @@ impl Planner {
         self.obstacle = None;
         if result.is_committed {
             (self.failures, self.has_differed) = (0, false);
+            let Move { from, to, slots, reason, .. } = &result.planned;
+            let line = LogLine::info(LogTopic::Move, "moved keys")
+                .with("from_shard", from)
+                .with("to_shard", to);
+            cx.log(
+                line.with("slots", slot_count(slots))
+                    .with("reason", purpose(*reason))
+                    .with("millis", took / 1_000),
+            );
         } else if let Some(error) = &result.error {
             let Move { from, to, .. } = result.planned;
             let text =
@@ -201,9 +211,7 @@ impl Planner {
             return Vec::new();
         }
         let moving = sharding.moving.as_ref().map(|Move { from, to, slots, reason, .. }| {
-            let slots: u16 = slots.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
-            let why =
-                if *reason == MoveReason::Group { "for a group" } else { "to even out the shares" };
+            let (slots, why) = (slot_count(slots), purpose(*reason));
             format!("moving keys of {slots} slots from shard {from} to shard {to}, {why}")
         });
         let is_too_large =
@@ -312,4 +320,12 @@ fn submit(env: &mut Env<'_>, shard: ShardId, number: u64, args: ArgsBuf) {
         env.cx.request_deadline(),
     );
     env.requests.submit_own(shard, kind, request);
+}
+
+fn slot_count(ranges: &[(Slot, Slot)]) -> u16 {
+    ranges.iter().map(|(first, last)| last.0 - first.0 + 1).sum()
+}
+
+fn purpose(reason: MoveReason) -> &'static str {
+    if reason == MoveReason::Group { "for a group" } else { "to even out the shares" }
 }

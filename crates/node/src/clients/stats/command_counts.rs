@@ -111,7 +111,12 @@ impl CommandCounts {
     }
 
     /// Adds the commands that scripts have called. Their time counts for the scripts.
-    pub(crate) fn add_calls_of_scripts(&mut self, calls: &ScriptCalls) {
+    /// Passes each command that has run to `on_call`.
+    pub(crate) fn add_calls_of_scripts(
+        &mut self,
+        calls: &ScriptCalls,
+        mut on_call: impl FnMut(&'static Spec),
+    ) {
         for called in &calls.counts {
             let Some(spec) = by_full_name(called.name.as_bytes()) else { continue };
             let count = self.of(spec);
@@ -119,6 +124,9 @@ impl CommandCounts {
             count.rejected += u64::from(called.rejected);
             count.failed += u64::from(called.failed);
             self.total_before_run += u64::from(called.calls);
+            if called.calls > 0 {
+                on_call(spec);
+            }
         }
         for (code, count) in &calls.errors {
             self.add_code(code.clone(), u64::from(*count));

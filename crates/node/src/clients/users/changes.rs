@@ -9,12 +9,13 @@ use flotilla_access::Users;
 use flotilla_kv::{DocumentChange, DocumentKind, change_documents};
 use flotilla_resp::encode;
 
-use super::Acl;
+use super::{Acl, audit};
 use crate::clients::connection::{Caller, Connections, RequestKind, WaitingClient};
 use crate::clients::requests::errors::{LEAVING, NOT_FOUNDED};
 use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply};
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::log_line::LogLine;
 
 const NEEDS_LEVEL: &[u8] =
     b"-ERR users need feature level 1: run \"flotilla upgrade --finish\"\r\n";
@@ -37,6 +38,8 @@ pub(crate) enum UserChange {
 pub(super) struct PendingChange {
     client: WaitingClient,
     change: UserChange,
+    /// Names the client in the log, also if the client has gone by then.
+    author: LogLine,
     /// The client's reply if the change commits.
     reply: Vec<u8>,
     /// If a concurrent change committed first: the version at which this node tries again.
@@ -49,6 +52,14 @@ pub(super) struct PendingChange {
 pub(crate) struct FinishedChange {
     pub(crate) client: WaitingClient,
     pub(crate) reply: Vec<u8>,
+    pub(crate) line: LogLine,
+}
+
+impl PendingChange {
+    fn finish(self, reply: Vec<u8>) -> FinishedChange {
+        let line = audit::user_change(self.author, &self.change, &reply);
+        FinishedChange { client: self.client, reply, line }
+    }
 }
 
 /// A user's name and the rules to write; `None` deletes the user.
@@ -74,7 +85,10 @@ impl Acl {
             let (conn, place) = (ConnId(caller.client.id()), caller.client.defer_with_command());
             let client = WaitingClient::pause(&mut caller.client, conn, vec![place], true);
             caller.begin_document_change();
-            return self.write(cx, requests, client, change);
+            let author = audit::from_client(&caller.client, "");
+            let pending =
+                PendingChange { client, change, author, reply: Vec::new(), retry_at: None };
+            return self.write(cx, requests, pending);
         };
         caller.client.reply(refusal);
         None
@@ -92,8 +106,8 @@ impl Acl {
         }
         let pending = self.changes.remove(&number)?;
         let is_committed = matches!(reply.kind, ReplyKind::Integer(_));
-        let reply = if is_committed { pending.reply } else { reply.bytes.to_vec() };
-        Some(FinishedChange { client: pending.client, reply })
+        let reply = if is_committed { pending.reply.clone() } else { reply.bytes.to_vec() };
+        Some(pending.finish(reply))
     }
 
     /// Recomputes the changes that a concurrent change has overtaken, once that one is applied.
@@ -106,11 +120,11 @@ impl Acl {
         let is_due =
             |_: &u64, it: &mut PendingChange| it.retry_at.is_some_and(|at| at <= self.version);
         let due: Vec<_> = self.changes.extract_if(.., is_due).collect();
-        let retry = |(_, PendingChange { client, change, .. })| {
+        let retry = |(_, pending): (u64, PendingChange)| {
             // The overtaking change may have revoked the right to this one.
-            match connections.get_mut(client.conn)?.client.recheck() {
-                Ok(()) => self.write(cx, requests, client, change),
-                Err(reply) => Some(FinishedChange { client, reply }),
+            match connections.get_mut(pending.client.conn)?.client.recheck() {
+                Ok(()) => self.write(cx, requests, pending),
+                Err(reply) => Some(pending.finish(reply)),
             }
         };
         due.into_iter().filter_map(retry).collect()
@@ -121,12 +135,11 @@ impl Acl {
         &mut self,
         cx: &Context,
         requests: &mut Requests,
-        client: WaitingClient,
-        change: UserChange,
+        pending: PendingChange,
     ) -> Option<FinishedChange> {
-        let (documents, reply) = change.plan(&self.users);
+        let (documents, reply) = pending.change.plan(&self.users);
         if documents.is_empty() {
-            return Some(FinishedChange { client, reply });
+            return Some(pending.finish(reply));
         }
         let changes = documents.iter().map(|(name, rules)| match rules {
             Some(rules) => DocumentChange::Set(name, rules),
@@ -136,7 +149,7 @@ impl Acl {
         let args = change_documents(DocumentKind::Users, Some(self.version), &changes);
         let number = requests.next_number();
         requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
-        self.changes.insert(number, PendingChange { client, change, reply, retry_at: None });
+        self.changes.insert(number, PendingChange { reply, retry_at: None, ..pending });
         None
     }
 }

@@ -4,7 +4,9 @@
 //! from its own replica; [`documents`](crate::clients::documents) says when. A new version applies
 //! at once to all clients of this node, also to their commands that wait ([`revocations`]).
 
+pub(crate) mod audit;
 mod changes;
+mod reset;
 mod revocations;
 #[cfg(test)]
 mod tests;
@@ -16,9 +18,10 @@ use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, Users};
 
 use crate::clients::connection::Listed;
 use crate::clients::connection::{Client, reason_of};
-use crate::event::Now;
+use crate::context::Context;
 use changes::PendingChange;
 pub(crate) use changes::{FinishedChange, UserChange};
+use reset::FirstPassword;
 pub(crate) use revocations::Revocation;
 
 /// A node's ACL state.
@@ -29,6 +32,7 @@ pub(crate) struct Acl {
     version: u64,
     /// This node's changes in flight, by request number.
     changes: BTreeMap<u64, PendingChange>,
+    first_password: FirstPassword,
     log: AccessLog,
     secrets: Secrets,
 }
@@ -37,32 +41,40 @@ impl Acl {
     /// Creates the state with only the user `default`, which has this optional password.
     pub(crate) fn new(password: Option<PasswordHash>, secrets: Secrets) -> Self {
         let (users, log) = (Arc::new(Users::new(password)), AccessLog::default());
-        Self { users, version: 0, changes: BTreeMap::new(), log, secrets }
+        Self {
+            users,
+            version: 0,
+            changes: BTreeMap::new(),
+            first_password: FirstPassword::Unchecked,
+            log,
+            secrets,
+        }
     }
 
-    /// Moves a client's denials to the ACL log.
-    pub(crate) fn log_denials(&mut self, client: &mut Client, now: Now) {
+    /// Moves a client's denials to the ACL log and the node's log.
+    pub(crate) fn log_denials(&mut self, cx: &mut Context, client: &mut Client) {
         let denials = client.take_denials();
         if denials.is_empty() {
             return;
         }
-        let description = client.description(Listed::Other, now);
+        let description = client.description(Listed::Other, cx.last_now);
         for denial in denials {
-            self.log.add(denial, description.clone(), now.wall_ms);
+            cx.log(audit::denial(client, &denial, &self.users));
+            self.log.add(denial, description.clone(), cx.last_now.wall_ms);
         }
     }
 
     /// Adds the denials of a client's script to the ACL log.
     pub(crate) fn log_script_denials(
         &mut self,
+        cx: &mut Context,
         client: &mut Client,
         denials: Vec<(Denied, Vec<u8>)>,
-        now: Now,
     ) {
         if !denials.is_empty() {
             let denials = denials.into_iter().map(|(denied, object)| (reason_of(denied), object));
             client.note_denials(Place::Lua, denials.collect());
-            self.log_denials(client, now);
+            self.log_denials(cx, client);
         }
     }
 

@@ -207,7 +207,7 @@ pub(crate) fn packets(input: &[u8]) {
         PacketKind::Founding => return founding(body),
         PacketKind::Map => return map_update(body),
         PacketKind::Control => return control(body),
-        PacketKind::Challenge => return,
+        PacketKind::Challenge | PacketKind::Options => return,
         PacketKind::Announcement => {
             Announcement::decode(body).map(|announcement| announcement.encode(&mut again))
         }

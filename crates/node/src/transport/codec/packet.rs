@@ -44,6 +44,8 @@ pub(crate) enum PacketKind {
     Challenge = 15,
     /// [`super::TrackingMessage`], any number.
     Tracking = 16,
+    /// The options that all nodes should share; only from feature level 3 on.
+    Options = 17,
 }
 
 impl PacketKind {
@@ -66,6 +68,7 @@ impl PacketKind {
             14 => Self::Control,
             15 => Self::Challenge,
             16 => Self::Tracking,
+            17 => Self::Options,
             _ => return None,
         };
         Some(kind)

@@ -1,0 +1,83 @@
+//! The flags for the log, the timeouts and the owner's way back, which every node takes.
+
+use std::ops::RangeInclusive;
+
+use anyhow::ensure;
+use clap::Args;
+use flotilla_cli::login::FirstPassword;
+use flotilla_server::{LogFormat, LogLevel, NodeOptions, Timeouts};
+
+use crate::units;
+
+/// The flags that `up`, `serve` and `run` share
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Operation {
+    /// Lowest level that is logged: debug, info, warning or error. `CONFIG SET loglevel` changes it
+    /// on a running node
+    #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = log_level)]
+    pub(crate) log_level: LogLevel,
+    /// Format of the log on standard error: text, or json with one object a line
+    #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = log_format)]
+    pub(crate) log_format: LogFormat,
+    /// A leader that is silent for one to two times this long is replaced; 100ms to 10s, and the
+    /// same on all nodes. Raise it if a round trip between nodes takes over half of it [default:
+    /// 400ms]
+    #[arg(long, value_name = "TIME", value_parser = |it: &str| time_in(it, Timeouts::ELECTION_MS))]
+    election_timeout: Option<u64>,
+    /// Time that a command waits for a leader before it fails; 500ms to 30s, and at least two
+    /// election timeouts [default: 4.5s, or five election timeouts if that is more]
+    #[arg(long, value_name = "TIME", value_parser = |it: &str| time_in(it, Timeouts::REQUEST_MS))]
+    request_timeout: Option<u64>,
+    /// Give the user 'default' all rights and the password of --password-file again, in the whole
+    /// cluster. If you are locked out, restart one node once with this flag
+    #[arg(long)]
+    pub(crate) reset_default_user: bool,
+}
+
+impl Operation {
+    /// A node's options with these flags and this password.
+    pub(crate) fn options(&self, password: &FirstPassword) -> anyhow::Result<NodeOptions> {
+        let timeouts = Timeouts::new(self.election_timeout, self.request_timeout);
+        let (timeouts, password) = (timeouts.map_err(anyhow::Error::msg)?, password.hash()?);
+        ensure!(
+            password.is_some() || !self.reset_default_user,
+            "--reset-default-user needs the new password: add --password-file FILE"
+        );
+        Ok(NodeOptions {
+            password,
+            resets_default_user: self.reset_default_user,
+            log_level: self.log_level,
+            ..timeouts.options()
+        })
+    }
+
+    /// These flags as arguments for another process.
+    pub(crate) fn words(&self) -> impl Iterator<Item = String> {
+        let words = [
+            Some(format!("--log-level={}", self.log_level.setting())),
+            (self.log_format == LogFormat::Json).then(|| "--log-format=json".to_owned()),
+            self.election_timeout.map(|millis| format!("--election-timeout={millis}ms")),
+            self.request_timeout.map(|millis| format!("--request-timeout={millis}ms")),
+            self.reset_default_user.then(|| "--reset-default-user".to_owned()),
+        ];
+        words.into_iter().flatten()
+    }
+}
+
+fn log_level(text: &str) -> Result<LogLevel, &'static str> {
+    LogLevel::parse(text).ok_or("must be debug, info, warning or error")
+}
+
+fn log_format(text: &str) -> Result<LogFormat, &'static str> {
+    match text.to_lowercase().as_str() {
+        "text" => Ok(LogFormat::Text),
+        "json" => Ok(LogFormat::Json),
+        _ => Err("must be text or json"),
+    }
+}
+
+fn time_in(text: &str, millis: RangeInclusive<u64>) -> Result<u64, String> {
+    let (least, most) = (millis.start(), millis.end() / 1_000);
+    let time = units::millis(text).filter(|time| millis.contains(time));
+    time.ok_or_else(|| format!("give a time with its unit, from {least}ms to {most}s"))
+}

@@ -1,0 +1,74 @@
+//! The way back for an owner who is locked out: a node that starts with `--reset-default-user`.
+//!
+//! No request leads here. The proof of ownership is the start of a member, which takes the
+//! cluster's secret or certificates.
+
+use flotilla_access::{DEFAULT, User};
+use flotilla_kv::{DocumentChange, DocumentKind, change_documents};
+use flotilla_raft::Time;
+
+use super::Acl;
+use crate::clients::connection::RequestKind;
+use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply};
+use crate::context::Context;
+use crate::log_line::{LogLine, LogTopic};
+
+const IS_RESET: &str = "reset the user 'default' to all rights and this node's password; remove \
+    --reset-default-user before the next start";
+const HAS_NO_EFFECT: &str = "the password given at the start has no effect, since the user \
+    'default' was changed in the cluster; --reset-default-user puts that password in force";
+
+/// The pause after a failed attempt, microseconds.
+const RETRY_MICROS: u64 = 500_000;
+
+/// The state of the password that the node was started with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FirstPassword {
+    Unchecked,
+    /// The request with this number resets the user.
+    Resetting(u64),
+    RetriesAt(Time),
+    Done,
+}
+
+impl Acl {
+    /// Resets the user `default` if the operator has asked for that, or else warns of a password
+    /// without effect. The users must be current.
+    pub(crate) fn apply_first_password(&mut self, cx: &mut Context, requests: &mut Requests) {
+        let is_due = match self.first_password {
+            FirstPassword::Unchecked => cx.level > 0,
+            FirstPassword::RetriesAt(at) => at <= cx.last_now.time,
+            FirstPassword::Resetting(_) | FirstPassword::Done => false,
+        };
+        let Some(password) = cx.options.password.filter(|_| is_due) else { return };
+        if !cx.options.resets_default_user {
+            self.first_password = FirstPassword::Done;
+            let user = self.users.default_user();
+            if user.needs_no_password() || !user.accepts(&password) {
+                cx.log(LogLine::warning(LogTopic::Access, HAS_NO_EFFECT));
+            }
+            return;
+        }
+        let rules = User::unlimited(DEFAULT, Some(password)).rules();
+        let args =
+            change_documents(DocumentKind::Users, None, &[DocumentChange::Set(DEFAULT, &rules)]);
+        let number = requests.next_number();
+        requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
+        self.first_password = FirstPassword::Resetting(number);
+    }
+
+    /// Handles the reply of shard 0, if it answers the reset.
+    pub(crate) fn on_reset_reply(&mut self, cx: &mut Context, number: u64, reply: ShardReply<'_>) {
+        if self.first_password != FirstPassword::Resetting(number) {
+            return;
+        }
+        if matches!(reply.kind, ReplyKind::Integer(_)) {
+            self.first_password = FirstPassword::Done;
+            cx.log(LogLine::warning(LogTopic::Audit, IS_RESET));
+        } else {
+            self.first_password = FirstPassword::RetriesAt(cx.last_now.time + RETRY_MICROS);
+            let line = LogLine::warning(LogTopic::Audit, "can't reset the user 'default' yet");
+            cx.log(line.with("reason", String::from_utf8_lossy(reply.bytes).trim_end()));
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Logs the failed logins, the denied requests and the backups of the HTTP port.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use flotilla_node::{LogLine, LogTopic};
+
+use crate::admin::credentials;
+use crate::console::log_event;
+use crate::watch::SharedState;
+
+/// Adds the log to the routes of one client.
+pub(crate) fn logged(routes: &Router, shared: &Arc<SharedState>, client: SocketAddr) -> Router {
+    let client = SocketAddr::new(client.ip().to_canonical(), client.port());
+    routes.clone().layer(from_fn_with_state((Arc::clone(shared), client), log_request))
+}
+
+async fn log_request(
+    State((shared, client)): State<(Arc<SharedState>, SocketAddr)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let login = request.headers().get(header::AUTHORIZATION).map(|it| credentials(it.as_bytes()));
+    let (uri, is_backup) = (request.uri().clone(), request.method() == Method::POST);
+    let response = next.run(request).await;
+    let line = match response.status() {
+        // A browser always asks without credentials first.
+        StatusCode::UNAUTHORIZED if login.is_some() => {
+            LogLine::warning(LogTopic::Access, "login failed over HTTP")
+        }
+        StatusCode::FORBIDDEN => LogLine::warning(LogTopic::Access, "permission denied over HTTP"),
+        StatusCode::OK if is_backup => LogLine::info(LogTopic::Audit, "backup requested"),
+        _ => return response,
+    };
+    let user = match (login.flatten(), shared.users()) {
+        (Some((name, _)), Some(published)) => published.users.loggable_name(&name),
+        _ => "default".to_owned(),
+    };
+    log_event(&line.with("user", user).with("client", client).with("path", uri.path()));
+    response
+}
