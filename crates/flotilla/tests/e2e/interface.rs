@@ -14,6 +14,7 @@ static RELEASED: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
     for text in [
         include_str!("../fixtures/interface-5df4f5c.json"),
         include_str!("../fixtures/interface-708b51f.json"),
+        include_str!("../fixtures/interface-6b6893b.json"),
     ] {
         let lists: BTreeMap<String, Vec<String>> = serde_json::from_str(text).expect("lists");
         for (kind, names) in lists {
@@ -45,7 +46,7 @@ fn collect_paths(value: &Value, path: &str, paths: &mut BTreeSet<String>) {
 #[test]
 fn released_verbs_have_their_flags() {
     let verbs: Vec<&str> = RELEASED.keys().filter_map(|it| it.strip_prefix("flags of ")).collect();
-    assert_eq!(verbs.len(), 16);
+    assert_eq!(verbs.len(), 21);
     for verb in verbs {
         let help = output_of(&["help", verb]);
         let words = help.split(|letter: char| letter != '-' && !letter.is_ascii_alphanumeric());

@@ -35,13 +35,16 @@ const DIGEST: &str = "local key, parts = KEYS[1], {}
             add({field, call('HGET', field), call('HPEXPIRETIME', 'FIELDS', 1, field)})
         end
     else
-        add({call('XRANGE', '-', '+'), call('XPENDING', 'workers')})
+        add({call('XRANGE', '-', '+'), redis.pcall('XPENDING', key, 'workers')})
         add(redis.call('XINFO', 'GROUPS', key))
     end
     return tonumber(redis.sha1hex(table.concat(parts, '|')):sub(1, 12), 16)";
 
 /// The keys of commit `708b51f`, and their digest as that program computes it.
 const CONTENTS_OF_708B51F: (usize, u64) = (1_104, 153_794_173_538_620_691);
+
+/// The same for commit `6b6893b`, without its caches.
+const CONTENTS_OF_6B6893B: (usize, u64) = (1_488, 203_216_187_577_194_211);
 
 /// A network namespace with a loopback of its own; gone when the test ends, with all that runs in
 /// it.
@@ -87,11 +90,18 @@ impl Network {
 
     /// Starts three nodes with the command line of the data of commit `708b51f`.
     fn serve(&mut self, data: &Path) {
-        let seeds = "127.0.0.1:5961,127.0.0.1:5962,127.0.0.1:5963";
-        let line = |port| format!("serve --seeds {seeds} --advertise 127.0.0.1:{port} --insecure");
-        self.start_nodes(data, 5961, line);
-        self.wait_for_key(5961, "absent", "\n");
-        self.ask(program(), &["status", "--wait", "--at", "127.0.0.1:5961"]);
+        self.serve_from(data, 5961, [""; 3]);
+    }
+
+    /// Starts three seeds from this port on, each with further flags.
+    fn serve_from(&mut self, data: &Path, first: u16, flags: [&str; 3]) {
+        let addresses = [0, 1, 2].map(|at| format!("127.0.0.1:{}", first + at));
+        self.start_nodes(data, first, |port| {
+            let (seeds, flags) = (addresses.join(","), flags[usize::from(port - first)]);
+            format!("serve --seeds {seeds} --advertise 127.0.0.1:{port} --insecure{flags}")
+        });
+        self.wait_for_key(first, "absent", "\n");
+        self.ask(program(), &["status", "--wait", "--at", &addresses[0]]);
     }
 
     fn start_nodes(&mut self, data: &Path, first_port: u16, line: impl Fn(u16) -> String) {
@@ -262,12 +272,51 @@ fn a_backup_of_level_1_is_restored_in_namespaces_into_the_one_shard_of_a_new_clu
 }
 
 #[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn data_of_level_2_opens_in_namespaces_and_is_upgraded() {
+    let data = unpack("written-by-6b6893b.tar.xz");
+    let mut network = Network::new("level-2");
+    for level in [2, FEATURE_LEVEL] {
+        network.serve_from(data.path(), 5971, [" --zone a", " --zone b", " --zone c"]);
+        let said = network.ask(program(), &["upgrade", "--at", "127.0.0.1:5971"]);
+        assert!(said.starts_with(&format!("feature level {level}")), "{said}");
+        assert_contents_of_level_2(&network, 5972);
+        network.ask(program(), &["upgrade", "--finish", "--at", "127.0.0.1:5971"]);
+        network.stop();
+    }
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn a_backup_of_level_2_is_restored_in_namespaces() {
+    let data = unpack("backup-by-6b6893b.tar.xz");
+    let mut network = Network::new("backup-2");
+    network.serve(data.path());
+    let backup = data.path().join("backup").display().to_string();
+    network.ask(program(), &["restore", "--from", &backup, "--at", "127.0.0.1:5961"]);
+    assert_contents_of_level_2(&network, 5962);
+}
+
+fn assert_contents_of_level_2(network: &Network, port: u16) {
+    assert_eq!(network.digest(port), CONTENTS_OF_6B6893B);
+    let groups = network.ask(program(), &["groups", "-p", &port.to_string()]);
+    let ask = |line: String| network.redis(port, &line.split(' ').collect::<Vec<_>>());
+    for (age, cache) in [("old", 5), ("new", 6)] {
+        assert!(groups.contains(&format!("{age}-jobs")), "{groups}");
+        assert_eq!(ask(format!("FCALL_RO {age}_get 1 {age}:account:19")), "1019");
+        assert_eq!(ask(format!("AUTH {age}-user {age}-password")), "OK");
+        assert_eq!(ask(format!("-n {cache} DBSIZE")), ask(format!("SCARD kept:{age}")));
+    }
+}
+
+#[test]
 #[ignore = "needs tar and xz"]
 fn one_data_directory_of_each_release_gives_a_backup() {
     for (archive, keys, has_users) in [
         ("written-by-5df4f5c.tar.xz", 1_838, false),
         ("written-by-5df4f5c-with-snapshot.tar.xz", 1_938, false),
         ("written-by-708b51f.tar.xz", CONTENTS_OF_708B51F.0, true),
+        ("written-by-6b6893b.tar.xz", 1_963, true),
     ] {
         let data = unpack(archive);
         let backup = data.path().join("backup");
