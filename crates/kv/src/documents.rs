@@ -8,7 +8,7 @@
 //! version has advanced, nothing changes and the node retries. This enforces rules that span
 //! several documents, such as unique function names across libraries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::args::{ArgsBuf, Malformed};
@@ -94,6 +94,8 @@ struct KindStore {
     version: u64,
     /// By name. Each value holds name and bytes in one buffer, as snapshots write them.
     documents: BTreeMap<Vec<u8>, Arc<[u8]>>,
+    /// The names by [`number_of`] their documents.
+    by_number: BTreeSet<(u64, Vec<u8>)>,
     bytes: usize,
     /// The sum of the documents' hashes.
     digest: u64,
@@ -165,6 +167,12 @@ impl Documents {
         self.iter_of(kind.into())
     }
 
+    /// The names of the documents of scripts, oldest first.
+    pub(crate) fn scripts_by_age(&self) -> impl Iterator<Item = &[u8]> {
+        let store = self.kinds.get(&DocumentKind::Scripts.into());
+        store.into_iter().flat_map(|store| &store.by_number).map(|(_, name)| &name[..])
+    }
+
     pub(crate) fn iter_of(&self, kind: Kind) -> impl Iterator<Item = (&[u8], &[u8])> {
         let documents = self.kinds.get(&kind).into_iter().flat_map(|store| &store.documents);
         documents.map(|(name, whole)| (name.as_slice(), &whole[name.len()..]))
@@ -178,23 +186,24 @@ impl Documents {
     ) -> Result<(), String> {
         let kind = kind.into();
         let (name, bytes_max) = kind.row();
-        let mut next = self.kinds.get(&kind).cloned().unwrap_or_default();
         for change in changes {
             if matches!(change, DocumentChange::Set(name, _) if name.len() > NAME_BYTES_MAX) {
                 return Err(format!(
                     "ERR names of {name} have at most {NAME_BYTES_MAX} bytes: nothing was changed"
                 ));
             }
-            next.apply(*change);
         }
-        if next.bytes > bytes_max {
+        if self.kinds.get(&kind).unwrap_or(&KindStore::default()).bytes_after(changes) > bytes_max {
             let most = bytes_max >> 20;
             return Err(format!(
                 "ERR all {name} of a cluster have at most {most} MiB: nothing was changed"
             ));
         }
-        next.version += 1;
-        self.kinds.insert(kind, next);
+        let store = self.kinds.entry(kind).or_default();
+        for change in changes {
+            store.apply(*change);
+        }
+        store.version += 1;
         Ok(())
     }
 
@@ -235,6 +244,23 @@ impl Documents {
 }
 
 impl KindStore {
+    /// The size that the documents would have after these changes.
+    fn bytes_after(&self, changes: &[DocumentChange<'_>]) -> usize {
+        // Only the last change of each name counts.
+        let mut sizes = BTreeMap::new();
+        for change in changes.iter().rev() {
+            match *change {
+                DocumentChange::Set(name, bytes) => {
+                    sizes.entry(name).or_insert(name.len() + bytes.len())
+                }
+                DocumentChange::Delete(name) => sizes.entry(name).or_insert(0),
+                DocumentChange::Clear => return sizes.values().sum(),
+            };
+        }
+        let replaced = sizes.keys().filter_map(|name| Some(self.documents.get(*name)?.len()));
+        self.bytes - replaced.sum::<usize>() + sizes.values().sum::<usize>()
+    }
+
     fn apply(&mut self, change: DocumentChange<'_>) {
         match change {
             DocumentChange::Set(name, bytes) => self.set(name, bytes),
@@ -248,15 +274,22 @@ impl KindStore {
         let whole: Arc<[u8]> = [name, bytes].concat().into();
         self.bytes += whole.len();
         self.digest = self.digest.wrapping_add(digest_of(name.len(), &whole));
+        self.by_number.insert((number_of(bytes), name.to_vec()));
         self.documents.insert(name.to_vec(), whole);
     }
 
     fn delete(&mut self, name: &[u8]) {
         if let Some(whole) = self.documents.remove(name) {
+            self.by_number.remove(&(number_of(&whole[name.len()..]), name.to_vec()));
             self.bytes -= whole.len();
             self.digest = self.digest.wrapping_sub(digest_of(name.len(), &whole));
         }
     }
+}
+
+/// The number in a document's first 8 bytes. A loaded script has its place in the order of loads.
+fn number_of(bytes: &[u8]) -> u64 {
+    bytes.first_chunk().map_or(0, |number| u64::from_le_bytes(*number))
 }
 
 fn digest_of(name_len: usize, whole: &[u8]) -> u64 {

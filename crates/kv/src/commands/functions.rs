@@ -281,11 +281,8 @@ pub(crate) fn load_script(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
     let set = DocumentChange::Set(name.as_bytes(), &document);
     // Evict the oldest scripts until the new one fits.
     while documents.change(SCRIPTS, &[set]).is_err() {
-        let of_age = |(name, bytes): (&[u8], &[u8])| {
-            let number = bytes.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
-            (name != FLUSHED).then(|| (number, name.to_vec()))
-        };
-        let Some((_, oldest)) = documents.iter(SCRIPTS).filter_map(of_age).min() else {
+        let oldest = documents.scripts_by_age().find(|name| *name != FLUSHED);
+        let Some(oldest) = oldest.map(<[u8]>::to_vec) else {
             return change(documents, SCRIPTS, &[set], out);
         };
         documents

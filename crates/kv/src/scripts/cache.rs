@@ -4,7 +4,8 @@
 //! that has just used a script can refer to it by its SHA-1. A full cache evicts the least recently
 //! used scripts; if none may be evicted, the new script is not cached.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use super::Named;
@@ -24,6 +25,9 @@ type Name = [u8; 20];
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScriptCache {
     scripts: BTreeMap<Name, Script>,
+    /// Each script once, by the time of one of its uses. A call leaves this order alone, and an
+    /// eviction corrects it.
+    by_use: BinaryHeap<Reverse<(u64, Name)>>,
     bytes: usize,
     /// The last time that a script has seen, in microseconds of the shard's clock.
     clock_micros: u64,
@@ -51,11 +55,15 @@ impl ScriptCache {
         }
         let text: Arc<[u8]> = text?.into();
         if self.evict_to_fit(text.len(), now_ms) {
-            self.bytes += text.len();
-            let script = Script { text: text.clone(), used_ms: now_ms, permissions: None };
-            self.scripts.insert(*name, script);
+            self.insert(*name, text.clone(), now_ms);
         }
         Some(text)
+    }
+
+    fn insert(&mut self, name: Name, text: Arc<[u8]>, used_ms: u64) {
+        self.bytes += text.len();
+        self.by_use.push(Reverse((used_ms, name)));
+        self.scripts.insert(name, Script { text, used_ms, permissions: None });
     }
 
     /// Like [`ScriptCache::take`], for permissions. Unknown permissions allow nothing.
@@ -90,10 +98,13 @@ impl ScriptCache {
     /// Evicts old scripts until `bytes` more bytes fit; returns whether they do.
     fn evict_to_fit(&mut self, bytes: usize, now_ms: u64) -> bool {
         while self.bytes + bytes > BYTES_MAX {
-            let oldest = self.scripts.iter().min_by_key(|(name, script)| (script.used_ms, *name));
-            let old = oldest.filter(|(_, script)| script.used_ms + KEPT_MS < now_ms);
-            let Some(name) = old.map(|(name, _)| *name) else { return false };
-            self.bytes -= self.scripts.remove(&name).map_or(0, |script| script.text.len());
+            let old = self.by_use.peek().filter(|Reverse((used_ms, _))| used_ms + KEPT_MS < now_ms);
+            let Some(&Reverse((used_ms, name))) = old else { return false };
+            self.by_use.pop();
+            match self.scripts.get(&name).filter(|script| script.used_ms > used_ms) {
+                Some(script) => self.by_use.push(Reverse((script.used_ms, name))),
+                None => self.bytes -= self.scripts.remove(&name).map_or(0, |it| it.text.len()),
+            }
         }
         true
     }
@@ -134,8 +145,7 @@ impl ScriptCache {
             let used_ms = reader.u64("time of a script")?;
             let len = reader.u32("length of a script")?;
             let text: Arc<[u8]> = reader.take(len as usize, "script")?.into();
-            cache.bytes += text.len();
-            cache.scripts.insert(name, Script { text, used_ms, permissions: None });
+            cache.insert(name, text, used_ms);
         }
         Ok(cache)
     }
@@ -144,6 +154,20 @@ impl ScriptCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Old logs must replay alike, so the order of evictions is part of the format.
+    #[test]
+    fn evictions_follow_the_last_use_and_then_the_name() {
+        let (mut cache, text) = (ScriptCache::default(), vec![b'x'; BYTES_MAX / 8]);
+        for step in 0..500 {
+            let (name, now_ms) = ([hash_words(1, step, 0) as u8 % 12; 20], step / 2 * KEPT_MS);
+            let oldest = cache.scripts.iter().map(|(name, it)| (it.used_ms, *name)).min();
+            let victim = oldest.filter(|_| cache.scripts.len() == 8 && !cache.has(&name));
+            cache.take(&name, Some(&text), now_ms);
+            assert!(victim.is_none_or(|(_, victim)| !cache.has(&victim)), "step {step}");
+            assert_eq!(cache.by_use.len(), cache.scripts.len());
+        }
+    }
 
     #[test]
     fn a_script_in_use_stays_and_an_old_one_is_evicted() {
