@@ -123,6 +123,24 @@ impl StreamTree {
         self.groups.values().any(|group| group.last_id < id || group.delivery(id).is_some())
     }
 
+    /// The ids among the first `count` entries that no group has pending. Walks the entries and the
+    /// groups' pending entries side by side, without a search for each id.
+    pub(crate) fn acknowledged(&self, count: usize) -> impl Iterator<Item = StreamId> {
+        let first = self.entries.first_id().unwrap_or_default();
+        let groups = self.groups.values().filter(|group| count > 0 && group.pending_len() > 0);
+        let mut pending: Vec<_> = groups.map(|it| it.pending.keys_from(first).peekable()).collect();
+        let is_acknowledged = move |key: &_| {
+            pending.iter_mut().all(|keys| {
+                keys.next_if_eq(key).is_none() && {
+                    while keys.next_if(|it| it < key).is_some() {}
+                    keys.next_if_eq(key).is_none()
+                }
+            })
+        };
+        let keys = self.entries.records.keys_from(first).take(count).filter(is_acknowledged);
+        keys.filter_map(|(ms, seq)| id::read(seq).map(|[seq]| StreamId { ms, seq }))
+    }
+
     /// The totals over the whole stream.
     pub(super) fn sums(&self) -> Sums {
         let Sums { bytes, digest } = self.entries.sums();

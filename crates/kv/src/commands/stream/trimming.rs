@@ -202,8 +202,7 @@ impl<'a> Trimming<'a> {
             References::Respect if stream.view().groups().len() == 0 => {}
             References::Respect => {
                 let view = stream.view();
-                let ids = view.entries().from(0).take(self.candidates(view)).map(|(id, _)| id);
-                let ids: Vec<_> = ids.filter(|id| !view.refers_to(*id)).take(excess).collect();
+                let ids: Vec<_> = view.acknowledged(self.candidates(view)).take(excess).collect();
                 return ids.into_iter().filter(|id| stream.remove(*id)).count();
             }
         }

@@ -1,5 +1,6 @@
 //! A tree of texts that maintains the totals over its entries.
 
+use super::id::{StreamId, write};
 use crate::values::Sums;
 use crate::values::element::Element;
 use crate::values::rows::Rows;
@@ -28,6 +29,12 @@ impl Summed {
     /// The number of entries that sort before this word and key.
     pub(super) fn position(&self, word: u64, key: &[u8]) -> usize {
         self.tree.rank(Place::Key(word, Element::Text(key))).0
+    }
+
+    /// The encoded ids from `first` on, if the entries are keyed by ids.
+    pub(super) fn keys_from(&self, first: StreamId) -> impl Iterator<Item = (u64, &[u8])> {
+        let position = self.position(first.ms, &write([first.seq]));
+        self.rows().entries(position).map(|(word, [key, _])| (word, text(key)))
     }
 
     /// The value of a key.
