@@ -55,13 +55,17 @@ impl Clients {
         conn: ConnId,
         now: Now,
     ) {
-        if self.connections.is_replanning(conn) && !self.restart_refused(cx, shards, cluster, conn)
-        {
-            return;
+        if self.connections.is_replanning(conn) {
+            let has_restarted = self.restart_refused(cx, shards, cluster, conn);
+            self.connections.recount(conn);
+            if !has_restarted {
+                return;
+            }
         }
         while let Some(spec) = self.run_fast_path(cx, shards, conn, now) {
             self.connections.schedule_flush(conn);
             let start = self.start_in_order(cx, shards, cluster, conn, spec, now);
+            self.connections.recount(conn);
             let has_budget = self.connections.has_local_budget() && self.pubsub.has_budget();
             if matches!(start, Start::Done)
                 && (has_budget || !spec.is_of_node())

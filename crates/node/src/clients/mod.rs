@@ -198,7 +198,7 @@ impl Clients {
 
     /// The number of clients that are blocked on a key.
     pub(crate) fn blocked_count(&self) -> u64 {
-        self.blocked.clients().count() as u64
+        self.blocked.count() as u64
     }
 
     /// The ACL users.
@@ -216,8 +216,14 @@ impl Clients {
         &self.stats
     }
 
-    /// Checks the invariants of the request queues. Panics with the violated invariant.
+    /// Checks the invariants of the queues and counters. Panics with the violated invariant.
     pub(crate) fn check_invariants(&self) {
         self.requests.check();
+        self.connections.check();
+        assert_eq!(
+            self.blocked.count(),
+            self.blocked.clients().count(),
+            "blocked clients are counted"
+        );
     }
 }

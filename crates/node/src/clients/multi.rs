@@ -106,6 +106,7 @@ impl Clients {
         if let Some(caller) = self.connections.get_mut(conn) {
             self.requests.unwatch(cx, &caller.client.watch.end().checks(cx));
         }
+        self.connections.recount(conn);
     }
 
     /// Plans the queued commands, or else discards them and sends the client the reason.

@@ -4,7 +4,7 @@ use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_resp::encode;
 use flotilla_shard::Slot;
 
-use crate::clients::connection::Client;
+use crate::clients::connection::{Census, Client};
 use crate::clients::local::View;
 use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
@@ -69,6 +69,10 @@ impl View for Overview<'_> {
         for caller in self.clients.connections.iter() {
             visit(&caller.client);
         }
+    }
+
+    fn census(&self) -> (Census, u64) {
+        (self.clients.connections.census(), self.clients.blocked_count())
     }
 
     fn has_client(&self, id: u64) -> bool {

@@ -50,6 +50,8 @@ pub(crate) struct BlockedClients {
     timeouts: BTreeSet<(Time, u64)>,
     /// The clients whose attempts wait for the node's lease.
     delayed: BTreeSet<u64>,
+    /// The clients that do not count as blocked yet, since a `$` is unresolved.
+    unresolved: BTreeSet<u64>,
     registrations: Registrations,
     inbox: Inbox,
 }
@@ -106,6 +108,7 @@ impl BlockedClients {
         self.timeouts.extend(client.until.map(|until| (until, number)));
         self.registrations.follow(env.cx, env.shards, &client);
         client.ends.request(env.cx, env.requests, number, client.args.as_args().database());
+        self.unresolved.extend((!client.ends.are_resolved()).then_some(number));
         self.all.insert(number, client);
         // A client whose input has ended may be gone: it gets what is there, and does not wait.
         let step = if caller.has_ended() { Step::Attempt } else { Step::Register };
@@ -169,6 +172,7 @@ impl BlockedClients {
         number: u64,
     ) -> Option<WaitingClient> {
         let client = self.all.remove(&number)?;
+        self.unresolved.remove(&number);
         self.timeouts.remove(&(client.until.unwrap_or(Time::NEVER), number));
         self.registrations.cancel(cx, shards, &client);
         if self.all.is_empty() {
@@ -248,6 +252,11 @@ impl BlockedClients {
     /// resolved, so that a write of whoever sees the client blocked comes after that `$`.
     pub(crate) fn clients(&self) -> impl Iterator<Item = u64> {
         self.all.values().filter(|it| it.ends.are_resolved()).map(|it| it.client.conn.0)
+    }
+
+    /// The number of [`BlockedClients::clients`].
+    pub(crate) fn count(&self) -> usize {
+        self.all.len() - self.unresolved.len()
     }
 
     /// Whether a client is blocked with no attempt in flight.

@@ -50,6 +50,7 @@ impl BlockedClients {
             BlockedRequest::StreamEnd(index) => {
                 if let Some(resolved) = client.ends.learn(index, reply, &client.args) {
                     client.args = resolved;
+                    self.unresolved.remove(&number);
                     self.inbox.resolved.push(number);
                 }
             }

@@ -6,6 +6,7 @@ use flotilla_shard::ShardId;
 use super::long_requests::LongRequest;
 use super::open_requests::OpenByShard;
 use super::{Client, LeaseWait, Subscriptions, VersionCheck, Wait};
+use crate::clients::connection::Census;
 use crate::clients::connection::RequestKind;
 use crate::event::Now;
 use crate::options::Options;
@@ -19,6 +20,8 @@ use crate::options::Options;
 pub(crate) struct Caller {
     /// The connection's protocol state.
     pub(crate) client: Client,
+    /// The client's share of the totals over all clients.
+    pub(super) counted: Census,
     /// Why the client's next command cannot start; `None` if nothing holds the client back.
     pub(super) wait: Option<Wait>,
     /// The command that waits, if it is decoded already.
@@ -57,6 +60,7 @@ impl Caller {
             client,
             parked: None,
             open: OpenByShard::default(),
+            counted: Census::default(),
             wait: None,
             is_refused: false,
             has_awaited_writes: false,

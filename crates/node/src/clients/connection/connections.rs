@@ -12,6 +12,7 @@ use super::output_buffers::OutputBuffers;
 use super::replanning::Replanning;
 use super::schedule::{Connection, Schedule};
 use super::{Client, Conversion};
+use crate::clients::connection::Census;
 use crate::event::{ConnId, Now};
 use crate::id_map::IdMap;
 
@@ -19,6 +20,7 @@ use crate::id_map::IdMap;
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     pub(super) callers: IdMap<ConnId, Caller>,
+    pub(super) census: Census,
     pub(super) schedule: Schedule,
     /// The clients whose open commands have met a move of keys.
     pub(super) replanning: IdMap<ConnId, Replanning>,
@@ -46,6 +48,7 @@ impl Connections {
     /// Removes a client, and releases its share of this table's budgets.
     pub(crate) fn remove(&mut self, conn: ConnId) -> Option<Caller> {
         let mut caller = self.callers.remove(&conn)?;
+        self.census.replace(caller.counted, Census::default());
         self.schedule.remove(conn);
         self.replanning.remove(&conn);
         self.output_buffers.remove(conn);

@@ -42,6 +42,7 @@
 
 mod admission;
 mod caller;
+mod census;
 mod client;
 mod connections;
 mod description;
@@ -78,6 +79,7 @@ pub use session::Protocol;
 
 pub(crate) use admission::needs_level;
 pub(crate) use caller::Caller;
+pub(crate) use census::Census;
 pub(crate) use client::reachable_ip;
 pub(crate) use connections::Connections;
 pub(crate) use description::Listed;

@@ -139,18 +139,13 @@ fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
 
 fn clients(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("connected_clients", inputs.status.clients);
-    lines.field("blocked_clients", inputs.view.blocked_clients().len());
+    let (census, blocked) = inputs.view.census();
+    lines.field("blocked_clients", blocked);
     lines.field("tracking_clients", inputs.status.tracking.clients);
     lines.field("sentinel_clients", inputs.status.sentinel.clients);
-    let (mut subscribers, mut watching, mut watched) = (0, 0, 0);
-    inputs.view.each_client(&mut |client| {
-        subscribers += u64::from(client.is_subscribed());
-        watching += u64::from(client.watch.keys() > 0);
-        watched += client.watch.keys();
-    });
-    lines.field("pubsub_clients", subscribers);
-    lines.field("watching_clients", watching);
-    lines.field("total_watched_keys", watched);
+    lines.field("pubsub_clients", census.subscribers);
+    lines.field("watching_clients", census.watchers);
+    lines.field("total_watched_keys", census.watched_keys);
 }
 
 fn memory(inputs: &Inputs<'_>, lines: &mut Lines) {

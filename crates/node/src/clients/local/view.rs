@@ -3,7 +3,7 @@
 use flotilla_access::{AccessLog, Secrets, Users};
 use flotilla_shard::Slot;
 
-use crate::clients::connection::Client;
+use crate::clients::connection::{Census, Client};
 use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
 use crate::clients::stats::timing::Timing;
@@ -53,6 +53,9 @@ pub(crate) trait View {
 
     /// Visits the connected clients in any order; may skip the calling client.
     fn each_client(&self, visit: &mut dyn FnMut(&Client));
+
+    /// The totals over all clients, and the number of blocked clients.
+    fn census(&self) -> (Census, u64);
 
     /// Whether a client with this id is connected.
     fn has_client(&self, id: u64) -> bool;

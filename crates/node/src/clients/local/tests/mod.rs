@@ -14,7 +14,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{FEATURE_LEVEL, Slot};
 
 use super::{View, answer};
-use crate::clients::connection::{Client, Connected, Next};
+use crate::clients::connection::{Census, Client, Connected, Next};
 use crate::clients::redis_replicas::RedisReplicaStatus;
 use crate::clients::settings::Settings;
 use crate::clients::stats::command_counts::{CommandCount, CommandCounts};
@@ -98,6 +98,10 @@ impl View for World {
 
     fn each_client(&self, visit: &mut dyn FnMut(&Client)) {
         self.others.iter().for_each(visit);
+    }
+
+    fn census(&self) -> (Census, u64) {
+        (Census::of(&self.others), 0)
     }
 
     fn blocked_clients(&self) -> Vec<u64> {
