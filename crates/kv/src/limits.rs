@@ -91,6 +91,13 @@ pub const WATCH_LIFETIME_MS: u64 = 60 * 60 * 1_000;
 #[doc(hidden)]
 pub const LONG_INSTRUCTIONS_MAX: u64 = 10_000_000_000;
 
+/// Lua instructions of a script before it can be killed.
+///
+/// The leader alone starts the script again, and all replicas repeat a script that ends there. An
+/// empty loop takes 0.4 s to get here. A lower `busy-reply-threshold` lowers this limit.
+#[doc(hidden)]
+pub const UNTRIED_INSTRUCTIONS_MAX: u64 = 100_000_000;
+
 /// Lua instructions of `FUNCTION LOAD`, and of a script below feature level 2.
 ///
 /// The command fails. Such code runs on the event loop: for 60 ms in an empty loop, and up to 300

@@ -23,6 +23,7 @@ pub(crate) mod moves;
 mod reads;
 mod scripts;
 mod state_hash;
+mod trial;
 mod two_phase;
 
 use std::collections::VecDeque;
@@ -42,7 +43,6 @@ use crate::scope::{Ownership, SlotSet};
 use crate::session::Sessions;
 use crate::snapshot::SnapshotWriter;
 use crate::state::ShardState;
-use crate::transactions::LockQueue;
 
 pub use crate::keyspace::LOOKED_AT;
 pub use answers::{Answer, Answers, Outcome};
@@ -51,6 +51,8 @@ pub use expiring::Expiring;
 pub use history::{Commit, Participation, Prepare, TransactionHistory};
 pub use reads::ReadOutcome;
 pub use state_hash::{CHECKPOINT_INTERVAL, Diverged};
+#[doc(hidden)]
+pub use trial::{LongScript, Verdict};
 
 /// Maximum number of expired keys that one entry purges, plus two per command of the entry.
 pub const PURGED_PER_ENTRY: usize = 128;
@@ -125,6 +127,8 @@ impl Machine {
             self.install_map(map);
         } else if is_eviction(entry) {
             self.evict(index, entry);
+        } else if trial::is_verdict(entry) {
+            self.apply_verdict(index, entry, &is_answered, answers);
         } else if !entry.is_empty() {
             let view =
                 EntryView::parse_header(entry).expect("the leader writes well-formed entries");
@@ -215,9 +219,8 @@ impl Machine {
     ///
     /// Scripts that were deferred to the next entry are due at once.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        let is_deferred = self.state.lock_queue().is_some_and(LockQueue::has_deferred);
         let next = || self.state.keyspace.next_expiry_ms().filter(|_| !self.state.pauses_expiry());
-        if is_deferred { Some(0) } else { next() }
+        if self.has_deferred() { Some(0) } else { next() }
     }
 
     /// Number of keys, expired ones that were not purged yet included.

@@ -14,10 +14,12 @@
 //!
 //! From feature level 2 on, a script first runs within [`SHORT_INSTRUCTIONS_MAX`]. A script that
 //! needs more is rolled back, and runs again as a *long* script, off the event loop. A script that
-//! reaches a limit leaves nothing.
+//! reaches a limit leaves nothing. From level 3 on, a long script that needs more than
+//! [`UNTRIED_INSTRUCTIONS_MAX`] is *suspended*, until the leader has tried it (P34).
 
 mod all_keys;
 mod attempt;
+mod budget;
 mod cache;
 mod call;
 mod calls;
@@ -29,8 +31,11 @@ mod setting;
 
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::compat::scripts::{ScriptContext, run_script};
-pub use crate::limits::{INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX};
+pub use crate::limits::{
+    INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX, UNTRIED_INSTRUCTIONS_MAX,
+};
 pub(crate) use attempt::{Attempt, eval};
+pub(crate) use budget::Budget;
 pub(crate) use cache::ScriptCache;
 pub(crate) use call::is_script;
 pub use call::{ScriptCall, declared_keys};
@@ -43,4 +48,4 @@ pub use run::{ScriptAccess, ScriptRun, Stop, key_in_other_database, with_engine}
 #[doc(hidden)]
 pub use run::{ScriptHost, pattern_keys, run_script_with};
 pub use setting::{Named, ScriptSetting, Subscription, SubscriptionKind};
-pub(crate) use setting::{is_long, level_of_call};
+pub(crate) use setting::{is_long, is_suspended, level_of_call};

@@ -2,10 +2,12 @@
 
 use std::mem;
 
+use flotilla_lua::Interrupt;
+
 use crate::documents::Documents;
 use crate::hashing::hash_words;
 use crate::keyspace::{KeyBackup, Keyspace};
-use crate::scripts::{Attempt, ScriptCache};
+use crate::scripts::{Attempt, Budget, ScriptCache};
 use crate::transactions::{LockQueue, LockSet, ReplayContext, Transactions};
 
 /// The scripts whose compilation an entry remembers: fewer than the Lua engine caches.
@@ -44,6 +46,8 @@ pub(crate) struct EntryContext {
     pub(crate) is_replay: bool,
     /// The current attempt to run scripts, if any.
     pub(crate) attempt: Option<Box<Attempt>>,
+    /// The budget of that attempt's long scripts.
+    pub(crate) budget: Budget,
 }
 
 /// The parts of a shard's state that reads use.
@@ -87,6 +91,11 @@ impl ShardState {
     /// Makes scripts see times after this one, in microseconds.
     pub fn advance_script_clock(&mut self, micros: u64) {
         self.scripts.advance_clock(micros);
+    }
+
+    /// Lets the long scripts on a temporary state run this many instructions, or until `interrupt`.
+    pub fn set_script_budget(&mut self, instructions: u64, interrupt: Interrupt) {
+        self.context.budget = Budget::of(instructions, Some(interrupt));
     }
 
     /// Begins the entry at `index`, with a new random seed and a new budget for scripts.
@@ -144,6 +153,22 @@ impl ShardState {
             (self.transactions, self.documents, self.scripts, self.context) = rest;
             self.context.seed = seed;
         }
+    }
+
+    /// Runs `trial` as the entry at `index` would, and leaves the state as it was (P34).
+    pub(crate) fn without_trace<R>(
+        &mut self,
+        index: u64,
+        level: u8,
+        trial: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        let fresh = EntryContext { level, seed: (index, 0), ..EntryContext::default() };
+        let before = (mem::replace(&mut self.context, fresh), self.scripts.clone());
+        let observers = self.keyspace.begin_trial();
+        let result = trial(self);
+        self.keyspace.end_trial(observers);
+        (self.context, self.scripts) = before;
+        result
     }
 
     /// Whether the shard follows a Redis, which alone decides when a key is removed (P31).

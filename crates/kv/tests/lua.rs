@@ -1,6 +1,7 @@
 //! Scripts in a shard: each is one command, which every replica runs, and does all or nothing.
 
 mod lines;
+mod trials;
 
 use flotilla_kv::command::{resolve, table_version};
 use flotilla_kv::scripts::{
@@ -60,13 +61,17 @@ impl Shard {
         if !requests.is_empty() {
             entry.push_chunk(&chunk.finish());
         }
-        let entry = entry.finish();
+        self.commit(&entry.finish())
+    }
+
+    /// Applies an entry on both replicas, and gives its replies.
+    fn commit(&mut self, entry: &[u8]) -> Vec<ScriptReply> {
         if self.seq.is_multiple_of(3) {
             self.machines[1] = restored(&mut self.machines[1]);
         }
         let [one, other] = self.machines.each_mut().map(|machine| {
             let (index, mut answers) = (machine.applied_index() + 1, Answers::default());
-            machine.apply(index, &entry, &mut answers).expect("nobody diverges");
+            machine.apply(index, entry, &mut answers).expect("nobody diverges");
             let replies = answers.iter().map(|answer| ScriptReply::read(answers.reply(answer)));
             (replies.collect::<Vec<_>>(), machine.state_hash())
         });

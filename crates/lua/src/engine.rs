@@ -8,6 +8,7 @@ use thiserror::Error;
 use crate::dialect::Dialect;
 use crate::functions::Library;
 use crate::interpreter::Interpreter;
+use crate::interrupt::Interrupt;
 use crate::limits::{LEVEL_1_MEMORY_BYTES_MAX, MEMORY_BYTES_MAX};
 use crate::vm::Call;
 
@@ -131,7 +132,20 @@ impl Engine {
     /// # Panics
     /// If `call` panics. The engine remains usable afterwards.
     pub fn run(&mut self, run: &Run<'_>, call: &mut Call<'_>) -> Value {
-        self.with_interpreter(run.level, run.instructions, |interpreter| interpreter.run(run, call))
+        self.run_until(run, None, call)
+    }
+
+    /// Like [`Engine::run`], but another thread may stop the script through `interrupt`.
+    pub fn run_until(
+        &mut self,
+        run: &Run<'_>,
+        interrupt: Option<Interrupt>,
+        call: &mut Call<'_>,
+    ) -> Value {
+        self.with_interpreter(run.level, run.instructions, |interpreter| {
+            interpreter.interrupt = interrupt;
+            interpreter.run(run, call)
+        })
     }
 
     fn with_interpreter<R>(

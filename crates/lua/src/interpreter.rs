@@ -13,6 +13,7 @@ use crate::dialect::Dialect;
 use crate::engine::{Error, Limit, Run};
 use crate::flags::Flags;
 use crate::functions::{Library, name_of_library};
+use crate::interrupt::Interrupt;
 use crate::script_cache::ScriptCache;
 use crate::session::Session;
 use crate::vm::{Call, End, Fault, Lua, Machine, Moment};
@@ -33,6 +34,8 @@ pub(crate) struct Interpreter {
     long_texts: usize,
     memory_bytes: usize,
     instructions: u64,
+    /// The flag that ends the present run early.
+    pub(crate) interrupt: Option<Interrupt>,
     cache: ScriptCache,
     /// The work before the last run's first instruction; 0 if the run did not get that far.
     pub(crate) loading_work: u64,
@@ -61,6 +64,7 @@ impl Interpreter {
             long_texts: 0,
             memory_bytes,
             instructions: 0,
+            interrupt: None,
             cache,
             loading_work: 0,
         })
@@ -99,7 +103,7 @@ impl Interpreter {
 
     /// Does some work within a budget of instructions, and releases its memory.
     pub(crate) fn within<R>(&mut self, instructions: u64, work: impl FnOnce(&mut Self) -> R) -> R {
-        (self.current, self.instructions) = (0, instructions);
+        (self.current, self.instructions, self.interrupt) = (0, instructions, None);
         let result = work(self);
         self.machine().release_memory();
         result
@@ -128,7 +132,7 @@ impl Interpreter {
     /// Brings the current state to the point before any script.
     fn clear(&mut self) {
         let (machine, empty) = &mut self.states[self.current];
-        machine.set_budget(self.instructions);
+        machine.set_budget(self.instructions, self.interrupt.clone());
         machine.restore(empty);
     }
 
@@ -162,7 +166,7 @@ impl Interpreter {
         if let Some(program) = self.cache.find(run) {
             self.current = program.state;
             let machine = &mut self.states[self.current].0;
-            machine.set_budget(self.instructions);
+            machine.set_budget(self.instructions, self.interrupt.clone());
             machine.restore(&program.moment);
             *machine.lua().session() = program.session(run)?;
             return Ok(());

@@ -56,6 +56,7 @@ mod functions;
 mod heap;
 mod input;
 mod interpreter;
+mod interrupt;
 mod json;
 mod limits;
 mod math;
@@ -72,6 +73,7 @@ mod vm;
 pub use engine::{Engine, Error, Limit, Limits, Run};
 pub use flags::Flags;
 pub use functions::{Function, Library, library_name};
+pub use interrupt::Interrupt;
 pub use vm::Command;
 
 /// The Redis version that Flotilla reports to clients, and from level 2 on to scripts.

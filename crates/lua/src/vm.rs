@@ -24,6 +24,7 @@ use self::callbacks::{allocate, count, mark, protected_call, push_entry};
 use crate::dialect::Dialect;
 use crate::engine::{Error, Limit};
 use crate::heap::{Heap, Image};
+use crate::interrupt::Interrupt;
 use crate::session::Session;
 
 /// The number of instructions of a coroutine between two updates of the counted work.
@@ -132,6 +133,7 @@ struct Host {
     memory_bytes: usize,
     /// The limit of this run, in instructions.
     budget: u64,
+    interrupt: Option<Interrupt>,
     /// Whether a library function or the engine is running. The memory limit is then not enforced.
     is_inside: bool,
     spent: u64,
@@ -177,9 +179,9 @@ impl Host {
         }
     }
 
-    /// Whether the run must end, because its budget is spent or a limit was hit earlier.
+    /// Whether the run must end: its budget is spent, it is interrupted, or it hit a limit earlier.
     fn must_stop(&mut self) -> bool {
-        if self.spent >= self.budget {
+        if self.spent >= self.budget || self.interrupt.as_ref().is_some_and(Interrupt::is_raised) {
             self.stop.get_or_insert(Limit::Instructions);
         }
         self.stop.is_some()
@@ -249,6 +251,7 @@ impl Machine {
             dialect,
             memory_bytes,
             budget: u64::MAX,
+            interrupt: None,
             is_inside: true,
             spent: 0,
             steps: 0,
@@ -392,9 +395,10 @@ impl Machine {
         host.is_inside = true;
     }
 
-    /// Sets the limit of the next run, in instructions.
-    pub(crate) fn set_budget(&mut self, instructions: u64) {
-        self.host_mut().budget = instructions;
+    /// Sets the limit of the next run, in instructions, and the flag that ends the run earlier.
+    pub(crate) fn set_budget(&mut self, instructions: u64, interrupt: Option<Interrupt>) {
+        let host = self.host_mut();
+        (host.budget, host.interrupt) = (instructions, interrupt);
     }
 
     /// Returns the memory of a run to the system. The next run must [`Self::restore`] first.

@@ -18,7 +18,7 @@ use crate::event::{ConnId, Notice, Now, Output};
 use crate::log_writes::LogWrites;
 use crate::options::Options;
 use crate::quorum_checks::QuorumChecks;
-use crate::transport::codec::{Announcement, BlockedId};
+use crate::transport::codec::{Announcement, BlockedId, Kill};
 use crate::transport::links::Links;
 use crate::transport::peers::Peers;
 use crate::{Boot, Durability};
@@ -53,6 +53,8 @@ pub(crate) struct Context {
     pub(crate) has_tracking_clients: bool,
     /// The time at the end of the last turn.
     pub(crate) last_now: Now,
+    /// No transaction times out before this time, since a node has reported long work (P34).
+    pub(crate) timeouts_from: Time,
 
     /// The founding record; `None` before the founding.
     pub(crate) record: Option<FoundingRecord>,
@@ -105,6 +107,8 @@ pub(crate) struct Notifications {
     pub(crate) woken: Vec<(ShardId, BlockedId)>,
     /// Keyspace events of the shards led here, if any client subscribes to them.
     pub(crate) key_events: VecDeque<KeyEvent>,
+    /// The kills that have arrived in this turn, with their senders.
+    pub(crate) kills: Vec<(Origin, Kill)>,
     /// The links to close, with the reasons.
     pub(crate) refused_links: Vec<(ConnId, &'static str)>,
 }
@@ -143,6 +147,7 @@ impl Context {
             importer: 0,
             has_tracking_clients: false,
             last_now: now,
+            timeouts_from: Time(0),
             record: None,
             map: None,
             next_map: None,

@@ -36,6 +36,15 @@ impl Job {
             Work::Conversion(_, job) => job.run(),
         }
     }
+
+    /// Whether the job may run until a client kills it. Other jobs should not wait for such a job.
+    pub fn is_killable(&self) -> bool {
+        match &self.0 {
+            Work::Table(job) => job.is_trial(),
+            Work::Computation(job) => job.is_killable(),
+            Work::Load(..) | Work::Conversion(..) => false,
+        }
+    }
 }
 
 impl Node {

@@ -67,6 +67,7 @@ pub(crate) struct Lane {
     file_maker: Helper,
     remover: Helper,
     executor: Executor,
+    script_executor: Executor,
     backups: LaneEnd,
     shared: Arc<SharedState>,
     console: Console,
@@ -117,6 +118,8 @@ pub(crate) struct Parts {
     pub(crate) remover: Helper,
     /// The thread for commands that are too heavy for the lane.
     pub(crate) executor: Executor,
+    /// The thread for scripts that may run until a client kills them.
+    pub(crate) script_executor: Executor,
     /// The backup requests from the HTTP port.
     pub(crate) backups: LaneEnd,
     /// The state shared with other threads.
@@ -143,6 +146,7 @@ impl Lane {
             file_maker,
             remover,
             executor,
+            script_executor,
             backups,
             shared,
             space,
@@ -159,6 +163,7 @@ impl Lane {
             file_maker,
             remover,
             executor,
+            script_executor,
             backups,
             shared,
             console: Console::default(),
@@ -203,8 +208,10 @@ impl Lane {
         self.shared.count_turn();
         let now = self.clock.now();
         self.collect_file_results(now)?;
-        while let Some(job) = self.executor.take()? {
-            self.node.finish_job(now, job);
+        for executor in [&mut self.executor, &mut self.script_executor] {
+            while let Some(job) = executor.take()? {
+                self.node.finish_job(now, job);
+            }
         }
         let node = &mut self.node;
         self.network.deliver(&mut |event| node.handle(now, event));
@@ -305,7 +312,9 @@ impl Lane {
             self.outputs = outputs;
             carried_out?;
             while let Some(job) = self.node.take_job() {
-                self.executor.enqueue(job)?;
+                let executor =
+                    if job.is_killable() { &self.script_executor } else { &self.executor };
+                executor.enqueue(job)?;
             }
             self.network.flush_peers();
             if let Some(batch) = &write {

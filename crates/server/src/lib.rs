@@ -16,6 +16,7 @@
 //! | file remover | removing obsolete files |
 //! | helper | snapshot files, and other slow work that no client waits for |
 //! | job | commands on many elements, for which only their own shard waits |
+//! | script | scripts that may run until a client kills them |
 //! | admin | health checks, status, metrics and the page; copies of shards for backups |
 //! | resolver | one lookup of a host name per thread |
 //! | certificates | reloading TLS certificates when their files change |

@@ -102,10 +102,12 @@ pub(crate) fn run_node(
     let helper = helper::start("helper thread", disk.another(), network.waker())?;
     let file_maker = helper::start("file maker", disk.another(), network.waker())?;
     let remover = helper::start("file remover", disk.another(), network.waker())?;
-    let executor = Worker::start("job thread", network.waker(), |mut job: Job| {
+    let run = |mut job: Job| {
         job.run();
         Some(job)
-    })?;
+    };
+    let executor = Worker::start("job thread", network.waker(), run)?;
+    let script_executor = Worker::start("script thread", network.waker(), run)?;
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 
     let Ports { plain, cluster, sentinel, tls: tls_port, .. } = ports;
@@ -139,6 +141,7 @@ pub(crate) fn run_node(
         file_maker,
         remover,
         executor,
+        script_executor,
         backups,
         shared,
         space,

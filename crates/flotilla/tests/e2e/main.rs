@@ -25,6 +25,7 @@ mod interface;
 mod jobs;
 mod lanes;
 mod logging;
+mod long_work;
 mod migrating;
 mod mistakes;
 mod operating;

@@ -167,11 +167,12 @@ pub enum PubSubVerb {
     ShardNumSub,
 }
 
-/// A subcommand of `SCRIPT` that the node answers. `FUNCTION KILL` is `Kill` too.
+/// A subcommand of `SCRIPT` or `FUNCTION` that the node answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptVerb {
     Exists,
     Kill,
+    KillFunction,
 }
 
 /// A subcommand of `SLOWLOG`.

@@ -8,6 +8,11 @@ use crate::command::{
 };
 use crate::parse::parse_i64;
 
+const KILL_DIFFERENCE: &str = "Works on any node, for the busy scripts of all shards. Also ends a \
+    script that has written: the script, or its whole transaction, changes nothing. Returns \
+    `UNKILLABLE` only while the replicas repeat a script that has ended on the leader. Returns \
+    `NOTBUSY` inside `MULTI`, and below feature level 3.";
+
 /// The differences between these scripts and those of Redis.
 const DIFFERENCE: &str = "A script is rolled back if it reaches a limit: 10 billion instructions, \
     1 GiB of Lua memory, 2 GiB of new data, 64 MiB of published messages, or a command's own \
@@ -192,9 +197,8 @@ const FUNCTION_COMMANDS: &[Spec] = &[
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         summary: "Stops the running function.",
         complexity: "O(1)",
-        difference: "Always returns `NOTBUSY`: a script or function runs until it ends or reaches \
-                     a limit of `EVAL`.",
-        route: Route::Local(Local::Script(ScriptVerb::Kill)),
+        difference: KILL_DIFFERENCE,
+        route: Route::Local(Local::Script(ScriptVerb::KillFunction)),
         ..FUNCTION
     },
     Spec {
@@ -274,8 +278,7 @@ const SCRIPT_COMMANDS: &[Spec] = &[
         flag_list: &[Flag::NoScript, Flag::AllowBusy],
         summary: "Stops the running script.",
         since: "2.6.0",
-        difference: "Always returns `NOTBUSY`: a script or function runs until it ends or reaches \
-                     a limit of `EVAL`.",
+        difference: KILL_DIFFERENCE,
         route: Route::Local(Local::Script(ScriptVerb::Kill)),
         ..SCRIPT
     },

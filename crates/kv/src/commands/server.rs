@@ -321,9 +321,10 @@ const CONFIG_COMMANDS: &[Spec] = &[
                      startup value), `maxmemory-clients`, `client-output-buffer-limit`, `timeout`, \
                      `loglevel`, `stream-node-max-entries`, and the slow log and latency monitor \
                      settings. A script that runs longer than `busy-reply-threshold` \
-                     (`lua-time-limit`) is logged; other clients wait instead of getting `BUSY`. A \
-                     threshold below 5000 also lowers the instruction limit of `EVAL` to 2 million \
-                     per millisecond of the threshold, but not below 20 million. `requirepass` \
+                     (`lua-time-limit`) is logged, and the node answers `BUSY` to commands for the \
+                     script's shard. Below feature level 3 these commands wait, and a threshold \
+                     below 5000 lowers the instruction limit of `EVAL` to 2 million per \
+                     millisecond of the threshold, but not below 20 million. `requirepass` \
                      changes the `default` user like `ACL SETUSER`, and cannot be read back. \
                      Settings that only tune Redis's memory layout, memory housekeeping and dumps \
                      are stored but have no effect. Other settings accept only their current \

@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
+use super::observers::Observers;
 use super::slots::TableId;
 use super::watches::{Watched, Watches};
 use super::{Change, ChangedKeys, Keyspace};
@@ -40,6 +41,9 @@ pub(super) struct Undo {
     /// can a tree have a placeholder: its removal must seal the journal.
     pub(super) covers_flushes: bool,
 }
+
+/// The observers that a trial has set aside.
+pub(crate) struct HiddenObservers(Option<Box<Observers>>);
 
 /// The old state of a key.
 #[derive(Debug)]
@@ -221,6 +225,22 @@ impl Keyspace {
         }
         self.observers = Some(observers);
         self.drop_idle_observers();
+    }
+
+    /// Starts an attempt that no observer notices. The commands see a copy of the watches.
+    pub(crate) fn begin_trial(&mut self) -> HiddenObservers {
+        let hidden = self.observers.take();
+        if let Some(hidden) = &hidden {
+            self.observers.get_or_insert_default().watches.clone_from(&hidden.watches);
+        }
+        self.begin_attempt(true);
+        HiddenObservers(hidden)
+    }
+
+    /// Rolls back a trial.
+    pub(crate) fn end_trial(&mut self, hidden: HiddenObservers) {
+        self.undo_attempt();
+        self.observers = hidden.0;
     }
 
     /// The keys that the current attempt has changed, some of them more than once.

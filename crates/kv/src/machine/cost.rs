@@ -4,6 +4,7 @@
 use flotilla_shard::{LEVEL_2, slot_of};
 
 use super::Machine;
+use super::trial::runs_script;
 use crate::args::Args;
 use crate::command::{Cost, Role, Spec, entry_of};
 use crate::entry::{Chunk, EntryView};
@@ -37,6 +38,9 @@ impl Machine {
     /// The entry's commands count, and all commands in the lock queue: the entry may release them.
     /// Counting stops above `enough`, since the estimate runs on the event loop.
     fn estimate(&self, entry: &[u8], enough: usize) -> usize {
+        if runs_script(entry) {
+            return LONG_SCRIPT_ELEMENTS;
+        }
         let Ok(entry) = EntryView::parse_header(entry) else { return 0 };
         let queued = self.state.lock_queue().into_iter().flat_map(LockQueue::groups);
         let batches = entry.chunks().chain(queued.map(Chunk::validated));

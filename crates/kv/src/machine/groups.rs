@@ -13,6 +13,7 @@ use super::batch::{Execution, PREFETCH_MIN};
 use super::locks::locks_of;
 use super::moves::is_of_move;
 use super::scripts::has_scripts;
+use super::trial::awaits_verdict;
 use crate::commands::transactions::two_phase;
 use crate::commands::transactions::two_phase::{Finish, Hold};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin};
@@ -133,7 +134,7 @@ impl Execution<'_> {
 
     /// Executes a group that has no lock conflict. A group that takes locks holds them at `place`
     /// in the lock queue. `sender` is set only for a group that has not waited.
-    fn run_group(
+    pub(super) fn run_group(
         &mut self,
         group: &Group<'_>,
         request: LockRequest,
@@ -217,7 +218,7 @@ impl Machine {
                     (&mut self.ownership, &mut *self.moves, self.clock_ms);
                 let mut at =
                     Execution { state: &mut self.state, ownership, moves, clock_ms, session };
-                if at.is_deferred(&group) {
+                if at.is_deferred(&group) || awaits_verdict(&group) {
                     drop(group);
                     self.state.transactions.lock_queue_mut().defer(number, place);
                 } else {

@@ -12,7 +12,8 @@ use flotilla_shard::{LEVEL_2, slot_of};
 use super::answers::AnswerSink;
 use super::batch::{Execution, REPLY_CACHE_FULL};
 use super::groups::{Group, LockRequest, bytes_of};
-use crate::args::Args;
+use super::scripts::marked_as_long;
+use crate::args::{Args, ArgsBuf};
 use crate::command::entry_of;
 use crate::commands::transactions::two_phase::watcher_in;
 use crate::entry::ChunkCommand;
@@ -43,8 +44,7 @@ impl Execution<'_> {
         // A leader may not know yet that the cluster has reached the level of a call.
         self.state.context.level = self.state.context.level.max(LEVEL_2);
         let reply = self.refusal(&group[0], call).or_else(|| {
-            let keys = lent_to(call).map(|value| (value.database, value.key.to_vec())).collect();
-            let mut attempt = Attempt::at_home(request.place, request.locks, keys, call.is_long);
+            let mut attempt = attempt_of(call, request);
             if call.is_bulky() && !call.is_long {
                 return self.end_without_commit(group, call, attempt, sink);
             }
@@ -65,6 +65,14 @@ impl Execution<'_> {
         });
         if let Some(reply) = reply {
             self.refuse(group, |out| reply.write_to(out), sink);
+        }
+    }
+
+    /// Runs a call's commands in a trial, whose rollback also removes the lent values.
+    pub(super) fn try_call(&mut self, call: &HomeCall<'_>, request: LockRequest) {
+        if lent_to(call).all(|value| value.store(self.state, self.clock_ms)) {
+            self.state.context.attempt = Some(Box::new(attempt_of(call, request)));
+            self.run_commands(call);
         }
     }
 
@@ -100,7 +108,7 @@ impl Execution<'_> {
         }
         self.state.context.attempt = Some(Box::new(attempt));
         let replies = self.run_commands(call);
-        let mut attempt = *self.state.context.attempt.take().expect("the attempt was set above");
+        let mut attempt = *self.state.take_attempt();
         let reply_bytes: usize = replies.iter().map(Vec::len).sum();
         let fits = |results: &Parcels| {
             reply_bytes + results.iter().map(|(_, it)| it.len()).sum::<usize>() <= MAX_REPLY_BYTES
@@ -208,7 +216,7 @@ impl Execution<'_> {
         attempt: Attempt,
         sink: &AnswerSink<'_>,
     ) -> Option<HomeReply> {
-        let is_cross_shard = attempt.is_cross_shard();
+        let (is_cross_shard, needs_trial) = (attempt.is_cross_shard(), attempt.needs_trial);
         let Attempt { place, mut locks, must_wait, needs, others, questions, stop, .. } = attempt;
         if needs.all || locks.whole {
             return Some(HomeReply::NeedsAllKeys);
@@ -231,10 +239,16 @@ impl Execution<'_> {
         if let Some(notes) = questions {
             return Some(HomeReply::Asks(notes.questions));
         }
-        if call.is_long {
+        if call.is_long && !needs_trial {
             return Some(HomeReply::Failed(stop.map_or(TOO_MUCH.to_vec(), |(_, error)| error)));
         }
-        let long = HomeCall { is_long: true, ..call.clone() }.to_args();
+        let suspend = |args: &Args<'_>| needs_trial.then(|| marked_as_long(*args, true)).flatten();
+        let marked: Vec<_> = call.commands.iter().map(suspend).collect();
+        let commands = call.commands.iter().zip(&marked);
+        let commands =
+            commands.map(|(args, marked)| marked.as_ref().map_or(*args, ArgsBuf::as_args));
+        let long =
+            HomeCall { is_long: true, commands: commands.collect(), ..call.clone() }.to_args();
         let group = [ChunkCommand { args: long.as_args(), ..group[0] }].into_iter().collect();
         let (state, group) = (State::Waits(Some(call.id)), bytes_of(sink.head, 0, &group));
         self.state.transactions.lock_queue_mut().defer(place, Place { locks, state, group });
@@ -270,6 +284,11 @@ impl Execution<'_> {
     fn table_of(&self, value: LentValue<'_>) -> TableId {
         self.state.keyspace.table(slot_of(value.key), value.database)
     }
+}
+
+fn attempt_of(call: &HomeCall<'_>, request: LockRequest) -> Attempt {
+    let keys = lent_to(call).map(|value| (value.database, value.key.to_vec())).collect();
+    Attempt::at_home(request.place, request.locks, keys, call.is_long)
 }
 
 fn lent_to<'a>(call: &HomeCall<'a>) -> impl Iterator<Item = LentValue<'a>> {

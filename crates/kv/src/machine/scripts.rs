@@ -8,7 +8,7 @@
 //! The script work per entry is bounded. Scripts beyond the bound wait for the next entry, and so
 //! do the commands queued behind them. From level 2 on, a group that turns out to be long is rolled
 //! back and waits likewise, marked so that a host applies the next entry as a job (P15). A group
-//! that reaches a limit is rolled back and gets the error.
+//! that reaches a limit is rolled back, and gets the error or a [trial](super::trial).
 
 use flotilla_resp::encode;
 use flotilla_shard::LEVEL_2;
@@ -69,7 +69,7 @@ impl Execution<'_> {
         }
         let start = sink.answers.bytes.len();
         let ends = self.execute_unrecorded(group, level, sink);
-        let attempt = self.state.context.attempt.take().expect("the attempt was set above");
+        let attempt = self.state.take_attempt();
         if let Some(ends) = ends {
             self.state.keyspace.keep_attempt();
             return self.record_all(group, start, &ends, sink);
@@ -87,7 +87,7 @@ impl Execution<'_> {
         sender: Option<u8>,
         sink: &mut AnswerSink<'_>,
     ) {
-        let lacks_input = attempt.lacks_input();
+        let (lacks_input, needs_trial) = (attempt.lacks_input(), attempt.needs_trial);
         let Attempt { place, locks, must_wait, mut needs, others, questions, stop, .. } = attempt;
         let state = State::Waits(None);
         if let Some(sender) = sender.filter(|_| must_wait && !lacks_input) {
@@ -100,10 +100,11 @@ impl Execution<'_> {
             self.refuse(group, |out| needs.write_to(out), sink);
         } else if let Some(notes) = questions {
             self.refuse(group, |out| notes.write_around(encode::null, out), sink);
-        } else if let Some((Stop::AtLimit, error)) = stop {
+        } else if let Some((Stop::AtLimit, error)) = stop.filter(|_| !needs_trial) {
             self.refuse(group, |out| out.extend_from_slice(&error), sink);
         } else {
-            let marked: Vec<Option<ArgsBuf>> = group.iter().map(marked_as_long).collect();
+            let marked: Vec<Option<ArgsBuf>> =
+                group.iter().map(|it| marked_as_long(it.args, needs_trial)).collect();
             let long = group.iter().zip(&marked).map(|(command, marked)| ChunkCommand {
                 args: marked.as_ref().map_or(command.args, ArgsBuf::as_args),
                 ..*command
@@ -117,7 +118,7 @@ impl Execution<'_> {
 
     /// Executes a group without recording the replies in the session. Returns the end offset of
     /// each reply, or `None` if the attempt has failed.
-    fn execute_unrecorded(
+    pub(super) fn execute_unrecorded(
         &mut self,
         group: &Group<'_>,
         level: u8,
@@ -196,8 +197,8 @@ fn calls<'a>(group: &Group<'a>) -> impl Iterator<Item = Args<'a>> {
     group.iter().map(|command| command.args).filter(|args| is_script(*args))
 }
 
-/// A call of a script with the mark of a long script; `None` for another command.
-fn marked_as_long(command: &ChunkCommand<'_>) -> Option<ArgsBuf> {
-    let setting = ScriptSetting { is_long: true, ..ScriptSetting::of(command.args) };
-    Some(ScriptCall::of(command.args)?.to_args_with(&setting).with_context_of(command.args))
+/// A call of a script that is marked as long, and perhaps as suspended; `None` for another command.
+pub(super) fn marked_as_long(args: Args<'_>, is_suspended: bool) -> Option<ArgsBuf> {
+    let setting = ScriptSetting { is_long: true, is_suspended, ..ScriptSetting::of(args) };
+    Some(ScriptCall::of(args)?.to_args_with(&setting).with_context_of(args))
 }

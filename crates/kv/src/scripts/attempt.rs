@@ -43,6 +43,8 @@ pub(crate) struct Attempt {
     pub(crate) questions: Option<ScriptNotes>,
     /// Set if a limit has stopped the group, with the error.
     pub(crate) stop: Option<(Stop, Vec<u8>)>,
+    /// Whether that limit was the budget of a group which now needs a trial.
+    pub(crate) needs_trial: bool,
     /// For a call at home, the keys that other shards have lent, each with its database.
     lent: Option<BTreeSet<(u8, Vec<u8>)>>,
     /// Whether all scripts run as long ones.
@@ -63,6 +65,7 @@ impl Attempt {
             others: BTreeSet::new(),
             questions: None,
             stop: None,
+            needs_trial: false,
             lent: None,
             is_long: false,
         }
@@ -106,6 +109,13 @@ struct Access<'a> {
 }
 
 impl ShardState {
+    /// Takes the current attempt, whose commands have run, and ends its budget.
+    pub(crate) fn take_attempt(&mut self) -> Box<Attempt> {
+        let mut attempt = self.context.attempt.take().expect("an attempt has begun");
+        attempt.needs_trial = mem::take(&mut self.context.budget).is_exhausted;
+        attempt
+    }
+
     /// Reports a key that a command of the current attempt uses without declaring it.
     pub(crate) fn admit_to_attempt(&mut self, owned: &SlotSet, database: u8, key: &[u8]) {
         if let Some(attempt) = &mut self.context.attempt {

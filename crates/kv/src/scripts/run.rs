@@ -158,7 +158,11 @@ pub fn run_script_with(
     let (level, is_short) = (host.level, host.level >= LEVEL_2 && !setting.is_long);
     let is_seeded = level >= LEVEL_2 || call.function.is_some();
     let seed = if is_seeded { host.state.next_seed() as u32 } else { 0 };
-    let long_limit = setting.instructions_max.unwrap_or(u64::MAX).min(LONG_INSTRUCTIONS_MAX);
+    let budget = &host.state.context.budget;
+    let long_limit =
+        if setting.may_suspend { Some(budget.left(setting)) } else { setting.instructions_max };
+    let long_limit = long_limit.unwrap_or(u64::MAX).min(LONG_INSTRUCTIONS_MAX);
+    let interrupt = budget.interrupt.clone();
     let ScriptCall { text, function, keys, args, is_read_only, .. } = call;
     let script = text.unwrap_or_default();
     let for_loading = (script.len() as u64 * LOADING_WORK_PER_BYTE).min(LOADING_WORK_MAX);
@@ -170,7 +174,8 @@ pub fn run_script_with(
     let mut runner = Runner::new(host, setting, access);
     runner.host.state.context.is_in_script = level >= LEVEL_2;
     let (mut reply, work, loading, stopped) = with_engine(|engine| {
-        let reply = engine.run(&run, &mut |command| runner.call(command, *is_read_only));
+        let reply =
+            engine.run_until(&run, interrupt, &mut |command| runner.call(command, *is_read_only));
         // The loading of a stopped script may have ended on some replicas only.
         let is_discounted = level >= LEVEL_2 && engine.stopped().is_none();
         let loading = if is_discounted { engine.spent_loading() } else { 0 };
@@ -194,6 +199,12 @@ pub fn run_script_with(
     }
     run.notes.calls.end(&reply);
     encode::value(&mut run.reply, &reply);
+    if setting.may_suspend && !is_short {
+        let budget = &mut state.context.budget;
+        budget.spent += work + loading;
+        budget.is_exhausted = stopped == Some(Limit::Instructions) && limit_error.is_none();
+        budget.error = stopped.map(|_| run.reply.clone());
+    }
     run
 }
 

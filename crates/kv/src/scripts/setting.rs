@@ -11,11 +11,12 @@
 //! | 2 | the script may ask for a channel's receivers |
 //! | 4 | the records name all subscriptions |
 //! | 8, 16 | the notes count the script's commands; the notes also show them |
+//! | 32, 64 | from level 3 on: the script may be suspended for a trial; the script is suspended |
 //!
 //! | tag | second word | third word |
 //! |---|---|---|
 //! | `U` | the SHA-1 of the permissions | the permissions; empty if the shard has cached them |
-//! | `L` | empty | a lower instruction limit for a long script, 8 bytes |
+//! | `L` | empty | a lower limit for a long script, or for its run before a trial, 8 bytes |
 //! | `G` | empty | the error for commands that add data; with the code `READONLY`, for all writes |
 //! | `C`, `S`, `P` | a channel, shard channel or pattern | its subscribers, 8 bytes |
 //! | `A` | a node-local command | the node's reply |
@@ -23,8 +24,8 @@
 use flotilla_lua::sha1;
 use flotilla_shard::LEVEL_2;
 
-use super::CallReport;
 use super::call::HOW_AT;
+use super::{CallReport, UNTRIED_INSTRUCTIONS_MAX};
 use crate::args::{Args, ArgsBuf};
 pub use crate::command::SubscriptionKind;
 use crate::parse::Glob;
@@ -34,6 +35,8 @@ const MAY_ASK: u8 = 2;
 const HAS_SUBSCRIPTIONS: u8 = 4;
 const COUNTS_CALLS: u8 = 8;
 const SHOWS_CALLS: u8 = 16;
+const MAY_SUSPEND: u8 = 32;
+const IS_SUSPENDED: u8 = 64;
 
 /// The setting of one call of a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +45,10 @@ const SHOWS_CALLS: u8 = 16;
 pub struct ScriptSetting<'a> {
     /// Whether the script runs off the event loop, under its full limit.
     pub is_long: bool,
+    /// Whether the script gets a trial at its first instruction limit, instead of an error (P34).
+    pub may_suspend: bool,
+    /// Whether the script waits for the verdict of its trial.
+    pub(crate) is_suspended: bool,
     /// Whether the script may begin anew to learn the receivers of a message. Otherwise an unknown
     /// number of receivers counts as 0.
     pub may_ask_for_receivers: bool,
@@ -100,6 +107,8 @@ impl<'a> ScriptSetting<'a> {
         let Some([_, flags, records @ ..]) = call.get(HOW_AT) else { return Self::default() };
         let mut setting = Self {
             is_long: flags & IS_LONG != 0,
+            may_suspend: flags & MAY_SUSPEND != 0,
+            is_suspended: flags & IS_SUSPENDED != 0,
             may_ask_for_receivers: flags & MAY_ASK != 0,
             report: match flags & (COUNTS_CALLS | SHOWS_CALLS) {
                 0 => CallReport::Nothing,
@@ -118,6 +127,14 @@ impl<'a> ScriptSetting<'a> {
             }
         }
         setting
+    }
+
+    /// Makes the script fail where it would be suspended. Calls that share an attempt then run
+    /// again one by one, so that a kill ends only one of them.
+    pub fn forbid_trial(&mut self) {
+        if std::mem::take(&mut self.may_suspend) {
+            self.instructions_max.get_or_insert(UNTRIED_INSTRUCTIONS_MAX);
+        }
     }
 
     fn read(&mut self, tag: &[u8], name: &'a [u8], value: &'a [u8]) {
@@ -146,6 +163,8 @@ impl<'a> ScriptSetting<'a> {
         let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
         out.push(
             flag(self.is_long, IS_LONG)
+                | flag(self.may_suspend, MAY_SUSPEND)
+                | flag(self.is_suspended, IS_SUSPENDED)
                 | flag(self.may_ask_for_receivers, MAY_ASK)
                 | flag(self.report != CallReport::Nothing, COUNTS_CALLS)
                 | flag(self.report == CallReport::Commands, SHOWS_CALLS)
@@ -204,6 +223,11 @@ pub(crate) fn is_long(call: Args<'_>) -> bool {
     matches!(call.get(HOW_AT), Some([_, flags, ..]) if flags & IS_LONG != 0)
 }
 
+/// Whether an encoded call is marked as suspended.
+pub(crate) fn is_suspended(call: Args<'_>) -> bool {
+    matches!(call.get(HOW_AT), Some([_, flags, ..]) if flags & IS_SUSPENDED != 0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,6 +239,8 @@ mod tests {
         let subscription = |(kind, _)| Subscription { kind, name: b"n*", subscribers: 7 };
         let full = ScriptSetting {
             is_long: true,
+            may_suspend: true,
+            is_suspended: true,
             may_ask_for_receivers: true,
             report: CallReport::Commands,
             instructions_max: Some(9),

@@ -244,6 +244,29 @@ impl LockQueue {
         !self.deferred.is_empty()
     }
 
+    /// The deferred places that no other place has overtaken, with their numbers.
+    pub(crate) fn deferred(&self) -> impl Iterator<Item = (u64, &Place)> {
+        let places = self.deferred.iter().filter_map(|it| Some((*it, self.place(*it)?)));
+        places.filter(|(number, place)| !self.has_lock_conflict(&place.locks, *number))
+    }
+
+    /// The place with this number.
+    pub(crate) fn place(&self, number: u64) -> Option<&Place> {
+        self.places.get(&number)
+    }
+
+    /// The index of the entry that has added the place with this number.
+    pub(crate) fn index_of(number: u64) -> u64 {
+        number / PLACES_PER_ENTRY
+    }
+
+    /// Defers all places that have become runnable.
+    pub(crate) fn defer_runnable(&mut self) {
+        while let Some(number) = self.next_runnable() {
+            self.deferred.insert(number);
+        }
+    }
+
     /// Wakes the deferred places at the start of an entry; returns whether there were any.
     pub(crate) fn begin_entry(&mut self) -> bool {
         let is_waited_for = self.has_deferred();

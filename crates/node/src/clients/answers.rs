@@ -36,6 +36,12 @@ impl Clients {
             }
             let node = match self.requests.poll(cx, shards, shard, now) {
                 Due::Nothing => continue,
+                Due::Busy => {
+                    let threshold = self.stats.timing.slow_script_micros;
+                    let failures = self.requests.fail_behind_script(shard, threshold, now.time);
+                    self.fail_all(cx, shards, shard, failures);
+                    continue;
+                }
                 Due::Reconnect(link) => return Some(link),
                 Due::Send(node) => node,
             };
@@ -60,8 +66,13 @@ impl Clients {
     ) -> Result<(), LinkError> {
         self.connections.release_throttled();
         for reply in Replies::new(body) {
-            let (shard, answer, bytes) = to_answer(reply?);
-            self.on_answer(cx, shards, shard, &answer, bytes, now);
+            let reply = reply?;
+            match to_answer(reply) {
+                Some((shard, answer, bytes)) => {
+                    self.on_answer(cx, shards, shard, &answer, bytes, now)
+                }
+                None => self.on_long_work(cx, shards, reply, now.time),
+            }
         }
         Ok(())
     }
@@ -223,7 +234,7 @@ impl Clients {
     /// Delivers a reply to the request's client, and completes the request in `shard` if given.
     /// Returns whether the slow log needs the request's arguments.
     #[inline(always)]
-    fn answer_client(
+    pub(super) fn answer_client(
         &mut self,
         shard: Option<ShardId>,
         to: ReplyTo,

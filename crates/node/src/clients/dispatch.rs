@@ -22,10 +22,10 @@
 //! | blocked on a key | on arrival, and when the user changes | before it blocks |
 
 use flotilla_kv::args::Args;
-use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Role, Route, Spec};
+use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Role, Route, ScriptVerb, Spec};
 use flotilla_kv::following::READ_ONLY;
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::{LEVEL_2, LEVEL_3, slot_of};
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Connection, OpenRequests, Start, Wait};
@@ -218,6 +218,11 @@ impl Clients {
                 self.reply_locally(conn, &reply)
             }
             Route::Replica(verb) => self.start_for_replica(cx, conn, verb),
+            Route::Local(Local::Script(verb))
+                if verb != ScriptVerb::Exists && cx.level >= LEVEL_3 =>
+            {
+                self.start_kill(cx, conn, spec)
+            }
             Route::Local(_) | Route::Exec => {
                 self.execute_local(cx, shards, cluster, conn, spec, now)
             }

@@ -19,6 +19,7 @@ mod invalidations;
 mod lifecycle;
 mod local;
 mod local_commands;
+mod long_work;
 mod moves;
 mod multi;
 mod node_view;
@@ -58,7 +59,8 @@ use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::PubSub;
 use crate::clients::redis_replicas::RedisReplicas;
 use crate::clients::requests::Requests;
-use crate::clients::scripts::Scripts;
+use crate::clients::requests::busy::BusyMeter;
+use crate::clients::scripts::{Kills, Scripts};
 use crate::clients::sentinel::Sentinel;
 use crate::clients::settings::Settings;
 use crate::clients::sharding::ShardingState;
@@ -82,6 +84,8 @@ pub(crate) struct Clients {
     sentinel: Sentinel,
     redis_replicas: RedisReplicas,
     scripts: Scripts,
+    kills: Kills,
+    busy_meter: BusyMeter,
     sharding: ShardingState,
     acl: Acl,
     documents: DocumentState,
@@ -104,6 +108,8 @@ impl Clients {
             sentinel: Sentinel::default(),
             redis_replicas: RedisReplicas::new(),
             scripts: Scripts::default(),
+            kills: Kills::default(),
+            busy_meter: BusyMeter::default(),
             sharding: ShardingState::default(),
             acl,
             documents: DocumentState::new(cx),

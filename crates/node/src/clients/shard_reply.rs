@@ -43,11 +43,17 @@ pub(crate) enum ReplyKind {
     Error,
 }
 
+/// The beginning of the error for a command behind a busy script, as in Redis.
+pub(crate) const BUSY_SCRIPT: &str = "-BUSY Redis is busy running a script.";
+
 /// The first word of an error reply, if this node acts on that word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ErrorCode {
     Aborted,
+    /// Keys are locked.
     Busy,
+    /// `BUSY` for a client: a script occupies the shard.
+    BusyScript,
     ClusterDown,
     CrossSlot,
     Loading,
@@ -135,6 +141,7 @@ impl ErrorCode {
     fn of_error(error: &[u8]) -> Option<Self> {
         Some(match split_code(error).0 {
             b"-ABORTED" => Self::Aborted,
+            b"-BUSY" if error.starts_with(BUSY_SCRIPT.as_bytes()) => Self::BusyScript,
             b"-BUSY" => Self::Busy,
             b"-CLUSTERDOWN" => Self::ClusterDown,
             b"-CROSSSLOT" => Self::CrossSlot,
@@ -157,7 +164,7 @@ impl ErrorCode {
 
     /// Whether the command was not applied and will not be.
     pub(crate) fn is_refusal(self) -> bool {
-        self.is_retryable() || matches!(self, Self::Misconf | Self::Unavailable)
+        self.is_retryable() || matches!(self, Self::BusyScript | Self::Misconf | Self::Unavailable)
     }
 }
 

@@ -26,6 +26,7 @@ impl Clients {
                 self.connections.account_long_request(conn);
             }
         }
+        self.drive_long_work(cx, shards, now);
         shards.wake_blocked_clients(cx, now.time);
         if self.documents.may_deliver_messages() {
             self.pubsub.publish_key_events(cx, shards, &mut self.connections);
@@ -61,6 +62,7 @@ impl Clients {
     /// Renews the budgets after the last pass, and emits the clients' replies and messages.
     #[inline]
     pub(crate) fn end_turn(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        self.watch_long_work(cx, shards);
         self.connections.end_passes();
         self.connections.release_idle_buffers(now);
         self.pubsub.publish_committed(cx, &mut self.connections);
@@ -110,6 +112,8 @@ impl Clients {
             .min(self.coordinator.next_second_phase_at())
             .min(self.coordinator.next_expiry_at(cx))
             .min(self.coordinator.next_recovery_at(shards))
+            .min(self.busy_meter.deadline())
+            .min(self.kills.deadline(cx))
             .min(self.blocked.deadline())
             .min(self.pubsub.deadline(cx, self.documents.may_deliver_messages()))
             .min(self.connections.deadline())

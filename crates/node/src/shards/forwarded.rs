@@ -67,6 +67,7 @@ impl Shards {
                 Request::ConfirmingTerm { shard, confirming_term } => {
                     confirming = Some((shard, confirming_term));
                 }
+                Request::Kill(kill) => cx.notifications.kills.push((sender, kill)),
                 Request::Writes { shard, chunk } => self.on_writes(cx, shard, chunk, sender)?,
                 Request::Read {
                     shard,

@@ -6,7 +6,7 @@
 //!
 //! Invariant: nothing is applied between the checks of a read and the job that serves the read.
 
-use flotilla_kv::machine::Answers;
+use flotilla_kv::machine::{Answers, Verdict};
 use flotilla_kv::{AwaitedKey, Machine, SlotSet};
 use flotilla_raft::Entry;
 use flotilla_shard::ShardId;
@@ -14,8 +14,12 @@ use flotilla_shard::ShardId;
 use crate::context::Context;
 use crate::event::Now;
 use crate::shards::Shards;
+use crate::shards::disk_full::Shortage;
 use crate::shards::leader::reads::HeavyReads;
-use crate::shards::replica::{Applied, Replica, State, apply_entry};
+use crate::shards::leader::trial::TrialRun;
+use crate::shards::replica::{Applied, Halt, Replica, State, apply_entry};
+
+const HAS_RUN: &str = "the driver runs a job before it returns the job";
 
 /// A table with the work to be done on it.
 #[derive(Debug)]
@@ -31,6 +35,7 @@ pub(crate) struct TableJob {
 enum Task {
     Apply { entry: Entry, answers: Answers, applied: Option<Applied> },
     Read(HeavyReads),
+    Trial(TrialRun, Option<Result<Verdict, String>>),
 }
 
 /// The stand-in for a table that is away.
@@ -71,14 +76,19 @@ pub(crate) enum TableChange {
 }
 
 impl TableJob {
-    /// Applies the entry, or executes the reads.
+    /// Applies the entry, executes the reads, or tries the script.
     pub(crate) fn run(&mut self) {
         match &mut self.task {
             Task::Apply { entry, answers, applied } => {
                 *applied = Some(apply_entry(&mut self.machine, entry, |_| true, answers));
             }
             Task::Read(reads) => reads.execute(&self.machine),
+            Task::Trial(trial, result) => *result = Some(trial.execute(&mut self.machine)),
         }
+    }
+
+    pub(crate) fn is_trial(&self) -> bool {
+        matches!(self.task, Task::Trial(..))
     }
 }
 
@@ -121,13 +131,22 @@ impl Shards {
         }
         match task {
             Task::Apply { entry, answers, applied } => {
-                let applied = applied.expect("the driver runs a job before it returns the job");
+                let applied = applied.expect(HAS_RUN);
                 let replies = &mut self.replies;
                 let done = replica.finish_heavy_entry(cx, &entry, (applied, &answers), replies);
                 let mut effects = self.effect_pool.pop().unwrap_or_default();
                 self.on_applied(cx, shard, done.map(|()| Some(entry.index)), &mut effects, now);
                 self.execute_effects(cx, shard, effects, now);
             }
+            Task::Trial(_, result) => match (result.expect(HAS_RUN), &mut replica.lead) {
+                (Ok(verdict), Some(lead)) => lead.trials.on_tried(verdict),
+                (Ok(_), None) => {}
+                (Err(reason), _) => {
+                    replica.state = State::Halted;
+                    let halt = Halt { index: replica.applied, reason };
+                    self.on_applied(cx, shard, Err(halt), &mut Vec::new(), now);
+                }
+            },
             Task::Read(reads) => {
                 if let Some(lead) = &mut replica.lead {
                     lead.answer_heavy_reads(shard, reads, &mut self.replies);
@@ -138,9 +157,23 @@ impl Shards {
 }
 
 impl Replica {
-    /// Whether the table is here, and a heavy read or entry waits for a job.
+    /// Whether the table is here, and a heavy read, a heavy entry or a trial waits for a job.
     pub(crate) fn needs_job(&self) -> bool {
-        (self.heavy_entry.is_some() || self.has_heavy_reads()) && self.machine().is_some()
+        let has_trial = self.lead.as_ref().is_some_and(|lead| lead.trials.needs_job());
+        (self.heavy_entry.is_some() || self.has_heavy_reads() || has_trial)
+            && self.machine().is_some()
+    }
+
+    /// Whether the replica leads, and has a job or deferred scripts. On a full disk, deferred
+    /// scripts get no entry.
+    #[inline]
+    pub(crate) fn is_busy(&self) -> bool {
+        let Some(lead) = &self.lead else { return false };
+        let has_deferred = |it: &Machine| it.has_deferred() && lead.shortage == Shortage::None;
+        self.is_offloaded()
+            || self.needs_job()
+            || lead.trials.holds_entries()
+            || self.machine().is_some_and(has_deferred)
     }
 
     /// The number of the job that has the table, if one has.
@@ -176,7 +209,9 @@ impl Replica {
         let task = reads.map(Task::Read).or_else(|| {
             let entry = self.heavy_entry.take()?;
             Some(Task::Apply { entry, answers: Answers::default(), applied: None })
-        })?;
+        });
+        let task =
+            task.or_else(|| Some(Task::Trial(self.lead.as_mut()?.trials.take_run()?, None)))?;
         let away = Offloaded { job: number, figures: self.table_figures(), deferred: Vec::new() };
         let State::Serving(mut machine) =
             std::mem::replace(&mut self.state, State::Offloaded(away))

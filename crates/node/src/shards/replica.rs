@@ -16,10 +16,11 @@ use flotilla_shard::{Membership, NodeId, ShardId};
 
 use crate::event::SnapshotChunk;
 use crate::shards::leader::LeaderState;
+use crate::shards::leader::trial::Trials;
 use crate::shards::offload::{Offloaded, TableChange};
 use crate::shards::repair::Backoff;
 
-pub(crate) use apply::{Applied, Halt, apply_entry, payload_of};
+pub(crate) use apply::{Applied, Halt, apply_entry, panic_text, payload_of};
 
 /// One replica of the shard and its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -362,6 +363,7 @@ impl Replica {
         // A leader may receive the state that it lost, including the first entry of its term.
         if let Some(lead) = &mut self.lead {
             lead.open |= meta.term >= lead.term;
+            lead.trials = Trials::after(meta.index);
         }
         self.applied = meta.index;
         (self.transaction_at, self.cut) = (Index(meta.index.0.saturating_sub(1)), None);

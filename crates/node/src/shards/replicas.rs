@@ -48,6 +48,8 @@ pub(crate) struct Summary {
     pub(crate) has_backlog: bool,
     /// Whether a heavy entry or read waits for a job.
     pub(crate) needs_job: bool,
+    /// The leader has long work: a job, or scripts that wait for further entries.
+    pub(crate) is_busy: bool,
     /// The replica is restoring its state from disk.
     pub(crate) is_loading: bool,
     /// The table is missing or incomplete.
@@ -89,6 +91,7 @@ impl Summary {
         log_bytes: 0,
         has_backlog: false,
         needs_job: false,
+        is_busy: false,
         is_loading: false,
         is_partial: false,
         has_work: false,
@@ -116,6 +119,7 @@ impl Summary {
             log_bytes: replica.raft.log_bytes(),
             has_backlog: replica.has_backlog(),
             needs_job: replica.needs_job(),
+            is_busy: replica.is_busy(),
             is_loading,
             is_partial: !replica.has_table() || is_loading,
             has_garbage: replica.has_garbage(),
@@ -148,6 +152,7 @@ impl Summary {
             log_bytes: self.log_bytes + other.log_bytes,
             has_backlog: self.has_backlog | other.has_backlog,
             needs_job: self.needs_job | other.needs_job,
+            is_busy: self.is_busy | other.is_busy,
             is_loading: self.is_loading | other.is_loading,
             is_partial: self.is_partial | other.is_partial,
             has_work: self.has_work | other.has_work,

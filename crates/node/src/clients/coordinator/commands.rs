@@ -131,7 +131,7 @@ impl Commands {
 
     /// Whether enough time is left to learn whether the primary commits.
     pub(super) fn has_time_to_commit(&self, cx: &Context) -> bool {
-        self.deadline.since(cx.last_now.time) >= cx.deadline_slack()
+        self.deadline.max(cx.timeouts_from).since(cx.last_now.time) >= cx.deadline_slack()
     }
 }
 

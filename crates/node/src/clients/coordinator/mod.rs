@@ -37,7 +37,7 @@ mod tests;
 mod transaction;
 mod transfer;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::command::Merge;
 use flotilla_kv::scripts::{Message, ScriptNotes};
@@ -53,6 +53,7 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::id_map::IdMap;
 use crate::shards::Shards;
+use crate::shards::leader::trial::KillSwitch;
 
 use borrow::Computation;
 pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS, TOO_MUCH};
@@ -82,8 +83,10 @@ pub(crate) struct Coordinator {
     sizes: Sizes,
     /// Commands that wait for borrowed values.
     computations: IdMap<u64, Computation>,
-    /// The numbers of the computations that are in jobs.
-    offloaded: BTreeSet<u64>,
+    /// The numbers of the computations that are in jobs, each with the switch for its scripts.
+    offloaded: BTreeMap<u64, Option<KillSwitch>>,
+    /// No transaction counts as too old before this time, since a coordinator computes.
+    locks_kept_until: Time,
     /// The jobs that the driver has not taken yet.
     jobs: VecDeque<ComputationJob>,
     shared_reads: SharedReads,
@@ -219,11 +222,17 @@ impl Coordinator {
     pub(crate) fn lowest(&self) -> Option<u64> {
         let transaction = self.transactions.keys().next();
         let (call, computation) = (self.calls.keys().next(), self.computations.keys().next());
-        [transaction, call, computation, self.offloaded.first(), self.switch_number().as_ref()]
-            .into_iter()
-            .flatten()
-            .min()
-            .copied()
+        [
+            transaction,
+            call,
+            computation,
+            self.offloaded.keys().next(),
+            self.switch_number().as_ref(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+        .copied()
     }
 
     /// Whether no transaction, computation or second phase is in progress.
@@ -240,7 +249,7 @@ impl Coordinator {
         self.transactions.contains_key(&number)
             || self.calls.contains_key(&number)
             || self.computations.contains_key(&number)
-            || self.offloaded.contains(&number)
+            || self.offloaded.contains_key(&number)
             || self.switch_number() == Some(number)
             || self.second_phases.contains_key(&number)
     }

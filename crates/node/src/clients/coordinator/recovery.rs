@@ -69,6 +69,11 @@ impl Coordinator {
         }
     }
 
+    /// Spares the locks of live coordinators until this time.
+    pub(crate) fn keep_locks_until(&mut self, until: Time) {
+        self.locks_kept_until = until;
+    }
+
     /// Records the transactions that have entered a lock queue, and forgets those that have left.
     fn note_queued(&mut self, shards: &mut Shards, now: Time) {
         let before = std::mem::take(&mut self.queued_at);
@@ -97,7 +102,8 @@ impl Coordinator {
                 let holds_locks = matches!(open.role, TransactionRole::Prepared(_));
                 let queued_at = self.queued_at.get(&(shard, open.id));
                 let age_ms = queued_at.map_or(0, |at| now.time.since(*at) / 1_000).max(age_ms);
-                let (is_old, is_stuck) = (age_ms >= age_ms_max, is_full && holds_locks);
+                let is_old = age_ms >= age_ms_max && now.time >= self.locks_kept_until;
+                let is_stuck = is_full && holds_locks;
                 let is_orphan = if leads {
                     is_old || is_silent || is_stuck || self.is_gone(cx, open.id)
                 } else {

@@ -131,7 +131,9 @@ impl Coordinator {
             self.retry(io, number);
         }
         for waiting in self.waiting.values_mut() {
-            while let Some(commands) = waiting.pop_front_if(|it| it.deadline <= now) {
+            while let Some(commands) =
+                waiting.pop_front_if(|it| it.deadline.max(io.cx.timeouts_from) <= now)
+            {
                 let error = errors::not_locked(io.cx, commands.requests[0].shard);
                 io.fail(commands, error);
             }
@@ -143,7 +145,7 @@ impl Coordinator {
         let firsts = self.waiting.values().filter_map(VecDeque::front);
         let joint = self.transactions.values().map(|it| it.separates_at(cx));
         firsts
-            .map(|commands| commands.deadline)
+            .map(|commands| commands.deadline.max(cx.timeouts_from))
             .chain(joint)
             .fold(self.members_due_at(cx), Time::min)
     }

@@ -157,9 +157,12 @@ fn with_errors(
     failed.into_iter().map(|request| Failure { error: error(&request), request }).collect()
 }
 
-/// Converts a peer's reply into a local replica's `Answer` and the bytes of the reply.
-pub(crate) fn to_answer(reply: Reply<'_>) -> (ShardId, Answer, &[u8]) {
-    match reply {
+/// Converts a peer's reply into a local replica's `Answer` and the bytes of the reply; `None` if
+/// the reply answers no request of a queue.
+#[inline]
+pub(crate) fn to_answer(reply: Reply<'_>) -> Option<(ShardId, Answer, &[u8])> {
+    Some(match reply {
+        Reply::Busy(_) | Reply::Killed(..) => return None,
         Reply::Written { shard, seq, epoch, outcome } => match outcome {
             WriteOutcome::Reply(bytes) => {
                 (shard, Answer::Written { epoch, seq, reply: 0..bytes.len() }, bytes)
@@ -179,5 +182,5 @@ pub(crate) fn to_answer(reply: Reply<'_>) -> (ShardId, Answer, &[u8]) {
         Reply::Refused { shard, epoch, from_seq, reason, .. } => {
             (shard, Answer::Refused { epoch, from_seq, reason }, &[])
         }
-    }
+    })
 }

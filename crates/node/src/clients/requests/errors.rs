@@ -5,7 +5,9 @@
 
 use flotilla_shard::ShardId;
 
+use crate::clients::shard_reply::BUSY_SCRIPT;
 use crate::context::Context;
+use crate::shards::leader::trial::kill_command;
 
 /// The error of a node that is leaving the cluster.
 pub(crate) const LEAVING: &[u8] =
@@ -34,6 +36,12 @@ pub(crate) const PARTLY_APPLIED: &[u8] = b"-UNCERTAIN only a part of the command
 /// The error for a request to a leader that loads its data.
 pub(super) fn loading(shard: ShardId) -> String {
     format!("-LOADING shard {shard} is loading its data; the command was not applied\r\n")
+}
+
+/// The error for a command behind a busy script or function.
+pub(crate) fn busy(is_function: bool) -> String {
+    let command = kill_command(is_function);
+    format!("{BUSY_SCRIPT} You can only call {command} or wait; the command was not applied\r\n")
 }
 
 /// The error for a write to a leader whose disk is full.

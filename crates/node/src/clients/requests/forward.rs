@@ -15,6 +15,8 @@ use crate::transport::codec::{Request, RequestEncoder};
 /// The work that a queue needs now.
 pub(crate) enum Due {
     Nothing,
+    /// The leader tries a script, and takes no requests.
+    Busy,
     /// The queue has unsent requests for the leader on this node.
     Send(NodeId),
     /// The leader's node has long been silent on this link, so more requests would be lost too.
@@ -46,6 +48,9 @@ impl Requests {
     #[inline]
     pub(crate) fn poll(&mut self, cx: &Context, shards: &Shards, shard: ShardId, now: Now) -> Due {
         let Some(queue) = self.queues.get_mut(shard) else { return Due::Nothing };
+        if queue.script(now.time).is_some() {
+            return Due::Busy;
+        }
         let node = queue.target().map(|(_, node)| node);
         if !queue.is_resend_due(now.time) {
             return node.filter(|_| queue.has_unsent()).map_or(Due::Nothing, Due::Send);

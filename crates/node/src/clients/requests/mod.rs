@@ -4,6 +4,7 @@
 //! Every request ends exactly once, with the shard's reply or with an error of this node. The
 //! request's [`ReplyTo`] names the owner of that reply.
 
+pub(crate) mod busy;
 pub(crate) mod commands;
 mod completion;
 pub(crate) mod errors;

@@ -11,6 +11,7 @@
 //! successor that the write is joined to. Completed writes remain in `writes` only within `gap`,
 //! which lies among the sent writes and behind the first.
 
+mod busy_script;
 mod completion;
 mod follower_reads;
 mod pending;
@@ -25,6 +26,7 @@ use flotilla_kv::execute::padding;
 use flotilla_raft::Time;
 use flotilla_shard::NodeId;
 
+use self::busy_script::BusyScript;
 use self::follower_reads::FollowerReads;
 use self::read_table::ReadTable;
 use crate::clients::connection::{OpenRequests, RequestKind};
@@ -77,6 +79,8 @@ pub(crate) struct RequestQueue {
     progress_at: Time,
     /// The job that has the local replica's table, and when the queue first saw that job.
     job: Option<(u64, Time)>,
+    /// The script of the target's last report.
+    script: Option<BusyScript>,
     /// No request times out before this time.
     timeouts_from: Time,
     /// The current resend timeout, microseconds.
@@ -123,6 +127,7 @@ impl RequestQueue {
             last_urgent: 0,
             progress_at: Time(0),
             job: None,
+            script: None,
             timeouts_from: Time(0),
             resend_micros: RESEND_MICROS,
             writes: VecDeque::new(),
@@ -258,6 +263,7 @@ impl RequestQueue {
         if target != self.target {
             self.target = target;
             self.restart(now);
+            self.script = None;
             self.resend_micros = RESEND_MICROS;
             self.not_before = now;
             self.disk_full_until = Time(0);
@@ -291,7 +297,7 @@ impl RequestQueue {
             }
         }
         self.begin_epoch(now);
-        self.not_before = now + pause;
+        self.not_before = self.script(now).map_or(now + pause, |script| script.until);
         true
     }
 

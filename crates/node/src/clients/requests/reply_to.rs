@@ -120,6 +120,17 @@ impl ReplyTo {
         number as u8 & 0x7f
     }
 
+    /// Whether the request may fail with `BUSY`. Blocked clients and the node's own work wait.
+    pub(super) fn may_get_busy(self) -> bool {
+        use CoordinatorRequest::{Decision, Ignored, Recovery, Transfer};
+        match self {
+            Self::Coordinator { request, .. } => {
+                !matches!(request, Decision | Ignored | Recovery | Transfer)
+            }
+            _ => self.conn() != ConnId::NOBODY,
+        }
+    }
+
     /// The client's connection, or `ConnId::NOBODY` for this node's own requests.
     #[inline]
     pub(crate) fn conn(self) -> ConnId {

@@ -5,11 +5,11 @@ use flotilla_access::User;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::following::READ_ONLY;
 use flotilla_kv::scripts::{
-    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, ScriptCall, ScriptSetting, Subscription,
-    SubscriptionKind, receivers_question,
+    CallReport, INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX, ScriptCall,
+    ScriptSetting, Subscription, SubscriptionKind, UNTRIED_INSTRUCTIONS_MAX, receivers_question,
 };
 use flotilla_lua::Flags;
-use flotilla_shard::ShardId;
+use flotilla_shard::{LEVEL_3, ShardId};
 
 use super::history::Habits;
 use crate::clients::connection::Connections;
@@ -30,7 +30,7 @@ const GUESSED_CHANNELS_MAX: usize = 16;
 const CHANNEL_BYTES_MAX: usize = 256;
 
 /// The default `busy-reply-threshold` of 5 s stands for the full instruction limit.
-const INSTRUCTIONS_PER_MICRO: u64 = LONG_INSTRUCTIONS_MAX / 5_000_000;
+const FULL_THRESHOLD_MICROS: u64 = 5_000_000;
 
 /// The state of the node that planning and encoding a call depend on.
 pub(crate) struct NodeView<'a> {
@@ -63,7 +63,7 @@ impl<'a> NodeView<'a> {
     ) -> Self {
         let report =
             if connections.has_monitors() { CallReport::Commands } else { CallReport::Counts };
-        let instructions_max = instruction_limit(stats.timing.slow_script_micros);
+        let instructions_max = instruction_limit(cx, stats.timing.slow_script_micros);
         Self { cx, shards, pubsub, report, samples: &stats.samples, instructions_max }
     }
 
@@ -137,6 +137,7 @@ impl<'a> CallEnvironment<'a> {
     ) -> ScriptSetting<'b> {
         let mut setting = ScriptSetting::default();
         setting.report = self.report;
+        setting.may_suspend = self.view.cx.level >= LEVEL_3;
         setting.instructions_max = self.view.instructions_max;
         setting.permissions = user.permissions_of_scripts();
         setting.growth_error = self.growth_error.as_deref();
@@ -147,9 +148,20 @@ impl<'a> CallEnvironment<'a> {
     }
 }
 
-/// The instruction limit for a `busy-reply-threshold`, if that is lower than the full limit. No
-/// client can kill a script, so the script stops itself where Redis would long have allowed that.
-fn instruction_limit(threshold_micros: u64) -> Option<u64> {
-    let instructions = threshold_micros.saturating_mul(INSTRUCTIONS_PER_MICRO);
-    (1..LONG_INSTRUCTIONS_MAX).contains(&instructions).then(|| instructions.max(INSTRUCTIONS_MAX))
+/// The instruction limit for a `busy-reply-threshold`, if that is lower than the full limit. From
+/// level 3 on, the script's trial begins there. Before, no client can kill a script, so the script
+/// stops itself where Redis would long have allowed that.
+fn instruction_limit(cx: &Context, threshold_micros: u64) -> Option<u64> {
+    let (least, full) = if cx.level >= LEVEL_3 {
+        (SHORT_INSTRUCTIONS_MAX, UNTRIED_INSTRUCTIONS_MAX)
+    } else {
+        (INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX)
+    };
+    let instructions = threshold_micros.saturating_mul(full / FULL_THRESHOLD_MICROS);
+    let mut limit = if instructions == 0 { full } else { instructions };
+    if cx.level >= LEVEL_3 {
+        // A node with a lower limit for trials begins them sooner.
+        limit = limit.min(cx.options.max_script_instructions / (LONG_INSTRUCTIONS_MAX / full));
+    }
+    (limit < full).then_some(limit.max(least))
 }

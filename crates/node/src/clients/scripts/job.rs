@@ -346,6 +346,9 @@ impl Encoder<'_> {
         let mut setting = environment.setting(self.user, &job.node_replies);
         setting.may_ask_for_receivers =
             !job.is_pipelined() && job.restarts < RESTARTS_FOR_RECEIVERS;
+        if job.is_batch() {
+            setting.forbid_trial();
+        }
         if !self.sends_text(Named { sha1: call.sha1, text: call.text }) {
             call.text = None;
         }

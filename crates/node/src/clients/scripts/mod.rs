@@ -29,6 +29,7 @@ mod environment;
 mod history;
 mod job;
 mod key_names;
+mod kills;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,7 @@ pub(crate) use environment::NodeView;
 use history::History;
 use job::Restart;
 pub(crate) use job::{Finished, Job};
+pub(crate) use kills::Kills;
 pub(crate) use plan::{Pipelining, ScriptCommands, TransactionScripts};
 
 /// A node's scripts, and the calls that are under way in the shards.
@@ -228,7 +230,7 @@ impl Scripts {
     /// Returns the reply to a node-local subcommand of `SCRIPT` or `FUNCTION`.
     pub(crate) fn answer(&mut self, shards: &Shards, verb: ScriptVerb, args: Args<'_>) -> Vec<u8> {
         match verb {
-            ScriptVerb::Kill => b"-NOTBUSY No scripts in execution right now.\r\n".to_vec(),
+            ScriptVerb::Kill | ScriptVerb::KillFunction => kills::NOT_BUSY.to_vec(),
             ScriptVerb::Exists => {
                 self.refresh(shards);
                 self.catalog.exist(documents(shards), &args.iter().skip(2).collect::<Vec<_>>())

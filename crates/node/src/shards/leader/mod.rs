@@ -15,6 +15,7 @@ pub(crate) mod preferred;
 pub(crate) mod reads;
 pub(crate) mod reservations;
 pub(crate) mod trackers;
+pub(crate) mod trial;
 pub(crate) mod wakeups;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -35,6 +36,7 @@ use crate::shards::leader::group_commit::InFlight;
 use crate::shards::leader::hot_keys::HotKeys;
 use crate::shards::leader::locked_reads::LockedReads;
 use crate::shards::leader::trackers::Trackers;
+use crate::shards::leader::trial::Trials;
 use crate::shards::leader::wakeups::WakeupRegistry;
 use crate::shards::replies::{Answer, Replies};
 use crate::transport::codec::RefusalReason;
@@ -100,6 +102,7 @@ pub(crate) struct LeaderState {
     /// The nodes whose clients cache values of this shard.
     pub(crate) trackers: Trackers,
     pub(crate) eviction: Eviction,
+    pub(crate) trials: Trials,
     /// The followers that have got a read index above their applied index.
     pub(crate) lagging_readers: Vec<ReplicaId>,
     hot_keys: HotKeys,
@@ -138,6 +141,7 @@ impl LeaderState {
             wakeups: WakeupRegistry::default(),
             trackers: Trackers::default(),
             eviction: Eviction::default(),
+            trials: Trials::default(),
             lagging_readers: Vec::new(),
             hot_keys: HotKeys::default(),
             access_times: AccessTimes::default(),
@@ -190,6 +194,10 @@ impl LeaderState {
     /// Rejects the queued requests and their epochs, because the shard is loading its data. None of
     /// these requests was proposed.
     pub(crate) fn refuse_waiting(&mut self, shard: ShardId, replies: &mut Replies) {
+        self.refuse_queued(shard, RefusalReason::Loading, replies);
+    }
+
+    fn refuse_queued(&mut self, shard: ShardId, reason: RefusalReason, replies: &mut Replies) {
         let set_aside = self.take_set_aside_reads();
         if self.staged.is_empty()
             && self.pending_reads.is_empty()
@@ -200,7 +208,6 @@ impl LeaderState {
         }
         self.gate.refuse_all();
         let mut refuse = |origin, epoch, from_seq| {
-            let reason = RefusalReason::Loading;
             replies.push(shard, origin, Answer::Refused { epoch, from_seq, reason });
         };
         for staged in self.staged.drain(..) {
@@ -227,6 +234,7 @@ impl LeaderState {
     fn is_held(&self) -> bool {
         self.blocked
             || self.is_delayed
+            || self.trials.holds_entries()
             || self.eviction.holds_writes
             || self.wakeups.reservations.holds_writes()
     }
@@ -319,7 +327,7 @@ impl LeaderState {
     pub(crate) fn wants_clock_entry(&self) -> bool {
         let waits = (self.wants_entry && self.shortage == Shortage::None)
             || self.ready.iter().any(|group| group.index == PENDING_CLOCK_ENTRY);
-        waits && !self.blocked
+        waits && !self.blocked && !self.trials.holds_entries()
     }
 
     /// Whether the leader has work to do now, apart from proposing staged batches.

@@ -10,6 +10,7 @@ use flotilla_shard::ShardId;
 
 use super::{Replica, State};
 use crate::context::Context;
+use crate::shards::leader::trial::Trials;
 use crate::shards::replies::{Answer, Replies};
 
 /// The fixed cost of applying an entry, in bytes of payload.
@@ -142,7 +143,14 @@ impl Replica {
             return Err(Halt { index: entry.index, reason });
         }
         if let Some(lead) = &mut self.lead {
-            lead.open |= entry.kind == EntryKind::Empty && lead.term == entry.term;
+            if !lead.open && entry.kind == EntryKind::Empty && lead.term == entry.term {
+                (lead.open, lead.trials) = (true, Trials::after(entry.index));
+            }
+            if let State::Serving(machine) = &self.state
+                && lead.open
+            {
+                lead.trials.on_applied(machine);
+            }
             self.expired += applied.expired;
             self.evicted += applied.evicted;
         }
@@ -230,7 +238,7 @@ fn queue_replies(
     }
 }
 
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     panic
         .downcast_ref::<String>()
         .cloned()

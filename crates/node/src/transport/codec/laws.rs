@@ -304,6 +304,6 @@ fn parse_request(request: &Request<'_>) {
                 assert!(args.iter().map(<[u8]>::len).sum::<usize>() <= command.len());
             }
         }
-        Request::ConfirmingTerm { .. } => {}
+        Request::ConfirmingTerm { .. } | Request::Kill(_) => {}
     }
 }

@@ -69,8 +69,11 @@ pub(crate) use map_update::MapUpdate;
 pub(crate) use messages::{ChannelItem, ChannelItems, ChannelUpdate, Topic, put_channel};
 pub(crate) use packet::{Announcement, Capacities, Capacity, Packet, PacketKind};
 pub(crate) use raft_codec::{RaftEncoder, RaftPacket, begin_raft, decode_raft, length_of};
-pub(crate) use replies::{ReadOutcome, RefusalReason, Replies, Reply, ReplyEncoder, WriteOutcome};
-pub(crate) use requests::{ConfirmingTerm, Request, RequestEncoder, Requests};
+pub(crate) use replies::{
+    Activity, BusyReport, KillOutcome, ReadOutcome, RefusalReason, Replies, Reply, ReplyEncoder,
+    WriteOutcome,
+};
+pub(crate) use requests::{ConfirmingTerm, Kill, Request, RequestEncoder, Requests};
 pub(crate) use snapshot::{ChunkView, Snapshot, SnapshotOutcome, SnapshotReply};
 pub(crate) use tracking::{TrackingItem, TrackingItems, TrackingMessage, put_tracking};
 pub(crate) use wakeups::{BlockedId, WakeupItem, WakeupItems, WakeupMessage, put_wakeup};

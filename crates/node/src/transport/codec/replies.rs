@@ -10,6 +10,8 @@
 //! | 4 | read | shard, epoch, read id: numbers, reply: bytes |
 //! | 5 | not read | shard, epoch, read id: numbers |
 //! | 6 | refused | shard, epoch, from seq: numbers, reason: u8, leader: number or 0, term: number |
+//! | 7 | busy, from level 3 on | shard, term, milliseconds: numbers, activity: u8 |
+//! | 8 | killed, from level 3 on | 0, 0, the number of the request: numbers, outcome: u8 |
 
 use flotilla_raft::Term;
 use flotilla_shard::{NodeId, ShardId};
@@ -23,6 +25,8 @@ const FENCED: u8 = 3;
 const READ: u8 = 4;
 const NOT_READ: u8 = 5;
 const REFUSED: u8 = 6;
+const BUSY: u8 = 7;
+const KILLED: u8 = 8;
 
 /// One answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +69,57 @@ pub(crate) enum Reply<'a> {
         /// The term of that leader.
         term: Term,
     },
+    /// The sender is alive, and its answers will be late.
+    Busy(BusyReport),
+    /// The answer to the kill with this number.
+    Killed(u64, KillOutcome),
+}
+
+/// A node's report of long work (P34).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BusyReport {
+    /// The shard that the sender leads, and its term; both are 0 for a computation.
+    pub(crate) shard: ShardId,
+    pub(crate) term: Term,
+    pub(crate) activity: Activity,
+    /// The time for which a script or function has run.
+    pub(crate) elapsed_ms: u64,
+}
+
+/// The kind of long work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Activity {
+    /// The leader executes commands that will end, and queues further ones.
+    Commands,
+    /// The leader tries a script, and refuses all requests.
+    Script,
+    /// The same for a function.
+    Function,
+    /// A coordinator runs a script on borrowed values, and needs its locks.
+    Computation,
+}
+
+/// The result of a kill. Of several results, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KillOutcome {
+    NotBusy,
+    /// The script has ended on the leader, and the replicas repeat it.
+    TooLate,
+    /// `SCRIPT KILL` has met a function, or `FUNCTION KILL` a script.
+    OtherKind,
+    /// The script will never have an effect.
+    Killed,
+}
+
+impl Activity {
+    /// All activities, by their bytes.
+    pub(super) const ALL: [Self; 4] =
+        [Self::Commands, Self::Script, Self::Function, Self::Computation];
+}
+
+impl KillOutcome {
+    /// All outcomes, by their bytes.
+    pub(super) const ALL: [Self; 4] = [Self::NotBusy, Self::TooLate, Self::OtherKind, Self::Killed];
 }
 
 /// The outcome of an accepted write.
@@ -95,7 +150,7 @@ pub(crate) enum ReadOutcome<'a> {
 pub(crate) enum RefusalReason {
     /// The node does not lead the shard.
     NotLeader,
-    /// The leader has too much in flight; try again later.
+    /// The leader tries a script; try again later.
     Busy,
     /// The leader lacks earlier requests of the queue: begin a new epoch.
     Behind,
@@ -145,6 +200,14 @@ impl<'a> ReplyEncoder<'a> {
                 self.out.push(reason_byte(reason));
                 put_number(self.out, leader.map_or(0, |node| u64::from(node.0)));
                 put_number(self.out, term.0);
+            }
+            Reply::Busy(BusyReport { shard, term, activity, elapsed_ms }) => {
+                self.begin(BUSY, shard, term.0, elapsed_ms);
+                self.out.push(activity as u8);
+            }
+            Reply::Killed(number, outcome) => {
+                self.begin(KILLED, ShardId(0), 0, number);
+                self.out.push(outcome as u8);
             }
         }
     }
@@ -211,8 +274,24 @@ fn decode<'a>(reader: &mut Reader<'a>) -> Result<Reply<'a>, LinkError> {
             },
             term: Term(reader.number("term of a refusal")?),
         },
+        BUSY => {
+            let activity = one_of(&Activity::ALL, reader, "activity of a busy node")?;
+            Reply::Busy(BusyReport { shard, term: Term(epoch), activity, elapsed_ms: number })
+        }
+        KILLED if (shard.0, epoch) == (0, 0) => {
+            Reply::Killed(number, one_of(&KillOutcome::ALL, reader, "outcome of a kill")?)
+        }
         _ => return Err(LinkError::Value { field: "kind of reply" }),
     })
+}
+
+/// Reads a byte that is an index into `all`.
+fn one_of<T: Copy>(
+    all: &[T],
+    reader: &mut Reader<'_>,
+    field: &'static str,
+) -> Result<T, LinkError> {
+    all.get(usize::from(reader.byte(field)?)).copied().ok_or(LinkError::Value { field })
 }
 
 fn reason_byte(reason: RefusalReason) -> u8 {

@@ -8,6 +8,7 @@
 //! | 2 | read | shard, epoch, read id, slot, generation: numbers |
 //! | | | after writes: flag, joined and sender: byte, command: bytes |
 //! | 3 | confirming term | shard, replica, term: numbers |
+//! | 4 | kill, from level 3 on | 0, the number of the request: numbers, of a function: flag |
 //!
 //! Batches and commands are opaque here: only the key-value machine interprets them.
 
@@ -21,6 +22,7 @@ use super::wire::{Reader, put_bytes, put_number};
 const WRITES: u8 = 1;
 const READ: u8 = 2;
 const CONFIRMING_TERM: u8 = 3;
+const KILL: u8 = 4;
 
 /// One forwarded item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,16 @@ pub(crate) enum Request<'a> {
         /// The replica and its term.
         confirming_term: ConfirmingTerm,
     },
+    /// A request to the node itself, for all its shards.
+    Kill(Kill),
+}
+
+/// A client's `SCRIPT KILL` or `FUNCTION KILL` (P34).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Kill {
+    /// The origin's number for the request.
+    pub(crate) number: u64,
+    pub(crate) is_function: bool,
 }
 
 /// The term that a replica was in after its node had received certain reads. This term may confirm
@@ -120,6 +132,11 @@ impl<'a> RequestEncoder<'a> {
                 put_number(out, u64::from(shard.0));
                 put_number(out, confirming_term.replica.0);
                 put_number(out, confirming_term.term.0);
+            }
+            Request::Kill(Kill { number, is_function }) => {
+                out.extend([KILL, 0]);
+                put_number(out, number);
+                out.push(u8::from(is_function));
             }
         }
     }
@@ -185,6 +202,10 @@ fn decode<'a>(reader: &mut Reader<'a>) -> Result<Request<'a>, LinkError> {
             let replica = ReplicaId(reader.number("confirming replica")?);
             let term = Term(reader.number("confirming term")?);
             Ok(Request::ConfirmingTerm { shard, confirming_term: ConfirmingTerm { replica, term } })
+        }
+        KILL if shard.0 == 0 => {
+            let number = reader.number("number of a kill")?;
+            Ok(Request::Kill(Kill { number, is_function: reader.flag("target of a kill")? }))
         }
         _ => Err(LinkError::Value { field: "kind of request" }),
     }

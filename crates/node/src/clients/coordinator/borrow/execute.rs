@@ -7,6 +7,7 @@ use flotilla_kv::scripts::{
     Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, pattern_keys, run_script_with,
 };
 use flotilla_kv::{Args, KeyEvent, Scope, ShardState, Slot, SlotSet};
+use flotilla_lua::Interrupt;
 use flotilla_shard::{SLOTS, slot_of};
 
 use super::key::BorrowedKey;
@@ -24,6 +25,8 @@ pub(super) struct Setting {
     /// Scripts see times after this one.
     pub(super) after_micros: u64,
     pub(super) level: u8,
+    /// The limit of scripts that can be killed.
+    pub(super) instructions_max: u64,
     /// Whether any client wants keyspace events.
     pub(super) records_events: bool,
     /// Whether a job executes the commands. Only a job may run long scripts.
@@ -52,7 +55,12 @@ struct Executor<'a> {
 }
 
 /// Executes the commands on the values of `keys`, and stores the replies in the commands' gather.
-pub(super) fn execute(commands: &mut Commands, keys: &[BorrowedKey], setting: Setting) -> Computed {
+pub(super) fn execute(
+    commands: &mut Commands,
+    keys: &[BorrowedKey],
+    setting: Setting,
+    interrupt: Option<Interrupt>,
+) -> Computed {
     let Commands { requests, gather, scripts, .. } = commands;
     // The shards have already decided which keys expired, so none may expire here.
     let expiries = keys.iter().filter_map(|key| key.expiry()?.at_ms());
@@ -67,6 +75,9 @@ pub(super) fn execute(commands: &mut Commands, keys: &[BorrowedKey], setting: Se
         may_ask_for_receivers: scripts.restarts < RESTARTS_FOR_RECEIVERS,
         to_publish: Vec::new(),
     };
+    if let Some(interrupt) = interrupt {
+        executor.state.set_script_budget(setting.instructions_max, interrupt);
+    }
     executor.load(keys);
     gather.reset();
     for (part, request) in requests.iter().enumerate().filter(|(_, it)| !is_of_meta(it)) {

@@ -15,7 +15,8 @@ mod script_access;
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::ELEMENT_BYTES;
-use flotilla_kv::scripts::Stop;
+use flotilla_kv::scripts::{ScriptCall, Stop};
+use flotilla_lua::Interrupt;
 use flotilla_shard::{LEVEL_2, META, NodeId, ShardId};
 
 use super::first_phase::{FirstPhase, Step};
@@ -24,7 +25,10 @@ use super::{Commands, Coordinator, CoordinatorIo, Effect};
 use crate::clients::connection::RequestKind;
 use crate::clients::requests::{CoordinatorRequest, Request, ShardReply, commands, errors};
 use crate::limits::{BORROWED_BYTES_MAX, QUERIES_MAX, RESTARTS_MAX};
+use crate::log_line::{LogLine, LogTopic};
 use crate::shards::Shards;
+use crate::shards::leader::trial::{KILLED, KillSwitch};
+use crate::transport::codec::KillOutcome;
 use execute::{Computed, Setting, execute};
 use key::{BorrowedKey, keys_of};
 use method::Method;
@@ -66,6 +70,8 @@ pub(super) struct Computation {
 pub(crate) struct ComputationJob {
     computation: Computation,
     setting: Setting,
+    /// Set if the commands have scripts.
+    interrupt: Option<Interrupt>,
     computed: Computed,
 }
 
@@ -73,7 +79,12 @@ impl ComputationJob {
     /// Executes the commands.
     pub(crate) fn run(&mut self) {
         let Computation { commands, keys, .. } = &mut self.computation;
-        self.computed = execute(commands, keys, Setting { is_job: true, ..self.setting });
+        let setting = Setting { is_job: true, ..self.setting };
+        self.computed = execute(commands, keys, setting, self.interrupt.clone());
+    }
+
+    pub(crate) fn is_killable(&self) -> bool {
+        self.interrupt.is_some()
     }
 }
 
@@ -123,7 +134,7 @@ impl Computation {
             return Some(Computed { writes, ..Computed::default() });
         }
         let is_small = self.bytes / ELEMENT_BYTES <= elements_max;
-        let computed = is_small.then(|| execute(&mut self.commands, &self.keys, setting));
+        let computed = is_small.then(|| execute(&mut self.commands, &self.keys, setting, None));
         computed.filter(|it| !matches!(it.missing.stop, Some((Stop::IsLong, _))))
     }
 
@@ -232,8 +243,28 @@ impl Coordinator {
 
     /// Continues a computation whose commands a job has executed.
     pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, job: ComputationJob) {
-        self.offloaded.remove(&job.computation.attempt.number());
+        let switch = self.offloaded.remove(&job.computation.attempt.number()).flatten();
+        if switch.is_some_and(|switch| switch.interrupt.is_raised()) {
+            io.cx.log(LogLine::warning(
+                LogTopic::Client,
+                "script stopped: killed on its client's node",
+            ));
+            self.send_decision(io, &job.computation.attempt);
+            return io.fail(job.computation.commands, KILLED);
+        }
         self.write_back(io, job.computation, job.computed);
+    }
+
+    /// Kills the scripts, or the functions, that run in this node's jobs.
+    pub(crate) fn kill(&self, is_function: bool) -> KillOutcome {
+        let outcomes = self.offloaded.values().flatten().map(|switch| switch.kill(is_function));
+        outcomes.max().unwrap_or(KillOutcome::NotBusy)
+    }
+
+    /// Whether a computation is in a job.
+    #[inline]
+    pub(crate) fn is_computing(&self) -> bool {
+        !self.offloaded.is_empty()
     }
 
     /// Executes the commands at `now_ms`, here or in a job.
@@ -245,6 +276,7 @@ impl Coordinator {
             now_ms,
             after_micros: self.reserve_times(cx.me, now_ms, count),
             level: cx.level,
+            instructions_max: cx.options.max_script_instructions,
             records_events: computation.records_events,
             is_job: false,
         };
@@ -252,8 +284,12 @@ impl Coordinator {
         {
             return self.write_back(io, computation, computed);
         }
-        self.offloaded.insert(computation.attempt.number());
-        self.jobs.push_back(ComputationJob { computation, setting, computed: Computed::default() });
+        let script = computation.commands.requests.iter().find_map(|it| ScriptCall::of(it.args()));
+        let switch = script.map(|script| KillSwitch::new(script.function.is_some()));
+        let interrupt = switch.as_ref().map(|switch| switch.interrupt.clone());
+        self.offloaded.insert(computation.attempt.number(), switch);
+        let computed = Computed::default();
+        self.jobs.push_back(ComputationJob { computation, setting, interrupt, computed });
     }
 
     /// Returns a time after which `count` scripts on this node see times that no earlier one has

@@ -103,6 +103,9 @@ fn with_answers(args: Args<'_>, commands: &Commands) -> Option<ArgsBuf> {
     let (call, input) = (ScriptCall::of(args)?, &commands.scripts);
     let mut setting = ScriptSetting::of(args);
     setting.may_ask_for_receivers = input.restarts < RESTARTS_FOR_RECEIVERS;
+    if !commands.riders.is_empty() {
+        setting.forbid_trial();
+    }
     setting.answers.extend(input.answers.iter().map(|(asked, it)| (asked.as_args(), &it[..])));
     Some(call.to_args_with(&setting).with_context_of(args))
 }

@@ -123,8 +123,8 @@ fn tools_get_the_role_the_modules_and_the_keys_of_a_slot() {
 }
 
 #[test]
-fn a_lower_time_limit_stops_an_endless_script_sooner() {
-    let mut host = host();
+fn a_lower_time_limit_stops_an_endless_script_sooner_at_level_2() {
+    let mut host = Host::knowing(2);
     host.may_warn = true;
     answers(&mut host, "CONFIG SET busy-reply-threshold 10");
     answers(&mut host, "EVAL \"redis.call('set', 'k', 1) while true do end\" 1 k\nGET k");

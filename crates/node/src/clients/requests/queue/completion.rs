@@ -36,7 +36,7 @@ impl RequestQueue {
     }
 
     /// Removes the unsent log requests that were certainly not applied and match `wanted`.
-    fn take_unapplied(&mut self, wanted: impl Fn(&Write) -> bool) -> Vec<Write> {
+    pub(super) fn take_unapplied(&mut self, mut wanted: impl FnMut(&Write) -> bool) -> Vec<Write> {
         let mut taken = Vec::new();
         let mut at = self.sent;
         while let Some(write) = self.writes.get(at) {
@@ -204,9 +204,13 @@ impl RequestQueue {
             failed.extend(self.take_read(id).map(Read::failed));
         }
         if !failed.is_empty() {
-            self.held_reads.retain(|id| self.reads.get(*id).is_some());
-            self.unsent_reads.retain(|id| self.reads.get(*id).is_some());
+            self.forget_failed_reads();
         }
         failed
+    }
+
+    pub(super) fn forget_failed_reads(&mut self) {
+        self.held_reads.retain(|id| self.reads.get(*id).is_some());
+        self.unsent_reads.retain(|id| self.reads.get(*id).is_some());
     }
 }

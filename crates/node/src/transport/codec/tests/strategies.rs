@@ -10,9 +10,10 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use crate::transport::codec::{
-    Announcement, Capacities, Capacity, ChunkView, ConfirmingTerm, DiskPosition, FORMAT, Hello,
-    KnownDisk, Levels, MapUpdate, OLDEST_FORMAT, Purpose, ReadOutcome, RefusalReason, Reply,
-    Request, Snapshot, SnapshotOutcome, SnapshotReply, WriteOutcome,
+    Activity, Announcement, BusyReport, Capacities, Capacity, ChunkView, ConfirmingTerm,
+    DiskPosition, FORMAT, Hello, Kill, KillOutcome, KnownDisk, Levels, MapUpdate, OLDEST_FORMAT,
+    Purpose, ReadOutcome, RefusalReason, Reply, Request, Snapshot, SnapshotOutcome, SnapshotReply,
+    WriteOutcome,
 };
 
 /// Generates numbers of every width, small ones more often.
@@ -210,6 +211,8 @@ pub(super) fn request() -> impl Strategy<Value = Request<'static>> {
             shard,
             confirming_term: ConfirmingTerm { replica, term }
         }),
+        (number(), any::<bool>())
+            .prop_map(|(number, is_function)| Request::Kill(Kill { number, is_function })),
     ]
 }
 
@@ -239,6 +242,11 @@ pub(super) fn reply() -> impl Strategy<Value = Reply<'static>> {
             let (from_seq, reason, leader, term) = refused;
             Reply::Refused { shard, epoch, from_seq, reason, leader, term }
         }),
+        (shard(), term(), select(&Activity::ALL), number()).prop_map(|report| {
+            let (shard, term, activity, elapsed_ms) = report;
+            Reply::Busy(BusyReport { shard, term, activity, elapsed_ms })
+        }),
+        (number(), select(&KillOutcome::ALL)).prop_map(|(number, it)| Reply::Killed(number, it)),
     ]
 }
 

@@ -1,0 +1,276 @@
+//! Drives long work: the trials of scripts, their kills, and the reports to all nodes (P34).
+
+use flotilla_kv::command::{Local, Route, ScriptVerb, Spec};
+use flotilla_raft::{Term, Time};
+use flotilla_shard::{LEVEL_3, META, NodeId};
+
+use crate::clients::Clients;
+use crate::clients::connection::{RequestKind, Start, Wait};
+use crate::clients::requests::ReplyTo;
+use crate::clients::users::audit;
+use crate::context::Context;
+use crate::event::{ConnId, Now};
+use crate::shards::Shards;
+use crate::transport::codec::{Activity, BusyReport, Reply, ReplyEncoder};
+
+impl Clients {
+    /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
+    pub(super) fn start_kill(&mut self, cx: &mut Context, conn: ConnId, spec: &Spec) -> Start {
+        if self.kills.is_full() {
+            return Start::Wait(Wait::Capacity);
+        }
+        if let Some(caller) = self.connections.get_mut(conn) {
+            cx.log(audit::action(&caller.client, spec, "requested"));
+            let is_function = spec.route == Route::Local(Local::Script(ScriptVerb::KillFunction));
+            let place = caller.client.defer();
+            self.kills.send(cx, ReplyTo::Client { conn, place }, is_function);
+        }
+        Start::Done
+    }
+
+    /// Advances the trials and the kills, in each pass.
+    #[inline]
+    pub(super) fn drive_long_work(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        if shards.replicas.summary().is_busy {
+            self.advance_trials(cx, shards, now);
+        }
+        if !self.kills.is_empty() || !cx.notifications.kills.is_empty() {
+            self.advance_kills(cx, shards, now);
+        }
+    }
+
+    #[cold]
+    fn advance_trials(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        for shard in shards.replicas.shards_of(|it| it.is_busy) {
+            if shards.advance_trial(cx, shard, now)
+                && let Some(report) = shards.busy_report(shard, now.time)
+            {
+                self.broadcast(cx, shards, report);
+            }
+        }
+    }
+
+    #[cold]
+    fn advance_kills(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
+        for (origin, kill) in std::mem::take(&mut cx.notifications.kills) {
+            self.kills.receive(shards, origin, kill, self.coordinator.kill(kill.is_function));
+        }
+        let done = self.kills.carry_out(shards);
+        // The reports precede the answers, so the killer's next command gets no `BUSY`.
+        self.advance_trials(cx, shards, now);
+        for done in done {
+            let answer = Reply::Killed(done.kill.number, done.outcome);
+            if done.origin == cx.origin {
+                self.on_long_work(cx, shards, answer, now.time);
+            } else if cx.peers.is_present(done.origin)
+                && let Some(outbox) = cx.peers.outbox(NodeId(done.origin.node))
+            {
+                ReplyEncoder::new(&mut outbox.replies).push(answer);
+            }
+        }
+        for (to, reply) in self.kills.take_replies(cx) {
+            self.answer_client(None, to, RequestKind::Read, &reply);
+            self.connections.release_throttled();
+        }
+    }
+
+    /// Measures the work that a turn leaves, and sends the reports that are due.
+    #[inline]
+    pub(super) fn watch_long_work(&mut self, cx: &mut Context, shards: &Shards) {
+        let replicas = shards.replicas.summary();
+        let is_measuring = self.busy_meter.deadline() != Time::NEVER;
+        if replicas.is_busy || replicas.has_work || is_measuring || self.coordinator.is_computing()
+        {
+            self.report_long_work(cx, shards);
+        }
+    }
+
+    #[cold]
+    fn report_long_work(&mut self, cx: &mut Context, shards: &Shards) {
+        let busy = shards.replicas.shards_of(|it| it.is_busy || it.has_work);
+        let (is_computing, now) = (self.coordinator.is_computing(), cx.last_now.time);
+        let Some(due) = self.busy_meter.end_turn(cx, &busy, is_computing) else { return };
+        let activity = Activity::Computation;
+        let own = BusyReport { shard: META, term: Term(0), activity, elapsed_ms: 0 };
+        let reports = due.into_iter().filter_map(|shard| shards.busy_report(shard, now));
+        for report in reports.chain(is_computing.then_some(own)) {
+            self.broadcast(cx, shards, report);
+        }
+    }
+
+    fn broadcast(&mut self, cx: &mut Context, shards: &Shards, report: BusyReport) {
+        self.on_long_work(cx, shards, Reply::Busy(report), cx.last_now.time);
+        if cx.level >= LEVEL_3 {
+            for peer in cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
+                ReplyEncoder::new(&mut peer.outbox.replies).push(Reply::Busy(report));
+            }
+        }
+    }
+
+    /// Handles a node's report, or its answer to a kill.
+    #[cold]
+    pub(super) fn on_long_work(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        reply: Reply<'_>,
+        now: Time,
+    ) {
+        if let Reply::Killed(number, outcome) = reply {
+            self.kills.on_answer(cx, number, outcome, now);
+        } else if let Reply::Busy(report) = reply {
+            self.requests.on_busy(cx, shards, report, now);
+            if report.activity == Activity::Computation {
+                self.coordinator.keep_locks_until(cx.timeouts_from);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Long work on one node, whose jobs the test holds back.
+
+    use std::collections::BTreeMap;
+
+    use crate::event::{ConnId, Event};
+    use crate::testing::{CLIENT, Host};
+
+    const OTHER: ConnId = ConnId(900);
+    const KILLER: ConnId = ConnId(901);
+
+    const LONG: &str = "for i = 1, 3e6 do end return redis.call('INCR', KEYS[1])";
+
+    /// A node with two shards, which `a` and `c` are in.
+    fn host() -> Host {
+        let mut host = Host::start(None, BTreeMap::new());
+        (host.may_warn, host.holds_jobs) = (true, true);
+        host.node.cx.options.max_script_instructions = 10_000_000;
+        host
+    }
+
+    fn finish_job(host: &mut Host) {
+        host.wait(10_000);
+        let mut job = host.jobs.remove(0);
+        job.run();
+        host.node.finish_job(host.now, job);
+        host.wait(10_000);
+    }
+
+    /// Runs jobs until one can be killed.
+    fn begin_trial(host: &mut Host) {
+        host.wait(10_000);
+        while !host.jobs[0].is_killable() {
+            finish_job(host);
+        }
+    }
+
+    fn wait_seconds(host: &mut Host, seconds: u64) {
+        (0..seconds * 20).for_each(|_| host.wait(50_000));
+    }
+
+    fn release_jobs(host: &mut Host) {
+        host.holds_jobs = false;
+        wait_seconds(host, 1);
+    }
+
+    fn answer(host: &mut Host, conn: ConnId, command: &str) -> String {
+        host.ask_as(conn, command);
+        host.wait(10_000);
+        host.take_answer_of(conn)
+    }
+
+    #[test]
+    fn a_long_script_and_its_pipeline_outlast_the_request_timeout() {
+        let flushing = format!("redis.call('FLUSHALL') {LONG}");
+        for call in [
+            &["EVAL", LONG, "1", "a"][..],
+            &["EVAL", LONG, "2", "a", "c"],
+            &["EVAL", &flushing, "2", "a", "c"],
+        ] {
+            let mut host = host();
+            host.ask_args(call);
+            begin_trial(&mut host);
+            host.ask("INCR a");
+            wait_seconds(&mut host, 20);
+            release_jobs(&mut host);
+            assert_eq!(host.take_answer(), ":1\r\n:2\r\n", "{call:?}");
+        }
+    }
+
+    #[test]
+    fn commands_wait_until_the_threshold_and_then_never_run() {
+        let mut host = host();
+        host.ask_args(&["EVAL", LONG, "1", "a"]);
+        host.wait(10_000);
+        host.ask_as(OTHER, "INCR a");
+        begin_trial(&mut host);
+        wait_seconds(&mut host, 4);
+        assert_eq!(host.take_answer_of(OTHER), "");
+        wait_seconds(&mut host, 2);
+        assert!(host.take_answer_of(OTHER).starts_with("-BUSY "));
+        for command in
+            ["GET a", "MSET a 7 c 7", "MGET a c", "RENAME a c", "DBSIZE", "EVAL return 1 a"]
+        {
+            assert!(answer(&mut host, OTHER, command).starts_with("-BUSY "), "{command}");
+        }
+        assert_eq!(answer(&mut host, OTHER, "INCR c"), ":1\r\n");
+        release_jobs(&mut host);
+        assert_eq!(answer(&mut host, OTHER, "INCR a"), ":2\r\n");
+    }
+
+    #[test]
+    fn a_threshold_of_0_lets_commands_wait() {
+        let mut host = host();
+        answer(&mut host, OTHER, "CONFIG SET lua-time-limit 0");
+        host.ask_args(&["EVAL", LONG, "1", "a"]);
+        begin_trial(&mut host);
+        host.ask_as(OTHER, "MSET a 7 c 7");
+        wait_seconds(&mut host, 20);
+        release_jobs(&mut host);
+        assert_eq!(host.take_answer_of(OTHER), "+OK\r\n");
+    }
+
+    #[test]
+    fn an_early_kill_waits_for_the_trial_and_a_late_one_loses() {
+        for (jobs, of_kill, of_script) in [
+            (0, "+OK", "-ERR Script killed"),
+            (1, "+OK", "-ERR Script killed"),
+            (2, "-UNKILLABLE", ":1"),
+            (3, "-NOTBUSY", ":1"),
+        ] {
+            let mut host = host();
+            host.ask_args(&["EVAL", LONG, "1", "a"]);
+            host.wait(10_000);
+            (0..jobs).for_each(|_| finish_job(&mut host));
+            host.ask_as(KILLER, "SCRIPT KILL");
+            release_jobs(&mut host);
+            assert!(host.take_answer_of(KILLER).starts_with(of_kill), "after {jobs} jobs");
+            assert!(host.take_answer().starts_with(of_script), "after {jobs} jobs");
+        }
+    }
+
+    #[test]
+    fn a_kill_ends_only_its_call_of_a_batch() {
+        let mut host = host();
+        let call = |loops| {
+            format!(
+                "EVAL \"for i=1,ARGV[1] do end return redis.call('INCR','{{a}}n')\" 1 a {loops}\r\n"
+            )
+        };
+        let send = |host: &mut Host, lines: String| {
+            host.tell(Event::Received { conn: CLIENT, bytes: lines.as_bytes() });
+        };
+        (0..20).for_each(|_| send(&mut host, call(0)));
+        host.take_answer();
+        send(&mut host, [0, 3_000_000, 0].map(call).concat());
+        begin_trial(&mut host);
+        assert_eq!(answer(&mut host, KILLER, "SCRIPT KILL"), "+OK\r\n");
+        release_jobs(&mut host);
+        let replies = host.take_answer();
+        assert!(
+            replies.starts_with(":21\r\n-ERR Script killed") && replies.ends_with(":22\r\n"),
+            "{replies}"
+        );
+    }
+}

@@ -1,0 +1,104 @@
+//! Reports of long work, and their effect on this node's requests (P34).
+//!
+//! A node that is busy for half of an interval reports that to all nodes. A report restarts the
+//! timeouts of all shards within reach, since a request may wait for the locks of a transaction
+//! that waits for the busy shard.
+
+use std::collections::BTreeSet;
+
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+use super::{Failure, Requests, errors};
+use crate::context::Context;
+use crate::shards::Shards;
+use crate::transport::codec::BusyReport;
+
+/// The longest interval between two reports, microseconds.
+const INTERVAL_MICROS_MAX: u64 = 100_000;
+
+/// The report of a script holds for this many intervals.
+const VALID_INTERVALS: u64 = 5;
+
+/// Measures this node's long work, and says when reports are due.
+#[derive(Debug, Default)]
+pub(crate) struct BusyMeter {
+    /// The end of the running interval.
+    ends_at: Option<Time>,
+    /// The end of the last turn, if that turn has left long work.
+    busy_at: Option<Time>,
+    busy_micros: u64,
+    /// The shards that were busy in the interval.
+    shards: BTreeSet<ShardId>,
+}
+
+impl BusyMeter {
+    /// Ends a turn that leaves work in these shards, or in a computation. Returns the shards to
+    /// report, if reports are due.
+    pub(crate) fn end_turn(
+        &mut self,
+        cx: &Context,
+        shards: &[ShardId],
+        is_computing: bool,
+    ) -> Option<BTreeSet<ShardId>> {
+        let (now, interval) = (cx.last_now.time, report_interval(cx));
+        self.busy_micros += self.busy_at.take().map_or(0, |at| now.since(at));
+        let ended = (self.deadline() <= now).then(|| std::mem::take(self));
+        if is_computing || !shards.is_empty() {
+            self.busy_at = Some(now);
+            self.ends_at.get_or_insert(now + interval);
+            self.shards.extend(shards);
+        }
+        ended.filter(|ended| 2 * ended.busy_micros >= interval).map(|ended| ended.shards)
+    }
+
+    /// The end of the running interval.
+    #[inline]
+    pub(crate) fn deadline(&self) -> Time {
+        self.ends_at.unwrap_or(Time::NEVER)
+    }
+}
+
+impl Requests {
+    /// Lets the requests wait for the work that a node has reported.
+    pub(crate) fn on_busy(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        report: BusyReport,
+        now: Time,
+    ) {
+        let target = shards.target_of(cx, report.shard);
+        if target.is_some_and(|(term, _)| term == report.term.0)
+            && let Some(queue) = self.queues.get_mut(report.shard)
+        {
+            queue.set_target(target, now);
+            queue.on_busy(report, now, now + VALID_INTERVALS * report_interval(cx));
+        }
+        cx.timeouts_from = now + cx.options.request_timeout_ms * 1_000;
+        for queue in self.queues.values_mut().filter(|queue| !queue.is_lost()) {
+            queue.postpone_timeouts(cx.timeouts_from);
+        }
+    }
+
+    /// Fails the commands for a shard whose script has run for `threshold_micros`; 0 means never.
+    pub(crate) fn fail_behind_script(
+        &mut self,
+        shard: ShardId,
+        threshold_micros: u64,
+        now: Time,
+    ) -> Vec<Failure> {
+        let Some(queue) = self.queues.get_mut(shard) else { return Vec::new() };
+        let script =
+            queue.script(now).filter(|it| (1..=now.since(it.since)).contains(&threshold_micros));
+        let Some(script) = script else { return Vec::new() };
+        let error = errors::busy(script.is_function);
+        let failed = queue.fail_behind_script().into_iter();
+        failed.map(|request| Failure { request, error: error.clone() }).collect()
+    }
+}
+
+/// The interval between two reports, microseconds.
+pub(crate) fn report_interval(cx: &Context) -> u64 {
+    cx.deadline_slack().min(INTERVAL_MICROS_MAX)
+}

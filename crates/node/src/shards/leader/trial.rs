@@ -1,0 +1,292 @@
+//! A leader's trials of suspended scripts, and their kills (P34).
+//!
+//! The leader proposes nothing between the suspension and the verdict, so the replicas repeat the
+//! script on the state of its trial. Until the trial ends, the leader refuses all requests: their
+//! nodes then know that no log has these requests, and may answer `BUSY`.
+//!
+//! Invariant: only the leader that has logged a script lets it run after a suspension. So a kill is
+//! final before its verdict commits, and neither an election nor a restart repeats a trial.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use flotilla_kv::Machine;
+use flotilla_kv::machine::{LongScript, Verdict};
+use flotilla_lua::Interrupt;
+use flotilla_raft::{Index, Input, Payload, Time};
+use flotilla_shard::ShardId;
+
+use crate::context::Context;
+use crate::event::Now;
+use crate::log_line::{LogLine, LogTopic};
+use crate::shards::Shards;
+use crate::shards::replica::{Replica, panic_text};
+use crate::transport::codec::{Activity, BusyReport, KillOutcome, RefusalReason};
+
+/// The reply of a killed script or function.
+pub(crate) const KILLED: &[u8] =
+    b"-ERR Script killed by user with SCRIPT KILL...; the script has changed nothing\r\n";
+
+const LEADER_CHANGED: &[u8] = b"-ERR script stopped: its shard's leader has stopped or changed; \
+    the script has changed nothing\r\n";
+
+/// The long scripts of one leader.
+#[derive(Debug, Default)]
+pub(crate) struct Trials {
+    /// The scripts up to this index get no trial.
+    inherited: Index,
+    current: Option<Box<Current>>,
+}
+
+/// The long script that occupies the shard.
+#[derive(Debug)]
+struct Current {
+    script: LongScript,
+    /// The first turn that has seen the script.
+    since: Option<Time>,
+    phase: Phase,
+    switch: KillSwitch,
+    /// The activity of the last report.
+    reported: Activity,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// The script runs on all replicas, or the entries behind its suspension are not applied yet.
+    Waiting,
+    Ready(TrialRun),
+    Running,
+    Decided(Verdict),
+    /// The verdict is in the log at this index.
+    Proposed(Index),
+}
+
+/// Ends a script's job: at a kill, or when the switch is dropped with its leader or node.
+#[derive(Debug)]
+pub(crate) struct KillSwitch {
+    pub(crate) interrupt: Interrupt,
+    is_function: bool,
+}
+
+/// The work of a trial's job.
+#[derive(Clone, Debug)]
+pub(crate) struct TrialRun {
+    place: u64,
+    level: u8,
+    instructions: u64,
+    interrupt: Interrupt,
+}
+
+impl Trials {
+    /// The state of a leader whose own entries follow `index`.
+    pub(crate) fn after(index: Index) -> Self {
+        Self { inherited: index, current: None }
+    }
+
+    /// Looks for a long script after an entry.
+    #[inline]
+    pub(crate) fn on_applied(&mut self, machine: &Machine) {
+        if self.current.is_some() || machine.has_deferred() {
+            self.follow(machine);
+        }
+    }
+
+    #[cold]
+    fn follow(&mut self, machine: &Machine) {
+        match self.current.as_ref().map(|current| &current.phase) {
+            // The waiting commands get one entry before the next trial.
+            Some(Phase::Proposed(index)) if index.0 <= machine.applied_index() => {
+                self.current = None
+            }
+            None | Some(Phase::Waiting) => {
+                let before = self.current.take();
+                self.current = machine.long_script().map(|script| {
+                    let same = before.filter(|before| before.script.place == script.place);
+                    let (since, reported) =
+                        same.map_or((None, Activity::Commands), |it| (it.since, it.reported));
+                    let switch = KillSwitch::new(script.function.is_some());
+                    Box::new(Current { script, since, phase: Phase::Waiting, switch, reported })
+                });
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Hands the trial to a job.
+    pub(crate) fn take_run(&mut self) -> Option<TrialRun> {
+        let phase = &mut self.current.as_mut()?.phase;
+        let Phase::Ready(run) = phase else { return None };
+        let run = run.clone();
+        *phase = Phase::Running;
+        Some(run)
+    }
+
+    /// Takes the result of a job, unless a kill has come first.
+    pub(crate) fn on_tried(&mut self, verdict: Verdict) {
+        if let Some(current) = self.current.as_mut().filter(|it| it.is_undecided()) {
+            current.phase = Phase::Decided(verdict);
+        }
+    }
+
+    /// Kills the script at `place`. Returns `None` until the script has ended or its trial begins.
+    pub(crate) fn kill(&mut self, place: u64, is_function: bool) -> Option<KillOutcome> {
+        let Some(current) = self.current.as_mut().filter(|it| it.script.place == place) else {
+            return Some(KillOutcome::NotBusy);
+        };
+        match current.phase {
+            Phase::Waiting => None,
+            Phase::Ready(_) | Phase::Running => {
+                let outcome = current.switch.kill(is_function);
+                if outcome == KillOutcome::Killed {
+                    current.phase = Phase::Decided(Verdict::Fail(KILLED.to_vec()));
+                }
+                Some(outcome)
+            }
+            _ if current.switch.interrupt.is_raised() => Some(KillOutcome::NotBusy),
+            _ => Some(KillOutcome::TooLate),
+        }
+    }
+
+    /// The place of the long script in the lock queue.
+    pub(crate) fn place(&self) -> Option<u64> {
+        self.current.as_ref().map(|current| current.script.place)
+    }
+
+    /// Whether the leader may propose only a verdict.
+    #[inline]
+    pub(crate) fn holds_entries(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.script.is_suspended)
+    }
+
+    #[inline]
+    pub(crate) fn needs_job(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| matches!(current.phase, Phase::Ready(_)))
+    }
+}
+
+impl Current {
+    /// Whether the script is suspended, and may still run for ever.
+    fn is_undecided(&self) -> bool {
+        self.script.is_suspended && !matches!(self.phase, Phase::Decided(_) | Phase::Proposed(_))
+    }
+
+    fn activity(&self) -> Activity {
+        match self.script.function {
+            _ if !self.is_undecided() => Activity::Commands,
+            Some(_) => Activity::Function,
+            None => Activity::Script,
+        }
+    }
+
+    fn begin_trial(&mut self, cx: &mut Context, shard: ShardId) {
+        self.phase = Phase::Ready(TrialRun {
+            place: self.script.place,
+            level: cx.level,
+            instructions: cx.options.max_script_instructions,
+            interrupt: self.switch.interrupt.clone(),
+        });
+        let command = kill_command(self.switch.is_function);
+        cx.log(self.line(shard, &format!("busy script: its shard waits; {command} ends it")));
+    }
+
+    fn line(&self, shard: ShardId, message: &str) -> LogLine {
+        let LongScript { node, sha1, function, .. } = &self.script;
+        let name = function.clone().unwrap_or_else(|| hex::encode(sha1));
+        let line = LogLine::warning(LogTopic::Client, message);
+        line.with("shard", shard).with("script", name).with("called_at_node", node)
+    }
+}
+
+impl KillSwitch {
+    pub(crate) fn new(is_function: bool) -> Self {
+        Self { interrupt: Interrupt::default(), is_function }
+    }
+
+    /// Stops the script, if the command is the one for its kind.
+    pub(crate) fn kill(&self, is_function: bool) -> KillOutcome {
+        if is_function != self.is_function {
+            return KillOutcome::OtherKind;
+        }
+        self.interrupt.raise();
+        KillOutcome::Killed
+    }
+}
+
+impl Drop for KillSwitch {
+    fn drop(&mut self) {
+        self.interrupt.raise();
+    }
+}
+
+impl TrialRun {
+    /// Tries the script behind an unwind boundary (P13). An error halts the replica.
+    pub(crate) fn execute(&self, machine: &mut Machine) -> Result<Verdict, String> {
+        let Self { place, level, instructions, interrupt } = self.clone();
+        let trial = || machine.try_script(place, level, instructions, interrupt);
+        catch_unwind(AssertUnwindSafe(trial)).map_err(|panic| panic_text(panic.as_ref()))
+    }
+}
+
+impl Shards {
+    /// Takes the next step for a shard's long script. Returns whether the nodes need a new report.
+    pub(crate) fn advance_trial(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> bool {
+        let Some(Replica { lead: Some(lead), raft, applied, .. }) = self.replicas.get_mut(shard)
+        else {
+            return false;
+        };
+        let Some(current) = &mut lead.trials.current else { return false };
+        current.since.get_or_insert(now.time);
+        if current.is_undecided() {
+            if current.script.index <= lead.trials.inherited.0 || cx.is_stopping {
+                current.phase = Phase::Decided(Verdict::Fail(LEADER_CHANGED.to_vec()));
+            } else if matches!(current.phase, Phase::Waiting) && *applied == raft.last_index() {
+                current.begin_trial(cx, shard);
+            }
+        }
+        let activity = current.activity();
+        let has_changed = std::mem::replace(&mut current.reported, activity) != activity;
+        if current.is_undecided() {
+            lead.refuse_queued(shard, RefusalReason::Busy, &mut self.replies);
+        } else {
+            self.propose_verdict(cx, shard, now);
+        }
+        has_changed
+    }
+
+    /// Proposes a decided verdict. If the Raft core refuses, a later turn tries again.
+    fn propose_verdict(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> Option<()> {
+        let Replica { lead, raft, .. } = self.replicas.get_mut(shard)?;
+        let (lead, index) = (lead.as_mut()?, raft.last_index().next());
+        let current = lead.trials.current.as_ref()?;
+        let Phase::Decided(verdict) = &current.phase else { return None };
+        let line = match verdict {
+            Verdict::Run { .. } => current.line(shard, "script ended: the replicas repeat it"),
+            Verdict::Fail(error) => {
+                current.switch.interrupt.raise();
+                let reply = String::from_utf8_lossy(&error[1..]);
+                current.line(shard, "script stopped").with("reply", reply.trim_end())
+            }
+        };
+        let payload = Payload::new(verdict.to_entry(current.script.place, cx.level));
+        let id = lead.next_id();
+        self.step(cx, shard, Input::Propose { id, payload }, now);
+        let replica = self.replicas.get_mut(shard).filter(|it| it.raft.last_index() >= index)?;
+        let current = replica.lead.as_mut()?.trials.current.as_mut()?;
+        current.phase = Phase::Proposed(index);
+        cx.log(line);
+        Some(())
+    }
+
+    /// The report of a busy shard, if this node still leads it.
+    pub(crate) fn busy_report(&self, shard: ShardId, now: Time) -> Option<BusyReport> {
+        let lead = self.replicas.get(shard)?.lead.as_ref()?;
+        let current = lead.trials.current.as_deref();
+        let elapsed_ms = current.and_then(|it| it.since).map_or(0, |at| now.since(at) / 1_000);
+        let activity = current.map_or(Activity::Commands, Current::activity);
+        Some(BusyReport { shard, term: lead.term, activity, elapsed_ms })
+    }
+}
+
+/// The command that kills a function, or a script.
+pub(crate) fn kill_command(is_function: bool) -> &'static str {
+    if is_function { "FUNCTION KILL" } else { "SCRIPT KILL" }
+}
