@@ -14,6 +14,8 @@ use crate::random::Random;
 pub(crate) const PASSWORD: &str = "open-sesame";
 /// The longest value with [`Feature::Limits`], bytes. Only oversized values exceed this.
 pub(crate) const VALUE_BYTES_MAX: usize = 2_500;
+/// The limit of a trial with [`Feature::Kills`]. A simulated job runs to its end at once.
+pub(crate) const SCRIPT_INSTRUCTIONS_MAX: u64 = 4_000_000;
 /// The shortest request timeout with collections, milliseconds. Their snapshots take longer, and a
 /// follower whose log is full takes no entries until its snapshot is written.
 const COLLECTIONS_TIMEOUT_MS: u64 = 1_000;
@@ -83,6 +85,8 @@ features! {
     Replication "replication" 40,
     /// Keys that move between shards: splits, merges and groups.
     Moves "moves" 50,
+    /// Scripts that need a trial, and an operator who kills them.
+    Kills "kills" 40,
 }
 
 /// A set of features. As text: `none`, `all`, or names between spaces or commas.
@@ -179,6 +183,9 @@ impl Features {
         node.recurrence_ms =
             if self.has(Feature::Moves) { *of_moves.pick(&[0, 20, 100]) } else { 0 };
         node.move_keys = *of_moves.pick(&[30, node.move_keys, node.move_keys]);
+        if self.has(Feature::Kills) {
+            node.max_script_instructions = SCRIPT_INSTRUCTIONS_MAX;
+        }
         if self.has(Feature::Secrets) {
             node.link_secrets = LinkSecrets::new([&b"a secret of the nodes"[..]]);
         }

@@ -36,6 +36,12 @@ marks! {
     StrangerRefused,
     /// A limit stopped a script.
     ScriptStopped,
+    /// The replicas repeated a script after its trial.
+    ScriptRepeated,
+    /// A kill ended the script of a session.
+    ScriptKilled,
+    /// A session got `BUSY`.
+    BehindScript,
     /// A crash left part of a frame on the disk.
     TornFrame,
     /// A crash came in the middle of the work on a file.

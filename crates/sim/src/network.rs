@@ -49,6 +49,8 @@ pub(crate) enum Party {
     },
     /// The client that changes the settings of eviction.
     CacheOperator,
+    /// The operator who kills scripts.
+    Killer,
     /// The Redis replica with this number.
     RedisReplica { at: usize },
     /// A client that a scenario drives.

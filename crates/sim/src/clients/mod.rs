@@ -7,6 +7,7 @@
 //! | [`sessions`] | any command, from [`crate::mixed`] | a sequential model |
 //! | [`cachers`] | tracked reads of the sessions' keys | later reads |
 //! | [`eviction`] | budgets and policies | the sessions' model; the size of the cache |
+//! | [`killer`] | `SCRIPT KILL`, `FUNCTION KILL` | the sessions' model |
 //! | [`listeners`] | `SENTINEL` | the state of the machines; each other |
 //! | [`moves`] | numbers of shards, and groups | all other clients; the end of all moves |
 //! | [`redis_replicas`] | `PSYNC` | a new copy |
@@ -15,6 +16,7 @@
 pub(crate) mod basic;
 pub(crate) mod cachers;
 pub(crate) mod eviction;
+pub(crate) mod killer;
 pub(crate) mod listeners;
 mod logins;
 pub(crate) mod moves;
@@ -30,6 +32,7 @@ use crate::network::{Party, Piece};
 use basic::BasicClients;
 use cachers::Cachers;
 use eviction::CacheOperator;
+use killer::Killer;
 use listeners::Listeners;
 use logins::{Login, Logins};
 use redis_replicas::RedisReplicas;
@@ -48,6 +51,7 @@ pub(crate) struct Clients {
     pub(crate) operator: CacheOperator,
     pub(crate) listeners: Listeners,
     pub(crate) replicas: RedisReplicas,
+    killer: Killer,
     logins: Logins,
 }
 
@@ -63,7 +67,19 @@ impl Clients {
         let (cachers, listeners) = (Cachers::start(cluster), Listeners::start(cluster));
         let (operator, replicas) = (CacheOperator::start(cluster), RedisReplicas::start(cluster));
         moves::start(cluster);
-        Self { basic, workers, sessions, scripted, cachers, operator, listeners, replicas, logins }
+        let killer = Killer::start(cluster);
+        Self {
+            basic,
+            workers,
+            sessions,
+            scripted,
+            cachers,
+            operator,
+            listeners,
+            replicas,
+            killer,
+            logins,
+        }
     }
 
     pub(crate) fn handle(&mut self, cluster: &mut Cluster, event: ClientEvent) {
@@ -90,6 +106,7 @@ impl Clients {
                 self.replicas.poll(cluster, at);
             }
             ClientEvent::MoveKeys => moves::edit(cluster, sessions.present_keys()),
+            ClientEvent::Poll { party: Party::Killer } => self.killer.poll(cluster),
             ClientEvent::Poll { .. } => self.operator.poll(cluster),
             ClientEvent::ReadsAgain { id } => {
                 cluster.network.pause(id, 0, false);
@@ -151,6 +168,7 @@ impl Clients {
             (Party::Cacher { at }, piece) => self.cachers.receive(cluster, at, id, piece),
             (Party::Listener { at }, piece) => self.listeners.receive(cluster, at, id, piece),
             (Party::RedisReplica { at }, piece) => self.replicas.receive(cluster, at, id, piece),
+            (Party::Killer, piece) => self.killer.receive(cluster, id, piece),
             (Party::CacheOperator, piece) => self.operator.receive(cluster, id, piece),
         }
     }
@@ -164,6 +182,7 @@ impl Clients {
             Party::Cacher { at } => self.cachers.on_dialed(cluster, at, id),
             Party::Listener { at } => self.listeners.on_dialed(cluster, at, id),
             Party::RedisReplica { at } => self.replicas.on_dialed(cluster, at, id),
+            Party::Killer => self.killer.poller.on_dialed(id),
             Party::CacheOperator => self.operator.on_dialed(id),
             Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),
         }

@@ -14,6 +14,7 @@ use crate::check::jobs::{Jobs, Pushed};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
 use crate::event::ClientEvent;
+use crate::features::Feature;
 use crate::network::{Link, Party, Piece};
 
 /// Lists whose jobs are popped. Each list may be in any shard.
@@ -363,7 +364,10 @@ impl Workers {
             // A blocking pop has no deadline, so its outcome is never uncertain.
             "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group) => {}
             "OOM" if !cluster.has_lacked_memory() => return Err(format!("{error} has no cause")),
-            "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" | "OOM" => {
+            "BUSY" if !cluster.config.features.has(Feature::Kills) => {
+                return Err(format!("{error} has no cause"));
+            }
+            "BUSY" | "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" | "OOM" => {
                 if let Asked::Push(number) = asked.1 {
                     self.jobs.pushed(number, Pushed::No);
                 }

@@ -244,6 +244,7 @@ impl Cluster {
             Party::Cacher { .. }
             | Party::Listener { .. }
             | Party::CacheOperator
+            | Party::Killer
             | Party::RedisReplica { .. } => {
                 format!("10.5.0.{}:{}", self.config.faults_until % 251, 40_000 + id % 20_000)
             }

@@ -80,6 +80,8 @@ pub(crate) struct Cluster {
     pub(crate) network: Network,
     pub(crate) checkers: Checkers,
     pub(crate) counters: Counters,
+    /// The time that a job takes beyond the usual, if a client could kill its script.
+    pub(crate) trial_micros: Micros,
     /// Numbers the partitions, so that a scheduled heal ends only its own.
     partition: u64,
     /// Machines that stay off.
@@ -112,6 +114,7 @@ impl Cluster {
             network: Network::default(),
             checkers: Checkers::new(&config),
             counters: Counters::default(),
+            trial_micros: 0,
             partition: 0,
             armed_crashes: Default::default(),
             dead: BTreeSet::new(),

@@ -120,7 +120,8 @@ impl Cluster {
             self.machines[at].process_of(boot).and_then(|it| it.node.take_job())
         {
             job.run();
-            let delay = self.delay(self.config.latency);
+            let extra = if job.is_killable() { self.trial_micros } else { 0 };
+            let delay = self.delay(self.config.latency) + extra;
             self.after(delay, ClusterEvent::JobDone { at, boot, job });
         }
     }
@@ -257,6 +258,9 @@ impl Cluster {
                 if text.contains("does not catch up") || text.contains("has stalled") =>
             {
                 self.hosts.gave_up_a_copy = true;
+            }
+            Notice::Log(line) if line.message.contains("the replicas repeat it") => {
+                self.counters.marks.reach(Mark::ScriptRepeated);
             }
             // The next attempt replays nothing, and would hide this bug.
             Notice::Warning(text) if text.contains("the copy differs") => {

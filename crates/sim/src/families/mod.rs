@@ -187,6 +187,7 @@ fn undisturbed(features: Features) -> Features {
         .without(Feature::Memory)
         .without(Feature::Eviction)
         .without(Feature::Moves)
+        .without(Feature::Kills)
 }
 
 /// For such families that also need their keys to stay.

@@ -60,6 +60,7 @@ pub(super) fn idle(config: &mut Config, mix: &mut FaultMix, random: &mut Random)
     config.node = flotilla_node::Options {
         heartbeat_ms: 100,
         preferred_leader_delay_ms: 500,
+        max_script_instructions: crate::features::SCRIPT_INSTRUCTIONS_MAX,
         snapshot_log_bytes: 8 << 10,
         snapshot_part_bytes: config.node.snapshot_part_bytes,
         max_inline_elements: *random.pick(&[0, usual.max_inline_elements]),

@@ -15,7 +15,8 @@ const INTERPRETER: &str = "local r, i, at, skip = {}, 2, 0 while i <= #ARGV do \
     local v = r[1] or 0 skip = 2 - (type(v) == 'number' and v or #v) % 2 end \
     i, at = i + n + 1, at + 1 end \
     if ARGV[1] == 'Error' then error('on purpose') end \
-    if ARGV[1] == 'Limit' then string.rep('x', 2e9) end \
+    if ARGV[1] == 'Runaway' then for _ = 1, 4.1e6 do end end \
+    if ARGV[1] == 'Limit' or ARGV[1] == 'Runaway' then string.rep('x', 2e9) end \
     if ARGV[1] == 'Long' then for _ = 1, 3.1e6 do end end";
 
 /// One request of a session.
@@ -94,6 +95,8 @@ pub(crate) enum Ending {
     Error,
     /// At the memory limit. From feature level 2 on, the script leaves nothing.
     Limit,
+    /// By a kill or at the limit of its trial; without a trial, like `Limit`.
+    Runaway,
 }
 
 impl Call {
@@ -171,7 +174,12 @@ impl Item {
     }
 
     pub(crate) fn reaches_limit(&self) -> bool {
-        matches!(self, Self::Script(script) if script.ending == Ending::Limit)
+        matches!(self, Self::Script(Script { ending: Ending::Limit | Ending::Runaway, .. }))
+    }
+
+    /// Whether the item is a script that may get a trial.
+    pub(crate) fn is_long(&self) -> bool {
+        matches!(self, Self::Script(Script { ending: Ending::Long | Ending::Runaway, .. }))
     }
 
     fn encode(&self, out: &mut Vec<u8>) {

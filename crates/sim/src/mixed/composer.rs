@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use flotilla_kv::command::{Flag, Spec, blocking_timeout};
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::{LEVEL_2, LEVEL_3};
 
 use super::arguments::{Arguments, Target};
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
@@ -285,6 +285,8 @@ impl Composer {
         let fails = self.random().chance(theme.foci.percent(Focus::Failures, 8));
         let ending = match self.random().below(100) {
             99 if self.uses(Feature::Jobs, 50) => Ending::Long,
+            94..99 if self.uses(Feature::Kills, 100) => Ending::Long,
+            92..94 if theme.level >= LEVEL_3 && self.uses(Feature::Kills, 100) => Ending::Runaway,
             _ if role != Role::Default || steps.iter().any(Step::has_random_effect) => {
                 Ending::Return
             }

@@ -6,6 +6,7 @@
 
 mod caches;
 mod disks;
+mod long_work;
 mod moves;
 mod requests;
 mod sentinels;
@@ -28,7 +29,7 @@ const LOWER: ShardId = ShardId(1);
 type Scenario = fn(&mut World, &Stage) -> Result<(), String>;
 
 /// Every run has all scenarios.
-const SCENARIOS: [Scenario; 19] = [
+const SCENARIOS: [Scenario; 21] = [
     wakeups::wake_after_a_fault,
     wakeups::time_out_beside_data,
     wakeups::revoke_a_right,
@@ -48,6 +49,8 @@ const SCENARIOS: [Scenario; 19] = [
     disks::lose_writes,
     disks::rot_snapshots,
     moves::overtake_requests,
+    long_work::outlast_the_timeout,
+    long_work::end_a_trial,
 ];
 
 pub(super) fn run_idle(world: &mut World) -> Result<(), String> {

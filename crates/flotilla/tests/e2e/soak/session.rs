@@ -15,7 +15,14 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// A session moves to another node before one step of so many.
 const STEPS_PER_NODE: u64 = 30;
 /// The errors that promise that a command was not applied.
-const NOT_APPLIED: [&str; 3] = ["CLUSTERDOWN ", "LOADING ", "UNAVAILABLE "];
+const NOT_APPLIED: [&str; 6] = [
+    "BUSY ",
+    "ERR Script killed",
+    "ERR script stopped: its shard's leader",
+    "CLUSTERDOWN ",
+    "LOADING ",
+    "UNAVAILABLE ",
+];
 
 /// Why a step has no result.
 #[derive(Debug)]

@@ -12,6 +12,7 @@ use crate::config::Mutant;
 use crate::event::ClientEvent;
 use crate::family::LOCKS;
 use crate::fault::Fault;
+use crate::features::Feature;
 use crate::history::{Answer, Outcome};
 use crate::marks::Mark;
 use crate::network::Link;
@@ -198,6 +199,7 @@ impl BasicClients {
             "CLUSTERDOWN" | "UNCERTAIN" => held >= patience,
             "MISCONF" if cluster.config.family == LOCKS => true,
             "MISCONF" => cluster.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),
+            "BUSY" => cluster.config.features.has(Feature::Kills),
             "OOM" => cluster.has_lacked_memory(),
             "CROSSSLOT" => is_cluster_port && pending.command.has_several_slots(),
             // The node gave up a script that used to finish at once.

@@ -12,7 +12,7 @@ use super::{Pending, Sessions};
 use crate::check::documents::{Document, Rights};
 use crate::clock::Micros;
 use crate::cluster::Cluster;
-use crate::features::VALUE_BYTES_MAX;
+use crate::features::{Feature, VALUE_BYTES_MAX};
 use crate::marks::Mark;
 use crate::mixed::Step;
 use crate::mixed::call::{Call, Closing, Ending, Item, Script, Source};
@@ -167,7 +167,7 @@ impl<'a> Judge<'a> {
             {
                 sees(self, &|version| version == 0)
             }
-            (Value::Error(_), Ending::Limit) if self.pending.level >= LEVEL_2 => {
+            (Value::Error(_), Ending::Limit | Ending::Runaway) if self.pending.level >= LEVEL_2 => {
                 self.marks.push(Mark::ScriptStopped);
                 Ok(())
             }
@@ -259,6 +259,9 @@ impl<'a> Judge<'a> {
         let error = error.strip_prefix(ABORTED).unwrap_or(error);
         let (cluster, Pending { sent, level, .. }) = (self.cluster, self.pending);
         let has = |text: &str| error.contains(text);
+        let (items, has_kills) =
+            (self.pending.call.items(), cluster.config.features.has(Feature::Kills));
+        let long_scripts = items.iter().filter(|item| item.is_long()).count();
         let has_cause = match code(error) {
             "UNCERTAIN" => {
                 self.is_uncertain = true;
@@ -269,6 +272,18 @@ impl<'a> Judge<'a> {
                 !cluster.has_waited_for_timeout(*sent)
             }
             "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" => true,
+            "BUSY" => {
+                self.marks.push(Mark::BehindScript);
+                has_kills
+            }
+            _ if has("Script killed") => {
+                self.marks.push(Mark::ScriptKilled);
+                // A kill also ends a short script whose borrowed values need a job.
+                has_kills && items.iter().any(|item| matches!(item, Item::Script(_)))
+            }
+            _ if has("leader has stopped or changed") => has_kills && long_scripts > 0,
+            // The scripts of a transaction share the limit of their trial.
+            _ if has(" instructions;") && long_scripts > 1 => has_kills,
             "MISCONF" => cluster.may_lack_disk(),
             "OOM" => {
                 self.marks.push(Mark::NoMemory);

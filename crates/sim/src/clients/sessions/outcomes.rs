@@ -241,7 +241,8 @@ impl Sessions {
         cluster.counters.unknown += 1;
         let is_one_command = matches!(pending.call, Call::Single(Item::Command(_)));
         let may_fail_alone = |item: &Item| {
-            matches!(item, Item::Script(it) if matches!(it.ending, Ending::Limit | Ending::Branch)
+            item.reaches_limit()
+                || matches!(item, Item::Script(it) if it.ending == Ending::Branch
                 || (pending.call.items().len() > 1 && !matches!(it.source, Source::Text { .. })))
         };
         let is_all_or_nothing = is_one_command

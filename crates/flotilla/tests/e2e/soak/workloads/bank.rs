@@ -1,10 +1,12 @@
 //! Transfers between accounts of different types, in every way that is atomic.
 
 use std::collections::BTreeSet;
+use std::thread;
+use std::time::Duration;
 
 use super::Workload;
 use crate::soak::ledger::Ledger;
-use crate::soak::session::{Outcome, Session, Setback, claim, number, text};
+use crate::soak::session::{Outcome, REPLY_TIMEOUT, Session, Setback, claim, number, text};
 
 /// Moves an amount from the first three accounts to the fourth, and counts that in a field.
 const TRANSFER: &str = "\
@@ -14,6 +16,9 @@ const TRANSFER: &str = "\
     redis.call('BITFIELD', KEYS[4], 'INCRBY', 'i64', 0, 3 * ARGV[1]) \
     return redis.call('HINCRBY', KEYS[5], ARGV[2], 1)";
 const KEYS: &str = "5 account:string account:hash account:zset account:bits counts";
+
+/// The time for which an endless script runs: beyond the threshold for `BUSY`.
+const KILL_EVERY: Duration = Duration::from_millis(150);
 
 pub(super) fn workloads() -> Vec<Workload> {
     vec![
@@ -26,6 +31,7 @@ pub(super) fn workloads() -> Vec<Workload> {
             ledger.count("function", || session.run(&format!("FCALL transfer {arguments}")))
         }),
         Workload::new("replaced functions", 4, replace_library()),
+        Workload::new("long and killed scripts", 12, by_long_script),
     ]
 }
 
@@ -85,6 +91,40 @@ fn by_loaded_script() -> impl FnMut(&mut Session, &Ledger) -> Outcome {
         }
         let arguments = arguments(session, "loaded");
         ledger.count("loaded", || session.run(&format!("EVALSHA {digest} {arguments}")))
+    }
+}
+
+/// Transfers in a script that needs a trial. Every other script never ends, and is killed.
+fn by_long_script(session: &mut Session, ledger: &Ledger) -> Outcome {
+    session.run("CONFIG SET busy-reply-threshold 100")?;
+    let is_endless = session.step.is_multiple_of(2);
+    let work = if is_endless { "while true do end" } else { "for _ = 1, 5e6 do end" };
+    let script = format!("local count = (function() {TRANSFER} end)() {work} return count");
+    let (arguments, mut killer) = (arguments(session, "long"), session.another());
+    if !is_endless {
+        return ledger.count("long", || session.run_with("EVAL", &script, &arguments));
+    }
+    let outcome = thread::scope(|scope| {
+        let call = scope.spawn(|| session.run_with("EVAL", &script, &arguments));
+        while !call.is_finished() {
+            thread::sleep(KILL_EVERY);
+            let _ = killer.run("SCRIPT KILL");
+        }
+        call.join().expect("a session does not panic")
+    });
+    match outcome {
+        Err(Setback::NotApplied(error)) if error.contains("Script killed") => Ok(()),
+        Err(Setback::Unknown(error)) => {
+            // The script may begin although its client has lost the connection.
+            for _ in 0..REPLY_TIMEOUT.as_millis() / KILL_EVERY.as_millis() {
+                thread::sleep(KILL_EVERY);
+                if killer.run("SCRIPT KILL").is_ok() {
+                    break;
+                }
+            }
+            Err(Setback::Unknown(error))
+        }
+        other => Err(Setback::Wrong(format!("an endless script returns {:?}", other?))),
     }
 }
 
