@@ -165,6 +165,12 @@ fn replicas(text: &str) -> Result<u8, &'static str> {
     text.parse().ok().filter(|count| [1, 3, 5].contains(count)).ok_or("must be 1, 3 or 5")
 }
 
+/// Drops the line end of a variable's file, which would make one zone look like two.
+fn zone(text: &str) -> Result<String, &'static str> {
+    let name = Some(text.trim()).filter(|name| !name.contains(char::is_control));
+    name.map(str::to_owned).ok_or("must be one line of text, such as eu-west-1a")
+}
+
 /// `flotilla run`
 #[derive(Debug, Args)]
 pub(crate) struct Run {
@@ -220,7 +226,7 @@ pub(crate) struct NodeFlags {
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Rack or availability zone of this node; the replicas of a shard are spread over zones
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = zone)]
     pub(crate) zone: Option<String>,
     /// Maximum time to delay shutdown after SIGTERM while a shard would lose its majority without
     /// this node [default: 20 for serve, 0 for run]
@@ -357,7 +363,8 @@ pub(crate) struct Leave {
 pub(crate) struct Set {
     /// Setting to change: shards (a number or auto), split-after (such as 10m), replicas (1, 3 or
     /// 5), replace-after (such as 5m), copy-rate (such as 64mb), moves (on or off), leaders (spread
-    /// or as-founded), or cache (a database and a size). Omit to list the settings
+    /// or as-founded), leader-zone (a zone or off), or cache (a database and a size). Omit to list
+    /// the settings
     #[arg(requires = "value")]
     pub(crate) name: Option<String>,
     /// New value of the setting; for cache, the number of a database

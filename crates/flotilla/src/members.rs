@@ -132,9 +132,15 @@ pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
 fn list_settings(set: &Set) -> anyhow::Result<ExitCode> {
     let (Cluster { view, login }, mut out) =
         (Cluster::new(&set.at, set.login.read()?)?, std::io::stdout());
-    match sharding::report(&view, &login).map(|report| Summary::of(&report.sharding)) {
-        Ok(it) => {
+    match sharding::report(&view, &login) {
+        Ok(report) => {
+            let it = Summary::of(&report.sharding);
             writeln!(out, "shards: {}\nsplit-after: {}s", it.setting(), it.split_after_ms / 1_000)?;
+            writeln!(
+                out,
+                "leader-zone: {}",
+                report.sharding.leader_zone.as_deref().unwrap_or("off")
+            )?;
         }
         Err(error) => writeln!(out, "shards, split-after: {error:#}")?,
     }
@@ -168,7 +174,7 @@ pub(crate) fn change_setting(
     name: &str,
     value: &str,
 ) -> anyhow::Result<String> {
-    if name == "split-after" {
+    if matches!(name, "split-after" | "leader-zone") {
         let request = sharding::request(&["SET", name, value]);
         return sharding::store(&mut Cluster::new(at, login)?, vec![request])
             .map(|()| String::new());
@@ -184,6 +190,7 @@ fn plain_value(name: &str, value: &str) -> Result<String, String> {
     Ok(match name {
         "replace-after" | "split-after" => units::seconds(value)?.to_string(),
         "copy-rate" => units::bytes(value.strip_suffix("/s").unwrap_or(value))?.to_string(),
+        "leader-zone" => value.to_owned(),
         _ => value.to_lowercase(),
     })
 }

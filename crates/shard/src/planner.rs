@@ -6,9 +6,9 @@
 //! | 2 | a goal's target is unusable, or its reason no longer applies | the goal is cancelled |
 //! | 3 | a voter is on a node that is down or leaving | a voter on a live node replaces it |
 //! | 4 | a shard's number of voters differs from the settings | one joint change |
-//! | 5 | two voters share a failure domain and could be apart | one of them moves |
+//! | 5 | two voters share a failure domain, or none is in the leader zone | one voter moves |
 //! | 6 | a node has two replicas more than another node | one replica moves |
-//! | 7 | a node is the preferred leader of two shards more than another node | a chain of transfers |
+//! | 7 | a node is the preferred leader of two shards more than another node | a chain of transfers, within the leader zone |
 //!
 //! Invariants: a shard has one goal at a time; a voter is replaced, never just dropped, unless the
 //! number of voters changes; a target is active, up, and has room; no move puts two voters of a
@@ -18,6 +18,7 @@ mod leaders;
 mod requests;
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,8 +85,13 @@ pub struct ShardFacts {
 /// Returns the membership with the next steps planned; equal to `members` if there is nothing to
 /// do.
 pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
+    plan(members, survey, None)
+}
+
+fn plan(members: &Membership, survey: &Survey, leader_zone: Option<&str>) -> Membership {
     let mut planner = Planner::new(members.clone(), survey);
     planner.follow_reports();
+    planner.leader_zone = leader_zone.filter(|zone| planner.members.zones().contains(zone));
     planner.cancel_goals();
     planner.count();
     if planner.members.settings.moves {
@@ -95,9 +101,7 @@ pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
         while planner.balance() {}
     }
     planner.end_leaves();
-    if planner.members.settings.spreads_leaders && !planner.members.is_changing() {
-        leaders::even_out(&mut planner.members, |node| survey.is_up(node));
-    }
+    planner.choose_leaders();
     planner.members
 }
 
@@ -111,11 +115,22 @@ pub fn next_steps_without(
     survey: &Survey,
     displaced: &[NodeId],
 ) -> Membership {
+    next_steps_led_from(members, survey, displaced, None)
+}
+
+/// Like [`next_steps_without`], and gives every shard a preferred leader in `leader_zone`.
+#[doc(hidden)]
+pub fn next_steps_led_from(
+    members: &Membership,
+    survey: &Survey,
+    displaced: &[NodeId],
+    leader_zone: Option<&str>,
+) -> Membership {
     let is_active = |node: &&NodeId| members.state_of(**node) == MemberState::Active;
     let displaced = || displaced.iter().filter(is_active).map(|node| position(*node));
     let mut next = members.clone();
     displaced().for_each(|at| next.nodes[at].state = MemberState::Leaving);
-    next = next_steps(&next, survey);
+    next = plan(&next, survey, leader_zone);
     for at in displaced() {
         if next.nodes[at].state == MemberState::Leaving {
             next.nodes[at].state = MemberState::Active;
@@ -208,6 +223,8 @@ struct Planner<'a> {
     survey: &'a Survey,
     /// The load of each node, indexed by its position.
     loads: Vec<Load>,
+    /// The zone that should lead, if it has a node.
+    leader_zone: Option<&'a str>,
 }
 
 /// A node's load once all goals are reached.
@@ -222,7 +239,7 @@ struct Load {
 
 impl<'a> Planner<'a> {
     fn new(members: Membership, survey: &'a Survey) -> Self {
-        Self { members, survey, loads: Vec::new() }
+        Self { members, survey, loads: Vec::new(), leader_zone: None }
     }
 
     /// Copies the reported sites and voters into the membership.
@@ -342,18 +359,25 @@ impl<'a> Planner<'a> {
             {
                 voters.push(target);
             }
-            if voters.len() == size {
+            // Meta grows only for safety, so it waits for the nodes that keep its zones apart.
+            let present = self.members.voters_of(shard);
+            let is_worse = shard == META
+                && size > present.len()
+                && self.survives_zone(present)
+                && !self.survives_zone(&voters);
+            if voters.len() == size && !is_worse {
                 self.try_goal(shard, Goal { voters, reason: Reason::Replicas });
             }
         }
     }
 
-    /// Separates voters that share a process, a zone or a machine.
+    /// Separates voters that share a process, a zone or a machine, and brings one into the leader
+    /// zone.
     fn spread(&mut self) {
         for shard in self.healthy_shards() {
             let voters = self.members.voters_of(shard);
             let before = self.crowding(voters);
-            if before == [0; 3] {
+            if before == [0; 4] {
                 continue;
             }
             let from = self.worst_voter(voters);
@@ -390,6 +414,20 @@ impl<'a> Planner<'a> {
             shards.iter().find(improves).map(|shard| (*shard, (from, to)))
         });
         found.is_some_and(|(shard, nodes)| self.try_move(shard, nodes, Reason::Balance))
+    }
+
+    /// Prefers leaders in the leader zone, and evens them out once no replica moves.
+    fn choose_leaders(&mut self) {
+        let nodes = self.members.node_ids().filter(|node| self.may_lead(*node));
+        let nodes: BTreeSet<NodeId> = nodes.filter(|node| self.survey.is_up(*node)).collect();
+        if self.leader_zone.is_some() {
+            for placement in self.members.shards.iter_mut().filter(|it| it.goal.is_none()) {
+                placement.voters.sort_by_key(|node| !nodes.contains(node));
+            }
+        }
+        if self.members.settings.spreads_leaders && !self.members.is_changing() {
+            leaders::even_out(&mut self.members, |node| nodes.contains(&node));
+        }
     }
 
     /// Marks a leaving node as left once it has no voter, cannot become one, and has no client.
@@ -478,8 +516,8 @@ impl Planner<'_> {
         let (present, places) = (self.members.voters_of(shard).len(), processes(&self.members));
         let odd_places = (places.max(1) - 1) | 1;
         match self.members.settings.replicas.map(usize::from) {
-            _ if shard == META && present > places => odd_places,
-            _ if shard == META => present.max(META_VOTERS.min(odd_places)),
+            _ if shard == META && present > places => self.meta_size(odd_places),
+            _ if shard == META => self.meta_size(present.max(META_VOTERS.min(odd_places))),
             Some(wanted) if wanted < present => wanted,
             Some(wanted) => present.max(wanted.min(odd_places)),
             None => present,
@@ -519,16 +557,21 @@ impl Planner<'_> {
         voters.iter().rev().copied().min_by_key(worth).expect("a shard has a voter")
     }
 
-    /// Counts the pairs of these nodes that share a process, a zone, and a machine.
-    fn crowding(&self, nodes: &[NodeId]) -> [usize; 3] {
-        nodes.split_last().map_or([0; 3], |(last, rest)| self.crowding_with(rest, *last))
+    /// The flaws of these voters, worst first: the pairs that share a process, the pairs that share
+    /// a zone, 1 if none is in the leader zone, and the pairs that share a machine.
+    fn crowding(&self, nodes: &[NodeId]) -> [usize; 4] {
+        let mut sum = [0, 0, usize::from(!nodes.iter().any(|node| self.may_lead(*node))), 0];
+        for (at, node) in nodes.iter().enumerate() {
+            for other in &nodes[..at] {
+                let [process, zone, machine] = shared(self.site(*other), self.site(*node));
+                sum = [sum[0] + process, sum[1] + zone, sum[2], sum[3] + machine];
+            }
+        }
+        sum
     }
 
-    fn crowding_with(&self, rest: &[NodeId], node: NodeId) -> [usize; 3] {
-        rest.iter().fold(self.crowding(rest), |sum, other| {
-            let shared = shared(self.site(*other), self.site(node));
-            std::array::from_fn(|domain| sum[domain] + shared[domain])
-        })
+    fn crowding_with(&self, rest: &[NodeId], node: NodeId) -> [usize; 4] {
+        self.crowding(&[rest, &[node]].concat())
     }
 }
 

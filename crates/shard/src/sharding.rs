@@ -35,6 +35,9 @@ pub struct Sharding {
     pub is_auto: bool,
     /// The number grows after the nodes have stayed the same for this long, milliseconds.
     pub split_after_ms: u64,
+    /// The zone whose nodes should lead the shards; only from feature level 3 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_zone: Option<String>,
     /// The groups, oldest first.
     pub groups: Vec<Group>,
     /// The prefixes under which the cluster forms no group by itself.
@@ -65,6 +68,8 @@ pub enum Edit {
     Shards(ShardCount),
     /// Sets [`Sharding::split_after_ms`].
     SplitAfter(u64),
+    /// Sets [`Sharding::leader_zone`].
+    LeaderZone(Option<String>),
     /// Adds a group, and joins it with the groups that have its name or one of its keys.
     Add(Group),
     /// Fixes the shard of the group with this name.
@@ -86,6 +91,7 @@ impl Sharding {
             map,
             is_auto: false,
             split_after_ms: SPLIT_AFTER_MS,
+            leader_zone: None,
             groups: Vec::new(),
             forbidden: BTreeSet::new(),
             oversized: BTreeSet::new(),
@@ -106,6 +112,7 @@ impl Sharding {
                 (self.is_auto, self.shards) = (false, *shards);
             }
             Edit::SplitAfter(millis) => self.split_after_ms = *millis,
+            Edit::LeaderZone(zone) => self.leader_zone.clone_from(zone),
             Edit::Add(group) => self.add_group(group)?,
             Edit::Move(name, shard) => self.move_group(name, *shard)?,
             Edit::Remove(name) => self.groups.retain(|group| group.name != *name),

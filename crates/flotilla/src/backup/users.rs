@@ -68,5 +68,6 @@ pub(crate) fn read_documents(directory: &Path, manifest: &Manifest) -> anyhow::R
 fn has_choices(sharding: &Sharding) -> bool {
     !sharding.groups.is_empty()
         || !sharding.forbidden.is_empty()
+        || sharding.leader_zone.is_some()
         || sharding.split_after_ms != Sharding::founded(sharding.map.clone()).split_after_ms
 }

@@ -7,15 +7,23 @@ use flotilla_cli::progress::Progress;
 use flotilla_shard::sharding::{Group, Sharding, to_json};
 
 use crate::banner::count;
-use crate::members::Cluster;
+use crate::members::{Cluster, change_setting};
 use crate::sharding::{self, Request, request};
 
 /// The restore goes on if no move ends for this long.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Gives the cluster at `at` the saved groups, forbidden prefixes and `split-after`. The cluster
-/// keeps its number of shards. Groups only affect speed, so a failure withholds no keys.
+/// Gives the cluster at `at` the saved groups, forbidden prefixes, `split-after` and `leader-zone`,
+/// but not the number of shards. These only affect speed, so a failure withholds no keys.
 pub(super) fn restore(saved: &Sharding, at: &str, login: &Login, progress: &mut Progress) {
+    if let Some(zone) = &saved.leader_zone {
+        let outcome = change_setting(at, login.clone(), "leader-zone", zone);
+        progress.say(&super::settings::report(
+            "leader-zone",
+            zone,
+            outcome.map_err(|it| format!("{it:#}")),
+        ));
+    }
     let mut cluster = match store(saved, at, login) {
         Ok(cluster) => cluster,
         Err(error) => {

@@ -35,12 +35,17 @@ pub(super) fn restore(
             }
             _ => change_setting(at, login.clone(), name, &value).map_err(|it| format!("{it:#}")),
         };
-        progress.say(&match outcome {
-            Ok(_) => format!("restored the setting {name}: {value}"),
-            Err(reason) => format!("not restored: `flotilla set {name} {value}`: {reason}"),
-        });
+        progress.say(&report(name, &value, outcome));
     }
     Ok(())
+}
+
+/// The line that says whether a setting is restored.
+pub(super) fn report(name: &str, value: &str, outcome: Result<String, String>) -> String {
+    match outcome {
+        Ok(_) => format!("restored the setting {name}: {value}"),
+        Err(reason) => format!("not restored: `flotilla set {name} {value}`: {reason}"),
+    }
 }
 
 /// The saved settings that the cluster lacks, by the names and values of `flotilla set`.

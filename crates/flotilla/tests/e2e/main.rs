@@ -45,3 +45,4 @@ mod together;
 mod tools;
 mod upgrading;
 mod waiting;
+mod zones;

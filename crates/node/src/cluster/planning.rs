@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{
     Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts, ShardId, Survey,
-    grant, is_outage, next_steps_without,
+    grant, is_outage, next_steps_led_from,
 };
 
 use crate::cluster::Cluster;
@@ -211,7 +211,10 @@ impl Cluster {
         self.add_shard(&mut members, &known);
         let is_displaced = |node: &NodeId| self.planning.successor_of(cx, *node, now).is_some();
         let displaced: Vec<NodeId> = cx.members.node_ids().filter(is_displaced).collect();
-        survey.map(|survey| next_steps_without(&members, &survey, &displaced)).unwrap_or(members)
+        let zone = self.leader_zone.as_deref();
+        survey
+            .map(|survey| next_steps_led_from(&members, &survey, &displaced, zone))
+            .unwrap_or(members)
     }
 
     /// Checks an operator's request, and queues it unless this is a dry run. Returns the resulting
@@ -254,6 +257,9 @@ impl Cluster {
             let text = "more than a quarter of the nodes are down: automatic replacement is \
                         paused; `flotilla leave NODE` replaces one";
             notes.push(text.to_owned());
+        }
+        if let Some(zone) = self.leader_zone.as_deref().filter(|it| !members.zones().contains(it)) {
+            notes.push(format!("leader-zone {zone} has no effect: no node is in that zone"));
         }
         let has_goals = members.shards.iter().any(|placement| placement.goal.is_some());
         for (&node, facts) in survey.nodes.iter().filter(|_| !has_goals) {

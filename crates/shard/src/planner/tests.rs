@@ -7,6 +7,7 @@ struct Cluster {
     survey: Survey,
     /// Replicas of data shards that were copied.
     copies: usize,
+    leader_zone: Option<&'static str>,
 }
 
 impl Cluster {
@@ -22,7 +23,7 @@ impl Cluster {
         };
         let shards = members.placements().map(facts).collect();
         let nodes = members.node_ids().map(|node| (node, up())).collect();
-        Self { members, survey: Survey { nodes, shards }, copies: 0 }
+        Self { members, survey: Survey { nodes, shards }, copies: 0, leader_zone: None }
     }
 
     fn ask(&mut self, request: Request) -> Result<(), String> {
@@ -43,7 +44,7 @@ impl Cluster {
     }
 
     fn step(&mut self) {
-        self.members = next_steps(&self.members, &self.survey);
+        self.members = next_steps_led_from(&self.members, &self.survey, &[], self.leader_zone);
     }
 
     /// Plans and finishes moves until nothing is left to do; `check` sees every goal.
@@ -87,6 +88,14 @@ impl Cluster {
 
 fn up() -> NodeFacts {
     NodeFacts { life: Life::Up, room_bytes: u64::MAX, is_drained: true, ..NodeFacts::default() }
+}
+
+/// Draws numbers below a bound.
+fn random(mut state: u64) -> impl FnMut(usize) -> usize {
+    move |bound| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) as usize % bound
+    }
 }
 
 fn zone(name: &str) -> Site {
@@ -289,11 +298,7 @@ fn an_old_report_does_not_turn_a_placement_back() {
 
 #[test]
 fn random_joins_leaves_and_deaths_end_balanced() {
-    let mut state = 1_u64;
-    let mut below = |bound: usize| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 33) as usize % bound
-    };
+    let mut below = random(1);
     let mut cluster = Cluster::new(3, 32, 3);
     for _ in 0..120 {
         let nodes: Vec<NodeId> = cluster.members.node_ids().collect();
@@ -308,6 +313,89 @@ fn random_joins_leaves_and_deaths_end_balanced() {
         for counts in [cluster.replicas(), cluster.leaders()] {
             let ends = counts.iter().min().zip(counts.iter().max());
             assert!(ends.is_some_and(|(min, max)| max - min <= 1), "{counts:?}");
+        }
+    }
+}
+
+impl Cluster {
+    fn in_zones(zones: &[&str], shards: usize) -> Self {
+        let mut cluster = Self::new(zones.len(), shards, 3);
+        for (node, name) in (1..).zip(zones) {
+            cluster.facts(node).site = Some(zone(name));
+        }
+        cluster.settle();
+        cluster
+    }
+
+    fn zones_up(&self, nodes: &[NodeId]) -> Vec<&str> {
+        let up = nodes.iter().filter(|node| self.survey.is_up(**node));
+        up.map(|node| self.members.nodes[position(*node)].site.zone.as_str()).collect()
+    }
+
+    /// Checks that any of three or more zones may fail, and that the leader zone leads.
+    fn check_zones(&self, seed: u64) {
+        let all = self.zones_up(&self.members.node_ids().collect::<Vec<_>>());
+        if all.iter().collect::<BTreeSet<_>>().len() < 3 {
+            return;
+        }
+        for (shard, Placement { voters, .. }) in self.members.placements() {
+            let zones = self.zones_up(voters);
+            let may_fail = |lost| 2 * zones.iter().filter(|it| *it != lost).count() > voters.len();
+            let leads =
+                self.leader_zone.is_none_or(|zone| !all.contains(&zone) || zones[0] == zone);
+            assert!(
+                all.iter().all(may_fail) && leads,
+                "seed {seed}: shard {shard} on {voters:?}: {zones:?} of {all:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn meta_has_five_voters_only_if_any_zone_may_fail() {
+    let mut cluster = Cluster::in_zones(&["a", "a", "a", "b", "c"], 1);
+    assert_eq!(cluster.zones_up(cluster.members.voters_of(META)), ["a", "b", "c"]);
+    let second = cluster.join(zone("b"));
+    for (life, voters) in [(Life::Silent, 3), (Life::Up, 5), (Life::Silent, 5), (Life::Down, 3)] {
+        cluster.facts(second.0).life = life;
+        cluster.settle();
+        assert_eq!(cluster.members.voters_of(META).len(), voters, "{life:?}");
+    }
+}
+
+#[test]
+fn leaders_are_even_within_the_leader_zone_and_spread_again_without_it() {
+    let mut cluster = Cluster::in_zones(&["a", "b", "c", "a", "b", "c"], 12);
+    for (leader_zone, leaders) in [(Some("b"), [0, 6, 0, 0, 6, 0]), (None, [2; 6])] {
+        cluster.leader_zone = leader_zone;
+        cluster.settle();
+        assert_eq!(cluster.leaders(), leaders);
+    }
+}
+
+#[test]
+fn any_zone_may_fail_after_random_foundings_joins_leaves_and_replacements() {
+    const ZONES: [&str; 8] = ["a", "a", "a", "b", "b", "c", "c", "d"];
+    for seed in 0..300 {
+        let mut below = random(seed);
+        let zones: Vec<&str> = (0..3 + below(5)).map(|_| ZONES[below(8)]).collect();
+        let mut cluster = Cluster::in_zones(&zones, 1 + below(6));
+        for _ in 0..12 {
+            cluster.check_zones(seed);
+            let nodes: Vec<NodeId> = cluster.members.node_ids().collect();
+            let node = nodes[below(nodes.len())];
+            let has_spare = cluster.zones_up(&nodes).len() > 3;
+            match below(5) {
+                0 if has_spare => cluster.facts(node.0).life = Life::Down,
+                1 if has_spare => _ = cluster.ask(Request::Leave(vec![node])),
+                2 => cluster.facts(node.0).life = Life::Up,
+                3 => cluster.leader_zone = ZONES.get(below(12)).copied(),
+                _ => _ = cluster.join(zone(ZONES[below(8)])),
+            }
+            cluster.settle();
+            if is_outage(&cluster.members, &cluster.survey) {
+                break;
+            }
         }
     }
 }

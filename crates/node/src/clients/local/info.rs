@@ -135,6 +135,7 @@ fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("shard_clock_ahead_ms", status.shard_clock_ahead_ms);
     lines.field("uptime_in_seconds", status.uptime_ms / 1_000);
     lines.field("uptime_in_days", status.uptime_ms / 86_400_000);
+    lines.field("availability_zone", &inputs.view.options().site.zone);
 }
 
 fn clients(inputs: &Inputs<'_>, lines: &mut Lines) {

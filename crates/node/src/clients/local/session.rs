@@ -146,7 +146,7 @@ pub(super) fn reset(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Chan
 pub(super) fn hello(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     match hello_options(client, view) {
         Ok(session) => {
-            hello_map(client, session.protocol, out);
+            hello_map(client, session.protocol, &view.options().site.zone, out);
             Some(session).into()
         }
         Err(HelloError::WrongPassword(name)) => wrong_password(client, &name, view, out),
@@ -205,8 +205,8 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError
     Ok(session)
 }
 
-fn hello_map(client: &Client, protocol: Protocol, out: &mut Vec<u8>) {
-    encode::map_header(out, 7);
+fn hello_map(client: &Client, protocol: Protocol, zone: &str, out: &mut Vec<u8>) {
+    encode::map_header(out, 7 + usize::from(!zone.is_empty()));
     let mode = client.port_kind().redis_mode();
     for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         encode::bulk(out, name);
@@ -222,6 +222,10 @@ fn hello_map(client: &Client, protocol: Protocol, out: &mut Vec<u8>) {
     }
     encode::bulk(out, b"modules");
     encode::array_header(out, 0);
+    if !zone.is_empty() {
+        encode::bulk(out, b"availability_zone");
+        encode::bulk(out, zone);
+    }
 }
 
 /// `CLIENT REPLY ON | OFF | SKIP`

@@ -3,6 +3,7 @@
 //! | request | meaning |
 //! |---|---|
 //! | `SET shards auto\|number`, `SET split-after time` | the number of shards |
+//! | `SET leader-zone zone\|off` | the zone that should lead |
 //! | `GROUP ADD name [PREFIX prefix] [KEY key] [SHARD number] [REASON reason]` | adds or extends a group; prefixes and keys may repeat |
 //! | `GROUP MOVE name shard`, `GROUP REMOVE name` | places or ends a group |
 //! | `GROUP FORBID prefix`, `GROUP ALLOW prefix` | limits the groups that the cluster finds |
@@ -11,7 +12,7 @@
 
 use flotilla_kv::Args;
 use flotilla_shard::sharding::{Edit, Group, GroupReason, Members, ShardCount, from_json};
-use flotilla_shard::{LEVEL_2, ShardId, hashed_part};
+use flotilla_shard::{LEVEL_2, LEVEL_3, ShardId, hashed_part};
 
 use super::{ShardingState, leads_meta, today};
 use crate::clients::connection::needs_level;
@@ -54,6 +55,9 @@ impl ShardingState {
             return Err(needs_level("moving keys", LEVEL_2, cx.level));
         }
         let stored = self.stored.as_ref().filter(|_| leads_meta(shards)).ok_or(NOT_META_LEADER)?;
+        if let Edit::LeaderZone(Some(zone)) = &edit {
+            check_leader_zone(cx, zone)?;
+        }
         let mut next = stored.sharding.clone();
         next.apply(&edit).map_err(|why| format!("ERR {why}"))?;
         let is_in_force = next == stored.sharding && stored.is_written && !self.planner.has_edits();
@@ -81,6 +85,10 @@ pub fn sharding_edit(words: &[&[u8]], today: u32) -> Option<Result<Edit, String>
             millis(&text(first)).map(Edit::SplitAfter),
             "ERR split-after is a time such as 30s, 5m or 1h",
         ),
+        (b"set", b"leader-zone", []) => {
+            let zone = (!first.eq_ignore_ascii_case(b"off")).then(|| text(first));
+            return Some(Ok(Edit::LeaderZone(zone)));
+        }
         (b"group", b"add", _) => (group(text(first), rest, today).map(Edit::Add), USAGE),
         (b"group", b"move", [shard]) => {
             (number(shard).map(|it| Edit::Move(text(first), ShardId(it))), USAGE)
@@ -92,6 +100,25 @@ pub fn sharding_edit(words: &[&[u8]], today: u32) -> Option<Result<Edit, String>
         _ => return None,
     };
     Some(edit.ok_or_else(|| error.to_owned()))
+}
+
+fn check_leader_zone(cx: &Context, zone: &str) -> Result<(), String> {
+    if cx.level < LEVEL_3 {
+        return Err(needs_level("leader-zone", LEVEL_3, cx.level));
+    }
+    let zones = Vec::from_iter(cx.members.zones());
+    if zones.contains(&zone) {
+        return Ok(());
+    }
+    Err(if !zones.is_empty() {
+        format!("ERR no node is in that zone: use {} or off", zones.join(", "))
+    } else if cx.options.site.zone.is_empty() {
+        "ERR no node has a zone: start the nodes with --zone NAME".to_owned()
+    } else if cx.options.serve.is_some() || cx.members.settings.moves {
+        "TRYAGAIN the planner waits for the zones of all nodes".to_owned()
+    } else {
+        "ERR the planner is off, and knows no zones: run `flotilla set moves on`".to_owned()
+    })
 }
 
 fn group(name: String, options: &[&[u8]], today: u32) -> Option<Group> {

@@ -156,6 +156,11 @@ impl ShardingState {
         !self.awaited.is_empty()
     }
 
+    /// The setting `leader-zone`.
+    pub(crate) fn leader_zone(&self) -> Option<String> {
+        self.stored.as_ref()?.sharding.leader_zone.clone()
+    }
+
     pub(crate) fn refused_epoch(&self) -> u64 {
         self.refused_epoch
     }

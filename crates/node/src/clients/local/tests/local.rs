@@ -370,7 +370,8 @@ fn info_has_redis_sections() {
              process_id:77\r\n\
              arch_bits:{}\r\nos:{}\r\nnode_name:{}\r\nrun_id:{}00000002\r\ntcp_port:7001\r\n\
              server_time_usec:1700000000123000\r\nwall_clock_shift_ms:-3\r\n\
-             shard_clock_ahead_ms:3600000\r\nuptime_in_seconds:90\r\nuptime_in_days:0\r\n",
+             shard_clock_ahead_ms:3600000\r\nuptime_in_seconds:90\r\nuptime_in_days:0\r\n\
+             availability_zone:\r\n",
             env!("CARGO_PKG_VERSION"),
             usize::BITS,
             std::env::consts::OS,
