@@ -19,7 +19,7 @@ pub(crate) struct Operation {
     /// Format of the log on standard error: text, or json with one object a line
     #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = log_format)]
     pub(crate) log_format: LogFormat,
-    /// A leader that is silent for one to two times this long is replaced; 100ms to 10s, and the
+    /// A leader that is silent for one to two times this long is replaced; 200ms to 10s, and the
     /// same on all nodes. Raise it if a round trip between nodes takes over half of it [default:
     /// 400ms]
     #[arg(long, value_name = "TIME", value_parser = |it: &str| time_in(it, Timeouts::ELECTION_MS))]

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use crate::options::Options;
 
-/// Followers with the default election timeout still hear a leader at this interval, milliseconds.
+/// Followers with the shortest election timeout still hear a leader at this interval, milliseconds.
 const HEARTBEAT_MS_MAX: u64 = 150;
 
 /// A valid pair of election timeout and request timeout.
@@ -18,7 +18,7 @@ pub struct Timeouts {
 
 impl Timeouts {
     /// The range of the election timeout, milliseconds.
-    pub const ELECTION_MS: RangeInclusive<u64> = 100..=10_000;
+    pub const ELECTION_MS: RangeInclusive<u64> = 200..=10_000;
     /// The range of the request timeout, milliseconds. A shard keeps the text of a script for at
     /// least 30 s after a node has last relied on that.
     pub const REQUEST_MS: RangeInclusive<u64> = 500..=30_000;
@@ -60,6 +60,12 @@ impl Options {
         self.lease_tick_ms.map_or(self.election_timeout_ms * 500, |millis| millis * 1_000)
     }
 
+    /// The unit of time for the reports and plans that move replicas, move keys and evict keys. A
+    /// node with a long election timeout must neither seem silent nor delay a replacement.
+    pub(crate) fn planning_micros(&self) -> u64 {
+        2 * self.lease_tick_micros()
+    }
+
     /// Extends the time after which a silent link or a stalled disk ends a leadership, so that
     /// neither does so before the election timeout would.
     pub fn beyond_election_micros(&self, micros: u64) -> u64 {
@@ -77,16 +83,16 @@ mod tests {
 
     #[test]
     fn heartbeat_and_request_timeout_follow_the_election_timeout() {
-        let times = [None, Some(100), Some(2_000), Some(10_000)].map(options);
+        let times = [None, Some(200), Some(2_000), Some(10_000)].map(options);
         let times = times.map(|it| (it.heartbeat_ms, it.request_timeout_ms));
-        assert_eq!(times, [(60, 4_500), (15, 4_500), (150, 10_000), (150, 30_000)]);
+        assert_eq!(times, [(60, 4_500), (30, 4_500), (150, 10_000), (150, 30_000)]);
         assert!(Timeouts::new(Some(1_000), Some(1_500)).is_err_and(|it| it.contains("2000ms")));
     }
 
     /// A holder with longer ticks would use a grant that its grantor has forgotten.
     #[test]
     fn lease_does_not_depend_on_the_setting() {
-        for election_ms in [None, Some(100), Some(10_000)] {
+        for election_ms in [None, Some(200), Some(10_000)] {
             assert_eq!(options(election_ms).lease_tick_micros(), 200_000);
         }
     }

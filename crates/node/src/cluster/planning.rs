@@ -21,10 +21,10 @@ use crate::shards::replica::Replica;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{Control, Report};
 
-/// The age at which a contact with a node, or a report, expires; in election timeouts.
-const SILENT_TIMEOUTS: u64 = 8;
-/// A new planner waits this long for the reports of all nodes, in election timeouts.
-const WARM_UP_TIMEOUTS: u64 = 25;
+/// The age at which a contact with a node, or a report, expires; in planning periods.
+const SILENT_PERIODS: u64 = 8;
+/// A new planner waits this long for the reports of all nodes, in planning periods.
+const WARM_UP_PERIODS: u64 = 25;
 /// The maximum number of requests that wait for the next map; senders repeat dropped requests.
 const REQUESTS_MAX: usize = 64;
 
@@ -79,12 +79,12 @@ impl Planning {
     /// Returns the planner's input; `None` if this node does not lead meta or still awaits reports.
     pub(crate) fn survey(&self, cx: &Context, now: Time) -> Option<Survey> {
         let (_, began) = self.began?;
-        let timeout = cx.options.election_timeout_ms * 1_000;
+        let period = cx.options.planning_micros();
         let has_all = cx.members.node_ids().all(|node| self.reports.contains_key(&node));
-        if !has_all && now.since(began) < WARM_UP_TIMEOUTS * timeout {
+        if !has_all && now.since(began) < WARM_UP_PERIODS * period {
             return None;
         }
-        let is_recent = |at: Time| now.since(at) < SILENT_TIMEOUTS * timeout;
+        let is_recent = |at: Time| now.since(at) < SILENT_PERIODS * period;
         let recent = || self.reports.values().filter(|(at, _)| is_recent(*at)).map(|it| &it.1);
         let current = self
             .reports
@@ -126,7 +126,7 @@ impl Planning {
     /// Returns the running node that has joined at the address of a silent node. If that node has
     /// moved on, the silent node must be known to have been there first.
     fn successor_of(&self, cx: &Context, node: NodeId, now: Time) -> Option<NodeId> {
-        let silence = SILENT_TIMEOUTS * cx.options.election_timeout_ms * 1_000;
+        let silence = SILENT_PERIODS * cx.options.planning_micros();
         let is_heard =
             |node: &NodeId| self.heard_at.get(node).is_some_and(|at| now.since(*at) < silence);
         let address = Some(cx.address_of(node)).filter(|_| !is_heard(&node))?;
@@ -161,13 +161,17 @@ impl Cluster {
         if now.time < self.next_report_at(cx) {
             return;
         }
-        let timeout = cx.options.election_timeout_ms * 1_000;
-        let is_busy = cx.members.is_changing() || !self.planning.requests.is_empty();
-        self.planning.due = now.time + if is_busy { timeout / 4 } else { 2 * timeout };
+        let period = cx.options.planning_micros();
+        // The founding knows no zones, so the first plan is urgent.
+        let zone = &cx.options.site.zone;
+        let has_new_zone = cx.members.member(cx.me).is_some_and(|it| it.site.zone != *zone);
+        let is_busy =
+            cx.members.is_changing() || has_new_zone || !self.planning.requests.is_empty();
+        self.planning.due = now.time + if is_busy { period / 4 } else { 2 * period };
         shards.fence_left_nodes(cx);
         let is_back = |node| {
             let peer = cx.peers.map.get(&node).filter(|peer| peer.link.is_some());
-            peer.is_some_and(|peer| now.time.since(peer.heard_at) < timeout)
+            peer.is_some_and(|peer| now.time.since(peer.heard_at) < period)
         };
         self.planning.displaced.clone_from(self.founding.review_displaced(is_back));
         let map_version = if self.founding.is_durable() { cx.map_version() } else { 0 };
@@ -312,7 +316,7 @@ fn are_all_shards_current(cx: &Context, current: &SmallMap<NodeId, &Report>) -> 
 }
 
 fn report(cx: &Context, shards: &Shards, now: Time) -> Report {
-    let silence = cx.options.election_timeout_ms * 1_000 * 2;
+    let silence = cx.options.planning_micros() * 2;
     let heard = cx.peers.map.iter().filter(|(_, peer)| peer.link.is_some());
     let heard = heard.filter(|(_, peer)| now.since(peer.heard_at) < silence);
     let facts = |replica: &Replica| {

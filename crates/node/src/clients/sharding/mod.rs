@@ -200,7 +200,7 @@ fn leads_meta(shards: &Shards) -> bool {
 }
 
 fn tick_micros(cx: &Context) -> u64 {
-    cx.options.election_timeout_ms * 1_000
+    cx.options.planning_micros()
 }
 
 /// The day of the wall clock, counted from 1970.
