@@ -25,7 +25,6 @@ use mio::{Token, Waker};
 
 use crate::connection::{Connection, HALF_CLOSED_TIMEOUT, Kind, Phase};
 use crate::tls::Tls;
-use encryption::Refusals;
 use readiness::{Readiness, ReadyEvents};
 use resolver::Resolver;
 pub(crate) use silence::{AckSample, HOST_SILENCE, Silence};
@@ -76,7 +75,6 @@ pub(crate) struct Network {
     plaintext: Vec<u8>,
     /// The number of handshake steps still allowed in this turn.
     handshakes_left: usize,
-    refusals: Refusals,
     accepted: u64,
     accepted_open: usize,
     accepted_max: usize,
@@ -127,7 +125,6 @@ impl Network {
             tls: None,
             plaintext: Vec::new(),
             handshakes_left: 0,
-            refusals: Refusals::default(),
             accepted: 0,
             accepted_open: 0,
             accepted_max,

@@ -1,7 +1,7 @@
 //! Limits the rate of each kind of line, so that a flood of one kind hides no other.
 //!
 //! Lines are of one kind if they have the same node, level and topic, and their messages begin with
-//! the same letters. Errors have no limit.
+//! the same words, apart from numbers and addresses. Errors have no limit.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -40,7 +40,8 @@ struct Window {
 impl RateLimit {
     /// Counts a line, and returns whether the line may be written.
     pub(super) fn admits(&mut self, line: &Line, now: Instant) -> bool {
-        let letters = line.message.chars().filter(char::is_ascii_alphabetic).take(KIND_LETTERS);
+        let words = line.message.split(' ').filter(|word| !word.contains(char::is_numeric));
+        let letters = words.flat_map(str::chars).take(KIND_LETTERS);
         let mut kind: Kind = (line.node, line.level, line.topic.clone(), letters.collect());
         if self.windows.len() >= KINDS_MAX && !self.windows.contains_key(&kind) {
             kind.3.clear();

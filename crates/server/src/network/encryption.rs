@@ -17,8 +17,6 @@ use crate::tls::{Session, Stage, server_name};
 pub(super) const HANDSHAKES_PER_TURN: usize = 4;
 /// The time limit of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The least interval between log lines about refused connections.
-const REFUSALS_EVERY: Duration = Duration::from_secs(1);
 /// The reply to a plain client on a port that requires TLS.
 pub(super) const ONLY_TLS: &[u8] = b"-ERR this port takes TLS connections only\r\n";
 
@@ -154,7 +152,7 @@ impl Network {
     /// the reason; the node is notified of the close.
     pub(super) fn refuse(&mut self, at: usize, reason: &str) {
         let Some(connection) = self.connections[at].as_mut() else { return };
-        self.refusals.log(connection, reason);
+        log_refusal(connection, reason);
         if connection.phase != Phase::Open {
             return self.on_broken(at);
         }
@@ -170,35 +168,14 @@ impl Network {
         let Some(connection) = self.connections[at].as_ref() else { return };
         let is_known = matches!(connection.phase, Phase::Open | Phase::Handshake);
         if is_known && connection.is_in_handshake() && !connection.over_limit {
-            self.refusals.log(connection, "the handshake took too long");
+            log_refusal(connection, "the handshake took too long");
         }
     }
 }
 
-/// Logs refused connections, rate-limited so that a remote client cannot fill the disk.
-#[derive(Debug, Default)]
-pub(super) struct Refusals {
-    logged_at: Option<Instant>,
-    suppressed: u64,
-}
-
-impl Refusals {
-    fn log(&mut self, connection: &Connection, reason: &str) {
-        let now = Instant::now();
-        if self.logged_at.is_some_and(|logged_at| now.duration_since(logged_at) < REFUSALS_EVERY) {
-            self.suppressed += 1;
-            return;
-        }
-        self.logged_at = Some(now);
-        let remote = connection.socket.peer_addr();
-        let remote =
-            remote.map_or_else(|_| "(unknown)".to_owned(), super::inputs::canonical_address);
-        let whose = if connection.id < ConnId::FIRST_DIALED { "from" } else { "to node" };
-        let others = match std::mem::take(&mut self.suppressed) {
-            0 => String::new(),
-            suppressed => format!(" ({suppressed} others were refused since the last such line)"),
-        };
-        let text = format_args!("refused the connection {whose} {remote}: {reason}{others}");
-        log_line(Level::Warning, text);
-    }
+fn log_refusal(connection: &Connection, reason: &str) {
+    let remote = connection.socket.peer_addr();
+    let remote = remote.map_or_else(|_| "(unknown)".to_owned(), super::inputs::canonical_address);
+    let whose = if connection.id < ConnId::FIRST_DIALED { "from" } else { "to node" };
+    log_line(Level::Warning, format_args!("refused the connection {whose} {remote}: {reason}"));
 }
