@@ -264,7 +264,8 @@ impl Login {
             Some(Some(part)) => format!("the password {part}, which counts as part of it"),
             Some(None) => {
                 "check the user name and password; white space in a node's password file counts as \
-                 part of the password"
+                 part of the password. If the password is lost, restart one node with \
+                 --reset-default-user"
                     .to_owned()
             }
         };
@@ -299,7 +300,11 @@ impl Login {
 
 /// Reads the password from `file`, or from the environment if no file is given.
 fn read(file: Option<&Path>) -> anyhow::Result<Option<Password>> {
-    let Some(file) = file else { return Ok(of_environment(VARIABLE)) };
+    let Some(file) = file else {
+        let is_text = std::env::var_os(VARIABLE).is_none_or(|value| value.to_str().is_some());
+        ensure!(is_text, "{VARIABLE} is not valid UTF-8: choose a password that is");
+        return Ok(of_environment(VARIABLE));
+    };
     let bytes = std::fs::read(file)
         .with_context(|| format!("can't read the password file {}", file.display()))?;
     let Ok(text) = String::from_utf8(bytes) else {

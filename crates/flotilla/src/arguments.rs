@@ -375,6 +375,9 @@ pub(crate) struct Set {
     /// For shards: return once the setting is stored, without waiting for the keys to move
     #[arg(long, requires = "name")]
     pub(crate) no_wait: bool,
+    /// Don't ask on a terminal before keys become evictable, or lose their other replicas
+    #[arg(short, long, requires = "name")]
+    pub(crate) yes: bool,
     /// Nodes to contact; the first reachable one is used to discover the rest
     #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
     pub(crate) at: String,

@@ -7,11 +7,18 @@ use anyhow::{Context as _, anyhow};
 use flotilla_cli::progress::Progress;
 use flotilla_kv::cache_settings::{CacheSettings, Policy};
 use flotilla_kv::keyspace::DATABASES;
+use flotilla_resp::Value;
+use flotilla_server::{NodeOptions, Status};
 
 use crate::arguments::Set;
+use crate::banner::count;
+use crate::confirm::confirm;
 use crate::members::refusal;
 use crate::restore::{Pipe, addresses};
-use crate::units;
+use crate::{status, units};
+
+/// A smaller number without a unit is more likely meant as megabytes or gigabytes.
+const BARE_BYTES_MIN: u64 = 100_000;
 
 /// Makes a database a cache with a budget, or an ordinary database again.
 pub(crate) fn set(set: &Set, value: &str) -> anyhow::Result<ExitCode> {
@@ -22,10 +29,16 @@ pub(crate) fn set(set: &Set, value: &str) -> anyhow::Result<ExitCode> {
     })?;
     let size = set.size.as_ref();
     let size = size.with_context(|| format!("cache: give a size or off, as in {EXAMPLE}"))?;
-    let budget = if size.eq_ignore_ascii_case("off") { Ok(0) } else { units::bytes(size) };
-    let budget = budget.map_err(|why| anyhow!("cache: {why}, or off"))?;
+    let budget = budget_in(size).map_err(|why| anyhow!("cache: {why}, or off"))?;
     let login = set.login.read()?;
-    let mut pipe = Pipe::new(addresses(&set.at, &login)?, login, 0);
+    let mut pipe = Pipe::new(addresses(&set.at, &login)?, login.clone(), 0);
+    if budget > 0 {
+        let keys = keys_in(&mut pipe, database)?;
+        let risks = risks(&status::ask(&set.at, &login)?, database, budget, keys);
+        if !risks.is_empty() {
+            confirm(&risks.join("; "), set.yes)?;
+        }
+    }
     change(&mut pipe, &["DATABASE", &database.to_string(), &budget.to_string()])?;
     let outcome = match budget {
         0 => "is no cache: only maxmemory-policy can evict its keys".to_owned(),
@@ -33,6 +46,55 @@ pub(crate) fn set(set: &Set, value: &str) -> anyhow::Result<ExitCode> {
     };
     writeln!(std::io::stdout(), "database {database} {outcome}")?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Parses a budget; 0 stands for `off`.
+fn budget_in(size: &str) -> Result<u64, String> {
+    if size.eq_ignore_ascii_case("off") || size == "0" {
+        return Ok(0);
+    }
+    match units::bytes(size)? {
+        bytes @ ..BARE_BYTES_MIN if !size.contains(char::is_alphabetic) => Err(format!(
+            "'{size}' means {bytes} bytes, which would evict nearly all keys: add a unit, as in \
+             {size}mb"
+        )),
+        bytes if bytes < NodeOptions::default().cache_bytes_min => {
+            Err(format!("{bytes} bytes would evict nearly all keys: give at least 10kb"))
+        }
+        bytes => Ok(bytes),
+    }
+}
+
+/// The number of keys in a database; `None` if the user may not count them.
+fn keys_in(pipe: &mut Pipe, database: u8) -> anyhow::Result<Option<usize>> {
+    let replies = pipe.ask_all(&mut |requests| {
+        requests.push(&[b"SELECT", database.to_string().as_bytes()]);
+        requests.push(&[b"DBSIZE"]);
+        requests.push(&[b"SELECT", b"0"]);
+    })?;
+    Ok(match &replies[..] {
+        [selected, Value::Integer(keys), _] if selected.as_error().is_none() => {
+            Some(*keys as usize)
+        }
+        _ => None,
+    })
+}
+
+/// The consequences of a budget that an operator may not intend.
+fn risks(status: &Status, database: u8, budget: u64, keys: Option<usize>) -> Vec<String> {
+    let mut risks = Vec::new();
+    if keys != Some(0) && status.cache.databases.iter().all(|it| it.database != database) {
+        let keys = keys.map_or_else(|| "keys".to_owned(), |keys| count(keys, "key"));
+        risks.push(format!(
+            "database {database} holds {keys} durably; as a cache, it evicts keys for good \
+             beyond {budget} bytes, and at the memory limit"
+        ));
+    }
+    let memory = status.max_memory.saturating_mul(status.nodes.len() as u64);
+    if (1..budget).contains(&memory) {
+        risks.push(format!("the budget exceeds the memory of all nodes, about {memory} bytes"));
+    }
+    risks
 }
 
 /// Gives a cluster the saved settings. The keys are restored by then, so the operator gets the

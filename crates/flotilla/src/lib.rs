@@ -7,6 +7,7 @@ mod cache;
 mod children;
 mod cluster_file;
 mod command_line;
+mod confirm;
 mod groups;
 mod inspect;
 mod locate;
@@ -15,6 +16,7 @@ mod members;
 mod migrate;
 mod node;
 mod node_flags;
+mod paths;
 mod plan;
 mod print;
 mod read_only;
@@ -43,6 +45,7 @@ pub fn run() -> ExitCode {
     let log = arguments.verb.operation().map(|it| (it.log_level, it.log_format));
     let (log_level, log_format) = log.unwrap_or_default();
     flotilla_server::start_log(log_level, log_format);
+    prepare_process(&arguments.verb);
     let outcome = match arguments.verb {
         Verb::Up(up) => up::run(&up),
         Verb::Run(run) => node::run_listed(&run),
@@ -78,6 +81,23 @@ pub fn run() -> ExitCode {
             let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Protects the files and nodes of this process, and warns of variables without effect.
+fn prepare_process(verb: &Verb) {
+    // Only manuals and measurements hold neither keys nor password hashes.
+    if !matches!(verb, Verb::Manuals { .. } | Verb::Bench(_)) {
+        flotilla_server::create_private_files();
+    }
+    // `up` belongs to its terminal, and stops with it.
+    if verb.operation().is_some()
+        && let Err(error) = flotilla_server::ignore_stray_signals(!matches!(verb, Verb::Up(_)))
+    {
+        flotilla_server::warn(error);
+    }
+    for warning in settings::variables::warnings(verb, std::env::vars_os()) {
+        flotilla_server::warn(warning);
     }
 }
 

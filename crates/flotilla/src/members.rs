@@ -13,6 +13,7 @@ use flotilla_cli::login::Login;
 use flotilla_shard::Settings;
 
 use crate::arguments::{Leave, Nodes, Set};
+use crate::confirm::confirm;
 use crate::node::host_and_port;
 use crate::sharding::{self, Summary};
 use crate::status::{self, ANSWER_TIMEOUT, IF_MAJORITY_IS_LOST, joined, look_at_founded, progress};
@@ -109,6 +110,9 @@ pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
         bail!("{name} takes one value: remove '{extra}', or write the value without spaces");
     }
     let plain = plain_value(&name, value).map_err(|why| anyhow::anyhow!("{name}: {why}"))?;
+    if let Some(risk) = risk_of(&name, &plain) {
+        confirm(risk, set.yes)?;
+    }
     if name == "shards" {
         return sharding::set_shards(set, &plain);
     }
@@ -127,6 +131,20 @@ pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
     };
     writeln!(std::io::stdout(), "{name}: {value}{unit}{watch}")?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The harm that a setting does if its value is a slip.
+fn risk_of(name: &str, plain: &str) -> Option<&'static str> {
+    Some(match (name, plain.parse::<u64>().ok()?) {
+        ("replicas", 1) => "with one replica, the loss of any disk loses keys for good",
+        ("replace-after", 0) => {
+            "0 does not mean never: a node loses its replicas after seconds of silence"
+        }
+        ("shards", 129..=1024) => {
+            "a shard's Raft group stays for good, and more shards than nodes cost throughput"
+        }
+        _ => return None,
+    })
 }
 
 fn list_settings(set: &Set) -> anyhow::Result<ExitCode> {

@@ -10,6 +10,7 @@
 //! settings ([`client`]).
 
 mod client;
+pub(crate) mod variables;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -83,7 +84,9 @@ pub(crate) fn arguments(
 
 /// The definition of all subcommands and flags.
 pub(crate) fn command() -> Command {
-    Arguments::command().mut_subcommands(client::with_config_flag)
+    Arguments::command()
+        .mut_subcommands(client::with_config_flag)
+        .mut_subcommands(crate::paths::checked)
 }
 
 /// The arguments that have a key.

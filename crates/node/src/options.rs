@@ -84,6 +84,8 @@ pub struct Options {
     /// The entries in a block for `XADD` and `XTRIM` with `~`, if a client has set another number
     /// than the default.
     pub stream_block_entries: Option<u64>,
+    /// The smallest budget that a client may give a cache database, bytes; tests set a lower one.
+    pub cache_bytes_min: u64,
     /// Whether this node's previous disk is lost for good. A blank disk then replaces it even while
     /// shards that need the previous disk have no leader (P4).
     pub former_disk_is_lost: bool,
@@ -165,6 +167,7 @@ impl Default for Options {
             max_unread_bytes: 64 << 20,
             max_client_pipeline: 16_384,
             stream_block_entries: None,
+            cache_bytes_min: 10_000,
             former_disk_is_lost: false,
             password: None,
             resets_default_user: false,

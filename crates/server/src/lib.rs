@@ -6,7 +6,7 @@
 //!
 //! # Threads
 //!
-//! Each node has all of these threads, except that a process has only one for signals:
+//! Each node has all of these threads, except that a process has those for signals once:
 //!
 //! | thread | does |
 //! |---|---|
@@ -83,5 +83,6 @@ pub use ports::{
     CLUSTER_PORT_DISTANCE, HTTP_PORT_DISTANCE, SENTINEL_PORT_DISTANCE, connect, listen,
 };
 pub use process::run;
+pub use process_setup::{create_private_files, ignore_stray_signals, make_private};
 pub use timestamp::utc;
 pub use tls::{Authority, TlsClient, TlsConfig, TlsStream};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::config::{Config, ServerError};
@@ -153,10 +153,10 @@ impl Drop for EndAll<'_> {
     }
 }
 
-/// Turns SIGINT and SIGTERM into a clean shutdown. A second signal skips waiting for other nodes.
+/// Turns a stop signal into a clean shutdown. A second signal skips waiting for other nodes.
 fn start_signals(lanes: &Arc<Lanes>) -> Result<(), ServerError> {
-    let mut signals =
-        Signals::new([SIGINT, SIGTERM]).map_err(ServerError::system("can't listen to signals"))?;
+    let mut signals = Signals::new([SIGINT, SIGQUIT, SIGTERM])
+        .map_err(ServerError::system("can't listen to signals"))?;
     let lanes = Arc::clone(lanes);
     spawn("signals", move || {
         for _ in signals.forever() {

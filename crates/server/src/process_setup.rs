@@ -1,15 +1,63 @@
-//! Process setup at startup: exit with the parent, process name, descriptor limit and page size.
+//! Process setup at startup: signals, file modes, process name, descriptor limit and page size.
 
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use libc::{SIGALRM, SIGHUP, SIGIO, SIGPWR, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXFSZ};
+use rustix::fs::Mode;
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+    umask,
 };
 use rustix::thread::{disable_transparent_huge_pages, set_name};
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::signal_name;
 
 use crate::config::ServerError;
+use crate::console::{Level, log_line};
 use crate::limits::CLIENTS_MAX;
+use crate::worker::spawn;
 
 /// Descriptors that each node reserves for the log, snapshots, links and the HTTP port.
 const RESERVED_DESCRIPTORS: u64 = 128;
+
+/// The permission bits of the group and of other users.
+const NOT_OWNER: u32 = 0o077;
+
+/// Makes all files and directories that this process creates accessible only to their owner.
+pub fn create_private_files() {
+    umask(Mode::from_raw_mode(NOT_OWNER));
+}
+
+/// Makes an existing regular file accessible only to its owner.
+pub fn make_private(file: &Path) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    let mode = metadata.permissions().mode();
+    if metadata.is_file() && mode & NOT_OWNER != 0 {
+        std::fs::set_permissions(file, Permissions::from_mode(mode & !NOT_OWNER))?;
+    }
+    Ok(())
+}
+
+/// Logs and ignores the signals that would kill the process although they ask for no stop: log
+/// rotation sends them, and a terminal that closes sends `SIGHUP`.
+pub fn ignore_stray_signals(includes_hangup: bool) -> Result<(), ServerError> {
+    let stray = [SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGIO, SIGPWR, SIGXFSZ];
+    let mut signals = Signals::new(stray.into_iter().chain(includes_hangup.then_some(SIGHUP)))
+        .map_err(ServerError::system("can't listen to signals"))?;
+    spawn("stray signals", move || {
+        for signal in signals.forever() {
+            let name =
+                signal_name(signal).map_or_else(|| format!("signal {signal}"), str::to_owned);
+            log_line(
+                Level::Info,
+                format_args!("ignored {name}: SIGTERM stops a node, and a restart reloads flags"),
+            );
+        }
+    })
+}
 
 /// Makes this process exit cleanly, by SIGTERM, when `parent` exits. Checks the parent afterwards,
 /// since it may have exited before the signal was set up.

@@ -22,6 +22,7 @@ use crate::network::Network;
 use crate::own_address::listening_ip;
 use crate::ports::Ports;
 use crate::probe::{Probe, WriteMode};
+use crate::process_setup::make_private;
 use crate::recovering::ObservedDisk;
 use crate::space::{Space, total_bytes};
 use crate::tls::{Tls, TlsConfig};
@@ -99,6 +100,10 @@ pub(crate) fn run_node(
     // Create the node first, so that data which the node rejects stays unmodified.
     let node = start_node(config, &ports, &probe, lane, clock)?;
     let log = recovery.begin(&mut disk).map_err(failed)?;
+    // Other versions, and copies of a data directory, leave files that everybody can read.
+    if let Err(error) = for_own_files(&config.data, make_private) {
+        log_line(Level::Warning, format_args!("can't make the data files private: {error}"));
+    }
     let helper = helper::start("helper thread", disk.another(), network.waker())?;
     let file_maker = helper::start("file maker", disk.another(), network.waker())?;
     let remover = helper::start("file remover", disk.another(), network.waker())?;
@@ -240,13 +245,19 @@ const HAS_LEFT: &str = "has-left-a-cluster";
 fn remove_data(directory: &Path) -> std::io::Result<()> {
     std::fs::write(directory.join(HAS_LEFT), "")?;
     std::fs::File::open(directory)?.sync_all()?;
+    for_own_files(directory, |file| std::fs::remove_file(file))?;
+    std::fs::File::open(directory)?.sync_all()
+}
+
+/// Visits the log's segments and the snapshots.
+fn for_own_files(directory: &Path, visit: fn(&Path) -> std::io::Result<()>) -> std::io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_name().to_str().is_some_and(flotilla_storage::is_own_file) {
-            std::fs::remove_file(entry.path())?;
+            visit(&entry.path())?;
         }
     }
-    std::fs::File::open(directory)?.sync_all()
+    Ok(())
 }
 
 /// Logs the result of recovery, unless the directory was empty.

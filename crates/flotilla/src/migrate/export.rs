@@ -1,8 +1,7 @@
 //! `flotilla export`: takes a backup into a temporary directory, and converts it into an RDB file.
 
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -85,9 +84,7 @@ pub(crate) fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let (login, path) = (export.cluster.login.read()?, std::path::absolute(&export.file)?);
     let directory = path.parent().unwrap_or(&path);
     let unwritable = || format!("can't write {shown}");
-    let mut builder = Builder::new();
-    builder.prefix(PREFIX).permissions(Permissions::from_mode(0o666));
-    let part = builder.tempfile_in(directory).with_context(unwritable)?;
+    let part = Builder::new().prefix(PREFIX).tempfile_in(directory).with_context(unwritable)?;
     let mut progress = Progress::new();
     let Written { keys, libraries, warnings } =
         export.cluster.write(&login, server, (part.as_file(), directory), &mut progress)?;

@@ -33,6 +33,7 @@ impl HistoryFile {
         // Only the owner may read the history.
         options.read(true).append(true).create(true).mode(0o600);
         let Ok(mut file) = options.open(path) else { return Self::default() };
+        let _ = flotilla_server::make_private(path);
         let mut text = Vec::new();
         let _ = file.read_to_end(&mut text);
         let text = String::from_utf8_lossy(&text);

@@ -20,6 +20,7 @@ use crate::clients::requests::{Request, RequestList};
 use crate::context::Context;
 use crate::event::PortKind;
 use crate::shards::Shards;
+use crate::shards::cache::tiny_sizes::refusal_of_change;
 
 /// The error for a cross-shard command that cannot be split.
 const SEVERAL_SHARDS: &[u8] = b"-CROSSSLOT the keys are in several shards, and this command needs \
@@ -82,6 +83,9 @@ impl<'a> Planner<'a> {
         match spec.route {
             Route::Keyed => self.plan_keyed(spec, client, args, map, pool),
             Route::Meta => {
+                if let Some(error) = refusal_of_change(self.cx, self.shards, spec, args) {
+                    return Plan::Reply(format!("-ERR {error}\r\n").into_bytes());
+                }
                 let request = Request::whole(META, WHOLE_SHARD, pool.copy(args));
                 Plan::Requests(smallvec![request], None)
             }

@@ -17,6 +17,8 @@
 //! A limit below [`LEAST_BYTES`], as test suites set it, has no room for reserves. As in Redis, the
 //! log and the snapshot come on top of such a limit.
 
+pub(crate) mod tiny_sizes;
+
 use std::collections::BTreeMap;
 
 use flotilla_kv::Machine;
@@ -50,8 +52,8 @@ const UNREAD_PART: usize = 4;
 const LOG_PART: u64 = 3;
 /// Each measurement moves the estimate of the overhead by this part of the difference.
 const SMOOTHING: i64 = 4;
-/// The number of plans per election timeout.
-const PLANS_PER_TIMEOUT: u64 = 8;
+/// The number of plans per planning period.
+const PLANS_PER_PERIOD: u64 = 8;
 /// A node above its limit refuses growth after all if its data has not shrunk for this long,
 /// microseconds.
 const PATIENCE_MICROS: u64 = 5_000_000;
@@ -264,7 +266,7 @@ impl Shards {
         self.measure_tables();
         self.cache.limit_buffers(&mut cx.options);
         let (settings, count) = (&self.cache.settings, self.cache.tables.len().max(1));
-        let interval = cx.options.election_timeout_ms * 1_000 / PLANS_PER_TIMEOUT;
+        let interval = cx.options.planning_micros() / PLANS_PER_PERIOD;
         let window = self.cache.reserve().map(|it| (it / 2).min(WINDOW_BYTES_MAX) as usize / count);
         let mut is_needed = settings.evicts();
         for replica in self.replicas.values_mut().filter(|replica| replica.shard != META) {

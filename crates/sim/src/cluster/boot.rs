@@ -148,6 +148,8 @@ impl Cluster {
     /// The layout, id and options of a machine's process: those of `run`, or of `serve` if machines
     /// can join.
     fn command_line(&self, at: usize, options: Options) -> (Layout, NodeId, Options) {
+        // The simulator's caches hold a few keys.
+        let options = Options { cache_bytes_min: 0, ..options };
         let (founders, own) = (self.config.layout.nodes.len(), &self.hosts.addresses[at]);
         let seeds = self.hosts.addresses[..founders].to_vec();
         let layout = Layout { nodes: seeds.clone(), ..self.config.layout.clone() };

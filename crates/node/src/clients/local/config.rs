@@ -13,6 +13,7 @@ use crate::clients::connection::{Client, needs_level};
 use crate::clients::settings::Changed;
 use crate::clients::users::UserChange;
 use crate::limits::CONFIG_PATTERNS_MAX;
+use crate::shards::cache::tiny_sizes::refusal_of_limit;
 use crate::shards::max_memory::size_bytes;
 
 /// `CONFIG GET pattern [pattern …]`: a map of the parameters that match one of the patterns.
@@ -99,6 +100,13 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
             return Change::default();
         }
     }
+    if let Some(reason) =
+        changes.max_memory.filter(|_| evicts(view, policy)).and_then(refusal_of_limit)
+    {
+        let about = "possibly related to argument 'maxmemory'";
+        encode::error(out, format!("ERR CONFIG SET failed ({about}) - {reason}"));
+        return Change::default();
+    }
     if users.is_some() && policy.is_some() {
         encode::error(
             out,
@@ -108,6 +116,14 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
     }
     ok(out);
     Change { users, policy, ..NodeAction::Reconfigure(changes).into() }
+}
+
+/// Whether keys may be evicted now, or under a new policy.
+fn evicts(view: &dyn View, new_policy: Option<Policy>) -> bool {
+    let cache = view.status().cache;
+    new_policy.is_some()
+        || cache.policy() != Policy::default().name()
+        || !cache.databases.is_empty()
 }
 
 /// Parses a value of `maxmemory-policy`. Returns `None` if the cluster has that policy.

@@ -1,0 +1,74 @@
+//! Refuses a path that was meant for another machine, or for a shell to expand. Otherwise a backup
+//! to `s3://bucket` would succeed into a local directory `s3:`.
+
+use std::any::TypeId;
+use std::path::PathBuf;
+
+use clap::Command;
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+
+/// The argument of `import` and `compare`, which also takes URLs and `-`.
+const SOURCES: &str = "sources";
+
+/// Adds the check to every path argument of a subcommand.
+pub(crate) fn checked(verb: Command) -> Command {
+    verb.mut_args(|arg| {
+        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() && arg.get_id() != SOURCES {
+            arg.value_parser(PathBufValueParser::new().try_map(local))
+        } else {
+            arg
+        }
+    })
+}
+
+fn local(path: PathBuf) -> Result<PathBuf, String> {
+    let text = path.to_string_lossy();
+    let first = text.split('/').next().unwrap_or_default();
+    // A colon before a digit is usually part of a time or of an address with its port.
+    let is_remote = first.split_once(':').is_some_and(|(host, rest)| {
+        host.contains('@') || !rest.starts_with(|letter: char| letter.is_ascii_digit())
+    });
+    let problem = match first {
+        // A node must find the data that it has already written to such a path.
+        _ if path.exists() && !text.contains("://") => return Ok(path),
+        _ if is_remote => {
+            "URLs and other machines are not supported: give a local path, and copy the files with \
+             another tool"
+        }
+        "~" => "no shell has expanded the '~': give the full path",
+        "-" => "standard input and output are not supported: give a local path",
+        _ => return Ok(path),
+    };
+    Err(format!("{problem}; put './' in front if you mean this very name"))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::settings::arguments;
+
+    #[test]
+    fn every_verb_refuses_paths_that_are_not_local() {
+        let error = |line: &str, path: &str| {
+            let words = ["flotilla"].into_iter().chain(line.split(' ')).chain([path]);
+            arguments(words.map(Into::into), |_| None).err().map(|error| error.to_string())
+        };
+        for line in [
+            "backup --to",
+            "restore --from",
+            "export",
+            "up --data",
+            "serve --seeds a:1 --data",
+            "bench --csv",
+            "manuals",
+            "status --password-file",
+        ] {
+            for path in ["s3://b/x", "file:///x", "me@host:1", "host:/x", "s3:b", "~/x", "-"] {
+                assert!(error(line, path).is_some_and(|it| it.contains("'./'")), "{line} {path}");
+            }
+            for path in ["./s3:", "/a/b:c", "at-12:30", "x~"] {
+                assert_eq!(error(line, path), None);
+            }
+        }
+        assert_eq!(error("import", "redis://host"), None);
+    }
+}
