@@ -6,6 +6,9 @@ use flotilla_shard::{Layout, NodeId};
 
 use crate::layout::PLAIN_PORT;
 
+/// The zones in the scenario `LostZones`.
+pub(crate) const ZONE_OF_MACHINE: [&str; 7] = ["a", "a", "a", "b", "c", "a", "b"];
+
 /// The addresses of the machines, and their node ids.
 #[derive(Debug)]
 pub(crate) struct Hosts {

@@ -51,6 +51,8 @@ pub enum Scenario {
     LongReplay,
     /// A node returns and connects just before the blank machine that has taken its place.
     ReplacedReturnsFirst,
+    /// Each of three uneven zones is lost. No seed draws this scenario; a test runs it.
+    LostZones,
 }
 
 impl Scenario {

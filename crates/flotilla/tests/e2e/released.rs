@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
 use crate::sharding::verb;
-use crate::support::{Nodes, Wire, program, wait_for};
+use crate::support::{Nodes, Seeded, Wire, program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
 
@@ -371,4 +371,14 @@ fn snapshots_with_pins_and_a_log_with_moves_replay() {
     for name in ["jobs", "\"queue:\"", "\"single\"", "\"cache:\""] {
         assert!(groups.contains(name), "{name} is not in {groups}");
     }
+}
+
+#[test]
+#[ignore = "needs xz"]
+fn stored_leader_zone_is_backed_up_and_restored() {
+    let data = unpack("leader-zone-of-level-3.tar.xz");
+    let (backup, target) = (data.path().join("backup"), Seeded::start_alone(&["--zone=west"]));
+    succeeded(from_data(&[data.path().join("n1")], &backup));
+    succeeded(restore(target.port(1), &backup, &[]));
+    assert!(verb(target.port(1), "set").contains("leader-zone: west\n"));
 }

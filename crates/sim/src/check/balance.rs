@@ -1,7 +1,7 @@
 //! After the faults the planner comes to rest: every machine is a member, and replicas are spread
-//! evenly (P22).
+//! evenly, or so that any zone may fail (P22).
 
-use flotilla_shard::{META, NodeId};
+use flotilla_shard::{META, Membership, NodeId};
 
 use super::View;
 
@@ -25,8 +25,22 @@ pub(crate) fn pending_work(view: View<'_>) -> Option<String> {
             return Some(format!("machine {} has {:?}", at + 1, status.replicas));
         }
     }
+    if members.zones().len() >= 3 {
+        return needed_zone(members);
+    }
     let count = |node| members.votes_of(node).filter(|shard| *shard != META).count();
     let counts: Vec<usize> = members.node_ids().map(count).collect();
     let spread = counts.iter().max()? - counts.iter().min()?;
     (spread > 1).then(|| format!("the nodes have {counts:?} replicas"))
+}
+
+/// Names a zone without which a shard has no majority.
+fn needed_zone(members: &Membership) -> Option<String> {
+    members.placements().find_map(|(shard, placement)| {
+        let zones =
+            || placement.voters.iter().filter_map(|it| Some(&members.member(*it)?.site.zone));
+        let is_needed =
+            |zone: &&String| 2 * zones().filter(|it| it == zone).count() >= placement.voters.len();
+        zones().find(is_needed).map(|zone| format!("shard {shard} needs zone {zone}"))
+    })
 }

@@ -10,6 +10,7 @@ use crate::config::Mutant;
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::family::LOST_SEED;
 use crate::fault::Fault;
+use crate::hosts::ZONE_OF_MACHINE;
 use crate::layout::CLUSTER_PORT;
 use crate::machine::{DiskFault, Process};
 use crate::marks::Mark;
@@ -166,7 +167,16 @@ impl Cluster {
         } else {
             at
         };
-        let site = Site { process: format!("machine {process}"), ..Site::default() };
+        let zone = if self.config.scenario == Some(Scenario::LostZones) {
+            ZONE_OF_MACHINE[at]
+        } else {
+            ""
+        };
+        let site = Site {
+            process: format!("machine {process}"),
+            zone: zone.to_owned(),
+            ..Site::default()
+        };
         let options = Options { serve: Some(serve), accepts_remote_joins: true, site, ..options };
         let alone =
             || Layout::local(std::slice::from_ref(own), 1, 1).expect("one node is a layout");

@@ -14,6 +14,7 @@ use super::membership::{
 use super::steps::{forbid, join_one, operate, resize, try_to_leave, watch, wipe};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::{Cluster, Loss};
+use crate::hosts::ZONE_OF_MACHINE;
 use crate::scenario::Scenario;
 use crate::wait::{await_balance, await_leader, await_step, poll};
 use crate::world::World;
@@ -47,6 +48,7 @@ pub(super) fn run_planning(world: &mut World, scenario: Scenario) -> Result<(), 
         Scenario::LeftSeed => move_after_the_seed_left(balanced(world)?, false),
         Scenario::DeposedAssigner => assign_an_id_when_deposed(balanced(world)?),
         Scenario::ReplacedReturnsFirst => return_before_the_replacement_connects(world),
+        Scenario::LostZones => lose_each_zone(world),
         Scenario::LongReplay => replay_a_log_of_jobs(world),
     }?;
     world.cluster.set_cut([]);
@@ -139,6 +141,26 @@ fn lose_two_nodes(world: &mut World) -> Result<(), String> {
     world.cluster.power_off(first);
     world.cluster.power_off(first + 1);
     watch(world, SURVEYED_AFTER + 3 * SECOND, replaces_a_node, "an outage starts copies")
+}
+
+/// Switches off one zone after the other. The survivors restart too, so that each shard must elect.
+fn lose_each_zone(world: &mut World) -> Result<(), String> {
+    for lost in ["a", "b", "c"] {
+        await_balance(world)?;
+        let machines = world.cluster.machines.len();
+        for (at, zone) in ZONE_OF_MACHINE.into_iter().enumerate().take(machines) {
+            world.cluster.power_off(at);
+            if zone != lost {
+                world.cluster.power_on(at);
+            }
+        }
+        let shards: Vec<_> = world.cluster.config.layout.shard_ids().chain([META]).collect();
+        for shard in shards {
+            await_leader(world, shard).map_err(|why| format!("without zone {lost}: {why}"))?;
+        }
+        (0..machines).for_each(|at| world.cluster.power_on(at));
+    }
+    Ok(())
 }
 
 /// The next planner must count a node's silence from the start of its own term.

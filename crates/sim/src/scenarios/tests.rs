@@ -1,4 +1,4 @@
-//! Runs the scenarios about calls over several shards by themselves.
+//! Runs the scenarios about zones, and about calls over several shards, by themselves.
 
 use flotilla_shard::ShardId;
 
@@ -8,9 +8,11 @@ use super::delays::run_delays;
 use crate::check::locks::locked;
 use crate::clock::{MILLI, SECOND};
 use crate::families::family_with;
-use crate::family::{IDLE, LOCKS};
+use crate::family::{IDLE, LOCKS, PLANNING};
 use crate::features::Features;
+use crate::layout::local;
 use crate::run::run;
+use crate::scenario::Scenario;
 use crate::wait::{await_leader, await_unlocked};
 
 #[test]
@@ -44,4 +46,14 @@ fn a_queue_of_orphaned_transactions_ends_after_one_timeout() -> Result<(), Strin
     assert!(locked(world.view()).is_some());
     let timeout = world.cluster.config.node.request_timeout_ms * MILLI;
     await_unlocked(world, world.now() + timeout + 2 * SECOND)
+}
+
+#[test]
+fn uneven_zones_survive_the_loss_of_each_one() {
+    for (seed, founders, joiners, shards) in [(0, 3, 2, 1), (1, 5, 1, 3), (2, 4, 3, 2)] {
+        let mut config = family_with(PLANNING, seed, Features::NONE);
+        config.scenario = Some(Scenario::LostZones);
+        (config.layout, config.joiners) = (local(founders, shards, 3), joiners);
+        assert_eq!(run(seed, config, None).err(), None);
+    }
 }
