@@ -209,9 +209,16 @@ mod tests {
         assert_eq!(host.take_answer_of(OTHER), "");
         wait_seconds(&mut host, 2);
         assert!(host.take_answer_of(OTHER).starts_with("-BUSY "));
-        for command in
-            ["GET a", "MSET a 7 c 7", "MGET a c", "RENAME a c", "DBSIZE", "EVAL return 1 a"]
-        {
+        for command in [
+            "GET a",
+            "MSET a 7 c 7",
+            "MGET a c",
+            "RENAME a c",
+            "DBSIZE",
+            "FLUSHALL",
+            "WATCH a c",
+            "EVAL return 1 a",
+        ] {
             assert!(answer(&mut host, OTHER, command).starts_with("-BUSY "), "{command}");
         }
         assert_eq!(answer(&mut host, OTHER, "INCR c"), ":1\r\n");

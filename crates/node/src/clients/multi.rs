@@ -1,6 +1,6 @@
 //! Starts `EXEC` and `WATCH` as [`exec`](super::exec) has planned them.
 
-use flotilla_kv::command::{Combine, Merge, Route};
+use flotilla_kv::command::Route;
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Queued, Start, Wait, WaitingClient};
@@ -90,8 +90,7 @@ impl Clients {
             return Start::Wait(why);
         }
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        let (place, merge) = (caller.client.defer_watch(), Merge::Combine(Combine::AllOk));
-        let gather = Gather::new(place, true, merge, positions_of(&requests));
+        let gather = Gather::of_watch(caller.client.defer_watch(), positions_of(&requests));
         if requests.len() > 1 {
             // If one shard refuses, all register their keys again: no later read may come first
             // (P14).

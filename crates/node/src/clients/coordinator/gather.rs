@@ -3,14 +3,14 @@
 
 use std::ops::Range;
 
-use flotilla_kv::command::{Merge, PartReply, is_null};
+use flotilla_kv::command::{Combine, Merge, PartReply, is_null};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
 
 use flotilla_resp::encode;
 
 use crate::clients::connection::error_codes::{is_refusal, is_uncertain};
 use crate::clients::requests::errors::PARTLY_APPLIED;
-use crate::clients::shard_reply::KEYS_MOVED;
+use crate::clients::shard_reply::{ErrorCode, KEYS_MOVED};
 use crate::id_map::IdMap;
 
 /// A command that waits for the replies of its parts.
@@ -20,6 +20,8 @@ pub(crate) struct Gather {
     pub(crate) place: u64,
     /// Whether the command writes.
     write: bool,
+    /// Whether the command is `WATCH`, whose parts change no data.
+    is_watch: bool,
     whole: GatherKind,
     parts: Vec<Part>,
     missing: usize,
@@ -127,11 +129,16 @@ impl Gather {
         Self::of_batch(place, write, vec![Member::Parts(1, None)], vec![Vec::new()])
     }
 
+    /// Collects the replies to the parts of a `WATCH`.
+    pub(crate) fn of_watch(place: u64, positions: Vec<Vec<u32>>) -> Self {
+        Self { is_watch: true, ..Self::new(place, true, Merge::Combine(Combine::AllOk), positions) }
+    }
+
     fn of(place: u64, write: bool, whole: GatherKind, positions: Vec<Vec<u32>>) -> Self {
         let missing = positions.len();
         let part = |positions| Part { reply: None, positions };
         let parts = positions.into_iter().map(part).collect();
-        Self { place, write, whole, parts, missing, replies: Vec::new(), bytes: 0 }
+        Self { place, write, is_watch: false, whole, parts, missing, replies: Vec::new(), bytes: 0 }
     }
 
     /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
@@ -244,7 +251,9 @@ impl Gather {
         }
         // After a retryable error the client would apply the successful parts twice.
         if self.write && replies().any(is_refusal) && !replies().all(is_refusal) {
-            return PARTLY_APPLIED.to_vec();
+            let is_busy = |it: &&[u8]| ErrorCode::of(it) == Some(ErrorCode::BusyScript);
+            let busy = replies().find(is_busy).filter(|_| self.is_watch);
+            return busy.unwrap_or(PARTLY_APPLIED).to_vec();
         }
         let (parts, mut out) = (self.answered(), Vec::new());
         match &self.whole {
@@ -311,8 +320,6 @@ fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl
 
 #[cfg(test)]
 mod tests {
-    use flotilla_kv::command::Combine;
-
     use super::*;
 
     fn combined(write: bool, replies: [&[u8]; 2]) -> Vec<u8> {
