@@ -195,7 +195,8 @@ impl Replicas {
 
     fn recompute(&self) -> Summary {
         let together = if self.blocks.is_empty() {
-            self.all.values().map(CachedReplica::summary).fold(Summary::NOTHING, Summary::with)
+            let summaries = self.all.values().map(CachedReplica::summary);
+            summaries.reduce(Summary::with).unwrap_or(Summary::NOTHING)
         } else {
             let blocks = (0..self.blocks.len()).map(|block| self.block(block));
             blocks.fold(Summary::NOTHING, Summary::with)
