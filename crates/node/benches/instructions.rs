@@ -32,7 +32,18 @@ fn measured_on_follower(turn: &mut dyn FnMut()) {
     black_box("follower");
 }
 
+fn measured(is_leader: bool, turn: &mut dyn FnMut()) {
+    if is_leader { measured_on_leader(turn) } else { measured_on_follower(turn) }
+}
+
 fn main() {
+    if let Some(name) = std::env::args().nth(1).as_ref().and_then(|it| it.strip_prefix("crowded-"))
+    {
+        let mut cluster = ThreeNodes::new(Placement::Alone);
+        let leader = cluster.leader();
+        let commands = cluster.run_crowded(name, &mut |at, turn| measured(at == leader, turn));
+        return println!("commands {commands}");
+    }
     let placement = Placement::from_arguments();
     let mut cluster = ThreeNodes::new(placement);
     let keys = cluster.fill(placement);
@@ -44,9 +55,7 @@ fn main() {
     let leader = cluster.leader();
     let mut commands = 0;
     for _ in 0..TURNS {
-        commands += cluster.round(&mut load, &mut |at, turn| {
-            if at == leader { measured_on_leader(turn) } else { measured_on_follower(turn) }
-        });
+        commands += cluster.round(&mut load, &mut |at, turn| measured(at == leader, turn));
     }
     println!("commands {commands}");
 }

@@ -17,12 +17,16 @@ use super::callgrind::Profile;
 use crate::target;
 
 /// The placements of the clients: the benchmark's name for each, and a description.
-const PLACINGS: [(&str, &str); 5] = [
+const PLACINGS: [(&str, &str); 9] = [
     ("leader", "32 connections on the leader"),
     ("spread", "32 connections over three nodes"),
     ("pipelined", "one connection, 32 at once"),
     ("alone", "one connection, one at a time"),
     ("reads", "GET, 32 on the leader"),
+    ("crowded-new-script", "EVAL of a new text, with a full cache"),
+    ("crowded-script-load", "SCRIPT LOAD, with 2,000 scripts"),
+    ("crowded-info", "INFO, with 9,000 clients"),
+    ("crowded-acked-trim", "XADD ACKED MAXLEN, with 5,000 pending entries"),
 ];
 /// The benchmark's functions in which callgrind counts.
 const LEADER: &str = "measured_on_leader";

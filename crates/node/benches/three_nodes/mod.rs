@@ -8,6 +8,8 @@
 //! Invariants: a run is a function of the load, so two runs execute the same instructions; any
 //! error reply ends the run.
 
+#[allow(dead_code, reason = "not all benches use this")]
+mod crowded;
 mod load;
 mod machine;
 
