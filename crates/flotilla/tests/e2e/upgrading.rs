@@ -8,7 +8,7 @@ use flotilla_shard::FEATURE_LEVEL;
 use redis::Commands as _;
 
 use crate::sharding::verb;
-use crate::support::{Nodes, Up, client, flotilla, output_of, status, wait_for};
+use crate::support::{Nodes, Up, Wire, client, flotilla, output_of, status, wait_for};
 
 /// Runs a verb, and returns whether it succeeded, and its output.
 fn ended(args: &[&str]) -> (bool, String) {
@@ -184,6 +184,30 @@ fn run_scripts(nodes: &Nodes, calls: &mut i64) {
         let _: i64 = connection.incr("{a}entries", 1).expect("a write is answered");
     }
     output_of(&["status", "--wait", "--at", &format!("127.0.0.1:{}", nodes.port(1))]);
+}
+
+/// `FLOTILLA_LEVEL_2` may name the real program of that level, version 0.2.0.
+#[test]
+fn long_scripts_get_trials_only_after_the_upgrade_to_level_3() {
+    let mut nodes = Nodes::blank(3);
+    nodes.use_program(std::env::var("FLOTILLA_LEVEL_2").ok());
+    nodes.know_level(2);
+    (1..=3).for_each(|node| nodes.start_node(node));
+    nodes.wait_until_ready();
+    nodes.use_program(None);
+    let run_long = |nodes: &Nodes| {
+        let mut wire = Wire::connect(nodes.port(1)).expect("the port is open");
+        assert_eq!(wire.say("CONFIG SET busy-reply-threshold 20"), "OK");
+        wire.say("EVAL for\ti=1,5e7\tdo\tend\treturn(7) 0")
+    };
+    for node in 1..=3 {
+        replace(&mut nodes, node, 3);
+        assert!(run_long(&nodes).contains("more than 40000000 instructions"));
+        write_and_read(&nodes, "mixed");
+    }
+    verb(nodes.port(1), "upgrade --finish");
+    // The leadership may still return to its preferred node, which ends a trial.
+    wait_for("the script ends", || (run_long(&nodes) == "7").then_some(()));
 }
 
 /// `FLOTILLA_LEVEL_1` may name the real program of that level, built from commit `708b51f`.
