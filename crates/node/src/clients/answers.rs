@@ -69,7 +69,7 @@ impl Clients {
             let reply = reply?;
             match to_answer(reply) {
                 Some((shard, answer, bytes)) => {
-                    self.on_answer(cx, shards, shard, &answer, bytes, now)
+                    self.on_answer(cx, shards, shard, &answer, bytes, now);
                 }
                 None => self.on_long_work(cx, shards, reply, now.time),
             }
@@ -205,7 +205,7 @@ impl Clients {
 
     /// Delivers the errors of a shard's failed requests. Completes all requests before delivering
     /// the first error, because a client's next step depends on its other open requests.
-    fn fail_all(
+    pub(super) fn fail_all(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,

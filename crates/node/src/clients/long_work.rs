@@ -76,7 +76,7 @@ impl Clients {
 
     /// Measures the work that a turn leaves, and sends the reports that are due.
     #[inline]
-    pub(super) fn watch_long_work(&mut self, cx: &mut Context, shards: &Shards) {
+    pub(super) fn watch_long_work(&mut self, cx: &mut Context, shards: &mut Shards) {
         let replicas = shards.replicas.summary();
         let is_measuring = self.busy_meter.deadline() != Time::NEVER;
         if replicas.is_busy || replicas.has_work || is_measuring || self.coordinator.is_computing()
@@ -86,19 +86,19 @@ impl Clients {
     }
 
     #[cold]
-    fn report_long_work(&mut self, cx: &mut Context, shards: &Shards) {
+    fn report_long_work(&mut self, cx: &mut Context, shards: &mut Shards) {
         let busy = shards.replicas.shards_of(|it| it.is_busy || it.has_work);
         let (is_computing, now) = (self.coordinator.is_computing(), cx.last_now.time);
         let Some(due) = self.busy_meter.end_turn(cx, &busy, is_computing) else { return };
         let activity = Activity::Computation;
         let own = BusyReport { shard: META, term: Term(0), activity, elapsed_ms: 0 };
         let reports = due.into_iter().filter_map(|shard| shards.busy_report(shard, now));
-        for report in reports.chain(is_computing.then_some(own)) {
+        for report in reports.chain(is_computing.then_some(own)).collect::<Vec<_>>() {
             self.broadcast(cx, shards, report);
         }
     }
 
-    fn broadcast(&mut self, cx: &mut Context, shards: &Shards, report: BusyReport) {
+    fn broadcast(&mut self, cx: &mut Context, shards: &mut Shards, report: BusyReport) {
         self.on_long_work(cx, shards, Reply::Busy(report), cx.last_now.time);
         if cx.level >= LEVEL_3 {
             for peer in cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
@@ -112,7 +112,7 @@ impl Clients {
     pub(super) fn on_long_work(
         &mut self,
         cx: &mut Context,
-        shards: &Shards,
+        shards: &mut Shards,
         reply: Reply<'_>,
         now: Time,
     ) {
@@ -122,6 +122,10 @@ impl Clients {
             self.requests.on_busy(cx, shards, report, now);
             if report.activity == Activity::Computation {
                 self.coordinator.keep_locks_until(cx.timeouts_from);
+            }
+            let threshold = self.stats.timing.slow_script_micros;
+            for (shard, failures) in self.requests.fail_beside_script(cx, report, threshold) {
+                self.fail_all(cx, shards, shard, failures);
             }
         }
     }
@@ -224,6 +228,19 @@ mod tests {
         assert_eq!(answer(&mut host, OTHER, "INCR c"), ":1\r\n");
         release_jobs(&mut host);
         assert_eq!(answer(&mut host, OTHER, "INCR a"), ":2\r\n");
+    }
+
+    #[test]
+    fn a_read_of_a_lent_key_gets_busy_and_a_logged_write_waits() {
+        let mut host = host();
+        host.ask_args(&["EVAL", LONG, "2", "a", "c"]);
+        begin_trial(&mut host);
+        host.ask_as(OTHER, "GET c");
+        host.ask_as(KILLER, "INCR c");
+        wait_seconds(&mut host, 6);
+        assert!(host.take_answer_of(OTHER).starts_with("-BUSY "));
+        release_jobs(&mut host);
+        assert_eq!([host.take_answer(), host.take_answer_of(KILLER)], [":1\r\n"; 2]);
     }
 
     #[test]

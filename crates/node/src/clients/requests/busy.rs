@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
+use super::completion::with_errors;
 use super::{Failure, Requests, errors};
 use crate::context::Context;
 use crate::shards::Shards;
-use crate::transport::codec::BusyReport;
+use crate::transport::codec::{Activity, BusyReport};
 
 /// The longest interval between two reports, microseconds.
 const INTERVAL_MICROS_MAX: u64 = 100_000;
@@ -92,9 +93,31 @@ impl Requests {
         let script =
             queue.script(now).filter(|it| (1..=now.since(it.since)).contains(&threshold_micros));
         let Some(script) = script else { return Vec::new() };
-        let error = errors::busy(script.is_function);
-        let failed = queue.fail_behind_script().into_iter();
-        failed.map(|request| Failure { request, error: error.clone() }).collect()
+        with_errors(queue.fail_behind_script(Time::NEVER), |_| errors::busy(script.is_function))
+    }
+
+    /// Fails the reads that have long waited in any shard, if the reported script is beyond the
+    /// threshold too. Such reads most likely need keys that are lent to that script.
+    pub(crate) fn fail_beside_script(
+        &mut self,
+        cx: &Context,
+        report: BusyReport,
+        threshold_micros: u64,
+    ) -> Vec<(ShardId, Vec<Failure>)> {
+        let is_function = report.activity == Activity::Function;
+        let is_late = (1..=report.elapsed_ms.saturating_mul(1_000)).contains(&threshold_micros);
+        let mut failed = Vec::new();
+        if is_late && (is_function || report.activity == Activity::Script) {
+            let waited = threshold_micros.max(VALID_INTERVALS * report_interval(cx));
+            let until = Time(cx.request_deadline().0.saturating_sub(waited));
+            for shard in cx.data_shards.iter().copied() {
+                if let Some(queue) = self.queues.get_mut(shard).filter(|it| !it.is_lost()) {
+                    let requests = queue.fail_behind_script(until);
+                    failed.push((shard, with_errors(requests, |_| errors::busy(is_function))));
+                }
+            }
+        }
+        failed
     }
 }
 

@@ -150,7 +150,7 @@ impl Requests {
     }
 }
 
-fn with_errors(
+pub(super) fn with_errors(
     failed: Vec<FailedRequest>,
     error: impl Fn(&FailedRequest) -> String,
 ) -> Vec<Failure> {

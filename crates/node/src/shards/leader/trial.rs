@@ -95,7 +95,7 @@ impl Trials {
         match self.current.as_ref().map(|current| &current.phase) {
             // The waiting commands get one entry before the next trial.
             Some(Phase::Proposed(index)) if index.0 <= machine.applied_index() => {
-                self.current = None
+                self.current = None;
             }
             None | Some(Phase::Waiting) => {
                 let before = self.current.take();

@@ -11,18 +11,18 @@ use crate::world::World;
 
 const LONG: &str = "for _ = 1, 1.5e6 do end return redis.call('INCR', KEYS[1])";
 
-/// The script succeeds. A write behind it gets `BUSY` and never runs, and a read of the lent key
+/// The script succeeds. A write behind it gets `BUSY` and never runs, and a write of the lent key
 /// waits.
 pub(super) fn outlast_the_timeout(world: &mut World, stage: &Stage) -> Result<(), String> {
     let caller = begin_trial(world, stage, 7 * SECOND)?;
     let at = world.cluster.random.position(3);
-    let (writer, reader) = (Conversation::open(world, at)?, Conversation::open(world, at)?);
+    let (writer, other) = (Conversation::open(world, at)?, Conversation::open(world, at)?);
     writer.send(world, &[&["INCR", &stage.higher.key]]);
-    reader.send(world, &[&["EXISTS", &stage.lower.key]]);
+    other.send(world, &[&["DEL", &stage.lower.key]]);
     expect_error(&writer.replies(world)?, "BUSY ")?;
-    let replies = [caller.replies(world)?, reader.replies(world)?].concat();
+    let replies = [caller.replies(world)?, other.replies(world)?].concat();
     if replies != [1, 0].map(Value::Integer) {
-        return Err(format!("a long script and a read behind it get {replies:?}"));
+        return Err(format!("a long script and a logged write behind it get {replies:?}"));
     }
     expect_count(world, stage, 1)
 }

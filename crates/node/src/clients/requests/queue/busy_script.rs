@@ -37,24 +37,30 @@ impl RequestQueue {
         self.timeouts_from = from;
     }
 
-    /// Removes the clients' requests that no log has. The commands behind a logged write of their
-    /// connection stay, since the client could not get their replies yet.
-    pub(crate) fn fail_behind_script(&mut self) -> Vec<FailedRequest> {
+    /// Removes the clients' requests that no log has and that are due by `until`. The commands
+    /// behind a logged write of their connection stay, since their replies could not leave yet.
+    pub(crate) fn fail_behind_script(&mut self, until: Time) -> Vec<FailedRequest> {
         let logged =
             self.writes.iter().enumerate().filter(|(at, it)| *at < self.sent || it.uncertain);
         let mut waiting: BTreeSet<ConnId> = logged.map(|(_, it)| it.reply_to.conn()).collect();
         waiting.remove(&ConnId::NOBODY);
         // Joined requests share the fate of the first one.
         let mut of_group = None;
-        let mut fails = |to: ReplyTo, joined: bool| {
-            let fails = of_group.unwrap_or(to.may_get_busy() && !waiting.contains(&to.conn()));
+        let mut fails = |to: ReplyTo, joined: bool, deadline: Time| {
+            let may_fail = deadline <= until && to.may_get_busy();
+            let fails = of_group.unwrap_or(may_fail && !waiting.contains(&to.conn()));
             of_group = joined.then_some(fails);
             fails
         };
-        let writes = self.take_unapplied(|write| fails(write.reply_to, write.joined));
+        let writes =
+            self.take_unapplied(|write| fails(write.reply_to, write.joined, write.deadline));
         let mut failed: Vec<_> = writes.into_iter().map(|write| write.failed(false)).collect();
         for id in self.reads.ids().collect::<Vec<_>>() {
-            if self.reads.get(id).is_some_and(|read| fails(read.reply_to, read.joined)) {
+            if self
+                .reads
+                .get(id)
+                .is_some_and(|read| fails(read.reply_to, read.joined, read.deadline))
+            {
                 failed.extend(self.take_read(id).map(Read::failed));
             }
         }
