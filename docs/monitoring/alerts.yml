@@ -9,6 +9,29 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: Start the node. Its log says why it ended.
+      - alert: FlotillaFailing
+        expr: flotilla_health{state="failing"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} sees a shard without a majority or a leader"
+          description: flotilla status names the nodes and the causes.
+      - alert: FlotillaNodeSick
+        expr: max by (job, node, cause) (flotilla_node_sick) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} is sick: {{ $labels.cause }}"
+          description: flotilla status has the evidence, and docs/health.md the remedy.
+      - alert: FlotillaZoneLossNotSurvivable
+        expr: >-
+          min by (job, zone) (flotilla_zone_may_fail) == 0
+          and on (job) count by (job) (count by (job, zone) (flotilla_zone_may_fail)) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A shard stops if zone {{ $labels.zone }} fails"
+          description: Start the missing nodes, or add a node in a third zone.
       - alert: FlotillaShardWithoutLeader
         expr: flotilla_shards_without_leader > 0
         for: 30s

@@ -83,9 +83,11 @@ for (const id of ["groups", "slow"]) {
 }
 assert.equal(await page.locator("img").count(), 0);
 
+nodes[1].kill("SIGSTOP");
+await shows("reasons", "node 2 is hung");
 nodes[1].kill("SIGKILL");
-await shows("reasons", "node 2 is out of reach");
-await shows("losses", "A shard would stop without node");
+await shows("reasons", "node 2 is down");
+await shows("losses", "would stop without node");
 await page.setViewportSize({ width: 380, height: 700 });
 assert(await page.evaluate(() => document.documentElement.scrollWidth <= 380));
 await shoot("narrow");

@@ -12,7 +12,7 @@ use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use flotilla_cli::client::{address, first_success, is_late};
 use flotilla_cli::login::{Login, Refused};
-use flotilla_server::{MoveStatus, Status as NodeSays};
+use flotilla_server::{Health, MoveStatus, Status as NodeSays};
 use flotilla_shard::MemberState;
 
 use crate::arguments::Status;
@@ -66,8 +66,8 @@ fn show(view: &ClusterView, json: bool) -> anyhow::Result<()> {
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
-/// Shows the cluster again whenever its nodes or moves change. Later polls ask any member, so that
-/// watching continues without the original node.
+/// Shows the cluster again whenever its nodes, moves or health change. Later polls ask any member,
+/// so that watching continues without the original node.
 fn watch(status: &Status, login: &Login) -> anyhow::Result<ExitCode> {
     let (mut view, mut shown) = (look_for_a_moment(&status.at, login)?, None);
     let mut may_ask = true;
@@ -75,7 +75,7 @@ fn watch(status: &Status, login: &Login) -> anyhow::Result<ExitCode> {
         may_ask = may_ask && add_sharding(&mut view, login);
         let keys = (view.epoch, view.sharding.clone());
         let states = view.nodes.iter().map(|it| (it.id, it.state, it.up, it.ready, it.leads.len()));
-        let news = Some((states.collect::<Vec<_>>(), progress(&view), keys));
+        let news = Some((states.collect::<Vec<_>>(), progress(&view), keys, view.health.summary()));
         if news != shown {
             if std::io::stdout().is_terminal() && !status.json {
                 // Clears the screen.
@@ -117,22 +117,18 @@ pub(crate) fn progress(view: &ClusterView) -> Vec<String> {
     view.moves.iter().map(line).chain(view.planner_notes.iter().cloned()).collect()
 }
 
-/// The shards that one more failed node would stop, grouped by the nodes that they depend on.
-fn risks(view: &ClusterView) -> String {
-    let mut groups = BTreeMap::<Vec<u32>, Vec<u32>>::new();
-    for (shard, nodes) in view.at_risk() {
-        groups.entry(nodes).or_default().push(shard);
+/// The sick nodes, the failures that the cluster would survive, and the verdict, a line each.
+fn health(view: &ClusterView) -> String {
+    let mut lines: Vec<String> = view.health.findings.iter().map(|it| it.text.clone()).collect();
+    match view.tolerance() {
+        None => lines.push(Health::UNKNOWN_TOLERANCE.to_owned()),
+        Some(tolerance) if tolerance.stopped_shards.is_empty() => lines.extend(tolerance.lines),
+        Some(tolerance) => lines.push(format!(
+            "{}: start the missing nodes;\n{IF_MAJORITY_IS_LOST}",
+            tolerance.lines.concat()
+        )),
     }
-    let group = |(nodes, shards): (&Vec<u32>, &Vec<u32>)| {
-        let nodes: Vec<String> = nodes.iter().map(u32::to_string).collect();
-        let word = if shards.len() == 1 { "shard" } else { "shards" };
-        let shards = joined(shards.iter().map(|&shard| shard_name(shard)));
-        format!("at risk: {word} {shards} would stop without node {}", nodes.join(" or "))
-    };
-    if groups.is_empty() {
-        return "any one node may fail: every shard keeps its majority".to_owned();
-    }
-    groups.iter().map(group).collect::<Vec<_>>().join("\n")
+    format!("{}\nhealth: {}", lines.join("\n"), view.health.summary())
 }
 
 /// Polls until each replica has the entries committed at the first poll, or until `MOMENT` passes.
@@ -149,7 +145,13 @@ fn look_until_caught_up(
     let (committed, until) = (view.committed(), Instant::now() + MOMENT);
     loop {
         view.compare_with(&committed);
-        if view.has_caught_up() || Instant::now() >= until {
+        // The nodes' reports follow the facts by a moment.
+        let is_agreed = if view.nodes.iter().all(|node| node.up) {
+            view.counts_on_all()
+        } else {
+            view.nodes.iter().all(|node| node.up || !node.heard)
+        };
+        if (view.has_caught_up() && is_agreed) || Instant::now() >= until {
             return Ok(view);
         }
         thread::sleep(LOOK_EVERY);
@@ -268,16 +270,6 @@ fn tables(view: &ClusterView) -> String {
         let _ = writeln!(out, "{}", standing(view));
     }
     let _ = write!(out, "\n{}\n\n{}\n", nodes(view), shards(view));
-    if !view.shards.is_empty() && view.shards.iter().all(|shard| shard.leader.is_some()) {
-        let _ = write!(out, "\n{}\n", risks(view));
-    }
-    let stopped: Vec<_> = view.without_majority().map(shard_name).collect();
-    if !stopped.is_empty() && !view.cluster.is_empty() {
-        let word = if stopped.len() == 1 { "shard" } else { "shards" };
-        let shards = joined(stopped.iter());
-        let _ = writeln!(out, "\nno majority for {word} {shards}: start the missing nodes;");
-        let _ = writeln!(out, "{IF_MAJORITY_IS_LOST}");
-    }
     for line in progress(view) {
         let _ = writeln!(out, "{line}");
     }
@@ -288,10 +280,13 @@ fn tables(view: &ClusterView) -> String {
         let reasons = node.waiting_for.join("; ");
         let _ = write!(out, "\nnode {} waits for: {reasons}\n", node.id);
     }
-    for node in &view.nodes {
+    for node in view.nodes.iter().filter(|it| !view.health.nodes.iter().any(|of| of.id == it.id)) {
         for shortage in &node.shortages {
             let _ = write!(out, "\nnode {}: {shortage}\n", node.id);
         }
+    }
+    if !view.cluster.is_empty() {
+        let _ = write!(out, "\n{}\n", health(view));
     }
     out
 }
@@ -309,14 +304,17 @@ fn nodes(view: &ClusterView) -> Table {
         "process",
     ]);
     for node in &view.nodes {
+        let finding = view.health.findings_of(node.id).next();
+        let cause = finding.map(|finding| finding.cause.name().replace('_', " "));
         let state = match (node.up, node.ready) {
+            (false, _) if node.heard => "up, by its peers",
             (false, _) => "no answer",
             (true, _) if node.state == MemberState::Leaving => "leaving",
             (true, _) if node.state == MemberState::Left => "left",
             (true, false) => "not ready",
             (true, true) if node.disk_full => "disk full",
             (true, true) if node.memory_full => "memory full",
-            (true, true) => "up",
+            (true, true) => cause.as_deref().unwrap_or("up"),
         };
         table.add_row([
             node.id.to_string(),

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use flotilla_cli::client::address;
-use flotilla_server::{MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status};
+use flotilla_server::{
+    Cause, Health, MoveStatus, NodeStatus, ReplicaStatus, ShardStatus, Status, Tolerance, Voter,
+};
 use flotilla_shard::{MemberState, Settings, ShardId, Slot, SlotMap, SlotMapError};
 use serde::Serialize;
 
@@ -18,6 +20,8 @@ pub(crate) struct ClusterView {
     pub(crate) epoch: u64,
     /// The highest feature level that any node reports for the cluster.
     pub(crate) level: u8,
+    /// The verdict of the node that sees most.
+    pub(crate) health: Health,
     /// The nodes, ascending.
     pub(crate) nodes: Vec<NodeView>,
     /// The shards, meta (0) first.
@@ -53,6 +57,8 @@ pub(crate) struct NodeView {
     pub(crate) snapshots_received: u64,
     /// Whether the node answered.
     pub(crate) up: bool,
+    /// Whether a node that answered hears this node.
+    pub(crate) heard: bool,
     /// The cluster's feature level according to this node.
     pub(crate) level: u8,
     /// The highest feature level that the node's version supports.
@@ -159,6 +165,7 @@ impl ClusterView {
             cluster,
             epoch: newest_slots(said).map_or(0, |status| status.epoch),
             level: said.values().map(|status| status.level).max().unwrap_or(0),
+            health: best_verdict(said),
             nodes: nodes.iter().map(|node| NodeView::merge(node, said, &shards)).collect(),
             shards,
             settings: newest.map(|status| status.settings).unwrap_or_default(),
@@ -183,25 +190,33 @@ impl ClusterView {
         self.nodes.iter().any(|known| known.id == node && known.state == MemberState::Active)
     }
 
-    /// The shards that would stop if one more node failed, each with the nodes that it depends on.
-    pub(crate) fn at_risk(&self) -> Vec<(u32, Vec<u32>)> {
-        let risk = |shard: &ShardView| {
-            let voters = || shard.replicas.iter().filter(|replica| replica.voter);
-            let live = voters().filter(|it| matches!(it.role.as_str(), "leader" | "follower"));
-            let live: Vec<u32> = live.map(|replica| replica.node).collect();
-            (live.len() == voters().count() / 2 + 1).then_some((shard.id, live))
+    /// The failures that the cluster would survive. If no node sees that, as below feature level 3,
+    /// the answers to this program decide, unless a node that runs has not answered or is cut off.
+    pub(crate) fn tolerance(&self) -> Option<Tolerance> {
+        let is_hidden = |node: &NodeView| node.heard && !node.up;
+        if self.health.tolerance.is_some() || self.nodes.iter().any(is_hidden) {
+            return self.health.tolerance.clone();
+        }
+        let voter = |replica: &ReplicaView| Voter {
+            node: replica.node,
+            zone: self.nodes.iter().find(|it| it.id == replica.node).map_or("", |it| &it.zone),
+            is_live: !matches!(replica.role.as_str(), "unknown" | "learner" | "halted"),
+            is_behind: !replica.caught_up,
         };
-        self.shards.iter().filter_map(risk).collect()
+        let shards = self.shards.iter().map(|shard| {
+            (shard.id, shard.replicas.iter().filter(|it| it.voter).map(voter).collect())
+        });
+        let is_cut = |node: &NodeView| {
+            node.up && self.health.findings_of(node.id).any(|it| it.cause.is_silence())
+        };
+        let tolerance = Tolerance::of(&shards.collect::<Vec<_>>());
+        (!tolerance.stopped_shards.is_empty() || !self.nodes.iter().any(is_cut))
+            .then_some(tolerance)
     }
 
-    /// The shards of whose voters no majority answers with its data.
-    pub(crate) fn without_majority(&self) -> impl Iterator<Item = u32> {
-        let lacks_majority = |shard: &&ShardView| {
-            let voters = || shard.replicas.iter().filter(|replica| replica.voter);
-            let absent = voters().filter(|it| matches!(it.role.as_str(), "unknown" | "learner"));
-            2 * absent.count() >= voters().count()
-        };
-        self.shards.iter().filter(lacks_majority).map(|shard| shard.id)
+    /// Whether the verdict has no node that is silent or behind. Slow nodes count for majorities.
+    pub(crate) fn counts_on_all(&self) -> bool {
+        !self.health.findings.iter().any(|it| it.cause.is_silence() || it.cause == Cause::Behind)
     }
 
     /// Marks the replicas that have reached their shard's index in `committed` as caught up.
@@ -233,6 +248,7 @@ impl ClusterView {
     pub(crate) fn is_well(&self) -> bool {
         !self.cluster.is_empty()
             && self.moves.is_empty()
+            && self.counts_on_all()
             && self.nodes.iter().all(|node| node.up && node.ready)
             && !self.nodes.iter().any(|node| node.disk_full || node.memory_full)
             && self.shards.iter().all(|shard| {
@@ -269,6 +285,13 @@ fn newest(said: &BTreeMap<u32, Status>) -> Option<&Status> {
     said.values().max_by_key(|status| (status.epoch > 0, status.map_version, status.nodes.len()))
 }
 
+/// The verdict that rests on the most reports.
+fn best_verdict(said: &BTreeMap<u32, Status>) -> Health {
+    let sight =
+        |it: &&Status| (it.health.nodes.len(), it.health.tolerance.is_some(), it.map_version);
+    said.values().max_by_key(sight).map(|status| status.health.clone()).unwrap_or_default()
+}
+
 /// The node with the newest slot map, among those that know all shards.
 fn newest_slots(said: &BTreeMap<u32, Status>) -> Option<&Status> {
     said.values().max_by_key(|status| (status.shards.len(), status.epoch))
@@ -297,6 +320,7 @@ impl NodeView {
             zone: node.zone.clone(),
             snapshots_received: own.map_or(0, |status| status.snapshots_received),
             up: own.is_some(),
+            heard: said.values().flat_map(|it| &it.nodes).any(|it| it.id == node.id && it.linked),
             level: own.map_or(0, |status| status.level),
             known_level: own.map_or(0, |status| status.known_level),
             ready: own.is_some_and(|status| status.ready),

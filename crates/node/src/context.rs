@@ -15,6 +15,7 @@ use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, Sha
 
 use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
+use crate::health::monitor::Monitor;
 use crate::log_writes::LogWrites;
 use crate::options::Options;
 use crate::quorum_checks::QuorumChecks;
@@ -47,6 +48,8 @@ pub(crate) struct Context {
     pub(crate) is_stopping: bool,
     /// Whether the node is leaving and has no replicas left, and so refuses client commands.
     pub(crate) is_draining: bool,
+    /// Whether the node has heard no majority for seconds, and so sends its clients away (P33).
+    pub(crate) is_cut_off: bool,
     /// The token that a connection needs in order to write; 0 unless the cluster follows a Redis.
     pub(crate) importer: u64,
     /// Whether a client of this node has turned `CLIENT TRACKING` on.
@@ -70,9 +73,12 @@ pub(crate) struct Context {
     pub(crate) members: Membership,
     /// The cluster map's feature level; 0 before the founding.
     pub(crate) level: u8,
+    /// The setting `leader-zone`, which shard 0 stores with the placement of keys.
+    pub(crate) leader_zone: Option<String>,
 
     pub(crate) links: Links,
     pub(crate) peers: Peers,
+    pub(crate) health: Monitor,
     /// The leader announcement that this node sends to its peers.
     pub(crate) announcement: Announcement,
     pub(crate) next_dial: u64,
@@ -144,6 +150,7 @@ impl Context {
             stopped: false,
             is_stopping: false,
             is_draining: false,
+            is_cut_off: false,
             importer: 0,
             has_tracking_clients: false,
             last_now: now,
@@ -155,7 +162,9 @@ impl Context {
             cluster_map: None,
             members: Membership::default(),
             level: 0,
+            leader_zone: None,
             links: Links::default(),
+            health: Monitor::new(boot.seed, now.time),
             announcement: Announcement { generation: 1, ..Announcement::default() },
             next_dial: ConnId::FIRST_DIALED.0,
             quorum_checks: QuorumChecks::default(),

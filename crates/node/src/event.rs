@@ -73,6 +73,13 @@ pub enum Event<'a> {
         /// Whether the connection was established.
         connected: bool,
     },
+    /// TCP's word on a link or a dial: about twice a second, and before a dial fails.
+    Tcp {
+        /// The connection.
+        conn: ConnId,
+        /// The state of the other machine.
+        state: crate::TcpState,
+    },
     /// Bytes arrived.
     Received {
         /// The connection.
@@ -412,6 +419,13 @@ pub enum Notice {
     TransfersToPreferred {
         /// The shard.
         shard: ShardId,
+    },
+    /// This node transfers a shard's leadership because it is slow (P33).
+    HandsOver {
+        /// The shard.
+        shard: ShardId,
+        /// The finding about this node.
+        reason: String,
     },
     /// Tables are still loading; reported about once a second.
     Loading {

@@ -77,10 +77,11 @@ impl Node {
         let Some(link) = self.cx.links.get_mut(conn) else { return };
         link.reader.feed(bytes);
         // A long packet arrives slowly, but each part shows that its sender is alive.
-        if let Some(peer) = link.node.and_then(|node| self.cx.peers.map.get_mut(&node))
-            && peer.link == Some(conn)
-        {
-            peer.heard_at = now.time;
+        if let Some(peer) = link.node.and_then(|node| self.cx.peers.map.get_mut(&node)) {
+            peer.meter.received_bytes += bytes.len() as u64;
+            if peer.link == Some(conn) {
+                peer.heard_at = now.time;
+            }
         }
         self.read_packets(conn, now);
         self.note_partial_packet(conn, now);
@@ -284,6 +285,9 @@ impl Node {
                 shards.on_allowances(node, &allowances, now.time);
             }
             (Control::Sentinel(message), Some(node)) => clients.on_sentinel_message(node, message),
+            (Control::Probe(at), Some(node)) => cx.queue_control(node, &Control::Echo(at)),
+            (Control::Echo(at), Some(node)) => cx.on_echo(node, at, now.time),
+            (Control::Vitals(vitals), Some(node)) => cx.on_vitals(node, vitals, now.time),
             (_, None) => {}
         }
     }

@@ -44,6 +44,7 @@ impl Node {
                 self.on_accepted(Connected { id: conn.0, port_kind, remote, local }, now);
             }
             Event::Dialed { conn, connected } => self.on_dialed(conn, connected, now),
+            Event::Tcp { conn, state } => cx.on_tcp(conn, state, now.time),
             Event::Received { conn, bytes } => self.on_received(conn, bytes, now),
             Event::Closed { conn }
                 if clients.connections_mut().outlives_connection(conn, now.time) => {}
@@ -190,12 +191,16 @@ impl Node {
         }
         self.cluster.persist_positions_if_due(&self.cx, now);
         self.dispatch_notifications(now);
-        Some(self.cx.log_writes.begin(self.cx.options.max_write_bytes))
+        let batch = self.cx.log_writes.begin(self.cx.options.max_write_bytes);
+        let entries = batch.writes.iter().flat_map(|(_, write)| &write.entries);
+        self.cx.health.disk.begin_write(now.time, entries.map(|it| it.payload.len()).sum());
+        Some(batch)
     }
 
     /// Handles the driver's report that the in-flight write is durable.
     fn on_written(&mut self, sequence: u64, now: Now) {
         let Some(written) = self.cx.log_writes.end(sequence) else { return };
+        self.cx.health.disk.end_write(now.time);
         if written.node_state {
             if !self.cx.booted {
                 self.cx.booted = true;

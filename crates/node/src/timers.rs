@@ -24,6 +24,7 @@ impl Node {
             .min(clients.deadline(cx, shards))
             .min(replicas.wakeups_at)
             .min(cx.next_dial_at())
+            .min(cx.health.tick_at)
             .min(shards.next_entry_at(cx))
             .min(shards.next_sending_at(cx))
             .min(shards.transfer_at)
@@ -52,6 +53,7 @@ impl Node {
         }
         self.dial_peers(now);
         self.check_quorums(now.time);
+        self.watch_health(now);
         let Self { cx, shards, cluster, clients } = self;
         cluster.start_if_confirmed(cx, shards, now);
         shards.retry_lost_states(cx, now);

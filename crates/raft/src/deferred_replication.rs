@@ -125,6 +125,13 @@ fn late_at(progress: &Progress) -> Time {
 }
 
 impl Raft {
+    /// Changes [`Config::reserve_period`], for a host that learns where its peers run. A period
+    /// above the heartbeat interval counts as that interval.
+    pub fn set_reserve_period(&mut self, micros: u64) {
+        self.config.reserve_period = micros.min(self.config.heartbeat_interval);
+        self.due = self.next_due();
+    }
+
     /// Sends the deferred entries to the followers in reserve, if they are due.
     pub(crate) fn tell_reserve(&mut self, effects: &mut Vec<Effect>) {
         if self.now < self.reserve_deadline() {

@@ -167,9 +167,9 @@ async fn healthz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
     }
 }
 
-/// Responds with 200 if this node knows the map, has loaded its replicas, is not cut off and is not
-/// stopping; otherwise with the reasons. Leaderless shards and a lack of space are only alerts in
-/// further lines: another node would serve no better, and this node accepts deletes to free space.
+/// Responds with 200 if this node has loaded its replicas, can serve keys and is not stopping;
+/// otherwise with the reasons. The verdict's findings follow in further lines. They alone fail no
+/// check: another node would serve no better, and a full node accepts deletes to free space.
 async fn readyz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
     match shared.status() {
         _ if shared.is_stopping() => (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned()),
@@ -181,12 +181,12 @@ async fn readyz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
         Some(_) if !shared.is_responsive() => {
             (StatusCode::SERVICE_UNAVAILABLE, "the event loop is not responding\n".to_owned())
         }
-        Some(status) if status.unready.is_empty() => {
-            let lines = [vec!["ready".to_owned()], status.shortages, status.waiting_for].concat();
-            (StatusCode::OK, lines.join("\n") + "\n")
-        }
         Some(status) => {
-            (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.waiting_for.join("\n")))
+            let is_ready = status.unready.is_empty();
+            let findings = status.health.findings.into_iter().map(|finding| finding.text);
+            let lines = is_ready.then(|| "ready".to_owned()).into_iter().chain(status.waiting_for);
+            let code = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+            (code, lines.chain(findings).map(|line| line + "\n").collect())
         }
     }
 }

@@ -4,11 +4,11 @@ use std::io::{self, Write as _};
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
-use flotilla_node::ConnId;
+use flotilla_node::{ConnId, TcpState};
 use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
-use crate::network::{AckSample, HOST_SILENCE, Silence};
+use crate::network::{AckSample, HOST_SILENCE, Silence, TcpCounters};
 use crate::outbox::Outbox;
 use crate::tls::Session;
 
@@ -107,6 +107,7 @@ pub(crate) struct Connection {
     pub(crate) deadline: Option<Instant>,
     /// The time for which the remote node's host has not acknowledged data.
     silence: Silence,
+    counters: TcpCounters,
 }
 
 impl Connection {
@@ -145,6 +146,7 @@ impl Connection {
             over_limit: false,
             deadline: None,
             silence: Silence::default(),
+            counters: TcpCounters::default(),
         }
     }
 
@@ -210,16 +212,22 @@ impl Connection {
                 .is_some_and(|sample| self.silence.lasts(now, sample) >= limit)
     }
 
-    /// Returns whether the dial has succeeded; `None` while the dial is in progress.
-    pub(crate) fn dial_outcome(&self) -> Option<bool> {
-        if !matches!(self.socket.take_error(), Ok(None)) {
-            return Some(false);
+    /// Returns TCP's word on a link or a dial since the last call.
+    pub(crate) fn tcp_state(&mut self) -> Option<TcpState> {
+        let is_dialing = self.phase == Phase::Dialing;
+        (self.kind == Kind::Peer).then(|| self.counters.state(&self.socket, is_dialing))?
+    }
+
+    /// Returns the result of the dial; `None` while the dial is in progress.
+    pub(crate) fn dial_outcome(&self) -> Option<io::Result<()>> {
+        if let Ok(Some(error)) | Err(error) = self.socket.take_error() {
+            return Some(Err(error));
         }
         match (self.socket.peer_addr(), self.socket.local_addr()) {
-            // A dial to an unused port of this host can connect to itself.
-            (Ok(peer), Ok(local)) => Some(peer != local),
+            (Ok(peer), Ok(local)) if peer != local => Some(Ok(())),
             (Err(error), _) if error.kind() == io::ErrorKind::NotConnected => None,
-            _ => Some(false),
+            // A dial to an unused port of this host can connect to itself.
+            _ => Some(Err(io::ErrorKind::ConnectionRefused.into())),
         }
     }
 

@@ -203,6 +203,11 @@ impl Console {
                 &LogLine::info(LogTopic::Election, "transferring leadership to the preferred node")
                     .with("shard", shard),
             ),
+            Notice::HandsOver { shard, reason } => log_event(
+                &LogLine::warning(LogTopic::Election, "this slow leader hands over")
+                    .with("shard", shard)
+                    .with("reason", reason),
+            ),
             Notice::Log(line) => log_event(line),
             Notice::Loading { percent } => {
                 log_line(Level::Info, format_args!("loading percent={percent}"));

@@ -38,6 +38,8 @@ const IDLE_SLEEP: Duration = Duration::from_millis(10);
 const RELEASE_EVERY: Duration = Duration::from_secs(1);
 /// The least interval between publications of the node's status.
 const PUBLISH_EVERY: Duration = Duration::from_millis(200);
+/// For a timer that is this late, the node needs to know how much of the delay was its own work.
+const LATE_TIMER_MICROS: u64 = 1_000;
 /// The most turns for which a very late timer waits until the peer sockets are drained.
 const LATE_TURNS_MAX: u32 = 16;
 /// The interval between scrubs, which check that a part of the cold data is still readable.
@@ -67,6 +69,7 @@ pub(crate) struct Lane {
     file_maker: Helper,
     remover: Helper,
     executor: Executor,
+    disk_probe: Worker<(), ()>,
     script_executor: Executor,
     backups: LaneEnd,
     shared: Arc<SharedState>,
@@ -118,6 +121,8 @@ pub(crate) struct Parts {
     pub(crate) remover: Helper,
     /// The thread for commands that are too heavy for the lane.
     pub(crate) executor: Executor,
+    /// The thread that syncs a block while the log is idle.
+    pub(crate) disk_probe: Worker<(), ()>,
     /// The thread for scripts that may run until a client kills them.
     pub(crate) script_executor: Executor,
     /// The backup requests from the HTTP port.
@@ -146,6 +151,7 @@ impl Lane {
             file_maker,
             remover,
             executor,
+            disk_probe,
             script_executor,
             backups,
             shared,
@@ -163,6 +169,7 @@ impl Lane {
             file_maker,
             remover,
             executor,
+            disk_probe,
             script_executor,
             backups,
             shared,
@@ -253,7 +260,7 @@ impl Lane {
         self.poll(timeout)?;
         let awake = self.clock.now();
         let now = Instant::now();
-        self.network.end_silent_links(now);
+        self.network.check_links(now);
         self.do_chores(now)?;
         self.publish_if_due(now);
         if now >= self.release_at && now - asleep_from >= IDLE_SLEEP {
@@ -298,6 +305,9 @@ impl Lane {
             return;
         }
         self.late_turns = 0;
+        if now.time.since(deadline) > LATE_TIMER_MICROS {
+            self.node.note_cpu_time(now, usage::thread_micros());
+        }
         self.node.handle(now, Event::Wake);
     }
 
@@ -436,6 +446,9 @@ impl Lane {
     /// Passes the results of the helper threads and the writer thread to the node.
     fn collect_file_results(&mut self, now: Now) -> Result<(), ServerError> {
         self.frames.collect()?;
+        if self.disk_probe.take()?.is_some() {
+            self.node.finish_disk_probe(now);
+        }
         self.notify_written(now);
         while let Some(answer) = self.next_answer()? {
             if let Answer::ChoreDone(Chore::Remove { name })
@@ -500,6 +513,7 @@ impl Lane {
         }
         self.chores_asked = now;
         self.report_damage();
+        self.feed_meters()?;
         self.measure(now);
         let log = self.frames.log();
         self.failed_chores.retain(|(retry_at, chore)| {
@@ -534,6 +548,13 @@ impl Lane {
         self.frames.write_waiting()?;
         self.notify_disk_full();
         Ok(())
+    }
+
+    /// Gives the node this thread's CPU time, and probes the disk if the node asks for that.
+    fn feed_meters(&mut self) -> Result<(), ServerError> {
+        let now = self.clock.now();
+        self.node.note_cpu_time(now, usage::thread_micros());
+        if self.node.take_disk_probe(now) { self.disk_probe.enqueue(()) } else { Ok(()) }
     }
 
     /// Reports disk space and memory usage to the node, and sets the log's disk budget.

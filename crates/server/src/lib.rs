@@ -18,6 +18,7 @@
 //! | job | commands on many elements, for which only their own shard waits |
 //! | script | scripts that may run until a client kills them |
 //! | admin | health checks, status, metrics and the page; copies of shards for backups |
+//! | disk probe | a sync now and then while the log is idle, which shows a slow or hung disk |
 //! | resolver | one lookup of a host name per thread |
 //! | certificates | reloading TLS certificates when their files change |
 //! | signals, watchdog | clean shutdown; ending a process whose lane is stuck |
@@ -73,9 +74,9 @@ pub use config::{Config, PortSetting, ServerError};
 pub use console::{LogFormat, log_line, start_log, warn};
 pub use disk::create_durably;
 pub use flotilla_node::{
-    LinkSecrets, LogLevel, MoveStatus, NodeStatus, Options as NodeOptions, PasswordHash,
-    ReplicaStatus, SENTINEL_MASTER_NAME, Serve, ShardStatus, Status, Timeouts, memory_bytes,
-    setting,
+    Cause, Health, HealthState, LinkSecrets, LogLevel, MoveStatus, NodeStatus,
+    Options as NodeOptions, PasswordHash, ReplicaStatus, SENTINEL_MASTER_NAME, Serve, ShardStatus,
+    Status, Timeouts, Tolerance, Voter, memory_bytes, setting,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use own_address::{is_local, resolve};

@@ -5,6 +5,7 @@
 //! leader of their shard, and requests by the node that received them. Unknown values are omitted.
 
 mod flotilla;
+mod health;
 mod redis;
 
 use std::fmt::{self, Debug};
@@ -24,7 +25,11 @@ use crate::watch::Report;
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Encodes all metrics of a node; `is_up` is whether the lane is responsive.
-pub(crate) fn text(report: Report, is_up: bool) -> String {
+pub(crate) fn text(mut report: Report, is_up: bool) -> String {
+    if !is_up {
+        // The report is old, and its verdict would hide that the node is stuck.
+        (report.status.health, report.status.ready) = (flotilla_node::Health::default(), false);
+    }
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Figures { report, is_up }));
     let mut text = String::new();
@@ -43,6 +48,7 @@ impl Collector for Figures {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families(encoder);
         redis::write(&self.report, self.is_up, &mut families)?;
+        health::write(&self.report.status.health, &mut families)?;
         flotilla::write(&self.report, &mut families)
     }
 }

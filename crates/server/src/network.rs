@@ -12,6 +12,7 @@ mod outputs;
 mod readiness;
 mod resolver;
 mod silence;
+mod tcp_state;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
@@ -28,6 +29,7 @@ use crate::tls::Tls;
 use readiness::{Readiness, ReadyEvents};
 use resolver::Resolver;
 pub(crate) use silence::{AckSample, HOST_SILENCE, Silence};
+pub(crate) use tcp_state::TcpCounters;
 
 /// The one buffer that all sockets are read into, bytes.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -242,13 +244,18 @@ impl Network {
         retries.chain(phases).chain(self.resolver.deadline()).min()
     }
 
-    /// Closes links to dead hosts. Call this at least every second.
-    pub(crate) fn end_silent_links(&mut self, now: Instant) {
+    /// Reports on the links, and closes those to dead hosts. Call this at least every second.
+    pub(crate) fn check_links(&mut self, now: Instant) {
         if now.saturating_duration_since(self.links_checked_at) < HOST_SILENCE / LINK_CHECKS {
             return;
         }
         self.links_checked_at = now;
         for at in 0..self.connections.len() {
+            if let Some(link) = self.connections[at].as_mut()
+                && let Some(state) = link.tcp_state()
+            {
+                self.pending_events.push_back(Event::Tcp { conn: link.id, state });
+            }
             if self.connections[at]
                 .as_mut()
                 .is_some_and(|link| link.is_silent(now, self.host_silence))

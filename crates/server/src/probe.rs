@@ -5,13 +5,16 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use flotilla_node::Durability;
 use flotilla_storage::{AlignedBuffer, BLOCK};
 use rustix::fs::{AtFlags, StatFs, StatxFlags, fstatfs, major, minor, statfs, statx};
 
+use crate::config::ServerError;
 use crate::disk::is_no_room;
+use crate::worker::{Wake, Worker};
 
 /// The file the probe writes.
 const PROBE_FILE: &str = "probe.tmp";
@@ -64,6 +67,23 @@ impl Probe {
         let (durability, why) = durability(directory)?;
         Ok(Self { mode, sync_micros, durability, why })
     }
+}
+
+/// Starts the thread that syncs one block for each job, so that a node notices a slow or hung disk
+/// while its log is idle. The block's file has no name, and so ends with the process.
+pub(crate) fn start_thread(
+    directory: &Path,
+    waker: Arc<dyn Wake>,
+) -> Result<Worker<(), ()>, ServerError> {
+    let path = directory.join(PROBE_FILE);
+    let file = File::create(&path).and_then(|file| std::fs::remove_file(&path).map(|()| file));
+    Worker::start("disk probe", waker, move |()| {
+        // Only the time counts here: the log's own writes report a disk that is full or broken.
+        if let Ok(file) = &file {
+            let _ = file.write_all_at(&[0; BLOCK], 0).and_then(|()| file.sync_data());
+        }
+        Some(())
+    })
 }
 
 fn measure(path: &Path) -> io::Result<(WriteMode, u64)> {

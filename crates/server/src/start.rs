@@ -113,6 +113,7 @@ pub(crate) fn run_node(
     };
     let executor = Worker::start("job thread", network.waker(), run)?;
     let script_executor = Worker::start("script thread", network.waker(), run)?;
+    let disk_probe = crate::probe::start_thread(&config.data, network.waker())?;
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 
     let Ports { plain, cluster, sentinel, tls: tls_port, .. } = ports;
@@ -146,6 +147,7 @@ pub(crate) fn run_node(
         file_maker,
         remover,
         executor,
+        disk_probe,
         script_executor,
         backups,
         shared,

@@ -22,6 +22,12 @@ pub(crate) fn process() -> Process {
     })
 }
 
+/// Returns the CPU time of the calling thread, microseconds.
+pub(crate) fn thread_micros() -> u64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    (time.tv_sec * 1_000_000 + time.tv_nsec / 1_000) as u64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,11 +4,11 @@ use std::ops::DerefMut;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Durations, Figures, Freshness, Status, Users};
+use flotilla_node::{Durations, Figures, Freshness, LogLine, LogTopic, Status, Users};
 
 use crate::allocator::return_freed_memory;
 use crate::config::ServerError;
-use crate::console::{Level, log_line};
+use crate::console::{Level, log_event, log_line};
 use crate::page::PageData;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -186,6 +186,10 @@ impl Watchdog {
         let checks = self.shared.idle_checks.load(Ordering::Relaxed);
         let idle = if turns == self.seen { checks + 1 } else { 0 };
         self.shared.idle_checks.store(idle, Ordering::Relaxed);
+        if idle == UNRESPONSIVE_CHECKS {
+            let text = "this node is hung: its event loop has not run for 3 s; the disk may hang";
+            log_event(&LogLine::warning(LogTopic::Health, text));
+        }
         self.seen = turns;
         idle > STUCK_CHECKS
     }

@@ -35,6 +35,8 @@ pub(crate) enum Event {
 /// An event of the machines and their network.
 #[derive(Debug)]
 pub(crate) enum ClusterEvent {
+    /// The sync that probes an idle disk ends.
+    DiskProbed { at: usize, boot: u64 },
     /// A machine boots.
     PowerOn { at: usize },
     /// A deadline of a node may have come.

@@ -8,6 +8,8 @@ pub(crate) const PLANNING: &str = "planning";
 pub(crate) const LOCKS: &str = "locks";
 /// Scenarios on a cluster without other clients, whose requests would hide a lost wakeup.
 pub(crate) const IDLE: &str = "idle";
+/// A node is half dead for a while, and the others must find that out.
+pub(crate) const SICKNESS: &str = "sickness";
 
 /// Nothing fails, so every wakeup and every message is due in time.
 pub(crate) const CALM: &str = "calm";

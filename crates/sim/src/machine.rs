@@ -30,6 +30,10 @@ pub(crate) struct Machine {
     pub(crate) started: Micros,
     /// The last turn in which the node knew that it may lack a change of users (P19).
     pub(crate) stale_at: Option<Micros>,
+    /// The last turn in which the node had every such change.
+    pub(crate) current_at: Micros,
+    /// The last turn in which that was so long ago that the node may send its clients away (P33).
+    pub(crate) cut_off_at: Option<Micros>,
     pub(crate) process: Option<Process>,
     /// Connections whose peers have not noticed that the process is gone.
     pub(crate) half_open: Vec<(u64, usize)>,
@@ -120,6 +124,8 @@ impl Machine {
             known_level: FEATURE_LEVEL,
             boots: 0,
             stale_at: None,
+            current_at: 0,
+            cut_off_at: None,
             started: 0,
             unmet_by: BTreeSet::new(),
             process: None,
@@ -202,6 +208,8 @@ pub(crate) struct Process {
     pub(crate) last_written: Micros,
     pub(crate) helper: Helper,
     pub(crate) chores_asked: Micros,
+    /// The time of the last report on the links.
+    pub(crate) metered_at: Micros,
     /// The time of the scrubber's last read.
     pub(crate) scrubbed: Micros,
     /// The number of scrub rounds after which the scrubber has seen all injected rot.
@@ -266,6 +274,7 @@ impl Process {
             last_accepted: 0,
             frames: VecDeque::new(),
             last_written: 0,
+            metered_at: 0,
             helper: Helper::default(),
             chores_asked: 0,
             scrubbed: 0,
@@ -325,6 +334,8 @@ pub(crate) enum Incoming {
     DiskFull { is_full: bool },
     Disk(DiskSpace),
     Memory(MemoryUse),
+    Tcp { conn: ConnId, state: flotilla_node::TcpState },
+    DiskProbed,
     Job(Job),
     SnapshotChunk { shard: ShardId, index: Index, number: u32, result: Result<ReadChunk, String> },
 }
@@ -338,6 +349,8 @@ impl Incoming {
                 node.handle(now, Event::Received { conn, bytes: &bytes });
                 return bytes;
             }
+            Self::Tcp { conn, state } => take(Event::Tcp { conn, state }),
+            Self::DiskProbed => node.finish_disk_probe(now),
             Self::Job(job) => node.finish_job(now, job),
             Self::Accepted { conn, port_kind, remote, local } => {
                 take(Event::Accepted { conn, port_kind, remote, local });

@@ -162,6 +162,8 @@ pub(crate) struct Network {
     pub(crate) clogged: BTreeSet<(usize, usize)>,
     /// The factor by which a link is slower than usual.
     pub(crate) slow: BTreeMap<(usize, usize), u64>,
+    /// The constant time that these directions take in addition.
+    pub(crate) delayed: BTreeMap<(usize, usize), Micros>,
     /// The share of a link's packets that are lost and retransmitted, percent.
     pub(crate) lossy: BTreeMap<(usize, usize), u64>,
     /// The fault of a link's next message.
@@ -249,6 +251,12 @@ impl Network {
         let connection = self.connections.get(&id)?;
         let [from, to] = [connection.parties[side], connection.parties[1 - side]];
         from.machine().zip(to.machine())
+    }
+
+    /// A direction's constant delay.
+    pub(crate) fn added_delay(&self, id: u64, side: usize) -> Micros {
+        let pair = (!self.delayed.is_empty()).then(|| self.machines(id, side)).flatten();
+        pair.and_then(|pair| self.delayed.get(&pair).copied()).unwrap_or(0)
     }
 
     /// A direction's factor of slowness, and its packet loss in percent.

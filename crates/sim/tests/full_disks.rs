@@ -22,9 +22,17 @@ fn script(seed: u64, every: u64) -> Script {
 #[test]
 fn a_node_lives_through_a_full_disk() {
     let mut total = flotilla_sim::Marks::default();
-    for seed in 0..8 {
+    for seed in 0..40 {
+        // Few runs use up their spare segments while the disk is full.
+        if seed >= 8 && total.count(Mark::FrameWaits) > 0 {
+            break;
+        }
         let every = if seed % 2 == 0 { 60_000 } else { 400_000 };
-        let report = run(seed, script(seed, every).config(), None);
+        let mut config = script(seed, every).config();
+        if seed >= 4 {
+            (config.storage.segment_bytes, config.storage.spare_segments) = (48 << 10, 1);
+        }
+        let report = run(seed, config, None);
         let report = report.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
         total.add(&report.counters.marks);
     }

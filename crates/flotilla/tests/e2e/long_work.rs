@@ -22,9 +22,17 @@ fn send(wire: &mut Wire, before: &str, text: &str, after: &str) {
     wire.send(&request(&words.map(str::as_bytes).collect::<Vec<_>>())).expect("the node reads");
 }
 
-/// Three nodes with a low `busy-reply-threshold`. With three shards, `a`, `c` and `e` are apart.
+/// An election ends a long script, so a stall of the test's machine must not cause one.
 fn start(shards: usize) -> Nodes {
-    let nodes = Nodes::start_sharing(3, shards);
+    start_with(shards, &["--election-timeout=3s"])
+}
+
+/// Three nodes with a low `busy-reply-threshold`. With three shards, `a`, `c` and `e` are apart.
+fn start_with(shards: usize, flags: &[&'static str]) -> Nodes {
+    let mut nodes = Nodes::blank_sharing(3, shards);
+    nodes.flags.extend(flags);
+    (1..=3).for_each(|node| nodes.start_node(node));
+    nodes.wait_until_ready();
     for node in 1..=3 {
         assert_eq!(connect(&nodes, node).say("CONFIG SET busy-reply-threshold 50"), "OK");
     }
@@ -137,7 +145,7 @@ fn a_restart_does_not_run_a_runaway_again() {
 #[test]
 fn clients_wait_behind_reads_that_outlast_the_request_timeout() {
     const SLOW: &str = "KEYS *aaaaaaaa?b*";
-    let nodes = start(1);
+    let nodes = start_with(1, &[]);
     let follower = nodes.leader(1) % 3 + 1;
     let mut reader = connect(&nodes, follower);
     send(

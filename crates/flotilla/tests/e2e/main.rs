@@ -19,6 +19,7 @@ mod examples;
 mod failover;
 mod full_disk;
 mod full_memory;
+mod health;
 mod hostile;
 mod inspect;
 mod interface;

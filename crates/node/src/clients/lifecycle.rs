@@ -138,12 +138,22 @@ impl Clients {
         excess.links
     }
 
-    /// On a node that leaves, closes the connections that were refused a command, are blocked on a
-    /// key, or are subscribers, once they have their replies. Their clients try another node.
+    /// On a node that has just been cut off, marks all clients for [`Self::close_idle`], and ends
+    /// the wait of their commands.
+    pub(crate) fn send_away(&mut self) {
+        for conn in self.connections.ids_where(|_| true) {
+            self.connections.get_mut(conn).into_iter().for_each(Caller::note_refusal);
+        }
+        self.documents.wake_at_gate(&mut self.connections, Time::NEVER);
+    }
+
+    /// On a node that leaves or is cut off, closes the connections that were refused a command, are
+    /// blocked on a key, or are subscribers, once they have their replies. Their clients try
+    /// another node. Behind a cut, the attempt of a blocked client would never get its reply.
     #[cold]
     pub(super) fn close_idle(&mut self, cx: &mut Context, shards: &mut Shards) {
         let conns = self.connections.ids_where(|caller| match caller.blocked_id() {
-            Some(number) => self.blocked.is_waiting(number),
+            Some(number) => cx.is_cut_off || self.blocked.is_waiting(number),
             None => (caller.is_refused() || caller.subscriptions.has_any()) && !self.waits(caller),
         });
         self.close_all(cx, shards, conns, Closing::Orderly);

@@ -69,7 +69,7 @@ impl Clients {
             self.apply_reservation(cx, shards);
         }
         self.follow_sharding(cx, shards);
-        cluster.leader_zone = self.sharding.leader_zone();
+        cx.leader_zone = self.sharding.leader_zone();
         match self.documents.update(cx, shards, &mut self.requests, &mut self.connections, now) {
             Some(LeaseEvent::BecameCurrent) => {
                 let revocations = self.acl.confirm_logins(&mut self.connections);

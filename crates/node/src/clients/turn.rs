@@ -75,7 +75,7 @@ impl Clients {
         }
         self.sentinel.end_turn(cx, &mut self.connections);
         self.flush(cx, shards);
-        if cx.is_draining {
+        if cx.is_draining || cx.is_cut_off {
             self.close_idle(cx, shards);
         }
     }

@@ -75,8 +75,6 @@ pub(crate) struct Cluster {
     /// The time of a blank node's next join request.
     join_at: Time,
     pub(crate) planning: Planning,
-    /// The setting `leader-zone`, which shard 0 stores with the placement of keys.
-    pub(crate) leader_zone: Option<String>,
     stopping: Option<Stopping>,
     /// The link on which each peer was told the options of this node.
     told_options: SmallMap<NodeId, ConnId>,
@@ -107,7 +105,6 @@ impl Cluster {
             found_at: seed.map_or(Time::NEVER, |seed| now + seed.founding_delay_ms * 1_000),
             join_at: now,
             planning: Planning::default(),
-            leader_zone: None,
             stopping: None,
             told_options: SmallMap::default(),
         }

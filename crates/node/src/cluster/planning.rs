@@ -215,7 +215,7 @@ impl Cluster {
         self.add_shard(&mut members, &known);
         let is_displaced = |node: &NodeId| self.planning.successor_of(cx, *node, now).is_some();
         let displaced: Vec<NodeId> = cx.members.node_ids().filter(is_displaced).collect();
-        let zone = self.leader_zone.as_deref();
+        let zone = cx.leader_zone.as_deref();
         survey
             .map(|survey| next_steps_led_from(&members, &survey, &displaced, zone))
             .unwrap_or(members)
@@ -262,7 +262,7 @@ impl Cluster {
                         paused; `flotilla leave NODE` replaces one";
             notes.push(text.to_owned());
         }
-        if let Some(zone) = self.leader_zone.as_deref().filter(|it| !members.zones().contains(it)) {
+        if let Some(zone) = cx.leader_zone.as_deref().filter(|it| !members.zones().contains(it)) {
             notes.push(format!("leader-zone {zone} has no effect: no node is in that zone"));
         }
         let has_goals = members.shards.iter().any(|placement| placement.goal.is_some());

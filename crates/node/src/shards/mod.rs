@@ -220,9 +220,7 @@ impl Shards {
         config.election_timeout = cx.options.election_timeout_ms * 1_000;
         config.heartbeat_interval = cx.options.heartbeat_ms * 1_000;
         config.stall_timeout = cx.options.beyond_election_micros(config.stall_timeout);
-        // A change of documents waits for all nodes, so meta delays no follower.
-        let reserve_micros = if shard == META { 0 } else { cx.options.reserve_micros };
-        config.reserve_period = reserve_micros.min(config.heartbeat_interval);
+        config.reserve_period = cx.reserve_micros(shard);
         config.max_message_bytes = cx.options.max_append_bytes;
         config.max_held_bytes = cx.held_bytes_per_shard();
         config.max_trailing_bytes = config.max_trailing_bytes.min(config.max_held_bytes / 8);

@@ -34,6 +34,9 @@ pub struct Status {
     /// The subset of these reasons that concern this node itself, which should then get no clients.
     #[serde(default)]
     pub unready: Vec<String>,
+    /// This node's verdict on the cluster.
+    #[serde(default)]
+    pub health: crate::Health,
     /// The version of the cluster map.
     #[serde(default)]
     pub map_version: u64,
@@ -245,7 +248,7 @@ pub struct NodeStatus {
     pub cluster_port: u16,
     /// The HTTP port, 0 if off.
     pub http_port: u16,
-    /// Whether a link to the node is up (true for the reporting node).
+    /// Whether the node answers on a link (true for the reporting node).
     pub linked: bool,
     /// Whether the node is active, is leaving or has left.
     #[serde(default)]

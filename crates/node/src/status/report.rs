@@ -57,6 +57,7 @@ impl<'a> Overview<'a> {
             ready: waiting_for.is_empty(),
             waiting_for,
             unready,
+            health: self.health(),
             map_version: self.cx.map_version(),
             settings: self.cx.members.settings,
             moves: self.moves(),
@@ -118,8 +119,8 @@ impl<'a> Overview<'a> {
     fn serves(&self) -> bool {
         let is_loaded = |shard| self.shards.replicas.get(shard).is_some_and(|it| !it.is_loading());
         let is_served = |shard: &ShardId| {
-            let leader = self.shards.target_of(self.cx, *shard);
-            leader.is_some_and(|(_, node)| node != self.cx.me || is_loaded(*shard))
+            let leader = self.leader_in_reach(*shard);
+            leader.is_some_and(|node| node != self.cx.me || is_loaded(*shard))
         };
         self.cx.map.is_some() && self.cx.data_shards.iter().all(is_served)
     }
@@ -196,10 +197,7 @@ impl<'a> Overview<'a> {
         if let Some(percent) = self.shards.loaded_percent().filter(|_| is_loading) {
             reasons.insert(0, format!("loading: {percent} %"));
         }
-        let is_led = |shard: &ShardId| self.shards.target_of(self.cx, *shard).is_some();
-        if self.cx.is_isolated() && !self.cx.data_shards.iter().any(is_led) {
-            reasons.push("this node reaches no other node".to_owned());
-        }
+        reasons.extend(self.unfit_for_clients().map(str::to_owned));
         reasons
     }
 
@@ -207,7 +205,7 @@ impl<'a> Overview<'a> {
     /// elsewhere.
     fn alerts(&self) -> Vec<String> {
         let shards = self.cx.members.placements().map(|(shard, _)| shard);
-        let leaderless = shards.filter(|shard| self.shards.target_of(self.cx, *shard).is_none());
+        let leaderless = shards.filter(|shard| self.leader_in_reach(*shard).is_none());
         leaderless.map(|shard| format!("shard {shard}: no leader within reach")).collect()
     }
 
@@ -237,7 +235,7 @@ impl<'a> Overview<'a> {
                 let (members, voters) = (&self.cx.members, self.cx.members.voters_of(shard));
                 let learns = |node: &NodeId| members.wants(shard, *node) && !voters.contains(node);
                 let (term, _) = self.shards.leaders.get(shard);
-                let leader = self.shards.target_of(self.cx, shard).map(|(_, node)| node);
+                let leader = self.leader_in_reach(shard);
                 ShardStatus {
                     id: shard.0,
                     ranges: ranges.remove(&shard).unwrap_or_default(),
@@ -293,7 +291,7 @@ impl Context {
                 port,
                 cluster_port,
                 http_port,
-                linked: node == self.me || self.peers.is_linked(node),
+                linked: self.hears(node, self.last_now.time),
                 state: member.map(|member| member.state).unwrap_or_default(),
                 zone: member.map(|member| member.site.zone.clone()).unwrap_or_default(),
             }
@@ -362,16 +360,18 @@ impl Overview<'_> {
     }
 
     /// Returns the number of voters that a shard led by this node can lose: the voters beyond a
-    /// majority that answer and need no snapshot.
+    /// majority that answer and keep up.
     fn survivable_losses(&self, replica: &Replica, raft: &RaftStatus) -> Option<u32> {
         if raft.role != RoleName::Leader || replica.is_halted() {
             return None;
         }
         let silence_max = SILENT_TIMEOUTS * self.cx.options.election_timeout_ms * 1_000;
         let voters = &replica.raft.configuration().voters;
+        let keeps_up = |node| self.cx.keeps_up(replica.shard, node);
         let counts = |follower: &&FollowerStatus| {
             voters.contains(&follower.id)
                 && follower.state != FollowerState::Snapshot
+                && replica.node_of(follower.id).is_some_and(keeps_up)
                 && follower.silence.is_some_and(|silence| silence < silence_max)
         };
         let living = raft.followers.iter().filter(counts).count() + usize::from(raft.voter);

@@ -27,6 +27,8 @@ pub(crate) struct Link {
     pub(crate) next_frame: FrameNumber,
     /// The peer: known at once if this node dialled, else from the peer's hello.
     pub(crate) node: Option<NodeId>,
+    /// The peer whose last address an introduction has dialled.
+    pub(crate) expected: Option<NodeId>,
     /// The purpose of the link.
     pub(crate) purpose: Purpose,
     /// The other side's hello.
@@ -52,6 +54,7 @@ impl Link {
             reader: FrameReader::default(),
             next_frame: FrameNumber::default(),
             node,
+            expected: None,
             purpose,
             hello: None,
             stranger: false,

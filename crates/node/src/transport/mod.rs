@@ -23,7 +23,8 @@ impl Context {
 
     /// Dials whichever node is at an address, for an introduction.
     pub(crate) fn introduce_at(&mut self, address: String) -> ConnId {
-        self.dial_address(address, Link::new(None, Purpose::Introduction))
+        let expected = self.peers.map.keys().copied().find(|it| self.address_of(*it) == address);
+        self.dial_address(address, Link { expected, ..Link::new(None, Purpose::Introduction) })
     }
 
     fn dial_address(&mut self, address: String, link: Link) -> ConnId {

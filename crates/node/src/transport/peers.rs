@@ -11,6 +11,8 @@ use flotilla_raft::{Message, Time};
 use flotilla_shard::{Layout, NodeId, ShardId};
 
 use crate::event::ConnId;
+use crate::health::meters::LinkMeter;
+use crate::health::vitals::Vitals;
 use crate::small_map::SmallMap;
 use crate::transport::codec::{
     Announcement, Capacities, FrameNumber, FrameWriter, Hello, MapUpdate, PacketKind, RaftEncoder,
@@ -143,6 +145,10 @@ pub(crate) struct Peer {
     pub(crate) place: u64,
     /// The peer's last map update on this link, without the map itself.
     pub(crate) map_update: MapUpdate,
+    /// The measurements of the way to the peer's address.
+    pub(crate) meter: LinkMeter,
+    /// The peer's last report on this link, and its arrival.
+    pub(crate) vitals: Option<(Time, Box<Vitals>)>,
     /// The durable frame of this node's log that was last sent on this link.
     durable_sent: u64,
     pause: u64,
@@ -169,6 +175,8 @@ impl Peer {
             capacities: Capacities::default(),
             place: 0,
             map_update: MapUpdate::default(),
+            meter: LinkMeter::default(),
+            vitals: None,
             durable_sent: 0,
             pause: REDIAL_MICROS,
         }
@@ -186,6 +194,7 @@ impl Peer {
         self.is_fit = false;
         self.stop_ticket = None;
         self.durable_sent = 0;
+        self.vitals = None;
         self.pause = REDIAL_MICROS;
         self.outbox = Outbox::default();
     }
@@ -193,6 +202,7 @@ impl Peer {
     /// Changes the peer's address, and abandons a dial of the former address.
     pub(crate) fn move_to(&mut self, address: String, now: Time) {
         self.address = address;
+        self.meter = LinkMeter::default();
         (self.dial_until, self.redial_at, self.pause) = (now, now, REDIAL_MICROS);
     }
 

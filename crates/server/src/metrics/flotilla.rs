@@ -25,11 +25,7 @@ fn shards(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let ready = "Whether the node's data is loaded and every shard has a leader";
     to.gauge("flotilla_ready", ready, u64::from(status.ready))?;
     let unreachable = status.nodes.iter().filter(|node| !node.linked).count() as u64;
-    to.gauge(
-        "flotilla_unreachable_nodes",
-        "Nodes that this node is not connected to",
-        unreachable,
-    )?;
+    to.gauge("flotilla_unreachable_nodes", "Nodes that this node does not hear", unreachable)?;
     to.gauge(
         "flotilla_shards",
         "Shards of the cluster, meta included",

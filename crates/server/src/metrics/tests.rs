@@ -2,7 +2,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use flotilla_node::{NodeStatus, Process, ReplicaStatus, ShardStatus, Status};
+use flotilla_node::{
+    Cause, Finding, Health, HealthState, NodeHealth, NodeStatus, Process, ReplicaStatus,
+    ShardHealth, ShardStatus, Status, Tolerance,
+};
 
 use super::*;
 
@@ -26,6 +29,7 @@ fn report() -> Report {
     let follower = ReplicaStatus { lag: Vec::new(), survivable_losses: None, ..follower };
     let shard = |id, leader| ShardStatus { id, leader, ..ShardStatus::default() };
     let status = Status {
+        health: health(),
         used_memory: 600,
         max_memory: 1_000,
         disk_free_bytes: 40,
@@ -41,6 +45,19 @@ fn report() -> Report {
         Process { resident_bytes: 700, user_micros: 1_500_000, ..Process::default() };
     report.sync_times.record(70, 3);
     report
+}
+
+fn health() -> Health {
+    let zones = [("a \"b\"".to_owned(), true)].into();
+    let text = String::new();
+    Health {
+        state: HealthState::Degraded,
+        findings: vec![Finding { node: 2, cause: Cause::SlowDisk, peer: None, text }],
+        tolerance: Some(Tolerance { nodes: 1, zones, ..Tolerance::default() }),
+        nodes: vec![NodeHealth { id: 2, round_trip_micros: Some(1_500), ..NodeHealth::default() }],
+        shards: vec![ShardHealth { id: 1, writes_per_second: 70, ..ShardHealth::default() }],
+        ..Health::default()
+    }
 }
 
 /// Returns the sample names of all metric families in `text`, with their suffixes.
@@ -60,6 +77,12 @@ fn figures_are_written_as_monitors_read_them() {
     let text = text(report(), true);
     for line in [
         "redis_up 1",
+        "flotilla_health{state=\"degraded\"} 1",
+        "flotilla_health{state=\"well\"} 0",
+        "flotilla_node_sick{node=\"2\",cause=\"slow_disk\"} 1",
+        r#"flotilla_zone_may_fail{zone="a \"b\""} 1"#,
+        "flotilla_round_trip_seconds{node=\"2\"} 0.0015",
+        "flotilla_shard_writes_per_second{shard=\"1\"} 70",
         "redis_db_keys{db=\"db0\"} 8",
         "redis_db_keys{db=\"db3\"} 2",
         "redis_db_keys_expiring{db=\"db0\"} 3",
@@ -89,6 +112,12 @@ fn what_is_not_known_is_left_out() {
     {
         assert!(!known.contains(name), "{name}");
     }
+}
+
+#[test]
+fn stuck_node_reports_unknown_health() {
+    let text = text(report(), false);
+    assert!(text.contains("flotilla_health{state=\"unknown\"} 1") && !text.contains("may_fail"));
 }
 
 /// Renaming a metric requires updating the dashboard and the alerts.

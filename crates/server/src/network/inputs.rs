@@ -195,8 +195,11 @@ impl Network {
         let Some(connection) = self.connections[at].as_mut() else { return };
         match connection.dial_outcome() {
             None => {}
-            Some(false) => self.on_broken(at),
-            Some(true) => {
+            Some(Err(error)) => {
+                self.pending_events.extend(super::tcp_state::of_failed_dial(connection.id, &error));
+                self.on_broken(at);
+            }
+            Some(Ok(())) => {
                 connection.readable = true;
                 if let (Some(name), Ok(address)) = (&connection.name, connection.socket.peer_addr())
                 {

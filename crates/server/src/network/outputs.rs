@@ -222,7 +222,8 @@ impl Network {
             .and_then(begin_to_connect)
             .map(TcpStream::from_std)
             .and_then(|socket| self.insert(Connection::dialing(conn, socket, name)));
-        if dialed.is_err() {
+        if let Err(error) = dialed {
+            self.pending_events.extend(super::tcp_state::of_failed_dial(conn, &error));
             self.pending_events.push_back(Event::Dialed { conn, connected: false });
         }
     }

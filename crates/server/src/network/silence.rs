@@ -36,6 +36,11 @@ pub(crate) struct AckSample {
 }
 
 impl AckSample {
+    /// Whether the host owes an acknowledgement, and has sent none for this long.
+    pub(super) fn is_silent_for(self, time: Duration) -> bool {
+        self.owes && self.since_acknowledged >= time
+    }
+
     /// Queries the kernel; `None` on failure.
     pub(crate) fn at(socket: &TcpStream) -> Option<Self> {
         let info = getsockopt(socket, Info).ok()?;

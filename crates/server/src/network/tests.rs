@@ -34,6 +34,7 @@ impl Delivered {
             Event::Congested { conn: FIRST, congested } => self.congested.push(congested),
             Event::Unsent { bytes, .. } => self.unsent.push(bytes),
             Event::Dialed { conn, connected } => self.dialed.push((conn, connected)),
+            Event::Tcp { .. } => {}
             other => panic!("unexpected event {other:?}"),
         }
     }
@@ -301,7 +302,7 @@ fn a_node_with_a_full_receive_window_keeps_its_link() {
     let end = Instant::now() + Duration::from_secs(7);
     while Instant::now() < end {
         world.turn();
-        world.network.end_silent_links(Instant::now());
+        world.network.check_links(Instant::now());
         assert!(world.delivered.closed.is_empty(), "the peer's host acknowledges everything");
     }
 }

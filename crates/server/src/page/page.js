@@ -5,10 +5,15 @@
  * @typedef {[number, number]} Slots
  * @typedef {{id: number, ip: string, port: number, linked: boolean, state: string, zone: string}} Member
  * @typedef {{id: number, ranges: Slots[], voters: number[], leader: ?number}} Shard
- * @typedef {{shard: number, keys: number, bytes: number, survivable_losses: ?number}} Replica
+ * @typedef {{node: number, cause: string, peer: ?number, text: string}} Finding
+ * @typedef {{id: number, round_trip_micros: ?number, sync_micros: number, pause_micros: number, lag_entries: number,
+ *   used_memory: number, max_memory: number}} NodeHealth
+ * @typedef {{id: number, keys: number, bytes: number, writes_per_second: number, reads_per_second: number}} ShardHealth
+ * @typedef {{state: keyof VERDICTS, findings: Finding[], tolerance: ?{lines: string[]}, nodes: NodeHealth[],
+ *   shards: ShardHealth[]}} Health
  * @typedef {{shard: number, from: number[], to: number[]}} ReplicaMove
- * @typedef {{me: number, cluster: string, serves: boolean, waiting_for: string[], shortages: string[],
- *   nodes: Member[], shards: Shard[], replicas: Replica[], moves: ReplicaMove[]}} Status
+ * @typedef {{me: number, cluster: string, health: Health, waiting_for: string[],
+ *   nodes: Member[], shards: Shard[], moves: ReplicaMove[]}} Status
  * @typedef {{from: number, to: number, slots: Slots[]}} KeyMove
  * @typedef {{name: string, shard: ?number, members: string[]}} Group
  * @typedef {{unix_seconds: number, micros: number, command: string}} SlowCommand
@@ -18,6 +23,12 @@
  */
 
 const SLOTS = 16384;
+const VERDICTS = {
+  well: "All is well",
+  degraded: "Serving, with warnings",
+  failing: "This node can't serve some keys",
+  unknown: "Serving; the health is unknown",
+};
 const SVG_TAGS = ["svg", "path", "circle", "text", "title", "polyline"];
 
 /** @type {(tag: string, attributes: Record<string, string | number>, ...children: Child[]) => HTMLElement} */
@@ -55,8 +66,15 @@ const dot = (color, text) => {
 const items = (lines) => lines.map((line) => element("li", {}, line));
 /** @type {(shard: number) => string} */
 const colorOf = (shard) => `oklch(0.68 0.13 ${(shard * 137.5 + 110) % 360})`;
-/** @type {(node: Member) => string} */
-const stateColor = (node) => (node.linked ? "var(--well)" : "var(--failure)");
+/** @type {(health: Health, node: Member) => string[]} */
+const causesOf = ({ findings }, { id }) => [
+  ...new Set(findings.flatMap((it) => (it.node === id || it.peer === id ? it.cause.replaceAll("_", " ").replace("cpu", "CPU") : []))),
+];
+/** @type {(health: Health, node: Member) => string} */
+const stateColor = (health, node) => {
+  if (!node.linked) return "var(--failure)";
+  return causesOf(health, node).length > 0 ? "var(--warning)" : "var(--well)";
+};
 /** @type {(shard: ?number) => Child} */
 const shardLabel = (shard) => (shard ? dot(colorOf(shard), String(shard)) : "–");
 /** @type {(number: number) => string} */
@@ -77,27 +95,10 @@ const showVerdict = (state, verdict, losses, reasons) => {
 };
 
 /** @param {Status} status */
-function showHealth(status) {
-  const lost = status.nodes.filter((node) => !node.linked).map((node) => node.id);
-  const margins = status.shards.map(({ id, voters }) => {
-    const living = voters.filter((node) => !lost.includes(node));
-    const ofLeader = status.replicas.find((replica) => replica.shard === id)?.survivable_losses;
-    return { living, isSure: typeof ofLeader === "number", spare: Math.min(living.length - (voters.length >> 1) - 1, ofLeader ?? Infinity) };
-  });
-  const spare = Math.min(...margins.map((it) => it.spare));
-  const needed = [...new Set(margins.flatMap((it) => (it.spare === 0 ? it.living : [])))].sort((a, b) => a - b);
-  // Only a leader knows whether its followers are up to date.
-  const proviso = margins.every((it) => it.isSure)
-    ? ": every shard keeps its majority"
-    : ", unless a replica is still catching up; flotilla status tells";
-  const losses =
-    spare > 0
-      ? `Any ${spare === 1 ? "one node" : `${spare} nodes`} may fail${proviso}.`
-      : `A shard would stop without node ${needed.join(" or ")}.`;
-  const reasons = [...lost.map((id) => `node ${id} is out of reach`), ...status.waiting_for, ...status.shortages];
-  if (!status.serves || spare < 0) showVerdict("failure", "This node can't serve some keys", "", reasons);
-  else if (reasons.length > 0) showVerdict("warning", "Serving, with warnings", losses, reasons);
-  else showVerdict("well", "All is well", losses, []);
+function showHealth({ health: { state, findings, tolerance }, waiting_for }) {
+  const lines = tolerance?.lines ?? ["the failures that the cluster would survive are unknown"];
+  const losses = lines.map((line) => `${line[0].toUpperCase()}${line.slice(1)}.`).join(" ");
+  showVerdict(state, VERDICTS[state], losses, [...findings.map((it) => it.text), ...waiting_for]);
 }
 
 /** The point at a share of a full turn. @type {(radius: number, turn: number) => number[]} */
@@ -111,7 +112,7 @@ const arcs = (radius, ranges) =>
     .join("");
 
 /** @param {Page} page */
-function showRing({ status: { shards, nodes, moves }, moving }) {
+function showRing({ status: { shards, nodes, moves, health }, moving }) {
   const parts = shards.map(({ id, ranges }) =>
     element("path", { d: arcs(105, ranges), stroke: colorOf(id) }, element("title", {}, `shard ${id}`)),
   );
@@ -126,28 +127,43 @@ function showRing({ status: { shards, nodes, moves }, moving }) {
     const [x, y] = point(58, at / nodes.length);
     const r = Math.min(19, 150 / nodes.length);
     const label = element("text", { x, y }, `${r > 17 ? "node " : ""}${node.id}`);
-    parts.push(element("circle", { cx: x, cy: y, r, stroke: stateColor(node) }), label);
+    parts.push(element("circle", { cx: x, cy: y, r, stroke: stateColor(health, node) }), label);
   }
   show("ring", ...parts);
   show("moves", ...items(lines));
 }
 
 /** @param {Status} status */
-function showPlacement({ nodes, shards, replicas }) {
-  const withKeys = shards.filter((shard) => shard.id > 0);
-  const nodeRows = nodes.map((node) => [
-    String(node.id),
-    dot(stateColor(node), node.linked ? node.state.toLowerCase() : "out of reach"),
-    `${node.ip}:${node.port}${node.zone && ` (${node.zone})`}`,
-    withKeys.flatMap((shard) => (shard.leader === node.id ? shard.id : [])).join(", ") || "–",
-  ]);
-  const shardRows = withKeys.map(({ id, ranges, leader, voters }) => {
-    const here = replicas.find((replica) => replica.shard === id);
-    const data = here ? [whole(here.keys), size(here.bytes)] : ["elsewhere", ""];
+function showNodes({ nodes, shards, health }) {
+  /** @type {(it: NodeHealth) => string[]} */
+  const figures = (it) => [
+    it.round_trip_micros ? duration(it.round_trip_micros) : "–",
+    it.sync_micros ? duration(it.sync_micros) : "–",
+    duration(it.pause_micros),
+    whole(it.lag_entries),
+    size(it.used_memory) + (it.max_memory ? ` of ${size(it.max_memory)}` : ""),
+  ];
+  const rows = nodes.map((node) => {
+    const known = health.nodes.find((it) => it.id === node.id);
+    return [
+      String(node.id),
+      dot(stateColor(health, node), causesOf(health, node).join(", ") || node.state.toLowerCase()),
+      `${node.ip}:${node.port}${node.zone && ` (${node.zone})`}`,
+      shards.flatMap((shard) => (shard.id > 0 && shard.leader === node.id ? shard.id : [])).join(", ") || "–",
+      ...(known ? figures(known) : ["unknown", "", "", "", ""]),
+    ];
+  });
+  show("nodes", table(["node", "state", "address", "leads shards", "round trip", "sync", "wait for CPU", "lag, entries", "memory"], rows));
+}
+
+/** @param {Status} status */
+function showShards({ shards, health }) {
+  const rows = shards.slice(1).map(({ id, ranges, leader, voters }) => {
+    const it = health.shards.find((shard) => shard.id === id);
+    const data = it ? [whole(it.keys), size(it.bytes), whole(it.writes_per_second), whole(it.reads_per_second)] : ["unknown", "", "", ""];
     return [shardLabel(id), whole(slotCount(ranges)), leader ? `node ${leader}` : "none", voters.join(", "), ...data];
   });
-  show("nodes", table(["node", "state", "address", "leads shards"], nodeRows));
-  show("shards", table(["shard", "slots", "leader", "on nodes", "keys", "size"], shardRows));
+  show("shards", table(["shard", "slots", "leader", "on nodes", "keys", "size", "writes/s", "reads/s"], rows));
 }
 
 /** @param {Page["samples"]} samples */
@@ -198,11 +214,12 @@ async function refresh() {
     show("viewpoint", `cluster ${page.status.cluster.slice(0, 8)}, as node ${page.status.me} sees it`);
     showHealth(page.status);
     showRing(page);
-    showPlacement(page.status);
+    showNodes(page.status);
+    showShards(page.status);
     showCharts(page.samples);
     showUsersText(page);
   } catch (error) {
-    showVerdict("unknown", "This node gives no status", "The figures below are old. Open the page of another node.", [String(error)]);
+    showVerdict("silent", "This node gives no status", "The figures below are old. Open the page of another node.", [String(error)]);
   }
   setTimeout(refresh, 1000);
 }

@@ -36,6 +36,7 @@
 //! | a received snapshot equals one sent file | `transfers.rs` |
 //! | a job is delivered once, and is not lost | `jobs.rs` |
 //! | pub/sub messages arrive in order | `channels.rs` |
+//! | each node's verdict on health is true | `verdict.rs` |
 //! | no node gets data of a feature level that it lacks | `levels.rs` |
 //!
 //! The family `packets` has its own checker, `packets/judge.rs`.
@@ -75,6 +76,7 @@ mod state_machine;
 pub(crate) mod steadiness;
 pub(crate) mod stops;
 pub(crate) mod transfers;
+pub(crate) mod verdict;
 mod view;
 mod votes;
 

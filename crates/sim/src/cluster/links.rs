@@ -1,6 +1,6 @@
 //! Connections: dials, sends and delivers bytes, and cuts links.
 
-use flotilla_node::{ConnId, PortKind};
+use flotilla_node::{ConnId, PortKind, TcpState};
 use flotilla_raft::Term;
 use flotilla_shard::META;
 
@@ -84,6 +84,7 @@ impl Cluster {
         let usual = self.config.latency * slowness;
         let mut delay = self.delay(usual);
         self.counters.late_pieces += u64::from(delay > 10 * usual);
+        delay += self.network.added_delay(id, side);
         let mut timeout = RETRANSMITTED_AFTER;
         while loss > 0 && timeout < 8 * RETRANSMITTED_AFTER && self.random.chance(loss) {
             self.counters.fired(Fault::PacketLoss);
@@ -209,6 +210,9 @@ impl Cluster {
             _ => false,
         };
         self.counters.dials_lost += u64::from(lost);
+        if lost || self.machines[to].process.is_none() {
+            self.report_tcp(party, if lost { TcpState::Silent } else { TcpState::Refused });
+        }
         if let Party::Node { at, .. } = party
             && (lost || attempts > 1)
         {

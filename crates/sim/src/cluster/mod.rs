@@ -9,6 +9,7 @@
 //! | `turn.rs` | runs one turn of a node and carries out its outputs |
 //! | `disks.rs`, `maintenance.rs` | write the log; run background disk work |
 //! | `links.rs` | dials, sends and delivers bytes |
+//! | `meters.rs` | reports on links and idle disks, for the nodes' health |
 //! | `crash_points.rs` | cuts the power at a chosen step of the storage |
 //! | `fault_phase.rs` | says when faults may begin, and which of them last |
 //! | `observe.rs`, `trace_lines.rs` | report to the checkers and to the trace |
@@ -23,6 +24,7 @@ mod health;
 mod links;
 mod maintenance;
 mod memory;
+mod meters;
 mod observe;
 mod operator;
 mod queries;
@@ -170,6 +172,9 @@ impl Cluster {
             ClusterEvent::HelperDone { at, boot } => self.helper_done(at, boot),
             ClusterEvent::JobDone { at, boot, job } => {
                 self.notify_node(at, boot, Incoming::Job(job));
+            }
+            ClusterEvent::DiskProbed { at, boot } => {
+                self.notify_node(at, boot, Incoming::DiskProbed)
             }
             ClusterEvent::Dialed { dial } => self.dialed(dial),
             ClusterEvent::RaiseLevel { at, times } => self.raise_level(at, times),

@@ -14,6 +14,8 @@ use crate::marks::Mark;
 
 /// A process that restarts itself is back after this time.
 const RESTART_DELAY: Micros = 10_000;
+/// A node may send its clients away after this many election timeouts without a lease.
+const CUT_OFF_TIMEOUTS: u64 = 6;
 /// This many consecutive turns without input or output count as an endless loop.
 const IDLE_TURNS_MAX: u32 = 5_000;
 
@@ -76,9 +78,8 @@ impl Cluster {
         let mut outputs = std::mem::take(&mut process.outputs);
         let write = process.node.end_turn(read, &mut outputs);
         process.node.note_turn(read, 0);
-        if process.node.users_freshness().0 != Freshness::Current {
-            self.machines[at].stale_at = Some(now);
-        }
+        let is_current = process.node.users_freshness().0 == Freshness::Current;
+        self.note_freshness(at, is_current);
         if self.trace.is_recording() {
             self.trace_writes(at, boot, write.as_ref());
         }
@@ -109,9 +110,23 @@ impl Cluster {
         self.observe_level(at, boot);
         inject(self);
         self.do_chores(at, boot);
+        self.feed_meters(at, boot);
         self.run_jobs(at, boot);
         self.schedule_wake(at, boot);
         self.take_time(at);
+    }
+
+    fn note_freshness(&mut self, at: usize, is_current: bool) {
+        let machine = &mut self.machines[at];
+        if is_current {
+            machine.current_at = self.now;
+            return;
+        }
+        machine.stale_at = Some(self.now);
+        let timeout = self.config.node.election_timeout_ms * 1_000;
+        if self.now - machine.current_at >= CUT_OFF_TIMEOUTS * timeout {
+            machine.cut_off_at = Some(self.now);
+        }
     }
 
     /// Runs the node's jobs, and returns each some time later.
@@ -223,6 +238,9 @@ impl Cluster {
             }
             Notice::TransfersToPreferred { shard } => {
                 self.counters.marks.reach(Mark::LeadGoesHome);
+                self.checkers.steadiness.handed_over(*shard, self.now);
+            }
+            Notice::HandsOver { shard, .. } => {
                 self.checkers.steadiness.handed_over(*shard, self.now);
             }
             Notice::Restart(_) => {

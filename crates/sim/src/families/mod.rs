@@ -14,7 +14,7 @@ mod transactions;
 use crate::config::Config;
 use crate::family::{
     CALM, COPIES, GROUPS, HURT_GROUPS, IDLE, LANES, LATE, LOCKS, LOST_SEED, ORDERLY, PACKETS,
-    PLANNING, RESTARTS,
+    PLANNING, RESTARTS, SICKNESS,
 };
 use crate::fault::FaultMix;
 use crate::features::{Feature, Features};
@@ -29,7 +29,7 @@ const CYCLE: u64 = 139;
 const SCENARIO_EVERY: u64 = 5;
 
 /// All families. The order of the rows and their shares decide which family a seed gets.
-pub(crate) const FAMILIES: [Family; 48] = [
+pub(crate) const FAMILIES: [Family; 49] = [
     Family::new("founding", 1, consensus::founding),
     Family::new("leaders crash", 1, consensus::leaders_crash),
     Family::new("power loss", 2, consensus::power_loss),
@@ -77,7 +77,8 @@ pub(crate) const FAMILIES: [Family; 48] = [
     Family::new(CALM, 12, sessions::calm).plain(0),
     Family::new(ORDERLY, 2, sessions::orderly).plain(0),
     Family::new(RESTARTS, 6, sessions::restarts).plain(0),
-    Family::new("swarm", 28, swarm::swarm),
+    Family::new(SICKNESS, 3, sessions::sickness).limit(undisturbed).plain(60),
+    Family::new("swarm", 25, swarm::swarm),
     Family::new(IDLE, 0, transactions::idle).limit(no_features),
     Family::new("speed", 0, swarm::speed),
     Family::new("sectors", 0, disks::sectors).limit(no_features),

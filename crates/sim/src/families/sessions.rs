@@ -24,6 +24,18 @@ pub(super) fn calm(config: &mut Config, mix: &mut FaultMix, random: &mut Random)
     mix.weights.clear();
 }
 
+pub(super) fn sickness(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
+    calm(config, mix, random);
+    let (nodes, replicas) = *random.pick(&[(3, 3), (3, 3), (4, 3), (5, 5)]);
+    config.layout = local(nodes, *random.pick(&[1, 1, 3]), replicas);
+    // The server, too, writes to a slow disk on another thread.
+    config.driver = crate::config::Driver::Threaded;
+    // The preferred leaders lead before the fault, and a wrong return to a sick one comes in time.
+    config.node.preferred_leader_delay_ms = 500;
+    config.workload.session_rest = 250 * MILLI;
+    config.faults_until = 0;
+}
+
 pub(super) fn orderly(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     calm(config, mix, random);
     config.layout = local(3, *random.pick(&[1, 1, 2, 3]), 3);

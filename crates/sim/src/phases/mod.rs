@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use flotilla_shard::{LEVEL_2, ShardId};
 
-use crate::check::{bounds, histories, liveness};
+use crate::check::{bounds, histories, liveness, verdict};
 use crate::clients::{eviction, moves};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
@@ -59,6 +59,7 @@ const SESSION_POLL: Micros = 60 * MILLI;
 
 /// Runs all phases except the check of the histories.
 pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
+    let latency = world.cluster.config.latency;
     run_scenario(world)?;
     world.run_for(world.cluster.config.faults_until)?;
     if world.cluster.config.joiners > 0 {
@@ -82,6 +83,9 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     audit(world)?;
     liveness::check_progress(world.view(), &before)?;
     bounds::check_logs(world.view())?;
+    // A scenario may have slowed all links, which is a true alarm.
+    world.cluster.config.latency = latency;
+    await_no_alarm(world)?;
     count_harmless_damage(world);
     Ok(())
 }
@@ -105,6 +109,7 @@ fn check_quorum(world: &mut World, word: u64) -> Result<(), String> {
     let first = world.clients.basic.len();
     ask_every_shard(world, &out)?;
     await_answers(world, first, world.now() + ANSWERED_WITHIN - GRACE)?;
+    await_all(world, |it| verdict::notices(it.view(), &out))?;
     world.cluster.counters.marks.reach(Mark::QuorumAlone);
     Ok(())
 }
@@ -248,6 +253,14 @@ fn await_all(
 fn lag_max(world: &World) -> Micros {
     let timeout = world.cluster.config.node.election_timeout_ms * 1_000;
     UNANSWERED_FOR * timeout + KEPT_UP_WITHIN + bounds::time_for_jobs(world.view())
+}
+
+/// Waits until all nodes say that all is well, unless a machine is lost for good.
+fn await_no_alarm(world: &mut World) -> Result<(), String> {
+    if !world.cluster.lost_machines().is_empty() {
+        return Ok(());
+    }
+    await_clients(world, |it| verdict::all_well(it.view()).err())
 }
 
 /// Waits until all damage is repaired, on disk too.

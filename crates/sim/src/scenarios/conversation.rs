@@ -46,6 +46,11 @@ impl Conversation {
         Ok(world.clients.scripted.take_replies(self.0))
     }
 
+    /// Whether the connection is open, and no reply is missing.
+    pub(super) fn is_open(self, world: &World) -> bool {
+        world.clients.scripted.is_ready(self.0)
+    }
+
     /// Returns the replies and pushes that have arrived. No time passes.
     pub(super) fn received(self, world: &mut World) -> Vec<Value> {
         world.clients.scripted.take_replies(self.0)

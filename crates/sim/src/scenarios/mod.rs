@@ -10,11 +10,12 @@ mod idle;
 mod locks;
 mod membership;
 mod planning;
+mod sickness;
 mod steps;
 #[cfg(test)]
 mod tests;
 
-use crate::family::{COPIES, IDLE, LATE, LOCKS, LOST_SEED};
+use crate::family::{COPIES, IDLE, LATE, LOCKS, LOST_SEED, SICKNESS};
 use crate::world::World;
 use addresses::{come_back_late, lose_the_seed};
 use copies::{copy_to_slow_disk, copy_to_stalled_disk};
@@ -30,6 +31,7 @@ pub(crate) fn run_scenario(world: &mut World) -> Result<(), String> {
         COPIES if world.cluster.config.node.catch_up_bytes < 1 << 20 => copy_to_slow_disk(world),
         COPIES => copy_to_stalled_disk(world),
         IDLE => run_idle(world),
+        SICKNESS => sickness::run_sickness(world),
         LOCKS => run_locks(world),
         _ => world.cluster.config.scenario.map_or(Ok(()), |scenario| run_planning(world, scenario)),
     }

@@ -7,7 +7,7 @@ use flotilla_cli::login::Login;
 use serde_json::Value;
 
 use super::session::Session;
-use crate::support::{PATIENCE, Process, Seeded, is_running};
+use crate::support::{PATIENCE, Process, Seeded, is_running, wait_for};
 
 /// The places that nodes take: the three seeds, and one more.
 pub(super) const PLACES: [usize; 4] = [1, 2, 3, 4];
@@ -39,6 +39,9 @@ impl Cluster {
         nodes.host = host;
         // Small logs have snapshots made and sent.
         nodes.flags = vec![format!("--shards={shards}").leak(), "--snapshot-log-bytes=1000000"];
+        if seeds > 1 {
+            nodes.prepare_ailments(PLACES.len());
+        }
         let tls = nodes.secure();
         nodes.flags.push("--founding-delay-ms=100");
         (1..=seeds).for_each(|place| nodes.serve(place, place));
@@ -112,6 +115,19 @@ impl Cluster {
             );
         }
         self.nodes.places().into_iter().for_each(|place| self.check_log(place));
+    }
+
+    /// Waits until the verdict of `flotilla status` makes a claim about the node at a place.
+    pub(super) fn wait_until_named(&mut self, place: usize, claim: &str) {
+        let address = self.nodes.address(place);
+        wait_for(&format!("{address} {claim}"), || {
+            self.watch_for(STATUS_EVERY);
+            let status: Value =
+                serde_json::from_str(&self.nodes.run(&["status", "--json"]).1).ok()?;
+            let node = status["nodes"].as_array()?.iter().find(|it| it["address"] == *address)?;
+            let findings = status["health"]["findings"].to_string();
+            findings.contains(&format!("node {} {claim}:", node["id"])).then_some(())
+        });
     }
 
     /// Fails if the node at a place has logged a panic, which may have halted only one replica.

@@ -12,10 +12,18 @@ use super::ledger::{Counts, Ledger};
 use super::session::text;
 use super::{audit, strangers};
 use crate::backup::{from_data, succeeded};
-use crate::support::{Process, wait_for};
+use crate::support::{Ailment, Process, wait_for};
 
 /// So many values of 16 KiB are written while a node is away, which then has to catch up.
 const BALLAST_KEYS: usize = 100;
+/// The ways in which a node is half dead.
+const AILMENTS: [Ailment; 5] = [
+    Ailment::Delay(40),
+    Ailment::Loss(5),
+    Ailment::Loss(100),
+    Ailment::SlowDisk(150),
+    Ailment::Starved(80),
+];
 /// The choices for the keys of the operator's group.
 const GROUPS: [&str; 3] = [
     "--prefix events --prefix order:",
@@ -31,6 +39,8 @@ enum Fault {
     KillAll,
     /// `SIGSTOP`, for up to a few election time-outs.
     Pause,
+    /// A node is half dead until the others have named it, and a little longer.
+    Sick(Ailment),
     /// `SIGTERM`, and a start.
     Restart,
     /// A node starts with an empty disk.
@@ -83,7 +93,8 @@ fn round(random: &mut Random) -> Vec<Fault> {
     let others =
         [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Restart, Fault::Wipe, Fault::Backup];
     let moves = [Fault::Reshard; 2].into_iter().chain([Fault::Regroup; 3]);
-    for fault in others.into_iter().chain([Fault::BackupFromData, Fault::Follow]).chain(moves) {
+    let others = others.into_iter().chain([Fault::BackupFromData, Fault::Follow]);
+    for fault in others.chain(moves).chain(AILMENTS.map(Fault::Sick)) {
         faults.insert(random.position(faults.len() + 1), fault);
     }
     faults
@@ -146,6 +157,12 @@ impl Operator<'_, '_> {
                 self.cluster.nodes.process(place).signal(Signal::STOP);
                 self.watch(500, 3_000);
                 self.cluster.nodes.process(place).signal(Signal::CONT);
+            }
+            Fault::Sick(ailment) => {
+                self.cluster.nodes.sicken(place, ailment);
+                self.cluster.wait_until_named(place, ailment.claim());
+                self.watch(1_000, 5_000);
+                self.cluster.nodes.cure();
             }
             Fault::Restart => {
                 self.cluster.nodes.process(place).terminate();

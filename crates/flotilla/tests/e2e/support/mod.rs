@@ -1,6 +1,7 @@
 //! Clusters of real processes for one test each: free ports, a temporary directory, deadlines
 //! instead of sleeps, and an end for everything when the test ends.
 
+mod ailments;
 mod counter;
 mod ports;
 mod process;
@@ -17,6 +18,7 @@ use flotilla_server::Status;
 use flotilla_shard::Layout;
 use tempfile::TempDir;
 
+pub(crate) use ailments::Ailment;
 pub(crate) use counter::Counter;
 pub(crate) use ports::PortRange;
 pub(crate) use process::{Process, flotilla, flotilla_limited, is_running, output_of, program};
@@ -55,6 +57,8 @@ pub(crate) struct Nodes {
     known_level: Option<u8>,
     /// Another program for the nodes that are started from now on.
     program: Option<String>,
+    /// Further flags of the nodes that are started from now on.
+    pub(crate) flags: Vec<&'static str>,
     ports: PortRange,
     directory: TempDir,
 }
@@ -91,6 +95,7 @@ impl Nodes {
             memory: None,
             known_level: None,
             program: None,
+            flags: Vec::new(),
             ports,
             directory: tempfile::tempdir().expect("a directory for the test"),
         }
@@ -168,7 +173,7 @@ impl Nodes {
                 command.args(["--parent", &std::process::id().to_string()]);
             }
         }
-        command.arg("--data").arg(self.data(node));
+        command.arg("--data").arg(self.data(node)).args(&self.flags);
         command.args(["--segment-bytes", SEGMENT_BYTES]);
         if let Some(most) = self.memory {
             command.args(["--max-memory", &most.to_string()]);

@@ -8,6 +8,7 @@ use flotilla_cli::login::Login;
 use flotilla_server::{Authority, Status, TlsClient};
 use tempfile::TempDir;
 
+use super::ailments::{Ailment, Ailments};
 use super::{PortRange, Process, SEGMENT_BYTES, Wire, flotilla, status, wait_for};
 
 /// The most places that a test uses.
@@ -28,6 +29,7 @@ pub(crate) struct Seeded {
     pub(crate) host: &'static str,
     /// The flags by which verbs log in.
     login: Vec<&'static str>,
+    ailments: Option<Ailments>,
     ports: PortRange,
     directory: TempDir,
 }
@@ -45,6 +47,7 @@ impl Seeded {
             flags: vec!["--shards=4", "--founding-delay-ms=100", "--stop-wait=0"],
             host: "localhost",
             login: Vec::new(),
+            ailments: None,
             ports: PortRange::claim(PLACES),
             directory: tempfile::tempdir().expect("a directory for the test"),
         }
@@ -108,8 +111,28 @@ impl Seeded {
         command.args(["serve", "--seeds", &seeds.join(","), "--advertise", &self.address(place)]);
         command.args(["--segment-bytes", SEGMENT_BYTES]).args(&self.flags);
         command.arg("--data").arg(self.disk(disk)).arg("--secret-file").arg(secrets);
+        if let Some(ailments) = &self.ailments {
+            ailments.equip(&mut command, self.port(place));
+        }
         let log = self.directory.path().join(format!("log-{place}"));
         self.processes.insert(place, Process::start(command, &log));
+    }
+
+    /// Lets a test make the nodes sick that are started at the first places from now on.
+    pub(crate) fn prepare_ailments(&mut self, places: usize) {
+        let ports: Vec<u16> = (1..=places).map(|place| self.port(place)).collect();
+        self.ailments = Some(Ailments::prepare(self.directory.path(), &ports));
+    }
+
+    /// Makes the node at a place sick.
+    pub(crate) fn sicken(&mut self, place: usize, ailment: Ailment) {
+        let (port, process) = (self.port(place), self.processes.get(&place).map(Process::id));
+        self.ailments.as_mut().expect("they are prepared").begin(port, process, ailment);
+    }
+
+    /// Ends the ailments of all nodes.
+    pub(crate) fn cure(&mut self) {
+        self.ailments.as_mut().expect("they are prepared").cure();
     }
 
     /// Ends the node at a place as by kill -9.

@@ -28,7 +28,7 @@ pub(crate) struct Caller {
     pub(super) parked: Option<&'static Spec>,
     /// The client's open requests, by shard.
     pub(crate) open: OpenByShard,
-    /// Whether a command was refused because the node leaves the cluster.
+    /// Whether a command was refused because the node leaves the cluster or is cut off.
     is_refused: bool,
     /// Whether the next command has waited for writes in other shards, so as not to overtake them.
     has_awaited_writes: bool,
@@ -122,7 +122,7 @@ impl Caller {
         self.has_written |= has_written;
     }
 
-    /// Records that a command was refused because the node leaves the cluster.
+    /// Records that a command was refused because the node leaves the cluster or is cut off.
     pub(crate) fn note_refusal(&mut self) {
         self.is_refused = true;
     }
@@ -211,7 +211,7 @@ impl Caller {
         self.changes_documents
     }
 
-    /// Whether a command was refused because the node leaves the cluster.
+    /// Whether a command was refused because the node leaves the cluster or is cut off.
     pub(crate) fn is_refused(&self) -> bool {
         self.is_refused
     }

@@ -3,7 +3,8 @@
 //! While the node catches up, it decodes no command, so that the current users decide on each. A
 //! node that is cut off runs the commands with which an operator finds out why, by the users that
 //! it knows. Other commands wait for the request timeout, and are then rejected. A node that
-//! leaves the cluster rejects them at once, since it may never catch up.
+//! leaves the cluster rejects them at once, since it may never catch up, and so does a node that
+//! sends its clients away (P33).
 
 use flotilla_kv::command::{
     ClientVerb, ConfigVerb, Family, Flag, FlotillaVerb, Local, Route, Spec,
@@ -66,8 +67,12 @@ impl DocumentState {
             caller.note_refusal();
             return Decision::Reject(LEAVING.to_vec());
         }
-        if self.delay(cx, conn, caller) {
+        let is_sent_away = cx.is_cut_off && !cx.hears_a_majority(cx.last_now.time);
+        if self.delay(cx, conn, caller) && !is_sent_away {
             return Decision::Wait;
+        }
+        if is_sent_away {
+            caller.note_refusal();
         }
         if is_loading {
             return Decision::Reject(LOADING.to_vec());
@@ -78,10 +83,16 @@ impl DocumentState {
         });
         let code = if is_all_rejected { "CLUSTERDOWN" } else { "UNAVAILABLE" };
         let seconds = cx.options.request_timeout_ms as f64 / 1_000.0;
-        let text = format!(
-            "-{code} shard 0 has had no majority within reach for {seconds} s, or this node lacks \
-             its newest users and functions; the command was not applied. {IF_NODES_ARE_LOST}\r\n"
-        );
+        let reason = if is_sent_away {
+            "this node is cut off, with no majority within reach: use another node".to_owned()
+        } else {
+            format!(
+                "shard 0 has had no majority within reach for {seconds} s, or this node lacks its \
+                 newest users and functions"
+            )
+        };
+        let text =
+            format!("-{code} {reason}; the command was not applied. {IF_NODES_ARE_LOST}\r\n");
         Decision::Reject(text.into_bytes())
     }
 
@@ -102,7 +113,7 @@ impl DocumentState {
     }
 
     /// Wakes the clients at the gate whose deadlines are at or before `until`.
-    pub(super) fn wake_at_gate(&mut self, connections: &mut Connections, until: Time) {
+    pub(crate) fn wake_at_gate(&mut self, connections: &mut Connections, until: Time) {
         while let Some(&(_, conn)) = self.at_gate.first().filter(|(at, _)| *at <= until) {
             self.at_gate.pop_first();
             connections.wake(conn);

@@ -370,6 +370,7 @@ fn raft(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.field("disk", status.disk);
     lines.field("repaired_entries", status.repaired);
     lines.field("ready", if status.ready { "yes" } else { "no" });
+    lines.field("health", status.health.state.name());
     lines.field("waiting_for", status.waiting_for.join("; "));
     for shard in &status.shards {
         let leader = shard.leader.map_or("unknown".to_owned(), |leader| leader.to_string());

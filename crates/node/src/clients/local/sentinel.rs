@@ -32,6 +32,8 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
                 encode::bulk(out, client.reachable_ip(&master.ip));
                 encode::bulk(out, master.port.to_string());
             }
+            // After a null, Lettuce and Redisson would ask no other sentinel.
+            None if is_known => encode::error(out, NO_MASTER),
             None => encode::null(out),
         },
         (b"master" | b"sentinels" | b"replicas" | b"slaves", 3) if !is_known => {

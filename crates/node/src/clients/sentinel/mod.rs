@@ -20,15 +20,10 @@ use crate::event::ConnId;
 use crate::small_map::SmallMap;
 use crate::status::{NodeStatus, SentinelStatus};
 use crate::transport::codec::{Assignment, Control, SentinelMessage, Topic};
-use crate::transport::peers::Peer;
 use masters::{Masters, group_of};
 
 /// The name under which clients ask for the cluster: the name in Redis's examples.
 pub const SENTINEL_MASTER_NAME: &str = "mymaster";
-
-/// A peer counts as gone after this many halves of an election timeout without a byte: a second by
-/// default. Nodes ask each other for a lease in each such half (P19).
-const SILENT_TICKS: u64 = 5;
 
 type Nodes = SmallVec<[NodeId; 16]>;
 
@@ -214,9 +209,7 @@ impl Sentinel {
 
 /// Whether a node is this one, or has a link on which it has spoken lately.
 fn hears(cx: &Context, node: NodeId) -> bool {
-    let silence = SILENT_TICKS * cx.options.election_timeout_ms * 1_000 / 2;
-    let speaks = |it: &Peer| it.link.is_some() && cx.last_now.time.since(it.heard_at) < silence;
-    cx.peers.map.get(&node).map_or(node == cx.me, speaks)
+    cx.hears(node, cx.last_now.time)
 }
 
 /// Whether a node is a good choice: unlike one that loads its data or has a full disk.

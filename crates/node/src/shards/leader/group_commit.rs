@@ -42,6 +42,8 @@ pub(crate) struct InFlight {
     commands: usize,
     /// Group commit no longer waits for the entries up to this index.
     given_up: Index,
+    /// The commands of all entries in this term.
+    total: u64,
 }
 
 /// An entry that is not applied yet.
@@ -57,6 +59,7 @@ impl InFlight {
     pub(crate) fn add(&mut self, index: Index, commands: usize, at: Time) {
         self.entries.push_back(Proposed { index, at, commands });
         self.commands += commands;
+        self.total += commands as u64;
     }
 
     /// Removes the entries up to `applied`, and records their commit times in `times`.
@@ -73,6 +76,11 @@ impl InFlight {
     fn give_up(&mut self) {
         self.commands = 0;
         self.given_up = self.entries.back().map_or(self.given_up, |last| last.index);
+    }
+
+    /// The number of commands that were proposed in this term.
+    pub(crate) fn total(&self) -> u64 {
+        self.total
     }
 
     /// The number of in-flight commands that group commit waits for.

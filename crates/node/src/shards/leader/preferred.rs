@@ -164,10 +164,13 @@ impl Shards {
                 self.handbacks.end(shard);
                 continue;
             };
+            let node = node.filter(|node| cx.may_hand_back(shard, *node, now.time));
             let peer = node.and_then(|node| cx.peers.map.get(&node));
             // Another leader would keep no log for a replica that this one is copying to (P24).
             let is_copying = self.catch_up.keeps_log_of(shard);
-            if !is_copying && peer.is_some_and(|peer| peer.link.is_some() && peer.is_fit) {
+            // A long script would fail with its leader (P34).
+            let must_stay = is_copying || lead.trials.place().is_some();
+            if !must_stay && peer.is_some_and(|peer| peer.link.is_some() && peer.is_fit) {
                 let id = lead.next_id();
                 self.handbacks.note_attempt(shard, now.time);
                 cx.notice(Notice::TransfersToPreferred { shard });

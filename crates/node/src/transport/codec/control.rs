@@ -9,6 +9,7 @@ use flotilla_shard::{Applicant, ClusterMap, NodeId, ShardFacts, ShardId, Site};
 use serde::{Deserialize, Serialize};
 
 use super::LinkError;
+use crate::health::vitals::Vitals;
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +40,12 @@ pub(crate) enum Control {
     /// Keys that the sender's clients use together, for meta's leader; only from feature level 2
     /// on.
     Found(Vec<Group>),
+    /// A reading of the sender's clock, to measure the round trip; from feature level 3 on (P33).
+    Probe(u64),
+    /// The reading of the receiver's probe.
+    Echo(u64),
+    /// The sender's measurements.
+    Vitals(Box<Vitals>),
 }
 
 /// A Sentinel's report to the others (P29).

@@ -172,7 +172,8 @@ impl BasicClients {
         };
         if self.all[at].strict {
             // An auditor retries a request that was not applied, as real clients do.
-            if !matches!(code, "CLUSTERDOWN" | "LOADING") {
+            let is_busy = code == "BUSY" && cluster.config.features.has(Feature::Kills);
+            if !is_busy && !matches!(code, "CLUSTERDOWN" | "LOADING") {
                 return cluster.fail(format!("an auditor's {asked} got {error}"));
             }
             let (command, again) = (pending.command.clone(), Some(pending.operations.clone()));
@@ -192,6 +193,9 @@ impl BasicClients {
             // of the pipeline fail with that command.
             "CLUSTERDOWN" if error.contains("held the keys' locks") => held >= patience * 7 / 8,
             "CLUSTERDOWN" if error.contains("this node leaves") => cluster.config.joiners > 0,
+            "CLUSTERDOWN" if error.contains("this node is cut off") => {
+                cluster.machines[self.all[at].home].cut_off_at >= Some(pending.sent)
+            }
             // The clients of a starting node share one deadline, which counts from the start.
             "CLUSTERDOWN" if error.contains("its newest users") && held < patience => {
                 cluster.machines[self.all[at].home].started + 2 * hold > pending.sent

@@ -1,0 +1,253 @@
+//! The cluster's health, from measured progress (P33).
+//!
+//! | step | file | result |
+//! |---|---|---|
+//! | each node measures its links, its disk and its pauses | [`meters`] | figures that ignore a hiccup |
+//! | the nodes exchange these figures and their replicas' [`progress`] | [`monitor`] | [`vitals`] |
+//! | a pure function finds the slow nodes and links | [`slowness`] | findings; better leaders |
+//! | a pure function adds the silent nodes and the majorities | [`verdict`], [`tolerance`] | [`Health`] |
+//! | a slow leader hands over, and a cut-off node closes its clients | [`handover`], [`monitor`] | |
+//! | the log tells of each lasting change | [`changes`] | |
+//!
+//! Health decides only who leads and where clients connect. Safety never depends on it.
+
+mod changes;
+mod handover;
+pub(crate) mod meters;
+pub(crate) mod monitor;
+mod progress;
+mod slowness;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tolerance;
+mod verdict;
+pub(crate) mod vitals;
+
+use std::fmt::Display;
+
+use flotilla_shard::NodeId;
+use serde::{Deserialize, Serialize};
+
+use tolerance::Tolerance;
+
+/// One node's verdict on the whole cluster. Every output about health shows this value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Health {
+    /// The verdict in one word.
+    pub state: HealthState,
+    /// The sick nodes with their causes, by node.
+    pub findings: Vec<Finding>,
+    /// The failures that the cluster would survive now; `None` if the node can't see that.
+    pub tolerance: Option<Tolerance>,
+    /// The shards whose leader the node does not hear.
+    pub leaderless_shards: Vec<u32>,
+    /// The figures of the nodes that have reported lately.
+    pub nodes: Vec<NodeHealth>,
+    /// The figures of the shards whose leaders have reported lately.
+    pub shards: Vec<ShardHealth>,
+}
+
+impl Health {
+    /// The line that stands for [`Tolerance::lines`] if the tolerance is unknown.
+    pub const UNKNOWN_TOLERANCE: &str = "the failures that the cluster would survive are unknown";
+
+    /// The findings about one node.
+    pub fn findings_of(&self, node: u32) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(move |it| it.node == node)
+    }
+
+    /// The state with the nodes and their causes, in one short line.
+    pub fn summary(&self) -> String {
+        let claim = |it: &Finding| it.text.split(':').next().unwrap_or_default().to_owned();
+        let mut claims: Vec<String> = self.findings.iter().map(claim).collect();
+        claims.dedup();
+        if !self.leaderless_shards.is_empty() {
+            claims.push(format!("no leader of {}", shard_names(&self.leaderless_shards)));
+        }
+        let separator = if claims.is_empty() { "" } else { ": " };
+        format!("{}{separator}{}", self.state.name(), claims.join("; "))
+    }
+}
+
+/// The verdict in one word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HealthState {
+    /// All nodes have reported, and none is sick.
+    Well,
+    /// All shards serve, but a node is sick.
+    Degraded,
+    /// A shard has no majority, or no leader that this node hears.
+    Failing,
+    /// Nothing is known to be wrong, but the node lacks reports.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl HealthState {
+    /// All states.
+    pub const ALL: [Self; 4] = [Self::Well, Self::Degraded, Self::Failing, Self::Unknown];
+
+    /// The name in JSON and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Well => "well",
+            Self::Degraded => "degraded",
+            Self::Failing => "failing",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// One thing that is wrong with a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// The sick node.
+    pub node: u32,
+    /// The kind of sickness.
+    pub cause: Cause,
+    /// The other end, if only one link of the node is at fault.
+    pub peer: Option<u32>,
+    /// The claim and, after a colon, its evidence.
+    pub text: String,
+}
+
+/// A finding's node, cause and peer.
+type FindingKey = (u32, Cause, Option<u32>);
+
+impl Finding {
+    fn new(node: NodeId, cause: Cause, evidence: impl Display) -> Self {
+        let text = format!("node {node} {}: {evidence}", cause.words().1);
+        Self { node: node.0, cause, peer: None, text }
+    }
+
+    fn of_link(node: NodeId, peer: NodeId, cause: Cause, evidence: impl Display) -> Self {
+        let preposition = if cause == Cause::CutOff { "from" } else { "to" };
+        let text = format!("node {node} {} {preposition} node {peer}: {evidence}", cause.words().1);
+        Self { node: node.0, cause, peer: Some(peer.0), text }
+    }
+
+    /// Whether the finding is about a node or one of its links.
+    fn concerns(&self, node: NodeId) -> bool {
+        self.node == node.0 || self.peer == Some(node.0)
+    }
+
+    /// Identifies a finding while its evidence changes.
+    fn key(&self) -> FindingKey {
+        (self.node, self.cause, self.peer)
+    }
+}
+
+/// A kind of sickness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// The node's machine refuses connections.
+    Down,
+    /// The machine answers, but the process does not.
+    Hung,
+    /// The machine does not answer.
+    CutOff,
+    /// Syncs take long, or never end.
+    SlowDisk,
+    /// Round trips take longer than usual, or packets are lost.
+    SlowLink,
+    /// The event loop waits for a processor.
+    StarvedOfCpu,
+    /// A replica lacks committed entries or its table.
+    Behind,
+    /// The disk or the memory is full, or nearly so.
+    ShortOfRoom,
+    /// The node is silent, and the observer can't see why.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Cause {
+    /// The name in JSON and metrics.
+    pub fn name(self) -> &'static str {
+        self.words().0
+    }
+
+    /// Whether the cause is one of a node that does not answer.
+    pub fn is_silence(self) -> bool {
+        matches!(self, Self::Down | Self::Hung | Self::CutOff | Self::Unknown)
+    }
+
+    /// The name, and the claim about a node.
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Down => ("down", "is down"),
+            Self::Hung => ("hung", "is hung"),
+            Self::CutOff => ("cut_off", "is cut off"),
+            Self::SlowDisk => ("slow_disk", "has a slow disk"),
+            Self::SlowLink => ("slow_link", "has a slow link"),
+            Self::StarvedOfCpu => ("starved_of_cpu", "is starved of CPU"),
+            Self::Behind => ("behind", "is behind"),
+            Self::ShortOfRoom => ("short_of_room", "is short of room"),
+            Self::Unknown => ("unknown", "is out of reach"),
+        }
+    }
+}
+
+/// A node's figures of the last seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeHealth {
+    /// The node's number.
+    pub id: u32,
+    /// The usual round trip from the reporting node; `None` for that node itself.
+    pub round_trip_micros: Option<u64>,
+    /// The longest such round trip.
+    pub round_trip_max_micros: Option<u64>,
+    /// The share of round trips that lose a packet.
+    pub loss_permille: u64,
+    /// The time of a sync, or the age of one that hangs.
+    pub sync_micros: u64,
+    /// The mean time for which an event waits because the node has no processor.
+    pub pause_micros: u64,
+    /// The most entries by which one of the node's replicas trails its leader.
+    pub lag_entries: u64,
+    /// The memory of the node's process, bytes.
+    pub used_memory: u64,
+    /// The limit of that memory, bytes; 0 if there is none.
+    pub max_memory: u64,
+}
+
+/// The load and the size of a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ShardHealth {
+    /// The shard's number.
+    pub id: u32,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of the keys and values.
+    pub bytes: u64,
+    /// The commands that the leader has logged.
+    pub writes_per_second: u64,
+    /// The keys that all replicas together have looked up for reads.
+    pub reads_per_second: u64,
+}
+
+/// Names shards, as in "shards meta, 1".
+fn shard_names(shards: &[u32]) -> String {
+    let name = |shard: &u32| if *shard == 0 { "meta".to_owned() } else { shard.to_string() };
+    let word = if shards.len() == 1 { "shard" } else { "shards" };
+    format!("{word} {}", joined(shards.iter().map(name), ", "))
+}
+
+fn joined(items: impl IntoIterator<Item = impl Display>, separator: &str) -> String {
+    items.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(separator)
+}
+
+/// Formats a duration for people.
+fn duration(micros: u64) -> String {
+    match micros {
+        ..10_000 => format!("{:.1} ms", micros as f64 / 1e3),
+        10_000..2_000_000 => format!("{} ms", micros / 1_000),
+        _ => format!("{} s", micros / 1_000_000),
+    }
+}

@@ -1,0 +1,117 @@
+//! The progress and the load of a node's replicas, for its report.
+
+use std::collections::BTreeMap;
+
+use flotilla_raft::{FollowerState, Index, Term, Time};
+use flotilla_shard::ShardId;
+
+use super::meters::Window;
+use super::vitals::{LeadVitals, Unfit, Vitals};
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::status::report::Overview;
+
+/// A replica is behind if it lacks an entry that was committed this many periods ago.
+const BEHIND_PERIODS: usize = 7;
+/// Rates are taken over this many periods.
+const RATE_PERIODS: usize = 2;
+
+/// The counters of each replica at the ends of the last periods.
+#[derive(Debug, Default)]
+pub(super) struct Progress(BTreeMap<ShardId, Window<Counters>>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Counters {
+    at: Time,
+    term: Term,
+    commit: Index,
+    /// Whether a job has the table: every replica takes that long, so none is behind.
+    has_job: bool,
+    reads: u64,
+    writes: u64,
+}
+
+impl Progress {
+    pub(super) fn end_period(&mut self, shards: &Shards, now: Time) {
+        self.0.retain(|shard, _| shards.replicas.get(*shard).is_some());
+        for replica in shards.replicas.values() {
+            self.0.entry(replica.shard).or_default().push(Counters {
+                at: now,
+                term: replica.raft.term(),
+                commit: replica.raft.commit_index(),
+                has_job: replica.is_offloaded(),
+                reads: replica.lookups().0,
+                writes: replica.lead.as_ref().map_or(0, |lead| lead.in_flight.total()),
+            });
+        }
+    }
+
+    /// Adds the replicas' part to a node's report.
+    pub(super) fn describe(&self, node: Overview<'_>, vitals: &mut Vitals) {
+        let Overview { cx, shards, cluster, .. } = node;
+        for shard in cx.members.votes_of(cx.me) {
+            let unfit = match shards.replicas.get(shard) {
+                Some(replica) if replica.is_halted() => Unfit::Halted,
+                Some(replica) if replica.is_loaded() && !self.applies_late(replica) => continue,
+                _ => Unfit::CatchingUp,
+            };
+            vitals.unfit.insert(shard, unfit);
+        }
+        let lost = cluster.pending_replicas(cx, shards).map(|(shard, _)| (shard, Unfit::Lost));
+        vitals.unfit.extend(lost);
+        for replica in shards.replicas.values() {
+            let reads = self.rate(replica.shard, |it| it.reads);
+            vitals.reads.extend((reads > 0).then_some((replica.shard, reads)));
+            if replica.lead.is_some() {
+                vitals.leads.insert(replica.shard, self.lead(replica));
+            }
+        }
+    }
+
+    fn lead(&self, replica: &Replica) -> LeadVitals {
+        let (table, raft) = (replica.table_figures(), replica.raft.status());
+        let writes = self.rate(replica.shard, |it| it.writes);
+        let mut lead =
+            LeadVitals { keys: table.keys, bytes: table.bytes, writes, ..LeadVitals::default() };
+        let overdue = self.overdue(replica.shard);
+        for follower in &raft.followers {
+            let Some(node) = replica.node_of(follower.id) else { continue };
+            // A new leader knows nothing about a follower until the follower has acknowledged.
+            let is_known = follower.matched.0 > 0 || self.has_led_long(replica);
+            let lag = raft.commit.0.saturating_sub(follower.matched.0);
+            lead.lag.extend((is_known && lag > 0).then_some((node, lag)));
+            let is_behind = follower.state == FollowerState::Snapshot
+                || (is_known && follower.matched < overdue);
+            if is_behind && replica.raft.configuration().is_voter(follower.id) {
+                lead.behind.push(node);
+            }
+        }
+        lead
+    }
+
+    fn has_led_long(&self, replica: &Replica) -> bool {
+        self.ago(replica.shard, BEHIND_PERIODS).is_some_and(|it| it.term == replica.raft.term())
+    }
+
+    fn applies_late(&self, replica: &Replica) -> bool {
+        let had_job = |ago| self.ago(replica.shard, ago).is_some_and(|it| it.has_job);
+        replica.applied < self.overdue(replica.shard) && !(0..=BEHIND_PERIODS).any(had_job)
+    }
+
+    /// The index that every replica should have by now.
+    fn overdue(&self, shard: ShardId) -> Index {
+        self.ago(shard, BEHIND_PERIODS).unwrap_or_default().commit
+    }
+
+    /// The growth of a counter per second.
+    fn rate(&self, shard: ShardId, counter: fn(Counters) -> u64) -> u64 {
+        self.ago(shard, 0).zip(self.ago(shard, RATE_PERIODS)).map_or(0, |(last, first)| {
+            let growth = counter(last).saturating_sub(counter(first));
+            growth * 1_000_000 / last.at.since(first.at).max(1)
+        })
+    }
+
+    fn ago(&self, shard: ShardId, periods: usize) -> Option<Counters> {
+        self.0.get(&shard)?.ago(periods)
+    }
+}
