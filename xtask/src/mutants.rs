@@ -138,7 +138,7 @@ fn join(mutants: &[&Mutant]) -> anyhow::Result<(PathBuf, BTreeMap<usize, String>
         }
     }
     let joined = Joined::new(root(), &edits)?;
-    let built = build(&target().join(FOLDER), &joined, "build --release --package xtask")?;
+    let built = build(&target().join(FOLDER), &joined, "build --profile quick --package xtask")?;
     let why = |words: &String| format!("it does not compile: {words}");
     unviable.extend(built.unviable.iter().map(|(&number, words)| (number, why(words))));
     let program =

@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use flotilla_sim::{Change, Healing, Sector, sectors, try_sector};
 
 use crate::cores;
-use crate::sim_many::{RELEASE, build};
+use crate::sim_many::{OPTIMIZED, build};
 
 /// The maximum number of printed failures.
 const SHOWN_MAX: usize = 20;
@@ -47,7 +47,7 @@ type Sums = [u64; 6];
 /// Runs the trials, and fails if any did not heal.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let (positions, first, jobs) = (options.positions, options.first, options.jobs.get() as u64);
-    let (program, began) = (build(RELEASE)?, Instant::now());
+    let (program, began) = (build(OPTIMIZED)?, Instant::now());
     let worker = |job: u64| -> anyhow::Result<(Sums, Vec<String>)> {
         let arguments = [first, positions, job, jobs].map(|number| number.to_string());
         let mut child = Command::new(&program)

@@ -1,6 +1,6 @@
 //! `cargo xtask sim-many`: the simulator with many seeds, on all cores.
 //!
-//! This program is built with the release profile and started once per core as a *worker*, which
+//! This program is built with optimization and started once per core as a *worker*, which
 //! runs every n-th seed and prints a line for each. A run that aborts or overflows its stack
 //! therefore ends only its worker, and its seed is known. A failed run is shrunk, and its script is
 //! written to `target/sim`.
@@ -24,8 +24,8 @@ use flotilla_sim::{
 
 use crate::{cargo, cores, cpu, none_failed, shown, target};
 
-/// The profile that runs the most seeds in a second.
-pub(crate) const RELEASE: &str = "release";
+/// The profile for many seeds.
+pub(crate) const OPTIMIZED: &str = "quick";
 /// The default profile, with all checks.
 const DEBUG: &str = "dev";
 /// The maximum number of failures to shrink.
@@ -152,7 +152,7 @@ pub(crate) struct Sum {
 /// Runs the seeds. Fails if a run fails, or if a fault or mark occurred too rarely.
 pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
     let first = options.first()?;
-    let program = build(RELEASE)?;
+    let program = build(OPTIMIZED)?;
     eprintln!("seeds from {first} on, {} at a time", options.jobs);
     let sum = run_workers(&program, options, first);
     report(&sum);
@@ -186,7 +186,7 @@ pub(crate) fn run_many(options: &Options) -> anyhow::Result<()> {
 fn differences(release: &Sum, debug: &Sum) -> Vec<String> {
     let is_same = |seed: &u64| release.digests.get(seed) == debug.digests.get(seed);
     let (same, others): (Vec<u64>, Vec<u64>) = debug.digests.keys().partition(|seed| is_same(seed));
-    println!("{} seeds have equal runs in the release and the debug build", same.len());
+    println!("{} seeds have equal runs in the optimized and the debug build", same.len());
     let failures = debug.failures.iter();
     let failures =
         failures.map(|(seed, why)| format!("seed {seed} fails in the debug build: {why}"));
@@ -405,9 +405,9 @@ pub(crate) fn run_one(options: &OneOptions) -> anyhow::Result<()> {
 /// Builds this program, and returns its path. Building the whole workspace unifies the
 /// dependencies' features, so that other builds share their artifacts with this one.
 ///
-/// `SIMULATOR` may name an optimized build to use instead of the release build.
+/// `SIMULATOR` may name an optimized build to use instead.
 pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
-    if let Some(program) = std::env::var_os("SIMULATOR").filter(|_| profile == RELEASE) {
+    if let Some(program) = std::env::var_os("SIMULATOR").filter(|_| profile == OPTIMIZED) {
         return Ok(program.into());
     }
     let words = "build --workspace --bin xtask --message-format json --profile";

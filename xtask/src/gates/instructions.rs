@@ -63,7 +63,8 @@ impl Counted {
 /// Runs the verb. With `write`, records the result as the new bound.
 pub(crate) fn run(write: bool) -> anyhow::Result<()> {
     check_installed()?;
-    let program = build("instructions", "--package flotilla-node --profile dist")?;
+    // With no package named, the benchmark shares the libraries of `cargo build --release`.
+    let program = build("instructions", "--profile release")?;
     let directory = target().join("instructions");
     fs::create_dir_all(&directory)
         .with_context(|| format!("can't make {}", directory.display()))?;

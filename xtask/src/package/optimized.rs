@@ -41,12 +41,12 @@ pub(super) fn build() -> anyhow::Result<PathBuf> {
     compile(&format!("-Cprofile-use={}", work.join("merged").display()))
 }
 
-/// Builds all crates fully optimized, with one more flag of rustc.
+/// Builds the program with one more flag of rustc.
 fn compile(flag: &str) -> anyhow::Result<PathBuf> {
     // With a named target, the flags spare build scripts and macros.
     let host = output(root(), &["rustc", "--print", "host-tuple"])?;
-    let mut build = cargo(&format!("build --quiet --profile dist --bin flotilla --target {host}"));
-    build.env("CARGO_ENCODED_RUSTFLAGS", ["-Copt-level=3", "-Ccodegen-units=1", flag].join("\x1f"));
+    let mut build = cargo(&format!("build --quiet --release --bin flotilla --target {host}"));
+    build.env("CARGO_ENCODED_RUSTFLAGS", flag);
     succeed(build)?;
-    Ok(target().join(host).join("dist/flotilla"))
+    Ok(target().join(host).join("release/flotilla"))
 }
