@@ -105,3 +105,5 @@ pub use transactions::WatchCheck;
 pub use transactions::{OpenTransaction, TransactionId, TransactionRole};
 #[doc(hidden)]
 pub use values::serialize::{Loss, Server};
+#[doc(hidden)]
+pub use values::{VALUE_KINDS, encode::Encoder, stream::FrameSize};

@@ -1,13 +1,13 @@
 //! Partitions records into temporary files, so that one partition at a time fits into memory.
 
-use std::fs::File;
 use std::io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 
 use anyhow::Context as _;
 use flotilla_kv::Args;
+use tempfile::SpooledTempFile;
 
 use super::filter::hash_of;
-use super::{temporary_file, temporary_trouble};
+use super::temporary_trouble;
 
 /// The input per bucket, in bytes.
 const BUCKET_BYTES: u64 = 8 << 20;
@@ -16,27 +16,25 @@ const BUCKETS_MAX: u64 = 512;
 
 /// Files of records. A record is a list of words, stored after its length in 4 bytes.
 pub(super) struct Buckets {
-    files: Vec<BufWriter<File>>,
+    files: Vec<Bucket>,
 }
 
 /// The records of one bucket, in the order in which they were added.
-pub(super) struct Bucket(BufWriter<File>);
+pub(super) struct Bucket(BufWriter<SpooledTempFile>);
 
 impl Buckets {
     /// Creates enough buckets for an input of this many bytes.
-    pub(super) fn for_bytes(bytes: u64) -> anyhow::Result<Self> {
-        let files = (0..BUCKETS_MAX.min(1 + bytes / BUCKET_BYTES)).map(|_| temporary_file());
-        Ok(Self { files: files.map(|file| file.map(BufWriter::new)).collect::<Result<_, _>>()? })
+    pub(super) fn for_bytes(bytes: u64) -> Self {
+        let count = BUCKETS_MAX.min(1 + bytes / BUCKET_BYTES);
+        Self { files: (0..count).map(|_| Bucket::new(0)).collect() }
     }
 
     pub(super) fn push(&mut self, bucket: usize, record: Args<'_>) -> anyhow::Result<()> {
-        let (file, bytes) = (&mut self.files[bucket], record.bytes());
-        let written = file.write_all(&(bytes.len() as u32).to_le_bytes());
-        written.and_then(|()| file.write_all(bytes)).with_context(temporary_trouble)
+        self.files[bucket].push(record)
     }
 
     pub(super) fn into_buckets(self) -> impl Iterator<Item = Bucket> {
-        self.files.into_iter().map(Bucket)
+        self.files.into_iter()
     }
 
     /// The bucket to which a key hashes.
@@ -50,10 +48,20 @@ impl Buckets {
 }
 
 impl Bucket {
+    /// Creates a bucket that stays in memory up to this many bytes.
+    pub(super) fn new(memory_bytes: usize) -> Self {
+        Self(BufWriter::new(SpooledTempFile::new(memory_bytes)))
+    }
+
+    pub(super) fn push(&mut self, record: Args<'_>) -> anyhow::Result<()> {
+        let written = self.0.write_all(&(record.bytes().len() as u32).to_le_bytes());
+        written.and_then(|()| self.0.write_all(record.bytes())).with_context(temporary_trouble)
+    }
+
     /// Passes each record to `visit`, and deletes the file.
     pub(super) fn read(mut self, mut visit: impl FnMut(Args<'_>)) -> anyhow::Result<()> {
         self.0.rewind().with_context(temporary_trouble)?;
-        let (mut file, mut len, mut record) = (BufReader::new(self.0.get_ref()), [0; 4], vec![]);
+        let (mut file, mut len, mut record) = (BufReader::new(self.0.get_mut()), [0; 4], vec![]);
         while !file.fill_buf()?.is_empty() {
             file.read_exact(&mut len)?;
             record.resize(u32::from_le_bytes(len) as usize, 0);

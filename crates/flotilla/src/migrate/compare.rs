@@ -70,7 +70,7 @@ pub(crate) fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
     let (now_ms, bytes) = (wall_ms(), file.metadata()?.len());
     let dataset = Dataset::verify(&sources, Findings::new(None), &mut progress)?;
     // The fingerprints of small keys take several times the keys' size.
-    let buckets = Buckets::for_bytes(4 * bytes.max(dataset.bytes))?;
+    let buckets = Buckets::for_bytes(4 * bytes.max(dataset.bytes));
     let mut comparison = Comparison { buckets, libraries: Default::default(), now_ms };
     let mut add = |side, record, reader: &mut Reader<'_>| {
         progress.show(|| format!("reading the keys of {}", SIDES[side]));

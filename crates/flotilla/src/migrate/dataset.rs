@@ -8,12 +8,11 @@ use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::command::resolve;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_kv::limits::MAX_VALUE_BYTES;
-use flotilla_kv::{ArgsBuf, Replay};
-use flotilla_rdb::{Key, Omission, Piece, Reader, Record};
+use flotilla_kv::{ArgsBuf, FrameSize, Replay};
+use flotilla_rdb::{Key, Omission, Reader, Record};
 use flotilla_server::wall_ms;
 
 use super::buckets::Buckets;
-use super::encode::{SMALL_STREAM_BYTES, StreamSize};
 use super::filter::KeyFilter;
 use super::findings::{Findings, Unsupported};
 use super::replay::Log;
@@ -60,7 +59,7 @@ impl Dataset {
 
     /// Warns of each key that a later source replaces.
     fn name_shared_keys(&mut self) -> anyhow::Result<()> {
-        let (mut buckets, mut source) = (Buckets::for_bytes(self.bytes)?, 0_usize);
+        let (mut buckets, mut source) = (Buckets::for_bytes(self.bytes), 0_usize);
         for snapshot in &self.snapshots {
             self.read_snapshot(snapshot, &mut |record, _| {
                 let Record::Key(key) = record else { return Ok(()) };
@@ -142,14 +141,10 @@ impl Dataset {
     }
 
     fn check_key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
-        let (mut longest, mut size, mut has_consumers) =
-            (key.name.len(), StreamSize::of(key), false);
-        let (mut has_records, start) = (false, reader.offset());
+        let (mut longest, mut size) = (key.name.len(), FrameSize::default());
         let omission = reader.value(&mut |piece| {
             longest = longest.max(piece.lengths().1);
             size.add(piece);
-            has_consumers |= matches!(piece, Piece::Consumer { .. });
-            has_records |= matches!(piece, Piece::Record(..));
         })?;
         let place = (key.database, &key.name[..]);
         if key.database >= DATABASES.into() {
@@ -163,16 +158,8 @@ impl Dataset {
                 self.unsupported.add_key(place, &reason(&omission));
             }
         }
-        // Deleted entries take room in the file, but are no pieces.
-        let is_large = size.is_large() || reader.offset() - start >= SMALL_STREAM_BYTES as u64;
-        if has_records && is_large {
-            self.warnings
-                .add(Some(place), "a large stream loses its XADD IDMP deduplication state");
-        }
-        if has_consumers && is_large {
-            let lost = "a large stream loses its consumers' idle times, and those pending entries \
-                        that were deleted from the stream";
-            self.warnings.add(Some(place), lost);
+        if !size.is_exact() {
+            self.warnings.add(Some(place), FrameSize::LOSS);
         }
         Ok(())
     }

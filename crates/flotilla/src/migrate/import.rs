@@ -18,6 +18,7 @@ use super::filter::hash_of;
 use super::findings::Findings;
 use super::follow;
 use super::load::Loader;
+use super::serialized::Serialized;
 use super::source::{Source, Sources};
 use crate::arguments::NODES_OF_UP;
 use crate::restore::{Pipe, key_count};
@@ -154,7 +155,7 @@ impl Target {
         let addresses = view.nodes.iter().map(|node| node.address.clone()).collect();
         let first = view.nodes.iter().position(|node| node.up).unwrap_or(0);
         let pipe = Pipe::new(addresses, login.clone(), first).with_token(token);
-        let loader = Loader::new(&view, &login, !import.replace, token);
+        let loader = Loader::new(&view, &login, None, !import.replace, token);
         Ok(Self { loader, pipe, follows: token > 0 })
     }
 
@@ -198,7 +199,7 @@ fn copy(
             Record::Key(key) => {
                 *totals.kinds.entry(key.kind).or_default() += 1;
                 match &mut target {
-                    Some(target) => target.loader.key(&key, reader)?,
+                    Some(target) => target.loader.key(&key, Serialized::File(reader))?,
                     None => totals.memory_bytes += memory_bytes(&key, reader)? as u64,
                 }
             }

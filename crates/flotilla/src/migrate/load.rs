@@ -16,23 +16,23 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use anyhow::{Context as _, bail};
 use flotilla_cli::login::Login;
 use flotilla_kv::ArgsBuf;
-use flotilla_rdb::{Key, Kind, Reader, shown};
+use flotilla_rdb::{Key, Kind, shown};
 use flotilla_resp::{Value, encode_command, parse_value};
 use flotilla_shard::{SLOTS, slot_of};
 
-use super::encode::Encoder;
 use super::filter::KeyFilter;
+use super::serialized::Serialized;
 use crate::restore::Pipe;
 use crate::view::ClusterView;
 
-/// A batch ends between keys at this size in bytes, and within a key at 16 times the size.
+/// A batch ends between keys at this size in bytes, and within a key at twice the size.
 const BATCH_BYTES: usize = 256 << 10;
 /// The size of all batches that are queued or in flight. A single batch may be larger.
 const SENT_BYTES_MAX: usize = 16 << 20;
 /// The size at which the `MSET` of a slot ends, and the size at which those of all slots end.
 const MSET_BYTES: usize = 16 << 10;
 const ALL_MSET_BYTES: usize = 16 << 20;
-/// The least and the greatest number of connections.
+/// The least and the greatest number of connections, unless the user names one.
 const CONNECTIONS_MIN: usize = 4;
 const CONNECTIONS_MAX: usize = 32;
 /// The size of the filter of written collections: 7% false positives at 10 million keys.
@@ -41,8 +41,7 @@ const FILTER_BYTES: usize = 16 << 20;
 const DUPLICATE_ID: &str = "is equal or smaller than the target stream top item";
 
 /// The connections to a cluster, with their unsent batches.
-pub(super) struct Loader {
-    encoder: Encoder,
+pub(crate) struct Loader {
     connections: Connections,
     /// If the cluster was empty, the keys that were written. Other keys need no `DEL`.
     written: Option<KeyFilter>,
@@ -51,7 +50,7 @@ pub(super) struct Loader {
 struct Connections {
     all: Vec<(Batch, Sender<Batch>)>,
     /// The position of each slot's connection.
-    by_slot: Vec<u8>,
+    by_slot: Vec<usize>,
     /// Each slot's unsent strings without expiry, with their database. Nodes store keys several
     /// times faster slot by slot, since each slot has a table of its own.
     msets: Vec<Option<(u64, ArgsBuf)>>,
@@ -79,19 +78,26 @@ struct Encoded {
 impl Loader {
     /// Prepares connections to the shards' leaders. `is_empty` says that the cluster has no keys.
     /// `token` is that of [`Pipe::with_token`].
-    pub(super) fn new(view: &ClusterView, login: &Login, is_empty: bool, token: u64) -> Self {
+    pub(crate) fn new(
+        view: &ClusterView,
+        login: &Login,
+        count: Option<usize>,
+        is_empty: bool,
+        token: u64,
+    ) -> Self {
         let addresses: Vec<_> = view.nodes.iter().map(|node| node.address.clone()).collect();
         let shards: Vec<_> = view.shards.iter().filter(|shard| !shard.ranges.is_empty()).collect();
-        let per_shard = CONNECTIONS_MIN.div_ceil(shards.len().max(1));
+        let (least, most) = count.map_or((CONNECTIONS_MIN, CONNECTIONS_MAX), |it| (it, it));
+        let per_shard = least.div_ceil(shards.len().max(1));
         let (mut all, mut by_slot) = (Vec::new(), vec![0; SLOTS.into()]);
         let (report, completed) = channel();
         for (number, shard) in shards.iter().enumerate() {
             for slot in shard.ranges.iter().flat_map(|&(first, last)| first..=last) {
                 let at = number * per_shard + usize::from(slot) % per_shard;
-                by_slot[usize::from(slot)] = (at % CONNECTIONS_MAX) as u8;
+                by_slot[usize::from(slot)] = at % most;
             }
             let leader = view.nodes.iter().position(|node| Some(node.id) == shard.leader);
-            for _ in 0..per_shard.min(CONNECTIONS_MAX - all.len()) {
+            for _ in 0..per_shard.min(most - all.len()) {
                 let mut pipe = Pipe::new(addresses.clone(), login.clone(), leader.unwrap_or(0))
                     .with_token(token);
                 let ((sender, batches), report) = (channel::<Batch>(), report.clone());
@@ -111,18 +117,18 @@ impl Loader {
         let msets = vec![None; SLOTS.into()];
         let connections =
             Connections { all, by_slot, msets, mset_bytes: 0, completed, sent_bytes: 0 };
-        Self { encoder: Encoder::default(), connections, written }
+        Self { connections, written }
     }
 
     /// Reads a key's value, and replaces the key in the cluster, at the latest in `finish`.
-    pub(super) fn key(&mut self, key: &Key, reader: &mut Reader<'_>) -> anyhow::Result<()> {
+    pub(crate) fn key(&mut self, key: &Key, value: Serialized<'_, '_>) -> anyhow::Result<()> {
         let (database, name) = (key.database, &key.name[..]);
         let (slot, connections) = (usize::from(slot_of(name).0), &mut self.connections);
         let at = connections.by_slot[slot];
         let is_new = self.written.as_mut().is_some_and(|keys| keys.insert((database, name)));
         if key.kind == Kind::String && key.expires_at_ms.is_none() {
             let add = &mut |set: &[&[u8]]| connections.add_to_mset(slot, database, &set[1..]);
-            return self.encoder.key(key, reader, add);
+            return value.commands(key, add);
         } else if !is_new {
             // An earlier source may have a string of this name.
             connections.end_mset(slot)?;
@@ -132,8 +138,8 @@ impl Loader {
             (if is_new { undo } else { commands }).push(database, &[b"DEL", name]);
         }
         let (mut list_length, mut is_begun, mut is_in_transaction) = (0, false, false);
-        self.encoder.key(key, reader, &mut |words| {
-            if is_begun && connections.batch(at).bytes() >= 16 * BATCH_BYTES {
+        value.commands(key, &mut |words| {
+            if is_begun && connections.batch(at).bytes() >= 2 * BATCH_BYTES {
                 if is_in_transaction {
                     connections.batch(at).commands.push(database, &[b"EXEC"]);
                 }
@@ -159,17 +165,17 @@ impl Loader {
     }
 
     /// Sends all unsent keys, and waits until the cluster has acknowledged every key.
-    pub(super) fn finish(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn finish(&mut self) -> anyhow::Result<()> {
         let connections = &mut self.connections;
         connections.end_msets()?;
-        (0..connections.all.len() as u8).try_for_each(|at| connections.send(at))?;
+        (0..connections.all.len()).try_for_each(|at| connections.send(at))?;
         connections.wait_until(0)
     }
 }
 
 impl Connections {
-    fn batch(&mut self, at: u8) -> &mut Batch {
-        &mut self.all[usize::from(at)].0
+    fn batch(&mut self, at: usize) -> &mut Batch {
+        &mut self.all[at].0
     }
 
     fn add_to_mset(&mut self, slot: usize, database: u64, pair: &[&[u8]]) -> anyhow::Result<()> {
@@ -201,17 +207,17 @@ impl Connections {
         (0..self.msets.len()).try_for_each(|slot| self.end_mset(slot))
     }
 
-    fn send_if_full(&mut self, at: u8) -> anyhow::Result<()> {
+    fn send_if_full(&mut self, at: usize) -> anyhow::Result<()> {
         if self.batch(at).bytes() >= BATCH_BYTES { self.send(at) } else { Ok(()) }
     }
 
-    fn send(&mut self, at: u8) -> anyhow::Result<()> {
+    fn send(&mut self, at: usize) -> anyhow::Result<()> {
         let batch = std::mem::take(self.batch(at));
         self.wait_until(SENT_BYTES_MAX.saturating_sub(batch.bytes()))?;
         self.sent_bytes += batch.bytes();
         // A thread that has ended has reported its error, which a later wait returns.
         if batch.bytes() > 0 {
-            let _ = self.all[usize::from(at)].1.send(batch);
+            let _ = self.all[at].1.send(batch);
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! | files, standard input and live servers become files that can be read several times | [`source`], [`live`] |
 //! | a first pass verifies the files, and names the keys that a cluster can't hold | [`dataset`], [`findings`] |
 //! | the commands of an append-only file become a snapshot | [`replay`] |
-//! | each key of the snapshots becomes commands, which are safe to repeat | [`encode`], [`load`] |
+//! | each key of the snapshots becomes commands, which are safe to repeat | [`serialized`], [`load`] |
 //! | a live server's later writes are applied exactly once | [`follow`] |
 //!
 //! An export converts a backup into a snapshot. A comparison reads the snapshots of both sides.
@@ -13,15 +13,15 @@
 pub(crate) mod compare;
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod load;
+pub(crate) mod serialized;
 
 mod buckets;
 mod dataset;
-mod encode;
 mod filter;
 mod findings;
 mod follow;
 mod live;
-mod load;
 mod replay;
 mod scan;
 mod source;

@@ -16,9 +16,9 @@ use flotilla_rdb::{Reader, Record, Writer, shown};
 use flotilla_server::wall_ms;
 
 use super::buckets::Buckets;
-use super::encode::Encoder;
 use super::filter::KeyFilter;
 use super::findings::Unsupported;
+use super::serialized::Serialized;
 use super::source::{Source, SourceFile};
 use super::{temporary_file, temporary_trouble};
 
@@ -133,7 +133,7 @@ impl Log {
         progress: &mut Progress,
     ) -> anyhow::Result<(SourceFile, KeyFilter)> {
         let mut sorter =
-            Sorter { log: &self, buckets: Buckets::for_bytes(self.bytes)?, unsupported };
+            Sorter { log: &self, buckets: Buckets::for_bytes(self.bytes), unsupported };
         for (file, &count) in source.iter().zip(&self.counts) {
             sorter.add_file(file, count, progress)?;
         }
@@ -207,10 +207,10 @@ impl Sorter<'_> {
         progress: &mut Progress,
     ) -> anyhow::Result<()> {
         let mut show = |at| progress.show(|| format!("partitioning {}: {}", file.name, mib(at)));
-        let (mut encoder, mut database) = (Encoder::default(), 0);
+        let mut database = 0;
         let mut commands = file.read(&mut |record, reader| {
             show(reader.offset());
-            self.add_record(record, reader, &mut encoder)
+            self.add_record(record, reader)
         })?;
         for _ in 0..count {
             show(commands.offset());
@@ -221,12 +221,7 @@ impl Sorter<'_> {
         Ok(())
     }
 
-    fn add_record(
-        &mut self,
-        record: Record,
-        reader: &mut Reader<'_>,
-        encoder: &mut Encoder,
-    ) -> anyhow::Result<()> {
+    fn add_record(&mut self, record: Record, reader: &mut Reader<'_>) -> anyhow::Result<()> {
         match record {
             Record::Functions(code) if !self.unsupported.has_library(&code) => {
                 self.buckets.push(0, ArgsBuf::from_slices(&[b"FUNCTION", b"LOAD", &code]).as_args())
@@ -236,7 +231,7 @@ impl Sorter<'_> {
                     && !self.unsupported.has_key((key.database, &key.name)) =>
             {
                 let bucket = self.bucket_of(&key.name);
-                encoder.key(&key, reader, &mut |words| {
+                Serialized::File(reader).commands(&key, &mut |words| {
                     let mut command = ArgsBuf::from_slices(words);
                     command.set_database(key.database as u8);
                     self.buckets.push(bucket, command.as_args())

@@ -1,22 +1,22 @@
-//! Batches of keys to restore.
+//! Batches of restored keys, with what the cluster must answer about each.
 
 use flotilla_kv::SnapshotItem;
 
-use super::parts::Parts;
+use super::streams::StreamState;
 
-/// A batch is full at this size in bytes; one large value can exceed the limit.
-const BYTES: usize = 256 << 10;
+/// A batch is full at this size of keys and values, bytes.
+const BYTES: u64 = 256 << 10;
 /// A batch is full at this number of keys.
 const KEYS: usize = 512;
 
-/// Keys that are written or verified together.
+/// Keys that are verified together.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) items: Vec<Item>,
-    bytes: usize,
+    bytes: u64,
 }
 
-/// A key, with the data needed to write and verify it.
+/// A key, with the data needed to verify it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Item {
     /// The key.
@@ -31,7 +31,7 @@ pub(crate) struct Item {
     pub(crate) value: ItemValue,
 }
 
-/// The value to restore.
+/// The expected value.
 #[derive(Clone, Debug)]
 pub(crate) enum ItemValue {
     /// A string.
@@ -42,8 +42,8 @@ pub(crate) enum ItemValue {
         digest: String,
         /// The earliest expiry time of a hash field, in Unix milliseconds.
         changes_at_ms: Option<u64>,
-        /// The commands that build the collection.
-        commands: Parts,
+        /// The state of a stream that its digest omits.
+        stream: Option<StreamState>,
     },
 }
 
@@ -54,34 +54,25 @@ impl Default for ItemValue {
 }
 
 impl Item {
-    fn new(item: &SnapshotItem<'_>) -> Self {
-        let (mut commands, mut string) = (Parts::default(), None);
-        let is_string = item.kind() == "string";
-        item.commands(&mut |words| {
-            if is_string {
-                string = words.last().map(|value| value.to_vec());
-            } else {
-                commands.push(words);
-            }
-        });
-        if let Some(at) = item.expires_at_ms().filter(|_| !is_string) {
-            commands.push(&[b"PEXPIREAT", item.key(), at.to_string().as_bytes()]);
-        }
-        let value = match string {
-            Some(value) => ItemValue::String(value),
-            None => ItemValue::Collection {
+    fn new(item: &SnapshotItem<'_>) -> anyhow::Result<Self> {
+        let value = if item.kind() == "string" {
+            let mut value = Vec::new();
+            item.commands(&mut |set| value = set[2].to_vec());
+            ItemValue::String(value)
+        } else {
+            ItemValue::Collection {
                 digest: format!("{:016x}", item.contents_digest()),
                 changes_at_ms: item.first_field_expires_at_ms(),
-                commands,
-            },
+                stream: StreamState::of_item(item)?,
+            }
         };
-        Self {
+        Ok(Self {
             key: item.key().to_vec(),
             database: item.database(),
             expires_at_ms: item.expires_at_ms(),
             sums: (item.bytes(), item.key_digest()),
             value,
-        }
+        })
     }
 
     /// Whether the key has expired at `now_ms`.
@@ -92,14 +83,9 @@ impl Item {
 
 impl Batch {
     /// Adds a key, and returns whether the batch is full.
-    pub(crate) fn push(&mut self, item: &SnapshotItem<'_>) -> bool {
-        let item = Item::new(item);
-        self.bytes += item.key.len();
-        self.bytes += match &item.value {
-            ItemValue::String(value) => value.len(),
-            ItemValue::Collection { commands, .. } => commands.bytes(),
-        };
-        self.items.push(item);
-        self.bytes >= BYTES || self.items.len() >= KEYS
+    pub(crate) fn push(&mut self, item: &SnapshotItem<'_>) -> anyhow::Result<bool> {
+        self.bytes += item.bytes();
+        self.items.push(Item::new(item)?);
+        Ok(self.bytes >= BYTES || self.items.len() >= KEYS)
     }
 }

@@ -1,6 +1,6 @@
 //! `flotilla restore`: writes the keys of a backup into a new, empty cluster.
 //!
-//! The keys are sent as ordinary commands over many connections, so the new cluster may have any
+//! The loader of imports sends the keys as ordinary commands, so the new cluster may have any
 //! number of nodes and shards. The restore verifies the backup, sets a marker key in the cluster,
 //! writes the keys, reads every key back for comparison, and only then deletes the marker. The
 //! settings and groups come before the keys, and eviction and the users after them.
@@ -8,11 +8,11 @@
 mod batch;
 mod groups;
 mod mark;
-mod parts;
 mod pipe;
 mod settings;
+mod streams;
 mod users;
-mod write;
+mod verify;
 
 use std::io::Write as _;
 use std::path::Path;
@@ -25,8 +25,9 @@ use std::thread;
 use anyhow::{Context as _, anyhow, bail};
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
-use flotilla_kv::KeySums;
+use flotilla_kv::{KeySums, SnapshotItem};
 use flotilla_resp::Value;
+use flotilla_server::wall_ms;
 use serde_json::json;
 
 use self::batch::Batch;
@@ -34,13 +35,12 @@ use self::mark::Mark;
 pub(crate) use self::mark::key_count;
 pub(crate) use self::pipe::{Pipe, Requests};
 use self::users::Users;
-use self::write::{Tally, compare, write};
+use self::verify::{CLOCK_SKEW_MS, Tally, compare};
 use crate::arguments::Restore;
 use crate::backup::{Documents, Manifest, check, read_documents, read_through, warnings};
+use crate::migrate::load::Loader;
+use crate::migrate::serialized::Serialized;
 use crate::status::look_at_founded;
-
-/// An operation on a batch: writing or comparing.
-type Work = fn(&mut Pipe, &Batch) -> anyhow::Result<Tally>;
 
 /// Runs the subcommand.
 pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
@@ -68,9 +68,8 @@ pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         login: &login,
         connections: restore.connections.into(),
     };
-    let written = task.pass("written", write, &mut progress)?;
-    progress.say(&format!("written: {} keys", written.there.keys));
-    let found = task.pass("compared", compare, &mut progress)?;
+    task.write(!restore.again, &mut progress)?;
+    let found = task.compare(&mut progress)?;
     if found.there.with(found.expired).with(found.superseded) != totals {
         bail!("verification failed: the restored data does not match the backup's digest");
     }
@@ -145,8 +144,26 @@ struct Task<'a> {
 }
 
 impl Task<'_> {
-    /// Reads the backup once, and applies `work` to all its keys over many connections.
-    fn pass(&self, what: &str, work: Work, progress: &mut Progress) -> anyhow::Result<Tally> {
+    /// Writes the keys that have not certainly expired.
+    fn write(&self, is_empty: bool, progress: &mut Progress) -> anyhow::Result<()> {
+        let view = look_at_founded(&self.addresses.join(","), self.login)?;
+        let mut loader = Loader::new(&view, self.login, Some(self.connections), is_empty, 0);
+        let (mut written, all) = (0, self.manifest.totals()?.keys);
+        let certain_ms = wall_ms().saturating_sub(CLOCK_SKEW_MS);
+        self.each_key(&mut |item| {
+            let live = Some(item).filter(|it| it.expires_at_ms().is_none_or(|at| at > certain_ms));
+            let Some((key, dump)) = live.and_then(SnapshotItem::dump) else { return Ok(()) };
+            written += 1;
+            progress.show(|| format!("written: {written} of {all} keys"));
+            loader.key(&key, Serialized::Dump(&dump))
+        })?;
+        loader.finish()?;
+        progress.say(&format!("written: {written} keys"));
+        Ok(())
+    }
+
+    /// Reads all keys back over many connections.
+    fn compare(&self, progress: &mut Progress) -> anyhow::Result<Tally> {
         // One batch in progress and one queued per worker keep memory bounded.
         let (batches, to_do) = sync_channel(self.connections);
         let to_do = Mutex::new(to_do);
@@ -157,7 +174,7 @@ impl Task<'_> {
                 .map(|first| {
                     let (to_do, sum, failed) = (&to_do, &sum, &failed);
                     scope.spawn(move || {
-                        let worked = self.work(first, work, to_do, sum);
+                        let worked = self.work(first, to_do, sum);
                         // Drain the queue even after a failure, or the feeder would block.
                         failed.fetch_or(worked.is_err(), Ordering::Relaxed);
                         while lock(to_do).recv().is_ok() {}
@@ -166,7 +183,7 @@ impl Task<'_> {
                 })
                 .collect();
             let fed = self.feed(&mut |batch| {
-                progress.show(|| format!("{what}: {} of {all} keys", lock(&sum).there.keys));
+                progress.show(|| format!("compared: {} of {all} keys", lock(&sum).there.keys));
                 anyhow::ensure!(!failed.load(Ordering::Relaxed), "a connection failed");
                 batches.send(batch).context("all connections have failed")
             });
@@ -180,26 +197,37 @@ impl Task<'_> {
         Ok(Tally { superseded, ..*lock(&sum) })
     }
 
-    /// Works on batches until there are no more.
+    /// Compares batches until there are no more.
     fn work(
         &self,
         first: usize,
-        work: Work,
         to_do: &Mutex<Receiver<Batch>>,
         sum: &Mutex<Tally>,
     ) -> anyhow::Result<()> {
         let mut pipe = Pipe::new(self.addresses.to_vec(), self.login.clone(), first);
         loop {
             let Ok(batch) = lock(to_do).recv() else { return Ok(()) };
-            let tally = work(&mut pipe, &batch)?;
+            let tally = compare(&mut pipe, &batch)?;
             let mut sum = lock(sum);
             *sum = sum.with(tally);
         }
     }
 
-    /// Reads all shards and hands out their keys in batches. Returns the sums of superseded keys.
+    /// Hands out the keys in batches. Returns the sums of superseded keys.
     fn feed(&self, send: &mut dyn FnMut(Batch) -> anyhow::Result<()>) -> anyhow::Result<KeySums> {
-        let (mut batch, mut superseded) = (Batch::default(), KeySums::default());
+        let mut batch = Batch::default();
+        let superseded = self.each_key(&mut |item| {
+            if batch.push(item)? { send(std::mem::take(&mut batch)) } else { Ok(()) }
+        })?;
+        send(batch).map(|()| superseded)
+    }
+
+    /// Reads the keys of all shards. Returns the sums of the superseded keys, which it leaves out.
+    fn each_key(
+        &self,
+        visit: &mut dyn FnMut(&SnapshotItem<'_>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<KeySums> {
+        let mut superseded = KeySums::default();
         let owners = self.manifest.owners.as_ref();
         for shard in &self.manifest.shards {
             read_through(self.directory, &shard.file, &mut |_, _| (), &mut |item| {
@@ -207,11 +235,8 @@ impl Task<'_> {
                     superseded.add_item(item);
                     return Ok(());
                 }
-                if batch.push(item) { send(std::mem::take(&mut batch)) } else { Ok(()) }
+                visit(item)
             })?;
-        }
-        if !batch.items.is_empty() {
-            send(batch)?;
         }
         Ok(superseded)
     }

@@ -15,7 +15,8 @@ const PATIENCE: Duration = Duration::from_mins(1);
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
 
 /// Transient errors, after which a request is retried. Every request must be safe to send twice.
-const RETRIED: [&str; 5] = ["CLUSTERDOWN", "UNCERTAIN", "TRYAGAIN", "LOADING", "UNAVAILABLE"];
+const RETRIED: [&str; 6] =
+    ["BUSY", "CLUSTERDOWN", "UNCERTAIN", "TRYAGAIN", "LOADING", "UNAVAILABLE"];
 
 /// A connection to some node of a cluster.
 #[derive(Debug)]

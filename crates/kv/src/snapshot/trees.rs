@@ -167,7 +167,10 @@ impl OpenTree {
 
 /// Whether an 8-byte score precedes each entry.
 fn has_scores(kind: Kind) -> bool {
-    matches!(kind, Kind::SortedSet | Kind::ExpiringHash | Kind::Stream)
+    match kind {
+        Kind::SortedSet | Kind::ExpiringHash | Kind::Stream => true,
+        Kind::Hash | Kind::List | Kind::Set => false,
+    }
 }
 
 type Entry<'a> = (u64, SmallVec<[Element<'a>; 3]>);

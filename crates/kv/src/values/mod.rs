@@ -8,6 +8,7 @@
 //! `Keyspace::edit` is the only way to change a collection; it opens the value as a [`Collection`].
 
 pub(crate) mod element;
+pub(crate) mod encode;
 pub(crate) mod hash;
 pub(crate) mod keyed;
 pub(crate) mod list;
@@ -36,10 +37,27 @@ use list::ListTree;
 use sorted_set::ScoredTree;
 use tree::Tree;
 
-/// The type of a collection. The numbers are part of the stored format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(crate) enum Kind {
+/// Declares [`Kind`] together with the list of its variants.
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
+        /// The type of a collection. The numbers are part of the stored format.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        pub(crate) enum Kind { $($(#[$doc])* $name = $number),* }
+
+        impl Kind {
+            /// The kind that has this number.
+            pub(crate) fn from_byte(byte: u8) -> Option<Self> {
+                [$(Self::$name),*].into_iter().find(|&kind| kind as u8 == byte)
+            }
+        }
+
+        /// The names of all kinds of values, for the test that needs a sample of each.
+        pub const VALUE_KINDS: &[&str] = &["String", $(stringify!($name)),*];
+    };
+}
+
+kinds! {
     /// Fields with values.
     Hash = 1,
     /// Elements by position.
@@ -55,28 +73,11 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The kind that has this number.
-    pub(crate) fn from_byte(byte: u8) -> Option<Self> {
-        let all = [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::ExpiringHash];
-        all.into_iter().chain([Self::Stream]).find(|&kind| kind as u8 == byte)
-    }
-
     /// Number of elements per entry in a packed string.
     pub(crate) fn width(self) -> usize {
         match self {
             Self::Hash | Self::SortedSet | Self::ExpiringHash | Self::Stream => 2,
             Self::List | Self::Set => 1,
-        }
-    }
-
-    /// The type's name, as `TYPE` returns it.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Hash | Self::ExpiringHash => "hash",
-            Self::List => "list",
-            Self::Set => "set",
-            Self::SortedSet => "zset",
-            Self::Stream => "stream",
         }
     }
 }
@@ -112,7 +113,19 @@ impl Value<'_> {
 
     /// The type's name, as `TYPE` returns it.
     pub(crate) fn type_name(&self) -> &'static str {
-        self.kind().map_or("string", Kind::name)
+        self.redis_kind().name()
+    }
+
+    /// The value's type in Redis's formats.
+    pub(crate) fn redis_kind(&self) -> flotilla_rdb::Kind {
+        match self.kind() {
+            None => flotilla_rdb::Kind::String,
+            Some(Kind::Hash | Kind::ExpiringHash) => flotilla_rdb::Kind::Hash,
+            Some(Kind::List) => flotilla_rdb::Kind::List,
+            Some(Kind::Set) => flotilla_rdb::Kind::Set,
+            Some(Kind::SortedSet) => flotilla_rdb::Kind::SortedSet,
+            Some(Kind::Stream) => flotilla_rdb::Kind::Stream,
+        }
     }
 }
 
@@ -316,7 +329,7 @@ impl Large {
             }
             (Self::SortedSet(set), &[member]) => set.push_loaded(hasher, word, member),
             (Self::Stream(stream), row) => stream.push_loaded(word, row),
-            _ => None,
+            (Self::Hash(_) | Self::Set(_) | Self::List(_) | Self::SortedSet(_), _) => None,
         }
     }
 

@@ -79,9 +79,11 @@ pub(crate) fn kind_of(packed: &[u8]) -> Option<Kind> {
     let (&[kind, low, high], rest) = packed.split_first_chunk()?;
     let count = usize::from(u16::from_le_bytes([low, high]));
     let (codes, payloads) = rest.split_at_checked(count)?;
-    let kind = Kind::from_byte(kind).filter(|&kind| kind != Kind::Stream)?;
-    if kind == Kind::ExpiringHash {
-        return super::hash::is_expiring(packed).then_some(kind);
+    let kind = Kind::from_byte(kind)?;
+    match kind {
+        Kind::Stream => return None,
+        Kind::ExpiringHash => return super::hash::is_expiring(packed).then_some(kind),
+        Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => {}
     }
     let are_known = codes.iter().all(|&code| code != LONG && code <= LONG + 8);
     let is_whole = count > 0 && count.is_multiple_of(kind.width());

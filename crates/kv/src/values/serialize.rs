@@ -6,7 +6,7 @@ use flotilla_rdb::VALKEY_VERSION;
 use flotilla_rdb::write::{self, Type};
 
 use super::stream::stream_of;
-use super::{Element, Hash, Set, SortedSet, Value, list};
+use super::{Element, Hash, Kind, Set, SortedSet, Value, list};
 use crate::hashing::KeyHasher;
 
 /// The format version of Redis 5.0, which has all plain types.
@@ -95,25 +95,39 @@ impl<'a> Serializer<'a> {
 
     /// Writes type and value; returns the format version that the type requires.
     pub(crate) fn write(&mut self, value: Value<'_>, out: &mut Vec<u8>) -> Result<u16, Excess> {
-        if let Value::String(text) = value {
-            out.push(Type::String as u8);
-            write::text(text, out);
-        } else if let Some(list) = list::rows_of(value) {
-            out.push(Type::List as u8);
-            self.each(list.len(), list.entries(0), out, |(_, [it]), out| element(it, out))?;
-        } else if let Some(set) = Set::of(self.hasher, value) {
-            out.push(Type::Set as u8);
-            self.each(set.len(), set.rows().entries(0), out, |(_, [it]), out| element(it, out))?;
-        } else if let Some(set) = SortedSet::of(self.hasher, value) {
-            out.push(Type::SortedSet as u8);
-            self.each(set.len(), set.entries(0), out, |(score, member), out| {
-                write::text(member, out);
-                out.extend_from_slice(&score.to_le_bytes());
-            })?;
-        } else if let Some(hash) = Hash::of(self.hasher, value, self.now_ms) {
-            return self.hash(hash, out);
-        } else if let Some(stream) = stream_of(value) {
-            return self.stream(stream, out);
+        const OPENS: &str = "a value opens as its own kind";
+        let kind = match value {
+            Value::String(text) => {
+                out.push(Type::String as u8);
+                write::text(text, out);
+                return Ok(VERSION);
+            }
+            Value::Packed(kind, _) => kind,
+            Value::Large(large) => large.kind(),
+        };
+        match kind {
+            Kind::List => {
+                let list = list::rows_of(value).expect(OPENS);
+                out.push(Type::List as u8);
+                self.each(list.len(), list.entries(0), out, |(_, [it]), out| element(it, out))?;
+            }
+            Kind::Set => {
+                let set = Set::of(self.hasher, value).expect(OPENS).rows();
+                out.push(Type::Set as u8);
+                self.each(set.len(), set.entries(0), out, |(_, [it]), out| element(it, out))?;
+            }
+            Kind::SortedSet => {
+                let set = SortedSet::of(self.hasher, value).expect(OPENS);
+                out.push(Type::SortedSet as u8);
+                self.each(set.len(), set.entries(0), out, |(score, member), out| {
+                    write::text(member, out);
+                    out.extend_from_slice(&score.to_le_bytes());
+                })?;
+            }
+            Kind::Hash | Kind::ExpiringHash => {
+                return self.hash(Hash::of(self.hasher, value, self.now_ms).expect(OPENS), out);
+            }
+            Kind::Stream => return self.stream(stream_of(value).expect(OPENS), out),
         }
         Ok(VERSION)
     }

@@ -21,6 +21,8 @@
 
 mod changes;
 mod commands;
+mod content;
+mod encode;
 mod entries;
 mod group;
 mod id;
@@ -34,6 +36,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) use changes::OWNER_OF_RELEASED;
+pub(crate) use content::StreamContent;
+pub use encode::FrameSize;
+pub(super) use encode::StreamEncoder;
 pub(crate) use entries::{Entries, Head};
 pub(crate) use group::{Consumer, Delivery, Group};
 pub(crate) use id::StreamId;

@@ -1,60 +1,25 @@
 //! A value as the texts that clients see, independent of its stored form.
 
+use flotilla_rdb::Piece;
+
 use super::element::{Digits, Element};
+use super::encode::{Encoder, score_text};
 use super::hash::packed_fields;
 use super::sorted_set::{score_of, score_of_word};
 use super::stream::stream_of;
 use super::{Kind, Large, Rows, Value, packed};
 use crate::hashing::{chain, hash_words};
 
-/// Maximum number of collection entries that one command adds.
-const ENTRIES_PER_COMMAND: usize = 1_000;
-
-/// A command ends once its arguments reach this many bytes.
-const BYTES_PER_COMMAND: usize = 256 << 10;
-
 impl Value<'_> {
     /// Passes to `emit` the commands that add this value to a new key, without any expiry. A stream
     /// has its own commands.
     pub(crate) fn adding_commands(&self, key: &[u8], emit: &mut dyn FnMut(&[&[u8]])) {
-        let name: &[u8] = match self.kind() {
-            None => b"SET",
-            Some(Kind::Hash | Kind::ExpiringHash) => b"HSET",
-            Some(Kind::List) => b"RPUSH",
-            Some(Kind::Set) => b"SADD",
-            Some(Kind::SortedSet) => b"ZADD",
-            Some(Kind::Stream) => return,
-        };
-        if let Self::String(value) = *self {
-            return emit(&[name, key, value]);
+        let mut encoder = Encoder::new(key, self.redis_kind()).expect("every value has commands");
+        if let Self::String(text) = *self {
+            encoder.push(Piece::Text(text), emit);
         }
-        // The texts of one command are stored back to back.
-        let (mut texts, mut ends, mut entries) = (Vec::new(), Vec::new(), 0);
-        let mut end_command = |texts: &mut Vec<u8>, ends: &mut Vec<usize>| {
-            let mut words = vec![name, key];
-            let mut start = 0;
-            for &end in &*ends {
-                words.push(&texts[start..end]);
-                start = end;
-            }
-            if !ends.is_empty() {
-                emit(&words);
-            }
-            texts.clear();
-            ends.clear();
-        };
-        self.each_entry(&mut |entry| {
-            for text in entry {
-                texts.extend_from_slice(text);
-                ends.push(texts.len());
-            }
-            entries += 1;
-            if entries == ENTRIES_PER_COMMAND || texts.len() >= BYTES_PER_COMMAND {
-                end_command(&mut texts, &mut ends);
-                entries = 0;
-            }
-        });
-        end_command(&mut texts, &mut ends);
+        self.each_entry(&mut |entry| encoder.push_entry(entry, emit));
+        encoder.finish(emit);
     }
 
     /// A hash of the contents only, equal in all clusters. It ignores the form, the order of fields
@@ -88,7 +53,7 @@ impl Value<'_> {
                 }
                 (&[field, value], None) => visitor(&[field.text(one), value.text(other)]),
                 (&[element], None) => visitor(&[element.text(one)]),
-                _ => {}
+                _ => unreachable!("an entry has one or two elements"),
             }
         };
         match *self {
@@ -109,7 +74,9 @@ impl Value<'_> {
                     emit(&entry[..1], Some(score_of(entry[1])));
                 });
             }
-            Self::Large(large) => large.visit(0, |word, entry| {
+            Self::Large(
+                large @ (Large::Hash(_) | Large::List(_) | Large::Set(_) | Large::SortedSet(_)),
+            ) => large.visit(0, |word, entry| {
                 // The field expiries follow the fields of a hash; stop there.
                 if large.kind() == Kind::ExpiringHash && word != 0 {
                     return false;
@@ -119,14 +86,5 @@ impl Value<'_> {
                 true
             }),
         }
-    }
-}
-
-/// Formats a score so that it parses back to the same number.
-fn score_text(score: f64) -> String {
-    if score.is_infinite() {
-        if score > 0.0 { "inf" } else { "-inf" }.into()
-    } else {
-        format!("{score:e}")
     }
 }

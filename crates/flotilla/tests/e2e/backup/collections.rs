@@ -92,7 +92,8 @@ fn a_lost_connection_repeats_only_a_part_of_a_large_key() {
     let pipe = &mut redis::pipe();
     for element in (0..ELEMENTS).map(|n| format!("{n:01000}")) {
         pipe.rpush("list", &element).sadd("set", &element);
-        pipe.cmd("XADD").arg(&["stream", "*", "field", &element]);
+        // A smaller stream would be one command.
+        pipe.cmd("XADD").arg(&["stream", "*", "field", &element.repeat(3)]);
     }
     pipe.expire("list", 3_600).exec(&mut client(source.port(1))).expect("writes are answered");
     let to = directory.path().join("backup");

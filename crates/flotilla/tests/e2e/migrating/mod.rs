@@ -3,6 +3,7 @@
 mod following;
 mod replicas;
 mod servers;
+mod values;
 
 use std::io::Write as _;
 use std::path::Path;

@@ -91,7 +91,8 @@ impl Wire {
 
     fn read_more(&mut self) -> Result<()> {
         let end = self.unread.len();
-        self.unread.resize(end + READ_BYTES, 0);
+        // A long reply is parsed again after each read, so the reads grow with it.
+        self.unread.resize(end + end.max(READ_BYTES), 0);
         let read = self.stream.read(&mut self.unread[end..]);
         self.unread.truncate(end + read.as_ref().copied().unwrap_or(0));
         match read {

@@ -1,10 +1,11 @@
 //! The commands of Redis 7.0 that turn an earlier state of a stream into the present one.
 
-use super::commands::{Emit, add_entry, claim, set_group, set_head};
+use super::commands::{add_entry, claim, set_group, set_head};
 use super::id::read;
 use super::summed::text;
 use super::{Entries, Group, Head, Idempotence, StreamId, StreamTree};
 use crate::values::Element;
+use crate::values::encode::Emit;
 use crate::values::serialize::Loss;
 
 /// The consumer that gets the entries that `XNACK` has released, on a server without `XNACK`.
@@ -29,12 +30,12 @@ impl StreamTree {
         for (name, group) in self.groups() {
             let position = |it: &Group| (it.last_id, it.entries_read);
             let Some(old) = old.group(name) else {
-                set_group(b"CREATE", [key, name], group, emit);
+                set_group(b"CREATE", [key, name], position(group), emit);
                 continue;
             };
             loss = loss.or(self.deliveries_since([old, group], [key, name], wall_ms, emit));
             if position(old) != position(group) {
-                set_group(b"SETID", [key, name], group, emit);
+                set_group(b"SETID", [key, name], position(group), emit);
             }
         }
         loss

@@ -1,11 +1,10 @@
-//! The commands that recreate a stream.
+//! The commands that set each part of a stream, and the released sequence of them, on which
+//! `FLOTILLA DIGEST` depends.
 
 use super::{Fields, Group, Head, StreamId, StreamTree, Window};
 use crate::hashing::{chain, hash_words};
 use crate::values::element::Element;
-
-/// The receiver of commands.
-pub(crate) type Emit<'a> = &'a mut dyn FnMut(&[&[u8]]);
+use crate::values::encode::Emit;
 
 impl StreamTree {
     /// Passes to `emit` the commands that recreate this stream at a new key. `wall_ms` converts the
@@ -16,7 +15,7 @@ impl StreamTree {
         self.lasting_commands(key, wall_ms, emit);
         let records = self.idempotence().into_iter().flat_map(|it| it.records_from(0));
         for (message, id) in records.filter(|(_, id)| self.entries().get(*id).is_some()) {
-            emit(&[b"XIDMPRECORD", key, message.producer, message.name, id.to_string().as_bytes()]);
+            record([key, message.producer, message.name], id, emit);
         }
     }
 
@@ -32,9 +31,7 @@ impl StreamTree {
         set_head(key, entries.head(), emit);
         let window = self.idempotence().map(|it| it.window).unwrap_or_default();
         if window != Window::default() {
-            let [seconds, records] = [window.seconds, window.records].map(|it| it.to_string());
-            let (seconds, records) = (seconds.as_bytes(), records.as_bytes());
-            emit(&[b"XCFGSET", key, b"IDMP-DURATION", seconds, b"IDMP-MAXSIZE", records]);
+            set_window(key, window, emit);
         }
         self.groups()
             .for_each(|(name, group)| self.group_commands([key, name], group, &wall_ms, emit));
@@ -47,7 +44,7 @@ impl StreamTree {
         wall_ms: &impl Fn(u64) -> u64,
         emit: Emit<'_>,
     ) {
-        set_group(b"CREATE", [key, name], group, emit);
+        set_group(b"CREATE", [key, name], (group.last_id, group.entries_read), emit);
         for consumer in group.consumers() {
             emit(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name]);
         }
@@ -59,9 +56,7 @@ impl StreamTree {
             claim([key, name, consumer.name], id, [wall_ms(delivery.at_ms), delivery.count], emit);
         }
         for (id, delivery) in group.released().filter(|(id, _)| self.entries().get(*id).is_some()) {
-            let (id, count) = (id.to_string(), delivery.count.to_string());
-            let release = [&b"XNACK"[..], key, name, b"FAIL", b"IDS", b"1", id.as_bytes()];
-            emit(&[&release[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE"]].concat());
+            release([key, name], id, delivery.count, emit);
         }
     }
 
@@ -96,9 +91,14 @@ pub(super) fn set_head(key: &[u8], head: Head, emit: Emit<'_>) {
 }
 
 /// `XGROUP CREATE` or `XGROUP SETID`, with the group's position.
-pub(super) fn set_group(verb: &[u8], [key, name]: [&[u8]; 2], group: &Group, emit: Emit<'_>) {
-    let read = group.entries_read.map_or("-1".into(), |read| read.to_string());
-    let (last_id, read) = (group.last_id.to_string(), read.as_bytes());
+pub(super) fn set_group(
+    verb: &[u8],
+    [key, name]: [&[u8]; 2],
+    (last_id, entries_read): (StreamId, Option<u64>),
+    emit: Emit<'_>,
+) {
+    let read = entries_read.map_or("-1".into(), |read| read.to_string());
+    let (last_id, read) = (last_id.to_string(), read.as_bytes());
     emit(&[b"XGROUP", verb, key, name, last_id.as_bytes(), b"ENTRIESREAD", read]);
 }
 
@@ -112,4 +112,22 @@ pub(super) fn claim(
     let (id, [at_ms, count]) = (id.to_string(), delivery.map(|it| it.to_string()));
     let claim = [b"XCLAIM", key, group, consumer, b"0", id.as_bytes(), b"TIME", at_ms.as_bytes()];
     emit(&[&claim[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"]].concat());
+}
+
+/// Makes an entry pending without a consumer.
+pub(super) fn release([key, group]: [&[u8]; 2], id: StreamId, count: u64, emit: Emit<'_>) {
+    let (id, count) = (id.to_string(), count.to_string());
+    let release = [&b"XNACK"[..], key, group, b"FAIL", b"IDS", b"1", id.as_bytes()];
+    emit(&[&release[..], &[b"RETRYCOUNT", count.as_bytes(), b"FORCE"]].concat());
+}
+
+fn set_window(key: &[u8], window: Window, emit: Emit<'_>) {
+    let [seconds, records] = [window.seconds, window.records].map(|it| it.to_string());
+    let (seconds, records) = (seconds.as_bytes(), records.as_bytes());
+    emit(&[b"XCFGSET", key, b"IDMP-DURATION", seconds, b"IDMP-MAXSIZE", records]);
+}
+
+/// Records a producer's message for an entry, which must exist.
+pub(super) fn record([key, producer, name]: [&[u8]; 3], id: StreamId, emit: Emit<'_>) {
+    emit(&[b"XIDMPRECORD", key, producer, name, id.to_string().as_bytes()]);
 }

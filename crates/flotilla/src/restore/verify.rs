@@ -1,6 +1,6 @@
-//! Writes a batch of keys to the cluster, and compares the cluster's data with a batch.
+//! Compares the cluster's data with a batch of the backup's keys.
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use flotilla_kv::KeySums;
 use flotilla_rdb::shown;
 use flotilla_resp::Value;
@@ -8,15 +8,16 @@ use flotilla_server::wall_ms;
 
 use super::batch::{Batch, Item, ItemValue};
 use super::pipe::{Pipe, Requests};
+use super::streams::StreamState;
 
 /// The allowed clock skew between the cluster and this machine, in milliseconds. A key that expires
 /// within this margin of now is written but may be missing: the cluster's clock decides.
-const CLOCK_SKEW_MS: u64 = 10_000;
+pub(super) const CLOCK_SKEW_MS: u64 = 10_000;
 
 /// The totals of the processed keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
-    /// Keys that were written, or that matched the backup.
+    /// Keys that match the backup.
     pub(crate) there: KeySums,
     /// The number of these keys that have an expiry time.
     pub(crate) expiring_keys: u64,
@@ -48,63 +49,13 @@ impl Tally {
 }
 
 /// Selects the key's database for the commands of `ask`, and then database 0 again.
-pub(super) fn in_database(item: &Item, requests: &mut Requests, ask: impl FnOnce(&mut Requests)) {
+fn in_database(item: &Item, requests: &mut Requests, ask: impl FnOnce(&mut Requests)) {
     if item.database > 0 {
         requests.push(&[b"SELECT", item.database.to_string().as_bytes()]);
     }
     ask(requests);
     if item.database > 0 {
         requests.push(&[b"SELECT", b"0"]);
-    }
-}
-
-/// Writes the unexpired keys. Repeating the write is harmless.
-pub(crate) fn write(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
-    let mut tally = Tally::default();
-    let certain_ms = wall_ms().saturating_sub(CLOCK_SKEW_MS);
-    let (expired, wanted): (Vec<&Item>, Vec<&Item>) =
-        batch.items.iter().partition(|item| item.has_expired(certain_ms));
-    for item in expired {
-        tally.add_expired(item);
-    }
-    pipe.settle(
-        wanted.len(),
-        &mut |at, requests| {
-            let item = wanted[at];
-            in_database(item, requests, |requests| write_item(item, requests));
-        },
-        &mut |at, replies| check_replies(wanted[at], replies),
-    )?;
-    for item in wanted {
-        if let ItemValue::Collection { commands, .. } = &item.value {
-            commands.write_rest(pipe, item)?;
-        }
-        tally.add(item);
-    }
-    Ok(tally)
-}
-
-/// Fails if a command for a key was refused.
-pub(super) fn check_replies(item: &Item, replies: &[Value]) -> anyhow::Result<()> {
-    match replies.iter().find(|reply| reply.as_error().is_some()) {
-        Some(error) => bail!("the cluster rejected the key {}: {}", shown(&item.key), text(error)),
-        None => Ok(()),
-    }
-}
-
-/// Adds the commands that write a key, or begin a large one.
-fn write_item(item: &Item, requests: &mut Requests) {
-    let expiry = item.expires_at_ms.map(|at| at.to_string());
-    match (&item.value, &expiry) {
-        (ItemValue::String(value), None) => requests.push(&[b"SET", &item.key, value]),
-        (ItemValue::String(value), Some(at)) => {
-            requests.push(&[b"SET", &item.key, value, b"PXAT", at.as_bytes()]);
-        }
-        (ItemValue::Collection { commands, .. }, _) => {
-            // An earlier attempt may have written part of the collection.
-            requests.push(&[b"DEL", &item.key]);
-            commands.first(requests);
-        }
     }
 }
 
@@ -126,6 +77,9 @@ pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
                     }
                 }
                 requests.push(&[b"PEXPIRETIME", &item.key]);
+                if let ItemValue::Collection { stream: Some(_), .. } = item.value {
+                    requests.push(&[b"XINFO", b"STREAM", &item.key, b"FULL", b"COUNT", b"1"]);
+                }
             });
         },
         &mut |at, replies| {
@@ -144,8 +98,8 @@ pub(crate) fn compare(pipe: &mut Pipe, batch: &Batch) -> anyhow::Result<Tally> {
     Ok(tally)
 }
 
-/// Checks a key against the replies to GET or FLOTILLA DIGEST, and to PEXPIRETIME. Returns `false`
-/// if the key has expired.
+/// Checks a key against the replies to GET or FLOTILLA DIGEST, PEXPIRETIME and XINFO. Returns
+/// `false` if the key has expired.
 fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
     let (value, expiry) = (&replies[0], &replies[1]);
     if let ItemValue::Collection { changes_at_ms: Some(at), .. } = wanted.value
@@ -178,6 +132,14 @@ fn is_there(wanted: &Item, replies: &[Value]) -> anyhow::Result<bool> {
         ItemValue::Collection { digest, .. } if value != digest.as_bytes() => {
             bail!("its value differs from the backup");
         }
+        ItemValue::Collection { stream: Some(state), .. } => match &replies[2] {
+            Value::Error(_) if wanted.has_expired(wall_ms() + CLOCK_SKEW_MS) => return Ok(false),
+            Value::Error(error) => bail!("XINFO fails with {error}"),
+            info => ensure!(
+                StreamState::of_reply(info) == *state,
+                "its consumers or producers differ from the backup"
+            ),
+        },
         _ => {}
     }
     if expires_at_ms != wanted.expires_at_ms {
@@ -193,7 +155,6 @@ fn text(reply: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::restore::parts::Parts;
 
     fn item(value: &str, expires_at_ms: Option<u64>) -> Item {
         let value = ItemValue::String(value.into());
@@ -208,8 +169,8 @@ mod tests {
         let plain = item("x", None);
         assert!(is_there(&plain, &[bulk("x"), there.clone()]).expect("it is as it should be"));
         let collection = |digest: &str| {
-            let (digest, commands) = (digest.into(), Parts::default());
-            let value = ItemValue::Collection { digest, changes_at_ms: None, commands };
+            let (digest, stream) = (digest.into(), None);
+            let value = ItemValue::Collection { digest, changes_at_ms: None, stream };
             Item { value, ..item("", None) }
         };
         assert!(is_there(&collection("7f"), &[bulk("7f"), there.clone()]).expect("it is"));
@@ -229,5 +190,18 @@ mod tests {
         for replies in [[Value::Null, Value::Integer(-2)], [bulk("x"), Value::Integer(-2)]] {
             assert!(!is_there(&item("x", Some(wall_ms())), &replies).expect("it has expired"));
         }
+    }
+
+    #[test]
+    fn stream_with_equal_digest_and_other_counters_is_not_restored() {
+        let (digest, stream) = ("7f".to_owned(), Some(StreamState::default()));
+        let value = ItemValue::Collection { digest, changes_at_ms: None, stream };
+        let wanted = Item { value, ..item("", None) };
+        let is_restored = |duplicates| {
+            let info = vec![Value::Bulk("iids-duplicates".into()), Value::Integer(duplicates)];
+            let replies = [Value::Bulk("7f".into()), Value::Integer(-1), Value::Array(info)];
+            is_there(&wanted, &replies).is_ok()
+        };
+        assert_eq!([0, 1].map(is_restored), [true, false]);
     }
 }

@@ -1,0 +1,98 @@
+//! A serialized value, which becomes commands while it is being read.
+
+use anyhow::Context as _;
+use flotilla_kv::{ArgsBuf, Encoder};
+use flotilla_rdb::{Key, Kind, Payload, Piece, Reader};
+
+use super::buckets::Bucket;
+
+/// A stream up to this size becomes one `RESTORE`, which is faster than its commands.
+const SMALL_STREAM_BYTES: usize = 8 << 20;
+
+/// The receiver of commands.
+type Emit<'a> = &'a mut dyn FnMut(&[&[u8]]) -> anyhow::Result<()>;
+
+/// The place of a key's value.
+pub(crate) enum Serialized<'a, 'b> {
+    /// The next bytes of a file.
+    File(&'a mut Reader<'b>),
+    /// A payload of `DUMP`.
+    Dump(&'a [u8]),
+}
+
+impl Serialized<'_, '_> {
+    /// Emits the commands for the value and its expiry. A collection must not exist when its
+    /// commands begin.
+    pub(super) fn commands(self, key: &Key, emit: Emit<'_>) -> anyhow::Result<()> {
+        let at = key.expires_at_ms.map(|at_ms| at_ms.max(1).to_string());
+        let at = at.as_ref().map(String::as_bytes);
+        if let (Kind::String, Some(at)) = (key.kind, at) {
+            return self.encode(key, &mut |set| emit(&[set, &[b"PXAT", at]].concat())).map(drop);
+        } else if key.kind == Kind::Stream {
+            self.stream(key, emit)?;
+        } else {
+            self.encode(key, emit)?;
+        }
+        at.map_or(Ok(()), |at| emit(&[b"PEXPIREAT", &key.name, at]))
+    }
+
+    /// Passes the value's pieces to `sink`. Returns the payload of a small stream.
+    pub(crate) fn read(
+        self,
+        kind: Kind,
+        sink: &mut dyn FnMut(Piece<'_>),
+    ) -> anyhow::Result<Option<Vec<u8>>> {
+        let is_stream = kind == Kind::Stream;
+        Ok(match self {
+            Self::File(reader) if is_stream => reader.payload(SMALL_STREAM_BYTES, sink)?,
+            Self::File(reader) => reader.value(sink).map(|_| None)?,
+            Self::Dump(bytes) => {
+                Payload::open(bytes).context("a damaged dump")?.value(usize::MAX, sink)?;
+                (is_stream && bytes.len() <= SMALL_STREAM_BYTES).then(|| bytes.to_vec())
+            }
+        })
+    }
+
+    /// A stream's groups are read last and written first, so its commands wait in a bucket.
+    fn stream(self, key: &Key, emit: Emit<'_>) -> anyhow::Result<()> {
+        let is_in_memory = matches!(self, Self::Dump(_));
+        let mut held = Bucket::new(if is_in_memory { usize::MAX } else { SMALL_STREAM_BYTES });
+        let mut bytes = 0;
+        let Payloads { whole, frame } = self.encode(key, &mut |words| {
+            let command = ArgsBuf::from_slices(words);
+            bytes += command.as_args().bytes().len();
+            held.push(command.as_args())
+        })?;
+        // A file may have compressed the entries.
+        if let Some(whole) = whole.filter(|_| bytes <= SMALL_STREAM_BYTES) {
+            return emit(&[b"RESTORE", &key.name, b"0", &whole]);
+        }
+        let mut outcome =
+            emit(&[b"RESTORE", &key.name, b"0", &frame.context("a stream has no head")?]);
+        held.read(|command| {
+            if outcome.is_ok() {
+                outcome = emit(&command.iter().collect::<Vec<_>>());
+            }
+        })?;
+        outcome
+    }
+
+    fn encode(self, key: &Key, emit: Emit<'_>) -> anyhow::Result<Payloads> {
+        let mut encoder = Encoder::new(&key.name, key.kind).context("an unsupported type")?;
+        let mut outcome = Ok(());
+        let emit = &mut |words: &[&[u8]]| {
+            if outcome.is_ok() {
+                outcome = emit(words);
+            }
+        };
+        let whole = self.read(key.kind, &mut |piece| encoder.push(piece, emit))?;
+        let frame = encoder.finish(emit);
+        outcome.map(|()| Payloads { whole, frame })
+    }
+}
+
+/// The payloads of a stream: with its entries, and without.
+struct Payloads {
+    whole: Option<Vec<u8>>,
+    frame: Option<Vec<u8>>,
+}

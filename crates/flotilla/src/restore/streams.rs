@@ -1,0 +1,80 @@
+//! The state of a stream that `FLOTILLA DIGEST` omits, in a backup and in a cluster.
+
+use flotilla_cli::progress::Progress;
+use flotilla_kv::{FrameSize, SnapshotItem};
+use flotilla_rdb::{Piece, shown};
+use flotilla_resp::Value;
+
+use crate::migrate::serialized::Serialized;
+
+/// The numbers of a stream's groups and producers. Groups and consumers are in the same order on
+/// both sides, since the digest covers that order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StreamState {
+    /// The pending entries of each group, the deleted ones included.
+    pending: Vec<i64>,
+    /// The times at which each consumer was last seen and last active.
+    consumers: Vec<[i64; 2]>,
+    /// The added and the duplicate messages of `XADD IDMP`.
+    messages: [i64; 2],
+}
+
+impl StreamState {
+    /// Returns `None` for another type, and with a warning for a stream that loses such state.
+    pub(super) fn of_item(item: &SnapshotItem<'_>) -> anyhow::Result<Option<Self>> {
+        let stream = Some(item).filter(|item| item.kind() == "stream");
+        let Some((key, dump)) = stream.and_then(SnapshotItem::dump) else { return Ok(None) };
+        let (mut state, mut size) = (Self::default(), FrameSize::default());
+        Serialized::Dump(&dump).read(key.kind, &mut |piece| {
+            size.add(piece);
+            state.add(piece);
+        })?;
+        if !size.is_exact() {
+            let (name, database, loss) = (shown(&key.name), key.database, FrameSize::LOSS);
+            Progress::new().say(&format!("warning: key {name} in database {database}: {loss}"));
+        }
+        Ok(size.is_exact().then_some(state))
+    }
+
+    /// Reads the reply to `XINFO STREAM key FULL`.
+    pub(super) fn of_reply(info: &Value) -> Self {
+        let groups = elements(field(info, "groups"));
+        let consumers = groups.iter().flat_map(|group| elements(field(group, "consumers")));
+        let times = |it| ["seen-time", "active-time"].map(|name| number(it, name));
+        Self {
+            pending: groups.iter().map(|group| number(group, "pel-count")).collect(),
+            consumers: consumers.map(times).collect(),
+            messages: ["iids-added", "iids-duplicates"].map(|name| number(info, name)),
+        }
+    }
+
+    fn add(&mut self, piece: Piece<'_>) {
+        match piece {
+            Piece::Group { .. } => self.pending.push(0),
+            Piece::Pending(_) | Piece::Released(_) => {
+                *self.pending.last_mut().expect("a group precedes its entries") += 1;
+            }
+            Piece::Consumer { seen_ms, active_ms, .. } => {
+                self.consumers.push([seen_ms as i64, active_ms.map_or(-1, u64::cast_signed)]);
+            }
+            Piece::Messages { added, duplicates } => {
+                self.messages = [added as i64, duplicates as i64];
+            }
+            // Records expire, and the digest covers the rest.
+            _ => {}
+        }
+    }
+}
+
+fn elements(value: Option<&Value>) -> &[Value] {
+    if let Some(Value::Array(elements)) = value { elements } else { &[] }
+}
+
+fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut pairs = elements(Some(map)).chunks_exact(2);
+    Some(&pairs.find(|pair| pair[0].as_bytes() == Some(name.as_bytes()))?[1])
+}
+
+fn number(map: &Value, name: &str) -> i64 {
+    if let Some(Value::Integer(number)) = field(map, name) { *number } else { 0 }
+}

@@ -1,0 +1,101 @@
+//! The one encoder from the pieces of a value to the commands that create it: for feeds, imports
+//! and restores.
+//!
+//! All replicas must record equal feeds, so the limits of a command belong to the feature level.
+
+use flotilla_rdb::{Kind, Piece};
+
+use super::stream::StreamEncoder;
+
+/// A command ends at this number of entries, or once its arguments have this many bytes.
+const ENTRIES_PER_COMMAND: usize = 1_000;
+const BYTES_PER_COMMAND: usize = 256 << 10;
+
+/// The receiver of commands.
+pub(crate) type Emit<'a> = &'a mut dyn FnMut(&[&[u8]]);
+
+/// Makes the commands for the value of one key, without the key's expiry. A collection must not
+/// exist when its commands begin.
+#[derive(Debug)]
+pub struct Encoder<'a> {
+    key: &'a [u8],
+    command: &'static [u8],
+    /// The arguments of the next command, back to back, and their ends.
+    texts: Vec<u8>,
+    ends: Vec<usize>,
+    entries: usize,
+    /// The fields among these arguments that expire, by their positions.
+    expiries: Vec<(usize, u64)>,
+    stream: Option<Box<StreamEncoder>>,
+}
+
+impl<'a> Encoder<'a> {
+    /// Begins a value; `None` if no command creates its kind.
+    pub fn new(key: &'a [u8], kind: Kind) -> Option<Self> {
+        let command: &[u8] = match kind {
+            Kind::String => b"SET",
+            Kind::List => b"RPUSH",
+            Kind::Set => b"SADD",
+            Kind::SortedSet => b"ZADD",
+            Kind::Hash => b"HSET",
+            Kind::Stream => b"XADD",
+            Kind::Other => return None,
+        };
+        let (texts, ends, entries, expiries, stream) = Default::default();
+        Some(Self { key, command, texts, ends, entries, expiries, stream })
+    }
+
+    /// Takes the next piece, and emits the commands that are complete.
+    pub fn push(&mut self, piece: Piece<'_>, emit: &mut dyn FnMut(&[&[u8]])) {
+        match piece {
+            Piece::Text(text) if self.command == b"SET" => emit(&[self.command, self.key, text]),
+            Piece::Text(text) => self.push_entry(&[text], emit),
+            Piece::Scored(member, score) => {
+                self.push_entry(&[score_text(score).as_bytes(), member], emit);
+            }
+            Piece::Field(texts, expires_at_ms) => {
+                self.expiries.extend(expires_at_ms.map(|at_ms| (self.ends.len(), at_ms)));
+                self.push_entry(&texts, emit);
+            }
+            of_stream => self.stream.get_or_insert_default().push(self.key, of_stream, emit),
+        }
+    }
+
+    /// Emits the last commands. For a stream, returns the payload of a `RESTORE` that must precede
+    /// all its commands.
+    pub fn finish(mut self, emit: &mut dyn FnMut(&[&[u8]])) -> Option<Vec<u8>> {
+        self.end_command(emit);
+        self.stream.map(|stream| stream.into_frame())
+    }
+
+    pub(super) fn push_entry(&mut self, texts: &[&[u8]], emit: Emit<'_>) {
+        for text in texts {
+            self.texts.extend_from_slice(text);
+            self.ends.push(self.texts.len());
+        }
+        self.entries += 1;
+        if self.entries == ENTRIES_PER_COMMAND || self.texts.len() >= BYTES_PER_COMMAND {
+            self.end_command(emit);
+        }
+    }
+
+    fn end_command(&mut self, emit: Emit<'_>) {
+        if std::mem::take(&mut self.entries) == 0 {
+            return;
+        }
+        let (mut words, mut start) = (vec![self.command, self.key], 0);
+        let ends = self.ends.drain(..);
+        words.extend(ends.map(|end| &self.texts[std::mem::replace(&mut start, end)..end]));
+        emit(&words);
+        for (position, at_ms) in self.expiries.drain(..) {
+            let (at, field) = (at_ms.to_string(), words[2 + position]);
+            emit(&[b"HPEXPIREAT", self.key, at.as_bytes(), b"FIELDS", b"1", field]);
+        }
+        self.texts.clear();
+    }
+}
+
+/// Formats a score so that it parses back to the same number. Infinity becomes `inf`.
+pub(super) fn score_text(score: f64) -> String {
+    format!("{score:e}")
+}

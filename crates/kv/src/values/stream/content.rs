@@ -1,0 +1,118 @@
+//! Builds a stream from the pieces of Redis's format.
+
+use std::collections::BTreeMap;
+
+use flotilla_rdb::{Piece, StreamHead};
+
+use super::{Delivery, Group, Head, Message, ReadCounter, StreamEdit, StreamId, Window};
+use crate::limits::MAX_REPLY_BYTES;
+
+/// The pieces of a stream. Times are Unix milliseconds.
+#[derive(Debug, Default)]
+pub(crate) struct StreamContent {
+    /// Ids, with alternating names and values.
+    entries: Vec<(StreamId, Vec<Vec<u8>>)>,
+    head: StreamHead,
+    groups: Vec<GroupContent>,
+    pub(crate) window: Window,
+    /// Producers and idempotent ids, with the ids of their entries.
+    records: Vec<([Vec<u8>; 2], StreamId)>,
+    /// The numbers of added and of duplicate messages.
+    messages: (u64, u64),
+    /// The bytes of all records, each of which repeats its producer's name.
+    pub(crate) record_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct GroupContent {
+    name: Vec<u8>,
+    last_id: StreamId,
+    entries_read: Option<u64>,
+    /// Names, and the times at which consumers were last seen and last active.
+    consumers: Vec<(Vec<u8>, u64, Option<u64>)>,
+    /// Deliveries, with the positions of their consumers.
+    pending: BTreeMap<StreamId, Delivery>,
+    /// The ids and delivery counts of entries without a consumer.
+    released: Vec<(StreamId, u64)>,
+}
+
+impl StreamContent {
+    pub(crate) fn push(&mut self, piece: Piece<'_>) {
+        let Self { entries, head, groups, window, records, messages, record_bytes } = self;
+        match (piece, groups.last_mut()) {
+            (Piece::Entry(id, texts), _) => {
+                entries.push((id.into(), texts.iter().map(|text| text.to_vec()).collect()));
+            }
+            (Piece::Head(read), _) => *head = read,
+            (Piece::Group { name, last_id, entries_read }, _) => {
+                let (name, last_id) = (name.to_vec(), last_id.into());
+                groups.push(GroupContent { name, last_id, entries_read, ..Default::default() });
+            }
+            (Piece::Consumer { name, seen_ms, active_ms }, Some(group)) => {
+                group.consumers.push((name.to_vec(), seen_ms, active_ms));
+            }
+            (Piece::Pending(flotilla_rdb::Delivery { id, at_ms, count }), Some(group)) => {
+                let consumer = group.consumers.len() as u64 - 1;
+                group.pending.insert(id.into(), Delivery { consumer, at_ms, count });
+            }
+            (Piece::Released(it), Some(group)) => group.released.push((it.id.into(), it.count)),
+            (Piece::Window { seconds, records }, _) => *window = Window { seconds, records },
+            (Piece::Record(texts, id), _) => {
+                *record_bytes += piece.lengths().0;
+                if *record_bytes <= MAX_REPLY_BYTES {
+                    records.push((texts.map(Vec::from), id.into()));
+                }
+            }
+            (Piece::Messages { added, duplicates }, _) => *messages = (added, duplicates),
+            (Piece::Text(_) | Piece::Scored(..) | Piece::Field(..), _) => {
+                unreachable!("a stream has no such pieces")
+            }
+            (Piece::Consumer { .. } | Piece::Pending(_) | Piece::Released(_), None) => {
+                unreachable!("a group precedes its consumers")
+            }
+        }
+    }
+
+    /// Total number of entries, consumers, pending entries and records.
+    pub(crate) fn len(&self) -> usize {
+        let groups = self
+            .groups
+            .iter()
+            .map(|group| group.consumers.len() + group.pending.len() + group.released.len());
+        self.entries.len() + self.records.len() + groups.sum::<usize>()
+    }
+
+    /// Fills a new stream with these contents; the shard's clock is `ahead_ms` ahead of wall time.
+    pub(crate) fn put(&self, stream: &mut StreamEdit, ahead_ms: u64) {
+        for (id, fields) in &self.entries {
+            stream.append(*id, fields.chunks_exact(2).map(|pair| (&pair[0][..], &pair[1][..])));
+        }
+        let StreamHead { last_id, max_deleted_id, entries_added, has_counters } = self.head;
+        let (last_id, max_deleted_id) = (last_id.into(), max_deleted_id.into());
+        stream.set_head(Head { last_id, max_deleted_id, entries_added });
+        let reads = ReadCounter::of(stream.view().entries());
+        for content in &self.groups {
+            let found = if has_counters { None } else { reads.up_to(content.last_id) };
+            let entries_read = content.entries_read.or(found);
+            let mut group = Group::new(content.last_id, entries_read);
+            let by_clock = |at_ms: u64| at_ms.saturating_add(ahead_ms);
+            let consumers = content.consumers.iter().map(|(name, seen_ms, active_ms)| {
+                group.note_consumer(name, by_clock(*seen_ms), active_ms.map(by_clock))
+            });
+            let numbers: Vec<u64> = consumers.collect();
+            for (&id, &delivery) in &content.pending {
+                let consumer = numbers[delivery.consumer as usize];
+                let at_ms = by_clock(delivery.at_ms);
+                group.deliver(id, Delivery { consumer, at_ms, ..delivery });
+            }
+            content.released.iter().for_each(|&(id, count)| group.release(id, count));
+            stream.put_group(&content.name, group);
+        }
+        stream.change_idempotence(|it| {
+            (it.window, (it.added, it.duplicates)) = (self.window, self.messages);
+            for ([producer, name], id) in &self.records {
+                it.record(Message { producer, name }, *id);
+            }
+        });
+    }
+}

@@ -1,0 +1,131 @@
+//! Turns the pieces of a stream into commands.
+//!
+//! No command sets a consumer's times, a deleted pending entry, or the producers' counters.
+//! So `RESTORE` first creates the stream's *frame*: its groups and producers, without entries.
+//! The frame is one argument. Pieces beyond its size become commands, and lose those details.
+
+use flotilla_rdb::{Piece, StreamHead, append_footer};
+
+use super::commands::{claim, record, release, set_group, set_head};
+use super::{Head, StreamContent, StreamEdit, StreamId};
+use crate::hashing::KeyHasher;
+use crate::limits::MAX_VALUE_BYTES;
+use crate::values::encode::Emit;
+use crate::values::serialize::{Serializer, Server};
+use crate::values::{Collection as _, Form, Value};
+
+/// The room in a frame for the groups, and for the producers' records, bytes.
+const GROUP_BYTES_MAX: usize = 10 << 20;
+const RECORD_BYTES_MAX: usize = 5 << 20;
+/// No piece takes more bytes of a frame, besides its texts.
+const PIECE_BYTES: usize = 52;
+
+const _: () = assert!(GROUP_BYTES_MAX + RECORD_BYTES_MAX < MAX_VALUE_BYTES);
+
+/// An upper estimate of the size of a stream's groups and producers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FrameSize {
+    group_bytes: usize,
+    record_bytes: usize,
+}
+
+impl FrameSize {
+    /// The warning for a stream that is not exact.
+    pub const LOSS: &str = "the stream has over 200,000 pending entries or about 50,000 records of \
+        XADD IDMP: the further ones are lost if their entries may have been deleted, and \
+        consumers' idle times and the counters of XADD IDMP may change";
+
+    /// Counts the next piece, and returns whether it belongs in the frame.
+    pub fn add(&mut self, piece: Piece<'_>) -> bool {
+        let (bytes, max) = match piece {
+            Piece::Text(_)
+            | Piece::Scored(..)
+            | Piece::Field(..)
+            | Piece::Entry(..)
+            | Piece::Head(_) => return false,
+            Piece::Window { .. } | Piece::Messages { .. } => return true,
+            Piece::Group { .. }
+            | Piece::Consumer { .. }
+            | Piece::Pending(_)
+            | Piece::Released(_) => (&mut self.group_bytes, GROUP_BYTES_MAX),
+            Piece::Record(..) => (&mut self.record_bytes, RECORD_BYTES_MAX),
+        };
+        *bytes += PIECE_BYTES + piece.lengths().0;
+        *bytes <= max
+    }
+
+    /// Whether the commands for the counted pieces lose nothing.
+    pub fn is_exact(self) -> bool {
+        self.group_bytes <= GROUP_BYTES_MAX && self.record_bytes <= RECORD_BYTES_MAX
+    }
+}
+
+/// The state between the pieces of one stream.
+#[derive(Debug, Default)]
+pub(in crate::values) struct StreamEncoder {
+    frame: StreamContent,
+    size: FrameSize,
+    /// The names of the last group and consumer.
+    group: Vec<u8>,
+    consumer: Vec<u8>,
+    /// An entry that is not below the first id, and is above the second, still exists.
+    first_id: Option<StreamId>,
+    max_deleted_id: StreamId,
+}
+
+impl StreamEncoder {
+    pub(in crate::values) fn push(&mut self, key: &[u8], piece: Piece<'_>, emit: Emit<'_>) {
+        if let Piece::Group { name, .. } = piece {
+            name.clone_into(&mut self.group);
+        } else if let Piece::Consumer { name, .. } = piece {
+            name.clone_into(&mut self.consumer);
+        }
+        if self.size.add(piece) {
+            return self.frame.push(piece);
+        }
+        let (group, signed) = (&self.group[..], |number: u64| number.min(i64::MAX as u64));
+        match piece {
+            Piece::Entry(id, texts) => {
+                self.first_id.get_or_insert(id.into());
+                emit(&[&[&b"XADD"[..], key, id.to_string().as_bytes()], texts].concat());
+            }
+            Piece::Head(StreamHead { last_id, max_deleted_id, entries_added, .. }) => {
+                let (last_id, max_deleted_id) = (last_id.into(), max_deleted_id.into());
+                self.max_deleted_id = max_deleted_id;
+                self.frame
+                    .push(Piece::Head(StreamHead { has_counters: true, ..Default::default() }));
+                set_head(key, Head { last_id, max_deleted_id, entries_added }, emit);
+            }
+            Piece::Group { last_id, entries_read, .. } => {
+                set_group(b"CREATE", [key, group], (last_id.into(), entries_read), emit);
+            }
+            Piece::Consumer { name, .. } => emit(&[b"XGROUP", b"CREATECONSUMER", key, group, name]),
+            Piece::Pending(it) => {
+                let delivery = [it.at_ms, it.count].map(signed);
+                claim([key, group, &self.consumer], it.id.into(), delivery, emit);
+            }
+            Piece::Released(it) => release([key, group], it.id.into(), signed(it.count), emit),
+            Piece::Record([producer, name], id) => {
+                let id = id.into();
+                if self.first_id.is_some_and(|first| first <= id) && self.max_deleted_id < id {
+                    record([key, producer, name], id, emit);
+                }
+            }
+            Piece::Window { .. } | Piece::Messages { .. } => unreachable!("the frame has these"),
+            Piece::Text(_) | Piece::Scored(..) | Piece::Field(..) => {
+                unreachable!("a stream has no such pieces")
+            }
+        }
+    }
+
+    /// The frame as a payload for `RESTORE`.
+    pub(in crate::values) fn into_frame(self) -> Vec<u8> {
+        let (hasher, mut payload) = (KeyHasher::new(0), Vec::new());
+        let mut edit = StreamEdit::open(&hasher, Form::Packed(Vec::new()));
+        self.frame.put(&mut edit, 0);
+        let mut serializer = Serializer::unlimited(Server::Redis8, &hasher, 0, &|at_ms| at_ms);
+        let version = serializer.write(Value::Large(&edit.stream.into()), &mut payload);
+        append_footer(&mut payload, version.expect("there is no limit"));
+        payload
+    }
+}
