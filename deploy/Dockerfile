@@ -2,10 +2,11 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked -p flotilla
+RUN cargo build --release --locked -p flotilla && deploy/notices >NOTICES
 
 FROM debian:bookworm-slim
 COPY --from=build /source/target/release/flotilla /usr/local/bin/
+COPY --from=build /source/LICENSE /source/NOTICES /usr/share/doc/flotilla/
 RUN install -d -o 65532 -g 65532 /data
 USER 65532:65532
 WORKDIR /data

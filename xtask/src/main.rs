@@ -5,6 +5,7 @@
 
 mod bench_vs;
 mod chaos;
+mod checks;
 mod cluster;
 mod connection;
 mod core_mutants;
@@ -43,6 +44,8 @@ enum Verb {
     BenchVs(bench_vs::Options),
     /// Kill leaders of a real cluster under load
     Chaos(chaos::Options),
+    /// Check an edit within minutes: formatting, lints, and the quick tests
+    Check,
     /// Check formatting, lints and documentation, with warnings as errors
     Ci,
     /// Mutate the consensus core, and check that its tests fail
@@ -107,7 +110,8 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Allocations(update) => gates::allocations(update.write),
         Verb::BenchVs(options) => bench_vs::run(&options),
         Verb::Chaos(options) => chaos::run(&options),
-        Verb::Ci => ci(),
+        Verb::Check => checks::after_edit(),
+        Verb::Ci => checks::lints(),
         Verb::CoreMutants { files } => core_mutants::hunt(&files),
         Verb::Coverage => coverage::run(),
         Verb::Elastic(options) => elastic::run(&options),
@@ -143,24 +147,6 @@ fn explore(options: &[String]) -> anyhow::Result<()> {
 /// Runs the server's thread tests, in which Shuttle replaces the threads.
 fn threads() -> anyhow::Result<()> {
     succeed(cargo("test --workspace --features flotilla-server/threads --lib -- threads::"))
-}
-
-/// Runs the checks of CI other than the tests. All steps run, so that one report lists every
-/// failure.
-fn ci() -> anyhow::Result<()> {
-    let mut documentation = cargo("doc --workspace --no-deps --locked");
-    documentation.env("RUSTDOCFLAGS", "--deny warnings");
-    let steps = [
-        cargo("fmt --all --check"),
-        cargo("clippy --workspace --all-targets --locked -- --deny warnings"),
-        documentation,
-    ];
-    let mut failed = Vec::new();
-    for step in steps {
-        eprintln!("\n$ {}", shown(&step));
-        failed.extend(succeed(step).err().map(|error| format!("{error:#}")));
-    }
-    none_failed(&failed)
 }
 
 /// Rewrites the expected outputs of tests. Review the changes with `git diff`.

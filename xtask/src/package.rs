@@ -37,7 +37,7 @@ pub(crate) struct Options {
 
 /// Runs the verb.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    for tool in ["strip", "dpkg-deb", "buildah"] {
+    for tool in ["objcopy", "dpkg-deb", "buildah"] {
         output(root(), &[tool, "--version"])?;
     }
     let program = options.program.clone().map_or_else(optimized::build, Ok)?;
@@ -50,9 +50,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
     fs::copy(&program, work.join("flotilla"))
         .with_context(|| format!("can't read {}", program.display()))?;
-    output(work, &["strip", "--strip-debug", "flotilla"])?;
+    // The line tables stay, for backtraces.
+    output(work, &["objcopy", "--compress-debug-sections", "flotilla"])?;
     let name = format!("../flotilla-{VERSION}-linux-{}", std::env::consts::ARCH);
     fs::copy(root().join("LICENSE"), work.join("LICENSE"))?;
+    fs::write(work.join("NOTICES"), output(root(), &["bash", "deploy/notices"])? + "\n")?;
     output(
         work,
         &[
@@ -63,6 +65,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
             &format!("{name}.tar.gz"),
             "flotilla",
             "LICENSE",
+            "NOTICES",
         ],
     )?;
     debian_package(work)?;
@@ -74,6 +77,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
 fn debian_package(work: &Path) -> anyhow::Result<()> {
     output(work, &["install", "-D", "flotilla", "deb/usr/bin/flotilla"])?;
+    output(work, &["install", "-Dm644", "-t", "deb/usr/share/doc/flotilla", "NOTICES"])?;
     for (mode, source, place) in DEBIAN_FILES {
         output(
             work,
@@ -100,6 +104,10 @@ fn debian_package(work: &Path) -> anyhow::Result<()> {
 
 fn image(work: &Path, file: &str) -> anyhow::Result<()> {
     output(work, &["install", "-D", "flotilla", "image/usr/bin/flotilla"])?;
+    output(
+        work,
+        &["install", "-Dm644", "-t", "image/usr/share/doc/flotilla", "LICENSE", "NOTICES"],
+    )?;
     for library in
         output(work, &["ldd", "flotilla"])?.split_whitespace().filter(|it| it.starts_with('/'))
     {
