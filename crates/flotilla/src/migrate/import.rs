@@ -14,6 +14,7 @@ use flotilla_shard::LEVEL_2;
 use serde_json::json;
 
 use super::dataset::Dataset;
+use super::evictions::Evictions;
 use super::filter::hash_of;
 use super::findings::Findings;
 use super::follow;
@@ -47,7 +48,8 @@ pub(crate) struct Import {
     /// source has lost writes that the cluster has
     #[arg(long)]
     pub(super) replace: bool,
-    /// Leave out the keys that a cluster can't hold, instead of importing nothing
+    /// Leave out the keys that a cluster can't hold, instead of importing nothing. With
+    /// --cut-over: exit with 0 although writes were skipped
     #[arg(long)]
     pub(super) skip_unsupported: bool,
     /// After the copy of a running server, apply its later writes until --cut-over. Meanwhile the
@@ -69,6 +71,7 @@ pub(crate) struct Import {
 /// The cluster that gets the data.
 pub(super) struct Target {
     loader: Loader,
+    evictions: Evictions,
     pub(super) pipe: Pipe,
     follows: bool,
 }
@@ -156,7 +159,7 @@ impl Target {
         let first = view.nodes.iter().position(|node| node.up).unwrap_or(0);
         let pipe = Pipe::new(addresses, login.clone(), first).with_token(token);
         let loader = Loader::new(&view, &login, None, !import.replace, token);
-        Ok(Self { loader, pipe, follows: token > 0 })
+        Ok(Self { loader, evictions: Evictions::watch(&view, &login), pipe, follows: token > 0 })
     }
 
     fn connect(import: &Import) -> anyhow::Result<Self> {
@@ -211,7 +214,10 @@ fn copy(
         }
         Ok(())
     })?;
-    target.map_or(Ok(()), |mut target| target.loader.finish())?;
+    if let Some(mut target) = target {
+        target.loader.finish()?;
+        target.evictions.check()?;
+    }
     Ok(totals)
 }
 

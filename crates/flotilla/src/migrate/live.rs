@@ -119,6 +119,8 @@ pub(super) struct Offsets {
     /// The server's last offset.
     pub(super) last: u64,
     info: String,
+    /// The server's last count of changes.
+    changes: String,
 }
 
 impl Live {
@@ -173,6 +175,7 @@ impl Live {
             client: self.at(address).connect(QUICK_ANSWER)?,
             last: 0,
             info: String::new(),
+            changes: String::new(),
         };
         offsets.ask().map(|_| offsets)
     }
@@ -190,6 +193,14 @@ impl Offsets {
         Ok(self.last)
     }
 
+    /// Whether a client has written since the last call. The stream does not tell a client's
+    /// deletion from an expiry, but the server counts only the former as a change.
+    pub(super) fn has_new_changes(&mut self) -> anyhow::Result<bool> {
+        let info = info(&mut self.client, b"persistence")?;
+        let changes = field(&info, "rdb_changes_since_last_save");
+        Ok(std::mem::replace(&mut self.changes, changes.to_owned()) != changes)
+    }
+
     pub(super) fn is_master(&self) -> bool {
         self.field("role") == "master"
     }
@@ -202,7 +213,7 @@ impl Offsets {
     }
 
     fn field(&self, name: &str) -> &str {
-        self.info.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
+        field(&self.info, name)
     }
 }
 
@@ -364,6 +375,11 @@ pub(super) fn info(client: &mut Client, section: &[u8]) -> anyhow::Result<String
         }
         other => bail!("INFO failed: {}", for_people(&other)),
     }
+}
+
+/// A field of `INFO`; empty if it is missing.
+pub(super) fn field<'a>(info: &'a str, name: &str) -> &'a str {
+    info.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
 }
 
 pub(super) fn array(reply: Value) -> anyhow::Result<Vec<Value>> {

@@ -18,6 +18,7 @@ pub(crate) mod serialized;
 
 mod buckets;
 mod dataset;
+mod evictions;
 mod filter;
 mod findings;
 mod follow;

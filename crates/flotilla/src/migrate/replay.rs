@@ -62,6 +62,7 @@ impl<'a> Step<'a> {
             b"multi" => return Self::Begin,
             b"exec" => return Self::Commit,
             b"script" | b"ping" | b"publish" | b"spublish" | b"replconf" => return Self::Nothing,
+            b"xadd" if is_duplicate_message(args) => return Self::Nothing,
             _ => {}
         }
         // An unknown command fails in the replay. Its first argument is most likely its key.
@@ -75,6 +76,35 @@ impl<'a> Step<'a> {
             _ => Self::Keys(keys),
         }
     }
+}
+
+/// Whether an `XADD` has added nothing: Redis logs a duplicate of `IDMP` too, but without an id.
+fn is_duplicate_message(args: Args<'_>) -> bool {
+    let (mut words, mut is_idempotent) = (args.iter().skip(2).peekable(), false);
+    while let Some(word) = words.next() {
+        let values = match &word.to_ascii_lowercase()[..] {
+            b"nomkstream" | b"keepref" | b"delref" | b"acked" => 0,
+            b"maxlen" | b"minid" | b"limit" => {
+                1 + usize::from(matches!(words.peek().copied(), Some(b"=" | b"~")))
+            }
+            option @ (b"idmp" | b"idmpauto") => {
+                is_idempotent = true;
+                1 + usize::from(option == b"idmp")
+            }
+            id => return is_idempotent && id == b"*",
+        };
+        words.by_ref().take(values).for_each(drop);
+    }
+    false
+}
+
+/// The database in which to repeat a command: 0 if the selected one does not matter.
+pub(super) fn database_of(args: Args<'_>, selected: u64) -> u64 {
+    if is_among(args, &[b"flushall", b"swapdb", b"function"]) { 0 } else { selected }
+}
+
+pub(super) fn is_among(args: Args<'_>, names: &[&[u8]]) -> bool {
+    names.iter().any(|name| args.get(0).unwrap_or_default().eq_ignore_ascii_case(name))
 }
 
 impl Log {
@@ -241,18 +271,19 @@ impl Sorter<'_> {
         }
     }
 
-    fn add_command(&mut self, mut command: ArgsBuf, database: &mut u64) -> anyhow::Result<()> {
-        let exists = *database < DATABASES.into();
-        command.set_database(if exists { *database as u8 } else { 0 });
+    fn add_command(&mut self, mut command: ArgsBuf, selected: &mut u64) -> anyhow::Result<()> {
+        let database = database_of(command.as_args(), *selected);
+        let exists = database < DATABASES.into();
+        command.set_database(if exists { database as u8 } else { 0 });
         let args = command.as_args();
         match Step::of(args) {
-            Step::Select(number) => *database = number,
+            Step::Select(number) => *selected = number,
             Step::Begin | Step::Commit | Step::Nothing => {}
             Step::Functions => self.buckets.push(0, args)?,
             _ if !exists => {
                 let reason =
                     format!("a cluster has {DATABASES} databases, and a command uses more");
-                reject(args, *database, &reason, self.unsupported);
+                reject(args, database, &reason, self.unsupported);
             }
             Step::Patterns => self.buckets.push(0, args)?,
             Step::AllKeys => {

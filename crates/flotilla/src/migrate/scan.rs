@@ -5,6 +5,7 @@ use std::fs::File;
 use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::client::Client;
 use flotilla_cli::progress::Progress;
+use flotilla_kv::keyspace::DATABASES;
 use flotilla_rdb::{Payload, Writer, shown};
 use flotilla_resp::{Value, encode_command};
 use flotilla_server::wall_ms;
@@ -26,20 +27,28 @@ pub(super) fn copy(
     progress: &mut Progress,
 ) -> anyhow::Result<SourceFile> {
     let file = temporary_file()?;
-    let is_valkey = info(&mut client, b"server")?.contains("valkey_version:");
+    let server = info(&mut client, b"server")?;
+    ensure!(!server.contains("_mode:sentinel"), "the server is a Sentinel: name its master");
+    let is_valkey = server.contains("valkey_version:");
     // Readers of the file need only the dialect of this version.
     let version = if is_valkey { flotilla_rdb::VALKEY_VERSION } else { 12 };
     let probe = client.command(&[b"PEXPIRETIME", b"k"])?;
     let is_exact = !probe.as_error().is_some_and(|error| error.starts_with("ERR"));
     let mut scan = Scan { writer: Writer::new(file, version), client, is_exact, keys: 0 };
     scan.functions()?;
-    for line in info(&mut scan.client, b"keyspace")?.lines() {
-        let number = line.strip_prefix("db").and_then(|rest| rest.split(':').next());
-        if let Some(database) = number.and_then(|number| number.parse().ok()) {
-            scan.database(database, &mut |keys| {
-                progress.show(|| format!("scanning {address}: {keys} keys"));
-            })?;
+    let keyspace = info(&mut scan.client, b"keyspace")?;
+    let number = |line: &str| line.strip_prefix("db")?.split(':').next()?.parse().ok();
+    let listed: Vec<u64> = keyspace.lines().filter_map(number).collect();
+    // A proxy may list no database, although it has keys.
+    let unlisted = (0..DATABASES.into()).filter(|_| listed.is_empty());
+    for database in unlisted.chain(listed.iter().copied()) {
+        if let Some(error) = scan.select(database)? {
+            ensure!(listed.is_empty(), "SELECT failed: {error}");
+            break;
         }
+        scan.database(database, &mut |keys| {
+            progress.show(|| format!("scanning {address}: {keys} keys"));
+        })?;
     }
     let file = scan.writer.finish().with_context(temporary_trouble)?;
     let mut file = SourceFile::new(address, file);
@@ -73,12 +82,16 @@ impl Scan {
         Ok(())
     }
 
-    fn database(&mut self, database: u64, show: &mut dyn FnMut(u64)) -> anyhow::Result<()> {
-        // A cluster has no `SELECT`, and lists database 0 first.
-        if database > 0 {
-            let reply = self.client.command(&[b"SELECT", database.to_string().as_bytes()])?;
-            ensure!(reply.as_error().is_none(), "SELECT failed: {}", for_people(&reply));
+    /// Returns the server's error, if any. A cluster has no `SELECT`, and database 0 comes first.
+    fn select(&mut self, database: u64) -> anyhow::Result<Option<String>> {
+        if database == 0 {
+            return Ok(None);
         }
+        let reply = self.client.command(&[b"SELECT", database.to_string().as_bytes()])?;
+        Ok(reply.as_error().map(|_| for_people(&reply)))
+    }
+
+    fn database(&mut self, database: u64, show: &mut dyn FnMut(u64)) -> anyhow::Result<()> {
         let mut cursor = b"0".to_vec();
         loop {
             let page = array(self.client.command(&[b"SCAN", &cursor, b"COUNT", PAGE_KEYS])?)?;

@@ -47,6 +47,10 @@ pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
         )
     };
     writeln!(std::io::stdout().lock(), "{summary}")?;
+    ensure!(
+        is_copied && (skipped == 0 || import.skip_unsupported),
+        "the cluster lacks data of the source: `flotilla compare` names the keys"
+    );
     Ok(ExitCode::SUCCESS)
 }
 

@@ -280,9 +280,10 @@ impl Importer<'_> {
             let is_same = self.source.masters().context(Interrupted)? == *masters;
             is_same.then_some(()).context("its masters have changed").context(Interrupted)?;
         }
-        let (mut lag_bytes, mut has_caught_up) = (0, true);
+        let (mut lag_bytes, mut is_quiet) = (0, true);
         for (stream, position) in streams.iter_mut().zip(&self.cluster.mark().sources) {
-            has_caught_up &= position.offset >= stream.offsets.last;
+            is_quiet &= position.offset >= stream.offsets.last;
+            is_quiet &= !stream.offsets.has_new_changes().context(Interrupted)?;
             lag_bytes += stream.offsets.ask().context(Interrupted)?.saturating_sub(position.offset);
         }
         if !streams.iter().all(|stream| stream.offsets.is_master()) {
@@ -293,7 +294,7 @@ impl Importer<'_> {
         self.progress.show(|| format!("following; lag: {}", lag(lag_bytes)));
         self.cluster.commit(&[], |mark| {
             (mark.lag_bytes, mark.checks) = (lag_bytes, mark.checks + 1);
-            mark.quiet_checks = if has_caught_up { mark.quiet_checks + 1 } else { 0 };
+            mark.quiet_checks = if is_quiet { mark.quiet_checks + 1 } else { 0 };
         })?;
         Ok(())
     }

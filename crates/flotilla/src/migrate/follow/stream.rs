@@ -11,7 +11,7 @@ use flotilla_resp::{Limits, RequestDecoder};
 use super::link::Link;
 use super::mark::Position;
 use crate::migrate::live::{Connection, Offsets};
-use crate::migrate::replay::Step;
+use crate::migrate::replay::{Step, database_of, is_among};
 
 /// A transaction in the cluster ends at this many commands, or at this size in bytes.
 const BATCH_COMMANDS: usize = 8_192;
@@ -113,7 +113,8 @@ impl Stream {
     }
 
     fn add(&mut self, mut command: ArgsBuf) -> anyhow::Result<()> {
-        let (args, database) = (command.as_args(), self.open.database);
+        let args = command.as_args();
+        let database = database_of(args, self.open.database);
         match Step::of(args) {
             Step::Select(number) => self.open.database = number,
             Step::Begin => self.is_in_transaction = true,
@@ -147,10 +148,6 @@ impl Unit {
 
 pub(super) fn changes_functions(command: &ArgsBuf) -> bool {
     matches!(Step::of(command.as_args()), Step::Functions)
-}
-
-fn is_among(args: Args<'_>, names: &[&[u8]]) -> bool {
-    names.iter().any(|name| args.get(0).unwrap_or_default().eq_ignore_ascii_case(name))
 }
 
 /// The reason why a cluster can't take a command.

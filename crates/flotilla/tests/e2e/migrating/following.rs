@@ -1,9 +1,10 @@
 //! `flotilla import --follow` while the importer, the cluster or the source fails.
 
 use std::sync::mpsc::{TryRecvError, channel};
+use std::time::Instant;
 
 use super::servers::{DATA, Server};
-use super::{Scene, ask};
+use super::{Scene, ask, check};
 use crate::support::{PortRange, Process, Wire, wait_for};
 
 impl Scene {
@@ -106,4 +107,28 @@ fn a_late_stream_finds_its_keys_and_a_lost_one_begins_anew() {
     assert!(importer.printed().contains("may have the only copy"));
     scene.run("import --cut-over --force", true, &["last writes may be missing"]);
     assert_eq!(scene.ask(0, "APPEND long x"), "200001");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn cut_over_waits_for_deleting_clients_and_fails_after_skipped_writes() {
+    let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
+    let mut source =
+        Server::start("redis-server", ports.first(), scene.directory.path(), "--databases 32");
+    let _importer = scene.follow(&format!("{} --skip-unsupported", source.url()));
+    let lines = "SET flushed 1;SELECT 20;SET skipped 1;FLUSHALL;SELECT 0";
+    lines.split(';').for_each(|line| _ = source.ask(line));
+    (0..3_000).for_each(|key| _ = source.ask(&format!("SET {key} 1")));
+    scene.await_reply("MGET flushed 2999", "nil 1");
+
+    let mut cut_over = scene.command("import --cut-over").spawn().expect("it starts");
+    let (began, mut key) = (Instant::now(), 0);
+    wait_for("more deletions than a cut-over waits for", || {
+        assert_eq!(source.ask(&format!("GETDEL {key}")), "1");
+        key += 1;
+        (began.elapsed().as_secs() >= 4).then_some(())
+    });
+    assert_eq!(cut_over.try_wait().expect("it is a child"), None);
+    check(cut_over.wait_with_output().expect("it ends"), false, &["1 writes of the source were"]);
+    assert_eq!(scene.ask(0, "DBSIZE"), source.ask("DBSIZE"));
 }

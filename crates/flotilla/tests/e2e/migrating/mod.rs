@@ -213,6 +213,25 @@ fn no_key_is_lost_or_wrong_without_a_word() {
 }
 
 #[test]
+fn flush_in_a_high_database_counts_and_duplicate_message_does_not() {
+    let scene = Scene::new(1, 1);
+    let lines = "SET flushed 1;SELECT 20;FLUSHALL;SELECT 0;XADD s 1-0 f a;\
+        XADD s IDMPAUTO p * f a;XADD s KEEPREF IDMP p 1 MAXLEN ~ 9 * f a;XADD s 2-0 idmp *";
+    scene.write("one.aof", &lines.split(';').flat_map(encoded).collect::<Vec<_>>());
+    scene.run("import one.aof", true, &["imported 1 keys"]);
+    assert_eq!(scene.ask(0, "XRANGE s - +"), "1-0 f a 2-0 idmp *");
+}
+
+#[test]
+fn import_fails_if_the_cluster_evicts() {
+    let scene = Scene::new(1, 1);
+    scene.run("set cache 0 100kb", true, &[]);
+    let lines = (0..1_000).flat_map(|number| encoded(&format!("SET {number} {number:05000}")));
+    scene.write("large.aof", &lines.collect::<Vec<_>>());
+    scene.run("import large.aof", false, &["the cluster has evicted"]);
+}
+
+#[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn no_element_counts_twice_when_the_leader_dies() {
     let mut scene = Scene::new(3, 1);

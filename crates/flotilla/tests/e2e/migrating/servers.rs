@@ -210,3 +210,16 @@ fn the_commands_of_the_manual_work() {
     assert!(importer.is_some_and(|mut it| it.wait().success()));
     assert_eq!([source.ask("INCR back"), source.ask("DBSIZE")], ["2", "12"]);
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn source_that_lists_no_database_is_scanned_or_refused() {
+    let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
+    // `INFO` then answers with the section's name, and so with nothing of use.
+    let flags = "--rename-command info i --rename-command echo info --rename-command psync p";
+    let mut proxy = Server::start("redis-server", ports.first(), scene.directory.path(), flags);
+    DATA.split(';').for_each(|line| _ = proxy.ask(line));
+    scene.run(&format!("import {}", proxy.url()), true, &["imported 11 keys"]);
+    proxy.ask("ACL SETUSER default -scan");
+    scene.run(&format!("compare {}", proxy.url()), false, &["NOPERM"]);
+}

@@ -1,0 +1,46 @@
+//! Notices that a cluster evicts keys while it gets an import: each write then succeeds, and keys
+//! are missing all the same.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use flotilla_cli::login::Login;
+
+use super::live::{field, info};
+use crate::view::ClusterView;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The evicted keys of each node before an import.
+pub(super) struct Evictions {
+    login: Login,
+    before: Vec<(String, u64)>,
+}
+
+impl Evictions {
+    pub(super) fn watch(view: &ClusterView, login: &Login) -> Self {
+        let addresses = view.nodes.iter().filter(|node| node.up).map(|node| &node.address);
+        let before = addresses.filter_map(|it| Some((it.clone(), evicted(login, it)?))).collect();
+        Self { login: login.clone(), before }
+    }
+
+    /// Fails if a node has evicted keys since.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        let since = |(address, before): &(String, u64)| {
+            // A node counts from its start.
+            evicted(&self.login, address).map(|now| now.checked_sub(*before).unwrap_or(now))
+        };
+        let count: u64 = self.before.iter().filter_map(since).sum();
+        ensure!(
+            count == 0,
+            "the cluster has evicted {count} keys meanwhile: raise its memory limit or the cache's \
+             budget"
+        );
+        Ok(())
+    }
+}
+
+fn evicted(login: &Login, address: &str) -> Option<u64> {
+    let stats = info(&mut login.connect(address, ANSWER_TIMEOUT).ok()?, b"stats").ok()?;
+    field(&stats, "evicted_keys").parse().ok()
+}
