@@ -351,8 +351,12 @@ impl Log {
         let (front, back) = self.entries.as_slices();
         let Range { start, end } = places;
         let split = front.len();
-        copied.extend_from_slice(&front[start.min(split)..end.min(split)]);
-        copied.extend_from_slice(&back[start.max(split) - split..end.max(split) - split]);
+        if start < split {
+            copied.extend_from_slice(&front[start..end.min(split)]);
+        }
+        if end > split {
+            copied.extend_from_slice(&back[start.max(split) - split..end - split]);
+        }
         copied
     }
 

@@ -111,6 +111,10 @@ impl Raft {
     /// Panics if an invariant of Raft or the host's contract is broken (crate documentation).
     pub fn step(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
         self.now = self.now.max(now);
+        // A leader's deadline is costly, and applied entries don't move it.
+        let keeps_deadline = matches!(input, Input::Applied(_))
+            && self.now < self.due
+            && !self.config.shares_heartbeats;
         match input {
             Input::Wake => self.on_wake(effects),
             Input::Message(message) => self.on_message(message, effects),
@@ -152,7 +156,9 @@ impl Raft {
         }
         self.note_leader(effects);
         self.check_order();
-        self.due = self.next_due();
+        if !keeps_deadline {
+            self.due = self.next_due();
+        }
     }
 
     fn on_wake(&mut self, effects: &mut Vec<Effect>) {

@@ -56,9 +56,7 @@ impl StorageId {
     /// changes.
     pub fn node_name(&self) -> String {
         let digest: [u8; 32] = Sha256::digest(self.0).into();
-        let mut name = hex::encode(digest);
-        name.truncate(40);
-        name
+        hex::encode(&digest[..20])
     }
 }
 

@@ -175,9 +175,11 @@ impl Summary {
 
 impl CachedReplica {
     fn summary(&self) -> Summary {
-        let summary = self.summary.get().unwrap_or_else(|| Summary::of(&self.replica));
-        self.summary.set(Some(summary));
-        summary
+        self.summary.get().unwrap_or_else(|| {
+            let summary = Summary::of(&self.replica);
+            self.summary.set(Some(summary));
+            summary
+        })
     }
 
     fn invalidate(&mut self) -> &mut Replica {

@@ -133,15 +133,15 @@ impl Shards {
     /// The time of the next slice, or of the start of the next snapshot.
     pub(crate) fn next_snapshot_slice_at(&self) -> Time {
         match &self.snapshots.creating {
-            _ if self.snapshot_waits_for_job() => Time::NEVER,
-            Some(creating) if creating.can_serialize() && creating.is_unthrottled => Time(0),
-            Some(creating) if creating.can_serialize() => creating.next_slice_at,
-            None if !self.snapshots.due.is_empty() => self.snapshots.not_before,
-            None => {
+            None if self.snapshots.due.is_empty() => {
                 let rests = self.snapshots.paused_until;
                 rests.map_or(Time::NEVER, |until| until.max(self.snapshots.not_before))
             }
-            _ => Time::NEVER,
+            _ if self.snapshot_waits_for_job() => Time::NEVER,
+            Some(creating) if creating.can_serialize() && creating.is_unthrottled => Time(0),
+            Some(creating) if creating.can_serialize() => creating.next_slice_at,
+            None => self.snapshots.not_before,
+            Some(_) => Time::NEVER,
         }
     }
 
@@ -255,6 +255,9 @@ impl Shards {
     }
 
     fn begin_snapshot(&mut self, cx: &mut Context, now: Now) {
+        if self.snapshots.due.is_empty() {
+            return;
+        }
         let size = self.log_size(cx);
         let is_early = size.is_some_and(|size| size.is_early);
         while !self.snapshot_waits_for_job()
