@@ -266,6 +266,7 @@ fn errors(messages: &[Value]) -> Vec<((String, usize), String)> {
 fn tracked() -> anyhow::Result<Texts> {
     let words = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
     let listed = Command::new("git").args(words).current_dir(root()).output()?;
+    anyhow::ensure!(listed.status.success(), "git: {}", String::from_utf8_lossy(&listed.stderr));
     let mut texts = Texts::new();
     for name in listed.stdout.split(|&byte| byte == 0).filter(|name| !name.is_empty()) {
         let name = std::str::from_utf8(name)?;

@@ -32,6 +32,9 @@ pub(crate) struct Operation {
     /// cluster. If you are locked out, restart one node once with this flag
     #[arg(long)]
     pub(crate) reset_default_user: bool,
+    /// Hand no leadership over for slowness, for tests on a crowded machine
+    #[arg(long, hide = true)]
+    keep_slow_leaders: bool,
 }
 
 impl Operation {
@@ -46,6 +49,7 @@ impl Operation {
         Ok(NodeOptions {
             password,
             resets_default_user: self.reset_default_user,
+            keeps_slow_leaders: self.keep_slow_leaders,
             log_level: self.log_level,
             ..timeouts.options()
         })
@@ -59,6 +63,7 @@ impl Operation {
             self.election_timeout.map(|millis| format!("--election-timeout={millis}ms")),
             self.request_timeout.map(|millis| format!("--request-timeout={millis}ms")),
             self.reset_default_user.then(|| "--reset-default-user".to_owned()),
+            self.keep_slow_leaders.then(|| "--keep-slow-leaders".to_owned()),
         ];
         words.into_iter().flatten()
     }

@@ -31,6 +31,8 @@ pub struct Options {
     /// The delay before a leader transfers a shard to its preferred leader, milliseconds. The delay
     /// grows if the leadership comes back. 0 for never.
     pub preferred_leader_delay_ms: u64,
+    /// Whether a slow leader stays; for tests that need their leaders on a crowded machine.
+    pub keeps_slow_leaders: bool,
     /// The interval between no-op entries in an idle shard, milliseconds: without a new entry an
     /// unreadable snapshot is not replaced. 0 for never.
     pub idle_entry_ms: u64,
@@ -146,6 +148,7 @@ impl Default for Options {
             reserve_micros: 10_000,
             follower_read_bytes: 1 << 10,
             preferred_leader_delay_ms: 10_000,
+            keeps_slow_leaders: false,
             idle_entry_ms: 3_600_000,
             request_timeout_ms: 4_500,
             snapshot_log_bytes: 64 << 20,

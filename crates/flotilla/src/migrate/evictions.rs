@@ -10,6 +10,8 @@ use super::live::{field, info};
 use crate::view::ClusterView;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Eviction begins within this time after the write that exceeds a budget.
+const EVICTION_DELAY: Duration = Duration::from_millis(250);
 
 /// The evicted keys of each node before an import.
 pub(super) struct Evictions {
@@ -30,6 +32,7 @@ impl Evictions {
             // A node counts from its start.
             evicted(&self.login, address).map(|now| now.checked_sub(*before).unwrap_or(now))
         };
+        std::thread::sleep(EVICTION_DELAY);
         let count: u64 = self.before.iter().filter_map(since).sum();
         ensure!(
             count == 0,

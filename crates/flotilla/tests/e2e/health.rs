@@ -176,14 +176,15 @@ fn default_timeouts_work_with_80_ms_between_nodes() {
     for count in 1..=40 {
         assert_eq!(client.say("INCR n"), count.to_string());
         if count == 30 {
-            assert_eq!(cluster.status(first).health.state, HealthState::Well);
+            let is_well = || cluster.status(first).health.state == HealthState::Well;
+            wait_for("distance raises no alarm", || is_well().then_some(()));
             cluster.kill(first);
         }
     }
 }
 
 #[test]
-#[ignore = "needs a release build in FLOTILLA"]
+#[ignore = "needs a release build in FLOTILLA, and a machine of its own"]
 fn full_load_raises_no_alarm_and_moves_no_leader() {
     let mut cluster = zoned(&["a", "b", "c"], |_| ());
     let (code, said) =

@@ -154,7 +154,7 @@ fn clients_wait_behind_reads_that_outlast_the_request_timeout() {
         "for i = 1, 12000 do redis.call('SET', ('a'):rep(200) .. i, 1) end",
         "0",
     );
-    reader.next_words();
+    assert_eq!([reader.next_words(), reader.say("DBSIZE")], ["", "12003"]);
     let mut measure = |_| {
         let began = Instant::now();
         assert_eq!(reader.say(SLOW), "");
@@ -162,7 +162,8 @@ fn clients_wait_behind_reads_that_outlast_the_request_timeout() {
     };
     let each = (0..3).map(&mut measure).min().expect("there are three");
     let count = Duration::from_secs(7).div_duration_f64(each).ceil() as usize;
-    let mut readers: Vec<Wire> = (0..count.min(500)).map(|_| connect(&nodes, follower)).collect();
+    assert!(count < 900, "a read of {each:?} is too quick for this test");
+    let mut readers: Vec<Wire> = (0..count).map(|_| connect(&nodes, follower)).collect();
     for reader in &mut readers {
         reader.send(format!("{SLOW}\r\n").as_bytes()).expect("the node reads");
     }

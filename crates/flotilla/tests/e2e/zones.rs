@@ -1,13 +1,13 @@
 //! Clusters in uneven zones.
 
-use crate::support::{Seeded, wait_for};
+use crate::support::{KEEP_LEADERS, Seeded, wait_for};
 
 #[test]
 fn chosen_zone_leads_and_the_largest_zone_may_fail() {
     let mut cluster = Seeded::blank();
     cluster.seeds = (1..=5).collect();
     for (place, zone) in (1..).zip(["a", "a", "a", "B", "c"]) {
-        cluster.serve_with(place, &["--zone", zone]);
+        cluster.serve_with(place, &["--zone", zone, KEEP_LEADERS]);
     }
     cluster.wait_until_well();
     assert!(cluster.wire(4).say("INFO server").contains("availability_zone:B\r\n"));

@@ -93,7 +93,12 @@ impl Clients {
         let activity = Activity::Computation;
         let own = BusyReport { shard: META, term: Term(0), activity, elapsed_ms: 0 };
         let reports = due.into_iter().filter_map(|shard| shards.busy_report(shard, now));
-        for report in reports.chain(is_computing.then_some(own)).collect::<Vec<_>>() {
+        let script = self.coordinator.oldest_script().map(|(since, activity)| BusyReport {
+            activity,
+            elapsed_ms: now.since(since) / 1_000,
+            ..own
+        });
+        for report in reports.chain(is_computing.then_some(own)).chain(script).collect::<Vec<_>>() {
             self.broadcast(cx, shards, report);
         }
     }
@@ -121,7 +126,7 @@ impl Clients {
         } else if let Reply::Busy(report) = reply {
             self.requests.on_busy(cx, shards, report, now);
             if report.activity == Activity::Computation {
-                self.coordinator.keep_locks_until(cx.timeouts_from);
+                self.coordinator.keep_locks_until(now + cx.options.request_timeout_ms * 1_000);
             }
             let threshold = self.stats.timing.slow_script_micros;
             for (shard, failures) in self.requests.fail_beside_script(cx, report, threshold) {
@@ -232,15 +237,18 @@ mod tests {
 
     #[test]
     fn a_read_of_a_lent_key_gets_busy_and_a_logged_write_waits() {
-        let mut host = host();
-        host.ask_args(&["EVAL", LONG, "2", "a", "c"]);
-        begin_trial(&mut host);
-        host.ask_as(OTHER, "GET c");
-        host.ask_as(KILLER, "INCR c");
-        wait_seconds(&mut host, 6);
-        assert!(host.take_answer_of(OTHER).starts_with("-BUSY "));
-        release_jobs(&mut host);
-        assert_eq!([host.take_answer(), host.take_answer_of(KILLER)], [":1\r\n"; 2]);
+        // The second script runs on its coordinator.
+        for script in [LONG, &format!("redis.call('FLUSHALL') {LONG}")] {
+            let mut host = host();
+            host.ask_args(&["EVAL", script, "2", "a", "c"]);
+            begin_trial(&mut host);
+            host.ask_as(OTHER, "GET c");
+            host.ask_as(KILLER, "INCR c");
+            wait_seconds(&mut host, 6);
+            assert!(host.take_answer_of(OTHER).starts_with("-BUSY "), "{script}");
+            release_jobs(&mut host);
+            assert_eq!([host.take_answer(), host.take_answer_of(KILLER)], [":1\r\n"; 2]);
+        }
     }
 
     #[test]

@@ -109,6 +109,9 @@ impl Shards {
         let mut learners = configuration.members();
         learners.retain(|id| !voters.contains(id) && is_wanted(id));
         let goes = !voters.contains(&replica.id);
+        if goes && replica.leads_long_script() {
+            return;
+        }
         if !goes || !self.transfer_leadership(cx, shard, |id| voters.contains(&id), now) {
             self.change_members(cx, shard, (voters, learners), now);
         }

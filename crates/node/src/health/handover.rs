@@ -9,6 +9,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
 
 use super::slowness::Voters;
+use super::{Cause, Finding};
 use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::shards::Shards;
@@ -100,16 +101,20 @@ impl Context {
 impl Shards {
     /// Hands over the shards for which this node has been a slow leader for some seconds.
     pub(super) fn hand_over_if_slow(&mut self, cx: &mut Context, now: Now) {
+        if cx.options.keeps_slow_leaders {
+            return;
+        }
         let (mut is_slow, mut handovers) = (false, Vec::new());
         let is_resting = cx.health.handover.is_resting(now.time);
+        // A sick link or disk is worse than the load for which the others may rest.
+        let is_broken = |it: &Finding| it.concerns(cx.me) && it.cause != Cause::StarvedOfCpu;
+        let is_urgent = !is_resting && cx.health.lasting.iter().any(is_broken);
         for replica in self.replicas.values().filter(|it| is_resting || it.lead.is_some()) {
             let better = cx.better_leaders(replica.shard, cx.me, now.time);
             is_slow |= !better.is_empty();
-            let willing = better.into_iter().filter(|node| !cx.rests(*node));
+            let willing = better.into_iter().filter(|node| is_urgent || !cx.rests(*node));
             let successors: Vec<_> = willing.flat_map(|node| replica.on_node(node)).collect();
-            // A long script would fail with its leader (P34).
-            let may_go = replica.lead.as_ref().is_some_and(|it| it.trials.place().is_none());
-            if may_go && !successors.is_empty() {
+            if replica.lead.is_some() && !replica.leads_long_script() && !successors.is_empty() {
                 handovers.push((replica.shard, successors));
             }
         }

@@ -29,6 +29,8 @@ const DEAD_LINK: u64 = 1_000_000;
 /// A better leader saves a write this much, and one in `GAIN_PARTS` parts of its time.
 const GAIN_MIN: u64 = 2_500;
 const GAIN_PARTS: u64 = 4;
+/// The time under a rival with the leader's own sickness counts this many times.
+const SICKER: u64 = 3;
 
 /// A link by the reports of its ends.
 #[derive(Clone, Copy, Debug)]
@@ -129,8 +131,8 @@ impl Voters<'_> {
     pub(super) fn is_better(&self, rival: NodeId, leader: NodeId) -> bool {
         let is_alike = self.causes(rival).any(|cause| self.causes(leader).any(|it| it == cause));
         let times = self.write_time(leader, rival).zip(self.write_time(rival, leader));
-        let gains = |(now, then): (u64, u64)| now >= then + GAIN_MIN.max(now / GAIN_PARTS);
-        !is_alike && times.is_some_and(gains)
+        let factor = if is_alike { SICKER } else { 1 };
+        times.is_some_and(|(now, then)| now >= factor * then + GAIN_MIN.max(now / GAIN_PARTS))
     }
 
     /// The causes that lie with a node itself.

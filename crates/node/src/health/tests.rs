@@ -107,6 +107,7 @@ fn leader_stays_where_all_are_slow_alike() {
     let starved = |it: &mut Vitals| (it.wait, it.pause) = (it.wait + 20_000, it.pause + 20_000);
     near().with(&[0], starved).expect("degraded: node 1 is starved of CPU", &[2, 3]);
     assert_eq!(near().with(&[0, 0, 1, 2], starved).judge(Cause::Hung).1, [0; 0]);
+    assert_eq!(near().with(&[0, 0, 0, 0, 0, 1, 2], starved).judge(Cause::Hung).1, [2, 3]);
     let both = "degraded: node 1 has a slow disk; node 2 has a slow disk";
     near().with(&[0, 1], |it| it.sync = 300_000).expect(both, &[3]);
     near().with(&[0, 1, 2], |it| it.sync = 20_000).expect("well", &[]);

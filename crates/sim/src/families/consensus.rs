@@ -43,14 +43,16 @@ pub(super) fn power_loss(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
     ]);
 }
 
-pub(super) fn partitions(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
+pub(super) fn partitions(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
+    // A ring of three nodes cuts nothing.
+    let ring = if config.layout.nodes.len() > 3 { 14 } else { 2 };
     mix.add(&[
         (Fault::Halves, 4),
         (Fault::Isolate, 3),
         (Fault::IsolateLeader, 5),
         (Fault::PairOff, 3),
         (Fault::Bridge, 3),
-        (Fault::Ring, 2),
+        (Fault::Ring, ring),
         (Fault::OneWay, 3),
         (Fault::Flapping, 2),
         (Fault::Reset, 3),

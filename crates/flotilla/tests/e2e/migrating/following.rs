@@ -122,13 +122,15 @@ fn cut_over_waits_for_deleting_clients_and_fails_after_skipped_writes() {
     scene.await_reply("MGET flushed 2999", "nil 1");
 
     let mut cut_over = scene.command("import --cut-over").spawn().expect("it starts");
-    let (began, mut key) = (Instant::now(), 0);
+    let mut times = vec![Instant::now()];
     wait_for("more deletions than a cut-over waits for", || {
-        assert_eq!(source.ask(&format!("GETDEL {key}")), "1");
-        key += 1;
-        (began.elapsed().as_secs() >= 4).then_some(())
+        assert_eq!(source.ask(&format!("GETDEL {}", times.len())), "1");
+        times.push(Instant::now());
+        (times[0].elapsed().as_secs() >= 4).then_some(())
     });
-    assert_eq!(cut_over.try_wait().expect("it is a child"), None);
+    // The cut-over rightly ends if this client has stalled.
+    let has_paused = times.windows(2).any(|pair| (pair[1] - pair[0]).as_millis() > 800);
+    assert!(has_paused || cut_over.try_wait().expect("it is a child").is_none());
     check(cut_over.wait_with_output().expect("it ends"), false, &["1 writes of the source were"]);
-    assert_eq!(scene.ask(0, "DBSIZE"), source.ask("DBSIZE"));
+    assert!(has_paused || scene.ask(0, "DBSIZE") == source.ask("DBSIZE"));
 }

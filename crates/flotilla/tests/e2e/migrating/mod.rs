@@ -223,6 +223,13 @@ fn flush_in_a_high_database_counts_and_duplicate_message_does_not() {
 }
 
 #[test]
+fn sentinel_is_no_source() {
+    let scene = Scene::new(1, 1);
+    let import = format!("import redis://127.0.0.1:{}", scene.nodes.port(1) + 2_000);
+    scene.run(&import, false, &["is a Sentinel"]);
+}
+
+#[test]
 fn import_fails_if_the_cluster_evicts() {
     let scene = Scene::new(1, 1);
     scene.run("set cache 0 100kb", true, &[]);

@@ -29,6 +29,8 @@ pub(crate) use wire::{Wire, request};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// Small segments: a test writes little.
 pub(crate) const SEGMENT_BYTES: &str = "4194304";
+/// Tests starve each other of CPU, and many rely on a leader. Those of [`Seeded`] lack this flag.
+pub(crate) const KEEP_LEADERS: &str = "--keep-slow-leaders";
 /// How often a condition is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -174,6 +176,7 @@ impl Nodes {
             }
         }
         command.arg("--data").arg(self.data(node)).args(&self.flags);
+        command.args(self.program.is_none().then_some(KEEP_LEADERS));
         command.args(["--segment-bytes", SEGMENT_BYTES]);
         if let Some(most) = self.memory {
             command.args(["--max-memory", &most.to_string()]);
@@ -276,7 +279,7 @@ impl Up {
         command.args(["up", "--nodes", &count.to_string(), "--lanes", &lanes.to_string()]);
         command.args(["--port", &ports.first().to_string(), "--shards", &(3 * lanes).to_string()]);
         command.arg("--data").arg(directory.join("data"));
-        command.args(["--segment-bytes", SEGMENT_BYTES]);
+        command.args(["--segment-bytes", SEGMENT_BYTES, KEEP_LEADERS]);
         Process::start(command, &directory.join("up.log"))
     }
 

@@ -83,8 +83,8 @@ pub(crate) struct Coordinator {
     sizes: Sizes,
     /// Commands that wait for borrowed values.
     computations: IdMap<u64, Computation>,
-    /// The numbers of the computations that are in jobs, each with the switch for its scripts.
-    offloaded: BTreeMap<u64, Option<KillSwitch>>,
+    /// The numbers of the computations that are in jobs, each with its scripts' start and switch.
+    offloaded: BTreeMap<u64, Option<(Time, KillSwitch)>>,
     /// No transaction counts as too old before this time, since a coordinator computes.
     locks_kept_until: Time,
     /// The jobs that the driver has not taken yet.

@@ -2,7 +2,8 @@
 //!
 //! A node that is busy for half of an interval reports that to all nodes. A report restarts the
 //! timeouts of all shards within reach, since a request may wait for the locks of a transaction
-//! that waits for the busy shard.
+//! that waits for the busy shard. While a shard has no leader, locks may wait for that one instead,
+//! so a report then restarts only its own shard's timeouts.
 
 use std::collections::BTreeSet;
 
@@ -69,14 +70,22 @@ impl Requests {
         report: BusyReport,
         now: Time,
     ) {
+        let from = now + cx.options.request_timeout_ms * 1_000;
         let target = shards.target_of(cx, report.shard);
         if target.is_some_and(|(term, _)| term == report.term.0)
             && let Some(queue) = self.queues.get_mut(report.shard)
         {
             queue.set_target(target, now);
             queue.on_busy(report, now, now + VALID_INTERVALS * report_interval(cx));
+            queue.postpone_timeouts(from);
         }
-        cx.timeouts_from = now + cx.options.request_timeout_ms * 1_000;
+        let is_led = |shard: &ShardId| {
+            shards.target_of(cx, *shard).is_some_and(|(_, node)| cx.hears(node, now))
+        };
+        if !cx.data_shards.iter().all(is_led) {
+            return;
+        }
+        cx.timeouts_from = from;
         for queue in self.queues.values_mut().filter(|queue| !queue.is_lost()) {
             queue.postpone_timeouts(cx.timeouts_from);
         }

@@ -170,11 +170,7 @@ impl Current {
     }
 
     fn activity(&self) -> Activity {
-        match self.script.function {
-            _ if !self.is_undecided() => Activity::Commands,
-            Some(_) => Activity::Function,
-            None => Activity::Script,
-        }
+        if self.is_undecided() { self.switch.activity() } else { Activity::Commands }
     }
 
     fn begin_trial(&mut self, cx: &mut Context, shard: ShardId) {
@@ -201,6 +197,10 @@ impl KillSwitch {
         Self { interrupt: Interrupt::default(), is_function }
     }
 
+    pub(crate) fn activity(&self) -> Activity {
+        if self.is_function { Activity::Function } else { Activity::Script }
+    }
+
     /// Stops the script, if the command is the one for its kind.
     pub(crate) fn kill(&self, is_function: bool) -> KillOutcome {
         if is_function != self.is_function {
@@ -223,6 +223,13 @@ impl TrialRun {
         let Self { place, level, instructions, interrupt } = self.clone();
         let trial = || machine.try_script(place, level, instructions, interrupt);
         catch_unwind(AssertUnwindSafe(trial)).map_err(|panic| panic_text(panic.as_ref()))
+    }
+}
+
+impl Replica {
+    /// Whether the replica leads a long script, which would fail if the leader changed.
+    pub(crate) fn leads_long_script(&self) -> bool {
+        self.lead.as_ref().is_some_and(|lead| lead.trials.current.is_some())
     }
 }
 

@@ -17,6 +17,7 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::ELEMENT_BYTES;
 use flotilla_kv::scripts::{ScriptCall, Stop};
 use flotilla_lua::Interrupt;
+use flotilla_raft::Time;
 use flotilla_shard::{LEVEL_2, META, NodeId, ShardId};
 
 use super::first_phase::{FirstPhase, Step};
@@ -28,7 +29,7 @@ use crate::limits::{BORROWED_BYTES_MAX, QUERIES_MAX, RESTARTS_MAX};
 use crate::log_line::{LogLine, LogTopic};
 use crate::shards::Shards;
 use crate::shards::leader::trial::{KILLED, KillSwitch};
-use crate::transport::codec::KillOutcome;
+use crate::transport::codec::{Activity, KillOutcome};
 use execute::{Computed, Setting, execute};
 use key::{BorrowedKey, keys_of};
 use method::Method;
@@ -244,7 +245,7 @@ impl Coordinator {
     /// Continues a computation whose commands a job has executed.
     pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, job: ComputationJob) {
         let switch = self.offloaded.remove(&job.computation.attempt.number()).flatten();
-        if switch.is_some_and(|switch| switch.interrupt.is_raised()) {
+        if switch.is_some_and(|(_, switch)| switch.interrupt.is_raised()) {
             io.cx.log(LogLine::warning(
                 LogTopic::Client,
                 "script stopped: killed on its client's node",
@@ -257,8 +258,15 @@ impl Coordinator {
 
     /// Kills the scripts, or the functions, that run in this node's jobs.
     pub(crate) fn kill(&self, is_function: bool) -> KillOutcome {
-        let outcomes = self.offloaded.values().flatten().map(|switch| switch.kill(is_function));
+        let outcomes =
+            self.offloaded.values().flatten().map(|(_, switch)| switch.kill(is_function));
         outcomes.max().unwrap_or(KillOutcome::NotBusy)
+    }
+
+    /// The start and the kind of the script that has been in a job for the longest time.
+    pub(crate) fn oldest_script(&self) -> Option<(Time, Activity)> {
+        let (since, switch) = self.offloaded.values().flatten().min_by_key(|(since, _)| *since)?;
+        Some((*since, switch.activity()))
     }
 
     /// Whether a computation is in a job.
@@ -287,7 +295,8 @@ impl Coordinator {
         let script = computation.commands.requests.iter().find_map(|it| ScriptCall::of(it.args()));
         let switch = script.map(|script| KillSwitch::new(script.function.is_some()));
         let interrupt = switch.as_ref().map(|switch| switch.interrupt.clone());
-        self.offloaded.insert(computation.attempt.number(), switch);
+        self.offloaded
+            .insert(computation.attempt.number(), switch.map(|it| (io.cx.last_now.time, it)));
         let computed = Computed::default();
         self.jobs.push_back(ComputationJob { computation, setting, interrupt, computed });
     }
