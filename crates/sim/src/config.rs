@@ -2,8 +2,8 @@
 
 use flotilla_shard::Layout;
 
-use crate::clock::Micros;
-use crate::family::{CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PLANNING};
+use crate::clock::{MILLI, Micros};
+use crate::family::{CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PLANNING, SHORT};
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
 use crate::layout::META_VOTERS;
@@ -51,6 +51,8 @@ pub struct Config {
     pub scenario: Option<Scenario>,
     /// The numbers of replicas that an operator may set.
     pub replica_counts: &'static [u8],
+    /// The start of the run, and the pace of its operators.
+    pub tempo: Tempo,
     /// The clients.
     pub workload: Workload,
     /// The faults, ordered by time.
@@ -80,7 +82,7 @@ impl Config {
         use Fault::{ChangeSetting, Join, Leave, MemoryFull, Stop};
         let is_planned =
             |it: &Planned| matches!(it.fault, Stop | Join | Leave | ChangeSetting | MemoryFull);
-        matches!(self.family, CALM | ORDERLY)
+        matches!(self.family, CALM | ORDERLY | SHORT)
             && self.old_percent == 0
             && self.plan.iter().all(is_planned)
     }
@@ -112,6 +114,26 @@ impl Config {
         let freezes = self.plan.iter().any(|planned| planned.fault == Fault::FrozenClock);
         self.skew_ms + if freezes { self.fault_duration_max / 1_000 + 1 } else { 0 }
     }
+}
+
+/// The times that differ between long and short runs. Moments count from the start of the run.
+#[derive(Clone, Copy, Debug)]
+pub struct Tempo {
+    /// All machines are powered on before this moment.
+    pub(crate) powered_on_by: Micros,
+    /// A cluster without faults is founded and has its leaders at this moment.
+    pub(crate) settled_by: Micros,
+    /// Sessions, cachers and operators wait for this moment.
+    pub(crate) clients_from: Micros,
+    /// The divisor of their usual pauses during the faults.
+    pub(crate) haste: u64,
+}
+
+impl Tempo {
+    pub(crate) const LONG: Self =
+        Self { powered_on_by: 300 * MILLI, settled_by: 1_500 * MILLI, clients_from: 0, haste: 1 };
+    pub(crate) const SHORT: Self =
+        Self { powered_on_by: 1, settled_by: 150 * MILLI, clients_from: 150 * MILLI, haste: 4 };
 }
 
 /// The way in which log frames are written.
@@ -162,6 +184,8 @@ pub struct Workload {
     pub rest: Micros,
     /// A session's usual pause between pipelines, microseconds.
     pub session_rest: Micros,
+    /// The share of the writes of sessions that another session reads back at once, percent.
+    pub read_back_percent: u64,
     /// Whether all clients pause until the same moment, so that their requests contend.
     pub together: bool,
     /// The target rate, operations per second. Clients shorten their pauses while the run is below

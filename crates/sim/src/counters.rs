@@ -189,6 +189,14 @@ moves_of_keys,
     watches_checked,
     /// Acknowledged changes of users, functions and loaded scripts.
     documents_changed,
+    /// Runs of the family `short`.
+    short_runs,
+    /// Faults that fired in them.
+    short_faults,
+    /// Their calls that were checked.
+    short_calls_checked,
+    /// Their calls for which the search gave up.
+    short_calls_undecided,
     /// Runs of consensus groups alone.
     groups,
     /// Entries that they committed.
@@ -227,6 +235,18 @@ impl Counters {
     /// How often a class of fault fired.
     pub fn fault(&self, fault: Fault) -> u64 {
         self.faults[fault.number()]
+    }
+
+    /// Short runs have counters of their own, so that they can't hide a lack in the long runs.
+    pub(crate) fn of_short_run(&self) -> Self {
+        Self {
+            short_runs: 1,
+            short_faults: self.faults.iter().sum(),
+            short_calls_checked: self.calls_checked,
+            short_calls_undecided: self.calls_undecided,
+            marks: self.marks,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn fired(&mut self, fault: Fault) {

@@ -6,8 +6,8 @@
 use crate::counters::Counters;
 use crate::fault::Fault;
 
-/// The floor of every enabled class of faults per thousand seeds: a third of the rarest class's
-/// usual count, so that a hundred seeds do not fall below it by chance.
+/// The floor of every enabled class of faults per thousand long runs: a third of the rarest
+/// class's usual count, so that a hundred runs do not fall below it by chance.
 const FAULTS_FLOOR: u64 = 15;
 /// The floors of faults that few families have.
 const STAGED: [(Fault, u64); 11] = [
@@ -27,8 +27,10 @@ const STAGED: [(Fault, u64); 11] = [
 /// The search for an order may give up on at most one in this many calls.
 const UNDECIDED_ONE_OF: u64 = 10;
 
-/// The floors of counters per thousand seeds: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 66] = [
+/// The floors of counters per thousand long runs: a third of the usual count, rounded down.
+const FLOORS: [(&str, u64); 68] = [
+    ("short_faults", 4_000),
+    ("short_calls_checked", 500_000),
     ("turns", 5_000_000),
     ("events", 15_000_000),
     ("boots", 4_000),
@@ -97,10 +99,10 @@ const FLOORS: [(&str, u64); 66] = [
     ("effects_applied", 1_000),
 ];
 
-/// Returns a line for each counter of a batch that is below its floor. Below a hundred seeds a
-/// tenth of the floor suffices, and below twenty seeds any work at all.
+/// Returns a line for each counter of a batch that is below its floor. Below a hundred long runs
+/// a tenth of the floor suffices, and below twenty any work at all.
 pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
-    let mut lines = Vec::new();
+    let (seeds, mut lines) = (seeds - sum.short_runs, Vec::new());
     let mut judge = |name: &str, value: u64, floor: u64| {
         let floor = match seeds {
             0..20 => u64::from(name == "turns"),
@@ -108,7 +110,9 @@ pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
             _ => floor * seeds / 1_000,
         };
         if value < floor {
-            lines.push(format!("{name}: {value} in {seeds} seeds, at least {floor} are required"));
+            lines.push(format!(
+                "{name}: {value} in {seeds} long runs, at least {floor} are required"
+            ));
         }
     };
     let named = sum.named();

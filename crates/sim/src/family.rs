@@ -11,6 +11,8 @@ pub(crate) const IDLE: &str = "idle";
 /// A node is half dead for a while, and the others must find that out.
 pub(crate) const SICKNESS: &str = "sickness";
 
+/// Less than a second of dense calls, with few features and at most a few faults.
+pub(crate) const SHORT: &str = "short";
 /// Nothing fails, so every wakeup and every message is due in time.
 pub(crate) const CALM: &str = "calm";
 /// Nodes stop, join and leave as an operator asks, which must cost no client its reply.

@@ -112,6 +112,23 @@ impl Features {
         if is_rich { features.with(Feature::Commands) } else { features }
     }
 
+    /// Draws sessions and up to five more features, of those that take effect within a second.
+    pub(crate) fn draw_few(seed: u64) -> Self {
+        use Feature::{Appends, Commands, Memory, Queues, Secrets, Sentinel, Upgrades};
+        let (mut random, mut features) =
+            (Random::new(seed ^ 0xfe3_u64 << 40), Self::NONE.with(Commands));
+        let count = random.between(2, 6) as usize;
+        while features.iter().count() < count {
+            let (feature, _, percent) = *random.pick(&FEATURES);
+            let is_slow =
+                matches!(feature, Appends | Memory | Queues | Secrets | Sentinel | Upgrades);
+            if !is_slow && random.chance(percent) {
+                features = features.with(feature);
+            }
+        }
+        features
+    }
+
     /// Whether the set has this feature.
     pub fn has(self, feature: Feature) -> bool {
         self.0 & 1 << feature as u32 != 0
@@ -251,7 +268,7 @@ impl fmt::Display for Features {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::families::config_of;
+    use crate::families::{LONG_EVERY, config_of};
 
     #[test]
     fn features_are_read_as_they_are_written() {
@@ -263,7 +280,7 @@ mod tests {
 
     #[test]
     fn every_feature_meets_every_other_on_one_shard_and_on_several() {
-        let configs: Vec<Config> = (0..2_000).map(config_of).collect();
+        let configs: Vec<Config> = (0..2_000).map(|it| config_of(it * LONG_EVERY)).collect();
         for (one, ..) in FEATURES {
             for (other, ..) in FEATURES {
                 let wanted = [one, other, Feature::Commands];

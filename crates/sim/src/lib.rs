@@ -8,7 +8,7 @@
 //!
 //! ```
 //! let report = flotilla_sim::run_seed(6).expect("the run went well");
-//! assert!(report.counters.completed > 0);
+//! assert!(report.counters.short_calls_checked > 0);
 //! assert_eq!(flotilla_sim::run_seed(6), Ok(report));
 //! ```
 //!
@@ -76,10 +76,10 @@ mod workload;
 mod world;
 
 pub use clock::Micros;
-pub use config::{Config, Driver, Ending, Mutant, Workload};
+pub use config::{Config, Driver, Ending, Mutant, Tempo, Workload};
 pub use counters::Counters;
 pub use evidence::lacking;
-pub use families::{config_of, family, family_with, is_family};
+pub use families::{LONG_EVERY, config_of, family, family_with, is_family};
 pub use fault::{Fault, NOT_SURVIVED_YET, Planned};
 pub use features::{Feature, Features};
 pub use history::{Answer, Call, History, KeyState, Operation, OperationId, Outcome};

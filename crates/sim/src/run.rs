@@ -8,7 +8,7 @@ use crate::clock::Micros;
 use crate::config::Config;
 use crate::counters::Counters;
 use crate::families::{config_of, family};
-use crate::family::{GROUPS, HURT_GROUPS, IDLE, LANES, PACKETS};
+use crate::family::{GROUPS, HURT_GROUPS, IDLE, LANES, PACKETS, SHORT};
 use crate::features::Features;
 use crate::groups;
 use crate::lanes;
@@ -79,6 +79,11 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
     let mut place = None;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let world = place.insert(World::new(seed, config, listener));
+        if family == SHORT {
+            phases::run_short(world)?;
+            let counters = phases::check_histories(world)?.of_short_run();
+            return Ok(Report { seed, family, digest: world.digest(), counters });
+        }
         phases::run_all(world)?;
         let counters = phases::check_histories(world)?;
         let mut report = Report { seed, family, digest: world.digest(), counters };

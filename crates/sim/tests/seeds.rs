@@ -4,12 +4,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_sim::{
-    Config, Counters, Failure, Fault, Listener, Mark, Report, config_of, family, lacking, run,
-    run_seed,
+    Config, Counters, Failure, Fault, LONG_EVERY, Listener, Mark, Report, config_of, family,
+    lacking, run, run_seed,
 };
 
 /// How many seeds a normal test run takes; `SIM_SEEDS` changes it.
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 3 * LONG_EVERY + 1;
 /// So many threads share them.
 const THREADS: u64 = 2;
 
@@ -78,7 +78,7 @@ fn seeds_go_well_and_everything_was_seen() {
 
 #[test]
 fn a_seed_is_a_run() {
-    assert_eq!(run_seed(0), run_seed(0));
+    assert_eq!([0, 1].map(run_seed), [0, 1].map(run_seed));
 }
 
 /// Replays `SIM_SEED`; with `SIM_TRACE=1` it prints the trace.

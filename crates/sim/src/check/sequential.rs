@@ -18,7 +18,7 @@ use flotilla_resp::Value;
 use crate::clock::Micros;
 use crate::mixed::model::{CellSet, Data, Evictable, Model, cells_everywhere, cells_in, cells_of};
 use crate::mixed::vocabulary::is_among;
-use crate::mixed::{KeySet, Keys, Step, members};
+use crate::mixed::{KeySet, Step, members};
 use crate::trace::mixed;
 
 /// The search gives up after trying so many operations.
@@ -114,7 +114,7 @@ struct Exhausted;
 /// # Errors
 /// The operation for which the longest order has no place.
 pub(crate) fn check(
-    keys: Keys,
+    model: Model,
     evictable: Evictable,
     mut operations: Vec<Operation>,
 ) -> Result<bool, String> {
@@ -126,7 +126,7 @@ pub(crate) fn check(
     operations.retain(|_| unused.next() == Some(false));
     operations.sort_by_key(|it| (it.is_optional, it.returned, it.call));
     let mut search = Search {
-        model: Model::new(keys),
+        model,
         evictable,
         is_placed: vec![false; operations.len()],
         deadlines_ms: deadlines_ms(&operations),

@@ -76,6 +76,14 @@ impl Cachers {
         Self { all: (0..count).map(start).collect(), is_ending: false }
     }
 
+    /// The failure message for a value that is known to be stale, if a connected cacher has one.
+    pub(crate) fn describe_stale(&self) -> Option<String> {
+        let connected = self.all.iter().filter(|cacher| cacher.poller.is_connected());
+        let (key, _) =
+            connected.flat_map(|it| &it.cache).find(|(_, it)| it.stale_since.is_some())?;
+        Some(format!("a cacher keeps its stale {key}"))
+    }
+
     /// Ends all requests. The stale values must still go.
     pub(super) fn stop(&mut self) {
         self.is_ending = true;
@@ -161,6 +169,10 @@ impl Cacher {
         let setup = |command: &str| (command.to_owned(), Purpose::Setup);
         let mut keys = [(); 2].map(|()| format!("{PREFIX}cached:{}", random.below(OWN_KEYS)));
         let mut commands = vec![("PING".to_owned(), Purpose::Fence)];
+        if cluster.config.features.has(Feature::Limits) && random.chance(3) {
+            let keys = random.between(1, OWN_KEYS);
+            commands.push(setup(&format!("CONFIG SET tracking-table-max-keys {keys}")));
+        }
         if random.chance(15) {
             // With `NOLOOP`, the client itself must drop the keys that it writes.
             self.cache.retain(|key, _| !(self.mode.ends_with("NOLOOP") && keys.contains(key)));

@@ -47,7 +47,7 @@ pub(crate) struct Clients {
     pub(crate) workers: Workers,
     pub(crate) sessions: Sessions,
     pub(crate) scripted: ScriptedClients,
-    cachers: Cachers,
+    pub(crate) cachers: Cachers,
     pub(crate) operator: CacheOperator,
     pub(crate) listeners: Listeners,
     pub(crate) replicas: RedisReplicas,

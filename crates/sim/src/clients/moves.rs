@@ -21,7 +21,7 @@ const NAMES: [&str; 20] = [
 pub(super) fn start(cluster: &mut Cluster) {
     if cluster.config.features.has(Feature::Moves) {
         let delay = cluster.random.between(MILLI, PACE_MAX);
-        cluster.after(delay, ClientEvent::MoveKeys);
+        cluster.after(cluster.rest(delay), ClientEvent::MoveKeys);
     }
 }
 

@@ -106,7 +106,7 @@ impl<P> Poller<P> {
     /// Wakes the client after about this time.
     pub(super) fn wake_after(&self, cluster: &mut Cluster, usual: Micros) {
         let delay = cluster.random.between(usual / 4, usual * 7 / 4);
-        cluster.after(delay, ClientEvent::Poll { party: self.party });
+        cluster.after(cluster.rest(delay), ClientEvent::Poll { party: self.party });
     }
 
     pub(super) fn is_connected(&self) -> bool {

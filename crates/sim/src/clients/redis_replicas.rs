@@ -26,8 +26,8 @@ const LATE_MS: u64 = 1 << 41;
 /// The consumer that stands in for `XNACK`, which the stream does not use.
 const RELEASED: &str = "consumer released";
 
-/// The parts of each key and library, as text.
-type Contents = BTreeMap<String, Vec<String>>;
+/// The parts of each key and library, as text, and the key's expiry.
+type Contents = BTreeMap<String, (Vec<String>, Option<u64>)>;
 
 /// The replica, and during the audit the second one.
 #[derive(Debug)]
@@ -80,7 +80,9 @@ impl RedisReplicas {
     pub(crate) fn audit(&mut self, cluster: &mut Cluster) -> Option<String> {
         let keys: Vec<_> = self.0.iter().map(|it| it.keys.as_ref()).collect();
         let amiss = match keys[..] {
-            [Some(old), Some(new)] => difference(&contents(old), &contents(new)),
+            [Some(old), Some(new)] => {
+                difference(&contents(old), &contents(new), cluster.time_error_ms())
+            }
             [_, _] => Some("a Redis replica gets no copy".to_owned()),
             [_] if cluster.is_upgraded() => {
                 self.0.push(Replica::start(cluster, 1));
@@ -167,7 +169,7 @@ fn load(file: &[u8]) -> Result<Replay, Box<dyn std::error::Error>> {
     Ok(keys)
 }
 
-/// Leaves out times: a wall clock that is set changes the time of day of every stored expiry.
+/// The texts leave out times: a wall clock that is set changes the time of day of every expiry.
 fn contents(keys: &Replay) -> Contents {
     const VALID: &str = "the file is in memory, and valid";
     let mut file = Writer::new(Vec::new(), Replay::SERVER.version());
@@ -175,7 +177,7 @@ fn contents(keys: &Replay) -> Contents {
     let (mut reader, mut all) = (Reader::open(Box::new(&file[..])).expect(VALID), Contents::new());
     while let Some(record) = reader.next_record().expect(VALID) {
         let Record::Key(key) = record else {
-            all.insert(format!("{record:?}"), Vec::new());
+            all.insert(format!("{record:?}"), (Vec::new(), None));
             continue;
         };
         let mut parts = vec![format!("{:?}, expires: {}", key.kind, key.expires_at_ms.is_some())];
@@ -183,7 +185,10 @@ fn contents(keys: &Replay) -> Contents {
         if matches!(key.kind, Kind::Set | Kind::Hash) {
             parts.sort_unstable();
         }
-        all.insert(format!("{} in database {}", key.name.escape_ascii(), key.database), parts);
+        all.insert(
+            format!("{} in database {}", key.name.escape_ascii(), key.database),
+            (parts, key.expires_at_ms),
+        );
     }
     all
 }
@@ -201,9 +206,16 @@ fn text(part: Part<'_>) -> String {
     }
 }
 
-fn difference(old: &Contents, new: &Contents) -> Option<String> {
+fn difference(old: &Contents, new: &Contents, time_error_ms: u64) -> Option<String> {
     old.keys().chain(new.keys()).find_map(|key| {
-        let mut sides = [old, new].map(|side| side.get(key).cloned());
+        if let [Some(old), Some(new)] = [old, new].map(|side| side.get(key)?.1)
+            && old.abs_diff(new) > time_error_ms
+        {
+            return Some(format!(
+                "{key} expires at {old} in a Redis replica, and at {new} in a copy"
+            ));
+        }
+        let mut sides = [old, new].map(|side| Some(side.get(key)?.0.clone()));
         // The node has named this loss.
         if sides.iter().flatten().flatten().any(|part| part == RELEASED) {
             for parts in sides.iter_mut().flatten() {

@@ -6,6 +6,7 @@ mod generations;
 mod judge;
 mod messages;
 mod outcomes;
+mod read_back;
 
 use std::collections::VecDeque;
 
@@ -355,6 +356,7 @@ impl Sessions {
             let replies = brief(&Value::Array(pending.replies.clone()));
             format!("{wrong}: call {}, {} -> {replies}", pending.number, pending.call.text())
         })?;
+        self.read_back(cluster, at, &pending);
         let session = &mut self.all[at];
         let is_greeting = matches!(pending.call, Call::Greeting(..));
         if role == Role::Stranger || (is_greeting && has_failed) {
@@ -428,14 +430,14 @@ impl Sessions {
 
 fn step_session_later(cluster: &mut Cluster, session: usize, usual: Micros) {
     let delay = cluster.random.between(usual / 4, usual * 7 / 4);
-    cluster.after(delay, ClientEvent::SessionStep { session });
+    cluster.after(cluster.rest(delay), ClientEvent::SessionStep { session });
 }
 
 /// Sessions work in bursts that begin together, so that few calls meet often.
 fn session_rest(cluster: &mut Cluster, role: Role) -> Micros {
     let usual = cluster.config.workload.session_rest;
     let is_busy = cluster.is_in_fault_phase() && role != Role::Administrator;
-    let period = if is_busy { usual } else { usual * LONG_REST.div_ceil(usual) };
+    let period = if is_busy { usual } else { usual * cluster.rest(LONG_REST).div_ceil(usual) };
     let until_burst = if is_busy && cluster.random.chance(BURST_PERCENT) {
         0
     } else {

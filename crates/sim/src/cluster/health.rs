@@ -2,14 +2,11 @@
 
 use super::{BEGIN, Cluster};
 use crate::clock::{MILLI, Micros};
-use crate::family::{CALM, LOCKS};
+use crate::family::{CALM, LOCKS, SHORT};
 use crate::fault::Fault;
 use crate::features::Feature;
 use crate::layout::{META_VOTERS, position};
 use crate::machine::Machine;
-
-/// A cluster without faults is founded and has its leaders after this time.
-const SETTLED_AFTER: Micros = 1_500 * MILLI;
 
 impl Cluster {
     /// Whether the cluster is founded, every disk is mounted, and all damage is repaired.
@@ -90,12 +87,12 @@ impl Cluster {
 
     /// Whether only an operator's actions, and no failures, happen from this time on.
     pub(crate) fn is_orderly_at(&self, moment: Micros) -> bool {
-        self.config.is_orderly() && moment > BEGIN + SETTLED_AFTER
+        self.config.is_orderly() && moment > BEGIN + self.config.tempo.settled_by
     }
 
     /// Whether no node and no link changes from this moment on.
     pub(crate) fn is_calm_at(&self, moment: Micros) -> bool {
-        self.config.family == CALM && self.is_orderly_at(moment)
+        matches!(self.config.family, CALM | SHORT) && self.is_orderly_at(moment)
     }
 
     /// Whether a call sent at this time has waited for about the request timeout.

@@ -41,6 +41,7 @@ use crate::clock::{Clocks, Micros};
 use crate::config::{Config, Mutant};
 use crate::counters::Counters;
 use crate::event::{ClusterEvent, Event};
+use crate::fault::Fault;
 use crate::hosts::Hosts;
 use crate::machine::{Incoming, Machine};
 use crate::network::Network;
@@ -65,8 +66,6 @@ pub(crate) const DOWNTIME_MIN: Micros = 5_000;
 
 /// The start of simulated time, chosen so that no clock shows 0.
 pub(crate) const BEGIN: Micros = 1_000_000;
-/// All machines are powered on within this time.
-const POWERED_ON_WITHIN: Micros = 300_000;
 
 /// The simulated machines and their surroundings. Clients and faults borrow the open fields side by
 /// side, which methods would not allow.
@@ -130,7 +129,7 @@ impl Cluster {
         };
         cluster.install_programs(seed);
         for at in 0..nodes {
-            let mut delay = cluster.random.below(POWERED_ON_WITHIN);
+            let mut delay = cluster.random.below(cluster.config.tempo.powered_on_by);
             if at + 1 == nodes {
                 delay += cluster.config.last_boot_delay;
             }
@@ -174,7 +173,7 @@ impl Cluster {
                 self.notify_node(at, boot, Incoming::Job(job));
             }
             ClusterEvent::DiskProbed { at, boot } => {
-                self.notify_node(at, boot, Incoming::DiskProbed)
+                self.notify_node(at, boot, Incoming::DiskProbed);
             }
             ClusterEvent::Dialed { dial } => self.dialed(dial),
             ClusterEvent::RaiseLevel { at, times } => self.raise_level(at, times),
@@ -195,6 +194,22 @@ impl Cluster {
     /// The highest feature level that a node has used.
     pub(crate) fn level(&self) -> Option<u8> {
         self.level
+    }
+
+    /// The most by which two times of day for one moment have differed so far, milliseconds.
+    pub(crate) fn time_error_ms(&self) -> u64 {
+        let drifted_ms = self.now / 1_000 * self.config.drift_ppm / 1_000_000;
+        match self.counters.fault(Fault::ClocksAhead) {
+            0 => 4 * (self.config.wall_error_ms() + drifted_ms) + 10,
+            _ => u64::MAX,
+        }
+    }
+
+    /// A client's pause of about `usual`, at the run's tempo.
+    pub(crate) fn rest(&self, usual: Micros) -> Micros {
+        let tempo = self.config.tempo;
+        let haste = if self.in_fault_phase { tempo.haste } else { 1 };
+        (BEGIN + tempo.clients_from).saturating_sub(self.now) + usual / haste
     }
 
     /// Schedules an event at an absolute time.

@@ -1,7 +1,7 @@
 //! The configuration that every family starts from.
 
 use crate::clock::{MILLI, Micros, SECOND};
-use crate::config::{Config, Driver, Ending, Workload};
+use crate::config::{Config, Driver, Ending, Tempo, Workload};
 use crate::fault::{Fault, FaultMix};
 use crate::features::Features;
 use crate::layout::layout;
@@ -64,6 +64,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         joiners: 0,
         scenario: None,
         replica_counts: &[3],
+        tempo: Tempo::LONG,
         workload: workload(random),
         plan: Vec::new(),
         victim: None,
@@ -93,6 +94,7 @@ fn workload(random: &mut Random) -> Workload {
         pipeline_max: random.between(2, 8),
         rest: random.between(30, 80) * MILLI,
         session_rest: SESSION_REST,
+        read_back_percent: 0,
         together: false,
         pace: PACE,
         keys: KEYS,

@@ -113,6 +113,7 @@ pub(super) fn sectors(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
         keys: KEYS,
         rest: 25 * MILLI,
         session_rest: SESSION_REST,
+        read_back_percent: 0,
         together: false,
         expiring_percent: 0,
         lives_max_ms: LIVES_MAX_MS,

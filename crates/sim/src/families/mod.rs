@@ -7,6 +7,7 @@ mod disks;
 mod membership;
 mod requests;
 mod sessions;
+mod short;
 mod snapshots;
 mod swarm;
 mod transactions;
@@ -14,22 +15,24 @@ mod transactions;
 use crate::config::Config;
 use crate::family::{
     CALM, COPIES, GROUPS, HURT_GROUPS, IDLE, LANES, LATE, LOCKS, LOST_SEED, ORDERLY, PACKETS,
-    PLANNING, RESTARTS, SICKNESS,
+    PLANNING, RESTARTS, SHORT, SICKNESS,
 };
 use crate::fault::FaultMix;
 use crate::features::{Feature, Features};
 use crate::random::Random;
 use crate::scenario::Scenario;
 
-/// Seeds go to the families in cycles of this length: a prime, so that the seeds of a family have
-/// all remainders.
+/// The multiples of this prime are the seeds of long runs. All others are of the family `short`.
+pub const LONG_EVERY: u64 = 11;
+/// Long runs go to the families in cycles of this length: a prime, so that the seeds of a family
+/// have all remainders.
 const CYCLE: u64 = 139;
-/// Every multiple of this number is a seed of the family `planning`, outside the cycles. Its
+/// One of this many long runs is of the family `planning`, outside the cycles. Its
 /// scenarios are quick, and each is the only test of some rule.
 const SCENARIO_EVERY: u64 = 5;
 
 /// All families. The order of the rows and their shares decide which family a seed gets.
-pub(crate) const FAMILIES: [Family; 49] = [
+pub(crate) const FAMILIES: [Family; 50] = [
     Family::new("founding", 1, consensus::founding),
     Family::new("leaders crash", 1, consensus::leaders_crash),
     Family::new("power loss", 2, consensus::power_loss),
@@ -79,6 +82,7 @@ pub(crate) const FAMILIES: [Family; 49] = [
     Family::new(RESTARTS, 6, sessions::restarts).plain(0),
     Family::new(SICKNESS, 3, sessions::sickness).limit(undisturbed).plain(60),
     Family::new("swarm", 25, swarm::swarm),
+    Family::new(SHORT, 0, short::short),
     Family::new(IDLE, 0, transactions::idle).limit(no_features),
     Family::new("speed", 0, swarm::speed),
     Family::new("sectors", 0, disks::sectors).limit(no_features),
@@ -141,10 +145,14 @@ impl Family {
 
 /// Returns the configuration that a seed stands for.
 pub fn config_of(seed: u64) -> Config {
-    if seed.is_multiple_of(SCENARIO_EVERY) {
+    if !seed.is_multiple_of(LONG_EVERY) {
+        return family(SHORT, seed);
+    }
+    let long = seed / LONG_EVERY;
+    if long.is_multiple_of(SCENARIO_EVERY) {
         return family(PLANNING, seed);
     }
-    let position = (seed - seed / SCENARIO_EVERY) % CYCLE;
+    let position = (long - long / SCENARIO_EVERY) % CYCLE;
     // Each round has the families with seeds left, so neighbouring seeds are of different families.
     let round = |number| FAMILIES.iter().filter(move |family| family.share > number);
     let drawn = (0..CYCLE).flat_map(round).nth(position as usize);
@@ -159,7 +167,11 @@ pub fn is_family(name: &str) -> bool {
 /// Returns a family's configuration for a seed, with the seed's features. Panics if there is no
 /// such family.
 pub fn family(name: &str, seed: u64) -> Config {
-    family_with(name, seed, Features::draw(seed, Family::named(name).plain_percent))
+    let features = match name {
+        SHORT => Features::draw_few(seed),
+        _ => Features::draw(seed, Family::named(name).plain_percent),
+    };
+    family_with(name, seed, features)
 }
 
 /// Returns a family's configuration for a seed, with those of the features that the family allows.
@@ -203,7 +215,7 @@ mod tests {
     #[test]
     fn a_few_consecutive_seeds_have_every_scenario() {
         let scenarios: Vec<_> =
-            (1_000..1_120).filter_map(|seed| config_of(seed).scenario).collect();
+            (1_000..1_120).filter_map(|it| config_of(it * LONG_EVERY).scenario).collect();
         assert!(Scenario::ALL.iter().all(|scenario| scenarios.contains(scenario)), "{scenarios:?}");
     }
 
@@ -211,7 +223,7 @@ mod tests {
     fn every_cycle_gives_each_family_its_seeds() {
         // Four cycles, and one scenario after every four of their seeds.
         let seeds = CYCLE..(1 + SCENARIO_EVERY) * CYCLE;
-        let drawn: Vec<&str> = seeds.map(|seed| config_of(seed).family).collect();
+        let drawn: Vec<&str> = seeds.map(|it| config_of(it * LONG_EVERY).family).collect();
         for Family { name, share: seeds, .. } in FAMILIES {
             let seeds = if name == PLANNING { CYCLE } else { (SCENARIO_EVERY - 1) * seeds };
             assert_eq!(drawn.iter().filter(|it| **it == name).count() as u64, seeds, "{name}");

@@ -83,6 +83,8 @@ pub(crate) type Data = [Option<Rc<Stored>>; CELLS];
 #[derive(Debug)]
 pub(crate) struct Model {
     pub(crate) keys: Keys,
+    /// Whether wall clocks have jumped ahead, by up to a year.
+    pub(crate) has_clock_jumps: bool,
     machine: Machine,
     answers: Answers,
     loaded: Data,
@@ -91,7 +93,13 @@ pub(crate) struct Model {
 impl Model {
     pub(crate) fn new(keys: Keys) -> Self {
         let machine = Machine::new(1, &[(Slot(0), Slot(SLOTS - 1))]);
-        Self { keys, machine, answers: Answers::default(), loaded: Data::default() }
+        Self {
+            keys,
+            has_clock_jumps: false,
+            machine,
+            answers: Answers::default(),
+            loaded: Data::default(),
+        }
     }
 
     /// The string with which an empty model replies to the last of these commands.

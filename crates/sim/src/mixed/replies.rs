@@ -82,7 +82,12 @@ impl Model {
             }
             (name, ..) if name.ends_with("ttl") || name.ends_with("expiretime") => {
                 let is_in_ms = name.ends_with("pttl") || name.ends_with("pexpiretime");
-                is_same_time(reply, &expected, if is_in_ms { 1 } else { 1_000 })
+                is_same_time(
+                    reply,
+                    &expected,
+                    if is_in_ms { 1 } else { 1_000 },
+                    self.has_clock_jumps,
+                )
             }
             (name, ..) if has_tip("nondeterministic_output_order") => {
                 is_permutation(reply, &expected, if name == "hgetall" { 2 } else { 1 })
@@ -267,14 +272,19 @@ fn with_shortest_digits(reply: &Value) -> Value {
     }
 }
 
-fn is_same_time(reply: &Value, expected: &Value, unit_ms: u64) -> bool {
+/// The model's clock stands an hour before the run, and no run takes another hour.
+const TIME_ERROR_MS: u64 = 2 * 3_600_000;
+
+fn is_same_time(reply: &Value, expected: &Value, unit_ms: u64, has_clock_jumps: bool) -> bool {
     let (times, expected) = (leaves(reply), leaves(expected));
     // Wall clocks that are a year ahead make a time later by that year at most, but each new leader
     // may take the year from a time to live again (P9). So the window is half a year early.
-    let lead = (LONG_LIFE_MS / 8 / unit_ms) as i64;
+    let (lead_ms, error_ms) =
+        if has_clock_jumps { (LONG_LIFE_MS / 8, LONG_LIFE_MS / 2) } else { (0, TIME_ERROR_MS) };
+    let lead = (lead_ms / unit_ms) as i64;
     let is_same = |pair: (&&Value, &&Value)| match pair {
         (Value::Integer(time @ 0..), Value::Integer(other @ 0..)) => {
-            time.saturating_add(lead).abs_diff(*other) < LONG_LIFE_MS / 2 / unit_ms
+            time.saturating_add(lead).abs_diff(*other) < error_ms / unit_ms
         }
         (time, other) => time == other,
     };

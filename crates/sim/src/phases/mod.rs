@@ -90,6 +90,21 @@ pub(crate) fn run_all(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
+/// Runs the phases of a short run: each wait ends as soon as its condition holds.
+pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
+    world.run_for(world.cluster.config.faults_until)?;
+    world.clients.stop_random_commands();
+    world.faults.repair_all(&mut world.cluster);
+    await_moves(world)?;
+    close_sessions(world)?;
+    await_clients(world, |it| liveness::are_ready(it.view(), &[]).err())?;
+    await_unlocked(world, world.now() + ANSWERED_WITHIN)?;
+    await_clients(world, |it| eviction::check_budget(&it.cluster).err())?;
+    await_clients(world, |it| it.clients.cachers.describe_stale())?;
+    await_clients(world, |it| it.clients.replicas.audit(&mut it.cluster))?;
+    await_agreement(world, world.now() + CONVERGED_WITHIN)
+}
+
 /// Repairs only a quorum of every shard, if there is a choice, and checks that it makes progress.
 fn check_quorum(world: &mut World, word: u64) -> Result<(), String> {
     let mut out = world.faults.repair_quorum(&mut world.cluster, word);

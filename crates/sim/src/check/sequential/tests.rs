@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::mixed::ALL_KEYS;
+use crate::mixed::Keys;
 use crate::mixed::replies::canonical;
 
 /// An operation on the first key, written `k`. An empty reply is an unknown outcome. The shards'
@@ -32,8 +33,11 @@ fn plain(line: &str, reply: &str, times: (u64, u64)) -> Operation {
 }
 
 fn has_order(operations: &[&Operation]) -> bool {
-    check(Keys::new(0, false), Evictable::default(), operations.iter().copied().cloned().collect())
-        == Ok(true)
+    check(
+        Model::new(Keys::new(0, false)),
+        Evictable::default(),
+        operations.iter().copied().cloned().collect(),
+    ) == Ok(true)
 }
 
 #[test]

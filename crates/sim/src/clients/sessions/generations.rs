@@ -9,10 +9,11 @@ use crate::check::sequential::{self, Kind, Operation};
 use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::counters::Counters;
+use crate::fault::Fault;
 use crate::mixed::arguments::TREE_ELEMENTS;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Theme;
-use crate::mixed::model::Evictable;
+use crate::mixed::model::{Evictable, Model};
 use crate::mixed::{KeySet, Keys, Step, members};
 
 /// A generation ends after so many calls, or after so many writes with unknown outcomes.
@@ -136,9 +137,10 @@ impl Sessions {
         for (number, generation) in self.generations.iter().enumerate() {
             let operations = self.history_of(cluster, number);
             let count = operations.len() as u64;
-            let is_decided =
-                sequential::check(generation.theme.keys.clone(), evictable, operations)
-                    .map_err(|wrong| format!("generation {number} is not linearizable: {wrong}"))?;
+            let mut model = Model::new(generation.theme.keys.clone());
+            model.has_clock_jumps = cluster.counters.fault(Fault::ClocksAhead) > 0;
+            let is_decided = sequential::check(model, evictable, operations)
+                .map_err(|wrong| format!("generation {number} is not linearizable: {wrong}"))?;
             counters.calls_checked += if is_decided { count } else { 0 };
             counters.calls_undecided += if is_decided { 0 } else { count };
         }

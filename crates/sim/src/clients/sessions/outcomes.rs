@@ -289,11 +289,7 @@ fn operation(
     steps: Vec<(Step, Option<Value>)>,
 ) -> Operation {
     // A node that runs a command on borrowed values takes the time from the wall clocks (P16).
-    let drifted_ms = cluster.now / MILLI * cluster.config.drift_ppm / 1_000_000;
-    let error_ms = match cluster.counters.fault(Fault::ClocksAhead) {
-        0 => 4 * (cluster.config.wall_error_ms() + drifted_ms) + 10,
-        _ => u64::MAX,
-    };
+    let error_ms = cluster.time_error_ms();
     let highest_ms = cluster.checkers.shard_clocks.bounds_ms().1.max(right_ms(cluster.now));
     Operation {
         kind: Kind::Plain,
