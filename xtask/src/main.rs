@@ -87,7 +87,7 @@ enum Verb {
     SimWorker(sim_many::WorkerOptions),
     /// Use all features at once on real, secured nodes that fail, join and leave
     Soak(soak::Options),
-    /// Check the TLA+ specifications with TLC; by default, every model of CI
+    /// Check the TLA+ specifications with TLC; by default, every short model
     Spec(spec::Options),
     /// Test the threads of a node in thousands of interleavings
     Threads,

@@ -36,9 +36,9 @@ const MORE_ELASTIC: [&str; 5] =
 const MOVES: [&str; 3] = ["keys_pipeline", "keys_locks", "keys_leaders"];
 /// The additional models of a long run.
 const MORE_MOVES: [&str; 3] = ["keys_mixed", "keys_return", "keys_faults"];
-/// The number of distinct states per model in CI.
+/// The number of distinct states per model by default.
 const STATES: u64 = 42_000;
-/// The minimum number of distinct states over all models in CI.
+/// The minimum number of distinct states over all models by default.
 const FLOOR: u64 = 330_000;
 /// The number of distinct states per model in a long run.
 const LONG_STATES: u64 = 2_250_000;

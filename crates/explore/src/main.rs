@@ -7,9 +7,9 @@ use std::time::Instant;
 use clap::Parser;
 use flotilla_explore::{Scope, explore};
 
-/// The number of states per scope that CI explores.
+/// The number of states per scope that are explored by default.
 const STATES: u64 = 400_000;
-/// The minimum number of distinct states over all scopes in CI.
+/// The minimum number of distinct states over all scopes by default.
 const FLOOR: u64 = 4_000_000;
 /// The number of states per scope that a long run explores.
 const LONG_STATES: u64 = 5_200_000;
@@ -19,7 +19,7 @@ const LONG_FLOOR: u64 = 50_000_000;
 /// Explores the states of the consensus core, and prints a table
 #[derive(Parser)]
 struct Options {
-    /// Explore more states than CI does
+    /// Explore more states than by default
     #[arg(long)]
     long: bool,
     /// Explore only this scope

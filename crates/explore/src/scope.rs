@@ -113,7 +113,7 @@ impl Scope {
         cluster
     }
 
-    /// The scopes that CI explores, with up to `states_max` states each.
+    /// The scopes that are explored by default, with up to `states_max` states each.
     pub fn all(states_max: u64) -> Vec<Self> {
         let scope = |name, begin, term_max, budget| Self {
             name,
