@@ -15,10 +15,11 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// A session moves to another node before one step of so many.
 const STEPS_PER_NODE: u64 = 30;
 /// The errors that promise that a command was not applied.
-const NOT_APPLIED: [&str; 6] = [
+const NOT_APPLIED: [&str; 7] = [
     "BUSY ",
     "ERR Script killed",
     "ERR script stopped: its shard's leader",
+    "ERR No such master with that name: this node is cut off",
     "CLUSTERDOWN ",
     "LOADING ",
     "UNAVAILABLE ",
