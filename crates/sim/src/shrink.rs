@@ -43,6 +43,8 @@ pub fn shrink(script: Script, runs: usize) -> Option<(Script, Failure)> {
         *failure = found;
         true
     };
+    // With fewer clients, a bug that needs no fault may come to depend on one by chance.
+    attempt(Script { plan: Some(Vec::new()), ..best.clone() }, &mut best, &mut failure);
     loop {
         let before = best.clone();
         for candidate in simpler(&best) {

@@ -8,7 +8,13 @@ const EVERY: usize = 25;
 #[test]
 #[ignore = "takes long without optimization"]
 fn a_spoiled_sector_heals_without_an_operator() {
-    let all = sectors(1).expect("the data set is made");
+    // A data set that has just made its snapshots has few payloads to lose.
+    assert!((1..=4).any(loses_payloads), "no sample has hit a payload");
+}
+
+/// Spoils a sample of a data set's sectors, which must all heal. Returns whether any had a payload.
+fn loses_payloads(seed: u64) -> bool {
+    let all = sectors(seed).expect("the data set is made");
     assert!(all.len() > 300, "{} sectors", all.len());
     let mut seen = [0_u32; 4];
     for (number, sector) in all.iter().step_by(EVERY).enumerate() {
@@ -17,14 +23,15 @@ fn a_spoiled_sector_heals_without_an_operator() {
             1 => Change::Zeros,
             _ => Change::Noise(number as u64),
         };
-        let healing = try_sector(1, sector, change).unwrap_or_else(|error| panic!("{error}"));
+        let healing = try_sector(seed, sector, change).unwrap_or_else(|error| panic!("{error}"));
         let Healing { changed, payloads, state, lost, .. } = healing;
         for (count, has) in seen.iter_mut().zip([changed, payloads, state, lost]) {
             *count += u32::from(has);
         }
     }
     let [changed, payloads, ..] = seen;
-    assert!(changed > 2 && payloads > 0, "changed, payloads, states, lost: {seen:?}");
+    assert!(changed > 2, "changed, payloads, states, lost: {seen:?}");
+    payloads > 0
 }
 
 #[test]

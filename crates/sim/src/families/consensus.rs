@@ -44,6 +44,9 @@ pub(super) fn power_loss(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
 }
 
 pub(super) fn partitions(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
+    // Partitions outlast the requests, whose outcomes are then uncertain.
+    config.node.request_timeout_ms = 500;
+    config.fault_duration_max = 2_500 * MILLI;
     // A ring of three nodes cuts nothing.
     let ring = if config.layout.nodes.len() > 3 { 14 } else { 2 };
     mix.add(&[
