@@ -47,6 +47,9 @@ pub(super) fn partitions(config: &mut Config, mix: &mut FaultMix, _: &mut Random
     // Partitions outlast the requests, whose outcomes are then uncertain.
     config.node.request_timeout_ms = 500;
     config.fault_duration_max = 2_500 * MILLI;
+    config.workload.plain_clients = 6;
+    config.workload.pipeline_max = 8;
+    config.workload.eager_percent = 50;
     // A ring of three nodes cuts nothing.
     let ring = if config.layout.nodes.len() > 3 { 14 } else { 2 };
     mix.add(&[

@@ -36,7 +36,7 @@ pub(crate) const FAMILIES: [Family; 50] = [
     Family::new("founding", 1, consensus::founding),
     Family::new("leaders crash", 1, consensus::leaders_crash),
     Family::new("power loss", 2, consensus::power_loss),
-    Family::new("partitions", 3, consensus::partitions),
+    Family::new("partitions", 3, consensus::partitions).plain(80),
     Family::new("snapshots", 3, snapshots::snapshots),
     Family::new("segments", 2, disks::segments),
     Family::new("one node", 1, consensus::one_node),
