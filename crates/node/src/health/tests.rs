@@ -140,6 +140,12 @@ fn replica_that_is_behind_leaves_no_spare() {
 }
 
 #[test]
+fn hung_disk_leaves_no_spare() {
+    let (health, _) = near().with(&[2], |it| it.hung_sync = Some(4 * SECOND)).judge(Cause::Hung);
+    assert_eq!(health.tolerance.expect("all have reported").nodes, 0);
+}
+
+#[test]
 fn figures_ignore_a_hiccup_and_follow_a_lasting_change() {
     let (mut meter, mut now) = (LinkMeter::default(), Time(0));
     let means = [1, 1, 1, 900, 1, 1, 1, 1, 1, 1, 1, 1, 80, 80, 80].map(|round_trip| {

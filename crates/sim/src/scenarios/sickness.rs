@@ -52,6 +52,10 @@ pub(super) fn run_sickness(world: &mut World) -> Result<(), String> {
     await_step(world, "all is well", is_well)?;
     for _ in 0..STEADY_FOR / STEP {
         world.run_for(STEP)?;
+        // A shard has no leader for a moment of a transfer. A finding would last longer.
+        if verdict::all_well(world.view()).is_err() {
+            world.run_for(10 * MILLI)?;
+        }
         verdict::all_well(world.view())?;
     }
     let leader = world.cluster.leader(&mut random).filter(|_| random.chance(70));
