@@ -148,13 +148,10 @@ fn clients_wait_behind_reads_that_outlast_the_request_timeout() {
     let nodes = start_with(1, &[]);
     let follower = nodes.leader(1) % 3 + 1;
     let mut reader = connect(&nodes, follower);
-    send(
-        &mut reader,
-        "EVAL",
-        "for i = 1, 12000 do redis.call('SET', ('a'):rep(200) .. i, 1) end",
-        "0",
-    );
-    assert_eq!([reader.next_words(), reader.say("DBSIZE")], ["", "12003"]);
+    for hundred in 0..120 {
+        let pairs = (0..100).map(|number| format!("{}{hundred}:{number} 1", "a".repeat(200)));
+        assert_eq!(reader.say(&format!("MSET {}", pairs.collect::<Vec<_>>().join(" "))), "OK");
+    }
     let mut measure = |_| {
         let began = Instant::now();
         assert_eq!(reader.say(SLOW), "");
