@@ -21,8 +21,8 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// The number of turns before each measurement.
 const WARM_UP_TURNS: u64 = 64;
-/// The number of measured turns.
-const TURNS: u64 = 512;
+/// The number of measured turns: half a second, so that each measurement has a report on health.
+const TURNS: u64 = 2_560;
 /// The number of SETs that each client sends per turn, in the first and the second measurement.
 const AT_ONCE: [u64; 2] = [1, 2];
 
