@@ -10,7 +10,7 @@ use flotilla_cli::client::first_success;
 use flotilla_cli::login::{Login, Refused};
 use flotilla_node::ShardingReport;
 use flotilla_shard::sharding::{MoveReason, Sharding};
-use flotilla_shard::{LEVEL_2, ShardId, Slot};
+use flotilla_shard::{Gate, ShardId, Slot};
 use serde::Serialize;
 
 use crate::arguments::Set;
@@ -185,9 +185,10 @@ fn ask(address: &str, login: &Login) -> anyhow::Result<ShardingReport> {
 
 fn check_level(view: &ClusterView) -> anyhow::Result<()> {
     ensure!(
-        view.level >= LEVEL_2,
-        "moves of keys and groups need feature level {LEVEL_2} and this cluster is at {}: upgrade \
+        Gate::KeyMoves.is_open(view.level),
+        "moves of keys and groups need feature level {} and this cluster is at {}: upgrade \
          all nodes, and run `flotilla upgrade --finish`",
+        Gate::KeyMoves.level(),
         view.level
     );
     Ok(())

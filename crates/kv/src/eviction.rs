@@ -17,7 +17,7 @@ mod hand;
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use crate::args::Reader;
 use crate::cache_settings::{CacheSettings, Order};
@@ -97,7 +97,7 @@ impl Evictor {
         }
         let mut entry = Vec::with_capacity(HEADER_BYTES + victims.len() * VICTIM_BYTES);
         entry.push(FORMAT);
-        entry.extend(table_version(LEVEL_2).to_le_bytes());
+        entry.extend(table_version(Gate::Eviction.level()).to_le_bytes());
         for Victim { database, key: (slot, hash), digest } in victims {
             entry.push(database);
             entry.extend(slot.to_le_bytes());

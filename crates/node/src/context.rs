@@ -11,7 +11,9 @@ use flotilla_access::Secrets;
 use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::Origin;
 use flotilla_raft::{SplitMix64, Time};
-use flotilla_shard::{ClusterMap, FoundingRecord, Layout, Membership, NodeId, ShardId, SlotMap};
+use flotilla_shard::{
+    ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, SlotMap,
+};
 
 use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
@@ -183,6 +185,12 @@ impl Context {
     pub(crate) fn notice(&mut self, notice: Notice) {
         self.stopped |= matches!(notice, Notice::Fatal(_) | Notice::Restart(_));
         self.outputs.push(Output::Notice(notice));
+    }
+
+    /// Whether the cluster's feature level has this behaviour.
+    #[inline]
+    pub(crate) fn has(&self, gate: Gate) -> bool {
+        gate.is_open(self.level)
     }
 
     /// The feature level for client commands. Before the founding it is the highest known level, so

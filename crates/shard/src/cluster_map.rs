@@ -21,15 +21,7 @@ use crate::{FoundingRecord, Membership};
 /// | 1 | collections, databases, the cluster map itself, and nodes that join and leave |
 /// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
 /// | 3 | scripts that can be killed |
-pub const FEATURE_LEVEL: u8 = LEVEL_3;
-
-/// Feature level 2. Every rule that begins at this level compares with this constant.
-#[doc(hidden)]
-pub const LEVEL_2: u8 = 2;
-
-/// Feature level 3. Every rule that begins at this level compares with this constant.
-#[doc(hidden)]
-pub const LEVEL_3: u8 = 3;
+pub const FEATURE_LEVEL: u8 = 3;
 
 /// The metadata that all nodes of a cluster agree on. A new field requires a higher feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

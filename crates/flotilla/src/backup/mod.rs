@@ -31,7 +31,7 @@ use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::Audited;
 use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
-use flotilla_shard::META;
+use flotilla_shard::{Gate, META};
 use flotilla_storage::SnapshotFile;
 
 use self::consistent::{Cut, Indexes};
@@ -88,7 +88,7 @@ pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     let task = Task::new(&view, &backup.at, login, &folder, backup.mib_per_second);
     let mut manifest = task.copy_consistently(&view, &mut progress)?;
     task.copy_functions(&mut manifest)?;
-    if view.level > 0 {
+    if Gate::Documents.is_open(view.level) {
         let (meta, _) = task.copy(META.0, &Cut::default(), &mut progress)?;
         users::keep_if_any(&folder, meta, &mut manifest)?;
         manifest.settings = Some(view.settings);
@@ -204,7 +204,7 @@ impl<'a> Task<'a> {
         let mut seeds = Vec::new();
         let shards = self.shards_to_copy(view, cut);
         // Feature level 0 has no transactions, and a single shard is always consistent.
-        let may_split = view.level > 0 && shards.len() > 1;
+        let may_split = Gate::Transactions.is_open(view.level) && shards.len() > 1;
         let mut indexes = Indexes::new();
         for shard in shards {
             let (copy, seed) = self.copy(shard, cut, progress)?;
@@ -225,7 +225,7 @@ impl<'a> Task<'a> {
             manifest.shards.push(copy);
         }
         // Keys may have moved to a shard that was added after the listing.
-        if view.level > 0
+        if Gate::Transactions.is_open(view.level)
             && indexes != cut.indexes
             && !self.has_all_shards(&indexes).unwrap_or(false)
         {

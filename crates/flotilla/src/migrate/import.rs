@@ -10,7 +10,7 @@ use flotilla_cli::login::NodeLogin;
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_rdb::{Key, Kind, Piece, Reader, Record};
 use flotilla_server::wall_ms;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 use serde_json::json;
 
 use super::dataset::Dataset;
@@ -152,8 +152,9 @@ impl Target {
         let login = import.login.read()?;
         let view = look_at_founded(&import.at, &login)?;
         ensure!(
-            view.level >= LEVEL_2,
-            "an import needs feature level {LEVEL_2}: run `flotilla upgrade --finish` first"
+            Gate::Feeds.is_open(view.level),
+            "an import needs feature level {}: run `flotilla upgrade --finish` first",
+            Gate::Feeds.level()
         );
         let addresses = view.nodes.iter().map(|node| node.address.clone()).collect();
         let first = view.nodes.iter().position(|node| node.up).unwrap_or(0);

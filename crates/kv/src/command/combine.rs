@@ -6,7 +6,7 @@
 use crate::hashing::hash_words;
 use crate::keyspace::ScanPosition;
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::{Gate, slot_of};
 
 /// The rule for merging the replies of a command's parts into one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ fn pages(parts: &[PartReply<'_>], count: usize, out: &mut Vec<u8>) -> Option<()>
         };
         if cursor != b"0" {
             let cursor = crate::execute::cursor(&cursor)?;
-            ends.push(ScanPosition::of_cursor(cursor, LEVEL_2)?);
+            ends.push(ScanPosition::of_cursor(cursor, Gate::WideScans.level())?);
         }
         for key in found {
             let Value::Bulk(key) = key else { return None };
@@ -141,7 +141,7 @@ fn pages(parts: &[PartReply<'_>], count: usize, out: &mut Vec<u8>) -> Option<()>
         keys.truncate(cut);
     }
     encode::array_header(out, 2);
-    encode::bulk(out, end.map_or(0, |end| end.cursor(LEVEL_2)).to_string());
+    encode::bulk(out, end.map_or(0, |end| end.cursor(Gate::WideScans.level())).to_string());
     encode::array_header(out, keys.len());
     for (_, key) in &keys {
         encode::bulk(out, key);

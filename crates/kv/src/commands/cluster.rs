@@ -1,7 +1,5 @@
 //! The commands of Redis Cluster, answered by the node from its copy of the slot map.
 
-use flotilla_shard::LEVEL_2;
-
 use super::NODE;
 use crate::command::{Category, ClusterVerb, Family, Flag, Local, Route, Spec};
 
@@ -82,7 +80,7 @@ const CLUSTER_COMMANDS: &[Spec] = &[
         summary: "Lists keys of a hash slot.",
         syntax: "slot count",
         since: "3.0.0",
-        level: LEVEL_2,
+        level: 2,
         complexity: "O(N) in the number of keys given",
         difference: "Lists keys of this node's replica, which may lag, and none if the node has no \
                      replica of the slot's shard. Fails instead of listing over a million keys.",

@@ -76,7 +76,7 @@ fn numbers<const N: usize>(args: Args<'_>) -> Result<[u64; N], Failure> {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_shard::{LEVEL_2, slot_of};
+    use flotilla_shard::{Gate, slot_of};
 
     use crate::execute::lending::LentValue;
     use crate::feed::Cursor;
@@ -89,7 +89,7 @@ mod tests {
         let slot = command.contains(" k").then(|| slot_of(b"k"));
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
         let words: Vec<_> = command.split(' ').map(str::as_bytes).collect();
-        state.set_level(LEVEL_2);
+        state.set_level(Gate::Feeds.level());
         state.write(&scope, ArgsBuf::from_slices(&words).as_args(), &mut Vec::new());
         state.keyspace.end_entry(now_ms);
         let page = state.keyspace.effects_page(b"id", Cursor::default(), 999)?;
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn a_replica_that_joins_a_feed_late_refuses_reads_of_earlier_effects() {
         let state = &mut ShardState::new(1);
-        state.begin_entry(5, LEVEL_2);
+        state.begin_entry(5, Gate::Feeds.level());
         assert!(run(state, 1, "FLOTILLA feed_ack id 999 0 0 0").is_none());
         let later = Cursor { part: 6, ..Cursor::default() };
         assert!(state.keyspace.effects_page(b"id", later, 999).is_some());

@@ -2,7 +2,6 @@
 //! are in no family, so neither a client nor a script can name them.
 
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
 
 use super::transactions::two_phase;
 use super::{NODE, documents, feeds};
@@ -17,7 +16,7 @@ const PACK: Spec = Spec {
     first_key: 2,
     last_key: -1,
     key_step: 2,
-    level: LEVEL_2,
+    level: 2,
     cost: Cost::Values,
     has_long_reply: Some(pack::has_long_reply),
     ..NODE
@@ -53,7 +52,7 @@ const COMPUTE: Spec = Spec {
     arity: -10,
     route: Route::Meta,
     role: Role::Compute,
-    level: LEVEL_2,
+    level: 2,
     cost: Cost::Script,
     has_long_reply: Some(|_| true),
     run: Run::Write(home_call::refuse),
@@ -74,7 +73,7 @@ const FEED_CLOSE: Spec = Spec {
     name: "flotilla|feed_close",
     arity: -3,
     route: Route::Meta,
-    level: LEVEL_2,
+    level: 2,
     run: Run::Write(feeds::close),
     ..NODE
 };

@@ -1,7 +1,5 @@
 //! The rows of the commands that a Redis sends to its master.
 
-use flotilla_shard::LEVEL_2;
-
 use super::NODE;
 use crate::command::{Category, Flag, ReplicaVerb, Route, Spec};
 
@@ -11,7 +9,7 @@ const SYNC: Spec = Spec {
     categories: &[Category::Admin, Category::Slow, Category::Dangerous],
     summary: "Sends an RDB file of the whole cluster, and then all later writes.",
     since: "1.0.0",
-    level: LEVEL_2,
+    level: 2,
     complexity: "O(N) in the size of the data",
     difference: "Needs `REPLCONF capa eof` first. See [Back to Redis](migrate.md#back-to-redis).",
     route: Route::Replica(ReplicaVerb::Sync),

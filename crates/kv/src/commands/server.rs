@@ -1,7 +1,5 @@
 //! The commands of the server as a whole.
 
-use flotilla_shard::LEVEL_2;
-
 use super::generic::{self, whole};
 use super::{NODE, READ, flotilla};
 use crate::command::{
@@ -46,7 +44,7 @@ const ADMIN: Spec = Spec {
     flag_list: &[Flag::Admin, Flag::NoScript],
     categories: &[Category::Admin, Category::Slow, Category::Dangerous],
     since: "1.0.0",
-    level: LEVEL_2,
+    level: 2,
     ..NODE
 };
 
@@ -188,7 +186,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "Only on the [Sentinel port](clients.md#failover-with-sentinel). Has the \
                      queries of clients: `GET-MASTER-ADDR-BY-NAME`, `MASTER`, `MASTERS`, `MYID`, \
                      `REPLICAS`, `SENTINELS`, `SLAVES`. Is in `@connection`, not in `@admin`.",
-        level: LEVEL_2,
+        level: 2,
         route: Route::Local(Local::Sentinel),
         ..COMMAND
     },

@@ -1,6 +1,6 @@
 //! Scripts on a [`Keyspace`] that belongs to no machine.
 
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::commands::with_state;
 use crate::keyspace::Keyspace;
@@ -36,7 +36,7 @@ pub fn run_script(
     let ScriptContext { keyspace, slots, now_ms, database, level } = context;
     let setting = ScriptSetting { is_long: true, ..ScriptSetting::default() };
     let run = with_state(keyspace, |state| {
-        if level >= LEVEL_2 {
+        if Gate::ScriptSettings.is_open(level) {
             state.set_level(level);
         }
         run_script_with(

@@ -15,7 +15,7 @@ use crate::commands::generic::whole::cursor;
 use crate::keyspace::COUNT_MAX;
 use crate::parse::{Glob, parse_i64, until_nul};
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 /// The number of hash bits in the two forms of a cursor.
 const SHORT_BITS: u32 = 31;
@@ -39,7 +39,7 @@ pub(crate) struct PageSize {
 impl PageSize {
     /// The limits for a `COUNT` at a feature level.
     pub(crate) fn of(count: usize, level: u8) -> Self {
-        if level >= LEVEL_2 {
+        if Gate::LongCommands.is_open(level) {
             Self { count: count.min(LARGE_COUNT_MAX), bytes: MAX_REPLY_BYTES / 4 }
         } else {
             Self { count: count.min(COUNT_MAX), bytes: usize::MAX }
@@ -120,7 +120,7 @@ impl MemberPage {
 
     /// The number of hash bits in the next cursor.
     fn cursor_bits(&self) -> u32 {
-        if self.level >= LEVEL_2 { SHORT_BITS } else { LONG_BITS }
+        if Gate::WideScans.is_open(self.level) { SHORT_BITS } else { LONG_BITS }
     }
 
     /// Appends the reply. `hashed` yields a tree's entries with their hashes, from

@@ -12,7 +12,7 @@
 
 use std::cell::Cell;
 
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::{Failure, MAX_REPLY_BYTES};
 use crate::limits::{SMALL_WORK_MAX, WORK_MAX};
@@ -38,7 +38,7 @@ thread_local! {
 /// Selects the limits and the way to count work for the next command.
 #[inline]
 pub(crate) fn set_level(level: u8) {
-    FULL_LIMIT.set(if level >= LEVEL_2 { WORK_MAX } else { SMALL_WORK_MAX });
+    FULL_LIMIT.set(if Gate::LongCommands.is_open(level) { WORK_MAX } else { SMALL_WORK_MAX });
 }
 
 /// Whether the running command has the limit [`WORK_MAX`], unless a lowered limit applies.

@@ -15,7 +15,7 @@
 //! Cursor 0 starts a scan, and a returned 0 means that the last slot is done. The slot is in the
 //! high bits so that a cursor may also name the first slot that this shard does not own.
 
-use flotilla_shard::{LEVEL_2, SLOTS, Slot};
+use flotilla_shard::{Gate, SLOTS, Slot};
 
 use super::Keyspace;
 use super::item::ItemView;
@@ -56,7 +56,7 @@ impl ScanPosition {
 
     /// Decodes a cursor at a feature level; `None` if the cursor names no slot.
     pub fn of_cursor(cursor: u64, level: u8) -> Option<Self> {
-        let is_short = level >= LEVEL_2 && cursor < 1 << 31 && cursor & 1 == 1;
+        let is_short = Gate::WideScans.is_open(level) && cursor < 1 << 31 && cursor & 1 == 1;
         let (number, bits) =
             if is_short { (cursor >> 1, SHORT_PREFIX_BITS) } else { (cursor, PREFIX_BITS) };
         let slot = u16::try_from(number >> bits).ok().filter(|slot| *slot < SLOTS)?;
@@ -71,7 +71,11 @@ impl ScanPosition {
     /// Encodes the position as the cursor of a feature level.
     pub fn cursor(self, level: u8) -> u64 {
         let number = |bits: u32| u64::from(self.slot.0) << bits | self.hash >> (64 - bits);
-        if level >= LEVEL_2 { number(SHORT_PREFIX_BITS) << 1 | 1 } else { number(PREFIX_BITS) }
+        if Gate::WideScans.is_open(level) {
+            number(SHORT_PREFIX_BITS) << 1 | 1
+        } else {
+            number(PREFIX_BITS)
+        }
     }
 }
 
@@ -127,7 +131,7 @@ impl Keyspace {
         visit: &mut dyn FnMut(&[u8], Value<'_>) -> bool,
     ) -> u64 {
         let Some(first) = ScanPosition::of_cursor(cursor, level) else { return 0 };
-        let is_short = level >= LEVEL_2;
+        let is_short = Gate::WideScans.is_open(level);
         let tail = if is_short { u64::MAX >> SHORT_PREFIX_BITS } else { PREFIX_TAIL };
         let mut walk = Walk { hasher: &self.hasher, left: count, tail, now_ms, visit };
         for slot in (first.slot.0..SLOTS).map(Slot) {

@@ -1,7 +1,7 @@
 //! Estimates the work of an entry before it is applied, so that a host can apply a heavy entry off
 //! its event loop (P15). The estimate changes no state and has no effect on any result.
 
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::{Gate, slot_of};
 
 use super::Machine;
 use super::trial::runs_script;
@@ -84,7 +84,7 @@ impl Machine {
                 }
                 Cost::Script if is_long(args) => LONG_SCRIPT_ELEMENTS,
                 // The machine itself finds out whether such a script is long.
-                Cost::Script if level_of_call(args) >= LEVEL_2 => 0,
+                Cost::Script if Gate::ScriptBudgets.is_open(level_of_call(args)) => 0,
                 Cost::Script => ScriptCall::of(args)
                     .map_or(0, |script| self.elements_in(args, script.keys.iter().copied())),
                 Cost::Shard => self.state.keyspace.len() as usize,

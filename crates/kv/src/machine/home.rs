@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::{Gate, slot_of};
 
 use super::answers::AnswerSink;
 use super::batch::{Execution, REPLY_CACHE_FULL};
@@ -42,7 +42,7 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         // A leader may not know yet that the cluster has reached the level of a call.
-        self.state.context.level = self.state.context.level.max(LEVEL_2);
+        self.state.context.level = self.state.context.level.max(Gate::HomeCalls.level());
         let reply = self.refusal(&group[0], call).or_else(|| {
             let mut attempt = attempt_of(call, request);
             if call.is_bulky() && !call.is_long {
@@ -260,7 +260,7 @@ impl Execution<'_> {
     /// Stores the values that a committed call has changed in its home. Returns false if one of
     /// them is malformed; its key then keeps its value.
     pub(super) fn store_results(&mut self, parcel: &[u8], now_ms: u64) -> bool {
-        self.state.context.level = self.state.context.level.max(LEVEL_2);
+        self.state.context.level = self.state.context.level.max(Gate::HomeCalls.level());
         let (mut are_stored, clock_ms) = (true, self.state.expiry_clock(now_ms));
         for value in LentValue::all(parcel) {
             let (at, is_stored) = (self.table_of(value), value.store(self.state, now_ms));

@@ -1,6 +1,6 @@
 //! The locks that commands need, and the checks of reads against the lock queue (P16).
 
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::{Gate, slot_of};
 use smallvec::smallvec;
 
 use super::Machine;
@@ -110,7 +110,8 @@ pub(super) fn locks_of(
         let spec = entry_of(command.args).filter(|_| command.slot == WHOLE_SHARD);
         spec.is_some_and(Spec::is_own)
     };
-    let first = entry_of(group[0].args).filter(|_| level >= LEVEL_2).map(|spec| spec.role);
+    let first =
+        entry_of(group[0].args).filter(|_| Gate::Packs.is_open(level)).map(|spec| spec.role);
     if !is_of_node(&group[0]) || is_script(group[0].args) || first == Some(Role::CheckWatch) {
         keys.push((SENDERS, u64::from(node) << 8 | u64::from(sender)));
     }
@@ -135,7 +136,11 @@ pub(super) fn locks_of(
         if spec.reads_pattern_keys(*args) {
             whole = true;
             // A dry run restores only the listed keys, so the destination must be among them.
-            let named = spec.keys(*args).into_iter().flatten().filter(|_| level >= LEVEL_2);
+            let named = spec
+                .keys(*args)
+                .into_iter()
+                .flatten()
+                .filter(|_| Gate::SortOverShards.is_open(level));
             keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
         } else if let Some(key) = spec.only_key(*args).filter(|_| *slot != WHOLE_SHARD) {
             keys.push(keyspace.locked_key(*slot, key));
@@ -144,15 +149,15 @@ pub(super) fn locks_of(
             keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
         } else if !spec.is_own() || spec.merge_of_shards().is_some() {
             whole = true;
-        } else if let Some(watcher) = two_phase::watcher_in(*args)
-            .or_else(|| two_phase::attempted_watch(*args).filter(|_| level >= LEVEL_2))
-        {
+        } else if let Some(watcher) = two_phase::watcher_in(*args).or_else(|| {
+            two_phase::attempted_watch(*args).filter(|_| Gate::OrderedLocks.is_open(level))
+        }) {
             keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
         }
     }
     // A transaction without keys here must still wait for the whole-shard lock that opens a feed.
     if keys.is_empty()
-        && level >= LEVEL_2
+        && Gate::Feeds.is_open(level)
         && let Some(id) = two_phase::begun_by(group[0].args)
     {
         keys.push((0, u64::from(id.node) << 40 ^ id.number));

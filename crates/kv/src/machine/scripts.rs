@@ -11,7 +11,7 @@
 //! that reaches a limit is rolled back, and gets the error or a [trial](super::trial).
 
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 use smallvec::SmallVec;
 
 use super::answers::{AnswerSink, Outcome};
@@ -32,7 +32,7 @@ impl Execution<'_> {
     /// Whether a group must wait for the next entry: the group is a call at home or contains a
     /// script, and this entry has used up its script budget.
     pub(super) fn is_deferred(&self, group: &Group<'_>) -> bool {
-        let budget = if self.state.context.level < LEVEL_2 {
+        let budget = if !Gate::ScriptBudgets.is_open(self.state.context.level) {
             INSTRUCTIONS_MAX
         } else {
             SHORT_INSTRUCTIONS_MAX
@@ -59,13 +59,13 @@ impl Execution<'_> {
         let checks_keys = self.state.lock_queue().is_some() || !self.ownership.owned.is_full();
         // A leader may not know yet that the cluster has reached the level of a call.
         let level = calls(group).map(level_of_call).fold(self.state.context.level, u8::max);
-        if level >= LEVEL_2 {
+        if Gate::ScriptSettings.is_open(level) {
             self.state.context.level = level;
         }
         let LockRequest { place, locks } = request;
         self.state.context.attempt = Some(Box::new(Attempt::new(level, checks_keys, place, locks)));
-        if checks_keys || level >= LEVEL_2 {
-            self.state.keyspace.begin_attempt(level >= LEVEL_2);
+        if checks_keys || Gate::ScriptBudgets.is_open(level) {
+            self.state.keyspace.begin_attempt(Gate::ScriptBudgets.is_open(level));
         }
         let start = sink.answers.bytes.len();
         let ends = self.execute_unrecorded(group, level, sink);
@@ -134,7 +134,7 @@ impl Execution<'_> {
             self.state.context.attempt.as_mut()?.needs.text = true;
             return None;
         }
-        let is_short = level >= LEVEL_2 && !calls(group).any(is_long);
+        let is_short = Gate::ScriptBudgets.is_open(level) && !calls(group).any(is_long);
         let work_max = self.state.context.script_work + SHORT_INSTRUCTIONS_MAX;
         let (mut ends, mut is_aborted) = (SmallVec::new(), false);
         for command in group {

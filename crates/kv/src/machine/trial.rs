@@ -16,7 +16,7 @@
 //! takes another path all the same, and spends the granted instructions, is suspended again.
 
 use flotilla_lua::Interrupt;
-use flotilla_shard::LEVEL_3;
+use flotilla_shard::Gate;
 
 use super::Machine;
 use super::answers::{AnswerSink, Answers};
@@ -69,7 +69,7 @@ impl Verdict {
     /// Encodes the entry for the group at `place`.
     pub fn to_entry(&self, place: u64, level: u8) -> Vec<u8> {
         let mut entry = vec![FORMAT];
-        entry.extend(table_version(level.max(LEVEL_3)).to_le_bytes());
+        entry.extend(table_version(level.max(Gate::KillableScripts.level())).to_le_bytes());
         entry.extend(place.to_le_bytes());
         entry.push(u8::from(matches!(self, Self::Run { .. })));
         match self {
@@ -134,7 +134,9 @@ impl Machine {
     ) -> Verdict {
         let (seed, hash) = (self.applied_index + 1, self.state_hash());
         let budget = Budget::of(instructions, Some(interrupt));
-        let budget = self.run_trial(place, (seed, level.max(LEVEL_3)), budget).unwrap_or_default();
+        let budget = self
+            .run_trial(place, (seed, level.max(Gate::KillableScripts.level())), budget)
+            .unwrap_or_default();
         assert_eq!(self.state_hash(), hash, "a trial leaves the replicated state as it was");
         // The engine also stops a script whose next step might exceed the budget.
         let instructions = 2 * budget.spent + SHORT_INSTRUCTIONS_MAX;

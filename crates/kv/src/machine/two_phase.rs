@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
-use flotilla_shard::{LEVEL_2, META, Slot};
+use flotilla_shard::{Gate, META, Slot};
 
 use super::answers::AnswerSink;
 use super::batch::{Execution, scope_of};
@@ -114,7 +114,7 @@ impl Execution<'_> {
     /// Answers the waiting request of a transaction that its own node aborts. Without a reply the
     /// node would resend the request, and lock the keys for a transaction that has ended.
     pub(super) fn refuse_waiting(&mut self, finish: &Finish<'_>, sink: &mut AnswerSink<'_>) {
-        if finish.is_committed || self.state.context.level < LEVEL_2 {
+        if finish.is_committed || !Gate::OrderedLocks.is_open(self.state.context.level) {
             return;
         }
         let waiting = self.state.lock_queue().and_then(|queue| queue.waiting_group(finish.id));

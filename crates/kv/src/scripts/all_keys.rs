@@ -5,7 +5,7 @@
 //! node.
 
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::{Gate, slot_of};
 
 use super::run::Runner;
 use crate::args::{Args, ArgsBuf};
@@ -27,7 +27,7 @@ impl Runner<'_, '_> {
     /// Executes a command without keys.
     pub(super) fn execute_keyless(&mut self, spec: &Spec, args: Args<'_>, out: &mut Vec<u8>) {
         let is_scan = spec.route == Route::Scan;
-        if is_scan && self.host.level < LEVEL_2 {
+        if is_scan && !Gate::WideScans.is_open(self.host.level) {
             return self.scan_at_once(args, out);
         }
         if self.access.admits_all(&mut self.host.state.keyspace) {

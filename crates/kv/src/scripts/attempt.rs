@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::{Gate, slot_of};
 
 use super::{
     ScriptAccess, ScriptCall, ScriptHost, ScriptNeeds, ScriptNotes, ScriptOutput, ScriptReply,
@@ -78,7 +78,7 @@ impl Attempt {
         lent: BTreeSet<(u8, Vec<u8>)>,
         is_long: bool,
     ) -> Self {
-        Self { lent: Some(lent), is_long, ..Self::new(LEVEL_2, true, place, locks) }
+        Self { lent: Some(lent), is_long, ..Self::new(Gate::HomeCalls.level(), true, place, locks) }
     }
 
     /// Whether the commands use keys of other shards that were not lent.
@@ -167,7 +167,7 @@ impl ScriptAccess for Access<'_> {
             return false;
         }
         attempt.checks_keys = false;
-        if attempt.level < LEVEL_2 {
+        if !Gate::ScriptBudgets.is_open(attempt.level) {
             // The attempt can no longer fail.
             keyspace.keep_attempt();
         }
@@ -223,7 +223,7 @@ pub(crate) fn eval(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         let (reply, to_publish) = (run.reply, run.to_publish);
         if !run.notes.questions.is_empty() {
             attempt.questions = Some(run.notes);
-        } else if let Some(stop) = run.stop.filter(|_| level >= LEVEL_2) {
+        } else if let Some(stop) = run.stop.filter(|_| Gate::ScriptBudgets.is_open(level)) {
             attempt.stop = Some((stop, reply));
         } else {
             let used_undeclared_keys = !attempt.others.is_empty();

@@ -4,7 +4,7 @@
 
 use flotilla_lua::Command;
 use flotilla_resp::{Value, parse_value};
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::Message;
 use super::run::Runner;
@@ -36,7 +36,9 @@ impl Runner<'_, '_> {
                 Value::Simple("OK".to_owned())
             }
             Route::Publish(kind) => self.publish(words, kind == SubscriptionKind::ShardChannel),
-            _ if self.host.level < LEVEL_2 || !is_question(spec) => return Err(NOT_POSSIBLE),
+            _ if !Gate::ScriptSettings.is_open(self.host.level) || !is_question(spec) => {
+                return Err(NOT_POSSIBLE);
+            }
             _ => self.ask(ArgsBuf::from_slices(words)).ok_or("ERR this needs the node's reply")?,
         })
     }
@@ -90,7 +92,8 @@ pub fn is_question(spec: &Spec) -> bool {
 /// Whether scripts may call a command. Redis allows `WAIT` and `WAITAOF` since version 7.2.
 pub(super) fn is_allowed(spec: &Spec, level: u8) -> bool {
     !spec.has(Flag::NoScript)
-        || (level >= LEVEL_2 && matches!(spec.route, Route::Local(Local::Wait | Local::WaitAof)))
+        || (Gate::ScriptSettings.is_open(level)
+            && matches!(spec.route, Route::Local(Local::Wait | Local::WaitAof)))
 }
 
 /// The question for the receivers of a message: its command without the message.

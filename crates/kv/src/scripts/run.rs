@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_lua::{Command, Engine, Limit, Limits, Run};
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{LEVEL_2, Slot, slot_of};
+use flotilla_shard::{Gate, Slot, slot_of};
 
 use super::all_keys::Listing;
 use super::node_commands::is_allowed;
@@ -155,8 +155,9 @@ pub fn run_script_with(
     setting: &ScriptSetting<'_>,
     access: &mut dyn ScriptAccess,
 ) -> ScriptRun {
-    let (level, is_short) = (host.level, host.level >= LEVEL_2 && !setting.is_long);
-    let is_seeded = level >= LEVEL_2 || call.function.is_some();
+    let (level, is_short) =
+        (host.level, Gate::ScriptBudgets.is_open(host.level) && !setting.is_long);
+    let is_seeded = Gate::ScriptSettings.is_open(level) || call.function.is_some();
     let seed = if is_seeded { host.state.next_seed() as u32 } else { 0 };
     let budget = &host.state.context.budget;
     let long_limit =
@@ -167,17 +168,17 @@ pub fn run_script_with(
     let script = text.unwrap_or_default();
     let for_loading = (script.len() as u64 * LOADING_WORK_PER_BYTE).min(LOADING_WORK_MAX);
     let limit = if is_short { SHORT_INSTRUCTIONS_MAX + for_loading } else { long_limit };
-    let instructions = (level >= LEVEL_2).then_some(limit);
+    let instructions = Gate::ScriptBudgets.is_open(level).then_some(limit);
     let cached = host.state.scripts.text(&call.sha1);
     let (owner, function) = (cached.as_ref(), *function);
     let run = Run { script, owner, function, keys, args, seed, level, instructions };
     let mut runner = Runner::new(host, setting, access);
-    runner.host.state.context.is_in_script = level >= LEVEL_2;
+    runner.host.state.context.is_in_script = Gate::ScriptSettings.is_open(level);
     let (mut reply, work, loading, stopped) = with_engine(|engine| {
         let reply =
             engine.run_until(&run, interrupt, &mut |command| runner.call(command, *is_read_only));
         // The loading of a stopped script may have ended on some replicas only.
-        let is_discounted = level >= LEVEL_2 && engine.stopped().is_none();
+        let is_discounted = Gate::ScriptBudgets.is_open(level) && engine.stopped().is_none();
         let loading = if is_discounted { engine.spent_loading() } else { 0 };
         (reply, engine.spent() - loading, loading, engine.stopped())
     });
@@ -261,7 +262,7 @@ impl<'a, 'b> Runner<'a, 'b> {
         buffer.set(command.args.iter().copied());
         buffer.set_database(self.host.database);
         let reply = self.execute(command, is_read_only || command.is_read_only, &mut buffer);
-        if self.host.level >= LEVEL_2 {
+        if Gate::ScriptBudgets.is_open(self.host.level) {
             let copied = buffer.as_args().bytes().len() as u64 / BYTES_PER_INSTRUCTION;
             // More work than any limit allows makes the engine stop the script.
             let work = if self.is_at_limit() { LONG_INSTRUCTIONS_MAX + 1 } else { copied };
@@ -301,11 +302,14 @@ impl<'a, 'b> Runner<'a, 'b> {
             return Err(match resolve(args) {
                 // The subcommands of Redis that are missing here would change the cluster.
                 Err(Rejected::UnknownSubcommand { container, .. })
-                    if level >= LEVEL_2 && container.family == Family::Cluster =>
+                    if Gate::ScriptSettings.is_open(level)
+                        && container.family == Family::Cluster =>
                 {
                     NOT_ALLOWED
                 }
-                Err(Rejected::UnknownSubcommand { .. }) if level >= LEVEL_2 => UNKNOWN,
+                Err(Rejected::UnknownSubcommand { .. }) if Gate::ScriptSettings.is_open(level) => {
+                    UNKNOWN
+                }
                 _ if is_known => "ERR Wrong number of args calling Redis command from script",
                 _ => UNKNOWN,
             });
@@ -349,14 +353,17 @@ impl<'a, 'b> Runner<'a, 'b> {
             }
             self.execute_keyed(spec, buffer.as_args(), &mut out);
         } else {
-            if self.host.level >= LEVEL_2 && spec.cost == Cost::Shard {
+            if Gate::ScriptBudgets.is_open(self.host.level) && spec.cost == Cost::Shard {
                 elements = self.host.state.keyspace.len();
             }
             self.execute_keyless(spec, buffer.as_args(), &mut out);
         }
         elements += take_work();
         command.work.set(elements * ELEMENT_WORK + out.len() as u64 / BYTES_PER_INSTRUCTION);
-        if self.host.level >= LEVEL_2 && spec.family == Family::Geo && !command.is_resp3 {
+        if Gate::ScriptSettings.is_open(self.host.level)
+            && spec.family == Family::Geo
+            && !command.is_resp3
+        {
             // Coordinates have more digits than a parsed double keeps.
             let resp3 = mem::take(&mut out);
             flotilla_resp::downgrade(&resp3, &mut out).map_err(|_| UNEXPECTED_REPLY)?;
@@ -466,7 +473,7 @@ impl<'a, 'b> Runner<'a, 'b> {
     pub(super) fn execute_in(&mut self, slot: Option<Slot>, args: Args<'_>, out: &mut Vec<u8>) {
         let ScriptHost { now_ms, slots, level, .. } = self.host;
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: slots };
-        if level < LEVEL_2 {
+        if !Gate::ScriptSettings.is_open(level) {
             return self.host.state.write(&scope, args, out);
         }
         let start = out.len();

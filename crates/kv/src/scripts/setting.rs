@@ -22,7 +22,7 @@
 //! | `A` | a node-local command | the node's reply |
 
 use flotilla_lua::sha1;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::call::HOW_AT;
 use super::{CallReport, UNTRIED_INSTRUCTIONS_MAX};
@@ -215,7 +215,7 @@ impl<'a> ScriptSetting<'a> {
 
 /// The feature level that an encoded call needs.
 pub(crate) fn level_of_call(call: Args<'_>) -> u8 {
-    if call.get(HOW_AT).is_some_and(|how| how.len() > 1) { LEVEL_2 } else { 1 }
+    if call.get(HOW_AT).is_some_and(|how| how.len() > 1) { Gate::ScriptSettings.level() } else { 1 }
 }
 
 /// Whether an encoded call is marked as long.

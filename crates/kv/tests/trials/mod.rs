@@ -4,7 +4,7 @@ use flotilla_kv::machine::Verdict;
 use flotilla_kv::scripts::{ScriptCall, ScriptSetting};
 use flotilla_kv::{ArgsBuf, Restorer};
 use flotilla_lua::Interrupt;
-use flotilla_shard::LEVEL_3;
+use flotilla_shard::Gate;
 
 use super::{SEED, Shard, request, text};
 
@@ -30,11 +30,19 @@ impl Shard {
     }
 
     fn trial(&mut self, place: u64) -> Verdict {
-        self.machines[0].try_script(place, LEVEL_3, TRIED, Interrupt::default())
+        self.machines[0].try_script(
+            place,
+            Gate::KillableScripts.level(),
+            TRIED,
+            Interrupt::default(),
+        )
     }
 
     fn decide(&mut self, place: u64, verdict: &Verdict) -> String {
-        self.commit(&verdict.to_entry(place, LEVEL_3)).iter().map(text).collect()
+        self.commit(&verdict.to_entry(place, Gate::KillableScripts.level()))
+            .iter()
+            .map(text)
+            .collect()
     }
 }
 

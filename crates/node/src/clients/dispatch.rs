@@ -25,7 +25,7 @@ use flotilla_kv::args::Args;
 use flotilla_kv::command::{AclVerb, ConfigVerb, Local, Role, Route, ScriptVerb, Spec};
 use flotilla_kv::following::READ_ONLY;
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, LEVEL_3, slot_of};
+use flotilla_shard::{Gate, slot_of};
 
 use crate::clients::Clients;
 use crate::clients::connection::{Caller, Connection, OpenRequests, Start, Wait};
@@ -219,7 +219,7 @@ impl Clients {
             }
             Route::Replica(verb) => self.start_for_replica(cx, conn, verb),
             Route::Local(Local::Script(verb))
-                if verb != ScriptVerb::Exists && cx.level >= LEVEL_3 =>
+                if verb != ScriptVerb::Exists && cx.has(Gate::KillableScripts) =>
             {
                 self.start_kill(cx, conn, spec)
             }
@@ -353,7 +353,7 @@ fn is_read_in_one_shard(cx: &Context, spec: &Spec, args: Args<'_>) -> bool {
     let has_one_owner = |map| shard_of(spec, args, map).is_some_and(|(.., is_common)| is_common);
     spec.combine.is_some()
         && !spec.is_write()
-        && cx.level >= LEVEL_2
+        && cx.has(Gate::FollowerReads)
         && args.len() <= WORDS_MAX
         && (cx.data_shards.len() == 1 || cx.map.as_ref().is_some_and(has_one_owner))
 }

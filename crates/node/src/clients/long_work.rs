@@ -2,7 +2,7 @@
 
 use flotilla_kv::command::{Local, Route, ScriptVerb, Spec};
 use flotilla_raft::{Term, Time};
-use flotilla_shard::{LEVEL_3, META, NodeId};
+use flotilla_shard::{Gate, META, NodeId};
 
 use crate::clients::Clients;
 use crate::clients::connection::{RequestKind, Start, Wait};
@@ -105,7 +105,7 @@ impl Clients {
 
     fn broadcast(&mut self, cx: &mut Context, shards: &mut Shards, report: BusyReport) {
         self.on_long_work(cx, shards, Reply::Busy(report), cx.last_now.time);
-        if cx.level >= LEVEL_3 {
+        if cx.has(Gate::KillableScripts) {
             for peer in cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
                 ReplyEncoder::new(&mut peer.outbox.replies).push(Reply::Busy(report));
             }

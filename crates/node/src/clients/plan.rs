@@ -10,7 +10,7 @@ use flotilla_kv::command::{Merge, Part, Route, Spec, split_by};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::{cursor as parse_cursor, may_leave_slot};
 use flotilla_kv::keyspace::ScanPosition;
-use flotilla_shard::{LEVEL_2, META, SLOTS, ShardId, Slot, SlotMap, slot_of};
+use flotilla_shard::{Gate, META, SLOTS, ShardId, Slot, SlotMap, slot_of};
 use smallvec::smallvec;
 
 use crate::buffer_pool::BufferPool;
@@ -220,10 +220,10 @@ impl<'a> Planner<'a> {
         let Some((shard, slot, is_common)) = shard_of(spec, args, map) else {
             return Plan::Reply(NOT_SERVED.to_vec());
         };
-        if !is_common && self.cx.level == 0 {
+        if !is_common && !self.cx.has(Gate::Transactions) {
             return Plan::Reply(SEVERAL_SHARDS.to_vec());
         }
-        if !is_common && self.cx.level < LEVEL_2 && spec.reads_pattern_keys(args) {
+        if !is_common && !self.cx.has(Gate::SortOverShards) && spec.reads_pattern_keys(args) {
             return Plan::Reply(PATTERNS.to_vec());
         }
         let mut request = Request::whole(shard, slot.0, pool.copy(args));
@@ -234,7 +234,7 @@ impl<'a> Planner<'a> {
     /// Whether a command is a `SORT` whose patterns may name keys of other shards.
     fn may_sort_over_shards(self, spec: &Spec, args: Args<'_>) -> bool {
         spec.reads_pattern_keys(args)
-            && self.cx.level >= LEVEL_2
+            && self.cx.has(Gate::SortOverShards)
             && self.cx.data_shards.len() > 1
             && may_leave_slot(args)
     }

@@ -6,7 +6,7 @@
 //! finds the data of the id that it pops.
 
 use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use crate::clients::Clients;
 use crate::clients::connection::{RequestKind, Start, Wait};
@@ -47,7 +47,7 @@ impl Clients {
         {
             self.sharding.sample(cx, [requests[0].args()].into_iter(), &[]);
         }
-        if cx.level > 0 && blocking_timeout(requests[0].args()).is_some() {
+        if cx.has(Gate::Blocking) && blocking_timeout(requests[0].args()).is_some() {
             return self.start_blocking(cx, shards, conn, spec, now);
         }
         // A command that lists or counts all keys reads each shard at a different moment.
@@ -55,7 +55,8 @@ impl Clients {
             return self.start_cross_shard(cx, shards, conn, spec, requests, merge);
         }
         if spec.may_feed_queue()
-            && let Some(caller) = self.connections.get_mut(conn).filter(|_| cx.level > 0)
+            && let Some(caller) =
+                self.connections.get_mut(conn).filter(|_| cx.has(Gate::Transactions))
         {
             let waits = caller.has_writes_outside(requests[0].shard);
             let has_waited = caller.await_writes(waits) && caller.client.unread() > 0;
@@ -69,10 +70,10 @@ impl Clients {
                 return self.start_cross_shard(cx, shards, conn, spec, requests, merge);
             }
         }
-        if spec.route == Route::Scan && cx.level > 0 && cx.data_shards.len() > 1 {
+        if spec.route == Route::Scan && cx.has(Gate::Transactions) && cx.data_shards.len() > 1 {
             return self.start_scan(cx, conn, requests, merge);
         }
-        if cx.level >= LEVEL_2 && are_cross_shard(cx, &requests) {
+        if cx.has(Gate::KeyMoves) && are_cross_shard(cx, &requests) {
             // If one shard refuses this read, all repeat it: it must not see a later write (P14).
             self.connections.await_open_commands(conn);
         }

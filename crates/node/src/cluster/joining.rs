@@ -6,7 +6,9 @@
 //! gives the new node its share.
 
 use flotilla_raft::Time;
-use flotilla_shard::{Applicant, META, MemberState, Membership, NodeId, Request, Survey, grant};
+use flotilla_shard::{
+    Applicant, Gate, META, MemberState, Membership, NodeId, Request, Survey, grant,
+};
 
 use crate::cluster::{Cluster, move_log};
 use crate::context::Context;
@@ -70,7 +72,7 @@ impl Cluster {
         let request = Request::Join(applicant.clone());
         let refusal = if !link.is_local && !cx.options.accepts_remote_joins {
             Some("without a secret or TLS, only nodes on this machine can join".to_owned())
-        } else if cx.level == 0 {
+        } else if !cx.has(Gate::Membership) {
             Some("the cluster is at feature level 0: run `flotilla upgrade --finish`".to_owned())
         } else {
             grant(&cx.members, &Survey::default(), &request).err()

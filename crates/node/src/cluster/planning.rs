@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{
-    Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts, ShardId, Survey,
-    grant, is_outage, next_steps_led_from,
+    Gate, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts, ShardId,
+    Survey, grant, is_outage, next_steps_led_from,
 };
 
 use crate::cluster::Cluster;
@@ -148,7 +148,7 @@ impl Cluster {
     fn is_planned(&self, cx: &Context) -> bool {
         let has_members = cx.cluster_map.as_ref().is_some_and(|map| map.membership.is_some());
         let is_wanted = cx.options.serve.is_some() || !self.planning.requests.is_empty();
-        has_members || (cx.level > 0 && is_wanted)
+        has_members || (cx.has(Gate::Membership) && is_wanted)
     }
 
     /// Returns the time of the next report.
@@ -230,7 +230,7 @@ impl Cluster {
         (request, is_dry_run): (Request, bool),
         now: Time,
     ) -> Result<Vec<String>, String> {
-        if cx.level == 0 {
+        if !cx.has(Gate::Membership) {
             return Err(
                 "ERR the cluster is at feature level 0: run `flotilla upgrade --finish`".into()
             );

@@ -12,7 +12,7 @@
 //! can't be detected.
 
 use flotilla_raft::Time;
-use flotilla_shard::{NodeId, ShardId};
+use flotilla_shard::{Gate, NodeId, ShardId};
 
 use crate::cluster::Cluster;
 use crate::cluster::founding::{Founding, Verdict};
@@ -201,7 +201,7 @@ impl Cluster {
     /// in this disk's place, and the shards have proven that they need nothing from here.
     fn may_join_anew(&self, cx: &Context, known: &KnownDisk) -> bool {
         let is_replaced = known.number > self.founding.own_disk().0 && known.alive && !known.needed;
-        let may_join = cx.options.serve.is_some() && cx.level > 0;
+        let may_join = cx.options.serve.is_some() && cx.has(Gate::Membership);
         is_replaced && may_join && self.founding.sole_replicas().is_empty()
     }
 

@@ -4,7 +4,7 @@
 //! on each link. The receiver answers with its own.
 
 use flotilla_access::LinkSecrets;
-use flotilla_shard::{LEVEL_3, NodeId};
+use flotilla_shard::{Gate, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
@@ -46,7 +46,7 @@ impl Cluster {
     /// Begins the comparison with a peer that has shown that it takes this node for a member.
     pub(crate) fn compare_options(&mut self, cx: &mut Context, node: NodeId) {
         let are_given = cx.options.password.is_some() || cx.options.lease_tick_ms.is_some();
-        if are_given && cx.level >= LEVEL_3 {
+        if are_given && cx.has(Gate::HealthReports) {
             self.tell_options(cx, node);
         }
     }

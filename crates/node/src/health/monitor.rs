@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_raft::{SplitMix64, Time};
-use flotilla_shard::{LEVEL_2, LEVEL_3, META, NodeId, ShardId};
+use flotilla_shard::{Gate, META, NodeId, ShardId};
 
 use super::changes::Changes;
 use super::handover::Handover;
@@ -298,7 +298,8 @@ impl Context {
     /// 2, two followers have nothing to say to each other.
     pub(crate) fn hears(&self, node: NodeId, now: Time) -> bool {
         self.peers.map.get(&node).map_or(node == self.me, |peer| {
-            let speaks = self.level < LEVEL_2 || now.since(peer.heard_at) < self.silence_max();
+            let speaks = !Gate::DocumentLeases.is_open(self.level)
+                || now.since(peer.heard_at) < self.silence_max();
             peer.link.is_some() && speaks
         })
     }
@@ -362,7 +363,7 @@ impl Context {
     /// Sends a message to the peers. A silent peer gets none, since they would only pile up.
     fn broadcast(&mut self, message: &Control) {
         for node in self.linked_nodes() {
-            if self.level >= LEVEL_3 && self.hears(node, self.last_now.time) {
+            if Gate::HealthReports.is_open(self.level) && self.hears(node, self.last_now.time) {
                 self.queue_control(node, message);
             }
         }

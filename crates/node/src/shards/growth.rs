@@ -23,7 +23,7 @@
 
 use flotilla_kv::command::{Flag, Spec};
 use flotilla_raft::{ReplicaId, Time};
-use flotilla_shard::{LEVEL_2, NodeId, ShardId};
+use flotilla_shard::{Gate, NodeId, ShardId};
 
 use crate::context::Context;
 use crate::event::{DiskSpace, MemoryUse, Notice, Now};
@@ -184,7 +184,10 @@ impl Peer {
     /// The peer's capacity levels; `None` if the peer is unreachable.
     fn report(&self, now: Time) -> Option<Capacities> {
         // A program of an earlier level does not repeat its report.
-        let repeats = self.hello.as_ref().is_some_and(|hello| hello.levels.known >= LEVEL_2);
+        let repeats = self
+            .hello
+            .as_ref()
+            .is_some_and(|hello| Gate::RepeatedFullness.is_open(hello.levels.known));
         let is_silent = now.since(self.heard_at) >= SILENT_MICROS;
         let is_stale = repeats && is_silent && self.capacities.has_full();
         (self.link.is_some() && !is_stale).then_some(self.capacities)

@@ -1,7 +1,7 @@
 //! Drives the Raft cores: passes inputs, executes effects, and serves the turn's reads.
 
 use flotilla_raft::{Effect, Index, Input, Note, Refusal, Stall};
-use flotilla_shard::{LEVEL_2, META, ShardId};
+use flotilla_shard::{Gate, META, ShardId};
 use smallvec::SmallVec;
 
 use crate::context::Context;
@@ -303,7 +303,9 @@ impl Shards {
             if let Some(lead) = &mut replica.lead {
                 let limits = (clock_ms, elements_max);
                 lead.serve(shard, replica.applied, machine, limits, &mut self.replies);
-                if let Some(heavy) = lead.heavy_reads.as_ref().filter(|_| cx.level >= LEVEL_2) {
+                if let Some(heavy) =
+                    lead.heavy_reads.as_ref().filter(|_| cx.has(Gate::LongCommands))
+                {
                     cx.queue_control(heavy.origin(), &Control::LongRead(shard));
                 }
                 if !lead.lagging_readers.is_empty() {

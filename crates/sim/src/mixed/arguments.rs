@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Flag, Spec, resolve};
 use flotilla_kv::limits::SMALL_VALUE_BYTES_MAX;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::model::Model;
 use super::syntax::is_keyword;
@@ -113,7 +113,7 @@ impl Arguments {
         }
         // Below level 2, the patterns of `SORT` reach only the shard of the sorted key.
         let has_key_patterns = is_among(spec, "sort sort_ro") && words.contains(&"pattern");
-        if has_key_patterns && level < LEVEL_2 {
+        if has_key_patterns && !Gate::SortOverShards.is_open(level) {
             return None;
         }
         let is_large =

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use flotilla_kv::command::{Flag, Spec, blocking_timeout};
-use flotilla_shard::{LEVEL_2, LEVEL_3};
+use flotilla_shard::Gate;
 
 use super::arguments::{Arguments, Target};
 use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_text};
@@ -114,7 +114,7 @@ impl Composer {
             let (percent, weight) = match spec.name {
                 _ if is_among(spec, first.2) || is_among(spec, second.2) => (100, 14),
                 // Level 1 must go on losing a borrowed stream without entries and groups.
-                "xgroup|destroy" if level < LEVEL_2 => (0, 0),
+                "xgroup|destroy" if !Gate::ExactCopies.is_open(level) => (0, 0),
                 _ if is_typed && !types.contains(&spec.group) => (2, 1),
                 _ if spec.level > level => (5, 1),
                 "del" | "pexpire" | "publish" | "xidmprecord" => (100, 4),
@@ -184,7 +184,9 @@ impl Composer {
             let count = self.random().between(u64::from(!is_watching), most);
             let mut items: Vec<Item> = (0..count).map(|_| self.item(role, theme, true)).collect();
             // Level 1 must go on missing the watches that `SWAPDB` breaks beside a script.
-            if theme.level < LEVEL_2 && items.iter().any(|it| matches!(it, Item::Script(_))) {
+            if !Gate::HomeCalls.is_open(theme.level)
+                && items.iter().any(|it| matches!(it, Item::Script(_)))
+            {
                 items.retain(|it| it.steps().iter().all(|step| step.spec.name != "swapdb"));
             }
             let closing = if self.random().chance(foci.percent(Focus::Failures, 5)) {
@@ -214,7 +216,11 @@ impl Composer {
     /// batches once 16 of them have stayed in their shard.
     pub(crate) fn batch(&mut self, role: Role, theme: &Theme) -> Option<Vec<Call>> {
         let is_wanted = role == Role::Default && theme.foci.has(Focus::Scripts);
-        if !is_wanted || self.has_one_shard || theme.level < LEVEL_2 || !self.random().chance(1) {
+        if !is_wanted
+            || self.has_one_shard
+            || !Gate::ScriptBatches.is_open(theme.level)
+            || !self.random().chance(1)
+        {
             return None;
         }
         let key = self.random().position(KEYS);
@@ -257,7 +263,8 @@ impl Composer {
     }
 
     fn script(&mut self, role: Role, theme: &Theme, source: Source) -> Item {
-        let sees_all_keys = self.has_one_shard && role == Role::Default && theme.level >= LEVEL_2;
+        let sees_all_keys =
+            self.has_one_shard && role == Role::Default && Gate::WideScans.is_open(theme.level);
         let is_read_only = self.random().chance(15);
         let may_write = !is_read_only || self.random().chance(20);
         let is_allowed = |spec: &Spec| {
@@ -286,7 +293,11 @@ impl Composer {
         let ending = match self.random().below(100) {
             99 if self.uses(Feature::Jobs, 50) => Ending::Long,
             94..99 if self.uses(Feature::Kills, 100) => Ending::Long,
-            92..94 if theme.level >= LEVEL_3 && self.uses(Feature::Kills, 100) => Ending::Runaway,
+            92..94
+                if Gate::KillableScripts.is_open(theme.level) && self.uses(Feature::Kills, 100) =>
+            {
+                Ending::Runaway
+            }
             _ if role != Role::Default || steps.iter().any(Step::has_random_effect) => {
                 Ending::Return
             }
@@ -313,7 +324,7 @@ impl Composer {
         let Theme { keys, level, .. } = theme;
         // With low limits, a node refuses large values.
         let has_large_values = theme.foci.has(Focus::LargeValues)
-            && *level >= LEVEL_2
+            && Gate::HomeCalls.is_open(*level)
             && !self.has_one_shard
             && !self.features.has(Feature::Limits);
         loop {

@@ -15,7 +15,7 @@ mod workers;
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{LEVEL_2, ShardId};
+use flotilla_shard::{Gate, ShardId};
 
 use crate::check::{bounds, histories, liveness, verdict};
 use crate::clients::{eviction, moves};
@@ -114,7 +114,7 @@ fn check_quorum(world: &mut World, word: u64) -> Result<(), String> {
     out.extend(world.cluster.lost_machines());
     let (repair, reached) = (world.now(), liveness::reached(world.view()));
     world.run_until(repair + GRACE)?;
-    if world.cluster.level() < Some(LEVEL_2) {
+    if world.cluster.level() < Some(Gate::RepeatedFullness.level()) {
         // An earlier program does not repeat that it is full, so its report lasts as its link does.
         world.cluster.time_out_dead_links();
         world.run_for(SECOND / 10)?;

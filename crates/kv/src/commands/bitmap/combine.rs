@@ -1,7 +1,7 @@
 //! `BITOP`: bitwise operations on whole strings.
 
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use crate::args::Args;
 use crate::execute::options::Keyword;
@@ -89,7 +89,9 @@ fn merge(mut result: Vec<u8>, sources: &[&[u8]], combine: impl Fn(u8, u8) -> u8)
 /// The feature level that the operation of a `BITOP` requires.
 pub(crate) fn level_of_bitop(args: Args<'_>) -> u8 {
     match args.get(1).and_then(Operation::of) {
-        Some(Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One) => LEVEL_2,
+        Some(Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One) => {
+            Gate::Redis8Options.level()
+        }
         _ => 0,
     }
 }

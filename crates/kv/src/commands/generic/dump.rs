@@ -16,7 +16,7 @@ use content::Content;
 use flotilla_rdb::write::{self, Type};
 use flotilla_rdb::{Payload, Problem, append_footer};
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 /// The format version of Redis 7.0.
 const VERSION_OF_FUNCTIONS: u16 = 10;
@@ -84,7 +84,7 @@ pub(crate) fn read_functions(bytes: &[u8], level: u8) -> Result<Vec<Vec<u8>>, &'
 /// The payload, if its checksum is right and this feature level knows its version.
 fn open(bytes: &[u8], level: u8) -> Option<Payload<'_>> {
     let payload = Payload::open(bytes)?;
-    if level >= LEVEL_2 { Some(payload) } else { payload.frozen() }
+    if Gate::Redis8Options.is_open(level) { Some(payload) } else { payload.frozen() }
 }
 
 /// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
@@ -155,7 +155,7 @@ mod tests {
             let mut bytes = body.to_vec();
             append_footer(&mut bytes, version);
             let is_read = |level| open(&bytes, level).is_some_and(|it| Content::read(it).is_ok());
-            assert_eq!([1, LEVEL_2].map(is_read), [false, true], "{bytes:?}");
+            assert_eq!([1, Gate::Redis8Options.level()].map(is_read), [false, true], "{bytes:?}");
         }
     }
 }

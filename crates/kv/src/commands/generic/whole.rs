@@ -8,7 +8,7 @@ use crate::keyspace::{DATABASES, KeyPage, Keyspace, cursor_at, cursor_slot};
 use crate::limits::LISTED_KEYS_MAX;
 use crate::parse::{Glob, until_nul};
 use flotilla_resp::encode;
-use flotilla_shard::{LEVEL_2, Slot};
+use flotilla_shard::{Gate, Slot};
 
 /// The default number of keys that a SCAN page examines.
 const SCAN_COUNT_DEFAULT: usize = 10;
@@ -68,12 +68,13 @@ fn check_flush(call: &WriteCall<'_>) -> Result<(), Failure> {
 /// `KEYS pattern`
 pub(crate) fn keys(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let pattern = Glob::new(call.arg(1), usize::MAX).ok_or(Failure::PatternTooLong)?;
-    let is_limited = (call.is_logged && !call.context.is_in_script) || call.level() < LEVEL_2;
+    let is_limited =
+        (call.is_logged && !call.context.is_in_script) || !Gate::LongCommands.is_open(call.level());
     if is_limited && call.keyspace.len() > LISTED_KEYS_MAX {
         return Err(Failure::TooManyKeys);
     }
     check_lowered_limit(call.keyspace.len() as usize)?;
-    if call.level() >= LEVEL_2 {
+    if Gate::LongCommands.is_open(call.level()) {
         check_work(call.keyspace.len() as usize)?;
     }
     let mut listed = KeyList::default();
@@ -204,7 +205,7 @@ impl<'a> Page<'a> {
                     page.count = count as usize;
                 }
                 b"type" => page.kind = Some(value),
-                b"slots" if value == b"all" && call.level() >= LEVEL_2 => {
+                b"slots" if value == b"all" && Gate::WideScans.is_open(call.level()) => {
                     page.skips_other_shards = true;
                 }
                 _ => return Err(Failure::Syntax),

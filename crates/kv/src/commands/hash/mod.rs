@@ -12,7 +12,7 @@ use crate::execute::{Failure, Lookup, ReadCall, WriteCall, reply_max};
 use crate::parse::parse_i64;
 use crate::values::{Element, Hash, HashEdit};
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 /// `HSET key field value [field value ...]`
 pub(crate) fn hset(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -274,8 +274,11 @@ fn field_expiry_ms(call: &WriteCall<'_>, unit: Unit, number: &[u8]) -> Result<u6
     }
     let at_ms = call.shard_ms(unit, number).and_then(|at_ms| u64::try_from(at_ms).ok());
     // From level 2 on, the limit is a time of day, whatever the offset of the clock.
-    let ahead_ms =
-        if call.state.context.level >= LEVEL_2 { call.state.keyspace.ahead_ms } else { 0 };
+    let ahead_ms = if Gate::Redis8Options.is_open(call.state.context.level) {
+        call.state.keyspace.ahead_ms
+    } else {
+        0
+    };
     at_ms
         .filter(|&at_ms| at_ms < FIELD_EXPIRY_MAX_MS + ahead_ms)
         .ok_or(Failure::InvalidExpire(call.spec.name))

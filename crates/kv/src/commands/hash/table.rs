@@ -1,7 +1,5 @@
 //! The commands of hashes.
 
-use flotilla_shard::LEVEL_2;
-
 use super::with_expiry;
 use crate::command::{Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::string::counter;
@@ -44,7 +42,7 @@ const GET_AND_CHANGE: Spec = Spec {
     arity: -5,
     flag_list: &[Flag::Write, Flag::Fast],
     since: "8.0.0",
-    level: LEVEL_2,
+    level: 2,
     has_long_reply: Some(|_| true),
     events: Events::Reported,
     ..SET_EXPIRY
@@ -293,7 +291,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-seconds | \
                  PXAT unix-milliseconds | KEEPTTL] FIELDS count field value [field value ...]",
         since: "8.0.0",
-        level: LEVEL_2,
+        level: 2,
         effect: Effect::Fields,
         run: Run::Write(with_expiry::hsetex),
         events: Events::Reported,

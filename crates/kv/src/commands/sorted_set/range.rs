@@ -14,7 +14,7 @@ use crate::parse::until_nul;
 use crate::values::packed::ELEMENTS_MAX;
 use crate::values::{SortedSet, SortedSetEdit};
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 /// The most members of a packed sorted set.
 const SCANNED_MAX: usize = ELEMENTS_MAX / 2;
@@ -153,7 +153,7 @@ impl<'a> Span<'a> {
 /// Whether a range of members is found by a scan. Scan and search differ if the scores do. From
 /// level 2 on the length decides, so a set that was once large answers like its copy.
 fn is_scanned(set: SortedSet<'_>, level: u8) -> bool {
-    set.is_small() || (level >= LEVEL_2 && set.len() <= SCANNED_MAX)
+    set.is_small() || (Gate::ExactCopies.is_open(level) && set.len() <= SCANNED_MAX)
 }
 
 /// The positions between two ranks.

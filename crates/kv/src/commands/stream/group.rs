@@ -11,7 +11,7 @@ use crate::parse::until_nul;
 use crate::values::StreamEdit;
 use crate::values::stream::{Group, StreamId, StreamTree};
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 const NO_STREAM: Failure = Failure::Text(
     b"ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to \
@@ -89,7 +89,7 @@ fn within_added(
     read: Option<u64>,
 ) -> Option<u64> {
     let added = stream.map_or(0, |stream| stream.entries().head().entries_added);
-    read.map(|read| if call.level() >= LEVEL_2 { read.min(added) } else { read })
+    read.map(|read| if Gate::Redis8Options.is_open(call.level()) { read.min(added) } else { read })
 }
 
 fn last_id(stream: Option<&StreamTree>) -> StreamId {

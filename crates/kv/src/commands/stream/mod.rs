@@ -21,7 +21,7 @@ use crate::parse::until_nul;
 use crate::values::stream::{Head, StreamId};
 use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
-use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
+use flotilla_shard::{FEATURE_LEVEL, Gate};
 use ids::{NewId, strict_id};
 use trimming::Trimming;
 pub use trimming::with_trimming_block;
@@ -202,5 +202,9 @@ fn count_of(text: &[u8]) -> Result<usize, Failure> {
 /// The number of deliveries after one more. From level 2 on, the number stops at `i64::MAX`, which
 /// marks a message as failed for good.
 fn delivered_again(count: u64, level: u8) -> u64 {
-    count.saturating_add(1).min(if level >= LEVEL_2 { i64::MAX as u64 } else { u64::MAX })
+    count.saturating_add(1).min(if Gate::Redis8Options.is_open(level) {
+        i64::MAX as u64
+    } else {
+        u64::MAX
+    })
 }

@@ -4,8 +4,7 @@ use super::claiming::TRIES_MAX;
 use super::ids::{first_of_interval, last_of_interval, strict_id};
 use super::{count_of, delivered_again, no_group};
 use crate::args::Args;
-use crate::command::Readiness;
-use crate::command::{Role, entry_of};
+use crate::command::{Readiness, Role, entry_of};
 use crate::execute::options::Keyword;
 use crate::execute::{
     Failure, Lookup, MAX_REPLY_BYTES, ReadCall, WriteCall, check_work, null_array, reply_max,
@@ -16,7 +15,7 @@ use crate::parse::parse_i64;
 use crate::values::stream::{Delivery, Entries, Fields, Group, ReadCounter, StreamId, stream_of};
 use crate::values::{StreamEdit, StreamTree, Value};
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 /// `XRANGE key start end [COUNT count]`
 pub(crate) fn xrange(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
@@ -255,7 +254,7 @@ pub(crate) fn has_claim(args: Args<'_>) -> bool {
 
 /// The feature level that the options of an `XREAD` or `XREADGROUP` require.
 pub(super) fn level_of(args: Args<'_>) -> u8 {
-    if has_claim(args) { LEVEL_2 } else { 0 }
+    if has_claim(args) { Gate::Redis8Options.level() } else { 0 }
 }
 
 /// The number of pending entries that an `XREADGROUP` must index before it can claim any.

@@ -1,7 +1,5 @@
 //! The commands of streams.
 
-use flotilla_shard::LEVEL_2;
-
 use super::{claiming, deleting, group, idempotence, info, reading};
 use crate::command::{
     Category, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run,
@@ -45,7 +43,7 @@ const CLAIM: Spec = Spec {
 /// Deletes entries, with regard to the groups that refer to them.
 const DELETE: Spec = Spec {
     since: "8.2.0",
-    level: LEVEL_2,
+    level: 2,
     complexity: "O(log N) for each id, and for each group with DELREF or ACKED",
     events: Events::Reported,
     work_by_options: Some(|args, value| Some(deleting::work(args, stream_of(value)?))),
@@ -253,7 +251,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Sets how long, and how many, idempotent IDs a stream remembers per producer.",
         syntax: "key [IDMP-DURATION duration] [IDMP-MAXSIZE maxsize]",
         since: "8.6.0",
-        level: LEVEL_2,
+        level: 2,
         run: Run::Write(idempotence::xcfgset),
         ..CHANGE
     },
@@ -301,7 +299,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Records the producer and the idempotent ID of an existing entry.",
         syntax: "key producer-id idempotent-id id",
         since: "8.6.2",
-        level: LEVEL_2,
+        level: 2,
         complexity: "O(log N)",
         run: Run::Write(idempotence::xidmprecord),
         ..CHANGE
@@ -328,7 +326,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] \
                  [FORCE]",
         since: "8.8.0",
-        level: LEVEL_2,
+        level: 2,
         complexity: "O(log N) for each id",
         run: Run::Write(claiming::xnack),
         ..CHANGE

@@ -5,7 +5,7 @@
 //! a node whose `stream-node-max-entries` is another number appends that number to the `~`. With
 //! `DELREF` or `ACKED`, as in Redis, the blocks round only the limit.
 
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::count_of;
 use super::deleting::References;
@@ -97,12 +97,13 @@ impl<'a> Trimming<'a> {
     /// Like `take`, with the options that only `XADD` has.
     fn take_of_xadd(&mut self, word: &[u8], words: &mut ArgsIter<'a>) -> Result<bool, Failure> {
         Ok(self.take(word, words)?
-            || (self.level >= LEVEL_2 && Producer::take(word, words, &mut self.producer)?))
+            || (Gate::Redis8Options.is_open(self.level)
+                && Producer::take(word, words, &mut self.producer)?))
     }
 
     /// Consumes an option with its values; returns whether `word` is an option.
     fn take(&mut self, word: &[u8], words: &mut ArgsIter<'_>) -> Result<bool, Failure> {
-        if self.level >= LEVEL_2 && self.references.is_none() {
+        if Gate::Redis8Options.is_open(self.level) && self.references.is_none() {
             self.references = References::of(word);
             if self.references.is_some() {
                 return Ok(true);
@@ -157,7 +158,11 @@ impl<'a> Trimming<'a> {
 
     /// The feature level that the options require.
     pub(super) fn required_level(self) -> u8 {
-        if self.references.is_some() || self.producer.is_some() { LEVEL_2 } else { 0 }
+        if self.references.is_some() || self.producer.is_some() {
+            Gate::Redis8Options.level()
+        } else {
+            0
+        }
     }
 
     /// The number of entries to remove, if no group refers to any.
@@ -240,7 +245,7 @@ impl<'a> Trimming<'a> {
 fn block_of(word: &[u8], level: u8) -> Option<usize> {
     match word.strip_prefix(b"~")? {
         b"" => Some(BLOCK),
-        _ if level < LEVEL_2 => None,
+        _ if !Gate::ApproximateTrims.is_open(level) => None,
         digits => usize::try_from(parse_i64(digits)?).ok().filter(|block| *block > 0),
     }
 }

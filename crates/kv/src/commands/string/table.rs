@@ -1,7 +1,5 @@
 //! The commands of string values.
 
-use flotilla_shard::LEVEL_2;
-
 use super::{bounded, counter, lcs, range};
 use crate::args::Args;
 use crate::command::{
@@ -92,7 +90,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         summary: "Deletes a key if its string equals a value.",
         syntax: "key value",
         since: "9.0.0",
-        level: LEVEL_2,
+        level: 2,
         difference: "A command of Valkey 9, which Redis lacks.",
         effect: Effect::Value,
         run: Run::Write(string::delifeq),
@@ -204,7 +202,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                  [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-seconds | \
                  PXAT unix-milliseconds | PERSIST] [ENX]",
         since: "8.8.0",
-        level: LEVEL_2,
+        level: 2,
         effect: Effect::Value,
         run: Run::Write(bounded::increx),
         events: Events::Reported,

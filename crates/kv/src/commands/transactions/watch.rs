@@ -4,12 +4,12 @@
 use crate::execute::{Failure, Lookup, WriteCall};
 use crate::keyspace::{CheckedWatch, Watcher};
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 /// `FLOTILLA WATCH node incarnation client key [key ...]`
 pub(crate) fn watch(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let watcher = watcher(call)?;
-    let may_move = call.state.context.level >= LEVEL_2;
+    let may_move = Gate::KeyMoves.is_open(call.state.context.level);
     for key in call.args.iter().skip(5) {
         let at = call.table_of(key);
         call.state.keyspace.purge_key(at, key, call.state.expiry_clock(call.scope.now_ms));

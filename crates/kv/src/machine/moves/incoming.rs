@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use flotilla_resp::parse_value;
 use flotilla_shard::sharding::from_json;
-use flotilla_shard::{LEVEL_2, SLOTS, slot_of};
+use flotilla_shard::{Gate, SLOTS, slot_of};
 
 use crate::args::{Args, ArgsBuf};
 use crate::feed::{Tag, take_item};
@@ -37,7 +37,7 @@ pub(super) struct Incoming {
 impl Incoming {
     pub(super) fn new(hash_seed: u64) -> Self {
         let (mut state, loader) = (ShardState::new(hash_seed), KeyLoader::new(hash_seed));
-        state.set_level(LEVEL_2);
+        state.set_level(Gate::KeyMoves.level());
         Self {
             pieces: Vec::new(),
             digest: 0,

@@ -3,7 +3,7 @@
 use flotilla_kv::command::{Family, Spec, found_nothing};
 use flotilla_kv::{ArgsBuf, awaited_keys};
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, ShardId, slot_of};
+use flotilla_shard::{Gate, ShardId, slot_of};
 use smallvec::SmallVec;
 
 use super::progress::{Finding, Progress};
@@ -91,7 +91,7 @@ impl BlockedClient {
         let args = request.into_args();
         let submission = Submission::single(slot, args, reply_to, deadline);
         let is_sent = requests.submit_own(shard, kind, submission);
-        (is_sent && is_write && cx.level >= LEVEL_2).then(|| requests.note_attempt(shard))
+        (is_sent && is_write && cx.has(Gate::Reservations)).then(|| requests.note_attempt(shard))
     }
 
     /// Classifies the reply to an attempt.

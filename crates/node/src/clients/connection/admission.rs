@@ -10,7 +10,7 @@ use flotilla_kv::command::{
 use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_resp::encode;
-use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
+use flotilla_shard::{FEATURE_LEVEL, Gate};
 
 use super::identity::Occasion;
 use super::{Client, Protocol};
@@ -51,7 +51,7 @@ impl Client {
     #[inline]
     fn add_context(&mut self, spec: &Spec, options: &Options, level: u8) {
         if let Some(entries) = options.stream_block_entries
-            && level >= LEVEL_2
+            && Gate::ApproximateTrims.is_open(level)
             && spec.role == Role::StreamTrim
             && let Some(args) = with_trimming_block(self.args(), entries)
         {
@@ -155,7 +155,7 @@ impl Client {
             self.args.set_database(database);
         }
         let databases = match self.connected.port_kind {
-            PortKind::Plain if level > 0 => DATABASES,
+            PortKind::Plain if Gate::Databases.is_open(level) => DATABASES,
             _ => 1,
         };
         self.transaction.queue(

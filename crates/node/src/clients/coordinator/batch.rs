@@ -6,6 +6,7 @@
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{Flag, Merge, Route, Spec};
+use flotilla_shard::Gate;
 
 use super::Commands;
 use super::gather::{Gather, Member};
@@ -92,5 +93,5 @@ impl Batch {
 /// Whether the requests span several shards and the feature level can run them atomically.
 pub(crate) fn are_cross_shard(cx: &Context, requests: &[Request]) -> bool {
     let is_other = |request: &Request| request.spans_shards || request.shard != requests[0].shard;
-    cx.level > 0 && requests.iter().any(is_other)
+    cx.has(Gate::Transactions) && requests.iter().any(is_other)
 }

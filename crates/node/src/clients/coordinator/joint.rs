@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, NodeId, ShardId};
+use flotilla_shard::{Gate, NodeId, ShardId};
 use smallvec::SmallVec;
 
 use super::first_phase::FirstPhase;
@@ -54,7 +54,7 @@ fn voters_of_member(cx: &Context, commands: &Commands) -> Option<Voters> {
     let first = voters(commands.requests.first()?.shard);
     // Members time out together, so they must be about as old.
     let is_fresh = cx.request_deadline().since(commands.deadline) <= cx.deadline_slack();
-    let may_join = cx.level >= LEVEL_2
+    let may_join = cx.has(Gate::Packs)
         && matches!(commands.sharing, Some(Sharing::Split(_)))
         && commands.riders.is_empty()
         && !commands.is_sequential

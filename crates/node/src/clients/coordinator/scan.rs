@@ -10,7 +10,7 @@ use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{LEVEL_2, ShardId};
+use flotilla_shard::{Gate, ShardId};
 
 use super::{Coordinator, CoordinatorIo, Effect};
 use crate::clients::connection::{Client, RequestKind, WaitingClient};
@@ -91,7 +91,7 @@ impl Scan {
         let are_ranges_rich = self.share == 0 && added >= missing.div_ceil(4);
         // On the cluster port, the pinned keys of a node's slots may be in any shard.
         let follows_slots = self.port_kind == PortKind::Cluster && map.has_pins();
-        if are_ranges_rich || follows_slots || cx.level < LEVEL_2 {
+        if are_ranges_rich || follows_slots || !cx.has(Gate::WideScans) {
             return Some(planner.plan_scan(args, self.port_kind, map));
         }
         let share = self.share.max(missing.div_ceil(cx.data_shards.len()));

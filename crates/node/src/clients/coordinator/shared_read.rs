@@ -12,7 +12,7 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::{pack, peek};
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, ShardId};
+use flotilla_shard::{Gate, ShardId};
 
 use super::{Commands, Coordinator, CoordinatorIo};
 use crate::clients::connection::RequestKind;
@@ -127,7 +127,7 @@ impl Coordinator {
                 && entry_of(args).is_some_and(|spec| pack::key_of(spec, args).is_some())
         };
         let requests = &commands.requests;
-        if io.cx.level < LEVEL_2
+        if !io.cx.has(Gate::SharedReads)
             || requests.len() > peek::PARTS_MAX
             || !requests.iter().all(may_share)
         {

@@ -5,7 +5,7 @@
 
 use flotilla_kv::command::{Route, Spec};
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, META};
+use flotilla_shard::{Gate, META};
 
 use super::{DocumentState, read_version};
 use crate::clients::connection::Client;
@@ -56,7 +56,7 @@ pub(crate) fn changes_documents(client: &Client, spec: &Spec) -> bool {
 impl DocumentState {
     /// The newest version that counts on every node; without leases, on this node.
     pub(super) fn acknowledged(&self, cx: &Context) -> u64 {
-        if cx.level < LEVEL_2 {
+        if !cx.has(Gate::DocumentLeases) {
             self.lease.version()
         } else {
             self.lease.acknowledged(cx.me, cx.members.voters_of(META))

@@ -2,7 +2,7 @@
 //! or function as missing. Only a cluster without leases needs this: there a node serves while a
 //! change is still on its way.
 
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::{DocumentState, read_version, stored_version};
 use crate::clients::connection::Connections;
@@ -40,7 +40,7 @@ impl DocumentState {
                 self.end_lookup(conn);
                 false
             }
-            None if cx.level >= LEVEL_2 => false,
+            None if cx.has(Gate::DocumentLeases) => false,
             None => {
                 let number = read_version(cx, requests, VersionRead::Lookup);
                 self.lookups.insert(conn, Lookup::Requested(number));

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::Documents;
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, META, NodeId};
+use flotilla_shard::{Gate, META, NodeId};
 
 use crate::clients::connection::{Connections, RequestKind};
 use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply, VersionRead, commands};
@@ -131,7 +131,7 @@ impl DocumentState {
         let was_awaited = match purpose {
             VersionRead::Startup => {
                 // A program that knows only level 0 has neither documents nor the command.
-                let has_none = cx.level == 0 && reply.kind == ReplyKind::Error;
+                let has_none = !cx.has(Gate::Documents) && reply.kind == ReplyKind::Error;
                 let version = version.or(has_none.then_some(0));
                 self.startup = version.map_or(Startup::Failed, Startup::Loads);
                 Some(())
@@ -259,7 +259,7 @@ impl DocumentState {
     /// Renews and settles the lease, and tells the peers. `asks` requests new grants.
     fn exchange(&mut self, cx: &mut Context, asks: bool, now: Time) {
         let (me, members) = (cx.me, &cx.members);
-        if cx.level < LEVEL_2 {
+        if !cx.has(Gate::DocumentLeases) {
             return self.lease.renew(me, &[me], std::iter::empty(), now);
         }
         let data_shards = cx.data_shards.iter().map(|shard| members.voters_of(*shard));

@@ -14,7 +14,7 @@ mod watch;
 use flotilla_kv::command::{Route, Spec};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_resp::encode;
-use flotilla_shard::{LEVEL_2, ShardId};
+use flotilla_shard::{Gate, ShardId};
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::error_codes::is_refusal;
@@ -86,7 +86,8 @@ impl ExecPlan {
     pub(super) fn needs_idle_client(&self, cx: &Context) -> bool {
         // A `WATCH` may still wait for the locks of a transaction over several shards, or behind a
         // script. Below level 2, a shard does not keep the check of the watch behind it.
-        let may_overtake = self.is_watched() && (cx.data_shards.len() > 1 || cx.level < LEVEL_2);
+        let may_overtake =
+            self.is_watched() && (cx.data_shards.len() > 1 || !cx.has(Gate::OrderedLocks));
         may_overtake || !matches!(self.path, ExecPath::Node | ExecPath::Shard)
     }
 
@@ -138,7 +139,7 @@ impl ExecPlanner<'_> {
             return Err(WATCH_FAILED.to_vec());
         }
         let (mut draft, mut rest) = (Draft::default(), client.queued().unwrap_or_default());
-        let is_large = cx.level >= LEVEL_2 && rest.len() >= packing::TRANSACTION_MIN;
+        let is_large = cx.has(Gate::Packs) && rest.len() >= packing::TRANSACTION_MIN;
         let map = cx.map.as_ref().filter(|_| is_large && client.port_kind() == PortKind::Plain);
         while let Some((queued, later)) = rest.split_first() {
             let member = if let Some(map) = map
@@ -230,7 +231,7 @@ impl ExecPlanner<'_> {
         let is_write = is_watched || has_scripts || queued.iter().any(|it| it.spec.is_write());
         let spans_shards = requests.iter().any(|request| request.spans_shards);
         let path = if spans_shards || shards_of(&requests, &watch).len() > 1 {
-            if cx.level == 0 {
+            if !cx.has(Gate::Transactions) {
                 return Err(SEVERAL_SHARDS.to_vec());
             }
             // This node executes such a transaction on borrowed keys, and has nothing else there.
@@ -266,7 +267,9 @@ fn may_prepare_sorts(queued: &[Queued], flushes: bool, level: u8) -> Result<(), 
         if flushes {
             return Err(SORT_BESIDE_FLUSH.to_vec());
         }
-        if level < LEVEL_2 && spec.keys(args).is_ok_and(|keys| keys.count() > 1) {
+        if !Gate::SortOverShards.is_open(level)
+            && spec.keys(args).is_ok_and(|keys| keys.count() > 1)
+        {
             return Err(STORING_SORT.to_vec());
         }
     }
@@ -281,7 +284,7 @@ fn may_scan_all_shards(cx: &Context, client: &Client) -> bool {
         !is_script(spec)
             && (is_listing || spec.has_one_key() || spec.combine.is_some() && spec.has_keys())
     };
-    cx.level >= LEVEL_2
+    cx.has(Gate::WideScans)
         && cx.data_shards.len() > 1
         && client.port_kind() == PortKind::Plain
         && client.queued().unwrap_or_default().iter().all(fits)

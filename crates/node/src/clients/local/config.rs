@@ -5,7 +5,7 @@ use flotilla_access::DEFAULT;
 use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::execute::Glob;
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, error_about, ok};
 use crate::PortKind;
@@ -129,8 +129,10 @@ fn evicts(view: &dyn View, new_policy: Option<Policy>) -> bool {
 /// Parses a value of `maxmemory-policy`. Returns `None` if the cluster has that policy.
 fn new_policy(value: &[u8], present: &str, view: &dyn View) -> Result<Option<Policy>, String> {
     let policy = Some(Policy::parse(value)?).filter(|policy| policy.name() != present);
-    if policy.is_some() && view.level() < LEVEL_2 {
-        return Err(needs_level("eviction", LEVEL_2, view.level()).replace("ERR ", ""));
+    if policy.is_some() && !Gate::Eviction.is_open(view.level()) {
+        return Err(
+            needs_level("eviction", Gate::Eviction.level(), view.level()).replace("ERR ", "")
+        );
     }
     Ok(policy)
 }

@@ -3,6 +3,7 @@
 use flotilla_access::DEFAULT;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_resp::encode;
+use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, done, error_about, integer, ok, syntax_error};
 use crate::PortKind;
@@ -107,13 +108,20 @@ pub(super) fn select(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Opt
             return None;
         }
         (Some(index), _) => match u8::try_from(index) {
-            Ok(index) if index < DATABASES && view.level() > 0 => index,
+            Ok(index) if index < DATABASES && Gate::Databases.is_open(view.level()) => index,
             Ok(index) if index < DATABASES && view.status().cluster.is_empty() => {
                 encode::error(out, b"LOADING the cluster is not founded yet");
                 return None;
             }
             Ok(index) if index < DATABASES => {
-                encode::error(out, needs_level("SELECT of another database", 1, view.level()));
+                encode::error(
+                    out,
+                    needs_level(
+                        "SELECT of another database",
+                        Gate::Databases.level(),
+                        view.level(),
+                    ),
+                );
                 return None;
             }
             _ => {

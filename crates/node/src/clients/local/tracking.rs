@@ -1,7 +1,7 @@
 //! The subcommands of `CLIENT` for client-side caching. The error texts are those of Redis 7.
 
 use flotilla_resp::encode;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, done, integer};
 use crate::clients::connection::{Client, TrackedKeys, TrackingMode, needs_level};
@@ -28,8 +28,8 @@ struct Options<'a> {
 pub(super) fn switch(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let word = client.args().get(2).unwrap_or_default().to_ascii_lowercase();
     let mode = options(client, view).and_then(|options| match word.as_slice() {
-        b"on" if view.level() < LEVEL_2 => {
-            Err(needs_level("CLIENT TRACKING", LEVEL_2, view.level()).into())
+        b"on" if !Gate::Tracking.is_open(view.level()) => {
+            Err(needs_level("CLIENT TRACKING", Gate::Tracking.level(), view.level()).into())
         }
         b"on" => mode(client, &options).map(Some),
         b"off" => Ok(None),

@@ -6,7 +6,7 @@
 
 use flotilla_kv::KeyEvent;
 use flotilla_kv::scripts::Message;
-use flotilla_shard::{LEVEL_2, slot_of};
+use flotilla_shard::{Gate, slot_of};
 
 use super::PubSub;
 use super::delivery::Audience;
@@ -126,7 +126,7 @@ impl PubSub {
     /// Makes this node's `notify-keyspace-events` the cluster's, after a `CONFIG SET`.
     pub(crate) fn share_event_classes(&mut self, cx: &mut Context, settings: &Settings) {
         let letters = settings.text(SETTING);
-        if cx.level >= LEVEL_2 && letters != self.classes.letters {
+        if cx.has(Gate::SharedKeyEvents) && letters != self.classes.letters {
             let version = self.classes.version.saturating_add(1).max(cx.last_now.wall_ms);
             self.classes = EventClasses { letters: letters.to_owned(), version };
             self.classes.item().inspect(|item| send_to_peers(cx, *item));
@@ -148,7 +148,7 @@ impl PubSub {
             let shard = cx.map.as_ref().and_then(|map| map.owner(slot_of(&event.key)));
             let target = shard.and_then(|shard| shards.target_of(cx, shard));
             let leader = target.map_or(cx.me, |(_, node)| node);
-            let is_shared = cx.level < LEVEL_2;
+            let is_shared = !cx.has(Gate::SharedKeyEvents);
             let audience_of = |node| {
                 if is_shared || node == leader { Audience::All } else { Audience::PlainPort }
             };

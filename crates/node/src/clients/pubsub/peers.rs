@@ -9,7 +9,7 @@ use std::iter;
 
 use flotilla_kv::scripts::Message;
 use flotilla_raft::Time;
-use flotilla_shard::NodeId;
+use flotilla_shard::{Gate, NodeId};
 
 use super::delivery::Audience;
 use super::subscribers::Subscribers;
@@ -47,7 +47,7 @@ impl CountExchange {
     /// Whether changed counts are due. At feature level 0 the node keeps the changes: a peer may
     /// learn the next level first and have asked already.
     pub(super) fn has_news(&self, cx: &Context) -> bool {
-        !self.changed.is_empty() && cx.level > 0
+        !self.changed.is_empty() && cx.has(Gate::Channels)
     }
 
     /// Sends a turn's share of the changed counts to all peers.
@@ -115,7 +115,7 @@ impl PubSub {
     pub(crate) fn request_counts(&mut self, cx: &mut Context, node: NodeId, now: Time) {
         let remote = self.counts.request(node);
         let pause = cx.options.election_timeout_ms * 1_000;
-        if cx.level == 0
+        if !cx.has(Gate::Channels)
             || remote.has_counts
             || remote.requested_at.is_some_and(|at| now.since(at) < pause)
         {
@@ -136,7 +136,7 @@ impl PubSub {
 
 /// The connected peers, if the feature level supports pub/sub.
 pub(super) fn pubsub_peers(cx: &Context) -> Vec<NodeId> {
-    if cx.level > 0 { cx.linked_nodes() } else { Vec::new() }
+    if cx.has(Gate::Channels) { cx.linked_nodes() } else { Vec::new() }
 }
 
 pub(super) fn send_to_peers(cx: &mut Context, item: ChannelItem<'_>) {

@@ -1,7 +1,7 @@
 //! Sends queued requests to local or remote leaders.
 
 use flotilla_raft::Time;
-use flotilla_shard::{NodeId, ShardId};
+use flotilla_shard::{Gate, NodeId, ShardId};
 
 use super::Requests;
 use super::queue::RequestQueue;
@@ -80,7 +80,7 @@ impl Requests {
         low_water_mark: u64,
         now: Time,
     ) {
-        let (origin, names_senders) = (cx.origin, cx.level > 0);
+        let (origin, names_senders) = (cx.origin, cx.has(Gate::Transactions));
         let Some(queue) = self.queues.get_mut(shard) else { return };
         let Some(lead) = shards.replicas.get_mut(shard).and_then(|replica| replica.lead.as_mut())
         else {
@@ -118,7 +118,7 @@ impl Requests {
         low_water_mark: u64,
         now: Time,
     ) {
-        let (origin, names_senders) = (cx.origin, cx.level > 0);
+        let (origin, names_senders) = (cx.origin, cx.has(Gate::Transactions));
         let (confirming_term, mut first) = (shards.confirming_term_of(shard), true);
         let Some(queue) = self.queues.get_mut(shard) else { return };
         if queue.has_reads() {

@@ -231,7 +231,7 @@ mod tests {
     use flotilla_kv::ArgsBuf;
     use flotilla_kv::command::resolve;
     use flotilla_kv::functions::documents_after;
-    use flotilla_shard::LEVEL_2;
+    use flotilla_shard::Gate;
 
     use super::*;
 
@@ -253,8 +253,9 @@ mod tests {
             ("SCRIPT", "return 1", command(&["EVALSHA", &name, "1", "key", "arg"])),
             ("FUNCTION", library, command(&["FCALL", "F", "1", "key", "arg"])),
         ] {
-            let apply =
-                |documents, words| documents_after(documents, command(words).as_args(), LEVEL_2);
+            let apply = |documents, words| {
+                documents_after(documents, command(words).as_args(), Gate::ScriptSettings.level())
+            };
             let (load, flush) = ([family, "LOAD", text], [family, "FLUSH"]);
             let documents = apply(Documents::default(), &load);
             let script = find(&documents, &call).expect("the script is loaded");

@@ -9,7 +9,7 @@ use flotilla_kv::scripts::{
     ScriptSetting, Subscription, SubscriptionKind, UNTRIED_INSTRUCTIONS_MAX, receivers_question,
 };
 use flotilla_lua::Flags;
-use flotilla_shard::{LEVEL_3, ShardId};
+use flotilla_shard::{Gate, ShardId};
 
 use super::history::Habits;
 use crate::clients::connection::Connections;
@@ -137,7 +137,7 @@ impl<'a> CallEnvironment<'a> {
     ) -> ScriptSetting<'b> {
         let mut setting = ScriptSetting::default();
         setting.report = self.report;
-        setting.may_suspend = self.view.cx.level >= LEVEL_3;
+        setting.may_suspend = self.view.cx.has(Gate::KillableScripts);
         setting.instructions_max = self.view.instructions_max;
         setting.permissions = user.permissions_of_scripts();
         setting.growth_error = self.growth_error.as_deref();
@@ -152,14 +152,14 @@ impl<'a> CallEnvironment<'a> {
 /// level 3 on, the script's trial begins there. Before, no client can kill a script, so the script
 /// stops itself where Redis would long have allowed that.
 fn instruction_limit(cx: &Context, threshold_micros: u64) -> Option<u64> {
-    let (least, full) = if cx.level >= LEVEL_3 {
+    let (least, full) = if cx.has(Gate::KillableScripts) {
         (SHORT_INSTRUCTIONS_MAX, UNTRIED_INSTRUCTIONS_MAX)
     } else {
         (INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX)
     };
     let instructions = threshold_micros.saturating_mul(full / FULL_THRESHOLD_MICROS);
     let mut limit = if instructions == 0 { full } else { instructions };
-    if cx.level >= LEVEL_3 {
+    if cx.has(Gate::KillableScripts) {
         // A node with a lower limit for trials begins them sooner.
         limit = limit.min(cx.options.max_script_instructions / (LONG_INSTRUCTIONS_MAX / full));
     }

@@ -11,7 +11,7 @@ use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::scripts::{Message, Named, ScriptNeeds, ScriptNotes, ScriptReply};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, ShardId, SlotMap};
+use flotilla_shard::{Gate, ShardId, SlotMap};
 
 use super::catalog::Script;
 use super::environment::{CallEnvironment, NodeView};
@@ -251,9 +251,9 @@ impl Job {
         let is_own = |(_, key): &(u8, Vec<u8>)| {
             common_shard(view.cx.map.as_ref(), [&key[..]].into_iter()) == Some(shard)
         };
-        if view.cx.level >= LEVEL_2 && extra_keys.iter().any(is_own) {
+        if view.cx.has(Gate::HomeCalls) && extra_keys.iter().any(is_own) {
             extra_keys.retain(is_own);
-        } else if view.cx.level >= LEVEL_2 && commands.declares_keys() {
+        } else if view.cx.has(Gate::HomeCalls) && commands.declares_keys() {
             extra_keys.clear();
         }
         let requests = commands.for_node(view, history, &client.user);
@@ -357,7 +357,7 @@ impl Encoder<'_> {
             permissions.text = None;
         }
         self.history.record_habits(call.sha1, habits);
-        let has_setting = self.view.cx.level >= LEVEL_2;
+        let has_setting = self.view.cx.has(Gate::ScriptSettings);
         let encoded = if has_setting { call.to_args_with(&setting) } else { call.to_args() };
         encoded.with_context_of(command)
     }

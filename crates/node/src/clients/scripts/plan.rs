@@ -7,7 +7,7 @@ use flotilla_kv::functions::documents_after;
 use flotilla_kv::scripts::{Named, ScriptCall};
 use flotilla_kv::{Args, ArgsBuf, Documents};
 use flotilla_lua::Flags;
-use flotilla_shard::{LEVEL_2, META, ShardId, SlotMap};
+use flotilla_shard::{Gate, META, ShardId, SlotMap};
 use smallvec::SmallVec;
 
 use super::Scripts;
@@ -109,7 +109,7 @@ impl Scripts {
     ) -> Result<Option<ShardId>, ScriptError> {
         let cx = view.cx;
         let of_keys = common_shard(cx.map.as_ref(), call.keys.iter().copied());
-        let shard = if cx.level < LEVEL_2 {
+        let shard = if !cx.has(Gate::ScriptSettings) {
             // Such a call can't carry permissions.
             of_keys.filter(|_| client.user().may_everything())
         } else if call.keys.is_empty() {
@@ -126,7 +126,7 @@ impl Scripts {
 
     /// Whether a call with undeclared keys will probably run in its shard without a restart.
     fn may_batch(&self, view: &NodeView<'_>, call: &ScriptCall<'_>) -> bool {
-        view.cx.level >= LEVEL_2
+        view.cx.has(Gate::ScriptBatches)
             && view.cx.data_shards.len() > 1
             && self.history.has_stayed_in_shard(&call.sha1)
             && !view.may_be_called(self.history.habits(call))

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::execute::Glob;
 use flotilla_kv::scripts::Message;
-use flotilla_shard::{LEVEL_2, MemberState, NodeId};
+use flotilla_shard::{Gate, MemberState, NodeId};
 use smallvec::SmallVec;
 
 use crate::clients::connection::{Caller, Client, Connections};
@@ -85,7 +85,7 @@ impl Sentinel {
     /// Replaces the masters that no longer serve, and tells the peers and the subscribers.
     #[inline]
     pub(crate) fn end_turn(&mut self, cx: &mut Context, connections: &mut Connections) {
-        if self.is_used && cx.level >= LEVEL_2 {
+        if self.is_used && cx.has(Gate::Sentinel) {
             self.update(cx, connections);
         }
     }

@@ -12,7 +12,7 @@
 
 use flotilla_kv::Args;
 use flotilla_shard::sharding::{Edit, Group, GroupReason, Members, ShardCount, from_json};
-use flotilla_shard::{LEVEL_2, LEVEL_3, ShardId, hashed_part};
+use flotilla_shard::{Gate, ShardId, hashed_part};
 
 use super::{ShardingState, leads_meta, today};
 use crate::clients::connection::needs_level;
@@ -51,8 +51,8 @@ impl ShardingState {
         edit: Edit,
         is_dry_run: bool,
     ) -> Result<bool, String> {
-        if cx.level < LEVEL_2 {
-            return Err(needs_level("moving keys", LEVEL_2, cx.level));
+        if !cx.has(Gate::KeyMoves) {
+            return Err(needs_level("moving keys", Gate::KeyMoves.level(), cx.level));
         }
         let stored = self.stored.as_ref().filter(|_| leads_meta(shards)).ok_or(NOT_META_LEADER)?;
         if let Edit::LeaderZone(Some(zone)) = &edit {
@@ -103,8 +103,8 @@ pub fn sharding_edit(words: &[&[u8]], today: u32) -> Option<Result<Edit, String>
 }
 
 fn check_leader_zone(cx: &Context, zone: &str) -> Result<(), String> {
-    if cx.level < LEVEL_3 {
-        return Err(needs_level("leader-zone", LEVEL_3, cx.level));
+    if !cx.has(Gate::LeaderZone) {
+        return Err(needs_level("leader-zone", Gate::LeaderZone.level(), cx.level));
     }
     let zones = Vec::from_iter(cx.members.zones());
     if zones.contains(&zone) {

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use flotilla_kv::{Documents, WHOLE_SHARD, moves};
 use flotilla_raft::Time;
 use flotilla_shard::sharding::{Sharding, from_json};
-use flotilla_shard::{LEVEL_2, META, ShardId, SlotMap};
+use flotilla_shard::{Gate, META, ShardId, SlotMap};
 use serde::{Deserialize, Serialize};
 
 use self::planner::Planner;
@@ -110,7 +110,7 @@ impl ShardingState {
             self.poll_at = now + tick_micros(env.cx);
             self.read_map(env.cx, env.requests, moving.to);
         }
-        if !leads_meta(env.shards) || env.cx.level < LEVEL_2 {
+        if !leads_meta(env.shards) || !env.cx.has(Gate::KeyMoves) {
             self.planner.resign();
             return None;
         }

@@ -13,7 +13,7 @@ use flotilla_raft::Time;
 use flotilla_shard::sharding::{
     Edit, Group, GroupReason, Move, MoveReason, ShardCount, Sharding, from_json,
 };
-use flotilla_shard::{LEVEL_2, Life, META, NodeId, ShardId, Slot};
+use flotilla_shard::{Gate, Life, META, NodeId, ShardId, Slot};
 
 use self::measuring::Measuring;
 use self::splitting::Splitting;
@@ -110,7 +110,7 @@ impl Planner {
             return None;
         }
         let mut next = stored.sharding.clone();
-        let is_new = !stored.is_written && env.cx.record.as_ref()?.level() >= LEVEL_2;
+        let is_new = !stored.is_written && Gate::KeyMoves.is_open(env.cx.record.as_ref()?.level());
         let first = env.cx.options.first_shards.filter(|_| is_new);
         next.is_auto |= first == Some(ShardCount::Auto);
         for edit in &self.edits {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use flotilla_raft::Time;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use crate::context::Context;
 
@@ -28,7 +28,7 @@ impl Samples {
     pub(crate) fn take(&self, cx: &Context, kind: Sampled) -> bool {
         let (used, now) = (&self.0[kind as usize], cx.last_now.time);
         let interval = cx.options.recurrence_ms * 1_000 / SAMPLES_MAX;
-        let is_due = used.get() < now + 8 * interval && interval > 0 && cx.level >= LEVEL_2;
+        let is_due = used.get() < now + 8 * interval && interval > 0 && cx.has(Gate::KeyMoves);
         if is_due {
             used.set(used.get().max(now) + interval);
         }

@@ -8,6 +8,7 @@ use std::fmt;
 use flotilla_access::Users;
 use flotilla_kv::{DocumentChange, DocumentKind, change_documents};
 use flotilla_resp::encode;
+use flotilla_shard::Gate;
 
 use super::{Acl, audit};
 use crate::clients::connection::{Caller, Connections, RequestKind, WaitingClient};
@@ -79,7 +80,7 @@ impl Acl {
         } else if cx.is_draining {
             caller.note_refusal();
             LEAVING
-        } else if cx.level == 0 {
+        } else if !cx.has(Gate::Documents) {
             NEEDS_LEVEL
         } else {
             let (conn, place) = (ConnId(caller.client.id()), caller.client.defer_with_command());

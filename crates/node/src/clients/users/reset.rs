@@ -6,6 +6,7 @@
 use flotilla_access::{DEFAULT, User};
 use flotilla_kv::{DocumentChange, DocumentKind, change_documents};
 use flotilla_raft::Time;
+use flotilla_shard::Gate;
 
 use super::Acl;
 use crate::clients::connection::RequestKind;
@@ -36,7 +37,7 @@ impl Acl {
     /// without effect. The users must be current.
     pub(crate) fn apply_first_password(&mut self, cx: &mut Context, requests: &mut Requests) {
         let is_due = match self.first_password {
-            FirstPassword::Unchecked => cx.level > 0,
+            FirstPassword::Unchecked => cx.has(Gate::Documents),
             FirstPassword::RetriesAt(at) => at <= cx.last_now.time,
             FirstPassword::Resetting(_) | FirstPassword::Done => false,
         };

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use flotilla_raft::ReplicaId;
 use flotilla_shard::{
-    ClusterMap, FoundingRecord, LEVEL_2, Layout, Membership, NodeId, ShardId, StorageId,
+    ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, StorageId,
 };
 
 use super::start::address_in;
@@ -137,7 +137,9 @@ impl NodeState {
 
     /// Notes the members that the new nodes of the next map displace, and forgets those that left.
     pub(super) fn note_displaced(&mut self, next: &ClusterMap) {
-        let Some(members) = next.membership.as_ref().filter(|_| next.level >= LEVEL_2) else {
+        let Some(members) =
+            next.membership.as_ref().filter(|_| Gate::DisplacedMembers.is_open(next.level))
+        else {
             return;
         };
         let known = self.members().map_or(0, |it| it.nodes.len());

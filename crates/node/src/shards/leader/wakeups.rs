@@ -24,7 +24,7 @@ use flotilla_kv::command::{Role, awaits_idle_entries, found_nothing, resolve};
 use flotilla_kv::machine::Answers;
 use flotilla_kv::{Args, ArgsBuf, AwaitedKey, Machine, Readiness, awaited_keys};
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, NodeId, ShardId};
+use flotilla_shard::{Gate, NodeId, ShardId};
 
 use super::reservations::{Claim, Reservations};
 use crate::context::Context;
@@ -328,7 +328,7 @@ impl WakeupRegistry {
                 Some(Readiness::For(count)) if count > already_woken => {
                     let has_waited = registration.first_check != Some(self.checks);
                     let claim = registration.claim.as_ref();
-                    let claim = claim.filter(|_| level >= LEVEL_2 && has_waited);
+                    let claim = claim.filter(|_| Gate::Reservations.is_open(level) && has_waited);
                     let is_ordered = claim.is_some_and(|claim| !claim.is_cross_shard);
                     let is_of_other_node = *first_node.get_or_insert(client.1) != client.1;
                     if is_of_other_node && !is_ordered && count <= BACKLOG {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
+use flotilla_shard::{FEATURE_LEVEL, Gate};
 
 use super::Sessions;
 use crate::check::sequential::{self, Kind, Operation};
@@ -56,8 +56,10 @@ impl Generation {
             matches!(step.spec.name, "zadd" | "geoadd" | "sadd")
                 && step.args.as_args().len() as u64 > TREE_ELEMENTS
         };
-        let grown =
-            with(is_large).map(|it| it.sent).min().filter(|_| self.theme.level < LEVEL_2)?;
+        let grown = with(is_large)
+            .map(|it| it.sent)
+            .min()
+            .filter(|_| !Gate::ExactCopies.is_open(self.theme.level))?;
         let ranges = with(|step| step.spec.name.contains("lex") || step.has_word("BYLEX"));
         ranges.filter(|it| it.returned >= grown).map(|it| it.sent).min()
     }

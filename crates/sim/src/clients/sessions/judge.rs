@@ -5,7 +5,7 @@
 
 use flotilla_kv::command::Flag;
 use flotilla_resp::Value;
-use flotilla_shard::{FEATURE_LEVEL, LEVEL_2};
+use flotilla_shard::{FEATURE_LEVEL, Gate};
 
 use super::outcomes::runs_all_steps;
 use super::{Pending, Sessions};
@@ -167,7 +167,9 @@ impl<'a> Judge<'a> {
             {
                 sees(self, &|version| version == 0)
             }
-            (Value::Error(_), Ending::Limit | Ending::Runaway) if self.pending.level >= LEVEL_2 => {
+            (Value::Error(_), Ending::Limit | Ending::Runaway)
+                if Gate::ScriptBudgets.is_open(self.pending.level) =>
+            {
                 self.marks.push(Mark::ScriptStopped);
                 Ok(())
             }
@@ -220,7 +222,7 @@ impl<'a> Judge<'a> {
         let level = step.spec.level_of(step.args.as_args());
         if reply.as_error().is_some() {
             // A script does not learn why a command is unknown. Level 2 has widened some commands.
-            let is_widened = step.is_of_keyspace() && self.pending.level < LEVEL_2;
+            let is_widened = step.is_of_keyspace() && !Gate::WideScans.is_open(self.pending.level);
             if is_in_script && (level > self.pending.level || is_widened) {
                 return Ok(());
             }
@@ -301,10 +303,10 @@ impl<'a> Judge<'a> {
                 self.role == Role::Restricted
             }
             _ if has("feature level") => *level < FEATURE_LEVEL,
-            _ if has("BY or GET of SORT") => *level < LEVEL_2,
+            _ if has("BY or GET of SORT") => !Gate::SortOverShards.is_open(*level),
             _ if has("exceeds maximum allowed size") => self.is_oversized(steps),
             _ if has("a cross-shard transaction can do only") => {
-                (!self.sessions.composer.has_one_shard || *level < LEVEL_2)
+                (!self.sessions.composer.has_one_shard || !Gate::WideScans.is_open(*level))
                     && steps.iter().any(Step::is_of_keyspace)
             }
             _ => return Ok(false),

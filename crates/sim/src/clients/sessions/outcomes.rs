@@ -1,7 +1,7 @@
 //! Records the outcome of each call: its commands, its watch, its messages, or its change.
 
 use flotilla_resp::Value;
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::judge::Judge;
 use super::{Pending, Sessions};
@@ -84,7 +84,7 @@ impl Sessions {
             Call::Watch(_) if is_done => {
                 if connection.watch.is_none() {
                     connection.watch_clock_ms = pending.clock_ms;
-                    connection.is_watch_old = pending.level < LEVEL_2;
+                    connection.is_watch_old = !Gate::OrderedLocks.is_open(pending.level);
                 }
                 return Ok(Kind::Watch(*connection.watch.get_or_insert(pending.number)));
             }

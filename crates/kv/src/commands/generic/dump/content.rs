@@ -1,7 +1,7 @@
 //! A value of `RESTORE`, which is decoded completely before the key changes.
 
 use flotilla_rdb::{Kind, Payload, Piece, Problem};
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use crate::execute::{Failure, MAX_REPLY_BYTES, MAX_VALUE_BYTES, WriteCall, work_max};
 use crate::values::stream::StreamContent;
@@ -81,7 +81,7 @@ impl Content {
             Kind::Stream => call.edit(key, |stream: &mut StreamEdit| {
                 self.stream.put(stream, ahead_ms);
                 // Below level 2, a stream that has never had an entry and has no group is lost.
-                if level >= LEVEL_2 {
+                if Gate::ExactCopies.is_open(level) {
                     stream.mark_changed();
                 }
             }),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::{ArgsBuf, has_expiring_fields};
-use flotilla_shard::{LEVEL_2, ShardId, SlotMap, slot_of};
+use flotilla_shard::{Gate, ShardId, SlotMap, slot_of};
 
 use crate::clients::coordinator::Commands;
 use crate::clients::requests::Request;
@@ -65,7 +65,10 @@ impl BorrowedKey {
         if self.expiry() != Some(Expiry::NoKey) || is_lasting {
             return None;
         }
-        Some(self.request(ArgsBuf::from_slices(&[b"SET", &self.key, b""]), level >= LEVEL_2))
+        Some(self.request(
+            ArgsBuf::from_slices(&[b"SET", &self.key, b""]),
+            Gate::SharedKeyEvents.is_open(level),
+        ))
     }
 
     /// Builds the command that sets this key from a `DUMP` reply and a `PEXPIRETIME` reply.

@@ -18,7 +18,7 @@ use flotilla_kv::execute::ELEMENT_BYTES;
 use flotilla_kv::scripts::{ScriptCall, Stop};
 use flotilla_lua::Interrupt;
 use flotilla_raft::Time;
-use flotilla_shard::{LEVEL_2, META, NodeId, ShardId};
+use flotilla_shard::{Gate, META, NodeId, ShardId};
 
 use super::first_phase::{FirstPhase, Step};
 use super::transaction::{Results, Transaction};
@@ -167,7 +167,7 @@ impl Commands {
 
     /// Whether commands that can't be split run in their home, and not on this node.
     pub(super) fn runs_at_home(&self, level: u8) -> bool {
-        level >= LEVEL_2
+        Gate::HomeCalls.is_open(level)
             && !self.home.runs_on_node
             && matches!(Method::of(&self.requests), Method::Execute)
             && !self.requests.iter().any(is_of_meta)
@@ -201,7 +201,7 @@ impl Coordinator {
         commands.reset();
         let id = io.cx.transaction_id(io.requests.next_number());
         let attempt = FirstPhase::borrow(id, primary, shards, commands.is_sequential);
-        let records_events = io.cx.level >= LEVEL_2 && io.wants_key_events;
+        let records_events = io.cx.has(Gate::SharedKeyEvents) && io.wants_key_events;
         let mut computation =
             Computation { attempt, commands, method, keys, bytes: 0, records_events };
         let Step::Lock(shards) = computation.attempt.advance() else {

@@ -12,7 +12,7 @@ use flotilla_kv::command::{Family, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::machine::{LOOKED_AT, ReadOutcome};
 use flotilla_raft::{Index, Time};
-use flotilla_shard::LEVEL_2;
+use flotilla_shard::Gate;
 
 use super::{Read, ReadToSend, RequestQueue};
 use crate::clients::requests::ReplyTo;
@@ -92,7 +92,7 @@ impl RequestQueue {
     ) {
         let now = cx.last_now.time;
         // A tracking client must get each reply in order with the leader's invalidations (P28).
-        let replica = replica.filter(|_| cx.level >= LEVEL_2 && !cx.has_tracking_clients);
+        let replica = replica.filter(|_| cx.has(Gate::FollowerReads) && !cx.has_tracking_clients);
         if let Some((id, index)) = self.local.answer.take() {
             if replica
                 .zip(index)

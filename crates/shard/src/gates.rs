@@ -1,0 +1,100 @@
+//! The feature gates: each behaviour that needs all nodes to know it, with its feature level.
+//!
+//! A new command needs no gate, since its row in the command table has a level.
+
+macro_rules! gates {
+    ($($(#[$doc:meta])+ $name:ident = $level:literal,)+) => {
+        /// A behaviour that begins at a feature level.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Gate {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl Gate {
+            /// The first level with this behaviour.
+            #[inline]
+            pub const fn level(self) -> u8 {
+                [$($level),+][self as usize]
+            }
+        }
+    };
+}
+
+gates! {
+    /// Databases other than 0.
+    Databases = 1,
+    /// Atomic commands over several shards, and requests that wait for their locks.
+    Transactions = 1,
+    /// Clients that wait for keys.
+    Blocking = 1,
+    /// Users, functions and scripts in shard 0.
+    Documents = 1,
+    /// Subscriptions that all nodes know.
+    Channels = 1,
+    /// The cluster map and its settings, and nodes that join and leave.
+    Membership = 1,
+
+    /// A script's call carries its user's rules, and may ask its node.
+    ScriptSettings = 2,
+    /// A long script runs as a job, and a script that reaches a limit is undone.
+    ScriptBudgets = 2,
+    /// Scripts with undeclared keys share an entry.
+    ScriptBatches = 2,
+    /// A call over several shards runs in one of them, on values that the others lend.
+    HomeCalls = 2,
+    /// One request holds many commands of a transaction, or of several transactions.
+    Packs = 2,
+    /// Reads over several shards share their rounds.
+    SharedReads = 2,
+    /// Watches and aborts keep their order with the requests that wait for locks.
+    OrderedLocks = 2,
+    /// The patterns of `SORT` reach all shards.
+    SortOverShards = 2,
+    /// `SCAN` has short cursors and asks all shards at once, also in transactions and scripts.
+    WideScans = 2,
+    /// One command may do more work, and a long read extends its timeout.
+    LongCommands = 2,
+    /// The options, limits and `DUMP` payloads of Redis 8.
+    Redis8Options = 2,
+    /// `MAXLEN ~` and `MINID ~` remove whole blocks of a stream.
+    ApproximateTrims = 2,
+    /// The copy of an empty stream or of a sorted set answers like its original.
+    ExactCopies = 2,
+    /// Keys and their watches move between shards, and groups keep keys together.
+    KeyMoves = 2,
+    /// Imports, and the stream of effects for Redis replicas.
+    Feeds = 2,
+    /// Caches and eviction policies.
+    Eviction = 2,
+    /// `CLIENT TRACKING`.
+    Tracking = 2,
+    /// `notify-keyspace-events` holds for all nodes, and for calls over several shards.
+    SharedKeyEvents = 2,
+    /// A leader keeps an element for the blocked client that it wakes.
+    Reservations = 2,
+    /// A follower reads its own table, and a read of several keys is one request.
+    FollowerReads = 2,
+    /// Nodes grant each other leases on users and functions.
+    DocumentLeases = 2,
+    /// Nodes agree on the node that Sentinel names.
+    Sentinel = 2,
+    /// A node remembers the members whose address a new node has taken.
+    DisplacedMembers = 2,
+    /// A full node repeats that it is full.
+    RepeatedFullness = 2,
+
+    /// The leader alone tries a long script, so that a client can kill it.
+    KillableScripts = 3,
+    /// Nodes exchange their health and their start options.
+    HealthReports = 3,
+    /// The setting `leader-zone`.
+    LeaderZone = 3,
+}
+
+impl Gate {
+    /// Whether a cluster or an entry of this level has the behaviour.
+    #[inline]
+    pub const fn is_open(self, level: u8) -> bool {
+        level >= self.level()
+    }
+}
