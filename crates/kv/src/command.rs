@@ -78,8 +78,8 @@ pub use stream_reads::{StreamRead, StreamReads, awaits_idle_entries, stream_read
 use flotilla_shard::FEATURE_LEVEL;
 
 use crate::args::Args;
-use crate::commands::internal::INTERNAL;
 use crate::execute::{ReadFn, WriteFn};
+use crate::internal::Internal;
 use crate::values::Value;
 
 /// The latest command table version that this binary knows. Every log entry names its version, so
@@ -392,8 +392,8 @@ pub fn entry_of(args: Args<'_>) -> Option<&'static Spec> {
 #[cold]
 fn subcommand_of(container: &Spec, args: Args<'_>) -> Option<&'static Spec> {
     let verb = args.get(1)?;
-    let is_named = |spec: &&Spec| container.name == "flotilla" && spec.verb().as_bytes() == verb;
-    container.subcommand(verb).or_else(|| INTERNAL.iter().find(is_named))
+    let internal = Internal::decode(verb).filter(|_| container.name == "flotilla");
+    internal.map(Internal::row).or_else(|| container.subcommand(verb))
 }
 
 /// The entry of a command by its name in any case, without allocating.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use crate::args::{ArgsBuf, Malformed};
 use crate::hashing::{chain, hash_words};
+use crate::internal::Internal;
 pub use crate::limits::NAME_BYTES_MAX;
 use crate::limits::{FUNCTIONS_BYTES_MAX, SCRIPTS_BYTES_MAX, USERS_BYTES_MAX};
 
@@ -123,8 +124,7 @@ pub fn change_documents(
     changes: &[DocumentChange<'_>],
 ) -> ArgsBuf {
     let version = version.map_or_else(|| "*".to_owned(), |version| version.to_string());
-    let mut words: Vec<&[u8]> =
-        vec![b"FLOTILLA", b"DOCUMENTS", kind.name().as_bytes(), version.as_bytes()];
+    let mut words: Vec<&[u8]> = vec![kind.name().as_bytes(), version.as_bytes()];
     for change in changes {
         match *change {
             DocumentChange::Set(name, value) => words.extend([b"SET", name, value]),
@@ -132,7 +132,7 @@ pub fn change_documents(
             DocumentChange::Clear => words.push(b"CLEAR"),
         }
     }
-    ArgsBuf::from_slices(&words)
+    Internal::Documents.encode(words)
 }
 
 impl Documents {

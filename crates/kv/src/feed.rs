@@ -19,6 +19,7 @@
 //! | `feed_close id` | write | ends the feed |
 
 use crate::args::{Args, ArgsBuf, Reader};
+use crate::internal::Internal;
 use crate::values::serialize::{Loss, Server};
 
 /// A shard ends a feed that nobody has acknowledged for this long, by the shard's clock.
@@ -147,35 +148,31 @@ pub struct FeedRequests {
 impl FeedRequests {
     /// The write that begins the feed. Over several shards, a transaction must carry the writes.
     pub fn open(&self) -> ArgsBuf {
-        self.request(b"feed_open", &[self.bytes_max])
+        self.request(Internal::FeedOpen, &[self.bytes_max])
     }
 
     /// A read of the copy.
     pub fn copy(&self, Cursor { part, hash, offset }: Cursor) -> ArgsBuf {
-        self.request(b"feed_copy", &[part, hash, offset, self.page_bytes, self.server as u64])
+        self.request(Internal::FeedCopy, &[part, hash, offset, self.page_bytes, self.server as u64])
     }
 
     /// A read of the effects.
     pub fn effects(&self, from: Cursor) -> ArgsBuf {
-        self.request(b"feed_effects", &[from.part, from.offset, self.page_bytes])
+        self.request(Internal::FeedEffects, &[from.part, from.offset, self.page_bytes])
     }
 
     /// The write that frees all before these cursors.
     pub fn ack(&self, copy: Cursor, effects: Cursor) -> ArgsBuf {
-        self.request(b"feed_ack", &[self.bytes_max, copy.part, copy.hash, effects.part])
+        self.request(Internal::FeedAck, &[self.bytes_max, copy.part, copy.hash, effects.part])
     }
 
     /// The write that ends the feed.
     pub fn close(&self) -> ArgsBuf {
-        self.request(b"feed_close", &[])
+        self.request(Internal::FeedClose, &[])
     }
 
-    fn request(&self, verb: &[u8], numbers: &[u64]) -> ArgsBuf {
-        let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", verb, self.id.as_bytes()]);
-        for number in numbers {
-            args.push(number.to_string().as_bytes());
-        }
-        args
+    fn request(&self, command: Internal, numbers: &[u64]) -> ArgsBuf {
+        command.encode_with_numbers(&[self.id.as_bytes()], numbers)
     }
 }
 

@@ -78,6 +78,7 @@ pub mod snapshot;
 mod commands;
 mod compat;
 mod hashing;
+mod internal;
 mod parse;
 mod replay;
 mod state;
@@ -92,6 +93,8 @@ pub use entry::{
     Chunk, ChunkCommand, ChunkHead, ChunkWriter, EntryView, EntryWriter, Origin, WHOLE_SHARD,
 };
 pub use flotilla_shard::Slot;
+#[doc(hidden)]
+pub use internal::Internal;
 pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};
 pub use machine::{Answer, Answers, Diverged, Expiring, LOOKED_AT, Machine, Outcome, ReadOutcome};
 #[doc(hidden)]

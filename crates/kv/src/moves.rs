@@ -30,6 +30,7 @@ use flotilla_shard::sharding::{Members, Move, Sharding, to_json};
 
 use crate::args::ArgsBuf;
 use crate::documents::{Documents, Kind};
+use crate::internal::Internal;
 
 /// The name of the [`Sharding`] among the settings of shard 0.
 pub(crate) const SHARDING: &[u8] = b"sharding";
@@ -49,70 +50,63 @@ pub enum Progress {
 /// Builds `measure`, for a move of about this many keys.
 #[must_use]
 pub fn measure(planned: &Move, keys: usize) -> ArgsBuf {
-    request([b"move_read", b"measure"], &[keys as u64], &to_json(planned))
+    Internal::MoveRead.encode_with_numbers(&[b"measure", &to_json(planned)], &[keys as u64])
 }
 
 /// Builds `begin`. Without `replays`, a large value is sent again after each change.
 #[must_use]
 pub fn begin(planned: &Move, shard: ShardId, replays: bool) -> ArgsBuf {
-    request([b"move", b"begin"], &[shard.0.into(), replays.into()], &to_json(planned))
+    Internal::Move
+        .encode_with_numbers(&[b"begin", &to_json(planned)], &[shard.0.into(), replays.into()])
 }
 
 /// Builds `page`. Pages count from 0.
 #[must_use]
 pub fn page(number: u64, page: u64, bytes: usize) -> ArgsBuf {
-    request([b"move_read", b"page"], &[number, page, bytes as u64], b"")
+    Internal::MoveRead.encode_with_numbers(&[b"page", b""], &[number, page, bytes as u64])
 }
 
 /// Builds `piece`.
 #[must_use]
 pub fn piece(number: u64, page: u64, items: &[u8]) -> ArgsBuf {
-    request([b"move", b"piece"], &[number, page], items)
+    Internal::Move.encode_with_numbers(&[b"piece", items], &[number, page])
 }
 
 /// Builds `hold`.
 #[must_use]
 pub fn hold(number: u64) -> ArgsBuf {
-    request([b"move_lock", b"hold"], &[number], b"")
+    Internal::MoveLock.encode_with_numbers(&[b"hold", b""], &[number])
 }
 
 /// Builds `adopt`.
 #[must_use]
 pub fn adopt(number: u64) -> ArgsBuf {
-    request([b"move_lock", b"adopt"], &[number], b"")
+    Internal::MoveLock.encode_with_numbers(&[b"adopt", b""], &[number])
 }
 
 /// Builds `end`.
 #[must_use]
 pub fn end(number: u64) -> ArgsBuf {
-    request([b"move", b"end"], &[number], b"")
+    Internal::Move.encode_with_numbers(&[b"end", b""], &[number])
 }
 
 /// Builds `map`.
 #[must_use]
 pub fn map() -> ArgsBuf {
-    request([b"move_read", b"map"], &[], b"")
+    Internal::MoveRead.encode_with_numbers(&[b"map", b""], &[])
 }
 
 /// Builds `sizes`.
 #[must_use]
 pub fn sizes(members: &Members) -> ArgsBuf {
-    request([b"move_read", b"sizes"], &[], &to_json(members))
+    Internal::MoveRead.encode_with_numbers(&[b"sizes", &to_json(members)], &[])
 }
 
 /// Builds `store_sharding`. `version` is that of [`Documents::sharding`].
 #[must_use]
 pub fn store(version: u64, sharding: &Sharding) -> ArgsBuf {
-    request([b"store_sharding", version.to_string().as_bytes()], &[], &to_json(sharding))
-}
-
-/// The body comes fourth, and the numbers follow.
-fn request([name, verb]: [&[u8]; 2], numbers: &[u64], body: &[u8]) -> ArgsBuf {
-    let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", name, verb, body]);
-    for number in numbers {
-        args.push(number.to_string().as_bytes());
-    }
-    args
+    Internal::StoreSharding
+        .encode_with_numbers(&[version.to_string().as_bytes(), &to_json(sharding)], &[])
 }
 
 /// Encodes the four numbers of an item.

@@ -1,13 +1,16 @@
 //! The rows of [packs](pack), [peeks](peek), [calls at home](home_call), [feeds] and moves. They
 //! are in no family, so neither a client nor a script can name them.
 
+use std::sync::LazyLock;
+
 use flotilla_resp::encode;
 
 use super::transactions::two_phase;
 use super::{NODE, documents, feeds};
-use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec};
+use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
 use crate::compat::{Names, with_released_fields};
 use crate::execute::{home_call, lending, pack, peek};
+use crate::internal::Internal;
 
 const PACK: Spec = Spec {
     arity: -4,
@@ -126,7 +129,7 @@ const STORE_SHARDING: Spec = Spec {
     ..FEED_CLOSE
 };
 
-pub(crate) static INTERNAL: [Spec; 16] = [
+static HIDDEN: [Spec; 16] = [
     with_released_fields(&PEEK, &Names::NONE),
     with_released_fields(&LEND, &Names::NONE),
     with_released_fields(&COMPUTE_READ_ONLY, &Names::NONE),
@@ -150,3 +153,17 @@ pub(crate) static INTERNAL: [Spec; 16] = [
     with_released_fields(&MOVE_LOCK, &Names::NONE),
     with_released_fields(&STORE_SHARDING, &Names::NONE),
 ];
+
+impl Internal {
+    /// The command's row.
+    pub(crate) fn row(self) -> &'static Spec {
+        static ROWS: LazyLock<Vec<&Spec>> = LazyLock::new(|| {
+            let row = |verb: &[u8]| {
+                let hidden = HIDDEN.iter().find(|row| row.verb().as_bytes() == verb);
+                hidden.or_else(|| find(b"flotilla")?.subcommand(verb))
+            };
+            Internal::VERBS.iter().map(|verb| row(verb).expect("each verb has a row")).collect()
+        });
+        ROWS[self as usize]
+    }
+}

@@ -11,6 +11,7 @@ use flotilla_resp::{Value, encode, parse_value};
 use super::{ELEMENT_BYTES, Failure, WriteCall};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Role, entry_of};
+use crate::internal::Internal;
 use crate::limits::SHORT_ELEMENTS_MAX;
 use crate::transactions::{TransactionId, WatchCheck, number};
 
@@ -52,7 +53,7 @@ impl<'a> HomeCall<'a> {
     /// Encodes the call.
     pub fn to_args(&self) -> ArgsBuf {
         let TransactionId { node, incarnation, number } = self.id;
-        let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", b"compute"]);
+        let mut args = Internal::Compute.encode([]);
         for number in [node.into(), incarnation, number, self.home.into()] {
             args.push(number.to_string().as_bytes());
         }

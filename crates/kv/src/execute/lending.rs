@@ -20,6 +20,7 @@ use super::{ELEMENT_BYTES, Failure, Lookup, ReadCall, check_work, reply_max};
 use crate::args::{Args, ArgsBuf, Reader};
 use crate::command::{Role, entry_of};
 use crate::commands::generic::dump;
+use crate::internal::Internal;
 use crate::keyspace::{DATABASES, Keyspace};
 use crate::limits::SMALL_VALUE_BYTES_MAX;
 use crate::scope::{Scope, SlotSet};
@@ -52,7 +53,7 @@ impl Loan {
 
 /// Builds the request for the values of keys of one shard and database.
 pub fn request<'a>(database: u8, limit: u64, keys: impl Iterator<Item = &'a [u8]>) -> ArgsBuf {
-    with_keys([b"lend", limit.to_string().as_bytes()], database, keys)
+    with_keys(Internal::Lend.encode([limit.to_string().as_bytes()]), database, keys)
 }
 
 /// Builds `FLOTILLA compute_ro input key [key ...]`, which answers a read on lent values and on
@@ -63,15 +64,10 @@ pub fn read_at_home<'a>(
     keys: impl Iterator<Item = &'a [u8]>,
 ) -> ArgsBuf {
     let input = ArgsBuf::from_slices(&[command.bytes(), parcels]);
-    with_keys([b"compute_ro", input.as_args().bytes()], command.database(), keys)
+    with_keys(Internal::ComputeReadOnly.encode([input.as_args().bytes()]), command.database(), keys)
 }
 
-fn with_keys<'a>(
-    [verb, first]: [&[u8]; 2],
-    database: u8,
-    keys: impl Iterator<Item = &'a [u8]>,
-) -> ArgsBuf {
-    let mut args = ArgsBuf::from_slices(&[b"FLOTILLA", verb, first]);
+fn with_keys<'a>(mut args: ArgsBuf, database: u8, keys: impl Iterator<Item = &'a [u8]>) -> ArgsBuf {
     keys.for_each(|key| args.push(key));
     args.set_database(database);
     args

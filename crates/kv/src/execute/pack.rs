@@ -17,6 +17,7 @@ use super::{
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Cost, Role, Route, Run, Spec, entry_of};
 use crate::hashing::hash_words;
+use crate::internal::Internal;
 use crate::scope::Scope;
 
 /// The key of a command that may go into a pack: a command that uses no other key.
@@ -30,8 +31,7 @@ pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
 
 /// Begins a pack of commands for one database.
 pub fn begin(is_write: bool, database: u8) -> ArgsBuf {
-    let verb: &[u8] = if is_write { b"pack" } else { b"pack_ro" };
-    let mut pack = ArgsBuf::from_slices(&[b"FLOTILLA", verb]);
+    let mut pack = if is_write { Internal::Pack } else { Internal::PackReadOnly }.encode([]);
     pack.set_database(database);
     // The commands have their own events.
     pack.set_quiet();

@@ -12,6 +12,7 @@ use flotilla_shard::slot_of;
 
 use super::{Failure, ReadCall, pack};
 use crate::args::{Args, ArgsBuf};
+use crate::internal::Internal;
 use crate::keyspace::LOOKED_AT;
 use crate::scope::Scope;
 use crate::state::ShardView;
@@ -29,7 +30,7 @@ pub type Mark = [u8; 8];
 
 /// Begins a peek in one database.
 pub fn begin(database: u8) -> ArgsBuf {
-    let mut peek = ArgsBuf::from_slices(&[b"FLOTILLA", b"peek"]);
+    let mut peek = Internal::Peek.encode([]);
     peek.set_database(database);
     peek
 }

@@ -10,11 +10,11 @@
 //! | function | the function's name; empty for a script |
 
 use flotilla_lua::sha1;
-use smallvec::SmallVec;
 
 use super::ScriptSetting;
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Role, entry_of, find};
+use crate::internal::Internal;
 use crate::parse::parse_i64;
 
 /// Index of the argument `how`.
@@ -66,11 +66,9 @@ impl<'a> ScriptCall<'a> {
     fn encode(&self, how: &[u8]) -> ArgsBuf {
         let count = self.keys.len().to_string();
         let (text, function) = (self.text.unwrap_or_default(), self.function.unwrap_or_default());
-        let head: [&[u8]; KEYS_AT] =
-            [b"FLOTILLA", b"EVAL", how, &self.sha1, text, function.as_bytes(), count.as_bytes()];
-        let words: SmallVec<[&[u8]; 32]> =
-            head.iter().chain(&self.keys).chain(&self.args).copied().collect();
-        ArgsBuf::from_slices(&words)
+        let head: [&[u8]; KEYS_AT - 2] =
+            [how, &self.sha1, text, function.as_bytes(), count.as_bytes()];
+        Internal::Eval.encode(head.iter().chain(&self.keys).chain(&self.args).copied())
     }
 
     /// Parses a script call; `None` for another command or a malformed call.

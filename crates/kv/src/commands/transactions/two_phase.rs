@@ -6,6 +6,7 @@ use crate::execute::home_call::is_home_call;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall};
 use crate::feed::Tag;
 use crate::hashing::hash_words;
+use crate::internal::Internal;
 use crate::keyspace::CheckedWatch;
 use crate::transactions::{TransactionId, number};
 use flotilla_resp::encode;
@@ -34,7 +35,7 @@ pub(crate) struct Hold {
 impl Hold {
     /// Reads a `HOLD`; `None` for any other command.
     pub(crate) fn of(args: Args<'_>) -> Option<Self> {
-        let id = is_subcommand(args, b"hold").then(|| TransactionId::of(args, 2))??;
+        let id = Internal::Hold.matches(args).then(|| TransactionId::of(args, 2))??;
         let primary = u32::try_from(number(args, 5)?).ok()?;
         Some(Self {
             id,
@@ -62,33 +63,33 @@ pub(crate) struct Finish<'a> {
 impl<'a> Finish<'a> {
     /// Reads a `FINISH` or a `deliver`; `None` for any other command.
     pub(crate) fn of(args: Args<'a>) -> Option<Self> {
-        if is_subcommand(args, b"deliver") {
+        if Internal::Deliver.matches(args) {
             let id = TransactionId::of(args, 2)?;
             return Some(Self { id, is_committed: true, results: args.get(5) });
         }
-        let id = is_subcommand(args, b"finish").then(|| TransactionId::of(args, 2))??;
+        let id = Internal::Finish.matches(args).then(|| TransactionId::of(args, 2))??;
         Some(Self { id, is_committed: has_keyword_at(args, 5, b"commit"), results: None })
     }
 }
 
 /// The transaction that a `HOLD`, a `RUN` or a call at home begins in this shard.
 pub(crate) fn begun_by(args: Args<'_>) -> Option<TransactionId> {
-    let begins = is_subcommand(args, b"hold") || is_subcommand(args, b"run") || is_home_call(args);
+    let begins = Internal::Hold.matches(args) || Internal::Run.matches(args) || is_home_call(args);
     begins.then(|| TransactionId::of(args, 2))?
 }
 
 /// The client whose watch a command checks.
 pub(crate) fn watcher_in(args: Args<'_>) -> Option<CheckedWatch> {
-    if is_subcommand(args, b"untouched") {
+    if Internal::Untouched.matches(args) {
         return CheckedWatch::of(args, 4);
     }
-    let client = if is_subcommand(args, b"run") { 5 } else { 7 };
+    let client = if Internal::Run.matches(args) { 5 } else { 7 };
     begun_by(args).and_then(|_| CheckedWatch::of(args, client)).filter(|it| it.watcher.client > 0)
 }
 
 /// The watch that an `ATTEMPT` checks.
 pub(crate) fn attempted_watch(args: Args<'_>) -> Option<CheckedWatch> {
-    is_subcommand(args, b"attempt").then(|| CheckedWatch::of(args, 4))?
+    Internal::Attempt.matches(args).then(|| CheckedWatch::of(args, 4))?
 }
 
 /// `HOLD` and `FINISH`: only replies, since the machine updates the lock queue for them.
@@ -167,10 +168,6 @@ pub(crate) fn mark(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     }
     encode::integer(out, (mark >> 1) as i64);
     Ok(())
-}
-
-fn is_subcommand(args: Args<'_>, verb: &[u8]) -> bool {
-    has_keyword_at(args, 0, b"flotilla") && has_keyword_at(args, 1, verb)
 }
 
 #[inline]

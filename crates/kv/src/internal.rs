@@ -1,0 +1,120 @@
+//! The commands that nodes send to shards, as `FLOTILLA verb …`. Logs store most of them, so their
+//! bytes never change. No client can name a verb in small letters.
+//!
+//! A transaction, or a watch in first position, is three numbers: node, incarnation and number.
+
+use smallvec::SmallVec;
+
+use crate::args::{Args, ArgsBuf};
+
+macro_rules! commands {
+    ($($(#[$doc:meta])+ $name:ident = $verb:literal,)+) => {
+        /// An internal command, with its arguments and its meaning.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Internal {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl Internal {
+            /// The verbs, in the order of the variants.
+            pub(crate) const VERBS: &[&[u8]] = &[$($verb),+];
+
+            /// The command with exactly this verb.
+            pub(crate) fn decode(verb: &[u8]) -> Option<Self> {
+                match verb {
+                    $($verb => Some(Self::$name),)+
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+commands! {
+    /// Transaction, primary, locking, watch: locks the keys of the joined commands.
+    Hold = b"HOLD",
+    /// Transaction, watch, secondaries: executes the joined commands, and commits.
+    Run = b"RUN",
+    /// Transaction: reports a commit, or else records an abort.
+    Resolve = b"RESOLVE",
+    /// Transaction, `COMMIT` or `ABORT`: applies the decision, and unlocks.
+    Finish = b"FINISH",
+    /// Transaction, changed values: commits, stores the values, and unlocks.
+    Deliver = b"deliver",
+    /// Transaction: forgets the decision.
+    Close = b"CLOSE",
+    /// Watch, keys: begins or extends a watch.
+    Watch = b"WATCH",
+    /// Watch: ends a watch.
+    Unwatch = b"UNWATCH",
+    /// Watch: skips the joined commands if the watch is broken.
+    Untouched = b"UNTOUCHED",
+    /// Watch: does the same, and undoes the commands if a script must restart.
+    Attempt = b"ATTEMPT",
+    /// Keys: reports when the keys last changed.
+    Mark = b"MARK",
+    /// Key: reports the end of a stream.
+    LastId = b"LASTID",
+    /// A resolved call of a script.
+    Eval = b"EVAL",
+    /// Keys, each with a command: executes the commands.
+    Pack = b"pack",
+    /// The same for reads.
+    PackReadOnly = b"pack_ro",
+    /// Keys, each with a read: answers the reads, with marks.
+    Peek = b"peek",
+    /// Limit, keys: reports the values for a call in another shard.
+    Lend = b"lend",
+    /// A call with lent values: executes the call, and commits.
+    Compute = b"compute",
+    /// A read with lent values, keys: answers the read.
+    ComputeReadOnly = b"compute_ro",
+    /// Reports the versions of the cluster's documents.
+    Versions = b"VERSIONS",
+    /// Kind, version, changes: changes documents by compare-and-swap.
+    Documents = b"DOCUMENTS",
+    /// A setting of eviction, and its value.
+    Cache = b"CACHE",
+    /// Version, placement: replaces the placement of keys.
+    StoreSharding = b"store_sharding",
+    /// A step of a move of keys that changes the shard.
+    Move = b"move",
+    /// A step that reads.
+    MoveRead = b"move_read",
+    /// A step that locks the shard.
+    MoveLock = b"move_lock",
+    /// Feed, limit: begins to record effects.
+    FeedOpen = b"feed_open",
+    /// Feed, cursor: reads a page of the copy.
+    FeedCopy = b"feed_copy",
+    /// Feed, cursor: reads a page of effects.
+    FeedEffects = b"feed_effects",
+    /// Feed, limit, cursors: frees all before the cursors.
+    FeedAck = b"feed_ack",
+    /// Feed: ends the feed.
+    FeedClose = b"feed_close",
+}
+
+impl Internal {
+    /// Builds the command with these arguments.
+    pub fn encode<'a>(self, arguments: impl IntoIterator<Item = &'a [u8]>) -> ArgsBuf {
+        let head = [b"FLOTILLA", Self::VERBS[self as usize]];
+        ArgsBuf::from_slices(&head.into_iter().chain(arguments).collect::<SmallVec<[_; 32]>>())
+    }
+
+    /// Whether `args` are this command, in any case.
+    #[inline]
+    pub(crate) fn matches(self, args: Args<'_>) -> bool {
+        let has = |at, word| args.get(at).is_some_and(|it: &[u8]| it.eq_ignore_ascii_case(word));
+        has(0, b"flotilla") && has(1, Self::VERBS[self as usize])
+    }
+
+    /// Like `encode`, with decimal numbers behind the words.
+    pub(crate) fn encode_with_numbers(self, words: &[&[u8]], numbers: &[u64]) -> ArgsBuf {
+        let mut args = self.encode(words.iter().copied());
+        for number in numbers {
+            args.push(number.to_string().as_bytes());
+        }
+        args
+    }
+}
