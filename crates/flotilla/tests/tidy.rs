@@ -137,7 +137,8 @@ const UNSAFE: [&str; 7] = [
 ];
 
 /// The parts of a node, each above those before it: none may know a later one.
-const PARTS: [&str; 4] = ["transport", "shards", "cluster", "clients"];
+const PARTS: [&str; 7] =
+    ["transport", "shards", "cluster", "requests", "coordinator", "sharding", "clients"];
 
 /// A file that is longer holds more than one idea.
 const LINES_MAX: usize = 900;
@@ -173,9 +174,9 @@ fn crates_know_only_what_is_below_them() {
 fn parts_of_a_node_know_only_what_is_below_them() {
     let (source, mut wrong) = (root().join("crates/node/src"), Vec::new());
     for (number, part) in PARTS.iter().enumerate() {
-        for file in rust_files(&source.join(part)) {
+        for file in rust_files(&source.join(part)).into_iter().filter(|it| !clients::is_test(it)) {
             let text = text(&file);
-            let code = text.split("#[cfg(test)]").next().unwrap_or_default();
+            let code = text.split("\nmod tests {").next().unwrap_or_default();
             let above = PARTS[number + 1..].iter().chain(&["node"]);
             for other in above.filter(|other| code.contains(&format!("crate::{other}::"))) {
                 wrong.push(format!("{}: {part} must not know {other}", shown(&file)));

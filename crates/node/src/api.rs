@@ -9,9 +9,9 @@ use flotilla_shard::{Request, ShardId, SlotMap};
 
 use crate::clients::connection::Paused;
 use crate::clients::documents::Freshness;
-use crate::clients::sharding::ShardingReport;
 use crate::event::Now;
 use crate::node::Node;
+use crate::sharding::ShardingReport;
 use crate::shards::snapshots::on_request::SnapshotAnswer;
 use crate::status::report::Overview;
 use crate::{Options, Process, Status};

@@ -5,19 +5,22 @@
 //! the simulated driver both run this same code.
 //!
 //! # The parts
-//! | part | contents | may call |
-//! |---|---|---|
-//! | [`clients`](crate::client) | connections, open commands, transactions | `cluster`, `shards` |
-//! | `cluster` | founding, addresses, joins, stops, planner, new replicas, feature level | `shards` |
-//! | `shards` | replicas, leader state, snapshots, disk and memory limits | |
-//! | `context`, `transport` | shared state: options, links to other nodes, outputs | |
+//! | part | contents |
+//! |---|---|
+//! | [`clients`](crate::client) | connections and their open commands |
+//! | `sharding` | the placement of keys |
+//! | `coordinator` | commands over several shards |
+//! | `requests` | the request queue of each shard |
+//! | `cluster` | founding, addresses, joins, stops, planner, new replicas, feature level |
+//! | `shards` | replicas, leader state, snapshots, disk and memory limits |
+//! | `context`, `transport` | shared state: options, links to other nodes, outputs |
 //!
 //! A part borrows the lower parts for a call. Results for a higher part are returned, or left as
 //! notifications for [`Node`], which knows all parts (`node`, `link_events`).
 //!
 //! # The path of a write
 //! a client's bytes → its front end (`clients/connection`) → per-shard requests
-//! (`clients/dispatch`) → the shard's request queue (`clients/requests`) → the leader, locally or
+//! (`clients/dispatch`) → the shard's request queue (`requests`) → the leader, locally or
 //! over a link (`shards/forwarded`) → the epoch gate and one Raft entry for all waiting batches
 //! (`shards/leader`) → applied by each replica (`shards/replica`) → the reply to the request queue,
 //! by sequence number → the client's reply slot (`clients/answers`).
@@ -29,9 +32,6 @@
 //! - A read sees every write that was acknowledged before the read was sent (P6).
 //! - Nothing is sent before this boot's incarnation is durable. No message that depends on a write
 //!   is sent before that write is durable (the Raft cores ensure this, P5).
-//!
-//! # Left out
-//! Several lanes per node, and slot migration: the first slot map stays, and whole replicas move.
 
 mod api;
 mod boot;
@@ -40,6 +40,7 @@ mod clients;
 mod cluster;
 mod cluster_events;
 mod context;
+mod coordinator;
 mod event;
 mod health;
 mod id_map;
@@ -52,7 +53,9 @@ mod offload;
 mod options;
 mod prefixes;
 mod quorum_checks;
+mod requests;
 pub mod salvage;
+mod sharding;
 mod shards;
 mod small_map;
 mod status;
@@ -80,7 +83,6 @@ pub use boot::{Boot, BootError, Durability};
 pub use clients::connection as client;
 pub use clients::documents::Freshness;
 pub use clients::sentinel::SENTINEL_MASTER_NAME;
-pub use clients::sharding::{ShardingReport, sharding_edit};
 pub use clients::stats::activity::Traffic;
 pub use clients::stats::command_counts::CommandCount;
 pub use cluster::requests::setting;
@@ -93,6 +95,7 @@ pub use log_line::{LogLevel, LogLine, LogTopic};
 pub use node::Node;
 pub use offload::Job;
 pub use options::{FORMER_DISK_IS_LOST, Options, Serve};
+pub use sharding::{ShardingReport, sharding_edit};
 pub use shards::max_memory::memory_bytes;
 pub use shards::snapshots::on_request::SnapshotAnswer;
 pub use status::figures::{Figures, SlowCommand};

@@ -8,7 +8,7 @@ use flotilla_kv::snapshot::DetachedPart;
 use flotilla_shard::ShardId;
 
 use crate::clients::connection::Conversion;
-use crate::clients::coordinator::ComputationJob;
+use crate::coordinator::ComputationJob;
 use crate::event::{ConnId, Now};
 use crate::node::Node;
 use crate::shards::offload::TableJob;

@@ -10,10 +10,9 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::clients::connection::RequestKind;
-use crate::clients::requests::queue::Submission;
-use crate::clients::requests::{ReplyTo, commands};
 use crate::node::Node;
+use crate::requests::queue::Submission;
+use crate::requests::{ReplyTo, RequestKind, commands};
 use crate::small_map::SmallMap;
 
 /// The interval between two reads of a shard, microseconds.

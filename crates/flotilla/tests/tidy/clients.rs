@@ -5,14 +5,13 @@ use std::path::{Path, PathBuf};
 use super::{at, code_lines, none, root, rust_files};
 
 /// The parts of each layer, from the bottom. A part may use only the parts of earlier layers.
-const LAYERS: [&str; 8] = [
-    "settings shard_reply",
+const LAYERS: [&str; 7] = [
+    "settings",
     "stats",
     "connection",
-    "requests",
     "documents plan pubsub tracking",
-    "coordinator redis_replicas sentinel users",
-    "blocking local scripts sharding",
+    "batch redis_replicas sentinel users",
+    "blocking local scripts",
     "exec",
 ];
 
@@ -36,7 +35,7 @@ fn modules_in(line: &str, depth: usize) -> Vec<&str> {
     paths.map(first_name).collect()
 }
 
-fn is_test(file: &Path) -> bool {
+pub(super) fn is_test(file: &Path) -> bool {
     file.iter().any(|name| name == "tests" || name == "tests.rs")
 }
 
@@ -49,7 +48,7 @@ fn parts_use_only_lower_layers() {
         let (name, levels) = (path.to_string_lossy(), path.iter().count());
         let part = first_name(&name);
         let Some(own) = layer_of(part) else {
-            if levels > 1 {
+            if levels > 1 && !is_test(path) {
                 wrong.push(format!("{name}: a new part; add {part} to LAYERS"));
             }
             continue;
@@ -68,7 +67,7 @@ fn parts_use_only_lower_layers() {
 }
 
 /// The files that read RESP: one decodes the shards' replies, and one converts replies to RESP2.
-const DECODERS: [&str; 2] = ["clients/shard_reply.rs", "clients/connection/replies.rs"];
+const DECODERS: [&str; 2] = ["requests/shard_reply.rs", "clients/connection/replies.rs"];
 
 /// Whether a line compares bytes with the beginning of a reply, or matches on one.
 fn compares_reply(line: &str) -> bool {
@@ -86,7 +85,8 @@ fn compares_reply(line: &str) -> bool {
 #[test]
 fn one_module_decodes_replies() {
     let mut wrong = Vec::new();
-    for file in rust_files(&source()) {
+    let parts = ["clients", "coordinator", "requests", "sharding"];
+    for file in parts.iter().flat_map(|part| rust_files(&source().with_file_name(part))) {
         if is_test(&file) || DECODERS.iter().any(|decoder| file.ends_with(decoder)) {
             continue;
         }

@@ -3,14 +3,13 @@
 use flotilla_shard::ShardId;
 
 use crate::clients::Clients;
-use crate::clients::connection::error_codes::is_refusal;
-use crate::clients::connection::{OpenRequests, RequestKind};
-use crate::clients::requests::queue::FailedRequest;
-use crate::clients::requests::{Due, Failure, ReplyTo, ShardReply, to_answer};
-use crate::clients::shard_reply::{KEYS_MOVED, is_error};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
 use crate::log_line::{LogLine, LogTopic};
+use crate::requests::queue::FailedRequest;
+use crate::requests::shard_reply::{KEYS_MOVED, is_error, is_refusal};
+use crate::requests::{Due, Failure, OpenRequests, ReplyTo, RequestKind, ShardReply, to_answer};
+use crate::sharding::EndedCall;
 use crate::shards::Shards;
 use crate::shards::replies::Answer;
 use crate::transport::codec::{LinkError, Replies};
@@ -282,7 +281,9 @@ impl Clients {
         }
         if let Some(command) = &command {
             caller.client.note_watch_reply(command, reply);
-            self.sharding.on_call_ended(cx, &self.stats.samples, (conn, command), reply);
+            let (commands, is_transaction) = (command.commands(), command.is_transaction());
+            let call = EndedCall { conn, commands, is_transaction };
+            self.sharding.on_call_ended(cx, &self.stats.samples, call, reply);
         }
     }
 

@@ -28,7 +28,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{Gate, slot_of};
 
 use crate::clients::Clients;
-use crate::clients::connection::{Caller, Connection, OpenRequests, Start, Wait};
+use crate::clients::connection::{Caller, Connection, Start, Wait};
 use crate::clients::documents::DocumentState;
 use crate::clients::documents::changes::changes_documents;
 use crate::clients::documents::gate::{Decision, needs_cluster};
@@ -36,13 +36,13 @@ use crate::clients::documents::reloads::Reload;
 use crate::clients::plan::shard_of;
 use crate::clients::pubsub::message_of;
 use crate::clients::replication::changes_data;
-use crate::clients::requests::errors::LEAVING;
-use crate::clients::requests::queue::Submission;
-use crate::clients::requests::{ReplyTo, Requests};
 use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::{ConnId, Now, PortKind};
+use crate::requests::errors::LEAVING;
+use crate::requests::queue::Submission;
+use crate::requests::{OpenRequests, ReplyTo, Requests};
 use crate::shards::Shards;
 
 impl Clients {

@@ -5,8 +5,7 @@ use flotilla_kv::command::{Route, Spec, SubscriptionKind, find, resolve};
 use flotilla_kv::scripts::ScriptNotes;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Next, Queued, Start, Wait, WaitingClient};
-use crate::clients::coordinator::gather::{Gather, Member};
+use crate::clients::connection::{Next, Queued, Start, Wait};
 use crate::clients::scripts::{
     Env, Finished, Job, NodeCalls, NodeView, Outcome, Pipelining, ScriptCommands, ScriptError,
     Scripts, Suspended, is_script,
@@ -14,6 +13,7 @@ use crate::clients::scripts::{
 use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::context::Context;
+use crate::coordinator::gather::{Gather, Member};
 use crate::event::{ConnId, Now};
 use crate::shards::Shards;
 
@@ -89,7 +89,7 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let members = places.iter().map(|_| Member::Parts(1, None)).collect();
         let gather = Gather::of_batch(places[0], true, members, vec![Vec::new(); places.len()]);
-        let client = WaitingClient::pause(&mut caller.client, conn, places, true);
+        let client = caller.client.wait_for(conn, places, true);
         self.submit_job(cx, shards, Job::awaited(client, calls, gather));
         next.flatten().map_or(Start::Done, Start::Next)
     }

@@ -12,12 +12,12 @@ use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
 use crate::clients::connection::{ClientChange, Closing, Queued, Start};
 use crate::clients::local::{self, Change, NodeAction, Reconfigured};
-use crate::clients::requests::errors::NOT_FOUNDED;
 use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
+use crate::requests::errors::NOT_FOUNDED;
 use crate::shards::Shards;
 use crate::status::report::Overview;
 

@@ -5,11 +5,11 @@ use flotilla_raft::{Term, Time};
 use flotilla_shard::{Gate, META, NodeId};
 
 use crate::clients::Clients;
-use crate::clients::connection::{RequestKind, Start, Wait};
-use crate::clients::requests::ReplyTo;
+use crate::clients::connection::{Start, Wait};
 use crate::clients::users::audit;
 use crate::context::Context;
 use crate::event::{ConnId, Now};
+use crate::requests::{ReplyTo, RequestKind};
 use crate::shards::Shards;
 use crate::transport::codec::{Activity, BusyReport, Reply, ReplyEncoder};
 

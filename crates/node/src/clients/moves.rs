@@ -6,13 +6,13 @@ use flotilla_shard::sharding::from_json;
 
 use crate::clients::Clients;
 use crate::clients::connection::{Replan, Start, Wait};
-use crate::clients::coordinator::Coordinator;
 use crate::clients::documents::documents;
-use crate::clients::shard_reply::{KEYS_MOVED, ShardReply, bulk_in};
-use crate::clients::sharding::{Env, Order};
 use crate::cluster::Cluster;
 use crate::context::Context;
+use crate::coordinator::Coordinator;
 use crate::event::ConnId;
+use crate::requests::shard_reply::{KEYS_MOVED, ShardReply, bulk_in};
+use crate::sharding::{Env, Order};
 use crate::shards::Shards;
 
 /// A refused command gets its error once it is this old and the node finds no newer map,

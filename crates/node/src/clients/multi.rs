@@ -3,17 +3,17 @@
 use flotilla_kv::command::Route;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Caller, Queued, Start, Wait, WaitingClient};
-use crate::clients::coordinator::Commands;
-use crate::clients::coordinator::gather::{Gather, Member};
+use crate::clients::connection::{Caller, Queued, Start, Wait};
 use crate::clients::exec::{ExecPath, ExecPlan, ExecPlanner, plan_watch};
 use crate::clients::pubsub::message_of;
-use crate::clients::requests::{Intent, positions_of};
 use crate::clients::scripts::{Job, NodeView};
 use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::context::Context;
+use crate::coordinator::gather::{Gather, Member};
+use crate::coordinator::{Commands, WaitingClient};
 use crate::event::ConnId;
+use crate::requests::{Intent, positions_of};
 use crate::shards::Shards;
 
 /// A transaction that has started.
@@ -201,10 +201,8 @@ impl Clients {
         let gather = plan.take_gather(place);
         let ExecPlan { requests, path, is_write, watch, .. } = plan;
         let Some(caller) = self.connections.get_mut(conn) else { return };
-        let pause = || WaitingClient {
-            watch,
-            ..WaitingClient::pause(&mut caller.client, conn, vec![place], is_write)
-        };
+        let pause =
+            || WaitingClient { watch, ..caller.client.wait_for(conn, vec![place], is_write) };
         match path {
             ExecPath::Node => {
                 self.answer_combined(cx, conn, place, &gather.combined());

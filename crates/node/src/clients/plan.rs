@@ -1,24 +1,22 @@
 //! Plans a command: turns it into requests to shards.
 //!
 //! A command with one key becomes one request. A command over several slots is split by slot (P8);
-//! the parts for one shard are joined into one atomic entry, and the replies are combined. Keyless
-//! commands go to every shard. On the cluster port, where clients ask every leader, keyless reads
-//! go only to the shards led here.
+//! the parts for one shard are joined into one atomic entry, and the replies are combined.
 
 use flotilla_kv::args::{Args, ArgsBuf};
 use flotilla_kv::command::{Merge, Part, Route, Spec, split_by};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::execute::{cursor as parse_cursor, may_leave_slot};
-use flotilla_kv::keyspace::ScanPosition;
-use flotilla_shard::{Gate, META, SLOTS, ShardId, Slot, SlotMap, slot_of};
+use flotilla_kv::execute::may_leave_slot;
+use flotilla_shard::{Gate, META, ShardId, Slot, SlotMap, slot_of};
 use smallvec::smallvec;
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::Client;
-use crate::clients::requests::errors::{NOT_FOUNDED, NOT_SERVED, SEVERAL_SLOTS};
-use crate::clients::requests::{Request, RequestList};
 use crate::context::Context;
 use crate::event::PortKind;
+use crate::requests::errors::{NOT_FOUNDED, NOT_SERVED, SEVERAL_SLOTS};
+use crate::requests::plan::{Plan, Planner};
+use crate::requests::{Request, RequestList};
 use crate::shards::Shards;
 use crate::shards::cache::tiny_sizes::refusal_of_change;
 
@@ -30,14 +28,6 @@ const SEVERAL_SHARDS: &[u8] = b"-CROSSSLOT the keys are in several shards, and t
 /// feature level 2.
 const PATTERNS: &[u8] = b"-CROSSSLOT BY or GET of SORT may name keys of any shard, so this \
     command needs all its keys in one shard: use the same {tag} in all keys\r\n";
-
-/// The result of planning a command.
-pub(crate) enum Plan {
-    /// Requests, and how their replies combine; `None` for a single one.
-    Requests(RequestList, Option<Merge>),
-    /// An immediate reply.
-    Reply(Vec<u8>),
-}
 
 /// Plans a client's current command, which stands outside a transaction. Refuses a command that may
 /// grow a shard without space.
@@ -55,19 +45,7 @@ pub(crate) fn plan_command(
     shards.growth.refusal(spec, concerned).map_or(plan, Plan::Reply)
 }
 
-/// Plans commands from the node's view of the cluster.
-#[derive(Clone, Copy)]
-pub(crate) struct Planner<'a> {
-    cx: &'a Context,
-    shards: &'a Shards,
-}
-
-impl<'a> Planner<'a> {
-    /// Creates a planner.
-    pub(crate) fn of(cx: &'a Context, shards: &'a Shards) -> Self {
-        Self { cx, shards }
-    }
-
+impl Planner<'_> {
     /// Plans a client's command.
     pub(crate) fn plan(
         self,
@@ -99,77 +77,6 @@ impl<'a> Planner<'a> {
             // The node itself executes all other commands.
             _ => Plan::Reply(Vec::new()),
         }
-    }
-
-    /// Sends a keyless command to every shard or, on the cluster port, to the shards led here.
-    fn to_every_shard(self, args: Args<'_>, port_kind: PortKind) -> RequestList {
-        let shards = match port_kind {
-            PortKind::Plain | PortKind::Sentinel => self.cx.data_shards.clone(),
-            PortKind::Cluster => self.shards.shards_led_here(),
-        };
-        shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, args.into())).collect()
-    }
-
-    /// Plans a `SCAN` that asks all shards of the port for `share` keys each, for a page of `count`
-    /// keys. Needs feature level 2.
-    pub(crate) fn plan_wide_scan(
-        self,
-        args: Args<'_>,
-        port_kind: PortKind,
-        share: usize,
-        count: usize,
-    ) -> Plan {
-        let share = share.to_string();
-        let mut words: Vec<&[u8]> = args.iter().collect();
-        words.extend([b"COUNT", share.as_bytes(), b"SLOTS", b"all"]);
-        let args = ArgsBuf::from_slices(&words).with_context_of(args);
-        let count = u32::try_from(count).unwrap_or(u32::MAX);
-        Plan::Requests(self.to_every_shard(args.as_args(), port_kind), Some(Merge::Pages { count }))
-    }
-
-    /// Sends `SCAN` to the shard that owns the cursor's slot, or the next slot served here.
-    pub(crate) fn plan_scan(self, args: Args<'_>, port_kind: PortKind, map: &SlotMap) -> Plan {
-        let cursor = args.get(1).and_then(parse_cursor);
-        let position = cursor.and_then(|cursor| ScanPosition::of_cursor(cursor, self.cx.level));
-        let from = position.map_or(Slot(0), ScanPosition::slot);
-        let led = self.shards.shards_led_here();
-        let owner = |slot: u16| {
-            let shard = map.owner(Slot(slot))?;
-            (port_kind == PortKind::Plain || led.contains(&shard)).then_some((Slot(slot), shard))
-        };
-        let Some((slot, shard)) = (from.0..SLOTS).find_map(owner) else {
-            return Plan::Reply(b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
-        };
-        let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
-        // The shard rejects an invalid cursor.
-        if slot != from && cursor.is_some() {
-            let first = ScanPosition::start_of(slot).cursor(self.cx.level).to_string();
-            let mut words: Vec<&[u8]> = args.iter().collect();
-            words[1] = first.as_bytes();
-            request = Request::whole(
-                shard,
-                WHOLE_SHARD,
-                ArgsBuf::from_slices(&words).with_context_of(args),
-            );
-        }
-        if map.has_pins() && position.is_some() {
-            return Self::with_pinned_keys(request, map);
-        }
-        Plan::Requests(smallvec![request], None)
-    }
-
-    /// Adds the shards with pinned keys to a `SCAN` of a range of slots.
-    fn with_pinned_keys(request: Request, map: &SlotMap) -> Plan {
-        let mut args = ArgsBuf::from(request.args());
-        args.push(b"SLOTS");
-        args.push(b"all");
-        let others = map.shards_with_pins().into_iter().filter(|shard| *shard != request.shard);
-        let others: Vec<_> =
-            others.map(|it| Request::whole(it, WHOLE_SHARD, args.clone())).collect();
-        Plan::Requests(
-            [request].into_iter().chain(others).collect(),
-            Some(Merge::Pages { count: u32::MAX }),
-        )
     }
 
     /// Plans a command with keys: one request if they share a slot, else one per slot.

@@ -5,14 +5,14 @@ use flotilla_kv::command::{Combine, Flag, Merge, ReplicaVerb, Route, Spec, entry
 use flotilla_raft::Time;
 
 use crate::clients::Clients;
-use crate::clients::connection::{Caller, Client, Closing, Start, Wait, WaitingClient};
-use crate::clients::coordinator::Commands;
-use crate::clients::coordinator::gather::Gather;
+use crate::clients::connection::{Caller, Client, Closing, Start, Wait};
 use crate::clients::documents::documents;
-use crate::clients::requests::positions_of;
 use crate::clients::users::audit;
 use crate::context::Context;
+use crate::coordinator::Commands;
+use crate::coordinator::gather::Gather;
 use crate::event::ConnId;
+use crate::requests::positions_of;
 use crate::shards::Shards;
 
 const UNBLOCKED: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance state \
@@ -40,7 +40,7 @@ impl Clients {
             Ok(requests) => {
                 let (place, merge) = (client.defer_with_command(), Merge::Combine(Combine::AllOk));
                 let gather = Gather::new(place, true, merge, positions_of(&requests));
-                let waiting = WaitingClient::pause(client, conn, vec![place], true);
+                let waiting = client.wait_for(conn, vec![place], true);
                 client.become_replica();
                 cx.log(audit::from_client(client, "a Redis replica copies all data"));
                 self.begin_cross_shard(cx, Commands::new(cx, waiting, requests, gather));

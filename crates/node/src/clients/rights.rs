@@ -7,11 +7,11 @@ use flotilla_raft::Time;
 use crate::clients::Clients;
 use crate::clients::documents::changes::ChangeReply;
 use crate::clients::documents::{LeaseEvent, documents};
-use crate::clients::requests::ShardReply;
 use crate::clients::users::{FinishedChange, Revocation, UserChange};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::requests::ShardReply;
 use crate::shards::Shards;
 
 /// The reply to a blocked command whose client is disconnected.

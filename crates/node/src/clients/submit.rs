@@ -9,14 +9,15 @@ use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
 use flotilla_shard::Gate;
 
 use crate::clients::Clients;
-use crate::clients::connection::{RequestKind, Start, Wait};
-use crate::clients::coordinator::batch::are_cross_shard;
-use crate::clients::coordinator::gather::Gather;
-use crate::clients::plan::{Plan, plan_command};
-use crate::clients::requests::{Intent, ReplyTo, Request, RequestList, positions_of};
-use crate::clients::stats::Sampled;
+use crate::clients::batch::are_cross_shard;
+use crate::clients::connection::{Start, Wait};
+use crate::clients::plan::plan_command;
 use crate::context::Context;
+use crate::coordinator::gather::Gather;
 use crate::event::{ConnId, Now, PortKind};
+use crate::requests::plan::Plan;
+use crate::requests::{Intent, ReplyTo, Request, RequestKind, RequestList, positions_of};
+use crate::sharding::Sampled;
 use crate::shards::Shards;
 
 impl Clients {
@@ -145,8 +146,9 @@ impl Clients {
         if let Some(gather) = gather {
             return self.submit_gathered(cx, conn, intent, requests, gather);
         }
-        self.requests
-            .submit_for_client(cx, caller, requests, intent, |_| ReplyTo::Client { conn, place });
+        self.requests.submit_for_client(cx, &mut caller.open, requests, intent, |_| {
+            ReplyTo::Client { conn, place }
+        });
     }
 
     /// Queues one client's requests, whose replies `gather` combines.
@@ -161,6 +163,6 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let gather = self.gathers.insert(gather);
         let reply_to = |part| ReplyTo::Part { conn, gather, part };
-        self.requests.submit_for_client(cx, caller, requests, intent, reply_to);
+        self.requests.submit_for_client(cx, &mut caller.open, requests, intent, reply_to);
     }
 }

@@ -1,5 +1,7 @@
 //! Rights and limits hold on every path from a command to its effect.
 
+mod over_shards;
+
 use std::collections::BTreeMap;
 
 use flotilla_shard::slot_of;

@@ -3,17 +3,19 @@
 use flotilla_kv::command::{Merge, Spec};
 
 use crate::clients::Clients;
-use crate::clients::connection::error_codes::is_refusal;
-use crate::clients::connection::{Caller, Next, Start, Wait, WaitingClient};
-use crate::clients::coordinator::batch::Batch;
-use crate::clients::coordinator::scan::Scan;
-use crate::clients::coordinator::{Commands, ComputationJob, Coordinator, CoordinatorIo, Effect};
-use crate::clients::plan::{Plan, plan_command};
-use crate::clients::requests::RequestList;
+use crate::clients::batch::Batch;
+use crate::clients::connection::{Caller, Next, Start, Wait};
+use crate::clients::plan::plan_command;
 use crate::clients::scripts::{NodeCalls, Suspended};
-use crate::clients::shard_reply::KEYS_MOVED;
 use crate::context::Context;
+use crate::coordinator::scan::Scan;
+use crate::coordinator::{
+    Commands, ComputationJob, Coordinator, CoordinatorIo, Effect, WaitingClient,
+};
 use crate::event::{ConnId, Now};
+use crate::requests::RequestList;
+use crate::requests::plan::Plan;
+use crate::requests::shard_reply::{KEYS_MOVED, is_refusal};
 use crate::shards::Shards;
 
 impl Clients {
@@ -26,7 +28,7 @@ impl Clients {
         let mut io = CoordinatorIo {
             cx,
             requests: &mut self.requests,
-            connections: &self.connections,
+            callers: &self.connections,
             wants_key_events: self.pubsub.wants_key_events(),
             effects: Vec::new(),
             ended: Vec::new(),
@@ -141,7 +143,9 @@ impl Clients {
         if caller.client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
-        let scan = Scan::new(&mut caller.client, conn, merge);
+        let client = &mut caller.client;
+        let (args, places) = (client.args().into(), vec![client.defer_with_command()]);
+        let scan = Scan::new(client.wait_for(conn, places, false), client.port_kind(), args, merge);
         self.coordinate(cx, |coordinator, io| coordinator.begin_scan_round(io, scan, requests));
         Start::Done
     }

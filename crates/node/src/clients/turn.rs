@@ -3,9 +3,9 @@
 use flotilla_raft::Time;
 
 use crate::clients::Clients;
-use crate::clients::coordinator::Coordinator;
 use crate::cluster::Cluster;
 use crate::context::Context;
+use crate::coordinator::Coordinator;
 use crate::event::{Notice, Now};
 use crate::shards::Shards;
 

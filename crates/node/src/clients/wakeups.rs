@@ -6,11 +6,11 @@ use flotilla_raft::Time;
 use crate::clients::Clients;
 use crate::clients::blocking::{BlockedClients, Env, Outcome};
 use crate::clients::connection::{Caller, Closing, Start, Wait};
-use crate::clients::coordinator::Commands;
-use crate::clients::coordinator::gather::Gather;
-use crate::clients::requests::RequestList;
 use crate::context::Context;
+use crate::coordinator::Commands;
+use crate::coordinator::gather::Gather;
 use crate::event::{ConnId, Now};
+use crate::requests::RequestList;
 use crate::shards::Shards;
 
 /// The reply to a command that `CLIENT UNBLOCK ERROR` interrupts.

@@ -10,7 +10,7 @@ use flotilla_raft::{Entry, EntryKind, Payload, Term};
 use flotilla_shard::{Layout, NodeId, StorageId, slot_of};
 
 use super::*;
-use crate::clients::requests::commands::{self, Locking};
+use crate::requests::commands::{self, Locking};
 
 /// One key for each data shard.
 const KEYS: [&str; 3] = ["a", "b", "c"];

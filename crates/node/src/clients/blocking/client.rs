@@ -8,12 +8,11 @@ use smallvec::SmallVec;
 
 use super::progress::{Finding, Progress};
 use super::stream_ends::StreamEnds;
-use crate::clients::connection::error_codes::is_unreachable;
-use crate::clients::connection::{RequestKind, WaitingClient};
-use crate::clients::requests::queue::Submission;
-use crate::clients::requests::{BlockedRequest, ReplyTo, Request, Requests};
-use crate::clients::shard_reply::{KEYS_MOVED, KeyType, is_error};
 use crate::context::Context;
+use crate::coordinator::WaitingClient;
+use crate::requests::queue::Submission;
+use crate::requests::shard_reply::{KEYS_MOVED, KeyType, is_error, is_unreachable};
+use crate::requests::{BlockedRequest, ReplyTo, Request, RequestKind, Requests};
 use crate::transport::codec::BlockedId;
 
 /// A client in a blocking command.

@@ -30,11 +30,12 @@ use flotilla_raft::Time;
 use flotilla_resp::encode;
 use flotilla_shard::NodeId;
 
-use crate::clients::connection::{Caller, Connections, Protocol, WaitingClient};
+use crate::clients::connection::{Caller, Connections, Protocol};
 use crate::clients::plan::whole_request;
-use crate::clients::requests::{Request, Requests};
 use crate::context::Context;
+use crate::coordinator::WaitingClient;
 use crate::event::{ConnId, Now};
+use crate::requests::{Request, Requests};
 use crate::shards::Shards;
 use crate::transport::codec::BlockedId;
 use client::BlockedClient;
@@ -101,7 +102,7 @@ impl BlockedClients {
         };
         let (number, places) = (env.requests.next_number(), vec![caller.client.defer()]);
         caller.block(number);
-        let waiting = WaitingClient::pause(&mut caller.client, conn, places, spec.is_write());
+        let waiting = caller.client.wait_for(conn, places, spec.is_write());
         let id = BlockedId { at_ms: now.wall_ms, number };
         let mut client = Box::new(BlockedClient::new(env.cx, id, waiting, spec, args));
         client.until = wait_ms.map(|wait_ms| now.time + wait_ms.saturating_mul(1_000));

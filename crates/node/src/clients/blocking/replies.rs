@@ -3,9 +3,9 @@
 use std::mem::take;
 
 use super::{BlockedClients, Env, Outcome};
-use crate::clients::requests::{BlockedRequest, Requests};
-use crate::clients::shard_reply::{KEYS_MOVED, is_error};
 use crate::context::Context;
+use crate::requests::shard_reply::{KEYS_MOVED, is_error};
+use crate::requests::{BlockedRequest, Requests};
 use crate::shards::Shards;
 
 /// The replies that await the next pass.

@@ -7,11 +7,10 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{stream_ends, with_args_replaced};
 use flotilla_shard::slot_of;
 
-use crate::clients::connection::RequestKind;
-use crate::clients::requests::queue::Submission;
-use crate::clients::requests::{BlockedRequest, ReplyTo, Requests, commands};
-use crate::clients::shard_reply::bulk_in;
 use crate::context::Context;
+use crate::requests::queue::Submission;
+use crate::requests::shard_reply::bulk_in;
+use crate::requests::{BlockedRequest, ReplyTo, RequestKind, Requests, commands};
 
 /// The `$` ids of a command, resolved or not.
 #[derive(Debug, Default)]

@@ -14,6 +14,7 @@ use flotilla_shard::{FEATURE_LEVEL, Gate};
 
 use super::identity::Occasion;
 use super::{Client, Protocol};
+use crate::requests::errors::needs_level;
 use crate::{Options, PortKind};
 
 /// The prefix of the error for a rejected `EXEC`.
@@ -206,14 +207,6 @@ impl Client {
         encode::error(out, aborted.to_owned() + error);
         self.transaction.on_refused(Some(spec));
     }
-}
-
-/// The error for a feature that needs feature level `needed` in a cluster at a lower level.
-pub(crate) fn needs_level(what: &str, needed: u8, level: u8) -> String {
-    format!(
-        "ERR {what} needs feature level {needed} and this cluster is at {level}: run \"flotilla \
-         upgrade --finish\" when all nodes run this version"
-    )
 }
 
 /// Whether a RESP2 subscriber may send this command.

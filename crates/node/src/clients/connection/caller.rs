@@ -4,12 +4,11 @@ use flotilla_kv::command::Spec;
 use flotilla_shard::ShardId;
 
 use super::long_requests::LongRequest;
-use super::open_requests::OpenByShard;
 use super::{Client, LeaseWait, Subscriptions, VersionCheck, Wait};
 use crate::clients::connection::Census;
-use crate::clients::connection::RequestKind;
 use crate::event::Now;
 use crate::options::Options;
+use crate::requests::{OpenByShard, RequestKind};
 
 /// A client connection and its scheduling state.
 ///

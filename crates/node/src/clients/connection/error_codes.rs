@@ -7,24 +7,8 @@
 //! `UNAVAILABLE`, which no library retries automatically.
 
 use crate::clients::connection::Caller;
-use crate::clients::shard_reply::{ErrorCode, is_error, split_code};
 use crate::clients::stats::timing::TimedCommand;
-
-/// Whether a reply says that its command was not applied and will not be.
-#[inline]
-pub(crate) fn is_refusal(reply: &[u8]) -> bool {
-    ErrorCode::of(reply).is_some_and(ErrorCode::is_refusal)
-}
-
-/// Whether a reply says that its command may or may not have been applied.
-pub(crate) fn is_uncertain(reply: &[u8]) -> bool {
-    ErrorCode::of(reply) == Some(ErrorCode::Uncertain)
-}
-
-/// Whether a reply says that a shard was unreachable, so that a retry may succeed.
-pub(crate) fn is_unreachable(reply: &[u8]) -> bool {
-    ErrorCode::of(reply).is_some_and(ErrorCode::is_retryable)
-}
+use crate::requests::shard_reply::{is_error, is_unreachable, split_code};
 
 impl Caller {
     /// Sets the reply at `place` and returns the command that it belongs to.

@@ -16,8 +16,8 @@ use super::session::{PendingSession, Session};
 use super::transaction::Transaction;
 use super::watch::Watch;
 use super::{Client, Connections, Start, StartedCommand, Wait};
-use crate::clients::shard_reply::KEYS_MOVED;
 use crate::event::ConnId;
+use crate::requests::shard_reply::KEYS_MOVED;
 
 /// The state of a client that drains, or starts its refused commands again.
 #[derive(Debug, Default)]

@@ -5,9 +5,9 @@ use flotilla_resp::encode;
 use super::replies::Encoding;
 use super::{Client, Conversion};
 use crate::Options;
-use crate::clients::shard_reply::is_error;
 use crate::clients::stats::errors::Errors;
 use crate::clients::stats::timing::TimedCommand;
+use crate::requests::shard_reply::is_error;
 
 /// Back pressure: with this many reply bytes unsent, a client's further requests wait. A short
 /// request may have a long reply.

@@ -7,7 +7,7 @@ use super::Client;
 use super::identity::{self, Identity};
 use super::replies::Encoding;
 use super::transaction::Transaction;
-use crate::clients::shard_reply::{ReplyKind, is_error};
+use crate::requests::shard_reply::{ReplyKind, is_error};
 
 /// The version of the Redis protocol that a connection uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

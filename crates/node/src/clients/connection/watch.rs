@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::{Args, WatchCheck};
 use flotilla_raft::Time;
-use flotilla_shard::{Gate, ShardId, slot_of};
+use flotilla_shard::{Gate, slot_of};
 
 use crate::context::Context;
 use crate::limits::{WATCH_AGE_MAX_MICROS, WATCHED_BYTES_MAX};
-use crate::small_map::SmallMap;
+use crate::requests::WatchChecks;
 
 /// A watch's number has its client's id in this many low bits, and a counter above them.
 const CLIENT_BITS: u32 = 40;
@@ -25,9 +25,6 @@ pub(crate) struct Watch {
     bytes: usize,
     since: Time,
 }
-
-/// The checks of one watch, by the shards that have its keys.
-pub(crate) type WatchChecks = SmallMap<ShardId, WatchCheck>;
 
 impl Watch {
     /// A watch without keys. A client's first watch has the client's id as its number.

@@ -9,9 +9,9 @@ use flotilla_shard::{Gate, META};
 
 use super::{DocumentState, read_version};
 use crate::clients::connection::Client;
-use crate::clients::requests::{Requests, VersionRead};
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::requests::{Requests, VersionRead};
 
 /// The error for a committed change that too few nodes have confirmed in time.
 const UNCONFIRMED: &[u8] =

@@ -13,9 +13,9 @@ use flotilla_raft::Time;
 
 use super::{DocumentState, Freshness};
 use crate::clients::connection::{Caller, Connections, LeaseWait};
-use crate::clients::requests::errors::{IF_NODES_ARE_LOST, LEAVING, NOT_FOUNDED};
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::requests::errors::{IF_NODES_ARE_LOST, LEAVING, NOT_FOUNDED};
 
 const LOADING: &[u8] = b"-LOADING this node has not loaded the cluster's users yet: shard 0 is \
     unreachable, or this node has not received its state\r\n";

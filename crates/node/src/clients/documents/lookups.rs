@@ -6,9 +6,9 @@ use flotilla_shard::Gate;
 
 use super::{DocumentState, read_version, stored_version};
 use crate::clients::connection::Connections;
-use crate::clients::requests::{Requests, VersionRead};
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::requests::{Requests, VersionRead};
 use crate::shards::Shards;
 
 /// The state of the lookup of a script that this node lacks.

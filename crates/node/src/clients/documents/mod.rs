@@ -21,12 +21,14 @@ use flotilla_kv::Documents;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, NodeId};
 
-use crate::clients::connection::{Connections, RequestKind};
-use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply, VersionRead, commands};
-use crate::clients::shard_reply::version_in;
+use crate::clients::connection::Connections;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::id_map::IdMap;
+use crate::requests::shard_reply::version_in;
+use crate::requests::{
+    ReplyKind, ReplyTo, RequestKind, Requests, ShardReply, VersionRead, commands,
+};
 use crate::shards::Shards;
 use crate::transport::codec::{Control, LeaseMessage};
 

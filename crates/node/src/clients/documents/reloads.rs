@@ -12,9 +12,9 @@ use flotilla_resp::encode;
 
 use super::{DocumentState, documents, read_version, stored_version};
 use crate::clients::connection::{Caller, Connections, VersionCheck};
-use crate::clients::requests::{Requests, VersionRead};
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::requests::{Requests, VersionRead};
 use crate::shards::Shards;
 
 /// The outcome of a command that may load nothing new.

@@ -17,18 +17,17 @@ use flotilla_resp::encode;
 use flotilla_shard::{Gate, ShardId};
 
 use crate::buffer_pool::BufferPool;
-use crate::clients::connection::error_codes::is_refusal;
-use crate::clients::connection::{Client, Queued, WatchChecks};
-use crate::clients::coordinator::gather::{Gather, Member};
-use crate::clients::coordinator::scan::count_of;
-use crate::clients::coordinator::shards_of;
-use crate::clients::plan::{Plan, Planner};
-use crate::clients::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
-use crate::clients::requests::{Request, RequestList, commands, positions_of};
+use crate::clients::connection::{Client, Queued};
 use crate::clients::scripts::{NodeView, Scripts, TransactionScripts, is_script};
-use crate::clients::shard_reply::ErrorCode;
 use crate::context::Context;
+use crate::coordinator::gather::{Gather, Member};
+use crate::coordinator::scan::count_of;
+use crate::coordinator::shards_of;
 use crate::event::PortKind;
+use crate::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
+use crate::requests::plan::{Plan, Planner};
+use crate::requests::shard_reply::{ErrorCode, is_refusal};
+use crate::requests::{Request, RequestList, WatchChecks, commands, positions_of};
 use crate::shards::Shards;
 
 pub(super) use watch::plan_watch;

@@ -8,9 +8,9 @@ use flotilla_shard::{ShardId, SlotMap, slot_of};
 
 use super::may_grow;
 use crate::clients::connection::Queued;
-use crate::clients::coordinator::gather::Member;
-use crate::clients::requests::errors::NOT_SERVED;
-use crate::clients::requests::{Request, RequestList};
+use crate::coordinator::gather::Member;
+use crate::requests::errors::NOT_SERVED;
+use crate::requests::{Request, RequestList};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 

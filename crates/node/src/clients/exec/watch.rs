@@ -5,11 +5,11 @@ use flotilla_resp::encode;
 use flotilla_shard::{ShardId, slot_of};
 
 use crate::clients::connection::Client;
-use crate::clients::plan::Planner;
-use crate::clients::requests::errors::{NOT_FOUNDED, NOT_SERVED};
-use crate::clients::requests::{Request, RequestList, commands};
 use crate::context::Context;
 use crate::event::PortKind;
+use crate::requests::errors::{NOT_FOUNDED, NOT_SERVED};
+use crate::requests::plan::Planner;
+use crate::requests::{Request, RequestList, commands};
 use crate::shards::Shards;
 use crate::small_map::SmallMap;
 

@@ -9,10 +9,11 @@ use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, error_about, ok};
 use crate::PortKind;
-use crate::clients::connection::{Client, needs_level};
+use crate::clients::connection::Client;
 use crate::clients::settings::Changed;
 use crate::clients::users::UserChange;
 use crate::limits::CONFIG_PATTERNS_MAX;
+use crate::requests::errors::needs_level;
 use crate::shards::cache::tiny_sizes::refusal_of_limit;
 use crate::shards::max_memory::size_bytes;
 

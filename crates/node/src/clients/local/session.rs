@@ -7,8 +7,9 @@ use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, done, error_about, integer, ok, syntax_error};
 use crate::PortKind;
-use crate::clients::connection::{Client, ClientChange, Identity, Protocol, Session, needs_level};
+use crate::clients::connection::{Client, ClientChange, Identity, Protocol, Session};
 use crate::limits::CLIENT_NAME_BYTES_MAX;
+use crate::requests::errors::needs_level;
 
 /// The version of Redis whose replies the node imitates.
 pub(super) const REDIS_VERSION: &str = flotilla_lua::REDIS_VERSION;

@@ -4,8 +4,9 @@ use flotilla_resp::encode;
 use flotilla_shard::Gate;
 
 use super::{Change, NodeAction, View, done, integer};
-use crate::clients::connection::{Client, TrackedKeys, TrackingMode, needs_level};
+use crate::clients::connection::{Client, TrackedKeys, TrackingMode};
 use crate::limits::TRACKED_PREFIX_BYTES_MAX;
+use crate::requests::errors::needs_level;
 
 const SYNTAX: &str = "ERR syntax error";
 const NO_MODE: &str = "ERR CLIENT CACHING can be called only when the client is in tracking mode \

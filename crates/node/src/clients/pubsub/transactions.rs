@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use flotilla_kv::scripts::Message;
 
 use super::PubSub;
-use crate::clients::requests::ReplyKind;
 use crate::event::ConnId;
+use crate::requests::ReplyKind;
 
 /// The messages that transactions have queued.
 #[derive(Debug, Default)]

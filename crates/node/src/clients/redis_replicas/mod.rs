@@ -26,10 +26,10 @@ use flotilla_raft::Time;
 use self::greeting::{Configured, Greeting};
 use self::transfer::{Transfer, TransferIo};
 use crate::clients::connection::{Client, Connections};
-use crate::clients::requests::{RequestList, Requests, ShardReply};
 use crate::context::Context;
 use crate::event::{ConnId, Notice};
 use crate::id_map::IdMap;
+use crate::requests::{RequestList, Requests, ShardReply};
 
 const NEEDS_MARKER: &str = "ERR the size of the file is not known beforehand: send REPLCONF capa \
                             eof first, as Redis and redis-cli do";

@@ -15,11 +15,11 @@ use super::RedisReplicaStatus;
 use super::greeting::{Extent, Greeting};
 use super::losses::Losses;
 use super::merge::Merge;
-use crate::clients::connection::{Client, RequestKind};
-use crate::clients::requests::{CoordinatorRequest, ReplyTo, Request, RequestList, Requests};
-use crate::clients::shard_reply::{ReplyKind, ShardReply, bulk_in, is_error, split_code};
+use crate::clients::connection::Client;
 use crate::context::Context;
 use crate::event::ConnId;
+use crate::requests::shard_reply::{ReplyKind, ShardReply, bulk_in, is_error, split_code};
+use crate::requests::{CoordinatorRequest, ReplyTo, Request, RequestKind, RequestList, Requests};
 
 /// The pause after a short page, microseconds. Each empty page doubles the pause.
 const PAUSE_MIN: u64 = 2_000;

@@ -13,10 +13,11 @@ use flotilla_shard::{Gate, ShardId};
 
 use super::history::Habits;
 use crate::clients::connection::Connections;
-use crate::clients::coordinator::Answers;
 use crate::clients::pubsub::PubSub;
-use crate::clients::stats::{Sampled, Samples, Stats};
+use crate::clients::stats::Stats;
 use crate::context::Context;
+use crate::coordinator::Answers;
+use crate::sharding::{Sampled, Samples};
 use crate::shards::Shards;
 use crate::transport::codec::Topic;
 

@@ -17,14 +17,15 @@ use super::catalog::Script;
 use super::environment::{CallEnvironment, NodeView};
 use super::history::{Habits, History, Sending};
 use super::plan::{ScriptCommands, common_shard};
-use crate::clients::connection::WaitingClient;
-use crate::clients::coordinator::gather::Gather;
-use crate::clients::coordinator::{Answers, Commands, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
-use crate::clients::requests::errors::MIXED_KEYSPACE_COMMANDS;
-use crate::clients::requests::{ReplyKind, Request, RequestList, commands};
-use crate::clients::stats::Sampled;
+use crate::coordinator::gather::Gather;
+use crate::coordinator::{
+    Answers, Commands, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS, WaitingClient,
+};
 use crate::event::ConnId;
 use crate::limits::RESTARTS_MAX;
+use crate::requests::errors::MIXED_KEYSPACE_COMMANDS;
+use crate::requests::{ReplyKind, Request, RequestList, commands};
+use crate::sharding::Sampled;
 
 /// The error for a pipelined script that needs a restart. No client library resends the pipeline on
 /// this error.
@@ -388,7 +389,7 @@ mod tests {
         let client = WaitingClient {
             conn: ConnId(1),
             places: vec![0],
-            watch: crate::clients::connection::WatchChecks::default(),
+            watch: crate::requests::WatchChecks::default(),
             usual_bytes: 0,
             is_write: true,
             user: Arc::new(User::new(b"ann")),

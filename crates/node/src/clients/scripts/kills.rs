@@ -7,9 +7,9 @@ use flotilla_kv::Origin;
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
-use crate::clients::requests::busy::report_interval;
-use crate::clients::requests::{ReplyTo, errors};
 use crate::context::Context;
+use crate::requests::busy::report_interval;
+use crate::requests::{ReplyTo, errors};
 use crate::shards::Shards;
 use crate::transport::codec::{Kill, KillOutcome, Request, RequestEncoder};
 

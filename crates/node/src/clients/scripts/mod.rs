@@ -39,13 +39,13 @@ use std::collections::VecDeque;
 use flotilla_kv::command::{Route, ScriptVerb, Spec};
 use flotilla_kv::{Args, ArgsBuf};
 
-use crate::clients::connection::{Connections, WaitingClient};
-use crate::clients::coordinator::{Answers, Commands};
+use crate::clients::connection::Connections;
 use crate::clients::documents::documents;
-use crate::clients::requests::{Intent, ReplyTo, Requests};
-use crate::clients::shard_reply::KEYS_MOVED;
+use crate::coordinator::{Answers, Commands};
 use crate::event::ConnId;
 use crate::id_map::IdMap;
+use crate::requests::shard_reply::KEYS_MOVED;
+use crate::requests::{Intent, ReplyTo, Requests};
 use crate::shards::Shards;
 use catalog::Catalog;
 pub(crate) use catalog::ScriptError;
@@ -120,7 +120,13 @@ impl Scripts {
         let run = self.last_run;
         self.running.insert(run, job);
         let reply_to = |part| ReplyTo::Script { conn, run, part };
-        env.requests.submit_for_client(env.view.cx, caller, requests, Intent::Write, reply_to);
+        env.requests.submit_for_client(
+            env.view.cx,
+            &mut caller.open,
+            requests,
+            Intent::Write,
+            reply_to,
+        );
         None
     }
 
@@ -160,7 +166,7 @@ impl Scripts {
             && let Some(caller) = env.connections.get_mut(conn)
             && caller.client.pending() == 1
         {
-            job.set_client(WaitingClient::pause(&mut caller.client, conn, vec![job.place()], true));
+            job.set_client(caller.client.wait_for(conn, vec![job.place()], true));
         }
         match job.restart(env.view.cx.map.as_ref()) {
             Restart::Fail(error) => Some(Outcome::Finished(job.end_with(vec![error.to_vec()]))),

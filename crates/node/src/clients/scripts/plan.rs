@@ -16,10 +16,10 @@ use super::environment::{CallEnvironment, NodeView};
 use super::history::{History, Sending};
 use crate::clients::connection::{Client, Queued};
 use crate::clients::documents::documents;
-use crate::clients::requests::errors::NOT_FOUNDED;
-use crate::clients::requests::{Request, RequestList};
-use crate::clients::stats::Sampled;
 use crate::event::PortKind;
+use crate::requests::errors::NOT_FOUNDED;
+use crate::requests::{Request, RequestList};
+use crate::sharding::Sampled;
 use crate::shards::Shards;
 
 const NO_CLUSTER: &str = "ERR Can not run script on cluster, 'no-cluster' flag is set.";

@@ -3,15 +3,14 @@
 pub(crate) mod activity;
 pub(crate) mod command_counts;
 pub(crate) mod errors;
-mod samples;
 pub(crate) mod timing;
 
 use crate::Process;
 use crate::clients::settings::Settings;
+use crate::sharding::Samples;
 use crate::status::turn_times::TurnTimes;
 use activity::Activity;
 use command_counts::CommandCounts;
-pub(crate) use samples::{Sampled, Samples};
 use timing::Timing;
 
 /// The statistics of a node's client side. The members are independent of each other.

@@ -25,12 +25,12 @@ use flotilla_shard::{NodeId, ShardId};
 
 use crate::TrackingStatus;
 use crate::clients::connection::{Caller, Client, Connections, Queued, TrackingMode};
-use crate::clients::requests::ReplyTo;
 use crate::clients::settings::Settings;
 use crate::context::Context;
 use crate::event::ConnId;
 use crate::id_map::IdMap;
 use crate::prefixes::prefixes_of;
+use crate::requests::ReplyTo;
 use crate::shards::Shards;
 use outbox::Outbox;
 use subscriptions::Subscriptions;

@@ -11,12 +11,13 @@ use flotilla_resp::encode;
 use flotilla_shard::Gate;
 
 use super::{Acl, audit};
-use crate::clients::connection::{Caller, Connections, RequestKind, WaitingClient};
-use crate::clients::requests::errors::{LEAVING, NOT_FOUNDED};
-use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply};
+use crate::clients::connection::{Caller, Connections};
 use crate::context::Context;
+use crate::coordinator::WaitingClient;
 use crate::event::ConnId;
 use crate::log_line::LogLine;
+use crate::requests::errors::{LEAVING, NOT_FOUNDED};
+use crate::requests::{ReplyKind, ReplyTo, RequestKind, Requests, ShardReply};
 
 const NEEDS_LEVEL: &[u8] =
     b"-ERR users need feature level 1: run \"flotilla upgrade --finish\"\r\n";
@@ -84,7 +85,7 @@ impl Acl {
             NEEDS_LEVEL
         } else {
             let (conn, place) = (ConnId(caller.client.id()), caller.client.defer_with_command());
-            let client = WaitingClient::pause(&mut caller.client, conn, vec![place], true);
+            let client = caller.client.wait_for(conn, vec![place], true);
             caller.begin_document_change();
             let author = audit::from_client(&caller.client, "");
             let pending =

@@ -9,10 +9,9 @@ use flotilla_raft::Time;
 use flotilla_shard::Gate;
 
 use super::Acl;
-use crate::clients::connection::RequestKind;
-use crate::clients::requests::{ReplyKind, ReplyTo, Requests, ShardReply};
 use crate::context::Context;
 use crate::log_line::{LogLine, LogTopic};
+use crate::requests::{ReplyKind, ReplyTo, RequestKind, Requests, ShardReply};
 
 const IS_RESET: &str = "reset the user 'default' to all rights and this node's password; remove \
     --reset-default-user before the next start";

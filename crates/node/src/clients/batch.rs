@@ -1,0 +1,97 @@
+//! Batches a cross-shard command with the pipelined commands behind it.
+//!
+//! Writes pipelined behind a cross-shard write join its transaction, and reads join a read, so a
+//! pipeline of a hundred takes as long as one command. The batch runs atomically, which clients
+//! cannot distinguish from serial execution.
+
+use flotilla_kv::Args;
+use flotilla_kv::command::{Flag, Merge, Route, Spec};
+use flotilla_shard::Gate;
+
+use crate::clients::connection::Client;
+use crate::context::Context;
+use crate::coordinator::Commands;
+use crate::coordinator::gather::{Gather, Member};
+use crate::event::ConnId;
+use crate::requests::{Request, RequestList};
+
+/// The most commands in a write batch. `BYTES_MAX` limits a batch beyond its first command.
+const COMMANDS_MAX: usize = 128;
+/// The most commands in a read batch, whose replies may be long.
+const READS_MAX: usize = 16;
+const BYTES_MAX: usize = 64 << 10;
+
+/// A batch of one client's pipelined commands.
+pub(crate) struct Batch {
+    requests: RequestList,
+    /// One member, and one place in the reply queue, for each command.
+    members: Vec<Member>,
+    places: Vec<u64>,
+    is_write: bool,
+    /// Whether the first command cannot be split by shard. No other command then joins.
+    spans_shards: bool,
+    /// The total length of the requests, bytes.
+    bytes: usize,
+}
+
+impl Batch {
+    /// An empty batch, whose first command will be `spec`.
+    pub(crate) fn new(spec: &Spec) -> Self {
+        Self {
+            requests: RequestList::new(),
+            members: Vec::new(),
+            places: Vec::new(),
+            is_write: spec.is_write() || spec.is_of_node(),
+            spans_shards: false,
+            bytes: 0,
+        }
+    }
+
+    /// Adds the client's current command, and reserves the place of its reply.
+    pub(crate) fn add(&mut self, client: &mut Client, requests: RequestList, merge: Option<Merge>) {
+        self.places.push(client.defer_with_command());
+        self.members.push(Member::Parts(requests.len(), merge));
+        self.spans_shards |= requests.iter().any(|request| request.spans_shards);
+        self.bytes += requests.iter().map(|request| request.args().bytes().len()).sum::<usize>();
+        if self.requests.is_empty() {
+            self.requests = requests;
+        } else {
+            self.requests.extend(requests);
+        }
+    }
+
+    /// Pauses the client's pipeline until the batch has its replies.
+    pub(crate) fn into_commands(self, cx: &Context, client: &mut Client, conn: ConnId) -> Commands {
+        let Self { mut requests, members, places, is_write, .. } = self;
+        let positions = requests.iter_mut().map(|it| std::mem::take(&mut it.positions)).collect();
+        let gather = Gather::of_batch(places[0], is_write, members, positions);
+        Commands::new(cx, client.wait_for(conn, places, is_write), requests, gather)
+    }
+
+    /// Whether another command may join.
+    pub(crate) fn has_room(&self) -> bool {
+        let commands_max = if self.is_write { COMMANDS_MAX } else { READS_MAX };
+        !self.spans_shards && self.members.len() < commands_max && self.bytes < BYTES_MAX
+    }
+
+    /// Whether such a command may join. Reads do not join writes, because every replica would have
+    /// to store their replies. A blocking command would not block in a transaction. A `SORT` with
+    /// patterns reads keys that neither marks nor the dry run of a flush cover.
+    pub(crate) fn admits(&self, spec: &Spec, args: Args<'_>) -> bool {
+        spec.route == Route::Keyed
+            && spec.is_write() == self.is_write
+            && !spec.has(Flag::Blocking)
+            && !spec.reads_pattern_keys(args)
+    }
+
+    /// Whether the batch needs a two-phase commit, as opposed to an optimistic read.
+    pub(crate) fn needs_locks(&self) -> bool {
+        self.is_write || self.spans_shards
+    }
+}
+
+/// Whether the requests span several shards and the feature level can run them atomically.
+pub(crate) fn are_cross_shard(cx: &Context, requests: &[Request]) -> bool {
+    let is_other = |request: &Request| request.spans_shards || request.shard != requests[0].shard;
+    cx.has(Gate::Transactions) && requests.iter().any(is_other)
+}

@@ -1,0 +1,143 @@
+//! Cross-shard commands that move or pop elements without borrowing the whole collection.
+
+use flotilla_kv::command::{Family, FurtherKeys, Role, blocking_timeout, entry_of, resolve};
+use flotilla_kv::{Args, ArgsBuf};
+use flotilla_resp::encode;
+
+use crate::requests::RequestList;
+use crate::requests::shard_reply::{KeyType, bulk_in, count_in};
+
+/// The error for a value of the wrong type.
+const WRONG_TYPE: &[u8] = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+
+/// A command that moves one element between two keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Move {
+    /// A move from one end of a list to one end of another.
+    List {
+        /// Whether to pop from the left of the source.
+        from_left: bool,
+        /// Whether to push to the left of the destination.
+        to_left: bool,
+    },
+    /// A move of this member from one set to another.
+    Member(Vec<u8>),
+}
+
+impl Move {
+    /// Recognizes requests that consist of a single, valid move command.
+    pub(super) fn of(requests: &RequestList) -> Option<Self> {
+        let [request] = requests.as_slice() else { return None };
+        let args = request.args();
+        if blocking_timeout(args).is_some_and(|timeout| timeout.is_err()) {
+            return None;
+        }
+        match entry_of(args)?.role {
+            Role::MemberMove => Some(Self::Member(args.get(3)?.to_vec())),
+            Role::RightToLeftMove => Some(Self::List { from_left: false, to_left: true }),
+            Role::ListMove => {
+                Some(Self::List { from_left: is_left(args, 3)?, to_left: is_left(args, 4)? })
+            }
+            _ => None,
+        }
+    }
+
+    /// The two queries about the source key (`is_first`) or the destination key.
+    pub(super) fn key_queries<'a>(&'a self, is_first: bool, key: &'a [u8]) -> [Vec<&'a [u8]>; 2] {
+        let about = match self {
+            _ if !is_first => vec![b"EXISTS", key],
+            Self::List { from_left: true, .. } => vec![b"LINDEX", key, b"0"],
+            Self::List { .. } => vec![b"LINDEX", key, b"-1"],
+            Self::Member(member) => vec![b"SISMEMBER", key, member],
+        };
+        [vec![b"TYPE", key], about]
+    }
+
+    /// Computes the reply and the writes to both keys, if any. `types` holds the types of both
+    /// keys, and `found` is the result of the element query on the source.
+    pub(super) fn plan(
+        &self,
+        [from, to]: [&[u8]; 2],
+        types: [KeyType; 2],
+        found: &[u8],
+    ) -> (Vec<u8>, Option<[ArgsBuf; 2]>) {
+        let own = if matches!(self, Self::Member(_)) { KeyType::Set } else { KeyType::List };
+        let mut reply = Vec::new();
+        if types[0] == KeyType::NoKey {
+            match self {
+                Self::List { .. } => encode::null(&mut reply),
+                Self::Member(_) => encode::integer(&mut reply, 0),
+            }
+            return (reply, None);
+        }
+        if types[0] != own || (types[1] != own && types[1] != KeyType::NoKey) {
+            return (WRONG_TYPE.to_vec(), None);
+        }
+        let (take, give, element): (&[u8], &[u8], _) = match self {
+            Self::Member(_) if count_in(found) != Some(1) => return (found.to_vec(), None),
+            Self::Member(member) => (b"SREM", b"SADD", &member[..]),
+            Self::List { from_left, to_left } => {
+                let Some(element) = bulk_in(found) else {
+                    return (found.to_vec(), None);
+                };
+                let (take, give) = (
+                    if *from_left { b"LPOP" } else { b"RPOP" },
+                    if *to_left { b"LPUSH" } else { b"RPUSH" },
+                );
+                (take, give, element)
+            }
+        };
+        let mut taken = vec![take, from];
+        if matches!(self, Self::Member(_)) {
+            taken.push(element);
+        }
+        let writes = [taken, vec![give, to, element]].map(|words| ArgsBuf::from_slices(&words));
+        (found.to_vec(), Some(writes))
+    }
+}
+
+/// The family of requests that are a single command that pops from its first non-empty key.
+pub(super) fn family_of_pop(requests: &RequestList) -> Option<Family> {
+    let [request] = requests.as_slice() else { return None };
+    entry_of(request.args()).filter(|spec| spec.role == Role::PopFirst).map(|spec| spec.family)
+}
+
+/// Rewrites a command to use only `key`.
+pub(super) fn with_single_key(args: Args<'_>, key: &[u8]) -> Option<ArgsBuf> {
+    let spec = resolve(args).ok()?;
+    let keys: Vec<usize> = spec.keys(args).ok()?.map(|(at, _)| at).collect();
+    let first = *keys.first()?;
+    let mut words: Vec<&[u8]> = args.iter().collect();
+    if let FurtherKeys::Counted(at) = spec.further_keys {
+        words[at] = b"1";
+    }
+    words[first] = key;
+    words.drain(first + 1..=*keys.last()?);
+    Some(ArgsBuf::from_slices(&words).with_context_of(args))
+}
+
+/// True for `LEFT`, false for `RIGHT`, `None` for any other argument.
+fn is_left(args: Args<'_>, at: usize) -> Option<bool> {
+    let side = args.get(at)?;
+    let is = |word: &[u8]| side.eq_ignore_ascii_case(word);
+    (is(b"left") || is(b"right")).then(|| is(b"left"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_left_with_one_key() {
+        let only = |line: &str, key: &str| {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let left = with_single_key(ArgsBuf::from_slices(&words).as_args(), key.as_bytes());
+            let left = left.expect("the command has keys");
+            let words: Vec<_> = left.as_args().iter().map(String::from_utf8_lossy).collect();
+            words.join(" ")
+        };
+        assert_eq!(only("BLPOP a b c 5", "b"), "BLPOP b 5");
+        assert_eq!(only("BLMPOP 0 2 a b LEFT COUNT 3", "b"), "BLMPOP 0 1 b LEFT COUNT 3");
+        assert_eq!(only("ZMPOP 1 a MIN", "a"), "ZMPOP 1 a MIN");
+    }
+}

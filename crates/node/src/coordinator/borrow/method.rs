@@ -1,0 +1,140 @@
+//! Chooses how much of its values a computation borrows. Some single commands need only a few facts
+//! about each key, and so cost the same whatever the values' size.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::command::{Family, Merge};
+use flotilla_kv::scripts::declared_keys;
+use flotilla_shard::{ShardId, slot_of};
+
+use super::element::{Move, family_of_pop, with_single_key};
+use super::key::BorrowedKey;
+use crate::coordinator::Commands;
+use crate::coordinator::gather::Gather;
+use crate::coordinator::stream_reads::{GroupRead, is_without_group};
+use crate::requests::shard_reply::{ErrorCode, KeyType};
+use crate::requests::{Request, RequestList, ShardReply};
+
+/// The way in which a computation finds its writes.
+#[derive(Debug)]
+pub(super) enum Method {
+    /// The node borrows whole values, and executes the commands.
+    Execute,
+    /// A single command that moves one element.
+    Move(Move),
+    /// Single commands that pop from their first non-empty key of this family.
+    Pop(Family),
+    /// A single `XREADGROUP`.
+    GroupRead(GroupRead),
+}
+
+impl Method {
+    /// The cheapest method for these requests.
+    pub(super) fn of(requests: &RequestList) -> Self {
+        if let Some(family) = family_of_pop(requests) {
+            return Self::Pop(family);
+        }
+        let group_read = || GroupRead::of(requests).map(Self::GroupRead);
+        Move::of(requests).map(Self::Move).or_else(group_read).unwrap_or(Self::Execute)
+    }
+
+    /// The index of the key whose shard is the primary. Most commands that store a result store it
+    /// in their first key. The primary's events come first, and Redis announces a moved element's
+    /// push before its pop.
+    pub(super) fn primary_key(&self) -> usize {
+        usize::from(matches!(self, Self::Move(Move::List { .. })))
+    }
+
+    /// The two queries about the key with this index.
+    pub(super) fn queries(&self, index: usize, borrowed: &BorrowedKey) -> [Request; 2] {
+        let key = &borrowed.key[..];
+        let queries = match self {
+            Self::Execute => [vec![b"DUMP", key], vec![b"PEXPIRETIME", key]],
+            Self::Move(moves) => moves.key_queries(index == 0, key),
+            Self::Pop(Family::List) => [vec![b"TYPE", key], vec![b"LLEN", key]],
+            Self::Pop(_) => [vec![b"TYPE", key], vec![b"ZCARD", key]],
+            Self::GroupRead(read) => read.key_queries(key),
+        };
+        queries.map(|words| borrowed.command(&words))
+    }
+
+    /// Whether the reply to a query ends the computation. Some errors only describe the key.
+    pub(super) fn is_failure(&self, reply: ShardReply<'_>) -> bool {
+        let code = ErrorCode::of(reply.bytes);
+        match self {
+            Self::Move(_) | Self::Pop(_) if code == Some(ErrorCode::WrongType) => false,
+            Self::GroupRead(_) if is_without_group(reply.bytes) => false,
+            _ => reply.is_error(),
+        }
+    }
+
+    /// The writes that follow from the queries, or `None` if the node must execute the commands.
+    pub(super) fn plan(
+        &self,
+        keys: &[BorrowedKey],
+        commands: &mut Commands,
+    ) -> Option<Vec<Request>> {
+        match self {
+            Self::Execute => None,
+            Self::Move(moves) => plan_move(moves, keys, &mut commands.gather),
+            Self::Pop(_) => plan_pops(commands, keys),
+            Self::GroupRead(read) => plan_group_read(read, keys, &mut commands.gather),
+        }
+    }
+}
+
+/// Computes the reply and the writes of a single-element move.
+fn plan_move(moves: &Move, keys: &[BorrowedKey], gather: &mut Gather) -> Option<Vec<Request>> {
+    let [from, to] = keys else { return None };
+    let types = [from.key_type()?, to.key_type()?];
+    let (reply, writes) = moves.plan([&from.key, &to.key], types, from.detail.as_deref()?);
+    gather.answer(0, &reply);
+    let writes = keys.iter().zip(writes.into_iter().flatten());
+    Some(writes.map(|(borrowed, args)| borrowed.request(args, false)).collect())
+}
+
+/// Reduces the pop of the commands, and of each rider, to the same command on one key.
+fn plan_pops(commands: &mut Commands, keys: &[BorrowedKey]) -> Option<Vec<Request>> {
+    // A key of another type never runs out: each pop gets its error.
+    let elements = |key: &BorrowedKey| match key.key_type() {
+        Some(KeyType::NoKey) => 0,
+        _ => key.length().unwrap_or(u64::MAX),
+    };
+    let mut left = keys.iter().map(|it| (&it.key[..], (it.shard, elements(it)))).collect();
+    let mut writes = vec![plan_pop(commands, &mut left)?];
+    for rider in &mut commands.riders {
+        writes.push(plan_pop(rider, &mut left)?);
+    }
+    Some(writes)
+}
+
+/// Chooses the first key of a pop that has an element `left`, and counts that element.
+fn plan_pop(pop: &mut Commands, left: &mut BTreeMap<&[u8], (ShardId, u64)>) -> Option<Request> {
+    let args = pop.requests.first()?.args();
+    let keys = declared_keys(args);
+    let found = keys.iter().find(|key| left.get(**key).is_some_and(|(_, count)| *count > 0));
+    pop.expects_element = found.is_some();
+    // A shard checks the arguments also if all keys are empty.
+    let key = found.or(keys.first())?;
+    let (shard, count) = left.get_mut(*key)?;
+    *count = count.saturating_sub(1);
+    Some(Request::whole(*shard, slot_of(key).0, with_single_key(args, key)?))
+}
+
+/// Splits an `XREADGROUP` into one command per stream.
+fn plan_group_read(
+    read: &GroupRead,
+    keys: &[BorrowedKey],
+    gather: &mut Gather,
+) -> Option<Vec<Request>> {
+    let keys: BTreeMap<&[u8], &BorrowedKey> = keys.iter().map(|it| (&it.key[..], it)).collect();
+    let pending = |key: &[u8]| keys.get(key).and_then(|borrowed| borrowed.detail.as_deref());
+    let reads = read.to_commit(|key| pending(key).is_none_or(is_without_group));
+    let writes = reads.iter().map(|read| {
+        let shard = keys.get(&read.key[..])?.shard;
+        Some(Request::whole(shard, slot_of(&read.key).0, read.args.clone()))
+    });
+    let writes: Vec<Request> = writes.collect::<Option<_>>()?;
+    gather.split_only_request(writes.len(), Merge::Streams);
+    Some(writes)
+}

@@ -1,0 +1,371 @@
+//! Cross-shard commands that can't be split and don't run at [home](super::home) (P16): moves and
+//! pops of single elements, scripts that flush, transactions that include the meta shard, and all
+//! such commands below feature level 2.
+//!
+//! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
+//! on a small temporary keyspace, then writes the changed keys back in a transaction that already
+//! holds the locks. The cost is proportional to the total size of the values. The meta shard itself
+//! executes its commands in that transaction, such as `FUNCTION LOAD`.
+
+mod element;
+mod execute;
+mod key;
+mod method;
+mod script_access;
+
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::ELEMENT_BYTES;
+use flotilla_kv::scripts::{ScriptCall, Stop};
+use flotilla_lua::Interrupt;
+use flotilla_raft::Time;
+use flotilla_shard::{Gate, META, NodeId, ShardId};
+
+use super::first_phase::{FirstPhase, Step};
+use super::transaction::{Results, Transaction};
+use super::{Commands, Coordinator, CoordinatorIo, Effect};
+use crate::limits::{BORROWED_BYTES_MAX, QUERIES_MAX, RESTARTS_MAX};
+use crate::log_line::{LogLine, LogTopic};
+use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply, commands, errors};
+use crate::shards::Shards;
+use crate::shards::leader::trial::{KILLED, KillSwitch};
+use crate::transport::codec::{Activity, KillOutcome};
+use execute::{Computed, Setting, execute};
+use key::{BorrowedKey, keys_of};
+use method::Method;
+pub(super) use script_access::MissingInput;
+
+/// After this many restarts, a message to a further channel counts no receivers.
+pub(crate) const RESTARTS_FOR_RECEIVERS: u32 = 3;
+
+/// The error for a script that has used up its restarts on node-local commands.
+pub(crate) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed: it calls too \
+    many different commands such as INFO, which only a node can answer; pass their results as \
+    arguments\r\n";
+
+pub(crate) const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB \
+    of values from several shards: use the same {tag} in its keys\r\n";
+
+const ALL_KEYS: &[u8] =
+    b"-ERR the script was not executed: it swaps databases, which a script can \
+    do only if one shard has all keys\r\n";
+pub(super) const TOO_MANY_KEYS: &[u8] =
+    b"-ERR the script was not executed: it uses too many keys that KEYS does \
+    not name\r\n";
+
+/// Commands that wait for the values of their keys.
+#[derive(Debug)]
+pub(super) struct Computation {
+    attempt: FirstPhase,
+    commands: Commands,
+    method: Method,
+    keys: Vec<BorrowedKey>,
+    /// Bytes borrowed so far.
+    bytes: usize,
+    /// Whether any client wants keyspace events.
+    records_events: bool,
+}
+
+/// A computation on values that are too large for the event loop (P15).
+#[derive(Debug)]
+pub(crate) struct ComputationJob {
+    computation: Computation,
+    setting: Setting,
+    /// Set if the commands have scripts.
+    interrupt: Option<Interrupt>,
+    computed: Computed,
+}
+
+impl ComputationJob {
+    /// Executes the commands.
+    pub(crate) fn run(&mut self) {
+        let Computation { commands, keys, .. } = &mut self.computation;
+        let setting = Setting { is_job: true, ..self.setting };
+        self.computed = execute(commands, keys, setting, self.interrupt.clone());
+    }
+
+    pub(crate) fn is_killable(&self) -> bool {
+        self.interrupt.is_some()
+    }
+}
+
+impl Computation {
+    /// Asks a shard to lock its keys and to answer the queries about them.
+    fn borrow_from(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
+        let hold = self.attempt.hold(self.commands.client.watch_in(shard));
+        let mut requests = vec![(CoordinatorRequest::Borrow, WHOLE_SHARD, hold)];
+        if shard == META {
+            requests.push((CoordinatorRequest::Ignored, WHOLE_SHARD, commands::lock_meta()));
+        }
+        for (index, borrowed) in (0..).zip(&self.keys).filter(|(_, key)| key.shard == shard) {
+            let [value, detail] = self.method.queries(index as usize, borrowed);
+            requests.push((CoordinatorRequest::KeyValue(index), value.slot, value.into_args()));
+            requests.push((CoordinatorRequest::KeyDetail(index), detail.slot, detail.into_args()));
+        }
+        let (number, deadline) = (self.attempt.number(), self.commands.deadline);
+        io.submit(RequestKind::Write, shard, number, requests, deadline);
+    }
+
+    /// Handles a shard's reply to `HOLD` or to a query about a key.
+    fn on_reply<'a>(&mut self, request: CoordinatorRequest, reply: ShardReply<'a>) -> Step<'a> {
+        let fetched = match request {
+            CoordinatorRequest::KeyValue(index) => &mut self.keys[index as usize].value,
+            CoordinatorRequest::KeyDetail(index) => &mut self.keys[index as usize].detail,
+            _ => return self.attempt.on_reply(reply),
+        };
+        *fetched = Some(reply.bytes.to_vec());
+        self.bytes += reply.bytes.len();
+        if self.method.is_failure(reply) {
+            Step::Failed(reply.bytes)
+        } else if self.bytes > BORROWED_BYTES_MAX {
+            Step::Failed(TOO_MUCH)
+        } else {
+            Step::Wait
+        }
+    }
+
+    /// Whether all keys are locked and all queries are answered.
+    fn is_ready(&self) -> bool {
+        self.attempt.is_locked() && self.keys.iter().all(BorrowedKey::is_fetched)
+    }
+
+    /// Computes the writes, unless that needs a job.
+    fn compute_inline(&mut self, setting: Setting, elements_max: usize) -> Option<Computed> {
+        if let Some(writes) = self.method.plan(&self.keys, &mut self.commands) {
+            return Some(Computed { writes, ..Computed::default() });
+        }
+        let is_small = self.bytes / ELEMENT_BYTES <= elements_max;
+        let computed = is_small.then(|| execute(&mut self.commands, &self.keys, setting, None));
+        computed.filter(|it| !matches!(it.missing.stop, Some((Stop::IsLong, _))))
+    }
+
+    /// The transaction that commits the writes and the meta shard's commands. That transaction runs
+    /// even without writes: the primary confirms that all locks were held throughout.
+    fn into_transaction(self, computed: Computed) -> Transaction {
+        let Self { attempt, commands, method, .. } = self;
+        let Computed { writes, to_publish, events, .. } = computed;
+        // The replies to a pop, an `XREADGROUP` or the meta shard's commands come from the shards.
+        let replies = commands.gather.is_complete().then(|| commands.gather.answers());
+        let is_split = matches!(method, Method::GroupRead(_) | Method::Pop(_));
+        let computed_part = commands.requests.iter().take_while(|it| is_of_meta(it)).count() as u32;
+        let writes = (0..).zip(writes);
+        let writes = writes.map(|(at, write)| (if is_split { at } else { computed_part }, write));
+        let of_meta = (0..).zip(&commands.requests).filter(|(_, request)| is_of_meta(request));
+        let of_meta = of_meta.map(|(at, it)| (at, Request::whole(META, it.slot, it.args().into())));
+        let parts: Vec<(u32, Request)> = writes.chain(of_meta).collect();
+        let attempt = attempt.write_back(|shard| parts.iter().any(|(_, it)| it.shard == shard));
+        let results = Results { replies, to_publish, events };
+        Transaction::new(attempt, commands, parts, Some(results))
+    }
+}
+
+impl Commands {
+    /// Whether some command has keys in several shards, and can't be split.
+    pub(super) fn is_computation(&self) -> bool {
+        self.requests.iter().any(|request| request.spans_shards)
+    }
+
+    /// Whether commands that can't be split run in their home, and not on this node.
+    pub(super) fn runs_at_home(&self, level: u8) -> bool {
+        Gate::HomeCalls.is_open(level)
+            && !self.home.runs_on_node
+            && matches!(Method::of(&self.requests), Method::Execute)
+            && !self.requests.iter().any(is_of_meta)
+    }
+}
+
+impl Coordinator {
+    /// Begins a computation: commands of which at least one has keys in several shards.
+    pub(crate) fn begin_computation(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        let Some(commands) = io.unless_outdated(commands) else { return };
+        if commands.runs_at_home(io.cx.level) {
+            self.begin_at_home(io, commands);
+        } else {
+            self.begin_on_node(io, commands);
+        }
+    }
+
+    /// Begins a computation on this node.
+    pub(super) fn begin_on_node(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+        let keys = io.cx.map.as_ref().map(|map| keys_of(&commands, map)).unwrap_or_default();
+        let mut shards: Vec<ShardId> = keys.iter().map(|borrowed| borrowed.shard).collect();
+        let method = Method::of(&commands.requests);
+        let primary = shards.get(method.primary_key()).or(shards.first()).copied().unwrap_or(META);
+        shards.extend(commands.client.watch.keys());
+        shards.extend(commands.requests.iter().any(is_of_meta).then_some(META));
+        shards.sort_unstable();
+        shards.dedup();
+        if let Some(shard) = io.unreachable_among(&shards) {
+            return self.delay(io, shard, commands, Self::begin_computation);
+        }
+        commands.reset();
+        let id = io.cx.transaction_id(io.requests.next_number());
+        let attempt = FirstPhase::borrow(id, primary, shards, commands.is_sequential);
+        let records_events = io.cx.has(Gate::SharedKeyEvents) && io.wants_key_events;
+        let mut computation =
+            Computation { attempt, commands, method, keys, bytes: 0, records_events };
+        let Step::Lock(shards) = computation.attempt.advance() else {
+            return self.compute(io, computation, io.cx.last_now.wall_ms);
+        };
+        for shard in shards {
+            computation.borrow_from(io, shard);
+        }
+        self.computations.insert(id.number, computation);
+    }
+
+    /// Handles a shard's reply to `HOLD` or to a query about a key.
+    pub(super) fn on_borrow_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        shards: &Shards,
+        number: u64,
+        request: CoordinatorRequest,
+        reply: ShardReply<'_>,
+    ) {
+        let Some(computation) = self.computations.get_mut(&number) else { return };
+        let error = match computation.on_reply(request, reply) {
+            Step::Lock(next) => return next.iter().for_each(|it| computation.borrow_from(io, *it)),
+            Step::Retry => None,
+            Step::TimedOut(shard) => Some(errors::not_locked(io.cx, shard).into_bytes()),
+            Step::Failed(error) => Some(error.to_vec()),
+            _ if computation.is_ready() => {
+                let computation = self.computations.take(number);
+                return self.compute(io, computation, shards.clock.of_cluster_ms(io.cx));
+            }
+            _ => return,
+        };
+        let Computation { attempt, commands, .. } = self.computations.take(number);
+        self.send_decision(io, &attempt);
+        match error {
+            Some(error) => io.fail(commands, error),
+            None => self.begin_computation(io, Commands { is_sequential: true, ..commands }),
+        }
+    }
+
+    /// Continues a computation whose commands a job has executed.
+    pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, job: ComputationJob) {
+        let switch = self.offloaded.remove(&job.computation.attempt.number()).flatten();
+        if switch.is_some_and(|(_, switch)| switch.interrupt.is_raised()) {
+            io.cx.log(LogLine::warning(
+                LogTopic::Client,
+                "script stopped: killed on its client's node",
+            ));
+            self.send_decision(io, &job.computation.attempt);
+            return io.fail(job.computation.commands, KILLED);
+        }
+        self.write_back(io, job.computation, job.computed);
+    }
+
+    /// Kills the scripts, or the functions, that run in this node's jobs.
+    pub(crate) fn kill(&self, is_function: bool) -> KillOutcome {
+        let outcomes =
+            self.offloaded.values().flatten().map(|(_, switch)| switch.kill(is_function));
+        outcomes.max().unwrap_or(KillOutcome::NotBusy)
+    }
+
+    /// The start and the kind of the script that has been in a job for the longest time.
+    pub(crate) fn oldest_script(&self) -> Option<(Time, Activity)> {
+        let (since, switch) = self.offloaded.values().flatten().min_by_key(|(since, _)| *since)?;
+        Some((*since, switch.activity()))
+    }
+
+    /// Whether a computation is in a job.
+    #[inline]
+    pub(crate) fn is_computing(&self) -> bool {
+        !self.offloaded.is_empty()
+    }
+
+    /// Executes the commands at `now_ms`, here or in a job.
+    fn compute(&mut self, io: &mut CoordinatorIo<'_>, mut computation: Computation, now_ms: u64) {
+        let (cx, count) = (&mut *io.cx, computation.commands.requests.len());
+        let setting = Setting {
+            hash_seed: cx.record.as_ref().map_or(0, |record| record.hash_seed),
+            seed: cx.jitter(u64::MAX),
+            now_ms,
+            after_micros: self.reserve_times(cx.me, now_ms, count),
+            level: cx.level,
+            instructions_max: cx.options.max_script_instructions,
+            records_events: computation.records_events,
+            is_job: false,
+        };
+        if let Some(computed) = computation.compute_inline(setting, cx.options.max_inline_elements)
+        {
+            return self.write_back(io, computation, computed);
+        }
+        let script = computation.commands.requests.iter().find_map(|it| ScriptCall::of(it.args()));
+        let switch = script.map(|script| KillSwitch::new(script.function.is_some()));
+        let interrupt = switch.as_ref().map(|switch| switch.interrupt.clone());
+        self.offloaded
+            .insert(computation.attempt.number(), switch.map(|it| (io.cx.last_now.time, it)));
+        let computed = Computed::default();
+        self.jobs.push_back(ComputationJob { computation, setting, interrupt, computed });
+    }
+
+    /// Returns a time after which `count` scripts on this node see times that no earlier one has
+    /// seen. Shards begin at the first microsecond of a millisecond, and each node at another.
+    fn reserve_times(&mut self, node: NodeId, now_ms: u64, count: usize) -> u64 {
+        let earliest = now_ms * 1_000 + (u64::from(node.0) % 9 + 1) * 100;
+        let after = self.script_clock_micros.max(earliest);
+        self.script_clock_micros = after + count as u64;
+        after
+    }
+
+    /// Commits a computation's writes, or restarts the computation with the input that it lacks.
+    fn write_back(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        computation: Computation,
+        mut computed: Computed,
+    ) {
+        if !computed.missing.is_empty() {
+            self.send_decision(io, &computation.attempt);
+            return self.restart(io, computation.commands, computed.missing);
+        }
+        let notes = std::mem::take(&mut computed.missing.notes);
+        io.effects.push(Effect::Notes(computation.commands.client.conn, notes));
+        if computation.attempt.takes_locks() {
+            return self.begin_transaction(io, computation.into_transaction(computed));
+        }
+        io.effects.push(Effect::Publish(computed.to_publish));
+        let replies = computation.commands.gather.answers();
+        io.answer(computation.commands, replies);
+    }
+
+    /// Fetches the input that a run has lacked, and begins the commands again. A run that lacked
+    /// nothing was stopped at a limit.
+    pub(super) fn restart(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        mut commands: Commands,
+        missing: MissingInput,
+    ) {
+        let MissingInput { keys, query, all_keys, stop, notes } = missing;
+        let (lacks_keys, asks) = (!keys.is_empty(), !notes.questions.is_empty());
+        let scripts = &mut commands.scripts;
+        scripts.extra_keys.extend(keys);
+        *(if query.is_some() { &mut scripts.queries } else { &mut scripts.restarts }) += 1;
+        let error = match &stop {
+            _ if all_keys => Some(ALL_KEYS),
+            Some((_, error)) if !lacks_keys && !asks && query.is_none() => Some(&error[..]),
+            _ if scripts.restarts > RESTARTS_MAX && !lacks_keys => Some(TOO_MANY_QUESTIONS),
+            _ if scripts.restarts > RESTARTS_MAX || scripts.queries > QUERIES_MAX => {
+                Some(TOO_MANY_KEYS)
+            }
+            _ => None,
+        };
+        if let Some(error) = error {
+            io.fail(commands, error);
+        } else if let Some(query) = query {
+            self.query_all_shards(io, query, commands);
+        } else if asks {
+            let (conn, questions) = (commands.client.conn, notes.questions);
+            io.effects.push(Effect::Ask { conn, questions, commands: Box::new(commands) });
+        } else {
+            self.begin_computation(io, Commands { is_sequential: true, ..commands });
+        }
+    }
+}
+
+/// Whether a request is a command of the meta shard, which the node can't execute.
+fn is_of_meta(request: &Request) -> bool {
+    request.shard == META && !request.spans_shards
+}

@@ -1,0 +1,145 @@
+//! A client's commands on their way through the coordinator, with the state that outlives a retry.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::execute::home_call::Keys;
+use flotilla_kv::scripts::{declared_keys, key_in_other_database};
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+use super::gather::Gather;
+use super::home::HomeHistory;
+use super::sharing::Sharing;
+use crate::context::Context;
+use crate::coordinator::WaitingClient;
+use crate::requests::{Request, RequestList, WatchChecks};
+
+/// Commands that scripts have called and that no single shard can answer, with their replies.
+pub(crate) type Answers = Vec<(ArgsBuf, Vec<u8>)>;
+
+/// One client's commands, which take effect atomically.
+#[derive(Debug)]
+pub(crate) struct Commands {
+    pub(super) client: WaitingClient,
+    pub(super) requests: RequestList,
+    pub(super) gather: Gather,
+    /// The epoch of the slot map by which the requests were planned.
+    pub(super) map_epoch: u64,
+    /// When the commands time out.
+    pub(super) deadline: Time,
+    /// Whether the shards lock their keys one at a time.
+    pub(super) is_sequential: bool,
+    pub(super) scripts: ScriptInput,
+    pub(super) home: HomeHistory,
+    /// Set if other commands on the same keys wait for the end of these.
+    pub(super) sharing: Option<Sharing>,
+    /// The commands of other clients that run behind these, in the same transaction.
+    pub(super) riders: Vec<Commands>,
+    /// Whether the commands are a pop from a key that had an element when it was locked.
+    pub(super) expects_element: bool,
+}
+
+/// The input that earlier runs of the commands' scripts have lacked.
+#[derive(Debug, Default)]
+pub(super) struct ScriptInput {
+    /// Undeclared keys, with their databases.
+    pub(super) extra_keys: Keys,
+    /// The results of whole-keyspace queries and of questions to this node.
+    pub(super) answers: Answers,
+    /// The number of restarts for undeclared keys or for questions.
+    pub(super) restarts: u32,
+    /// The number of restarts for whole-keyspace queries.
+    pub(super) queries: u32,
+}
+
+impl Commands {
+    /// Commands whose timeout begins now. `gather` has a part for each request.
+    pub(crate) fn new(
+        cx: &Context,
+        client: WaitingClient,
+        requests: RequestList,
+        gather: Gather,
+    ) -> Self {
+        Self {
+            client,
+            requests,
+            gather,
+            deadline: cx.request_deadline(),
+            map_epoch: cx.map_epoch(),
+            is_sequential: false,
+            scripts: ScriptInput::default(),
+            home: HomeHistory::default(),
+            sharing: None,
+            riders: Vec::new(),
+            expects_element: false,
+        }
+    }
+
+    /// Lets the scripts use these undeclared keys, each with its database.
+    pub(crate) fn with_extra_keys(mut self, keys: Keys) -> Self {
+        self.scripts.extra_keys = keys;
+        self
+    }
+
+    /// Adds replies that the scripts have lacked.
+    pub(crate) fn add_answers(&mut self, answers: Answers) {
+        self.scripts.answers.extend(answers);
+    }
+
+    /// These commands, and then their riders.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.riders)
+    }
+
+    /// Like `all`, by value.
+    pub(super) fn into_all(mut self) -> impl Iterator<Item = Self> {
+        let riders = std::mem::take(&mut self.riders);
+        std::iter::once(self).chain(riders)
+    }
+
+    /// Discards the replies of these commands and of their riders before an attempt.
+    pub(super) fn reset(&mut self) {
+        self.gather.reset();
+        self.riders.iter_mut().for_each(Self::reset);
+    }
+
+    /// Stores the reply to a part. The parts of the riders follow those of these commands.
+    pub(super) fn store_reply(&mut self, mut part: usize, reply: &[u8]) {
+        let riders = self.riders.iter_mut().map(|rider| &mut rider.gather);
+        for gather in std::iter::once(&mut self.gather).chain(riders) {
+            let Some(later) = part.checked_sub(gather.len()) else {
+                gather.answer(part, reply);
+                return;
+            };
+            part = later;
+        }
+    }
+
+    /// The keys that the commands name, in the order of their use.
+    pub(super) fn declared_keys(&self) -> Keys {
+        let mut keys = Keys::new();
+        for args in self.requests.iter().map(Request::args) {
+            keys.extend(declared_keys(args).iter().map(|key| (args.database(), key.to_vec())));
+            keys.extend(key_in_other_database(args).map(|(other, key)| (other, key.to_vec())));
+        }
+        keys
+    }
+
+    /// Whether keys have moved since these commands or their riders were planned.
+    pub(super) fn are_outdated(&self, cx: &Context) -> bool {
+        self.all().any(|commands| commands.map_epoch != cx.map_epoch())
+    }
+
+    /// Whether enough time is left to learn whether the primary commits.
+    pub(super) fn has_time_to_commit(&self, cx: &Context) -> bool {
+        self.deadline.max(cx.timeouts_from).since(cx.last_now.time) >= cx.deadline_slack()
+    }
+}
+
+/// The shards of the requests and the watches, sorted and without duplicates.
+pub(crate) fn shards_of(requests: &[Request], watch: &WatchChecks) -> Vec<ShardId> {
+    let mut shards: Vec<ShardId> = requests.iter().map(|request| request.shard).collect();
+    shards.extend(watch.keys());
+    shards.sort_unstable();
+    shards.dedup();
+    shards
+}

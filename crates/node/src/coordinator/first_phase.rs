@@ -1,0 +1,242 @@
+//! The first phase of two-phase commit: the shards lock their keys, and the primary decides (P16).
+//!
+//! A *split* transaction locks its keys in the secondaries (`HOLD`); then the primary executes its
+//! part (`RUN`), which commits. A transaction on *borrowed* values locks its keys in all shards.
+//! The node computes the writes, and *writes back* with the same two steps. A call at
+//! [home](super::home) locks the lent keys in the secondaries; then the primary executes it all.
+//!
+//! There are no deadlocks, because a transaction waits only in a shard above all shards where it
+//! holds locks. The first attempt asks the shards in parallel, and none waits. If one is busy, the
+//! coordinator releases all locks, and the next attempt asks one shard at a time, ascending.
+
+use flotilla_kv::execute::home_call::Parcels;
+use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
+use flotilla_shard::ShardId;
+
+use super::second_phase::{Decision, SecondPhase};
+use crate::requests::commands::Locking;
+use crate::requests::{ReplyKind, ShardReply, commands};
+
+/// One attempt of a transaction, up to its decision.
+#[derive(Debug)]
+pub(super) struct FirstPhase {
+    id: TransactionId,
+    /// The shard whose log decides.
+    primary: ShardId,
+    /// The other participants, ascending.
+    secondaries: Vec<ShardId>,
+    /// The shards that must grant locks in this round, ascending.
+    to_lock: Vec<ShardId>,
+    /// The number of shards of `to_lock` that were asked, and the number that have granted.
+    asked: usize,
+    locked: usize,
+    /// Shards that certainly did not get the request, and so hold no locks.
+    refused: Vec<ShardId>,
+    /// Shards that may wait for locked keys are asked one at a time.
+    locking: Locking,
+    /// Whether all participants may hold locks from an earlier round.
+    is_write_back: bool,
+    /// The decision if the attempt ended now.
+    decision: Decision,
+    /// The lent values that a committed call has changed.
+    results: Parcels,
+}
+
+/// The coordinator's next action. After each of the last three steps the attempt is over.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step<'a> {
+    /// Wait for further replies.
+    Wait,
+    /// Send [`FirstPhase::hold`] to these shards.
+    Lock(Vec<ShardId>),
+    /// All locks are held: compute the writes, or send [`FirstPhase::run`] to the primary.
+    Locked,
+    /// The primary has committed.
+    Committed,
+    /// Begin a sequential attempt: another transaction holds a key, or recovery has aborted this
+    /// one.
+    Retry,
+    /// Tell the client that this shard has not locked its keys in time.
+    TimedOut(ShardId),
+    /// Pass this reply of a shard to the client: an error, or null for a broken watch.
+    Failed(&'a [u8]),
+}
+
+impl FirstPhase {
+    /// An attempt in which each of `shards`, ascending, executes its own commands. The last shard
+    /// is the primary.
+    pub(super) fn split(id: TransactionId, shards: &[ShardId], is_sequential: bool) -> Self {
+        let (&primary, secondaries) = shards.split_last().expect("a transaction has a shard");
+        // A transaction that holds no locks yet may wait.
+        Self::borrow(id, primary, secondaries.to_vec(), is_sequential || secondaries.len() == 1)
+    }
+
+    /// A split attempt that never waits for a lock: the primary locks its keys beforehand too.
+    pub(super) fn joint(id: TransactionId, primary: ShardId, shards: Vec<ShardId>) -> Self {
+        Self { is_write_back: true, ..Self::borrow(id, primary, shards, false) }
+    }
+
+    /// An attempt that first locks the keys in all of `shards`, ascending.
+    pub(super) fn borrow(
+        id: TransactionId,
+        primary: ShardId,
+        shards: Vec<ShardId>,
+        is_sequential: bool,
+    ) -> Self {
+        Self {
+            id,
+            primary,
+            secondaries: shards.iter().copied().filter(|shard| *shard != primary).collect(),
+            to_lock: shards,
+            asked: 0,
+            locked: 0,
+            refused: Vec::new(),
+            locking: locking_of(is_sequential),
+            is_write_back: false,
+            decision: Decision::Abort,
+            results: Parcels::new(),
+        }
+    }
+
+    /// Continues an attempt that has borrowed its values. Only secondaries with writes prepare.
+    pub(super) fn write_back(self, has_writes: impl Fn(ShardId) -> bool) -> Self {
+        let to_lock = self.secondaries.iter().copied().filter(|it| has_writes(*it)).collect();
+        let locking = locking_of(self.secondaries.len() == 1);
+        Self { to_lock, asked: 0, locked: 0, locking, is_write_back: true, ..self }
+    }
+
+    /// Records that the primary gets a call, in which it may take locks too.
+    pub(super) fn call_primary(&mut self) {
+        self.is_write_back = true;
+    }
+
+    /// Whether the primary may wait for locked keys: the attempt holds none in a higher shard.
+    pub(super) fn may_primary_wait(&self) -> bool {
+        self.secondaries.iter().all(|shard| *shard < self.primary)
+    }
+
+    /// Begins a round that locks further keys in `shards`, ascending, without waiting.
+    pub(super) fn extend(&mut self, shards: Vec<ShardId>) -> Step<'static> {
+        self.secondaries.extend(&shards);
+        self.secondaries.sort_unstable();
+        self.secondaries.dedup();
+        (self.to_lock, self.asked, self.locked, self.locking) = (shards, 0, 0, Locking::More);
+        self.advance()
+    }
+
+    /// Records that the primary has committed a call, with the lent values that have changed.
+    pub(super) fn commit(&mut self, results: Parcels) {
+        (self.decision, self.results) = (Decision::Commit, results);
+    }
+
+    /// Records that the primary may have committed a call.
+    pub(super) fn doubt(&mut self) {
+        self.decision = Decision::Unknown;
+    }
+
+    /// Returns the first step of a round, or the step after all asked shards have granted.
+    pub(super) fn advance(&mut self) -> Step<'static> {
+        if self.is_locked() {
+            return Step::Locked;
+        }
+        let from = self.asked;
+        self.asked = if self.locking == Locking::Wait { from + 1 } else { self.to_lock.len() };
+        Step::Lock(self.to_lock[from..self.asked].to_vec())
+    }
+
+    /// Handles a shard's reply to `HOLD` or `RUN`.
+    pub(super) fn on_reply<'a>(&mut self, reply: ShardReply<'a>) -> Step<'a> {
+        // The primary gets `RUN` only after all replies to `HOLD`.
+        let is_of_run = self.is_locked();
+        match reply.kind {
+            ReplyKind::Ok if is_of_run => {
+                self.decision = Decision::Commit;
+                Step::Committed
+            }
+            ReplyKind::Ok => {
+                self.locked += 1;
+                if self.locked == self.asked { self.advance() } else { Step::Wait }
+            }
+            ReplyKind::Uncertain if is_of_run => {
+                self.decision = Decision::Unknown;
+                Step::Failed(reply.bytes)
+            }
+            ReplyKind::Uncertain => Step::TimedOut(reply.shard),
+            ReplyKind::Busy | ReplyKind::Aborted => Step::Retry,
+            ReplyKind::Refused => {
+                self.refused.push(reply.shard);
+                Step::Failed(reply.bytes)
+            }
+            _ => Step::Failed(reply.bytes),
+        }
+    }
+
+    /// The second phase that ends this attempt: the decision goes to each shard that may hold
+    /// locks.
+    pub(super) fn second_phase(&self) -> SecondPhase {
+        let shards = if self.is_write_back {
+            // A commit has released the primary's locks.
+            let primary = Some(self.primary).filter(|_| !self.is_committed());
+            self.secondaries.iter().copied().chain(primary).collect()
+        } else {
+            let asked = self.to_lock[..self.asked].iter().copied();
+            asked.filter(|shard| !self.refused.contains(shard)).collect()
+        };
+        SecondPhase::new(self.id, self.primary, self.decision, shards)
+            .with_results(self.results.clone())
+    }
+
+    /// The `HOLD` command, which also checks a watch.
+    pub(super) fn hold(&self, watch: WatchCheck) -> ArgsBuf {
+        commands::hold(self.id, self.primary, self.locking, watch)
+    }
+
+    /// The `RUN` command, which also checks a watch.
+    pub(super) fn run(&self, watch: WatchCheck) -> ArgsBuf {
+        commands::run(self.id, watch, &self.secondaries)
+    }
+
+    pub(super) fn id(&self) -> TransactionId {
+        self.id
+    }
+
+    /// The attempt's number on this node.
+    pub(super) fn number(&self) -> u64 {
+        self.id.number
+    }
+
+    pub(super) fn primary(&self) -> ShardId {
+        self.primary
+    }
+
+    /// The secondaries, and then the primary.
+    pub(super) fn participants(&self) -> impl Iterator<Item = ShardId> {
+        self.secondaries.iter().copied().chain([self.primary])
+    }
+
+    /// Whether this round asks any shard for locks.
+    pub(super) fn takes_locks(&self) -> bool {
+        !self.to_lock.is_empty()
+    }
+
+    /// Whether all shards of this round have granted their locks.
+    pub(super) fn is_locked(&self) -> bool {
+        self.locked == self.to_lock.len()
+    }
+
+    /// Whether the attempt has no effect if it ends now.
+    pub(super) fn is_void(&self) -> bool {
+        self.decision == Decision::Abort
+    }
+
+    pub(super) fn is_committed(&self) -> bool {
+        self.decision == Decision::Commit
+    }
+}
+
+fn locking_of(is_sequential: bool) -> Locking {
+    if is_sequential { Locking::Wait } else { Locking::Try }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,361 @@
+//! Scatter/gather: collects and combines the partial replies of a command over several slots or
+//! shards.
+
+use std::ops::Range;
+
+use flotilla_kv::command::{Combine, Merge, PartReply, is_null};
+use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
+
+use flotilla_resp::encode;
+
+use crate::id_map::IdMap;
+use crate::requests::errors::PARTLY_APPLIED;
+use crate::requests::shard_reply::{ErrorCode, KEYS_MOVED, is_refusal, is_uncertain};
+
+/// A command that waits for the replies of its parts.
+#[derive(Debug)]
+pub(crate) struct Gather {
+    /// The command's place in the client's reply queue.
+    pub(crate) place: u64,
+    /// Whether the command writes.
+    write: bool,
+    /// Whether the command is `WATCH`, whose parts change no data.
+    is_watch: bool,
+    whole: GatherKind,
+    parts: Vec<Part>,
+    missing: usize,
+    /// The replies so far, in the order of their arrival; none if they are too long to send.
+    replies: Vec<u8>,
+    /// Bytes of the replies so far.
+    bytes: usize,
+}
+
+/// The clients' commands whose parts wait for replies, by the id in [`ReplyTo::Part`].
+///
+/// [`ReplyTo::Part`]: crate::requests::ReplyTo::Part
+#[derive(Debug, Default)]
+pub(crate) struct Gathers {
+    all: IdMap<u64, Gather>,
+    last_id: u64,
+}
+
+impl Gathers {
+    /// Adds a command, and returns its id.
+    pub(crate) fn insert(&mut self, gather: Gather) -> u64 {
+        self.last_id += 1;
+        self.all.insert(self.last_id, gather);
+        self.last_id
+    }
+
+    /// Stores the reply of one part. Removes and returns the command once no reply is missing.
+    pub(crate) fn on_reply(&mut self, id: u64, part: usize, reply: &[u8]) -> Option<Gather> {
+        let is_complete = self.all.get_mut(&id)?.answer(part, reply);
+        is_complete.then(|| self.all.remove(&id))?
+    }
+}
+
+/// The kind of request that the parts belong to.
+#[derive(Debug)]
+enum GatherKind {
+    /// One command.
+    Command(Merge),
+    /// All commands of a transaction, in their order.
+    Transaction {
+        /// Whether the first part is a check that decides if the transaction runs.
+        has_check: bool,
+        members: Vec<Member>,
+    },
+    /// A batch of pipelined commands, each with its own reply.
+    Batch(Vec<Member>),
+}
+
+/// A command of a transaction.
+#[derive(Debug)]
+pub(crate) enum Member {
+    /// The command already has its reply.
+    Answered(Vec<u8>),
+    /// The command consists of this many consecutive parts, with the rule to combine their replies,
+    /// if any.
+    Parts(usize, Option<Merge>),
+    /// Several commands in this many consecutive parts, which are packs; with each command's part.
+    Packed(usize, Vec<u16>),
+}
+
+#[derive(Debug)]
+struct Part {
+    /// The position in `replies`.
+    reply: Option<Range<usize>>,
+    positions: Vec<u32>,
+}
+
+impl Gather {
+    /// Starts gathering one command. `positions` lists, for each part, the positions of its keys in
+    /// the whole command (empty if the order of keys does not matter).
+    pub(crate) fn new(place: u64, write: bool, combine: Merge, positions: Vec<Vec<u32>>) -> Self {
+        Self::of(place, write, GatherKind::Command(combine), positions)
+    }
+
+    /// Like `new`, for the commands of a transaction.
+    pub(crate) fn of_transaction(
+        place: u64,
+        write: bool,
+        members: Vec<Member>,
+        positions: Vec<Vec<u32>>,
+    ) -> Self {
+        Self::of(place, write, GatherKind::Transaction { has_check: false, members }, positions)
+    }
+
+    /// Makes a transaction's first part a check that decides if the other parts run.
+    pub(crate) fn with_leading_check(mut self) -> Self {
+        if let GatherKind::Transaction { has_check, .. } = &mut self.whole {
+            *has_check = true;
+        }
+        self
+    }
+
+    /// Like `new`, for a batch of commands with one reply each.
+    pub(crate) fn of_batch(
+        place: u64,
+        write: bool,
+        members: Vec<Member>,
+        positions: Vec<Vec<u32>>,
+    ) -> Self {
+        Self::of(place, write, GatherKind::Batch(members), positions)
+    }
+
+    /// Like `new`, for a command that is one request.
+    pub(crate) fn of_request(place: u64, write: bool) -> Self {
+        Self::of_batch(place, write, vec![Member::Parts(1, None)], vec![Vec::new()])
+    }
+
+    /// Collects the replies to the parts of a `WATCH`.
+    pub(crate) fn of_watch(place: u64, positions: Vec<Vec<u32>>) -> Self {
+        Self { is_watch: true, ..Self::new(place, true, Merge::Combine(Combine::AllOk), positions) }
+    }
+
+    fn of(place: u64, write: bool, whole: GatherKind, positions: Vec<Vec<u32>>) -> Self {
+        let missing = positions.len();
+        let part = |positions| Part { reply: None, positions };
+        let parts = positions.into_iter().map(part).collect();
+        Self { place, write, is_watch: false, whole, parts, missing, replies: Vec::new(), bytes: 0 }
+    }
+
+    /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
+    /// request.
+    pub(crate) fn split_only_request(&mut self, count: usize, combine: Merge) {
+        if let GatherKind::Transaction { members, .. } | GatherKind::Batch(members) =
+            &mut self.whole
+        {
+            let asked = members.iter_mut().find(|it| matches!(it, Member::Parts(1.., _)));
+            *asked.expect("one command owns the request") = Member::Parts(count, Some(combine));
+        }
+        self.parts.resize_with(count, || Part { reply: None, positions: Vec::new() });
+        self.reset();
+    }
+
+    /// Discards all replies before a retry.
+    pub(crate) fn reset(&mut self) {
+        self.parts.iter_mut().for_each(|part| part.reply = None);
+        self.replies.clear();
+        (self.missing, self.bytes) = (self.parts.len(), 0);
+    }
+
+    /// Whether the first part is a check that decides if the other parts run.
+    pub(crate) fn begins_with_check(&self) -> bool {
+        matches!(self.whole, GatherKind::Transaction { has_check: true, .. })
+    }
+
+    /// Removes that leading check, if present.
+    pub(crate) fn remove_leading_check(&mut self) {
+        if let GatherKind::Transaction { has_check, .. } = &mut self.whole
+            && std::mem::take(has_check)
+        {
+            self.parts.remove(0);
+        }
+    }
+
+    /// The number of parts.
+    pub(crate) fn len(&self) -> usize {
+        self.parts.len()
+    }
+
+    /// Whether all parts have their replies.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.missing == 0
+    }
+
+    /// Whether the reply of the only part is null.
+    pub(crate) fn is_null(&self) -> bool {
+        matches!(&self.parts[..], [part] if self.reply_of(part).is_some_and(is_null))
+    }
+
+    /// Stores the reply of one part. Returns true if no reply is missing any more.
+    pub(crate) fn answer(&mut self, part: usize, reply: &[u8]) -> bool {
+        if self.parts[part].reply.is_some() {
+            return self.missing == 0;
+        }
+        self.missing -= 1;
+        self.parts[part].reply = Some(self.bytes..self.bytes + reply.len());
+        self.bytes += reply.len();
+        if self.is_too_long() {
+            self.replies = Vec::new();
+        } else {
+            self.replies.extend_from_slice(reply);
+        }
+        self.missing == 0
+    }
+
+    fn reply_of(&self, part: &Part) -> Option<&[u8]> {
+        self.replies.get(part.reply.clone()?)
+    }
+
+    /// Whether a read's replies exceed the reply limit. Replies to writes are short.
+    fn is_too_long(&self) -> bool {
+        let commands =
+            if let GatherKind::Batch(members) = &self.whole { members.len().min(4) } else { 1 };
+        !self.write && self.bytes > commands * MAX_REPLY_BYTES
+    }
+
+    fn answered(&self) -> Vec<PartReply<'_>> {
+        let parts = self.parts.iter();
+        let answered = parts.filter_map(|part| Some((self.reply_of(part)?, &part.positions)));
+        let mut all = Vec::with_capacity(self.parts.len());
+        all.extend(answered.map(|(reply, positions)| PartReply { reply, positions }));
+        all
+    }
+
+    /// The combined replies: one per command for a batch, otherwise a single reply.
+    pub(crate) fn answers(&self) -> Vec<Vec<u8>> {
+        let GatherKind::Batch(members) = &self.whole else { return vec![self.combined()] };
+        if self.is_too_long() {
+            return vec![REPLY_TOO_LONG.to_vec()];
+        }
+        let mut answers = Vec::new();
+        answer_each(members, &self.answered(), |member| answers.push(member));
+        answers
+    }
+
+    /// The combined reply. An error in any part becomes the reply. `UNCERTAIN` takes
+    /// precedence over other errors, because the client cannot safely retry it.
+    pub(crate) fn combined(&self) -> Vec<u8> {
+        if self.is_too_long() {
+            return REPLY_TOO_LONG.to_vec();
+        }
+        let replies = || self.parts.iter().filter_map(|part| self.reply_of(part));
+        if let Some(uncertain) = replies().find(|reply| is_uncertain(reply)) {
+            return uncertain.to_vec();
+        }
+        if replies().any(|reply| reply == KEYS_MOVED) {
+            return KEYS_MOVED.to_vec();
+        }
+        // After a retryable error the client would apply the successful parts twice.
+        if self.write && replies().any(is_refusal) && !replies().all(is_refusal) {
+            let is_busy = |it: &&[u8]| ErrorCode::of(it) == Some(ErrorCode::BusyScript);
+            let busy = replies().find(is_busy).filter(|_| self.is_watch);
+            return busy.unwrap_or(PARTLY_APPLIED).to_vec();
+        }
+        let (parts, mut out) = (self.answered(), Vec::new());
+        match &self.whole {
+            GatherKind::Batch(members) => {
+                answer_each(members, &parts, |member| out.extend_from_slice(&member));
+            }
+            GatherKind::Command(combine) => combine.replies(&parts, &mut out),
+            GatherKind::Transaction { has_check, members } => {
+                answer_members(*has_check, members, &parts, &mut out);
+            }
+        }
+        out
+    }
+}
+
+/// Encodes an array with the reply of each command. All parts share one entry or one read, so if
+/// one part was rejected, all were.
+fn answer_members(
+    has_check: bool,
+    members: &[Member],
+    mut parts: &[PartReply<'_>],
+    out: &mut Vec<u8>,
+) {
+    if let Some(refused) = parts.iter().find(|part| is_refusal(part.reply)) {
+        return out.extend_from_slice(refused.reply);
+    }
+    if has_check && let Some((check, rest)) = parts.split_first() {
+        if check.reply != encode::OK {
+            return out.extend_from_slice(check.reply);
+        }
+        parts = rest;
+    }
+    let commands = |it: &Member| if let Member::Packed(_, parts) = it { parts.len() } else { 1 };
+    encode::array_header(out, members.iter().map(commands).sum());
+    answer_each(members, parts, |member| out.extend_from_slice(&member));
+}
+
+/// Passes the reply of each command to `answer`.
+fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl FnMut(Vec<u8>)) {
+    for member in members {
+        let mut reply = Vec::new();
+        match member {
+            Member::Answered(answered) => reply.extend_from_slice(answered),
+            Member::Packed(count, order) => {
+                let (own, rest) = parts.split_at(*count);
+                parts = rest;
+                let mut packs: Vec<&[u8]> = own.iter().map(|part| part.reply).collect();
+                for part in order {
+                    reply.extend_from_slice(pack::next_reply(&mut packs[usize::from(*part)]));
+                }
+            }
+            Member::Parts(count, combine) => {
+                let (own, rest) = parts.split_at(*count);
+                parts = rest;
+                match combine {
+                    Some(combine) => combine.replies(own, &mut reply),
+                    None => own.iter().for_each(|part| reply.extend_from_slice(part.reply)),
+                }
+            }
+        }
+        answer(reply);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn combined(write: bool, replies: [&[u8]; 2]) -> Vec<u8> {
+        let mut gather =
+            Gather::new(1, write, Merge::Combine(Combine::Sum), vec![vec![0], vec![1]]);
+        assert!(!gather.answer(0, replies[0]));
+        assert!(gather.answer(1, replies[1]));
+        gather.combined()
+    }
+
+    #[test]
+    fn a_write_that_half_the_shards_applied_is_not_retried() {
+        let down: &[u8] = b"-CLUSTERDOWN shard 2\r\n";
+        assert_eq!(combined(true, [b":1\r\n", b":2\r\n"]), b":3\r\n");
+        assert_eq!(combined(true, [b":1\r\n", down]), PARTLY_APPLIED);
+        assert_eq!(combined(true, [down, down]), down);
+        let loading: &[u8] = b"-LOADING shard 1\r\n";
+        assert_eq!(combined(true, [b":1\r\n", loading]), PARTLY_APPLIED);
+        assert_eq!(combined(true, [loading, loading]), loading);
+        assert_eq!(combined(false, [b":1\r\n", down]), down);
+    }
+
+    #[test]
+    fn a_reply_that_gets_too_long_is_an_error_and_not_kept() {
+        let mut gather =
+            Gather::new(1, false, Merge::Combine(Combine::Concat), vec![vec![0], vec![1], vec![2]]);
+        let half = vec![b'x'; MAX_REPLY_BYTES / 2 + 1];
+        assert!(!gather.answer(0, &half));
+        assert!(!gather.answer(2, &half));
+        assert!(gather.answer(1, &half));
+        assert_eq!(gather.replies.capacity(), 0);
+        assert_eq!(gather.combined(), REPLY_TOO_LONG);
+    }
+
+    #[test]
+    fn an_unknown_outcome_goes_before_other_errors() {
+        let uncertain: &[u8] = b"-UNCERTAIN shard 1\r\n";
+        assert_eq!(combined(true, [b"-ERR no\r\n", uncertain]), uncertain);
+    }
+}

@@ -1,0 +1,72 @@
+//! Whole-keyspace queries in scripts, such as `KEYS`.
+//!
+//! Such a query aborts the script without effect, as an undeclared key does. The node runs the
+//! query on all shards and restarts the script with the result. The result therefore reflects the
+//! state shortly before the script.
+
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::{Merge, PartReply};
+use flotilla_kv::entry::WHOLE_SHARD;
+
+use super::{Commands, Coordinator, CoordinatorIo};
+use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
+
+/// A command for all shards, and the rule that merges their replies.
+#[derive(Debug)]
+pub(super) struct KeyspaceQuery {
+    pub(super) args: ArgsBuf,
+    pub(super) combine: Merge,
+}
+
+/// A query that was sent to all shards, and the commands that wait for its result.
+#[derive(Debug)]
+pub(super) struct PendingQuery {
+    query: KeyspaceQuery,
+    /// One reply for each shard.
+    replies: Vec<Option<Vec<u8>>>,
+    commands: Commands,
+}
+
+impl Coordinator {
+    /// Sends a query to all data shards.
+    pub(super) fn query_all_shards(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        query: KeyspaceQuery,
+        commands: Commands,
+    ) {
+        let shards = io.cx.data_shards.clone();
+        let replies = vec![None; shards.len()];
+        let (number, deadline) = (io.requests.next_number(), io.cx.request_deadline());
+        for (shard, part) in shards.into_iter().zip(0..) {
+            let read = (CoordinatorRequest::Query(part), WHOLE_SHARD, query.args.clone());
+            io.submit(RequestKind::Read, shard, number, [read], deadline);
+        }
+        self.queries.insert(number, PendingQuery { query, replies, commands });
+    }
+
+    /// Records a shard's reply, and restarts the commands after the last one.
+    pub(super) fn on_query_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        part: u32,
+        reply: ShardReply<'_>,
+    ) {
+        let Some(mut pending) = self.queries.remove(&number) else { return };
+        if reply.kind == ReplyKind::Refused {
+            return io.fail(pending.commands, reply.bytes);
+        }
+        pending.replies[part as usize] = Some(reply.bytes.to_vec());
+        if pending.replies.iter().any(Option::is_none) {
+            self.queries.insert(number, pending);
+            return;
+        }
+        let PendingQuery { query, replies, mut commands } = pending;
+        let replies = replies.iter().flatten().map(|reply| PartReply { reply, positions: &[] });
+        let mut answer = Vec::new();
+        query.combine.replies(&replies.collect::<Vec<_>>(), &mut answer);
+        commands.add_answers(vec![(query.args, answer)]);
+        self.begin_computation(io, commands);
+    }
+}

@@ -1,0 +1,70 @@
+//! Delays a transaction while one of its shards has no leader within reach.
+//!
+//! Otherwise the transaction would lock its keys in the other shards until its timeout, and stop
+//! clients that need only those shards. The coordinator first waits, without locks, for the reply
+//! to a read of the unreachable shard.
+
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_shard::ShardId;
+
+use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
+use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, commands};
+
+/// A function that begins commands.
+type Begin = fn(&mut Coordinator, &mut CoordinatorIo<'_>, Commands);
+
+/// Commands that wait for a shard, and the function that begins them again.
+#[derive(Debug)]
+pub(super) struct Delayed {
+    commands: Commands,
+    begin: Begin,
+}
+
+impl CoordinatorIo<'_> {
+    /// One of these shards whose leader was out of reach at the last request.
+    pub(super) fn unreachable_among(&self, shards: &[ShardId]) -> Option<ShardId> {
+        shards.iter().copied().find(|shard| self.requests.is_lost(*shard))
+    }
+}
+
+impl Coordinator {
+    /// Calls `begin` once `shard` has answered a read.
+    pub(super) fn delay(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        shard: ShardId,
+        commands: Commands,
+        begin: Begin,
+    ) {
+        let read = (CoordinatorRequest::Reachability, WHOLE_SHARD, commands::quorum_read());
+        self.delay_until(io, (shard, read), commands, begin);
+    }
+
+    /// Calls `begin` once a shard has answered this read.
+    pub(super) fn delay_until(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        (shard, read): (ShardId, Outgoing),
+        commands: Commands,
+        begin: Begin,
+    ) {
+        let number = io.requests.next_number();
+        io.submit(RequestKind::Read, shard, number, [read], commands.deadline);
+        self.delayed.insert(number, Delayed { commands, begin });
+    }
+
+    /// Begins delayed commands, or passes the shard's refusal to their client.
+    pub(super) fn on_reachability_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        let Some(Delayed { commands, begin }) = self.delayed.remove(&number) else { return };
+        if reply.kind == ReplyKind::Refused {
+            io.fail(commands, reply.bytes);
+        } else {
+            begin(self, io, commands);
+        }
+    }
+}

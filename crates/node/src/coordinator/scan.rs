@@ -1,0 +1,279 @@
+//! `SCAN` over several shards.
+//!
+//! A shard scans up to the end of one of its slot ranges. If the range has fewer keys than `COUNT`,
+//! the node continues with the next range. Once ranges have few keys, the node asks all shards at
+//! once, for a share of the page that doubles each time. So a small database fits in one page, as
+//! on a single Redis, and a large one costs about one request per page.
+
+use flotilla_kv::command::{Merge, PartReply};
+use flotilla_kv::execute::cursor as parse_cursor;
+use flotilla_kv::keyspace::ScanPosition;
+use flotilla_kv::{Args, ArgsBuf};
+use flotilla_resp::{Value, encode, parse_value};
+use flotilla_shard::{Gate, ShardId};
+
+use super::{Coordinator, CoordinatorIo, Effect};
+use crate::context::Context;
+use crate::coordinator::WaitingClient;
+use crate::event::PortKind;
+use crate::requests::plan::{Plan, Planner};
+use crate::requests::{CoordinatorRequest, RequestKind, RequestList, ShardReply};
+use crate::shards::Shards;
+
+/// The most rounds of requests for one page.
+const ROUNDS_MAX: u32 = 64;
+/// The default `COUNT`.
+const COUNT: usize = 10;
+
+/// A page that is being assembled.
+#[derive(Debug)]
+pub(crate) struct Scan {
+    client: WaitingClient,
+    port_kind: PortKind,
+
+    /// The command, with the cursor to continue from.
+    args: ArgsBuf,
+    wanted: usize,
+    found: Vec<Vec<u8>>,
+    rounds: u32,
+    /// The shards asked in this round, and their replies so far.
+    asked: Vec<ShardId>,
+    replies: Vec<Vec<u8>>,
+    /// The rule that joins the replies, if the round asks several shards.
+    merge: Option<Merge>,
+    /// The number of keys that each shard was asked for; 0 until a round asks all shards.
+    share: usize,
+}
+
+impl Scan {
+    /// Begins a page for a client's `SCAN`.
+    pub(crate) fn new(
+        client: WaitingClient,
+        port_kind: PortKind,
+        args: ArgsBuf,
+        merge: Option<Merge>,
+    ) -> Self {
+        Self {
+            client,
+            port_kind,
+            wanted: count_of(args.as_args()).unwrap_or(COUNT),
+            args,
+            found: Vec::new(),
+            rounds: 0,
+            asked: Vec::new(),
+            replies: Vec::new(),
+            merge,
+            share: 0,
+        }
+    }
+
+    /// Plans the round that continues at `cursor`, unless the page is complete. The last round has
+    /// added `added` keys.
+    fn next_round(
+        &mut self,
+        cx: &Context,
+        shards: &Shards,
+        cursor: &[u8],
+        added: usize,
+    ) -> Option<Plan> {
+        let missing = self.wanted.saturating_sub(self.found.len());
+        let map = cx.map.as_ref()?;
+        let position = ScanPosition::of_cursor(parse_cursor(cursor)?, cx.level)?;
+        // `MATCH` and `TYPE` may leave few of the keys that the shards have examined.
+        let has_examined_enough = match self.share {
+            1.. => self.share >= self.wanted,
+            0 => map.owner(position.slot()) == self.asked.first().copied(),
+        };
+        if cursor == b"0" || missing == 0 || has_examined_enough || self.rounds >= ROUNDS_MAX {
+            return None;
+        }
+        let mut words: Vec<&[u8]> = self.args.as_args().iter().collect();
+        words[1] = cursor;
+        self.args = ArgsBuf::from_slices(&words).with_context_of(self.args.as_args());
+        let (planner, args) = (Planner::of(cx, shards), self.args.as_args());
+        let are_ranges_rich = self.share == 0 && added >= missing.div_ceil(4);
+        // On the cluster port, the pinned keys of a node's slots may be in any shard.
+        let follows_slots = self.port_kind == PortKind::Cluster && map.has_pins();
+        if are_ranges_rich || follows_slots || !cx.has(Gate::WideScans) {
+            return Some(planner.plan_scan(args, self.port_kind, map));
+        }
+        let share = self.share.max(missing.div_ceil(cx.data_shards.len()));
+        self.share = share.saturating_mul(2).min(self.wanted);
+        Some(planner.plan_wide_scan(args, self.port_kind, self.share, missing))
+    }
+
+    /// Sends the client its page, or an error.
+    fn answer(self, io: &mut CoordinatorIo<'_>, reply: Vec<u8>) {
+        io.effects.push(Effect::Reply { client: self.client, replies: vec![reply] });
+    }
+
+    /// Takes the replies of a complete round, as one reply.
+    fn take_reply(&mut self) -> Vec<u8> {
+        let mut replies = std::mem::take(&mut self.replies);
+        let Some(merge) = self.merge else { return replies.pop().unwrap_or_default() };
+        let parts = replies.iter().map(|reply| PartReply { reply, positions: &[] });
+        let mut reply = Vec::new();
+        merge.replies(&parts.collect::<Vec<_>>(), &mut reply);
+        reply
+    }
+}
+
+impl Coordinator {
+    /// Sends the requests of a page's next round.
+    pub(crate) fn begin_scan_round(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        mut scan: Scan,
+        requests: RequestList,
+    ) {
+        scan.rounds += 1;
+        scan.asked = requests.iter().map(|request| request.shard).collect();
+        let (number, deadline) = (io.requests.next_number(), io.cx.request_deadline());
+        self.scans.insert(number, scan);
+        for request in requests {
+            let shard = request.shard;
+            let read = (CoordinatorRequest::ScanPage, request.slot, request.into_args());
+            io.submit(RequestKind::Read, shard, number, [read], deadline);
+        }
+    }
+
+    /// Takes a shard's reply. At the end of a round, adds its keys to the page, then continues or
+    /// replies.
+    pub(super) fn on_scan_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        shards: &Shards,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        let Some(mut scan) = self.scans.remove(&number) else { return };
+        scan.replies.push(reply.bytes.to_vec());
+        if scan.replies.len() < scan.asked.len() {
+            self.scans.insert(number, scan);
+            return;
+        }
+        let reply = scan.take_reply();
+        let Some((mut cursor, keys)) = page_of(&reply) else {
+            return scan.answer(io, reply.clone());
+        };
+        let before = scan.found.len();
+        scan.found.extend(keys);
+        match scan.next_round(io.cx, shards, &cursor, scan.found.len() - before) {
+            Some(Plan::Requests(requests, merge)) if !requests.is_empty() => {
+                scan.merge = merge;
+                return self.begin_scan_round(io, scan, requests);
+            }
+            // The port serves no further slot.
+            Some(_) => cursor = b"0".to_vec(),
+            None => {}
+        }
+        let mut page = Vec::new();
+        encode::array_header(&mut page, 2);
+        encode::bulk(&mut page, &cursor);
+        encode::array_header(&mut page, scan.found.len());
+        scan.found.iter().for_each(|key| encode::bulk(&mut page, key));
+        scan.answer(io, page);
+    }
+}
+
+/// The cursor and keys of a reply, or `None` for an error.
+fn page_of(reply: &[u8]) -> Option<(Vec<u8>, impl Iterator<Item = Vec<u8>>)> {
+    let bytes = |value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None };
+    let Ok(Some((Value::Array(page), _))) = parse_value(reply) else { return None };
+    let [cursor, Value::Array(keys)] = <[Value; 2]>::try_from(page).ok()? else { return None };
+    Some((bytes(cursor)?, keys.into_iter().filter_map(bytes)))
+}
+
+/// The command's `COUNT`, or the default; `None` if the options are malformed.
+pub(crate) fn count_of(args: Args<'_>) -> Option<usize> {
+    let mut words = args.iter().skip(2);
+    let mut count = COUNT;
+    while let Some(option) = words.next() {
+        let value = words.next()?;
+        if option.eq_ignore_ascii_case(b"count") {
+            count = str::from_utf8(value).ok()?.parse().ok().filter(|count| *count > 0)?;
+        }
+    }
+    Some(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use crate::testing::Host;
+
+    /// The cursor and the elements of a page.
+    fn page(host: &mut Host, line: &str) -> (u64, Vec<String>) {
+        host.take_answer();
+        host.ask(line);
+        let answer = host.take_answer();
+        let mut words = answer.lines().filter(|line| !line.starts_with(['*', '$']));
+        let cursor = words.next().and_then(|cursor| cursor.parse().ok());
+        (cursor.unwrap_or_else(|| panic!("{line}: {answer}")), words.map(String::from).collect())
+    }
+
+    /// Scans to the end as a client that keeps a signed 32-bit cursor. Returns the pages.
+    fn pages(host: &mut Host, command: &str, options: &str) -> Vec<Vec<String>> {
+        let (mut cursor, mut pages) = (0, Vec::new());
+        loop {
+            let (next, found) = page(host, &format!("{command} {cursor} {options}"));
+            pages.push(found);
+            cursor = i32::try_from(next).expect("a cursor has 31 bits");
+            if cursor == 0 {
+                return pages;
+            }
+        }
+    }
+
+    fn hosts() -> [Host; 2] {
+        [1, 16].map(|shards| Host::with_shards(shards, None, BTreeMap::new()))
+    }
+
+    #[test]
+    fn a_small_keyspace_is_one_page() {
+        for mut host in hosts() {
+            assert_eq!(page(&mut host, "SCAN 0"), (0, Vec::new()));
+            host.ask("SET foo1 1");
+            assert_eq!(page(&mut host, "SCAN 0 COUNT 1000"), (0, vec!["foo1".to_owned()]));
+            host.ask("MSET {t}a 1 {t}b 1 {t}c 1 {t}d 1 {t}e 1 {t}f 1 g 1 h 1");
+            let (cursor, keys) = page(&mut host, "SCAN 0");
+            assert_eq!((cursor, keys.len()), (0, 9));
+            assert_eq!(page(&mut host, "SCAN 0 MATCH h"), (0, vec!["h".to_owned()]));
+            host.ask("MULTI");
+            host.ask("SCAN 0");
+            assert_eq!(page(&mut host, "EXEC"), (0, keys));
+        }
+    }
+
+    #[test]
+    fn pages_are_full_and_list_each_key_once() {
+        for mut host in hosts() {
+            let name = |n: usize| if n < 1_500 { format!("{{t}}{n}") } else { format!("k{n}") };
+            let mut names: Vec<String> = (0..2_000).map(name).collect();
+            names.chunks(100).for_each(|names| host.ask(&format!("MSET {} 1", names.join(" 1 "))));
+            names.sort();
+            for count in [7, 300] {
+                let pages = pages(&mut host, "SCAN", &format!("COUNT {count}"));
+                let lengths: Vec<usize> = pages.iter().map(Vec::len).collect();
+                let is_full = |length: &usize| (count..2 * count + 3).contains(length);
+                assert!(lengths[..lengths.len() - 1].iter().all(is_full), "{lengths:?}");
+                let mut found = pages.concat();
+                found.sort();
+                assert_eq!(found, names);
+            }
+        }
+    }
+
+    #[test]
+    fn cursors_of_collections_have_31_bits() {
+        let mut host = Host::with_shards(1, None, BTreeMap::new());
+        let members: Vec<String> = (0..1_000).map(|number| format!("m{number}")).collect();
+        host.ask(&format!("SADD s {}", members.join(" ")));
+        host.ask(&format!("HSET h {} 1", members.join(" 1 ")));
+        host.ask(&format!("ZADD z 1 {}", members.join(" 1 ")));
+        for (command, width) in [("SSCAN s", 1), ("HSCAN h", 2), ("ZSCAN z", 2)] {
+            assert_eq!(pages(&mut host, command, "COUNT 30").concat().len(), 1_000 * width);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The second phase of two-phase commit: sends the decision to the participants (P16).
+
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::home_call::{Parcels, read_decision};
+use flotilla_kv::{ArgsBuf, TransactionId};
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+use super::first_phase::FirstPhase;
+use super::{Coordinator, CoordinatorIo};
+use crate::event::Notice;
+use crate::requests::{CoordinatorRequest, RequestKind, ShardReply, commands};
+
+/// The delay before a retry to a shard that has not answered, microseconds.
+const PAUSE_MICROS: u64 = 50_000;
+
+/// Above this many pending decisions, the node stops retrying undelivered aborts. The shards'
+/// leaders resolve those transactions themselves.
+const PENDING_MAX: usize = 1_000;
+
+/// A decision up to this length may always use the reserve of a full disk.
+const SHORT_DECISION_BYTES: usize = 1 << 10;
+
+/// Longer decisions use at most this much of the reserve while the disk stays full; further ones
+/// wait for room. A log that has used up its reserve could not even store a vote.
+const RESERVE_BYTES_MAX: usize = 128 << 10;
+
+/// The outcome of a transaction, as far as this node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Commit,
+    Abort,
+    /// Only the primary knows.
+    Unknown,
+}
+
+/// A transaction whose decision must still reach some shards.
+#[derive(Debug)]
+pub(super) struct SecondPhase {
+    id: TransactionId,
+    primary: ShardId,
+    decision: Decision,
+    /// The lent values that a committed call has changed.
+    results: Parcels,
+    /// The shards that have not acknowledged the decision.
+    shards: Vec<ShardId>,
+    /// Whether a participant resolves the transaction for its own shard only. Other shards
+    /// may then still need the primary's commit record.
+    is_for_participant: bool,
+    /// Whether the primary has dropped its commit record.
+    is_closed: bool,
+    /// The shards with a request in flight.
+    asked: Vec<ShardId>,
+    /// The time of the next retry.
+    next_at: Time,
+}
+
+impl SecondPhase {
+    /// Sends a decision to `shards`, which are all participants that may hold locks.
+    pub(super) fn new(
+        id: TransactionId,
+        primary: ShardId,
+        decision: Decision,
+        shards: Vec<ShardId>,
+    ) -> Self {
+        let (is_for_participant, is_closed, asked, next_at) = (false, false, Vec::new(), Time(0));
+        let results = Parcels::new();
+        Self {
+            id,
+            primary,
+            decision,
+            results,
+            shards,
+            is_for_participant,
+            is_closed,
+            asked,
+            next_at,
+        }
+    }
+
+    /// Makes a commit carry the values that its call has changed.
+    pub(super) fn with_results(self, results: Parcels) -> Self {
+        Self { results, ..self }
+    }
+
+    /// Leaves the first round to the timer, at this time.
+    pub(super) fn not_before(self, next_at: Time) -> Self {
+        Self { next_at, ..self }
+    }
+
+    /// Resolves a transaction for a single participant.
+    pub(super) fn for_participant(id: TransactionId, primary: ShardId, shard: ShardId) -> Self {
+        Self { is_for_participant: true, ..Self::new(id, primary, Decision::Unknown, vec![shard]) }
+    }
+
+    /// Begins a round: returns its command and the shards to ask, or `None` at the phase's end.
+    pub(super) fn next_round(&mut self) -> Option<(ArgsBuf, Vec<ShardId>)> {
+        let is_committed = self.decision == Decision::Commit;
+        let (args, shards) = if self.decision == Decision::Unknown {
+            (commands::resolve(self.id), vec![self.primary])
+        } else if !self.shards.is_empty() {
+            (commands::finish(self.id, is_committed), self.shards.clone())
+        } else if is_committed && !self.is_for_participant && !self.is_closed {
+            (commands::close(self.id), vec![self.primary])
+        } else {
+            return None;
+        };
+        self.asked.clone_from(&shards);
+        Some((args, shards))
+    }
+
+    /// The command that takes the place of a round's `FINISH` in a shard with changed values.
+    fn delivery(&self, shard: ShardId) -> Option<ArgsBuf> {
+        let (_, parcel) = self.results.iter().find(|(of, _)| *of == shard.0)?;
+        Some(commands::deliver(self.id, parcel))
+    }
+
+    /// Handles a shard's acknowledgement, or an error if the shard was unreachable.
+    pub(super) fn on_reply(&mut self, reply: ShardReply<'_>, now: Time) {
+        self.asked.retain(|shard| *shard != reply.shard);
+        if reply.is_error() {
+            self.next_at = now + PAUSE_MICROS;
+        } else if self.decision == Decision::Unknown {
+            let results = read_decision(reply.bytes);
+            self.decision = if results.is_some() { Decision::Commit } else { Decision::Abort };
+            self.results = results.unwrap_or_default();
+        } else if self.shards.is_empty() {
+            self.is_closed = true;
+        } else {
+            self.shards.retain(|shard| *shard != reply.shard);
+        }
+    }
+
+    /// The time of the next round; never while requests are in flight.
+    pub(super) fn deadline(&self) -> Time {
+        if self.asked.is_empty() { self.next_at } else { Time::NEVER }
+    }
+
+    pub(super) fn id(&self) -> TransactionId {
+        self.id
+    }
+
+    /// Whether a participant resolves the transaction for its own shard.
+    pub(super) fn is_for_participant(&self) -> bool {
+        self.is_for_participant
+    }
+}
+
+impl Coordinator {
+    /// Ends an attempt: sends its decision, which releases its locks.
+    pub(super) fn send_decision(&mut self, io: &mut CoordinatorIo<'_>, attempt: &FirstPhase) {
+        self.begin_second_phase(io, attempt.number(), attempt.second_phase());
+    }
+
+    /// Begins the second phase under `number`: the attempt's number or a new one.
+    pub(super) fn begin_second_phase(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        second_phase: SecondPhase,
+    ) {
+        self.second_phases.insert(number, second_phase);
+        self.advance_second_phase(io, number);
+    }
+
+    /// Begins a second phase's next round, unless one is in progress.
+    pub(super) fn advance_second_phase(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let second_phase = self.second_phases.get_mut(&number);
+        let Some(second_phase) = second_phase.filter(|it| it.asked.is_empty()) else { return };
+        let Some((args, shards)) = second_phase.next_round() else {
+            self.second_phases.remove(&number);
+            return;
+        };
+        let deadline = io.cx.request_deadline();
+        for shard in shards {
+            let args = second_phase.delivery(shard).unwrap_or_else(|| args.clone());
+            let bytes = args.as_args().bytes().len();
+            let used = self.used_reserve_bytes + bytes.saturating_sub(SHORT_DECISION_BYTES);
+            let request = if second_phase.is_for_participant && used <= RESERVE_BYTES_MAX {
+                self.used_reserve_bytes = used;
+                CoordinatorRequest::Recovery
+            } else {
+                CoordinatorRequest::Decision
+            };
+            let requests = [(request, WHOLE_SHARD, args)];
+            io.submit(RequestKind::Write, shard, number, requests, deadline);
+        }
+    }
+
+    /// Handles a shard's reply in the second phase.
+    pub(super) fn on_decision_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        let (now, has_too_many) = (io.cx.last_now.time, self.second_phases.len() > PENDING_MAX);
+        let Some(second_phase) = self.second_phases.get_mut(&number) else { return };
+        if let Some(text) = reply.lost_result() {
+            io.cx.notice(Notice::Warning(format!("shard {}: {text}", reply.shard)));
+        }
+        second_phase.on_reply(reply, now);
+        if reply.is_error() && second_phase.decision == Decision::Abort && has_too_many {
+            self.second_phases.remove(&number);
+        } else if second_phase.deadline() <= now {
+            self.advance_second_phase(io, number);
+        }
+    }
+
+    /// Retries the shards that were unreachable.
+    pub(crate) fn retry_second_phases(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
+        let due = self.second_phases.iter().filter(|(_, phase)| phase.deadline() <= now);
+        for number in due.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.advance_second_phase(io, number);
+        }
+    }
+
+    /// When [`Coordinator::retry_second_phases`] next has work to do.
+    pub(crate) fn next_second_phase_at(&self) -> Time {
+        self.second_phases.values().map(SecondPhase::deadline).min().unwrap_or(Time::NEVER)
+    }
+}

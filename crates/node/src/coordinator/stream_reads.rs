@@ -1,0 +1,145 @@
+//! `XREAD` and `XREADGROUP` over several shards: one command per stream, with the replies joined.
+//!
+//! `XREAD` then is a cross-shard read like `MGET`. `XREADGROUP` must deliver nothing if any of its
+//! streams returns an error. So the shards first lock the keys and report whether the group exists;
+//! then the node commits either all commands or only the first one that fails.
+
+use flotilla_kv::command::{StreamRead, StreamReads, stream_reads};
+use flotilla_shard::{SlotMap, slot_of};
+
+use crate::requests::shard_reply::ErrorCode;
+use crate::requests::{Request, RequestList};
+
+/// Splits requests that consist of a single cross-shard `XREAD` into one request per stream.
+pub(super) fn split_xread(requests: &RequestList, map: &SlotMap) -> Option<RequestList> {
+    let reads = split(requests).filter(|reads| reads.group.is_none())?;
+    let request = |read: StreamRead| {
+        let slot = slot_of(&read.key);
+        Some(Request::whole(map.owner_in(slot, &read.key)?, slot.0, read.args))
+    };
+    reads.each.into_iter().map(request).collect()
+}
+
+fn split(requests: &RequestList) -> Option<StreamReads> {
+    let [request] = requests.as_slice() else { return None };
+    request.spans_shards.then(|| stream_reads(request.args()))?
+}
+
+/// An `XREADGROUP` over several shards.
+#[derive(Debug)]
+pub(super) struct GroupRead {
+    group: Vec<u8>,
+    each: Vec<StreamRead>,
+}
+
+impl GroupRead {
+    /// Recognizes requests that consist of a single cross-shard `XREADGROUP`.
+    pub(super) fn of(requests: &RequestList) -> Option<Self> {
+        let StreamReads { group, each } = split(requests)?;
+        Some(Self { group: group?, each })
+    }
+
+    /// The two queries about a key. The second one fails if the key lacks the group.
+    pub(super) fn key_queries<'a>(&'a self, key: &'a [u8]) -> [Vec<&'a [u8]>; 2] {
+        [vec![b"EXISTS", key], vec![b"XPENDING", key, &self.group, b"-", b"+", b"1"]]
+    }
+
+    /// The reads to commit: the first one that will fail, or else all.
+    pub(super) fn to_commit(&self, lacks_group: impl Fn(&[u8]) -> bool) -> &[StreamRead] {
+        let failing = self.each.iter().find(|it| !it.is_id_valid || lacks_group(&it.key));
+        failing.map_or(&self.each, std::slice::from_ref)
+    }
+}
+
+/// Whether the reply to a query says that the key is no stream or lacks the group.
+pub(super) fn is_without_group(reply: &[u8]) -> bool {
+    matches!(ErrorCode::of(reply), Some(ErrorCode::NoGroup | ErrorCode::WrongType))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flotilla_shard::slot_of;
+
+    use crate::event::Event;
+    use crate::testing::{CLIENT, Host};
+
+    /// A node with this many data shards. With two, the keys `a`, `b` and `c` span both.
+    fn host(shards: usize) -> Host {
+        let host = Host::with_shards(shards, None, BTreeMap::new());
+        let map = host.node.cx.map.as_ref().expect("the cluster is founded");
+        let owners = [b"a", b"b", b"c"].map(|key| map.owner(slot_of(key)));
+        assert!(shards == 1 || owners.iter().any(|it| *it != owners[0]), "{owners:?}");
+        host
+    }
+
+    fn answer(host: &mut Host, lines: &str) -> String {
+        host.tell(Event::Received { conn: CLIENT, bytes: format!("{lines}\n").as_bytes() });
+        host.wait(100_000);
+        host.take_answer()
+    }
+
+    #[test]
+    fn several_shards_answer_as_one_does() {
+        for protocol in ["HELLO 2", "HELLO 3"] {
+            let mut hosts = [1, 2].map(host);
+            for host in &mut hosts {
+                answer(host, protocol);
+                for key in ["a", "b", "c"] {
+                    answer(host, &format!("XGROUP CREATE {key} g 0 MKSTREAM"));
+                    (1..4).for_each(|id| drop(answer(host, &format!("XADD {key} {id} f {key}"))));
+                }
+                answer(host, "SET text x");
+            }
+            for line in [
+                "XREAD COUNT 2 STREAMS c a none b a 0 1 0 3 2",
+                "XREAD STREAMS a b c $ + 9",
+                "XREAD STREAMS a b c 9 9 9",
+                "XREAD BLOCK 10 STREAMS a b c 9 2 $",
+                "XREAD STREAMS a b c text 0 x 0 0",
+                "XREAD STREAMS a text b c 0 0 > 0",
+                "XREADGROUP GROUP g x STREAMS a b c none > > > >",
+                "XREADGROUP GROUP g x STREAMS a b text c > > > $",
+                "XREADGROUP GROUP g x STREAMS a b c text > > $ >",
+                "XREADGROUP GROUP h x STREAMS c b a > > >",
+                "XINFO GROUPS a\nXINFO GROUPS b\nXINFO GROUPS c",
+                "XREADGROUP GROUP g x COUNT 1 STREAMS c a b a > > > >",
+                "XREADGROUP GROUP g x STREAMS a b c 0 5 >",
+                "MULTI\nXREAD COUNT 1 STREAMS a b c 0 0 0\nEXEC",
+                "WATCH text\nMULTI\nXREAD COUNT 1 STREAMS a b c 0 0 0\nEXEC",
+                "WATCH text\nMULTI\nPING\nXREADGROUP GROUP g y COUNT 1 STREAMS a b c > > >\nEXEC",
+                "XREADGROUP GROUP g x BLOCK 10 NOACK STREAMS a b c > > >",
+                "XREADGROUP GROUP g x BLOCK 10 STREAMS a b c > > >",
+                "XPENDING a g\nXPENDING b g\nXPENDING c g",
+            ] {
+                let [one, two] = hosts.each_mut().map(|host| answer(host, line));
+                assert!(!one.is_empty(), "{line}");
+                assert_eq!(two, one, "{protocol}: {line}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_read_does_not_move_whole_streams() {
+        let mut host = host(2);
+        let value = "x".repeat(1_000);
+        for key in ["a", "b", "c"] {
+            host.ask(&format!("XGROUP CREATE {key} g 0 MKSTREAM"));
+            (0..50).for_each(|_| host.ask(&format!("XADD {key} * f {value}")));
+        }
+        host.take_answer();
+        let logged = |host: &Host| -> usize {
+            host.disk.values().flat_map(|kept| &kept.entries).map(|it| it.payload.len()).sum()
+        };
+        let entries = |host: &Host| host.disk.values().map(|it| it.entries.len()).sum::<usize>();
+        let before = entries(&host);
+        host.ask("XREAD COUNT 1 STREAMS a b c 0 0 0");
+        assert_eq!(host.take_answer().matches(&value).count(), 3);
+        assert_eq!(entries(&host), before, "XREAD locks nothing");
+        let before = logged(&host);
+        let reply = answer(&mut host, "XREADGROUP GROUP g x COUNT 1 STREAMS a b c > > >");
+        assert_eq!(reply.matches(&value).count(), 3);
+        assert!(logged(&host) - before < 50 * value.len(), "the log has no copy of a stream");
+    }
+}

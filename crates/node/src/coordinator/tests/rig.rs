@@ -1,0 +1,169 @@
+//! A [`Coordinator`] without a node: no Raft, no replicas, no disk. The test plays the shards.
+
+use flotilla_access::Users;
+use flotilla_kv::ArgsBuf;
+use flotilla_kv::command::Flag;
+use flotilla_kv::entry::Origin;
+use flotilla_raft::Time;
+use flotilla_shard::{FEATURE_LEVEL, ShardId, SlotMap, slot_of};
+
+use crate::clients::batch::Batch;
+use crate::clients::connection::{Client, Connections, Next};
+use crate::clients::plan::plan_command;
+use crate::context::Context;
+use crate::coordinator::{Coordinator, CoordinatorIo, Effect};
+use crate::event::{ConnId, Connected, Now, PortKind};
+use crate::log_writes::LogWrites;
+use crate::requests::plan::Plan;
+use crate::requests::{ReplyTo, Requests, ShardReply};
+use crate::shards::Shards;
+use crate::testing::first_boot;
+
+/// A coordinator and its inputs. The key `a` is in shard 1, and all other keys are in shard 2.
+pub(super) struct Rig {
+    coordinator: Coordinator,
+    pub(super) connections: Connections,
+    cx: Context,
+    requests: Requests,
+    /// Without replicas: the coordinator reads only the clock.
+    shards: Shards,
+    /// The replies for clients.
+    answers: Vec<String>,
+}
+
+impl Rig {
+    pub(super) fn new() -> Self {
+        let (boot, now) = (first_boot(2, FEATURE_LEVEL), Now { time: Time(1), wall_ms: 1 });
+        let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+        let identity = (boot.layout.clone(), boot.me, String::new());
+        let mut cx = Context::new(&boot, identity, origin, LogWrites::new(vec![], vec![]), now);
+        let owner = |slot| Some(ShardId(if slot == slot_of(b"a") { 1 } else { 2 }));
+        cx.map = Some(SlotMap::from_owners(1, owner));
+        (cx.data_shards, cx.level) = (vec![ShardId(1), ShardId(2)], FEATURE_LEVEL);
+        let mut requests = Requests::default();
+        requests.open_queues(&cx);
+        Self {
+            coordinator: Coordinator::default(),
+            connections: Connections::new(now.time),
+            cx,
+            requests,
+            shards: Shards::new(boot, false, now),
+            answers: Vec::new(),
+        }
+    }
+
+    /// Connects the client `id`, and begins its command.
+    pub(super) fn begin(&mut self, id: u64, line: &str) {
+        let Self { cx, connections, .. } = self;
+        let (remote, local, conn) = (String::new(), String::new(), ConnId(id));
+        let connected = Connected { id, port_kind: PortKind::Plain, remote, local };
+        connections
+            .insert(conn, Client::new(connected, &cx.options, &Users::default(), cx.last_now));
+        let caller = connections.get_mut(conn).expect("the client was just added");
+        caller.client.feed(format!("{line}\n").as_bytes(), cx.last_now);
+        let Next::Command(spec) = caller.client.next(&cx.options, cx.level) else {
+            panic!("{line} is no valid command");
+        };
+        let Plan::Requests(requests, merge) = plan_command(cx, &self.shards, &caller.client, spec)
+        else {
+            panic!("{line} needs no shard");
+        };
+        if spec.has(Flag::Blocking) {
+            caller.block(id);
+        }
+        let mut batch = Batch::new(spec);
+        batch.add(&mut caller.client, requests, merge);
+        let begin = if batch.needs_locks() { Coordinator::begin } else { Coordinator::begin_read };
+        let commands = batch.into_commands(cx, &mut caller.client, conn);
+        self.drive(|coordinator, io, _| begin(coordinator, io, commands));
+    }
+
+    /// Asserts the coordinator's new writes to a shard, and gives a reply to each.
+    #[track_caller]
+    pub(super) fn exchange(&mut self, shard: u32, expected: &str, replies: &[&str]) {
+        self.drive(|coordinator, io, _| coordinator.send_shared(io));
+        // The call only empties the queue: its errors go to nobody.
+        let writes = self.requests.fail_writes(ShardId(shard));
+        let lines: Vec<String> = writes.iter().map(|write| line_of(&write.request.args)).collect();
+        assert_eq!(lines.join(", "), expected, "the writes to shard {shard}");
+        assert_eq!(writes.len(), replies.len(), "each request has one reply");
+        for (write, reply) in writes.iter().zip(replies) {
+            self.reply(shard, write.request.reply_to, reply);
+        }
+    }
+
+    /// Asserts that a shard has got one read, and answers it with these parts of a peek.
+    #[track_caller]
+    pub(super) fn peek(&mut self, shard: u32, parts: &[&str]) {
+        self.drive(|coordinator, io, _| coordinator.send_shared(io));
+        let reads = self.requests.take_reads(ShardId(shard));
+        assert_eq!(reads.len(), 1, "the reads of shard {shard}");
+        let bulks: Vec<_> = parts.iter().map(|part| format!("${}\r\n{part}", part.len())).collect();
+        self.reply(shard, reads[0].reply_to, &bulks.join("\r\n"));
+    }
+
+    fn reply(&mut self, shard: u32, owner: ReplyTo, reply: &str) {
+        let ReplyTo::Coordinator { number, request } = owner else { panic!("{owner:?}") };
+        let bytes = format!("{reply}\r\n");
+        let reply = ShardReply::parse(ShardId(shard), bytes.as_bytes());
+        self.drive(|it, io, shards| it.on_reply(io, shards, number, request, reply));
+    }
+
+    /// Lets the time pass until the coordinator repeats its undelivered decisions.
+    pub(super) fn await_retry(&mut self) {
+        let time = self.coordinator.next_second_phase_at();
+        self.cx.last_now.time = time;
+        self.drive(|coordinator, io, _| coordinator.retry_second_phases(io, time));
+    }
+
+    /// Lets the time pass until the coordinator stops waiting. Returns that time in microseconds.
+    pub(super) fn await_expiry(&mut self) -> u64 {
+        let time = self.coordinator.next_expiry_at(&self.cx);
+        let waited = time.since(std::mem::replace(&mut self.cx.last_now.time, time));
+        self.drive(|coordinator, io, _| coordinator.expire_waiting(io, time));
+        waited
+    }
+
+    /// Takes the replies for clients, each behind its client's id.
+    pub(super) fn answers(&mut self) -> String {
+        std::mem::take(&mut self.answers).join(", ")
+    }
+
+    /// Asserts that no request, reply or transaction is left.
+    #[track_caller]
+    pub(super) fn finish(mut self) {
+        self.exchange(1, "", &[]);
+        self.exchange(2, "", &[]);
+        assert_eq!(self.answers(), "");
+        assert!(self.coordinator.is_idle(), "{:?}", self.coordinator);
+    }
+
+    fn drive(&mut self, work: impl FnOnce(&mut Coordinator, &mut CoordinatorIo<'_>, &Shards)) {
+        let mut io = CoordinatorIo {
+            cx: &mut self.cx,
+            requests: &mut self.requests,
+            callers: &self.connections,
+            wants_key_events: false,
+            effects: Vec::new(),
+            ended: Vec::new(),
+        };
+        work(&mut self.coordinator, &mut io, &self.shards);
+        self.coordinator.begin_waiting(&mut io);
+        for effect in io.effects {
+            if let Effect::Reply { client, replies, .. } = effect {
+                let reply = String::from_utf8_lossy(&replies.concat()).replace("\r\n", " ");
+                self.answers.push(format!("{} {}", client.conn.0, reply.trim_end()));
+            }
+        }
+    }
+}
+
+/// A command's words, without the word `FLOTILLA` and the transaction's id behind the verb.
+fn line_of(args: &ArgsBuf) -> String {
+    let mut words: Vec<_> = args.as_args().iter().map(String::from_utf8_lossy).collect();
+    if words[0] == "FLOTILLA" {
+        words.drain(2..5);
+        words.remove(0);
+    }
+    words.join(" ")
+}

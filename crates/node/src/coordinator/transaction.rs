@@ -1,0 +1,280 @@
+//! Drives a transaction whose writes are known through its [first phase](super::first_phase).
+
+use std::collections::BTreeSet;
+
+use flotilla_kv::KeyEvent;
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::scripts::Message;
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+use super::commands::ScriptInput;
+use super::first_phase::{FirstPhase, Step};
+use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing, shards_of};
+use crate::context::Context;
+use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply, errors};
+
+/// A client's transaction and the progress of its current attempt.
+#[derive(Debug)]
+pub(super) struct Transaction {
+    attempt: FirstPhase,
+    commands: Commands,
+    /// The requests that the shards execute, each with the part of the gather that gets its reply.
+    parts: Vec<(u32, Request)>,
+    /// Set if the transaction writes back the results of a computation.
+    results: Option<Results>,
+    /// Whether the commands and their riders are the members of a [joint](super::joint) one.
+    is_joint: bool,
+}
+
+/// The results of a computation that count only once its writes are committed.
+#[derive(Debug, Default)]
+pub(super) struct Results {
+    /// The client's replies, unless the shards supply them.
+    pub(super) replies: Option<Vec<Vec<u8>>>,
+    /// The messages of scripts.
+    pub(super) to_publish: Vec<Message>,
+    pub(super) events: Vec<KeyEvent>,
+}
+
+impl Transaction {
+    pub(super) fn new(
+        attempt: FirstPhase,
+        commands: Commands,
+        parts: Vec<(u32, Request)>,
+        results: Option<Results>,
+    ) -> Self {
+        Self { attempt, commands, parts, results, is_joint: false }
+    }
+
+    /// The number of members of a joint transaction; 1 for any other.
+    pub(super) fn members(&self) -> usize {
+        if self.is_joint { self.commands.all().count() } else { 1 }
+    }
+
+    /// When a joint transaction stops waiting for its locks, so that its members have time to run
+    /// alone: after a quarter of their timeout.
+    pub(super) fn separates_at(&self, cx: &Context) -> Time {
+        if self.is_joint && !self.attempt.is_locked() {
+            Time(self.commands.deadline.0.saturating_sub(6 * cx.deadline_slack()))
+        } else {
+            Time::NEVER
+        }
+    }
+
+    /// Sends a shard its commands, behind `HOLD` or `RUN`.
+    fn send(&self, io: &mut CoordinatorIo<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
+        let own = self.parts.iter().filter(|(_, request)| request.shard == shard);
+        // A primary that has prepared executes its commands again, and those replies count.
+        let is_repeated = first.0 == CoordinatorRequest::Prepare
+            && self.is_joint
+            && shard == self.attempt.primary();
+        let own = own.map(|(part, request)| {
+            let purpose = if is_repeated {
+                CoordinatorRequest::Ignored
+            } else {
+                CoordinatorRequest::Command(*part)
+            };
+            (purpose, request.slot, request.args().into())
+        });
+        let requests = std::iter::once(first).chain(own);
+        io.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
+    }
+
+    /// Asks a secondary to prepare.
+    fn prepare(&self, io: &mut CoordinatorIo<'_>, shard: ShardId) {
+        let hold = self.attempt.hold(self.commands.client.watch_in(shard));
+        let hold = (CoordinatorRequest::Prepare, WHOLE_SHARD, hold);
+        self.send(io, shard, hold, self.commands.deadline);
+    }
+
+    /// Asks the primary to commit.
+    fn commit(&self, io: &mut CoordinatorIo<'_>) {
+        // A blocked client must learn the primary's outcome, or a popped element could be lost.
+        let is_blocked = self.commands.all().any(|it| io.callers.is_blocked(it.client.conn));
+        let deadline = if is_blocked { Time::NEVER } else { self.commands.deadline };
+        let primary = self.attempt.primary();
+        let run = self.attempt.run(self.commands.client.watch_in(primary));
+        self.send(io, primary, (CoordinatorRequest::Commit, WHOLE_SHARD, run), deadline);
+    }
+}
+
+/// Moves the requests of commands and of their riders into one numbered list.
+fn take_parts(commands: &mut Commands) -> Vec<(u32, Request)> {
+    let mut requests = std::mem::take(&mut commands.requests);
+    requests.extend(commands.riders.iter_mut().flat_map(|it| std::mem::take(&mut it.requests)));
+    (0..).zip(requests).collect()
+}
+
+impl Coordinator {
+    /// Begins a transaction in which each shard executes its own commands.
+    pub(super) fn begin_split(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
+        let shards = shards_of(&commands.requests, &commands.client.watch);
+        if let Some(shard) = io.unreachable_among(&shards) {
+            return self.delay(io, shard, commands, Self::begin_split);
+        }
+        let parts = take_parts(&mut commands);
+        self.attempt_split(io, &shards, commands, parts);
+    }
+
+    /// Begins the joint transaction of commands and their riders.
+    pub(super) fn begin_joint(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        let Some(mut commands) = io.unless_outdated(commands) else { return };
+        let parts = take_parts(&mut commands);
+        let shards: BTreeSet<ShardId> = parts.iter().map(|(_, request)| request.shard).collect();
+        // Any shard can decide, since none waits for a lock. A leader on this node saves two hops.
+        let is_led_here = |shard: &&ShardId| io.requests.leader_of(**shard) == Some(io.cx.me);
+        let primary = *shards.iter().max_by_key(is_led_here).expect("a transaction has a shard");
+        let id = io.cx.transaction_id(io.requests.next_number());
+        let attempt = FirstPhase::joint(id, primary, shards.into_iter().collect());
+        commands.reset();
+        let transaction = Transaction::new(attempt, commands, parts, None);
+        self.begin_transaction(io, Transaction { is_joint: true, ..transaction });
+    }
+
+    /// Begins an attempt of a split transaction, under a new number.
+    fn attempt_split(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        shards: &[ShardId],
+        commands: Commands,
+        parts: Vec<(u32, Request)>,
+    ) {
+        let Some(mut commands) = io.unless_outdated(commands) else { return };
+        let id = io.cx.transaction_id(io.requests.next_number());
+        let attempt = FirstPhase::split(id, shards, commands.is_sequential);
+        commands.reset();
+        self.begin_transaction(io, Transaction::new(attempt, commands, parts, None));
+    }
+
+    /// Takes a transaction's first step.
+    pub(super) fn begin_transaction(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        mut transaction: Transaction,
+    ) {
+        let (number, step) = (transaction.attempt.number(), transaction.attempt.advance());
+        self.transactions.insert(number, transaction);
+        self.take_step(io, number, step);
+    }
+
+    /// Handles a shard's reply to `HOLD` or `RUN`.
+    pub(super) fn on_vote(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        if let Some(transaction) = self.transactions.get_mut(&number) {
+            let step = transaction.attempt.on_reply(reply);
+            self.take_step(io, number, step);
+        }
+    }
+
+    /// Stores a shard's reply to one of the transaction's commands.
+    pub(super) fn on_command_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        part: u32,
+        reply: ShardReply<'_>,
+    ) {
+        if let Some(transaction) = self.transactions.get_mut(&number) {
+            transaction.commands.store_reply(part as usize, reply.bytes);
+            self.conclude(io, number);
+        }
+    }
+
+    fn take_step(&mut self, io: &mut CoordinatorIo<'_>, number: u64, step: Step<'_>) {
+        let Some(transaction) = self.transactions.get(&number) else { return };
+        let error = match step {
+            Step::Wait => return,
+            Step::Lock(shards) => return shards.iter().for_each(|it| transaction.prepare(io, *it)),
+            Step::Locked if transaction.commands.has_time_to_commit(io.cx) => {
+                return transaction.commit(io);
+            }
+            Step::Committed => return self.conclude(io, number),
+            _ if transaction.is_joint && transaction.attempt.is_void() => {
+                return self.retry(io, number);
+            }
+            Step::Retry => return self.retry(io, number),
+            Step::Locked => errors::not_locked(io.cx, transaction.attempt.primary()).into_bytes(),
+            Step::TimedOut(shard) => errors::not_locked(io.cx, shard).into_bytes(),
+            Step::Failed(reply) => reply.to_vec(),
+        };
+        if let Some(transaction) = self.end_attempt(io, number) {
+            io.fail(transaction.commands, error);
+        }
+    }
+
+    /// Answers the client once the transaction is committed and all commands have replies.
+    fn conclude(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let Some(Transaction { attempt, commands, .. }) = self.transactions.get(&number) else {
+            return;
+        };
+        // The replies arrive in the order of the commands, so the last rider's is missing longest.
+        let is_complete = |it: &Commands| it.gather.is_complete();
+        if !attempt.is_committed()
+            || !commands.riders.iter().rev().chain([commands]).all(is_complete)
+        {
+            return;
+        }
+        let Some(Transaction { mut commands, results, .. }) = self.end_attempt(io, number) else {
+            return;
+        };
+        let Results { mut replies, to_publish, events } = results.unwrap_or_default();
+        io.cx.notifications.key_events.extend(events);
+        io.effects.push(Effect::Publish(to_publish));
+        let (sharing, mut again) = (commands.sharing.take(), Vec::new());
+        for commands in commands.into_all() {
+            if commands.expects_element && commands.gather.is_null() {
+                // The key has expired under its lock, and a later key may have an element.
+                again.push(Commands { is_sequential: true, ..commands });
+            } else {
+                let replies = replies.take().unwrap_or_else(|| commands.gather.answers());
+                io.answer(commands, replies);
+            }
+        }
+        if let Some(sharing) = &sharing {
+            self.queue_again(sharing, again);
+        } else {
+            for commands in again {
+                self.begin_computation(io, commands);
+            }
+        }
+        io.ended.extend(sharing);
+    }
+
+    /// Releases all locks and retries: in shard order, which cannot deadlock, or member by member.
+    pub(super) fn retry(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
+        let Some(transaction) = self.end_attempt(io, number) else { return };
+        let Transaction { attempt, mut commands, parts, results, is_joint } = transaction;
+        if is_joint {
+            let mut requests = parts.into_iter().map(|(_, request)| request);
+            let members = commands.into_all().map(|member| {
+                let requests = requests.by_ref().take(member.gather.len()).collect();
+                Commands { requests, ..member }
+            });
+            return self.separate(io, members);
+        }
+        commands.is_sequential = true;
+        if results.is_some() {
+            // The scripts may take another path on the next values.
+            commands.scripts = ScriptInput::default();
+            return self.begin_computation(io, commands);
+        }
+        let shards: Vec<ShardId> = attempt.participants().collect();
+        self.attempt_split(io, &shards, commands, parts);
+    }
+
+    /// Removes a transaction, and sends the decision of its attempt.
+    fn end_attempt(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Option<Transaction> {
+        let transaction = self.transactions.remove(&number)?;
+        if transaction.is_joint {
+            self.end_joint(io, &transaction.attempt, transaction.members());
+        } else {
+            self.send_decision(io, &transaction.attempt);
+        }
+        Some(transaction)
+    }
+}

@@ -1,0 +1,44 @@
+//! A client whose pipeline is paused until another part of the node has a reply for it.
+
+use std::sync::Arc;
+
+use flotilla_access::User;
+use flotilla_kv::WatchCheck;
+use flotilla_shard::ShardId;
+
+use crate::event::ConnId;
+use crate::requests::WatchChecks;
+
+/// A client that waits for a transaction, a script or a key.
+#[derive(Clone, Debug)]
+pub(crate) struct WaitingClient {
+    /// The client's connection.
+    pub(crate) conn: ConnId,
+    /// The places in the reply queue, one per command of the batch.
+    pub(crate) places: Vec<u64>,
+    /// The checks of the client's watch, on which the transaction depends.
+    pub(crate) watch: WatchChecks,
+    /// The expected reply size to restore afterwards, bytes.
+    pub(crate) usual_bytes: usize,
+    /// Whether the transaction writes.
+    pub(crate) is_write: bool,
+    /// The client's user, for the ACL checks of scripts.
+    pub(crate) user: Arc<User>,
+}
+
+impl WaitingClient {
+    /// The watch that `shard` must check.
+    pub(crate) fn watch_in(&self, shard: ShardId) -> WatchCheck {
+        self.watch.get(&shard).copied().unwrap_or_default()
+    }
+}
+
+/// The facts about clients on which the coordinator's steps depend.
+pub(crate) trait Callers {
+    /// Whether a client is blocked on a key.
+    fn is_blocked(&self, conn: ConnId) -> bool;
+    /// Whether a client would not get a reply.
+    fn has_left(&self, conn: ConnId) -> bool;
+    /// Whether `CLIENT PAUSE` is in force.
+    fn are_paused(&self) -> bool;
+}

@@ -1,0 +1,96 @@
+//! The error replies for requests that a shard has not answered, or that no shard can take.
+//!
+//! The error code says whether the command may have been applied
+//! (`clients/connection/error_codes.rs`).
+
+use flotilla_shard::ShardId;
+
+use crate::context::Context;
+use crate::requests::shard_reply::BUSY_SCRIPT;
+use crate::shards::leader::trial::kill_command;
+
+/// The error of a node that is leaving the cluster.
+pub(crate) const LEAVING: &[u8] =
+    b"-UNAVAILABLE this node leaves the cluster: the command was not applied; use another node\r\n";
+
+/// The error for a command that arrives before the slot map exists.
+pub(crate) const NOT_FOUNDED: &[u8] = b"-LOADING the cluster is not founded yet\r\n";
+
+/// The error for a slot without an owner.
+pub(crate) const NOT_SERVED: &[u8] = b"-CLUSTERDOWN Hash slot not served\r\n";
+
+/// The error for a command or transaction over several slots on the cluster port.
+pub(crate) const SEVERAL_SLOTS: &[u8] =
+    b"-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+
+/// The error for a cross-shard transaction that mixes incompatible whole-keyspace commands.
+pub(crate) const MIXED_KEYSPACE_COMMANDS: &[u8] =
+    b"-EXECABORT Transaction discarded because of: a cross-shard \
+    transaction can do only one of these: list or count keys, flush or swap databases, or run a \
+    command such as RENAME or SINTERSTORE with keys in two shards\r\n";
+
+/// The reply of a write over several shards of which only some have applied their part.
+pub(crate) const PARTLY_APPLIED: &[u8] = b"-UNCERTAIN only a part of the command was applied, \
+    because a shard was unreachable\r\n";
+
+/// The error for a request to a leader that loads its data.
+pub(super) fn loading(shard: ShardId) -> String {
+    format!("-LOADING shard {shard} is loading its data; the command was not applied\r\n")
+}
+
+/// The error for a command behind a busy script or function.
+pub(crate) fn busy(is_function: bool) -> String {
+    let command = kill_command(is_function);
+    format!("{BUSY_SCRIPT} You can only call {command} or wait; the command was not applied\r\n")
+}
+
+/// The error for a write to a leader whose disk is full.
+pub(super) fn disk_full(shard: ShardId) -> String {
+    format!(
+        "-MISCONF the disk of the node that leads shard {shard} is full: the command was not \
+         applied, and can be retried once disk space is free\r\n"
+    )
+}
+
+/// The error for a write that has timed out after it was sent.
+pub(super) fn uncertain(cx: &Context, shard: ShardId) -> String {
+    let seconds = timeout_seconds(cx);
+    format!(
+        "-UNCERTAIN shard {shard} has not answered within {seconds} s: the write may or may not \
+         have been applied\r\n"
+    )
+}
+
+/// The advice in errors that a lost majority causes.
+pub(crate) const IF_NODES_ARE_LOST: &str =
+    "If a majority is lost for good, see flotilla backup --from-data";
+
+/// The error for a request that has timed out without an effect.
+pub(super) fn no_leader(cx: &Context, shard: ShardId) -> String {
+    let seconds = timeout_seconds(cx);
+    format!(
+        "-CLUSTERDOWN shard {shard} has had no leader within reach for {seconds} s; the command \
+         was not applied. {IF_NODES_ARE_LOST}\r\n"
+    )
+}
+
+/// The error for a transaction whose keys a shard has not locked in time.
+pub(crate) fn not_locked(cx: &Context, shard: ShardId) -> String {
+    let seconds = timeout_seconds(cx);
+    format!(
+        "-CLUSTERDOWN within {seconds} s shard {shard} was unreachable, or other transactions held \
+         the keys' locks; the command was not applied\r\n"
+    )
+}
+
+fn timeout_seconds(cx: &Context) -> f64 {
+    cx.options.request_timeout_ms as f64 / 1_000.0
+}
+
+/// The error for a feature that needs feature level `needed` in a cluster at a lower level.
+pub(crate) fn needs_level(what: &str, needed: u8, level: u8) -> String {
+    format!(
+        "ERR {what} needs feature level {needed} and this cluster is at {level}: run \"flotilla \
+         upgrade --finish\" when all nodes run this version"
+    )
+}

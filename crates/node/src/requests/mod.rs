@@ -1,0 +1,252 @@
+//! This node's requests to the shards: queues them, forwards them to the leaders, and matches the
+//! replies (P7, P8).
+//!
+//! Every request ends exactly once, with the shard's reply or with an error of this node. The
+//! request's [`ReplyTo`] names the owner of that reply.
+
+pub(crate) mod busy;
+pub(crate) mod commands;
+mod completion;
+pub(crate) mod errors;
+mod forward;
+mod open_requests;
+pub(crate) mod plan;
+pub(crate) mod queue;
+mod queues;
+mod reply_to;
+mod request;
+pub(crate) mod shard_reply;
+mod window;
+
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
+use flotilla_raft::Time;
+use flotilla_shard::{META, NodeId, ShardId};
+
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::small_map::SmallMap;
+
+pub(crate) use completion::{Failure, to_answer};
+pub(crate) use forward::Due;
+pub(crate) use open_requests::{OpenByShard, OpenRequests, RequestKind};
+use queue::{RequestQueue, Submission};
+use queues::RequestQueues;
+pub(crate) use reply_to::{BlockedRequest, CoordinatorRequest, ReplyTo, VersionRead};
+pub(crate) use request::{Request, RequestList, positions_of};
+pub(crate) use shard_reply::{ReplyKind, ShardReply};
+use window::{LONG_BYTES, Window};
+
+/// This node's pending requests to all shards.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    queues: RequestQueues,
+    window: Window,
+    /// The last number given to a request for a log, or to other work such as a transaction. One
+    /// sequence serves both, so that one low-water mark covers both.
+    last_seq: u64,
+}
+
+/// The checks of one watch, by the shards that have its keys.
+pub(crate) type WatchChecks = SmallMap<ShardId, WatchCheck>;
+
+/// The way in which a client's command uses its shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Intent {
+    Read,
+    /// A read with a short reply, which may go through the log behind the client's open writes.
+    ShortRead,
+    Write,
+}
+
+/// A shard's queue, borrowed for a client's requests.
+pub(crate) struct ClientQueue<'a> {
+    queue: &'a mut RequestQueue,
+    last_seq: &'a mut u64,
+}
+
+impl Requests {
+    /// Creates the missing queues, and gives each queue its shard's generation.
+    pub(crate) fn open_queues(&mut self, cx: &Context) {
+        for shard in cx.all_shards() {
+            let queue = self.queues.open(shard, cx.options.max_batch_bytes);
+            queue.set_generation(cx.generation_of(shard), self.last_seq);
+        }
+    }
+
+    /// Takes a new number for a transaction or other work that sends requests.
+    pub(crate) fn next_number(&mut self) -> u64 {
+        self.last_seq += 1;
+        self.last_seq
+    }
+
+    /// Borrows a shard's queue for a client's requests.
+    #[inline]
+    pub(crate) fn queue(&mut self, shard: ShardId) -> Option<ClientQueue<'_>> {
+        Some(ClientQueue { queue: self.queues.get_mut(shard)?, last_seq: &mut self.last_seq })
+    }
+
+    /// Queues a request of the node itself. Returns false if the shard has no queue.
+    pub(crate) fn submit_own(
+        &mut self,
+        shard: ShardId,
+        kind: RequestKind,
+        submission: Submission,
+    ) -> bool {
+        let Some(mut queue) = self.queue(shard) else { return false };
+        queue.submit(kind, submission, &mut OpenRequests::default());
+        true
+    }
+
+    /// Queues a request of the node itself to the meta shard.
+    pub(crate) fn submit_to_meta(
+        &mut self,
+        cx: &Context,
+        kind: RequestKind,
+        args: ArgsBuf,
+        reply_to: ReplyTo,
+    ) {
+        let submission = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
+        self.submit_own(META, kind, submission);
+    }
+
+    /// Queues one client's requests, and joins the neighbours that go to the same shard.
+    /// `reply_to` names the destination of each request's reply, by the request's index.
+    pub(crate) fn submit_for_client(
+        &mut self,
+        cx: &Context,
+        open: &mut OpenByShard,
+        requests: RequestList,
+        intent: Intent,
+        reply_to: impl Fn(usize) -> ReplyTo,
+    ) {
+        let deadline = cx.request_deadline();
+        let mut requests = requests.into_iter().enumerate().peekable();
+        while let Some((part, request)) = requests.next() {
+            let (shard, slot, args) = (request.shard, request.slot, request.into_args());
+            let open = open.get_or_insert(shard, OpenRequests::default);
+            let Some(mut queue) = self.queue(shard) else { continue };
+            let joined = requests.peek().is_some_and(|(_, next)| next.shard == shard);
+            let submission = Submission { slot, joined, args, reply_to: reply_to(part), deadline };
+            let kind = open.kind_of(intent == Intent::Write, intent == Intent::ShortRead);
+            queue.submit(kind, submission, open);
+        }
+    }
+
+    /// Queues commands of the node itself, which the shard executes atomically. Each command comes
+    /// with its slot and the destination of its reply.
+    pub(crate) fn submit_joined(
+        &mut self,
+        shard: ShardId,
+        kind: RequestKind,
+        commands: impl IntoIterator<Item = (u16, ArgsBuf, ReplyTo)>,
+        deadline: Time,
+    ) {
+        let mut commands = commands.into_iter().peekable();
+        while let Some((slot, args, reply_to)) = commands.next() {
+            let joined = commands.peek().is_some();
+            self.submit_own(shard, kind, Submission { slot, joined, args, reply_to, deadline });
+        }
+    }
+
+    /// Cancels a watch in its shards.
+    pub(crate) fn unwatch(&mut self, cx: &Context, watch: &WatchChecks) {
+        let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
+        for (shard, check) in watch.iter() {
+            let args = commands::unwatch(cx.transaction_id(check.number));
+            let write = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
+            self.submit_own(*shard, RequestKind::Write, write);
+        }
+    }
+
+    /// Records that the last write is the attempt of a blocked client. Returns that write's seq.
+    pub(crate) fn note_attempt(&mut self, shard: ShardId) -> u64 {
+        if let Some(queue) = self.queues.get_mut(shard) {
+            queue.note_attempt();
+        }
+        self.last_seq
+    }
+
+    /// Handles a lost link to a node: the outcome of the requests sent there is unknown.
+    pub(crate) fn on_peer_lost(&mut self, node: NodeId, now: Time) {
+        for queue in self.queues.values_mut() {
+            if queue.target().is_some_and(|(_, target)| target == node) {
+                queue.set_target(None, now);
+            }
+        }
+    }
+
+    /// Whether flow control admits commands of this many bytes.
+    #[inline]
+    pub(crate) fn admits(&self, bytes: usize) -> bool {
+        bytes < LONG_BYTES || self.window.admits(bytes, &self.queues)
+    }
+
+    /// Whether a shard's queue has reached a limit, so that clients must wait.
+    pub(crate) fn is_full(&self, cx: &Context, shard: ShardId) -> bool {
+        let (commands, bytes) = (cx.options.max_pending_commands, cx.options.max_pending_bytes);
+        self.queues.get(shard).is_some_and(|queue| queue.is_full(commands, bytes))
+    }
+
+    /// Whether a shard's leader was out of reach at the last request.
+    pub(crate) fn is_lost(&self, shard: ShardId) -> bool {
+        self.queues.get(shard).is_some_and(RequestQueue::is_lost)
+    }
+
+    /// The owner of the pending write with this seq.
+    pub(crate) fn owner_of_write(&self, shard: ShardId, seq: u64) -> Option<ReplyTo> {
+        self.queues.get(shard)?.owner_of_write(seq)
+    }
+
+    /// The node that has got a shard's last request.
+    pub(crate) fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
+        self.queues.get(shard)?.target().map(|(_, node)| node)
+    }
+
+    /// The time of the next request timeout or resend.
+    pub(crate) fn deadline(&self) -> Time {
+        self.queues.active().map(RequestQueue::deadline).min().unwrap_or(Time::NEVER)
+    }
+
+    /// The last number that a request or other work has taken.
+    #[cfg(test)]
+    pub(crate) fn last_seq(&self) -> u64 {
+        self.last_seq
+    }
+
+    /// Panics unless every queue with a pending request is active.
+    pub(crate) fn check(&self) {
+        self.queues.check();
+    }
+}
+
+impl ClientQueue<'_> {
+    /// Queues a request and counts it in `open`, the client's open requests in this shard.
+    #[inline(always)]
+    pub(crate) fn submit(
+        &mut self,
+        kind: RequestKind,
+        submission: Submission,
+        open: &mut OpenRequests,
+    ) {
+        self.queue.submit(kind, submission, open, self.last_seq);
+    }
+
+    /// See [`RequestQueue::move_reads_to_log`].
+    pub(crate) fn move_reads_to_log(&mut self, conn: ConnId, open: &mut OpenRequests) -> bool {
+        self.queue.move_reads_to_log(conn, open, self.last_seq)
+    }
+
+    /// Whether the pending requests have reached a limit, so that clients must wait.
+    #[inline]
+    pub(crate) fn is_full(&self, commands: usize, bytes: usize) -> bool {
+        self.queue.is_full(commands, bytes)
+    }
+}
+
+impl Context {
+    /// The id under which shards know this node's transaction or watch with this number.
+    pub(crate) fn transaction_id(&self, number: u64) -> TransactionId {
+        TransactionId { node: self.me.0, incarnation: self.origin.incarnation, number }
+    }
+}

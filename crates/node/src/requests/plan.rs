@@ -1,0 +1,108 @@
+//! Turns a command without keys into requests to shards. On the cluster port, where clients ask
+//! every leader, a read goes only to the shards led here.
+
+use flotilla_kv::args::{Args, ArgsBuf};
+use flotilla_kv::command::Merge;
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::cursor as parse_cursor;
+use flotilla_kv::keyspace::ScanPosition;
+use flotilla_shard::{SLOTS, Slot, SlotMap};
+use smallvec::smallvec;
+
+use super::{Request, RequestList};
+use crate::context::Context;
+use crate::event::PortKind;
+use crate::shards::Shards;
+
+/// The result of planning a command.
+pub(crate) enum Plan {
+    /// Requests, and how their replies combine; `None` for a single one.
+    Requests(RequestList, Option<Merge>),
+    /// An immediate reply.
+    Reply(Vec<u8>),
+}
+
+/// Plans commands from the node's view of the cluster.
+#[derive(Clone, Copy)]
+pub(crate) struct Planner<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) shards: &'a Shards,
+}
+
+impl<'a> Planner<'a> {
+    /// Creates a planner.
+    pub(crate) fn of(cx: &'a Context, shards: &'a Shards) -> Self {
+        Self { cx, shards }
+    }
+
+    /// Sends a keyless command to every shard or, on the cluster port, to the shards led here.
+    pub(crate) fn to_every_shard(self, args: Args<'_>, port_kind: PortKind) -> RequestList {
+        let shards = match port_kind {
+            PortKind::Plain | PortKind::Sentinel => self.cx.data_shards.clone(),
+            PortKind::Cluster => self.shards.shards_led_here(),
+        };
+        shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, args.into())).collect()
+    }
+
+    /// Plans a `SCAN` that asks all shards of the port for `share` keys each, for a page of `count`
+    /// keys. Needs feature level 2.
+    pub(crate) fn plan_wide_scan(
+        self,
+        args: Args<'_>,
+        port_kind: PortKind,
+        share: usize,
+        count: usize,
+    ) -> Plan {
+        let share = share.to_string();
+        let mut words: Vec<&[u8]> = args.iter().collect();
+        words.extend([b"COUNT", share.as_bytes(), b"SLOTS", b"all"]);
+        let args = ArgsBuf::from_slices(&words).with_context_of(args);
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        Plan::Requests(self.to_every_shard(args.as_args(), port_kind), Some(Merge::Pages { count }))
+    }
+
+    /// Sends `SCAN` to the shard that owns the cursor's slot, or the next slot served here.
+    pub(crate) fn plan_scan(self, args: Args<'_>, port_kind: PortKind, map: &SlotMap) -> Plan {
+        let cursor = args.get(1).and_then(parse_cursor);
+        let position = cursor.and_then(|cursor| ScanPosition::of_cursor(cursor, self.cx.level));
+        let from = position.map_or(Slot(0), ScanPosition::slot);
+        let led = self.shards.shards_led_here();
+        let owner = |slot: u16| {
+            let shard = map.owner(Slot(slot))?;
+            (port_kind == PortKind::Plain || led.contains(&shard)).then_some((Slot(slot), shard))
+        };
+        let Some((slot, shard)) = (from.0..SLOTS).find_map(owner) else {
+            return Plan::Reply(b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
+        };
+        let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
+        // The shard rejects an invalid cursor.
+        if slot != from && cursor.is_some() {
+            let first = ScanPosition::start_of(slot).cursor(self.cx.level).to_string();
+            let mut words: Vec<&[u8]> = args.iter().collect();
+            words[1] = first.as_bytes();
+            request = Request::whole(
+                shard,
+                WHOLE_SHARD,
+                ArgsBuf::from_slices(&words).with_context_of(args),
+            );
+        }
+        if map.has_pins() && position.is_some() {
+            return Self::with_pinned_keys(request, map);
+        }
+        Plan::Requests(smallvec![request], None)
+    }
+
+    /// Adds the shards with pinned keys to a `SCAN` of a range of slots.
+    fn with_pinned_keys(request: Request, map: &SlotMap) -> Plan {
+        let mut args = ArgsBuf::from(request.args());
+        args.push(b"SLOTS");
+        args.push(b"all");
+        let others = map.shards_with_pins().into_iter().filter(|shard| *shard != request.shard);
+        let others: Vec<_> =
+            others.map(|it| Request::whole(it, WHOLE_SHARD, args.clone())).collect();
+        Plan::Requests(
+            [request].into_iter().chain(others).collect(),
+            Some(Merge::Pages { count: u32::MAX }),
+        )
+    }
+}

@@ -1,0 +1,387 @@
+//! The request queue from this node, as an origin, to one shard (P7, P8).
+//!
+//! A request is pending until it completes with a reply or fails. The queue's *epoch* rises with
+//! every new connection, leader or retry. The first batch of an epoch lists all pending writes;
+//! then the queue resends every request, oldest first. A write is *uncertain* once an attempt has
+//! ended without a reply: only the shard's session record shows whether the write was applied. If
+//! such a write times out, the client gets `UNCERTAIN`.
+//!
+//! Invariants: `writes` ascends by seq; exactly the first `sent` writes were sent in this epoch,
+//! apart from urgent writes that overtook the others; a batch never ends between a write and the
+//! successor that the write is joined to. Completed writes remain in `writes` only within `gap`,
+//! which lies among the sent writes and behind the first.
+
+mod busy_script;
+mod completion;
+mod follower_reads;
+mod pending;
+mod read_table;
+mod sending;
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::execute::padding;
+use flotilla_raft::Time;
+use flotilla_shard::NodeId;
+
+use self::busy_script::BusyScript;
+use self::follower_reads::FollowerReads;
+use self::read_table::ReadTable;
+use crate::event::ConnId;
+use crate::id_map::IdMap;
+use crate::requests::window::LONG_BYTES;
+use crate::requests::{OpenRequests, ReplyTo, RequestKind};
+
+pub(crate) use pending::{FailedRequest, Read, ReadToSend, Submission, Write};
+
+/// The queue resends its requests after this long without a reply, microseconds.
+const RESEND_MICROS: u64 = 1_000_000;
+/// The resend timeout doubles after each failure, up to this limit: earlier copies may still be in
+/// flight, and more copies would only delay them.
+const RESEND_MAX_MICROS: u64 = 4_000_000;
+/// Delay before writes are resent to a leader whose disk is full, microseconds. Meanwhile rejected
+/// writes do not hold up reads.
+const DISK_FULL_MICROS: u64 = 200_000;
+
+/// The buffered reply of a read that is joined to the next, still unanswered read.
+#[derive(Debug)]
+struct BufferedReply {
+    bytes: Vec<u8>,
+    /// Bytes of this reply plus the replies of the earlier reads joined to it.
+    total: usize,
+}
+
+/// The requests of this node to one shard.
+#[derive(Debug)]
+pub(crate) struct RequestQueue {
+    /// Target size of a batch, bytes. A larger command gets a batch of its own.
+    batch_bytes: usize,
+    /// The shard's generation in this node's map, and the last number that was taken before it
+    /// rose.
+    generation: u32,
+    outdated_until: u64,
+    epoch: u64,
+    /// Whether anything was sent in this epoch.
+    started: bool,
+    /// Whether the epoch's list of pending writes was sent.
+    announced: bool,
+    target: Option<(u64, NodeId)>,
+    /// Whether the queue had no leader to send to when it last had requests.
+    is_lost: bool,
+    not_before: Time,
+    /// The target's disk was full: the queue sends only urgent writes before this time.
+    disk_full_until: Time,
+    /// The seq of the last urgent write that overtook the others in this epoch.
+    last_urgent: u64,
+    progress_at: Time,
+    /// The job that has the local replica's table, and when the queue first saw that job.
+    job: Option<(u64, Time)>,
+    /// The script of the target's last report.
+    script: Option<BusyScript>,
+    /// No request times out before this time.
+    timeouts_from: Time,
+    /// The current resend timeout, microseconds.
+    resend_micros: u64,
+    writes: VecDeque<Write>,
+    sent: usize,
+    /// Sent writes of a transaction that are completed, but still in `writes`. They are removed
+    /// together, since each removal moves all writes ahead that wait for locks.
+    gap: Range<usize>,
+    /// Bytes of the commands of the unsent writes.
+    unsent_bytes: usize,
+    reads: ReadTable,
+    /// Buffered replies of joined reads. A restart drops them and resends all the joined reads,
+    /// because the parts of a command must see the same state.
+    buffered: IdMap<u64, BufferedReply>,
+    unsent_reads: VecDeque<u64>,
+    /// Reads behind writes that wait for disk space at the target; sent after those writes.
+    held_reads: VecDeque<u64>,
+    local: FollowerReads,
+    next_read: u64,
+    last_seq: u64,
+    /// The seq of the latest attempt of a blocked client.
+    last_attempt: u64,
+    bytes: usize,
+    /// The part of `bytes` that belongs to long writes.
+    long_bytes: usize,
+}
+
+impl RequestQueue {
+    /// Creates an empty queue with batches of about `batch_bytes`.
+    pub(crate) fn new(batch_bytes: usize) -> Self {
+        Self {
+            batch_bytes,
+            long_bytes: 0,
+            epoch: 1,
+            generation: 0,
+            outdated_until: 0,
+            started: false,
+            announced: false,
+            target: None,
+            is_lost: false,
+            not_before: Time(0),
+            disk_full_until: Time(0),
+            last_urgent: 0,
+            progress_at: Time(0),
+            job: None,
+            script: None,
+            timeouts_from: Time(0),
+            resend_micros: RESEND_MICROS,
+            writes: VecDeque::new(),
+            sent: 0,
+            gap: 0..0,
+            unsent_bytes: 0,
+            reads: ReadTable::default(),
+            buffered: IdMap::default(),
+            unsent_reads: VecDeque::new(),
+            held_reads: VecDeque::new(),
+            local: FollowerReads::default(),
+            next_read: 1,
+            last_seq: 0,
+            last_attempt: 0,
+            bytes: 0,
+        }
+    }
+
+    /// Sets the generation for the work that gets its number after `last_seq`.
+    pub(crate) fn set_generation(&mut self, generation: u32, last_seq: u64) {
+        if generation != self.generation {
+            (self.generation, self.outdated_until) = (generation, last_seq);
+        }
+    }
+
+    /// The owner of the pending write with this seq.
+    pub(crate) fn owner_of_write(&self, seq: u64) -> Option<ReplyTo> {
+        let at = self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?;
+        Some(self.writes[at].reply_to)
+    }
+
+    /// Queues a request and counts it in `open`, the client's open requests in this shard. A
+    /// request for the log gets the seq after `last_seq`, the origin's latest.
+    #[inline(always)]
+    pub(crate) fn submit(
+        &mut self,
+        kind: RequestKind,
+        submission: Submission,
+        open: &mut OpenRequests,
+        last_seq: &mut u64,
+    ) {
+        open.begin(kind);
+        let generation = match submission.reply_to {
+            // The attempt has chosen its shards by an older map, so the shard must refuse it.
+            ReplyTo::Coordinator { number, .. } if number <= self.outdated_until => 0,
+            _ => self.generation,
+        };
+        if kind == RequestKind::Read {
+            let after_seq = if open.logged > 0 { open.last_logged } else { 0 };
+            let Submission { slot, joined, args, reply_to, deadline } = submission;
+
+            let read = Read { slot, generation, joined, after_seq, args, reply_to, deadline };
+            self.push_read(read);
+        } else {
+            *last_seq += 1;
+            open.last_logged = *last_seq;
+            self.push_write(*last_seq, generation, kind, submission);
+        }
+    }
+
+    /// Converts a client's pending reads into logged reads, so that a write can follow them at
+    /// once. Returns false if one of the reads was already sent; the write must then wait.
+    pub(crate) fn move_reads_to_log(
+        &mut self,
+        conn: ConnId,
+        open: &mut OpenRequests,
+        last_seq: &mut u64,
+    ) -> bool {
+        let count = open.reads as usize;
+        let Some(first) = self.unsent_reads.len().checked_sub(count) else { return false };
+        let is_own = |id: &u64| {
+            let read = self.reads.get(*id);
+            read.is_some_and(|read| read.reply_to.conn() == conn && read.slot != WHOLE_SHARD)
+        };
+        if !self.unsent_reads.range(first..).all(is_own) {
+            return false;
+        }
+        for id in self.unsent_reads.split_off(first) {
+            let Some(read) = self.take_read(id) else { continue };
+            let Read { slot, joined, args, reply_to, deadline, .. } = read;
+            open.complete(RequestKind::Read);
+            let submission = Submission { slot, joined, args, reply_to, deadline };
+            self.submit(RequestKind::LoggedRead, submission, open, last_seq);
+        }
+        true
+    }
+
+    /// Queues a request for the log. `seq` must exceed all earlier seqs.
+    #[inline(always)]
+    pub(crate) fn push_write(
+        &mut self,
+        seq: u64,
+        generation: u32,
+        kind: RequestKind,
+        submission: Submission,
+    ) {
+        assert!(seq > self.last_seq, "an origin's seqs ascend");
+        self.last_seq = seq;
+        let Submission { slot, joined, args, reply_to, deadline } = submission;
+        let (bytes, padding) = (args.as_args().bytes().len(), padding(args.as_args()));
+        self.bytes += bytes + padding;
+        self.unsent_bytes += bytes;
+        if bytes >= LONG_BYTES {
+            self.long_bytes += bytes;
+        }
+        let (uncertain, is_read) = (false, kind == RequestKind::LoggedRead);
+        self.writes.push_back(Write {
+            seq,
+            slot,
+            generation,
+            joined,
+            args,
+            reply_to,
+            deadline,
+            padding,
+            uncertain,
+            is_read,
+        });
+    }
+
+    /// Queues a read.
+    pub(crate) fn push_read(&mut self, read: Read) {
+        let id = self.next_read;
+        self.next_read += 1;
+        self.bytes += read.args.as_args().bytes().len();
+        self.reads.insert(id, read);
+        self.unsent_reads.push_back(id);
+    }
+
+    /// Sets the leader (term and node) to send to. A change of leader restarts the queue.
+    pub(crate) fn set_target(&mut self, target: Option<(u64, NodeId)>, now: Time) {
+        self.is_lost = target.is_none();
+        if target != self.target {
+            self.target = target;
+            self.restart(now);
+            self.script = None;
+            self.resend_micros = RESEND_MICROS;
+            self.not_before = now;
+            self.disk_full_until = Time(0);
+        }
+    }
+
+    /// Restarts the queue after a resend timeout and doubles the timeout.
+    pub(crate) fn restart_after_timeout(&mut self, now: Time) {
+        self.restart(now);
+        self.resend_micros = (2 * self.resend_micros).min(RESEND_MAX_MICROS);
+    }
+
+    /// Restarts the queue and marks the sent writes uncertain: the connection broke or timed out,
+    /// or the target lost leadership.
+    pub(crate) fn restart(&mut self, now: Time) {
+        for write in self.writes.iter_mut().take(self.sent) {
+            write.uncertain = true;
+        }
+        self.begin_epoch(now);
+    }
+
+    /// Handles the target's rejection of all reads of `epoch`, and of its writes from `from_seq`
+    /// on. Returns false if that epoch is over.
+    pub(crate) fn on_refused(&mut self, epoch: u64, from_seq: u64, now: Time, pause: u64) -> bool {
+        if epoch != self.epoch {
+            return false;
+        }
+        for write in self.writes.iter_mut().take(self.sent) {
+            if write.seq < from_seq {
+                write.uncertain = true;
+            }
+        }
+        self.begin_epoch(now);
+        self.not_before = self.script(now).map_or(now + pause, |script| script.until);
+        true
+    }
+
+    /// Like `on_refused`, for a target whose disk is full.
+    pub(crate) fn on_disk_full(&mut self, epoch: u64, from_seq: u64, now: Time, pause: u64) {
+        if epoch == self.epoch {
+            self.on_refused(epoch, from_seq, now, pause);
+            self.disk_full_until = now + DISK_FULL_MICROS;
+        }
+    }
+
+    /// Whether writes are suspended because the target recently reported a full disk.
+    pub(crate) fn is_disk_full(&self, now: Time) -> bool {
+        now < self.disk_full_until
+    }
+
+    fn begin_epoch(&mut self, now: Time) {
+        self.close_gap();
+        if self.started {
+            self.epoch += 1;
+            self.started = false;
+            self.announced = false;
+        }
+        self.last_urgent = 0;
+        self.sent = 0;
+        self.unsent_bytes = self.writes.iter().map(Write::bytes).sum();
+        self.unsent_reads = self.reads.ids().collect();
+        self.held_reads.clear();
+        self.local.take();
+        self.buffered = IdMap::default();
+        self.progress_at = now;
+    }
+
+    /// The time of the next request timeout or resend.
+    pub(crate) fn deadline(&self) -> Time {
+        let write =
+            self.writes.get(self.untimed_prefix_len()).map_or(Time::NEVER, |write| write.deadline);
+        let read = self.reads.first().map_or(Time::NEVER, |(_, read)| read.deadline);
+        let resend = if self.target.is_none() {
+            Time::NEVER
+        } else if !self.unsent_reads.is_empty() {
+            self.not_before
+        } else if self.sent < self.writes.len() {
+            self.writes_at()
+        } else {
+            Time::NEVER
+        };
+        let silence = if self.nothing_in_flight() {
+            Time::NEVER
+        } else {
+            self.progress_at + self.resend_micros
+        };
+        write.min(read).max(self.timeouts_from).min(resend).min(silence)
+    }
+
+    /// Returns the lowest pending seq, if any.
+    pub(crate) fn lowest_pending(&self) -> Option<u64> {
+        self.writes.front().map(|write| write.seq)
+    }
+
+    /// Whether the queue had no leader to send to when it last had requests.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// The term and node of the leader that receives the requests.
+    pub(crate) fn target(&self) -> Option<(u64, NodeId)> {
+        self.target
+    }
+
+    /// Whether the pending requests have reached a limit, so that clients must wait.
+    pub(crate) fn is_full(&self, commands: usize, bytes: usize) -> bool {
+        self.writes.len() + self.reads.len() >= commands || self.bytes >= bytes
+    }
+
+    /// Bytes of the pending long writes.
+    pub(crate) fn long_bytes(&self) -> usize {
+        self.long_bytes
+    }
+
+    /// Whether the queue has no pending requests.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.writes.is_empty() && self.reads.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,76 @@
+//! A queue whose leader tries a script: the queue sends nothing, and may answer `BUSY` (P34).
+
+use std::collections::BTreeSet;
+
+use flotilla_raft::Time;
+
+use super::{FailedRequest, Read, RequestQueue};
+use crate::event::ConnId;
+use crate::requests::ReplyTo;
+use crate::transport::codec::{Activity, BusyReport};
+
+/// The script that a leader has reported.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BusyScript {
+    pub(crate) since: Time,
+    pub(crate) is_function: bool,
+    /// The time at which the report ceases to count.
+    pub(super) until: Time,
+}
+
+impl RequestQueue {
+    /// Handles a report of the queue's leader, which counts until `until`.
+    pub(crate) fn on_busy(&mut self, report: BusyReport, now: Time, until: Time) {
+        self.progress_at = self.progress_at.max(now);
+        if matches!(report.activity, Activity::Script | Activity::Function) {
+            let since = Time(now.0.saturating_sub(report.elapsed_ms.saturating_mul(1_000)));
+            let is_function = report.activity == Activity::Function;
+            (self.script, self.not_before) =
+                (Some(BusyScript { since, is_function, until }), until);
+        } else if self.script.take().is_some() {
+            self.not_before = now;
+        }
+    }
+
+    /// Lets no request time out before `from`.
+    pub(crate) fn postpone_timeouts(&mut self, from: Time) {
+        self.timeouts_from = from;
+    }
+
+    /// Removes the clients' requests that no log has and that are due by `until`. The commands
+    /// behind a logged write of their connection stay, since their replies could not leave yet.
+    pub(crate) fn fail_behind_script(&mut self, until: Time) -> Vec<FailedRequest> {
+        let logged =
+            self.writes.iter().enumerate().filter(|(at, it)| *at < self.sent || it.uncertain);
+        let mut waiting: BTreeSet<ConnId> = logged.map(|(_, it)| it.reply_to.conn()).collect();
+        waiting.remove(&ConnId::NOBODY);
+        // Joined requests share the fate of the first one.
+        let mut of_group = None;
+        let mut fails = |to: ReplyTo, joined: bool, deadline: Time| {
+            let may_fail = deadline <= until && to.may_get_busy();
+            let fails = of_group.unwrap_or(may_fail && !waiting.contains(&to.conn()));
+            of_group = joined.then_some(fails);
+            fails
+        };
+        let writes =
+            self.take_unapplied(|write| fails(write.reply_to, write.joined, write.deadline));
+        let mut failed: Vec<_> = writes.into_iter().map(|write| write.failed(false)).collect();
+        for id in self.reads.ids().collect::<Vec<_>>() {
+            if self
+                .reads
+                .get(id)
+                .is_some_and(|read| fails(read.reply_to, read.joined, read.deadline))
+            {
+                failed.extend(self.take_read(id).map(Read::failed));
+            }
+        }
+        self.forget_failed_reads();
+        failed
+    }
+
+    /// The script that the leader is trying.
+    #[inline]
+    pub(crate) fn script(&self, now: Time) -> Option<BusyScript> {
+        self.script.filter(|script| now < script.until)
+    }
+}

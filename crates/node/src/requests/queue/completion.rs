@@ -1,0 +1,216 @@
+//! Removes requests from a queue: at their replies, or when they fail.
+
+use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
+use flotilla_raft::Time;
+
+use super::{BufferedReply, FailedRequest, RESEND_MICROS, Read, RequestQueue, Write};
+use crate::event::ConnId;
+use crate::requests::ReplyTo;
+use crate::requests::window::LONG_BYTES;
+
+/// A job that has run this long stops the timeouts of its shard's requests.
+const LONG_JOB_MICROS: u64 = 1_000_000;
+
+impl RequestQueue {
+    /// Removes the log requests that were certainly not applied and are due by `until`, except
+    /// urgent ones.
+    pub(crate) fn fail_unapplied(&mut self, until: Time) -> Vec<FailedRequest> {
+        let failed = self.take_unapplied(|write| write.deadline <= until && !write.is_urgent());
+        failed.into_iter().map(|write| write.failed(false)).collect()
+    }
+
+    /// Converts logged reads into ordinary reads, because the log accepts no more entries, and
+    /// returns the client of each. The caller fails later writes at the same time. No read
+    /// overtakes a write that an earlier attempt may have put into the log.
+    pub(crate) fn read_without_log(&mut self) -> Vec<ConnId> {
+        let reads = self.take_unapplied(|write| write.is_read).into_iter();
+        let mut clients = Vec::new();
+        for write in reads {
+            let Write { seq, slot, generation, joined, args, reply_to, deadline, .. } = write;
+            clients.push(reply_to.conn());
+            let after_seq = seq;
+            let read = Read { slot, generation, joined, after_seq, args, reply_to, deadline };
+            self.push_read(read);
+        }
+        clients
+    }
+
+    /// Removes the unsent log requests that were certainly not applied and match `wanted`.
+    pub(super) fn take_unapplied(&mut self, mut wanted: impl FnMut(&Write) -> bool) -> Vec<Write> {
+        let mut taken = Vec::new();
+        let mut at = self.sent;
+        while let Some(write) = self.writes.get(at) {
+            if write.uncertain || !wanted(write) {
+                at += 1;
+            } else {
+                taken.extend(self.take_write(at));
+            }
+        }
+        taken
+    }
+
+    /// Removes and returns the write `seq`, whose reply has arrived.
+    #[inline]
+    pub(crate) fn complete_write(&mut self, seq: u64, now: Time) -> Option<Write> {
+        // Most replies arrive in the order of the writes.
+        if self.gap.is_empty() && self.writes.front().is_some_and(|first| first.seq == seq) {
+            self.on_answer(now);
+            return self.take_write(0);
+        }
+        self.complete_out_of_order(seq, now)
+    }
+
+    #[inline(never)]
+    fn complete_out_of_order(&mut self, seq: u64, now: Time) -> Option<Write> {
+        if self.gap.is_empty() || self.writes.get(self.gap.end).is_none_or(|it| it.seq != seq) {
+            self.close_gap();
+            let at = self.writes.binary_search_by_key(&seq, |write| write.seq).ok()?;
+            self.gap = at..at;
+        }
+        self.on_answer(now);
+        let at = self.gap.end;
+        let write = &mut self.writes[at];
+        let is_transaction = matches!(write.reply_to, ReplyTo::Coordinator { .. });
+        if write.joined && is_transaction && (1..self.sent).contains(&at) {
+            let write = Write { args: std::mem::take(&mut write.args), ..*write };
+            self.gap.end += 1;
+            self.uncount(&write);
+            return Some(write);
+        }
+        let at = self.gap.start;
+        self.close_gap();
+        self.take_write(at)
+    }
+
+    /// Removes the completed writes that are still queued.
+    pub(super) fn close_gap(&mut self) {
+        let gap = std::mem::take(&mut self.gap);
+        if !gap.is_empty() {
+            self.sent -= gap.len();
+            self.writes.drain(gap);
+        }
+    }
+
+    /// Removes and returns the read `id`, whose reply has arrived in `epoch`.
+    pub(crate) fn complete_read(&mut self, id: u64, epoch: u64, now: Time) -> Option<Read> {
+        // A reply from an earlier epoch is recent enough, but is ignored: the resent read may
+        // follow writes that the earlier attempt did not wait for.
+        if epoch != self.epoch {
+            return None;
+        }
+        let read = self.take_read(id)?;
+        self.on_answer(now);
+        Some(read)
+    }
+
+    /// Resets the resend timeout after a reply.
+    fn on_answer(&mut self, now: Time) {
+        self.progress_at = now;
+        self.resend_micros = RESEND_MICROS;
+    }
+
+    pub(super) fn take_read(&mut self, id: u64) -> Option<Read> {
+        let read = self.reads.remove(id)?;
+        self.bytes -= read.args.as_args().bytes().len();
+        self.buffered.remove(&id);
+        Some(read)
+    }
+
+    /// Puts back a read that is joined to the next one, and buffers its reply.
+    pub(crate) fn keep(&mut self, id: u64, read: Read, reply: &[u8]) {
+        let total = self.buffered.get(&(id - 1)).map_or(0, |before| before.total) + reply.len();
+        // Do not buffer a reply that is too long to send.
+        let reply = if total > MAX_REPLY_BYTES { REPLY_TOO_LONG } else { reply };
+        self.buffered.insert(id, BufferedReply { bytes: reply.to_vec(), total });
+        self.bytes += read.args.as_args().bytes().len();
+        self.reads.insert(id, read);
+    }
+
+    /// Removes the buffered replies of the reads joined to `id`, the last read of its command, and
+    /// returns them with their destinations.
+    pub(crate) fn take_buffered(&mut self, id: u64) -> Vec<(ReplyTo, Vec<u8>)> {
+        let mut taken = Vec::new();
+        let mut before = id - 1;
+        while let Some(buffered) = self.buffered.remove(&before) {
+            taken.extend(self.take_read(before).map(|read| (read.reply_to, buffered.bytes)));
+            before -= 1;
+        }
+        taken
+    }
+
+    #[inline(always)]
+    fn take_write(&mut self, at: usize) -> Option<Write> {
+        let write = if at == 0 { self.writes.pop_front() } else { self.writes.remove(at) }?;
+        if at < self.sent {
+            self.sent -= 1;
+        } else {
+            self.unsent_bytes -= write.bytes();
+        }
+        self.uncount(&write);
+        self.release_held_reads();
+        Some(write)
+    }
+
+    /// Subtracts a completed write from the queue's size.
+    #[inline(always)]
+    fn uncount(&mut self, write: &Write) {
+        let bytes = write.bytes();
+        self.bytes -= bytes + write.padding;
+        if bytes >= LONG_BYTES {
+            self.long_bytes -= bytes;
+        }
+    }
+
+    /// Records which job has the local replica's table. The shard is alive during a long job, such
+    /// as a script, so requests get their whole timeout after that job.
+    pub(crate) fn note_job(&mut self, job: Option<u64>, now: Time, timeout_micros: u64) {
+        match self.job.filter(|(known, _)| Some(*known) == job) {
+            None => self.job = job.map(|number| (number, now)),
+            Some((_, since)) if now.since(since) < LONG_JOB_MICROS => {}
+            Some(_) => self.timeouts_from = now + timeout_micros,
+        }
+    }
+
+    /// Removes and returns the requests whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Time) -> Vec<FailedRequest> {
+        self.close_gap();
+        if now < self.timeouts_from {
+            return Vec::new();
+        }
+        let mut expired = Vec::new();
+        let mut at = self.untimed_prefix_len();
+        while self.writes.get(at).is_some_and(|write| write.deadline <= now) {
+            let was_sent = self.sent > at;
+            let Some(write) = self.take_write(at) else { break };
+            let may_be_applied = write.uncertain || was_sent;
+            expired.push(write.failed(may_be_applied));
+            at += self.writes.iter().skip(at).take_while(|write| write.has_no_deadline()).count();
+        }
+        expired.append(&mut self.fail_reads(now));
+        expired
+    }
+
+    /// The number of writes at the front of the queue that have no deadline.
+    pub(super) fn untimed_prefix_len(&self) -> usize {
+        self.writes.iter().take_while(|write| write.has_no_deadline()).count()
+    }
+
+    /// Removes the reads that are due by `until`. Reads have no effect, so none is uncertain.
+    pub(crate) fn fail_reads(&mut self, until: Time) -> Vec<FailedRequest> {
+        let mut failed = Vec::new();
+        while let Some((id, read)) = self.reads.first()
+            && read.deadline <= until
+        {
+            failed.extend(self.take_read(id).map(Read::failed));
+        }
+        if !failed.is_empty() {
+            self.forget_failed_reads();
+        }
+        failed
+    }
+
+    pub(super) fn forget_failed_reads(&mut self) {
+        self.held_reads.retain(|id| self.reads.get(*id).is_some());
+        self.unsent_reads.retain(|id| self.reads.get(*id).is_some());
+    }
+}

@@ -1,0 +1,148 @@
+//! The types of a queue's requests: submitted, queued, sent and failed.
+
+use flotilla_kv::args::{Args, ArgsBuf};
+use flotilla_raft::Time;
+
+use crate::requests::{BlockedRequest, CoordinatorRequest, ReplyTo, RequestKind};
+
+/// A pending request for the log: a write or a logged read.
+#[derive(Debug)]
+pub(crate) struct Write {
+    /// The sequence number among all writes of this origin.
+    pub(crate) seq: u64,
+    /// The command's slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
+    pub(crate) slot: u16,
+    /// The slot's ownership generation when the request was routed.
+    pub(crate) generation: u32,
+    /// Whether this write and the next are applied atomically.
+    pub(crate) joined: bool,
+    /// The command.
+    pub(crate) args: ArgsBuf,
+    /// The destination of the reply.
+    pub(crate) reply_to: ReplyTo,
+    /// When the request times out.
+    pub(crate) deadline: Time,
+    /// Estimated bytes that the command creates beyond its arguments, as `SETRANGE` does.
+    pub(super) padding: usize,
+    /// Whether an earlier attempt ended without an answer.
+    pub(super) uncertain: bool,
+    /// Whether the request is a logged read.
+    pub(super) is_read: bool,
+}
+
+impl Write {
+    /// The length of the command, bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.args.as_args().bytes().len()
+    }
+
+    /// Whether the request never times out.
+    pub(crate) fn has_no_deadline(&self) -> bool {
+        self.deadline == Time::NEVER
+    }
+
+    /// Whether the request releases locks, and so is sent even if the leader's disk is full.
+    pub(super) fn is_urgent(&self) -> bool {
+        matches!(self.reply_to, ReplyTo::Coordinator { request: CoordinatorRequest::Recovery, .. })
+    }
+
+    /// Whether the request is the attempt of a blocked client. An attempt is a batch of its own, so
+    /// that the leader can put the attempt first (P17).
+    #[inline]
+    pub(super) fn is_attempt(&self) -> bool {
+        matches!(self.reply_to, ReplyTo::Blocked { request: BlockedRequest::Attempt, .. })
+    }
+
+    /// Returns the request's execution path.
+    pub(crate) fn kind(&self) -> RequestKind {
+        if self.is_read { RequestKind::LoggedRead } else { RequestKind::Write }
+    }
+
+    /// Fails the request without a reply from the shard.
+    pub(crate) fn failed(self, may_be_applied: bool) -> FailedRequest {
+        let (kind, uncertain) = (self.kind(), may_be_applied && !self.is_read);
+        FailedRequest { reply_to: self.reply_to, uncertain, kind, args: self.args }
+    }
+}
+
+/// An unanswered read.
+#[derive(Debug)]
+pub(crate) struct Read {
+    /// The command's slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
+    pub(crate) slot: u16,
+    /// The slot's ownership generation when the request was routed.
+    pub(crate) generation: u32,
+    /// Whether this read and the next are served from the same state.
+    pub(crate) joined: bool,
+    /// The seq of the connection's last open write in this shard when the read arrived, or 0.
+    pub(crate) after_seq: u64,
+    /// The command.
+    pub(crate) args: ArgsBuf,
+    /// The destination of the reply.
+    pub(crate) reply_to: ReplyTo,
+    /// When the request times out.
+    pub(crate) deadline: Time,
+}
+
+impl Read {
+    /// Fails the read without a reply from the shard.
+    pub(crate) fn failed(self) -> FailedRequest {
+        let (uncertain, kind) = (false, RequestKind::Read);
+        FailedRequest { reply_to: self.reply_to, uncertain, kind, args: self.args }
+    }
+}
+
+/// A client's request, as submitted to a queue.
+#[derive(Debug)]
+pub(crate) struct Submission {
+    /// The command's slot, or [`flotilla_kv::entry::WHOLE_SHARD`].
+    pub(crate) slot: u16,
+    /// Whether the next request belongs to the same command; both are then executed atomically.
+    pub(crate) joined: bool,
+    /// The command.
+    pub(crate) args: ArgsBuf,
+    /// The destination of the reply.
+    pub(crate) reply_to: ReplyTo,
+    /// When the request times out.
+    pub(crate) deadline: Time,
+}
+
+impl Submission {
+    /// A request that is not joined to the next.
+    #[inline]
+    pub(crate) fn single(slot: u16, args: ArgsBuf, reply_to: ReplyTo, deadline: Time) -> Self {
+        Self { slot, joined: false, args, reply_to, deadline }
+    }
+}
+
+/// A read as it is sent.
+#[derive(Debug)]
+pub(crate) struct ReadToSend<'a> {
+    /// The read's number in this queue.
+    pub(crate) id: u64,
+    /// The command's slot.
+    pub(crate) slot: u16,
+    /// The ownership generation.
+    pub(crate) generation: u32,
+    /// Whether the read must see the writes sent before it in this epoch.
+    pub(crate) after_writes: bool,
+    /// Whether this read and the next are served from the same state.
+    pub(crate) joined: bool,
+    /// The client's hash, from [`ReplyTo::sender`].
+    pub(crate) sender: u8,
+    /// The command.
+    pub(crate) args: Args<'a>,
+}
+
+/// A request that failed without a reply from the shard.
+#[derive(Debug)]
+pub(crate) struct FailedRequest {
+    /// The destination of the reply.
+    pub(crate) reply_to: ReplyTo,
+    /// Whether the request is a write that may have been applied.
+    pub(crate) uncertain: bool,
+    /// The request's execution path.
+    pub(crate) kind: RequestKind,
+    /// The command.
+    pub(crate) args: ArgsBuf,
+}

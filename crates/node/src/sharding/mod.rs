@@ -1,0 +1,211 @@
+//! The placement of keys as this node knows it (P14, P32).
+//!
+//! Every node follows the [`Sharding`] in shard 0, and [samples](sampling) its clients' calls. The
+//! leader of shard 0 also takes the operator's [`edits`], and runs the [`planner`].
+//!
+//! Shard 0 records a move only after its end. So a node that is refused reads the map from the
+//! refusing shard, and keys are served while shard 0 has no majority.
+
+mod edits;
+mod planner;
+mod samples;
+mod sampling;
+
+use std::collections::BTreeSet;
+
+use flotilla_kv::{Documents, WHOLE_SHARD, moves};
+use flotilla_raft::Time;
+use flotilla_shard::sharding::{Sharding, from_json};
+use flotilla_shard::{Gate, META, ShardId, SlotMap};
+use serde::{Deserialize, Serialize};
+
+use self::planner::Planner;
+use self::sampling::Sampler;
+use crate::cluster::planning::Planning;
+use crate::context::Context;
+use crate::coordinator::MoveResult;
+use crate::requests::queue::Submission;
+use crate::requests::{ReplyTo, RequestKind, Requests, ShardReply};
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+pub use edits::sharding_edit;
+pub(crate) use planner::Order;
+pub(crate) use samples::{Sampled, Samples};
+pub(crate) use sampling::EndedCall;
+
+/// A node's knowledge of the placement of keys, and its work on it.
+#[derive(Debug, Default)]
+pub(crate) struct ShardingState {
+    /// `None` before the founding.
+    stored: Option<Stored>,
+    /// The shards whose map is being read, and those of them that have refused a request.
+    asked: BTreeSet<ShardId>,
+    awaited: BTreeSet<ShardId>,
+    /// The epoch of the last map by which a shard has refused a request.
+    refused_epoch: u64,
+    sampler: Sampler,
+    planner: Planner,
+    due_at: Option<Time>,
+    /// The time at which the node next asks whether a recorded move has happened.
+    poll_at: Time,
+}
+
+/// The document in shard 0, or the placement of the founding.
+#[derive(Debug)]
+struct Stored {
+    sharding: Sharding,
+    version: u64,
+    is_written: bool,
+}
+
+/// The lower layers of the node, borrowed for one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) shards: &'a Shards,
+    pub(crate) planning: &'a mut Planning,
+    pub(crate) requests: &'a mut Requests,
+}
+
+/// The reply of `FLOTILLA SHARDING`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShardingReport {
+    /// The placement, with the node's newest map.
+    pub sharding: Sharding,
+    /// The estimated bytes of each group, as far as the node has measured them as leader of shard
+    /// 0.
+    pub group_bytes: Vec<Option<u64>>,
+    /// The planner's work and its reasons to wait, on the leader of shard 0.
+    pub notes: Vec<String>,
+}
+
+impl ShardingState {
+    /// Reads the document again if it has changed. Returns its map in that case.
+    pub(crate) fn follow(
+        &mut self,
+        cx: &mut Context,
+        documents: Option<&Documents>,
+    ) -> Option<SlotMap> {
+        let (version, bytes) = documents.map_or((0, None), Documents::sharding);
+        if self.stored.as_ref().is_some_and(|stored| stored.version >= version) {
+            return None;
+        }
+        let founded = || Some(Sharding::founded(cx.record.as_ref()?.map.clone()));
+        let (sharding, is_written) = (bytes.map_or_else(founded, from_json)?, bytes.is_some());
+        if is_written || cx.options.first_shards.is_some() {
+            self.wake();
+        }
+        self.poll_at = cx.last_now.time + tick_micros(cx);
+        cx.next_map = sharding.moving.as_ref().map(|moving| moving.next.clone());
+        Some(self.stored.insert(Stored { sharding, version, is_written }).sharding.map.clone())
+    }
+
+    /// Reports found groups, and plans on the leader of shard 0. Returns a move to carry out.
+    pub(crate) fn advance(&mut self, env: &mut Env<'_>) -> Option<Order> {
+        let now = env.cx.last_now.time;
+        self.due_at = Some(now + tick_micros(env.cx));
+        self.report_found(env);
+        // A node whose clients are all blocked gets no refusal.
+        if let Some(moving) = &self.stored.as_ref()?.sharding.moving
+            && moving.next.epoch() > env.cx.map_epoch()
+            && now >= self.poll_at
+        {
+            self.poll_at = now + tick_micros(env.cx);
+            self.read_map(env.cx, env.requests, moving.to);
+        }
+        if !leads_meta(env.shards) || !env.cx.has(Gate::KeyMoves) {
+            self.planner.resign();
+            return None;
+        }
+        let order = self.planner.advance(env, self.stored.as_ref()?);
+        self.due_at = self.due_at.min(self.planner.pauses_until(now).or(self.due_at));
+        order
+    }
+
+    /// Reads the map of a shard that has refused a request under the node's present map.
+    pub(crate) fn on_refusal(&mut self, cx: &Context, requests: &mut Requests, shard: ShardId) {
+        self.refused_epoch = cx.map_epoch();
+        self.awaited.insert(shard);
+        self.read_map(cx, requests, shard);
+    }
+
+    /// Records the end of such a read.
+    pub(crate) fn on_map_read(&mut self, shard: ShardId) {
+        self.asked.remove(&shard);
+        self.awaited.remove(&shard);
+    }
+
+    /// Records that the node has a newer map, with which refused commands can try again.
+    pub(crate) fn on_new_map(&mut self) {
+        self.awaited.clear();
+    }
+
+    /// Handles the reply to a request of the planner.
+    pub(crate) fn on_reply(&mut self, number: u64, reply: ShardReply<'_>) {
+        self.planner.on_reply(number, reply);
+        if !reply.is_error() {
+            self.wake();
+        }
+    }
+
+    /// Handles the end of the move that this node has driven.
+    pub(crate) fn on_move_ended(&mut self, cx: &mut Context, result: MoveResult) {
+        self.planner.on_move_ended(cx, result);
+        self.wake();
+    }
+
+    /// Whether refused commands wait for a map.
+    pub(crate) fn awaits_map(&self) -> bool {
+        !self.awaited.is_empty()
+    }
+
+    /// The setting `leader-zone`.
+    pub(crate) fn leader_zone(&self) -> Option<String> {
+        self.stored.as_ref()?.sharding.leader_zone.clone()
+    }
+
+    pub(crate) fn refused_epoch(&self) -> u64 {
+        self.refused_epoch
+    }
+
+    /// The time for [`Self::advance`].
+    pub(crate) fn deadline(&self) -> Time {
+        self.due_at.unwrap_or(Time::NEVER)
+    }
+
+    pub(crate) fn report(&self, cx: &Context) -> Option<ShardingReport> {
+        let mut sharding =
+            Sharding { map: cx.map.clone()?, ..self.stored.as_ref()?.sharding.clone() };
+        sharding.moving.take_if(|moving| moving.next.epoch() < cx.map_epoch());
+        let group_bytes = sharding.groups.iter().map(|it| self.planner.bytes_of(it)).collect();
+        Some(ShardingReport { sharding, group_bytes, notes: self.notes(cx) })
+    }
+
+    pub(crate) fn notes(&self, cx: &Context) -> Vec<String> {
+        self.stored.as_ref().map(|it| self.planner.notes(cx, &it.sharding)).unwrap_or_default()
+    }
+
+    fn wake(&mut self) {
+        self.due_at = Some(Time(0));
+    }
+
+    fn read_map(&mut self, cx: &Context, requests: &mut Requests, shard: ShardId) {
+        let read =
+            || Submission::single(WHOLE_SHARD, moves::map(), ReplyTo::Map, cx.request_deadline());
+        if !self.asked.contains(&shard) && requests.submit_own(shard, RequestKind::Read, read()) {
+            self.asked.insert(shard);
+        }
+    }
+}
+
+fn leads_meta(shards: &Shards) -> bool {
+    shards.replicas.get(META).is_some_and(Replica::is_open)
+}
+
+fn tick_micros(cx: &Context) -> u64 {
+    cx.options.planning_micros()
+}
+
+/// The day of the wall clock, counted from 1970.
+fn today(cx: &Context) -> u32 {
+    (cx.last_now.wall_ms / 86_400_000) as u32
+}

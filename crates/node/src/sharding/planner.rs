@@ -1,0 +1,330 @@
+//! The leader of shard 0 keeps the [`Sharding`]: it applies edits, measures groups, adds shards and
+//! orders one move after the other.
+//!
+//! Invariants: a move is recorded before it begins, and its record stays until its sender has
+//! ended it; only the node that has recorded a move runs it, and any later leader only ends it. So
+//! the maps of a cluster form one sequence.
+
+mod measuring;
+mod splitting;
+
+use flotilla_kv::{ArgsBuf, WHOLE_SHARD, moves};
+use flotilla_raft::Time;
+use flotilla_shard::sharding::{
+    Edit, Group, GroupReason, Move, MoveReason, ShardCount, Sharding, from_json,
+};
+use flotilla_shard::{Gate, Life, META, NodeId, ShardId, Slot};
+
+use self::measuring::Measuring;
+use self::splitting::Splitting;
+use super::{Env, Stored, tick_micros, today};
+use crate::context::Context;
+use crate::coordinator::MoveResult;
+use crate::event::Notice;
+use crate::log_line::{LogLine, LogTopic};
+use crate::requests::queue::Submission;
+use crate::requests::shard_reply::bulk_in;
+use crate::requests::{ReplyTo, RequestKind, ShardReply};
+
+/// The most edits that wait; their senders repeat the others.
+const EDITS_MAX: usize = 512;
+/// After a move, clients get this multiple of the time for which its shards were locked,
+/// and at least the time that the move took.
+const PAUSE_FACTOR: u64 = 3;
+/// After failed moves, the pause doubles this often.
+const DOUBLINGS_MAX: u32 = 5;
+/// A node that has both shards needs no room for a move up to this size, so that a new node can
+/// relieve a full cluster.
+const SMALL_MOVE_BYTES: u64 = 64 << 20;
+const TOO_LARGE: &str =
+    "keys that are used together fill two thirds of a node's memory: see `flotilla groups`";
+
+/// A recorded move that the coordinator is to carry out; without bytes, only to end.
+#[derive(Debug)]
+pub(crate) struct Order {
+    pub(crate) planned: Move,
+    pub(crate) bytes: Option<u64>,
+    pub(crate) replays: bool,
+}
+
+/// The state of the planner of keys.
+#[derive(Debug, Default)]
+pub(super) struct Planner {
+    is_leading: bool,
+    edits: Vec<Edit>,
+    /// The node whose clients use the newest found group. Its own shards save them a hop.
+    pub(super) last_finder: Option<NodeId>,
+    /// The number of the write that is in flight, and the number of edits in it.
+    writing: Option<(u64, usize)>,
+    stage: Stage,
+    /// The failed moves in a row, and whether the copy of the last one has differed.
+    failures: u32,
+    has_differed: bool,
+    /// The start of the last move that this node has recorded.
+    begun_at: Time,
+    /// No move begins before this time.
+    not_before: Time,
+    /// The reason why no move is under way, although one is due.
+    obstacle: Option<String>,
+    measuring: Measuring,
+    splitting: Splitting,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// The request with this number asks the sender how much of a move fits into one step.
+    Measuring(u64, Move),
+    /// The step ends with this slot, and has these bytes.
+    Measured(Move, Slot, u64),
+    /// The write of a move with these bytes is in flight, or has succeeded.
+    Recording(Move, u64),
+    Running,
+    Ended(MoveResult),
+}
+
+impl Planner {
+    pub(super) fn queue(&mut self, edit: Edit) {
+        let is_repeated = if is_found(&edit) {
+            self.edits.contains(&edit)
+        } else {
+            self.edits.last() == Some(&edit)
+        };
+        if self.edits.len() < EDITS_MAX && !is_repeated {
+            self.edits.push(edit);
+        }
+    }
+
+    /// Forgets all but a running move, since another node leads shard 0.
+    pub(super) fn resign(&mut self) {
+        let stage = if matches!(self.stage, Stage::Running) { Stage::Running } else { Stage::Idle };
+        *self = Self { stage, ..Self::default() };
+    }
+
+    /// Takes the next step, and writes the document if that has changed it.
+    pub(super) fn advance(&mut self, env: &mut Env<'_>, stored: &Stored) -> Option<Order> {
+        self.is_leading = true;
+        if self.writing.is_some() {
+            return None;
+        }
+        let mut next = stored.sharding.clone();
+        let is_new = !stored.is_written && Gate::KeyMoves.is_open(env.cx.record.as_ref()?.level());
+        let first = env.cx.options.first_shards.filter(|_| is_new);
+        next.is_auto |= first == Some(ShardCount::Auto);
+        for edit in &self.edits {
+            let sizes = self.measuring.sizes();
+            let is_too_large = |group| !sizes.may_join(&next.joined_by(group));
+            if !matches!(edit, Edit::Add(group) if is_found(edit) && is_too_large(group)) {
+                // The operator gets a refusal with the next repetition of the request.
+                _ = next.apply(edit);
+            }
+        }
+        self.splitting.advance(env.cx, &mut next);
+        env.planning.want_shards(env.cx, next.shards);
+        if self.measuring.advance(env, &next) {
+            let is_near = |shard: &ShardId| {
+                env.shards
+                    .target_of(env.cx, *shard)
+                    .is_some_and(|(_, leader)| Some(leader) == self.last_finder)
+            };
+            let near: Vec<_> = next.wanted_shards().filter(is_near).collect();
+            next.review_groups(self.measuring.sizes(), &near, today(env.cx));
+        }
+        let order = self.advance_move(env, &mut next);
+        if next != stored.sharding || !stored.is_written && (first.is_some() || self.has_edits()) {
+            let number = env.requests.next_number();
+            submit(env, META, number, moves::store(stored.version, &next));
+            self.writing = Some((number, self.edits.len()));
+        } else {
+            self.edits.clear();
+        }
+        order
+    }
+
+    pub(super) fn on_reply(&mut self, number: u64, reply: ShardReply<'_>) {
+        self.measuring.on_reply(number, reply);
+        let written = self.writing.take_if(|(of, _)| *of == number);
+        if let Some((_, edits)) = written.filter(|_| !reply.is_error()) {
+            self.edits.drain(..edits);
+        }
+        self.stage = match std::mem::take(&mut self.stage) {
+            Stage::Recording(..) if written.is_some() && reply.is_error() => Stage::Idle,
+            Stage::Measuring(of, whole) if of == number => {
+                let measured = bulk_in(reply.bytes).and_then(from_json);
+                measured.map_or(Stage::Idle, |(last, bytes)| Stage::Measured(whole, last, bytes))
+            }
+            stage => stage,
+        };
+    }
+
+    pub(super) fn on_move_ended(&mut self, cx: &mut Context, result: MoveResult) {
+        let took = cx.last_now.time.since(self.begun_at);
+        let mut pause = (PAUSE_FACTOR * result.locked_micros).max(took).min(tick_micros(cx));
+        self.obstacle = None;
+        if result.is_committed {
+            (self.failures, self.has_differed) = (0, false);
+            let Move { from, to, slots, reason, .. } = &result.planned;
+            let line = LogLine::info(LogTopic::Move, "moved keys")
+                .with("from_shard", from)
+                .with("to_shard", to);
+            cx.log(
+                line.with("slots", slot_count(slots))
+                    .with("reason", purpose(*reason))
+                    .with("millis", took / 1_000),
+            );
+        } else if let Some(error) = &result.error {
+            let Move { from, to, .. } = result.planned;
+            let text =
+                format!("a move of keys from shard {from} to shard {to} begins again: {error}");
+            cx.notice(if result.has_differed {
+                Notice::Warning(text.clone())
+            } else {
+                Notice::Info(text.clone())
+            });
+            pause = (tick_micros(cx) / 4) << self.failures.min(DOUBLINGS_MAX);
+            (self.failures, self.obstacle) = (self.failures + 1, Some(text));
+            self.has_differed = result.has_differed;
+        }
+        (self.not_before, self.stage) = (cx.last_now.time + pause, Stage::Ended(result));
+    }
+
+    /// The end of the pause between two moves.
+    pub(super) fn pauses_until(&self, now: Time) -> Option<Time> {
+        Some(self.not_before).filter(|until| *until > now)
+    }
+
+    /// Whether a request of the operator is not written yet.
+    pub(super) fn has_edits(&self) -> bool {
+        !self.edits.iter().all(is_found)
+    }
+
+    pub(super) fn bytes_of(&self, group: &Group) -> Option<u64> {
+        let sizes = self.measuring.sizes();
+        sizes.covers(&group.members).then(|| sizes.of(group))
+    }
+
+    /// Lines for the operator. They name no key, since every user may read them.
+    pub(super) fn notes(&self, cx: &Context, sharding: &Sharding) -> Vec<String> {
+        if !self.is_leading {
+            return Vec::new();
+        }
+        let moving = sharding.moving.as_ref().map(|Move { from, to, slots, reason, .. }| {
+            let (slots, why) = (slot_count(slots), purpose(*reason));
+            format!("moving keys of {slots} slots from shard {from} to shard {to}, {why}")
+        });
+        let is_too_large =
+            |group| sharding.shards > 1 && self.measuring.sizes().is_too_large(group);
+        let large = (sharding.groups.iter().any(is_too_large) || !sharding.oversized.is_empty())
+            .then(|| TOO_LARGE.to_owned());
+        [moving, self.obstacle.clone(), self.splitting.note(cx, sharding), large]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    fn advance_move(&mut self, env: &mut Env<'_>, next: &mut Sharding) -> Option<Order> {
+        let replays = !self.has_differed;
+        let (stage, order) = match (std::mem::take(&mut self.stage), next.moving.clone()) {
+            (stage @ (Stage::Running | Stage::Measuring(..)), _) => (stage, None),
+            (Stage::Ended(result), Some(moving)) if result.planned == moving => {
+                next.moving = None;
+                if result.is_committed {
+                    next.map = moving.next;
+                }
+                (Stage::Ended(result), None)
+            }
+            (Stage::Recording(planned, bytes), Some(moving)) if planned == moving => {
+                (Stage::Running, Some(Order { planned, bytes: Some(bytes), replays }))
+            }
+            (_, Some(planned)) if env.cx.members.placement(planned.to).is_some() => {
+                (Stage::Running, Some(Order { planned, bytes: None, replays }))
+            }
+            (_, Some(_)) => (Stage::Idle, None),
+            (Stage::Measured(whole, last, bytes), None) if whole.number == next.moves + 1 => {
+                (self.record(env, next, next.shortened(&whole, last), bytes), None)
+            }
+            (_, None) => (self.plan(env, next), None),
+        };
+        self.stage = stage;
+        order
+    }
+
+    /// Asks the sender of the next move for its size.
+    fn plan(&mut self, env: &mut Env<'_>, sharding: &Sharding) -> Stage {
+        if env.cx.last_now.time < self.not_before {
+            return Stage::Idle;
+        }
+        let obstacle_in = |shard: ShardId| match env.cx.members.placement(shard) {
+            _ if env.cx.importer > 0 => Some("the import to be cut over".to_owned()),
+            None => Some(format!("shard {shard} to be created, on as many live nodes as replicas")),
+            Some(it) if it.goal.is_some() => {
+                Some(format!("a replica of shard {shard} to be copied"))
+            }
+            Some(_) => env
+                .shards
+                .target_of(env.cx, shard)
+                .is_none()
+                .then(|| format!("a leader of shard {shard}")),
+        };
+        let Some(whole) = sharding.next_move(|shard| obstacle_in(shard).is_none()) else {
+            let due = sharding.next_move(|_| true);
+            let obstacle = due.and_then(|due| obstacle_in(due.from).or(obstacle_in(due.to)));
+            self.obstacle = obstacle.map(|what| format!("moves of keys wait for {what}"));
+            return Stage::Idle;
+        };
+        let number = env.requests.next_number();
+        submit(env, whole.from, number, moves::measure(&whole, env.cx.options.move_keys));
+        Stage::Measuring(number, whole)
+    }
+
+    /// Records a move if the receiver's nodes have room for its pages and its copy.
+    fn record(&mut self, env: &Env<'_>, next: &mut Sharding, planned: Move, bytes: u64) -> Stage {
+        let (members, now) = (&env.cx.members, env.cx.last_now.time);
+        let survey = env.planning.survey(env.cx, now).unwrap_or_default();
+        let lacks_room = |node: &&NodeId| {
+            (bytes > SMALL_MOVE_BYTES || !members.voters_of(planned.from).contains(node))
+                && survey
+                    .nodes
+                    .get(node)
+                    .is_some_and(|it| it.life == Life::Up && it.room_bytes < 2 * bytes)
+        };
+        if let Some(node) = members.voters_of(planned.to).iter().find(lacks_room) {
+            let mib = (2 * bytes).div_ceil(1 << 20);
+            self.obstacle = Some(format!(
+                "moves of keys wait for {mib} MiB of free memory and disk on node {node}"
+            ));
+            self.not_before = now + tick_micros(env.cx);
+            return Stage::Idle;
+        }
+        self.obstacle.take_if(|_| self.failures == 0);
+        self.begun_at = now;
+        (next.moves, next.moving) = (planned.number, Some(planned.clone()));
+        Stage::Recording(planned, bytes)
+    }
+}
+
+/// Whether an edit comes from a node's samples, and not from the operator.
+fn is_found(edit: &Edit) -> bool {
+    matches!(edit, Edit::Add(group) if group.reason != GroupReason::Operator)
+}
+
+/// Sends a write to shard 0, or a read to another shard.
+fn submit(env: &mut Env<'_>, shard: ShardId, number: u64, args: ArgsBuf) {
+    let kind = if shard == META { RequestKind::Write } else { RequestKind::Read };
+    let request = Submission::single(
+        WHOLE_SHARD,
+        args,
+        ReplyTo::Planner { number },
+        env.cx.request_deadline(),
+    );
+    env.requests.submit_own(shard, kind, request);
+}
+
+fn slot_count(ranges: &[(Slot, Slot)]) -> u16 {
+    ranges.iter().map(|(first, last)| last.0 - first.0 + 1).sum()
+}
+
+fn purpose(reason: MoveReason) -> &'static str {
+    if reason == MoveReason::Group { "for a group" } else { "to even out the shares" }
+}
