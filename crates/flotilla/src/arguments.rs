@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory as _, Parser, Subcommand, ValueEnum};
 use flotilla_bench::Bench;
-use flotilla_cli::login::FirstPassword;
-use flotilla_cli::login::NodeLogin;
+use flotilla_cli::login::{FirstPassword, NodeLogin};
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Rejected, resolve};
+use flotilla_tools::arguments::{Backup, Leave, Nodes, Plan, Restore, Set, Status, Upgrade, Where};
+use flotilla_tools::groups::Groups;
+use flotilla_tools::migrate::{compare::Compare, export::Export, import::Import};
+use flotilla_tools::units;
 
-use crate::groups::Groups;
-use crate::migrate::{compare::Compare, export::Export, import::Import};
 use crate::node_flags::Operation;
 use crate::tls::TlsFlags;
-use crate::units;
 
 /// The limit of `--lanes`; no machine has more cores.
 const LANES_MAX: u16 = 1_024;
@@ -296,9 +296,6 @@ pub(crate) struct Sizes {
     pub(crate) known_level: Option<u8>,
 }
 
-/// The addresses of the first three nodes of `flotilla up`, since any one node may be down.
-pub(crate) const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
-
 /// `flotilla shell`
 #[derive(Debug, Args)]
 pub(crate) struct Shell {
@@ -313,188 +310,6 @@ pub(crate) struct Shell {
     /// Command and its arguments; omit for an interactive shell. Words after '--' are never read as
     /// flags
     pub(crate) command: Vec<OsString>,
-}
-
-/// `flotilla status`
-#[derive(Debug, Args)]
-pub(crate) struct Status {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
-    #[command(flatten)]
-    pub(crate) login: NodeLogin,
-    /// Wait up to this long for the cluster to become healthy (exit code 0) [default: 60]
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60")]
-    #[arg(value_parser = units::seconds)]
-    pub(crate) wait: Option<u32>,
-    /// Refresh the output whenever nodes change, or replicas or keys move, until Ctrl-C
-    #[arg(long, conflicts_with = "wait")]
-    pub(crate) watch: bool,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// `flotilla stay`, and a part of `flotilla leave`
-#[derive(Debug, Args)]
-pub(crate) struct Nodes {
-    /// Node numbers or addresses, as shown by `flotilla status`
-    #[arg(required = true, value_name = "NODE")]
-    pub(crate) names: Vec<String>,
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
-    #[command(flatten)]
-    pub(crate) login: NodeLogin,
-}
-
-/// `flotilla leave`
-#[derive(Debug, Args)]
-pub(crate) struct Leave {
-    #[command(flatten)]
-    pub(crate) nodes: Nodes,
-    /// Show which replicas would move, without changing anything
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-}
-
-/// `flotilla set`
-#[derive(Debug, Args)]
-pub(crate) struct Set {
-    /// Setting to change: shards (a number or auto), split-after (such as 10m), replicas (1, 3 or
-    /// 5), replace-after (such as 5m), copy-rate (such as 64mb), moves (on or off), leaders (spread
-    /// or as-founded), leader-zone (a zone or off), or cache (a database and a size). Omit to list
-    /// the settings
-    #[arg(requires = "value")]
-    pub(crate) name: Option<String>,
-    /// New value of the setting; for cache, the number of a database
-    pub(crate) value: Option<String>,
-    /// Only for cache: the budget of the database, such as 2gb, or off. Keys of this database are
-    /// evicted to keep the budget
-    pub(crate) size: Option<String>,
-    /// For shards: return once the setting is stored, without waiting for the keys to move
-    #[arg(long, requires = "name")]
-    pub(crate) no_wait: bool,
-    /// Don't ask on a terminal before keys become evictable, or lose their other replicas
-    #[arg(short, long, requires = "name")]
-    pub(crate) yes: bool,
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
-    #[command(flatten)]
-    pub(crate) login: NodeLogin,
-}
-
-/// `flotilla upgrade`
-#[derive(Debug, Args)]
-pub(crate) struct Upgrade {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
-    #[command(flatten)]
-    pub(crate) login: NodeLogin,
-    /// Enable the new version's features, once all nodes run it; rollback becomes impossible
-    #[arg(long)]
-    pub(crate) finish: bool,
-}
-
-/// `flotilla plan`
-#[derive(Debug, Args)]
-pub(crate) struct Plan {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
-    #[command(flatten)]
-    pub(crate) login: NodeLogin,
-    /// Plan for a new cluster with K shards; needs no running cluster
-    #[arg(long, value_name = "K", conflicts_with = "at")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) shards: Option<u32>,
-    /// Estimate the moves if N shards were added; `flotilla set shards` may choose other slots
-    #[arg(long, value_name = "N", conflicts_with = "remove")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) add: Option<u32>,
-    /// Estimate the moves without this shard; `flotilla set shards` empties the highest shards
-    #[arg(long, value_name = "SHARD")]
-    pub(crate) remove: Option<u32>,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// `flotilla where`
-#[derive(Debug, Args)]
-pub(crate) struct Where {
-    /// Keys to locate; they need not exist
-    #[arg(required = true, value_name = "KEY")]
-    pub(crate) keys: Vec<OsString>,
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
-    #[command(flatten)]
-    pub(crate) login: NodeLogin,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// `flotilla backup`
-#[derive(Debug, Args)]
-pub(crate) struct Backup {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
-    #[command(flatten)]
-    pub(crate) login: NodeLogin,
-    /// Directory to write the backup to. Must be new or empty, or hold an unfinished backup, which
-    /// is then overwritten
-    #[arg(long, value_name = "DIR", required_unless_present = "verify")]
-    pub(crate) to: Option<PathBuf>,
-    /// Read these data directories of stopped nodes instead of asking a cluster, for example after
-    /// a majority is lost. The directories stay unchanged
-    #[arg(long, value_name = "DIR", num_args = 1..)]
-    #[arg(conflicts_with_all = ["at", "verify", "mib_per_second"])]
-    pub(crate) from_data: Vec<PathBuf>,
-    /// With --from-data: keep the last seconds of every log, even if that leaves transactions
-    /// partial
-    #[arg(long, requires = "from_data")]
-    pub(crate) keep_all_writes: bool,
-    /// Verify the backup in DIR instead of taking one; needs no cluster
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["at", "to", "mib_per_second"])]
-    pub(crate) verify: Option<PathBuf>,
-    /// Maximum rate at which a node sends its data, in MiB per second
-    #[arg(long, default_value_t = 64, value_name = "N")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=1024))]
-    pub(crate) mib_per_second: u64,
-    /// Print the backup's manifest as JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// `flotilla restore`
-#[derive(Debug, Args)]
-pub(crate) struct Restore {
-    /// Directory that holds the backup
-    #[arg(long, value_name = "DIR")]
-    pub(crate) from: PathBuf,
-    /// Nodes of the new cluster; the first reachable one is used to discover the rest
-    #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
-    #[command(flatten)]
-    pub(crate) login: NodeLogin,
-    /// Restart an interrupted restore of this backup; the earlier restore must no longer be running
-    #[arg(long)]
-    pub(crate) again: bool,
-    /// Leave the new cluster's users and passwords as they are
-    #[arg(long)]
-    pub(crate) without_users: bool,
-    /// Number of connections that write in parallel
-    #[arg(long, default_value_t = 8, value_name = "N")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
-    pub(crate) connections: u16,
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
 }
 
 /// `flotilla inspect`

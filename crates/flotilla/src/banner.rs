@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use flotilla_server::{SENTINEL_MASTER_NAME, Status};
+use flotilla_tools::print::count;
 
 use crate::cluster_file::ClusterFile;
 
@@ -95,9 +96,4 @@ fn sentinel_text(ports: &[u16]) -> String {
 /// The name by which this program was invoked.
 fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "flotilla".to_owned())
-}
-
-/// A number with its noun, in the singular or plural.
-pub(crate) fn count(number: usize, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }

@@ -9,14 +9,12 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::{Arg, Command, Error};
-use percent_encoding::percent_decode_str;
+use flotilla_tools::address::{Url, is_like_address};
 
 /// The flags that name a node as `redis-cli` does; they are translated into `--at`.
 const NODE_FLAGS: [&str; 5] = ["-h", "--host", "-p", "--port", "-u"];
 /// The default host for `-p` and the default port for `-h`: the first node of `flotilla up`.
 const DEFAULT_NODE: (&str, &str) = ("127.0.0.1", "7001");
-/// The default port of a URL.
-const URL_PORT: u16 = 6379;
 
 type Words = VecDeque<OsString>;
 
@@ -134,32 +132,6 @@ fn take_trailing_flags(
     Ok(())
 }
 
-/// The parts of `redis://[[USER:]PASSWORD@]HOST[:PORT][/DATABASE]`. A missing part is empty.
-pub(crate) struct Url {
-    /// Whether the scheme is `rediss`.
-    pub(crate) has_tls: bool,
-    pub(crate) user: String,
-    pub(crate) password: String,
-    /// The host and the port.
-    pub(crate) address: String,
-    pub(crate) database: String,
-}
-
-impl Url {
-    /// Splits a URL; `None` if its scheme is neither `redis` nor `rediss`.
-    pub(crate) fn parse(url: &str) -> Option<Self> {
-        let (scheme @ ("redis" | "rediss"), rest) = url.split_once("://")? else { return None };
-        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (user, password) = login.split_once(':').unwrap_or(("", login));
-        let (node, database) = rest.split_once('/').unwrap_or((rest, ""));
-        let node =
-            if is_like_address(node) { node.to_owned() } else { format!("{node}:{URL_PORT}") };
-        let [user, password, address, database] = [user, password, &node, database]
-            .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned());
-        Some(Self { has_tls: scheme == "rediss", user, password, address, database })
-    }
-}
-
 /// Translates a URL into flags.
 fn flags_of_url(verb: &Command, url: &str) -> Result<Vec<OsString>, Error> {
     let Some(url) = Url::parse(url) else {
@@ -204,10 +176,6 @@ fn is_like_flag(word: &str) -> bool {
     word.starts_with('-')
         && letters.starts_with(char::is_alphabetic)
         && word.parse::<f64>().is_err()
-}
-
-fn is_like_address(word: &str) -> bool {
-    word.contains("://") || word.rsplit_once(':').is_some_and(|(_, it)| it.parse::<u16>().is_ok())
 }
 
 /// Treats a word that is not UTF-8 as empty, since such a word can't be a flag.

@@ -11,12 +11,12 @@ use flotilla_kv::Audit;
 use flotilla_storage::{
     HeaderView, RecoveredLane, SegmentView, SnapshotReader, examine, inspect_segment,
 };
+use flotilla_tools::read_only::{ReadOnly, lock_out_nodes};
+use flotilla_tools::status::table;
 use serde_json::{Value, json};
 
 use crate::arguments::{Inspect, Thing};
 use crate::cluster_file::{CLUSTER_FILE, ClusterFile};
-use crate::read_only::{ReadOnly, lock_out_nodes};
-use crate::status::table;
 
 /// Runs the subcommand. Exits with 1 if data is damaged or lost, or if there is no data.
 pub(crate) fn run(asked: &Inspect) -> anyhow::Result<ExitCode> {

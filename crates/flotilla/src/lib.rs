@@ -1,40 +1,25 @@
 //! The `flotilla` program: nodes, local clusters, a shell, and the operator's tools.
 
 mod arguments;
-mod backup;
 mod banner;
-mod cache;
 mod children;
 mod cluster_file;
 mod command_line;
-mod confirm;
-mod groups;
 mod inspect;
-mod locate;
 mod manuals;
-mod members;
-mod migrate;
 mod node;
 mod node_flags;
 mod paths;
-mod plan;
-mod print;
-mod read_only;
-mod restore;
 mod serve;
 mod settings;
-mod sharding;
 mod shell;
-mod status;
 mod tls;
-mod units;
 mod up;
-mod upgrade;
-mod view;
 
 use std::process::ExitCode;
 
 use flotilla_server::{LogFormat, LogLevel};
+use flotilla_tools::{backup, groups, locate, members, migrate, plan, restore, status, upgrade};
 
 use crate::arguments::Verb;
 

@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use flotilla_server::{Config, LinkSecrets, NodeOptions, PortSetting, StorageOptions};
 use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, NodeId, Site, partitions};
+use flotilla_tools::address::host_and_port;
 
 use crate::arguments::{NodeFlags, NodeOfUp, Run, Sizes};
 use crate::cluster_file::ClusterFile;
@@ -111,12 +112,6 @@ fn site_of(first: &str) -> Site {
         machine: host_and_port(first).0.to_owned(),
         process: first.to_owned(),
     }
-}
-
-/// Splits an address that has already been validated.
-pub(crate) fn host_and_port(address: &str) -> (&str, u16) {
-    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    parts.unwrap_or((address, 0))
 }
 
 /// The port that is `lane` ports after the first.

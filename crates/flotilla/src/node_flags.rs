@@ -6,8 +6,7 @@ use anyhow::ensure;
 use clap::Args;
 use flotilla_cli::login::FirstPassword;
 use flotilla_server::{LogFormat, LogLevel, NodeOptions, Timeouts};
-
-use crate::units;
+use flotilla_tools::units;
 
 /// The flags that `up`, `serve` and `run` share
 #[derive(Clone, Copy, Debug, Args)]

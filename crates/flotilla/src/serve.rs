@@ -10,9 +10,10 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_server::{Config, is_local, resolve};
 use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, partitions};
+use flotilla_tools::address::host_and_port;
 
 use crate::arguments::Serve;
-use crate::node::{host_and_port, port_of_lane, start};
+use crate::node::{port_of_lane, start};
 use crate::settings::items;
 
 const DEFAULT_SHARDS: u16 = 1;

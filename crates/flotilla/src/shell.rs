@@ -17,6 +17,7 @@ use flotilla_cli::login::{Login, Refused};
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Local, Route, blocking_timeout, resolve};
 use flotilla_resp::{Limits, RequestDecoder, Value};
+use flotilla_tools::print;
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Config, Editor};
@@ -24,7 +25,6 @@ use rustyline::{Config, Editor};
 use self::help::Assistant;
 use self::history::HistoryFile;
 use crate::arguments::Shell;
-use crate::print;
 
 /// The reply timeout, which exceeds the time that a node holds a request during an election.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);

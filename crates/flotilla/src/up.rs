@@ -17,6 +17,7 @@ use flotilla_cli::login::{Login, Refused};
 use flotilla_cli::signals;
 use flotilla_server::Status;
 use flotilla_shard::NodeId;
+use flotilla_tools::status::ask;
 use rustix::fs::{FlockOperation, flock};
 use signal_hook::iterator::Signals;
 
@@ -24,7 +25,6 @@ use crate::arguments::Up;
 use crate::banner;
 use crate::children::Children;
 use crate::cluster_file::{CLUSTER_FILE, ClusterFile, Numbers};
-use crate::status::ask;
 use crate::tls::Trial;
 
 const DEFAULT_PROCESSES: usize = 3;

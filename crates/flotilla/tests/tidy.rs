@@ -21,7 +21,7 @@ use serde_json::Value;
 
 /// Which crates of ours a crate may need at run time. Arrows point one way: what decides knows
 /// nothing of what touches the world, and nothing knows the simulator.
-const EDGES: [(&str, &[&str]); 19] = [
+const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-raft", &[]),
     ("flotilla-resp", &[]),
     ("flotilla-shard", &[]),
@@ -73,7 +73,7 @@ const EDGES: [(&str, &[&str]); 19] = [
         &[
             "flotilla-bench",
             "flotilla-cli",
-            "flotilla-rdb",
+            "flotilla-tools",
             "flotilla-server",
             "flotilla-node",
             "flotilla-storage",
@@ -81,6 +81,19 @@ const EDGES: [(&str, &[&str]); 19] = [
             "flotilla-raft",
             "flotilla-resp",
             "flotilla-shard",
+        ],
+    ),
+    (
+        "flotilla-tools",
+        &[
+            "flotilla-cli",
+            "flotilla-kv",
+            "flotilla-node",
+            "flotilla-rdb",
+            "flotilla-resp",
+            "flotilla-server",
+            "flotilla-shard",
+            "flotilla-storage",
         ],
     ),
     ("flotilla-client", &["flotilla-resp"]),
@@ -153,7 +166,7 @@ const COMMANDS: [&str; 2] = ["cargo run --release -- up", "cargo test --workspac
 
 #[test]
 fn crates_know_only_what_is_below_them() {
-    let allowed: BTreeMap<&str, &[&str]> = EDGES.into_iter().collect();
+    let allowed: BTreeMap<&str, &[&str]> = EDGES.iter().copied().collect();
     let mut wrong = Vec::new();
     for package in packages() {
         let Some(allowed) = allowed.get(package.name.as_str()) else {

@@ -12,9 +12,9 @@ use anyhow::{Context as _, bail};
 use flotilla_cli::login::Login;
 use flotilla_shard::Settings;
 
+use crate::address::host_and_port;
 use crate::arguments::{Leave, Nodes, Set};
 use crate::confirm::confirm;
-use crate::node::host_and_port;
 use crate::sharding::{self, Summary};
 use crate::status::{self, ANSWER_TIMEOUT, IF_MAJORITY_IS_LOST, joined, look_at_founded, progress};
 use crate::units;
@@ -28,7 +28,7 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Drains nodes, and shows the progress until they have left.
-pub(crate) fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
+pub fn leave(leave: &Leave) -> anyhow::Result<ExitCode> {
     let (mut cluster, mut out) = (Cluster::at(&leave.nodes)?, std::io::stdout());
     let nodes = cluster.numbers(&leave.nodes.names)?;
     let words: Vec<String> =
@@ -85,7 +85,7 @@ fn farewell(view: &ClusterView, node: u32, leaving: &[u32]) -> String {
 }
 
 /// Cancels the removal of nodes.
-pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
+pub fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
     let mut cluster = Cluster::at(stay)?;
     let nodes = cluster.numbers(&stay.names)?;
     let words: Vec<String> =
@@ -100,7 +100,7 @@ pub(crate) fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
 }
 
 /// Changes a setting, or lists all.
-pub(crate) fn set(set: &Set) -> anyhow::Result<ExitCode> {
+pub fn set(set: &Set) -> anyhow::Result<ExitCode> {
     let (Some(name), Some(value)) = (&set.name, &set.value) else { return list_settings(set) };
     let name = name.to_lowercase().replace('_', "-");
     if name == "cache" {

@@ -20,27 +20,27 @@ const SECONDS: [(&[&str], u64); 4] = [
 ];
 
 /// Parses a size into bytes, rounded down.
-pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+pub fn bytes(text: &str) -> Result<u64, String> {
     let (bytes, _) = quantity(text, &BYTES).ok_or("give a size such as 500mb, 1.5gb or 2Gi")?;
     Ok(bytes)
 }
 
 /// Parses a memory limit, and rejects one that is too small for a node.
-pub(crate) fn memory(text: &str) -> Result<u64, String> {
+pub fn memory(text: &str) -> Result<u64, String> {
     let bytes = bytes(text)?;
     flotilla_server::memory_bytes(&bytes.to_string())
         .map_err(|why| format!("{bytes} bytes is too small ({why}): give a size such as 500mb"))
 }
 
 /// Parses a time into whole seconds. A number without a unit means seconds.
-pub(crate) fn seconds(text: &str) -> Result<u32, String> {
+pub fn seconds(text: &str) -> Result<u32, String> {
     let whole = quantity(text, &SECONDS).filter(|(_, is_whole)| *is_whole);
     let seconds = whole.and_then(|(seconds, _)| seconds.try_into().ok());
     Ok(seconds.ok_or("give a duration in whole seconds, such as 30s, 5m or 1.5h")?)
 }
 
 /// Parses a short time into milliseconds. The unit is required, since either is plausible.
-pub(crate) fn millis(text: &str) -> Option<u64> {
+pub fn millis(text: &str) -> Option<u64> {
     quantity(text, &[(&["ms"], 1), (&SECONDS[0].0[1..], 1_000)]).map(|(millis, _)| millis)
 }
 

@@ -31,7 +31,7 @@ const ELEMENT_BYTES: usize = 12;
 
 /// `flotilla import`
 #[derive(Debug, Args)]
-pub(crate) struct Import {
+pub struct Import {
     #[command(flatten)]
     pub(super) from: Sources,
     /// Nodes to contact; the first reachable one is used to discover the rest
@@ -88,7 +88,7 @@ struct Totals {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
+pub fn run(import: &Import) -> anyhow::Result<ExitCode> {
     if import.cut_over {
         follow::cut_over::run(import)
     } else if import.follow {

@@ -18,7 +18,7 @@ use crate::view::ClusterView;
 use crate::{print, sharding};
 
 /// Runs the subcommand. Exits with 1 if a key's shard has no leader.
-pub(crate) fn run(asked: &Where) -> anyhow::Result<ExitCode> {
+pub fn run(asked: &Where) -> anyhow::Result<ExitCode> {
     let login = asked.login.read()?;
     let view = status::look_at_founded(&asked.at, &login)?;
     let sharding = sharding::report(&view, &login).map(|report| report.sharding);

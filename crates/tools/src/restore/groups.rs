@@ -6,8 +6,8 @@ use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
 use flotilla_shard::sharding::{Group, Sharding, to_json};
 
-use crate::banner::count;
 use crate::members::{Cluster, change_setting};
+use crate::print::count;
 use crate::sharding::{self, Request, request};
 
 /// The restore goes on if no move ends for this long.

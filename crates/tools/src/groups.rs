@@ -23,7 +23,7 @@ use crate::sharding::{self, Request, request};
 #[derive(Debug, Args)]
 // Elsewhere, `--key` stands for `--tls-key`.
 #[command(mut_arg("tls_key", |flag| flag.alias(None)))]
-pub(crate) struct Groups {
+pub struct Groups {
     /// Change to make; omit to list the groups
     #[arg(requires = "name")]
     action: Option<Action>,
@@ -65,7 +65,7 @@ enum Action {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(groups: &Groups) -> anyhow::Result<ExitCode> {
+pub fn run(groups: &Groups) -> anyhow::Result<ExitCode> {
     let change = groups.request()?;
     let mut cluster = Cluster::new(&groups.at, groups.login.read()?)?;
     let mut report = sharding::report(&cluster.view, &cluster.login)?;

@@ -14,8 +14,8 @@ use flotilla_shard::{Gate, ShardId, Slot};
 use serde::Serialize;
 
 use crate::arguments::Set;
-use crate::banner::count;
 use crate::members::{Cluster, PATIENCE};
+use crate::print::count;
 use crate::status::{ANSWER_TIMEOUT, joined, progress};
 use crate::view::ClusterView;
 

@@ -24,7 +24,7 @@ const PREFIX: &str = ".flotilla-export-";
 
 /// `flotilla export`
 #[derive(Debug, Args)]
-pub(crate) struct Export {
+pub struct Export {
     /// RDB file to write; an existing file is replaced once the new one is complete
     file: PathBuf,
     /// Oldest server that must load the file
@@ -72,7 +72,7 @@ pub(super) struct Written {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(export: &Export) -> anyhow::Result<ExitCode> {
+pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let shown = export.file.display();
     let is_other = export.file.symlink_metadata().is_ok_and(|found| !found.is_file());
     ensure!(!is_other && export.file != Path::new("-"), "{shown} is not a regular file");

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 /// Keeps nodes from starting in a data directory while the result lives. Returns `None` if a
 /// running node holds the directory.
-pub(crate) fn lock_out_nodes(path: &Path) -> anyhow::Result<Option<File>> {
+pub fn lock_out_nodes(path: &Path) -> anyhow::Result<Option<File>> {
     let directory = File::open(path).with_context(|| format!("can't read {}", path.display()))?;
     let locked = flock(&directory, FlockOperation::NonBlockingLockShared);
     Ok((locked != Err(Errno::WOULDBLOCK)).then_some(directory))
@@ -19,7 +19,7 @@ pub(crate) fn lock_out_nodes(path: &Path) -> anyhow::Result<Option<File>> {
 
 /// A read-only directory. Syncing does nothing, so the data that is read may not be durable yet.
 #[derive(Debug)]
-pub(crate) struct ReadOnly {
+pub struct ReadOnly {
     directory: PathBuf,
     /// The most recently read file, kept open because reads of one file are consecutive.
     open: Option<(String, File)>,
@@ -27,7 +27,7 @@ pub(crate) struct ReadOnly {
 
 impl ReadOnly {
     /// Gives access to the files of `directory`.
-    pub(crate) fn new(directory: &Path) -> Self {
+    pub fn new(directory: &Path) -> Self {
         Self { directory: directory.to_owned(), open: None }
     }
 

@@ -36,7 +36,7 @@ pub(crate) const IF_MAJORITY_IS_LOST: &str = "if the other nodes are lost for go
 
 /// Runs the subcommand. Exits with 0 only if any one node may be stopped. Exits with 1 if a node is
 /// unreachable, not ready or out of space, a shard has no leader, or a replica has not caught up.
-pub(crate) fn run(status: &Status) -> anyhow::Result<ExitCode> {
+pub fn run(status: &Status) -> anyhow::Result<ExitCode> {
     let until = Instant::now() + Duration::from_secs(status.wait.unwrap_or(0).into());
     let login = status.login.read()?;
     if status.watch {
@@ -230,7 +230,7 @@ pub(crate) fn look_at_founded(first: &str, login: &Login) -> anyhow::Result<Clus
 }
 
 /// Fetches the status of the node at `address`.
-pub(crate) fn ask(address: &str, login: &Login) -> anyhow::Result<NodeSays> {
+pub fn ask(address: &str, login: &Login) -> anyhow::Result<NodeSays> {
     let mut client = login.connect(address, ANSWER_TIMEOUT)?;
     let reply = client.command(&[b"FLOTILLA", b"STATUS"]).map_err(|error| {
         if !is_late(&error) {
@@ -371,7 +371,7 @@ fn replicas(shard: &ShardView) -> String {
 }
 
 /// A table without borders.
-pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
+pub fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header);
     table

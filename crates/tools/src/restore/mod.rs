@@ -43,7 +43,7 @@ use crate::migrate::serialized::Serialized;
 use crate::status::look_at_founded;
 
 /// Runs the subcommand.
-pub(crate) fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
+pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
     let manifest = check(&restore.from, &mut progress)?;
     let totals = manifest.totals()?;

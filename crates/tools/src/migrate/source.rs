@@ -15,7 +15,7 @@ use flotilla_rdb::{Reader, Record, is_snapshot};
 
 use super::live::{Live, SourceLogin};
 use super::{temporary_file, temporary_trouble};
-use crate::command_line::Url;
+use crate::address::Url;
 
 /// The first bytes of a gzip file.
 const GZIP: [u8; 2] = [0x1F, 0x8B];

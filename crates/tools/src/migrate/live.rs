@@ -29,7 +29,7 @@ use flotilla_shard::{SLOTS, partitions};
 
 use super::source::SourceFile;
 use super::{scan, temporary_file, temporary_trouble};
-use crate::command_line::Url;
+use crate::address::Url;
 use crate::print::for_people;
 
 /// The time limit for each answer, and for a server that is still loading.

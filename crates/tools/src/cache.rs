@@ -11,9 +11,9 @@ use flotilla_resp::Value;
 use flotilla_server::{NodeOptions, Status};
 
 use crate::arguments::Set;
-use crate::banner::count;
 use crate::confirm::confirm;
 use crate::members::refusal;
+use crate::print::count;
 use crate::restore::{Pipe, addresses};
 use crate::{status, units};
 

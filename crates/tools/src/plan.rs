@@ -24,7 +24,7 @@ const RANGES_PER_LINE: usize = 6;
 type Ranges = Vec<(u16, u16)>;
 
 /// Runs the subcommand.
-pub(crate) fn run(plan: &Plan) -> anyhow::Result<ExitCode> {
+pub fn run(plan: &Plan) -> anyhow::Result<ExitCode> {
     let known = match plan.shards {
         Some(count) => Known::new_cluster(count)?,
         None => Known::running(&plan.at, &plan.login.read()?)?,

@@ -29,7 +29,7 @@ const SIDES: [&str; 2] = ["the source", "the cluster"];
 
 /// `flotilla compare`
 #[derive(Debug, Args)]
-pub(crate) struct Compare {
+pub struct Compare {
     #[command(flatten)]
     from: Sources,
     #[command(flatten)]
@@ -60,7 +60,7 @@ struct Comparison {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
+pub fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
     let login = compare.cluster.login.read()?;
     look_at_founded(&compare.cluster.at, &login)?;

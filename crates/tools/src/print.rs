@@ -5,21 +5,21 @@ use std::fmt::Write as _;
 use flotilla_resp::Value;
 
 /// Formats a reply for a terminal, with quoted strings, type names and numbered elements.
-pub(crate) fn for_people(value: &Value) -> String {
+pub fn for_people(value: &Value) -> String {
     let mut out = String::new();
     shown(value, 0, &mut out);
     out
 }
 
 /// Formats a reply for programs, with unquoted strings and one element per line.
-pub(crate) fn raw(value: &Value) -> Vec<u8> {
+pub fn raw(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     raw_into(value, &mut out);
     out
 }
 
 /// Like `raw`, with a final newline unless a verbatim string is empty or already ends in one.
-pub(crate) fn raw_line(value: &Value) -> Vec<u8> {
+pub fn raw_line(value: &Value) -> Vec<u8> {
     let mut line = raw(value);
     if !matches!(value, Value::Verbatim { .. }) || !(line.is_empty() || line.ends_with(b"\n")) {
         line.push(b'\n');
@@ -130,6 +130,11 @@ fn raw_lines<'a>(items: impl Iterator<Item = &'a Value>, out: &mut Vec<u8>) {
         }
         raw_into(item, out);
     }
+}
+
+/// A number with its noun, in the singular or plural.
+pub fn count(number: usize, what: &str) -> String {
+    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

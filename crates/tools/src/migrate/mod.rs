@@ -10,9 +10,9 @@
 //!
 //! An export converts a backup into a snapshot. A comparison reads the snapshots of both sides.
 
-pub(crate) mod compare;
-pub(crate) mod export;
-pub(crate) mod import;
+pub mod compare;
+pub mod export;
+pub mod import;
 pub(crate) mod load;
 pub(crate) mod serialized;
 

@@ -24,7 +24,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the subcommand.
-pub(crate) fn run(upgrade: &Upgrade) -> anyhow::Result<ExitCode> {
+pub fn run(upgrade: &Upgrade) -> anyhow::Result<ExitCode> {
     let login = upgrade.login.read()?;
     let view = look_at_founded(&upgrade.at, &login)?;
     let view = if upgrade.finish { finish(&upgrade.at, &login, view)? } else { view };

@@ -69,7 +69,7 @@ const RIGHTS: &str = "a backup needs a user (--user, --password-file) with these
 pub(crate) const RESTORE_MARK: &[u8] = b"{flotilla.restore}:";
 
 /// Runs the subcommand.
-pub(crate) fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
+pub fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
     if let Some(directory) = &backup.verify {
         let manifest = check(directory, &mut progress)?;
