@@ -9,19 +9,22 @@ mod shards;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
+use std::sync::LazyLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
+use flotilla_testkit::{PortRange, Process};
+
 use crate::cluster::{flotilla, use_or_build};
 use crate::target;
 use load::Load;
 
-/// The base port. A node's *place* is the offset of its port from this one.
-const FIRST_PORT: u16 = 7_400;
+/// The nodes' ports. A node's *place* is the offset of its port from the first.
+static PORTS: LazyLock<PortRange> = LazyLock::new(|| PortRange::claim(10));
 /// The time limit of an event.
 const TIMEOUT: Duration = Duration::from_mins(5);
 const MB: u64 = 1_000_000;
@@ -149,7 +152,7 @@ fn is_healthy(status: &Value, nodes: usize) -> bool {
 }
 
 fn port(place: u16) -> u16 {
-    FIRST_PORT + place
+    PORTS.first() + place
 }
 
 fn address(place: u16) -> String {
@@ -158,7 +161,7 @@ fn address(place: u16) -> String {
 
 /// Processes of `flotilla serve`, by place. Their logs stay in the target directory.
 struct Cluster {
-    nodes: BTreeMap<u16, Child>,
+    nodes: BTreeMap<u16, Process>,
     seeds: [u16; 3],
     shards: u16,
     data: tempfile::TempDir,
@@ -182,12 +185,13 @@ impl Cluster {
     }
 
     fn serve(&mut self, place: u16, disk: u16) -> anyhow::Result<()> {
-        let log = std::fs::File::create(target().join(format!("elastic-{place}.log")))?;
+        let log = target().join(format!("elastic-{place}.log"));
+        std::fs::write(&log, "")?;
         let mut node = flotilla();
         node.args(["serve", "--insecure", "--seeds", &self.seeds.map(address).join(",")]);
         node.args(["--port", &port(place).to_string(), "--shards", &self.shards.to_string()]);
         node.arg("--data").arg(self.data.path().join(disk.to_string()));
-        self.nodes.insert(place, node.stdin(Stdio::null()).stderr(log).spawn()?);
+        self.nodes.insert(place, Process::start(node, &log));
         Ok(())
     }
 
@@ -212,16 +216,13 @@ impl Cluster {
 
     fn terminate(&mut self, place: u16) -> anyhow::Result<()> {
         let mut node = self.nodes.remove(&place).context("no node runs there")?;
-        Command::new("sh").args(["-c", &format!("kill {}", node.id())]).status()?;
-        ensure!(node.wait()?.success(), "the node did not stop cleanly");
+        node.terminate();
+        ensure!(node.wait().success(), "the node did not stop cleanly");
         Ok(())
     }
 
     fn kill(&mut self, place: u16) {
-        if let Some(mut node) = self.nodes.remove(&place) {
-            let _ = node.kill();
-            let _ = node.wait();
-        }
+        self.nodes.remove(&place);
     }
 
     /// Waits until the output of `flotilla status` satisfies `is_so`, and returns that output.
@@ -237,11 +238,5 @@ impl Cluster {
             ensure!(Instant::now() < until, "timed out after {TIMEOUT:?} waiting until {what}");
             thread::sleep(Duration::from_millis(300));
         }
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        self.nodes.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.kill(it));
     }
 }

@@ -6,14 +6,12 @@
 mod rules;
 
 use std::cell::RefCell;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::net::UnixStream;
-use std::process::{Child, Command, Stdio};
 
 use flotilla_access::{User, Users};
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::resolve;
-use flotilla_resp::{Value, encode_command, parse_value};
+use flotilla_resp::Value;
+use flotilla_testkit::RedisServer;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
@@ -45,50 +43,11 @@ const REQUESTS: [&str; 24] = [
     "reset",
 ];
 
-/// A server without a port.
-struct Redis {
-    server: Child,
-    stream: UnixStream,
-    unread: Vec<u8>,
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.server.kill();
-        let _ = self.server.wait();
-    }
-}
+struct Redis(RedisServer);
 
 impl Redis {
-    fn start() -> Self {
-        let socket = std::env::temp_dir().join(format!("flotilla-access-{}", std::process::id()));
-        let path = socket.to_str().expect("a temporary directory has a readable name");
-        let arguments = ["--port", "0", "--save", "", "--unixsocket", path];
-        let server = Command::new("redis-server").args(arguments).stdout(Stdio::piped()).spawn();
-        let mut server = server.expect("it is installed");
-        let said = BufReader::new(server.stdout.take().expect("its output is read here"));
-        // Where the sentence begins depends on the version.
-        let is_ready = |line: &String| line.contains("eady to accept connections");
-        said.lines().map_while(Result::ok).find(is_ready).expect("it starts");
-        let stream = UnixStream::connect(&socket).expect("it listens");
-        std::fs::remove_file(&socket).expect("it has made the socket");
-        Self { server, stream, unread: Vec::new() }
-    }
-
     fn ask(&mut self, words: &[&[u8]]) -> Value {
-        let mut request = Vec::new();
-        encode_command(words, &mut request);
-        self.stream.write_all(&request).expect("it lives");
-        loop {
-            if let Some((reply, length)) = parse_value(&self.unread).expect("it speaks RESP") {
-                self.unread.drain(..length);
-                return reply;
-            }
-            let mut bytes = [0; 4096];
-            let count = self.stream.read(&mut bytes).expect("it lives");
-            assert_ne!(count, 0, "it has closed the connection");
-            self.unread.extend_from_slice(&bytes[..count]);
-        }
+        self.0.wire.ask(words).expect("the server answers")
     }
 
     fn ask_about(&mut self, verb: &str, name: &str, words: &[&[u8]]) -> Value {
@@ -180,7 +139,7 @@ fn tried(user: &User, words: &[&[u8]]) -> Value {
 #[test]
 #[ignore = "needs redis-server"]
 fn rules_do_what_they_do_in_redis() {
-    let mut redis = Redis::start();
+    let mut redis = Redis(RedisServer::empty("redis-server"));
     redis.ask(&[b"HELLO", b"3"]);
     let redis = RefCell::new(redis);
     let config = ProptestConfig { cases: 500, failure_persistence: None, ..Default::default() };

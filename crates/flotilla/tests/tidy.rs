@@ -110,7 +110,11 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("flotilla-explore", &["flotilla-raft"]),
-    ("xtask", &["flotilla-client", "flotilla-resp", "flotilla-shard", "flotilla-sim"]),
+    (
+        "xtask",
+        &["flotilla-client", "flotilla-resp", "flotilla-shard", "flotilla-sim", "flotilla-testkit"],
+    ),
+    ("flotilla-testkit", &["flotilla-resp"]),
 ];
 
 /// Crates in which everything is a function of the inputs.

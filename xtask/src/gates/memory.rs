@@ -11,15 +11,14 @@ mod collections;
 mod node;
 
 use std::fs;
-use std::io::ErrorKind;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use flotilla_resp::encode_command;
+use flotilla_testkit::RedisServer;
 
 use super::Update;
 use super::bounds::{Measure, number, settle};
@@ -153,42 +152,20 @@ fn settled(memory: impl Fn() -> anyhow::Result<u64>) -> anyhow::Result<u64> {
     memory()
 }
 
-/// A redis-server. Dropping the value kills it.
-struct Redis(Child);
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+/// Starts a Redis, and connects. Returns `None` if it is not installed.
+fn start_redis() -> anyhow::Result<Option<(RedisServer, Connection)>> {
+    if Command::new("redis-server").arg("--version").output().is_err() {
+        return Ok(None);
     }
-}
-
-impl Redis {
-    /// Starts a server without persistence, and connects. Returns `None` if it is not installed.
-    fn start() -> anyhow::Result<Option<(Self, Connection)>> {
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        let mut command = Command::new("redis-server");
-        command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--daemonize", "no"]);
-        command.args(["--save", "", "--appendonly", "no"]);
-        let redis = match command.stdin(Stdio::null()).stdout(Stdio::null()).spawn() {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            started => Self(started.context("can't run redis-server")?),
-        };
-        let until = Instant::now() + TIMEOUT;
-        loop {
-            match Connection::open(port) {
-                Ok(client) => return Ok(Some((redis, client))),
-                Err(error) if Instant::now() > until => return Err(error.into()),
-                Err(_) => thread::sleep(POLL_INTERVAL),
-            }
-        }
-    }
+    let server = RedisServer::empty("redis-server");
+    let client = Connection::open(server.port)?;
+    Ok(Some((server, client)))
 }
 
 /// The bytes per key of a redis-server, or `None` if it is not installed.
 fn measure_redis(keys: u64) -> anyhow::Result<Option<f64>> {
-    let Some((redis, mut client)) = Redis::start()? else { return Ok(None) };
-    let memory = || Ok(memory_of(redis.0.id()));
+    let Some((redis, mut client)) = start_redis()? else { return Ok(None) };
+    let memory = || Ok(memory_of(redis.process.id()));
     let empty = settled(memory)?;
     eprintln!("setting {keys} keys of a redis-server");
     set_all(&mut client, 0..keys)?;

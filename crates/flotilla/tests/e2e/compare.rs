@@ -4,12 +4,10 @@
 //! `FLOTILLA_COMPARED=5000000` asks so many, and `FLOTILLA_REDIS=FILE` another Redis than the one
 //! that is installed. `FLOTILLA_REDIS_8=FILE` names the `redis-server` of version 8.8.
 
-use std::process::{Child, Command, Stdio};
-
 use flotilla_resp::{Value, encode_command};
 use flotilla_sim::Random;
 
-use crate::support::{Nodes, PortRange, Wire, wait_for};
+use crate::support::{Nodes, RedisServer, Wire};
 
 mod grammar;
 
@@ -97,15 +95,6 @@ fn each_sorted(reply: Value) -> Value {
     }
 }
 
-struct Redis(Child);
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The lines for a Redis of this version, which are without it, and whether their replies have an
 /// order.
 pub(crate) fn lines_for(version: &str) -> Vec<(&'static str, bool)> {
@@ -137,7 +126,7 @@ struct Both {
     /// The version of the Redis.
     version: String,
     _nodes: Nodes,
-    _redis: Redis,
+    _redis: RedisServer,
 }
 
 impl Both {
@@ -155,12 +144,8 @@ impl Both {
 
     fn start(program: &str) -> Self {
         let nodes = Nodes::start(1);
-        let ports = PortRange::claim(1);
-        let port = ports.first().to_string();
-        let arguments = ["--port", &port, "--save", "", "--appendonly", "no", "--daemonize", "no"];
-        let server = Command::new(program).args(arguments).stdout(Stdio::null()).spawn();
-        let redis = Redis(server.expect("it is installed"));
-        let mut reference = wait_for("Redis", || Wire::connect(ports.first()).ok());
+        let redis = RedisServer::empty(program);
+        let mut reference = Wire::connect(redis.port).expect("it listens");
         let ours = Wire::connect(nodes.port(1)).expect("it listens");
         let about = reference.ask(&[b"INFO", b"server"]).expect("a reply");
         let about = String::from_utf8_lossy(about.as_bytes().expect("text")).into_owned();

@@ -3,7 +3,7 @@
 
 use flotilla_resp::Value;
 
-use crate::support::{Nodes, Wire, status, wait_for};
+use crate::support::{Nodes, Resident, Wire, status, wait_for};
 
 /// The memory limit of each node, in bytes.
 const MEMORY: u64 = 96 << 20;
@@ -20,11 +20,7 @@ fn set(wire: &mut Wire, key: usize, value: &[u8]) -> Result<(), String> {
 
 /// Returns the resident memory of a node's process, in bytes.
 fn resident(nodes: &Nodes, node: usize) -> u64 {
-    let file = format!("/proc/{}/status", nodes.process_id(node));
-    let status = std::fs::read_to_string(file).expect("the node lives");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    kib.expect("this kernel says how much memory a process has") * 1024
+    Resident::of(nodes.process_id(node)).expect("the node lives").now
 }
 
 #[test]

@@ -4,14 +4,14 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use flotilla_shard::FEATURE_LEVEL;
 use tempfile::TempDir;
 
 use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
 use crate::sharding::verb;
-use crate::support::{Nodes, Seeded, Wire, program, wait_for};
+use crate::support::{Nodes, Process, Seeded, Wire, program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
 
@@ -50,7 +50,7 @@ const CONTENTS_OF_6B6893B: (usize, u64) = (1_488, 203_216_187_577_194_211);
 /// it.
 struct Network {
     name: String,
-    nodes: Vec<Child>,
+    nodes: Vec<Process>,
 }
 
 impl Network {
@@ -109,8 +109,7 @@ impl Network {
             let mut command = self.command(program());
             command.args(line(first_port + node - 1).split(' '));
             command.arg("--data").arg(data.join(format!("n{node}")));
-            let command = command.stdout(Stdio::null()).stderr(Stdio::null());
-            self.nodes.push(command.spawn().expect("it starts"));
+            self.nodes.push(Process::start(command, &data.join(format!("n{node}.log"))));
         }
     }
 
@@ -148,10 +147,7 @@ impl Network {
     }
 
     fn stop(&mut self) {
-        for mut node in self.nodes.drain(..) {
-            let _ = node.kill();
-            let _ = node.wait();
-        }
+        self.nodes.clear();
     }
 }
 

@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use flotilla_resp::encode_command;
 
 use super::node::{Node, PORT, memory_of};
-use super::{Redis, number, settled, wait_for_snapshots};
+use super::{number, settled, start_redis, wait_for_snapshots};
 use crate::connection::Connection;
 
 /// The elements per small collection, and the number of such collections.
@@ -95,8 +95,8 @@ fn of_node(data: &Path, kind: &Kind, size: (u64, u64)) -> anyhow::Result<f64> {
 }
 
 fn of_redis(kind: &Kind, size: (u64, u64)) -> anyhow::Result<Option<f64>> {
-    let Some((redis, mut client)) = Redis::start()? else { return Ok(None) };
-    let memory = || Ok(memory_of(redis.0.id()));
+    let Some((redis, mut client)) = start_redis()? else { return Ok(None) };
+    let memory = || Ok(memory_of(redis.process.id()));
     let empty = settled(memory)?;
     fill(&mut client, kind, size)?;
     Ok(Some(per_element(settled(memory)?, empty, size)))

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
+use flotilla_testkit::Resident;
+
 use crate::cluster::{Cluster, Shape};
 
 /// The number of shards, all on the one node.
@@ -43,8 +45,5 @@ impl Node {
 
 /// Resident memory of a process, bytes; 0 if it is gone.
 pub(super) fn memory_of(process: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-    kib.unwrap_or(0) << 10
+    Resident::of(process).map_or(0, |bytes| bytes.now)
 }

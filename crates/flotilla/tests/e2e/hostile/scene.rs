@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use flotilla_resp::Value;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Nodes, Wire, wait_for};
+use crate::support::{Nodes, Resident, Wire, wait_for};
 
 /// One at a time: each of these tests wants the machine's attention.
 static STAGE: Mutex<()> = Mutex::new(());
@@ -82,13 +82,8 @@ impl Scene {
 
     /// The victim's memory.
     pub(super) fn memory(&self) -> Memory {
-        let status = std::fs::read_to_string(self.proc("status")).expect("the victim lives");
-        let kib = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-            line.trim().strip_suffix(" kB")?.parse().ok()
-        };
-        let field = |name| kib(name).expect("this kernel says how much memory a process has");
-        Memory { resident: field("VmRSS:"), peak: field("VmHWM:") }
+        let bytes = Resident::of(self.nodes.process_id(self.victim)).expect("the victim lives");
+        Memory { resident: bytes.now >> 10, peak: bytes.peak >> 10 }
     }
 
     /// From now on the peak is that of what comes.

@@ -3,9 +3,9 @@
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Instant;
 
-use super::servers::{DATA, Server};
+use super::servers::DATA;
 use super::{Scene, ask, check};
-use crate::support::{PortRange, Process, Wire, wait_for};
+use crate::support::{PortRange, Process, RedisServer, Wire, wait_for};
 
 impl Scene {
     /// Starts an importer, and waits until its copy is complete.
@@ -33,8 +33,9 @@ impl Scene {
 fn no_write_counts_twice_when_the_importer_and_leaders_die() {
     let (mut scene, ports) = (Scene::new(3, 2), PortRange::claim(1));
     let flags = "--repl-backlog-size 500mb";
-    let mut source = Server::start("redis-server", ports.first(), scene.directory.path(), flags);
-    DATA.split(';').for_each(|line| _ = source.ask(line));
+    let mut source =
+        RedisServer::start("redis-server", ports.first(), scene.directory.path(), flags);
+    DATA.split(';').for_each(|line| _ = ask(&mut source.wire, line));
     let (mut wire, (stop, stopped)) = (Wire::connect(source.port).expect("up"), channel::<()>());
     let writer = std::thread::spawn(move || {
         ask(&mut wire, "SELECT 1");
@@ -52,12 +53,12 @@ fn no_write_counts_twice_when_the_importer_and_leaders_die() {
         assert!(pair.split_once(' ').is_some_and(|(a, b)| a == b), "{pair}");
         importer.kill();
         importer = scene.follow(&source.url());
-        source.ask("CLIENT KILL TYPE replica");
+        ask(&mut source.wire, "CLIENT KILL TYPE replica");
         scene.nodes.start_node(leader);
         scene.nodes.wait_until_ready();
     }
-    source.ask("PFCOUNT sketch");
-    source.ask("XREADGROUP GROUP g c STREAMS stream 0");
+    ask(&mut source.wire, "PFCOUNT sketch");
+    ask(&mut source.wire, "XREADGROUP GROUP g c STREAMS stream 0");
     let mut last = scene.follow(&source.url());
     assert!(!importer.wait().success(), "a second importer stops the first");
     assert!(scene.ask(0, "DEL a").starts_with("-READONLY"));
@@ -65,7 +66,7 @@ fn no_write_counts_twice_when_the_importer_and_leaders_die() {
     writer.join().expect("the writer ends");
     scene.run("import --cut-over", true, &["the lag was zero"]);
     assert!(last.wait().success());
-    assert!(source.ask("INFO stats").contains("sync_full:1\r"));
+    assert!(ask(&mut source.wire, "INFO stats").contains("sync_full:1\r"));
     scene.run(&format!("compare {}", source.url()), true, &["14 keys are equal"]);
     assert_eq!([scene.ask(0, "DBSIZE"), scene.ask(0, "INCR new")], ["10", "1"]);
     scene.run(&format!("import {} --follow", source.url()), false, &["only an empty cluster"]);
@@ -77,13 +78,13 @@ fn no_write_counts_twice_when_the_importer_and_leaders_die() {
 fn a_late_stream_finds_its_keys_and_a_lost_one_begins_anew() {
     let (mut scene, ports) = (Scene::new(1, 2), PortRange::claim(1));
     let (directory, flags) = (tempfile::tempdir().expect("room"), "--repl-backlog-size 16kb");
-    let start = || Server::start("redis-server", ports.first(), directory.path(), flags);
+    let start = || RedisServer::start("redis-server", ports.first(), directory.path(), flags);
     let mut source = start();
     let (url, mut importer) = (source.url(), scene.follow(&source.url()));
-    source.ask("SET k 1 PX 5000");
+    ask(&mut source.wire, "SET k 1 PX 5000");
     scene.await_reply("GET k", "1");
     importer.kill();
-    assert_eq!(source.ask("PERSIST k"), "1");
+    assert_eq!(ask(&mut source.wire, "PERSIST k"), "1");
     // The export makes snapshots, from which the node then starts.
     scene.run("export out.rdb", true, &[]);
     scene.nodes.kill(1);
@@ -94,15 +95,15 @@ fn a_late_stream_finds_its_keys_and_a_lost_one_begins_anew() {
     scene.await_reply("GET k", "1");
 
     importer.kill();
-    source.ask("DEL k");
-    (0..20).for_each(|_| _ = source.ask(&format!("APPEND long {}", "x".repeat(10_000))));
+    ask(&mut source.wire, "DEL k");
+    (0..20).for_each(|_| _ = ask(&mut source.wire, &format!("APPEND long {}", "x".repeat(10_000))));
     importer = scene.follow(&url);
     assert!(importer.printed().contains("the import begins anew"));
     scene.run(&format!("compare {url}"), true, &["1 keys are equal"]);
 
     drop(source);
     source = start();
-    source.ask("SET other 1");
+    ask(&mut source.wire, "SET other 1");
     assert!(!importer.wait().success());
     assert!(importer.printed().contains("may have the only copy"));
     scene.run("import --cut-over --force", true, &["last writes may be missing"]);
@@ -114,17 +115,17 @@ fn a_late_stream_finds_its_keys_and_a_lost_one_begins_anew() {
 fn cut_over_waits_for_deleting_clients_and_fails_after_skipped_writes() {
     let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
     let mut source =
-        Server::start("redis-server", ports.first(), scene.directory.path(), "--databases 32");
+        RedisServer::start("redis-server", ports.first(), scene.directory.path(), "--databases 32");
     let _importer = scene.follow(&format!("{} --skip-unsupported", source.url()));
     let lines = "SET flushed 1;SELECT 20;SET skipped 1;FLUSHALL;SELECT 0";
-    lines.split(';').for_each(|line| _ = source.ask(line));
-    (0..3_000).for_each(|key| _ = source.ask(&format!("SET {key} 1")));
+    lines.split(';').for_each(|line| _ = ask(&mut source.wire, line));
+    (0..3_000).for_each(|key| _ = ask(&mut source.wire, &format!("SET {key} 1")));
     scene.await_reply("MGET flushed 2999", "nil 1");
 
     let mut cut_over = scene.command("import --cut-over").spawn().expect("it starts");
     let mut times = vec![Instant::now()];
     wait_for("more deletions than a cut-over waits for", || {
-        assert_eq!(source.ask(&format!("GETDEL {}", times.len())), "1");
+        assert_eq!(ask(&mut source.wire, &format!("GETDEL {}", times.len())), "1");
         times.push(Instant::now());
         (times[0].elapsed().as_secs() >= 4).then_some(())
     });
@@ -132,5 +133,5 @@ fn cut_over_waits_for_deleting_clients_and_fails_after_skipped_writes() {
     let has_paused = times.windows(2).any(|pair| (pair[1] - pair[0]).as_millis() > 800);
     assert!(has_paused || cut_over.try_wait().expect("it is a child").is_none());
     check(cut_over.wait_with_output().expect("it ends"), false, &["1 writes of the source were"]);
-    assert!(has_paused || scene.ask(0, "DBSIZE") == source.ask("DBSIZE"));
+    assert!(has_paused || scene.ask(0, "DBSIZE") == ask(&mut source.wire, "DBSIZE"));
 }

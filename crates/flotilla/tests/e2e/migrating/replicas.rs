@@ -5,10 +5,10 @@
 use flotilla_resp::Value;
 use flotilla_sim::Random;
 
-use super::servers::{DATA, LARGE, Server, named};
+use super::servers::{DATA, LARGE, named};
 use super::{Scene, ask};
 use crate::compare::{BUSY_STREAM, command, lines_for};
-use crate::support::{PortRange, Wire, request, wait_for};
+use crate::support::{PortRange, RedisServer, Wire, request, wait_for};
 
 /// The commands between two comparisons.
 const ROUND: usize = 100;
@@ -117,10 +117,12 @@ fn all_lines() -> Vec<&'static str> {
     lines_for("8.8").into_iter().map(|(line, _)| line).chain(UNREPEATABLE).collect()
 }
 
-fn replicate(scene: &Scene, program: &str, port: u16, master: u16) -> Server {
+fn replicate(scene: &Scene, program: &str, port: u16, master: u16) -> RedisServer {
     let flags = format!("--replicaof 127.0.0.1 {master}");
-    let mut replica = Server::start(program, port, scene.directory.path(), &flags);
-    wait_for("the copy is loaded", || replica.ask("ROLE").contains("connected").then_some(()));
+    let mut replica = RedisServer::start(program, port, scene.directory.path(), &flags);
+    wait_for("the copy is loaded", || {
+        ask(&mut replica.wire, "ROLE").contains("connected").then_some(())
+    });
     replica
 }
 
@@ -133,7 +135,7 @@ fn a_server_follows(program: &str, has_field_expiry: bool) {
         // The node names the keys of this command, and the simulator checks them.
         lines.retain(|line| !line.starts_with("XNACK"));
         follow_rounds([node, node, replica.port], &lines, has_field_expiry);
-        assert!(replica.ask("INFO stats").contains("unexpected_error_replies:0\r"));
+        assert!(ask(&mut replica.wire, "INFO stats").contains("unexpected_error_replies:0\r"));
         assert_eq!(replica.process.printed().matches("Full resync").count(), 1);
     }
 }
@@ -141,7 +143,7 @@ fn a_server_follows(program: &str, has_field_expiry: bool) {
 fn a_cluster_follows(program: &str, has_field_expiry: bool) {
     for shards in [1, 3] {
         let (scene, ports) = (Scene::new(1, shards), PortRange::claim(2));
-        let source = Server::start(program, ports.first(), scene.directory.path(), "");
+        let source = RedisServer::start(program, ports.first(), scene.directory.path(), "");
         let importer = scene.follow(&source.url());
         // A server's stream lacks details of consumers, which its own replica lacks too.
         let replica = replicate(&scene, program, ports.first() + 1, source.port);
@@ -197,7 +199,7 @@ fn valkey_9_is_followed() {
 fn redis_8_has_the_digest_of_a_twin_after_failovers() {
     let (mut scene, ports) = (Scene::new(3, 3), PortRange::claim(2));
     let program = named("FLOTILLA_REDIS_8");
-    let mut twin = Server::start(&program, ports.first(), scene.directory.path(), "");
+    let mut twin = RedisServer::start(&program, ports.first(), scene.directory.path(), "");
     let victim = scene.nodes.leader(1);
     let node = victim % 3 + 1;
     let mut wires = [scene.nodes.port(node), twin.port].map(|it| Wire::connect(it).expect("up"));
@@ -214,7 +216,9 @@ fn redis_8_has_the_digest_of_a_twin_after_failovers() {
     write(DATA);
     scene.nodes.start_node(victim);
     write("INCR a;SUNIONSTORE c set integers;LMOVE list d LEFT LEFT;RENAME stream e");
-    let digest = twin.ask("DEBUG DIGEST");
-    wait_for("the digests are equal", || (replica.ask("DEBUG DIGEST") == digest).then_some(()));
+    let digest = ask(&mut twin.wire, "DEBUG DIGEST");
+    wait_for("the digests are equal", || {
+        (ask(&mut replica.wire, "DEBUG DIGEST") == digest).then_some(())
+    });
     assert_eq!(replica.process.printed().matches("Full resync").count(), 1);
 }

@@ -1,12 +1,11 @@
 //! Data goes from a real server into a cluster, and back.
 
-use std::path::Path;
 use std::process::Command;
 
 use flotilla_server::Authority;
 
 use super::{Scene, ask, check};
-use crate::support::{PortRange, Process, Wire, program, wait_for};
+use crate::support::{PortRange, Process, RedisServer, Wire, program, wait_for};
 
 /// Commands that make keys of all types and encodings. Redis 7.0 rejects the expiry of fields.
 pub(super) const DATA: &str = "SET expiring 12 PXAT 4102444800000;SETRANGE long 99999 x;\
@@ -31,45 +30,15 @@ pub(super) const LARGE: &str = "for i = 1, 2500 do
     redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 2, 'STREAMS', 'large stream', '>')
     return redis.call('XADD', 'odd', 1, 'f', string.rep('x', 16378))";
 
-/// A server with its files in a directory.
-pub(super) struct Server {
-    pub(super) wire: Wire,
-    pub(super) port: u16,
-    pub(super) process: Process,
-}
-
-impl Server {
-    pub(super) fn start(program: &str, port: u16, directory: &Path, flags: &str) -> Self {
-        let mut command = Command::new(program);
-        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
-        command.args(["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]);
-        command.args(flags.split_whitespace()).current_dir(directory);
-        let process = Process::start(command, &directory.join(format!("{port}.log")));
-        let mut wire = wait_for("the server listens", || Wire::connect(port).ok());
-        wait_for("the server has loaded", || {
-            (!ask(&mut wire, "PING").contains("LOADING")).then_some(())
-        });
-        Self { wire, port, process }
-    }
-
-    pub(super) fn ask(&mut self, line: &str) -> String {
-        ask(&mut self.wire, line)
-    }
-
-    pub(super) fn url(&self) -> String {
-        format!("redis://127.0.0.1:{}", self.port)
-    }
-}
-
 /// Copies a server in every way, exports the cluster, and loads that file into a second server.
 fn round_trip(program: &str, format: &str) {
     let (scene, ports) = (Scene::new(1, 2), PortRange::claim(2));
     let directory = scene.directory.path();
-    let mut source = Server::start(program, ports.first(), directory, "--appendonly yes");
+    let mut source = RedisServer::start(program, ports.first(), directory, "--appendonly yes");
     let url = source.url();
     let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
     source.wire.ask(&[b"FUNCTION", b"LOAD", library]).expect("the server answers");
-    DATA.split(';').for_each(|line| _ = source.ask(line));
+    DATA.split(';').for_each(|line| _ = ask(&mut source.wire, line));
     scene.run("import appendonlydir", true, &["imported 11 keys and 1"]);
     scene.run(&format!("compare {url}"), true, &["11 keys are equal"]);
 
@@ -82,17 +51,18 @@ fn round_trip(program: &str, format: &str) {
     }
     scene.run(&format!("compare {url}"), false, &["'hash'", "10 keys are equal; 1 differences"]);
 
-    source.ask("CONFIG SET appendonly no");
-    source.ask("DEBUG POPULATE 300");
+    ask(&mut source.wire, "CONFIG SET appendonly no");
+    ask(&mut source.wire, "DEBUG POPULATE 300");
     let made = source.wire.ask(&[b"EVAL", LARGE.as_bytes(), b"0"]).expect("the server answers");
     assert_eq!(made.as_error(), None);
-    source.ask("CONFIG SET repl-diskless-sync no");
+    ask(&mut source.wire, "CONFIG SET repl-diskless-sync no");
     scene.run(&format!("import {url} --replace"), true, &["imported 317 keys and 1"]);
-    source.ask("ACL SETUSER default -psync");
+    ask(&mut source.wire, "ACL SETUSER default -psync");
     scene.run(&format!("compare {url}"), true, &["rejects PSYNC", "317 keys are equal"]);
 
     scene.run(&format!("export out.rdb --for {format}"), true, &["exported 317 keys and 1"]);
-    let mut target = Server::start(program, ports.first() + 1, directory, "--dbfilename out.rdb");
+    let mut target =
+        RedisServer::start(program, ports.first() + 1, directory, "--dbfilename out.rdb");
     for line in [
         "DEBUG DIGEST",
         "FCALL f 0",
@@ -100,22 +70,27 @@ fn round_trip(program: &str, format: &str) {
         "XINFO GROUPS stream",
         "HPEXPIRETIME hash FIELDS 2 a b",
     ] {
-        assert_eq!(target.ask(line), source.ask(line), "{line}");
+        assert_eq!(ask(&mut target.wire, line), ask(&mut source.wire, line), "{line}");
     }
     drop(target);
 
     scene.ask(0, "DEL odd");
     scene.run("export out.rdb", true, &[]);
-    let mut target = Server::start(program, ports.first() + 1, directory, "--dbfilename out.rdb");
-    assert_eq!(target.ask("DBSIZE"), "315");
-    let digest = target.ask("DEBUG DIGEST");
+    let mut target =
+        RedisServer::start(program, ports.first() + 1, directory, "--dbfilename out.rdb");
+    assert_eq!(ask(&mut target.wire, "DBSIZE"), "315");
+    let digest = ask(&mut target.wire, "DEBUG DIGEST");
     drop(target);
 
     let mut tool = Command::new("redis-cli");
     tool.args(["-u", &format!("redis://{}", scene.address()), "--rdb", "tool.rdb"]);
     check(tool.current_dir(directory).output().expect("it starts"), true, &[]);
-    let mut target = Server::start(program, ports.first() + 1, directory, "--dbfilename tool.rdb");
-    assert_eq!([target.ask("DEBUG DIGEST"), target.ask("FCALL f 0")], [&digest, "1"]);
+    let mut target =
+        RedisServer::start(program, ports.first() + 1, directory, "--dbfilename tool.rdb");
+    assert_eq!(
+        [ask(&mut target.wire, "DEBUG DIGEST"), ask(&mut target.wire, "FCALL f 0")],
+        [&digest, "1"]
+    );
 }
 
 pub(super) fn named(variable: &str) -> String {
@@ -155,16 +130,16 @@ fn all_masters_of_a_redis_cluster_are_copied_and_followed_with_password_and_tls(
              --tls-port {tls} --tls-cluster yes --tls-cert-file cert.pem --tls-key-file key.pem \
              --tls-ca-cert-file ca.pem --tls-auth-clients no"
         );
-        let mut master = Server::start("redis-server", port, scene.directory.path(), &flags);
-        master.ask(&format!("CLUSTER ADDSLOTSRANGE {slots}"));
+        let mut master = RedisServer::start("redis-server", port, scene.directory.path(), &flags);
+        ask(&mut master.wire, &format!("CLUSTER ADDSLOTSRANGE {slots}"));
         master
     });
-    masters[0].ask(&format!("CLUSTER MEET 127.0.0.1 {} {}", first + 3, first + 5));
+    ask(&mut masters[0].wire, &format!("CLUSTER MEET 127.0.0.1 {} {}", first + 3, first + 5));
     for (master, key) in masters.iter_mut().zip(["bar", "foo"]) {
         wait_for("the cluster is up", || {
-            (master.ask(&format!("SET {key} 1")) == "OK").then_some(())
+            (ask(&mut master.wire, &format!("SET {key} 1")) == "OK").then_some(())
         });
-        master.ask("CONFIG SET requirepass p@ss");
+        ask(&mut master.wire, "CONFIG SET requirepass p@ss");
     }
     let import =
         |login| format!("import rediss://{login}127.0.0.1:{} --source-tls-ca ca.pem", first + 2);
@@ -173,10 +148,10 @@ fn all_masters_of_a_redis_cluster_are_copied_and_followed_with_password_and_tls(
 
     scene.ask(0, "FLUSHALL");
     let _importer = scene.follow(&import(":p%40ss@")["import ".len()..]);
-    masters[0].ask("INCR bar");
-    masters[1].ask("INCRBY foo 2");
+    ask(&mut masters[0].wire, "INCR bar");
+    ask(&mut masters[1].wire, "INCRBY foo 2");
     scene.await_reply("MGET bar foo", "2 3");
-    masters[0].ask("FLUSHALL");
+    ask(&mut masters[0].wire, "FLUSHALL");
     scene.await_reply("MGET bar foo", "nil 3");
 }
 
@@ -185,8 +160,9 @@ fn all_masters_of_a_redis_cluster_are_copied_and_followed_with_password_and_tls(
 fn the_commands_of_the_manual_work() {
     let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
     let directory = scene.directory.path();
-    let mut source = Server::start("redis-server", ports.first(), directory, "--appendonly yes");
-    DATA.split(';').for_each(|line| _ = source.ask(line));
+    let mut source =
+        RedisServer::start("redis-server", ports.first(), directory, "--appendonly yes");
+    DATA.split(';').for_each(|line| _ = ask(&mut source.wire, line));
     let blocks = include_str!("../../../../../docs/migrate.md").split("```sh\n").skip(1);
     let mut importer = None;
     for block in blocks.filter_map(|rest| rest.split("```").next()) {
@@ -197,18 +173,18 @@ fn the_commands_of_the_manual_work() {
         shell.args(["-ec", &script, program()]).current_dir(directory);
         if block.contains("--follow") {
             importer = Some(Process::start(shell, &directory.join("importer.log")));
-            source.ask("SET there 1");
+            ask(&mut source.wire, "SET there 1");
             scene.await_reply("GET there", "1");
             continue;
         }
         check(shell.output().expect("it starts"), true, &[]);
         if block.contains("REPLICAOF db1") {
             scene.ask(0, "SET back 1");
-            wait_for("the way back", || (source.ask("GET back") == "1").then_some(()));
+            wait_for("the way back", || (ask(&mut source.wire, "GET back") == "1").then_some(()));
         }
     }
     assert!(importer.is_some_and(|mut it| it.wait().success()));
-    assert_eq!([source.ask("INCR back"), source.ask("DBSIZE")], ["2", "12"]);
+    assert_eq!([ask(&mut source.wire, "INCR back"), ask(&mut source.wire, "DBSIZE")], ["2", "12"]);
 }
 
 #[test]
@@ -217,9 +193,10 @@ fn source_that_lists_no_database_is_scanned_or_refused() {
     let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
     // `INFO` then answers with the section's name, and so with nothing of use.
     let flags = "--rename-command info i --rename-command echo info --rename-command psync p";
-    let mut proxy = Server::start("redis-server", ports.first(), scene.directory.path(), flags);
-    DATA.split(';').for_each(|line| _ = proxy.ask(line));
+    let mut proxy =
+        RedisServer::start("redis-server", ports.first(), scene.directory.path(), flags);
+    DATA.split(';').for_each(|line| _ = ask(&mut proxy.wire, line));
     scene.run(&format!("import {}", proxy.url()), true, &["imported 11 keys"]);
-    proxy.ask("ACL SETUSER default -scan");
+    ask(&mut proxy.wire, "ACL SETUSER default -scan");
     scene.run(&format!("compare {}", proxy.url()), false, &["NOPERM"]);
 }

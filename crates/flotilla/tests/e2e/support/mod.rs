@@ -3,16 +3,13 @@
 
 mod ailments;
 mod counter;
-mod ports;
-mod process;
+mod program;
 mod seeded;
-mod wire;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use flotilla_server::Status;
 use flotilla_shard::Layout;
@@ -20,31 +17,16 @@ use tempfile::TempDir;
 
 pub(crate) use ailments::Ailment;
 pub(crate) use counter::Counter;
-pub(crate) use ports::PortRange;
-pub(crate) use process::{Process, flotilla, flotilla_limited, is_running, output_of, program};
+pub(crate) use flotilla_testkit::{
+    PATIENCE, PortRange, Process, RedisServer, Resident, Wire, is_running, request, wait_for,
+};
+pub(crate) use program::{flotilla, flotilla_limited, output_of, program};
 pub(crate) use seeded::Seeded;
-pub(crate) use wire::{Wire, request};
 
-/// A step that takes longer than this is a failure, also on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// Small segments: a test writes little.
 pub(crate) const SEGMENT_BYTES: &str = "4194304";
 /// Tests starve each other of CPU, and many rely on a leader. Those of [`Seeded`] lack this flag.
 pub(crate) const KEEP_LEADERS: &str = "--keep-slow-leaders";
-/// How often a condition is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-
-/// Looks until `look` gives something; panics with `what` if that takes too long.
-pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < until, "waited {PATIENCE:?} in vain: {what}");
-        std::thread::sleep(LOOK_EVERY);
-    }
-}
 
 /// Nodes started one by one.
 #[derive(Debug)]

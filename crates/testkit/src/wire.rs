@@ -12,7 +12,7 @@ const READ_BYTES: usize = 16 << 10;
 
 /// A connection of which each byte is the test's own.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub struct Wire {
     stream: TcpStream,
     unread: Vec<u8>,
     /// Where in `unread` the first reply not given out begins.
@@ -21,7 +21,7 @@ pub(crate) struct Wire {
 
 impl Wire {
     /// Connects to a port of this host.
-    pub(crate) fn connect(port: u16) -> Result<Self> {
+    pub fn connect(port: u16) -> Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
@@ -30,12 +30,12 @@ impl Wire {
     }
 
     /// Sends bytes, all of them.
-    pub(crate) fn send(&mut self, bytes: &[u8]) -> Result<()> {
+    pub fn send(&mut self, bytes: &[u8]) -> Result<()> {
         self.stream.write_all(bytes)
     }
 
     /// Waits for the next reply. The end of the connection is an error.
-    pub(crate) fn reply(&mut self) -> Result<Value> {
+    pub fn reply(&mut self) -> Result<Value> {
         loop {
             let parsed = parse_value(&self.unread[self.start..]);
             if let Some((value, consumed)) = parsed.expect("a node replies in RESP") {
@@ -49,24 +49,24 @@ impl Wire {
     }
 
     /// Sends one command and waits for its reply.
-    pub(crate) fn ask(&mut self, words: &[&[u8]]) -> Result<Value> {
+    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Value> {
         self.send(&request(words))?;
         self.reply()
     }
 
     /// Sends the words of a command, and returns those of its reply.
-    pub(crate) fn say(&mut self, command: &str) -> String {
+    pub fn say(&mut self, command: &str) -> String {
         let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         text(&self.ask(&words).expect("the node answers"))
     }
 
     /// Waits for the next message, and returns its words.
-    pub(crate) fn next_words(&mut self) -> String {
+    pub fn next_words(&mut self) -> String {
         text(&self.reply().expect("a message arrives"))
     }
 
     /// Waits for one byte, and takes no more from the system.
-    pub(crate) fn read_byte(&mut self) -> Result<()> {
+    pub fn read_byte(&mut self) -> Result<()> {
         let mut byte = [0];
         self.stream.read_exact(&mut byte)?;
         self.unread.push(byte[0]);
@@ -74,7 +74,7 @@ impl Wire {
     }
 
     /// Waits for the end of the connection, whatever comes before it.
-    pub(crate) fn ended(mut self) -> Result<()> {
+    pub fn ended(mut self) -> Result<()> {
         let mut bytes = [0; READ_BYTES];
         loop {
             match self.stream.read(&mut bytes) {
@@ -105,7 +105,7 @@ impl Wire {
 }
 
 /// The bytes of one command.
-pub(crate) fn request(words: &[&[u8]]) -> Vec<u8> {
+pub fn request(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_command(words, &mut bytes);
     bytes

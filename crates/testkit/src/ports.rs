@@ -15,14 +15,14 @@ const PORTS_PER_RANGE: u16 = 20;
 
 /// A row of ports, held by a lock on a file.
 #[derive(Debug)]
-pub(crate) struct PortRange {
+pub struct PortRange {
     first: u16,
     _lock: File,
 }
 
 impl PortRange {
     /// At least `count` free ports.
-    pub(crate) fn claim(count: usize) -> Self {
+    pub fn claim(count: usize) -> Self {
         assert!(count <= usize::from(PORTS_PER_RANGE), "no test has so many nodes");
         super::wait_for("free ports", || {
             // Where the search begins differs, so that tests rarely meet.
@@ -46,7 +46,7 @@ impl PortRange {
     }
 
     /// The first of the row.
-    pub(crate) fn first(&self) -> u16 {
+    pub fn first(&self) -> u16 {
         self.first
     }
 }
