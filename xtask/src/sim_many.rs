@@ -19,7 +19,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_sim::{
-    Counters, Fault, Features, Mark, Script, config_of, is_family, lacking, run, shrink, trace_of,
+    Branch, Counters, Fault, Features, Mark, Script, config_of, is_family, lacking, run, shrink,
+    trace_of,
 };
 
 use crate::{cargo, cores, cpu, none_failed, shown, target};
@@ -282,6 +283,11 @@ fn heard(line: &str, running: &mut Option<u64>, sum: &mut Sum) {
                 sum.counters.faults[fault.number()] += count;
             }
         }
+        Some("branch") => {
+            if let Some(at) = Branch::ALL.iter().position(|it| format!("{it:?}") == name) {
+                sum.counters.branches[at] += rest.parse().unwrap_or(0);
+            }
+        }
         Some("mark") => {
             if let (Some(mark), Ok(count)) = (Mark::named(name), rest.parse()) {
                 sum.counters.marks.add_to(mark, count);
@@ -328,6 +334,9 @@ fn tell(counters: &Counters) {
     for mark in Mark::ALL {
         line("mark", mark.name(), counters.marks.count(mark));
     }
+    for (branch, count) in Branch::ALL.iter().zip(counters.branches) {
+        line("branch", &format!("{branch:?}"), count);
+    }
     print!("{lines}");
 }
 
@@ -347,6 +356,10 @@ fn report(sum: &Sum) {
     for fault in Fault::ALL {
         let off = fault.obstacle().map_or(String::new(), |why| format!("   off: {why}"));
         println!("{:>26} {:>14}{off}", fault.name(), counters.fault(fault));
+    }
+    println!("named branches taken:");
+    for (branch, count) in Branch::ALL.iter().zip(counters.branches) {
+        println!("{:>26} {count:>14}", format!("{branch:?}"));
     }
     println!("marks reached:");
     for mark in Mark::ALL {

@@ -70,6 +70,8 @@ pub mod machine;
 pub mod moves;
 #[doc(hidden)]
 pub mod permissions;
+#[doc(hidden)]
+pub mod rare;
 pub mod scope;
 pub mod scripts;
 pub mod session;

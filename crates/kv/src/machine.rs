@@ -39,6 +39,7 @@ use crate::documents::Documents;
 use crate::entry::{EntryView, Origin};
 use crate::eviction::is_eviction;
 use crate::keyspace::DATABASES;
+use crate::rare::Limit;
 use crate::scope::{Ownership, SlotSet};
 use crate::session::Sessions;
 use crate::snapshot::SnapshotWriter;
@@ -309,7 +310,7 @@ impl Machine {
         assert!(stamp_ms >= self.clock_ms, "stamps never go back");
         self.clock_ms = stamp_ms;
         self.state.keyspace.expire_watches(stamp_ms);
-        self.state.purge(stamp_ms, PURGED_PER_ENTRY);
+        self.state.purge(stamp_ms, Limit::Purges.of(PURGED_PER_ENTRY, 1));
         self.state.keyspace.free(FREED_PER_ENTRY);
     }
 }

@@ -8,6 +8,7 @@
 //! [`Shards`], and [`Cluster`] may call [`Shards`]; none calls upwards. Only the node knows them
 //! all.
 
+use flotilla_kv::rare::Branch;
 use flotilla_raft::Input;
 use flotilla_shard::NodeId;
 
@@ -138,7 +139,10 @@ impl Node {
             shards.serve_reads(cx, now);
             served += shards.replies.bytes.len() + shards.replies.work;
             self.deliver_replies(now);
-            if !self.has_work() || served >= SERVED_BYTES_PER_TURN || !self.clients.has_budget() {
+            if !self.has_work()
+                || Branch::TurnEnds.or(served >= SERVED_BYTES_PER_TURN)
+                || !self.clients.has_budget()
+            {
                 break;
             }
         }

@@ -6,6 +6,7 @@ use crate::clock::{MILLI, Micros};
 use crate::family::{CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PLANNING, SHORT};
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
+use crate::forcing::Forcing;
 use crate::layout::META_VOTERS;
 use crate::scenario::Scenario;
 
@@ -51,6 +52,8 @@ pub struct Config {
     pub scenario: Option<Scenario>,
     /// The numbers of replicas that an operator may set.
     pub replica_counts: &'static [u8],
+    /// The forced branches and shrunk limits.
+    pub forcing: Forcing,
     /// The start of the run, and the pace of its operators.
     pub tempo: Tempo,
     /// The clients.

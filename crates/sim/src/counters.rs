@@ -1,6 +1,7 @@
 //! The counters of a run: evidence that faults fired and checks ran.
 
 use crate::fault::Fault;
+use crate::forcing::Taken;
 use crate::marks::Marks;
 
 macro_rules! counters {
@@ -13,11 +14,13 @@ macro_rules! counters {
             pub faults: [u64; Fault::ALL.len()],
             /// Rare branches.
             pub marks: Marks,
+            /// How often the nodes took each named branch.
+            pub branches: Taken,
         }
 
         impl Default for Counters {
             fn default() -> Self {
-                Self { $($name: 0,)+ faults: [0; Fault::ALL.len()], marks: Marks::default() }
+                Self { $($name: 0,)+ faults: [0; _], marks: Marks::default(), branches: [0; _] }
             }
         }
 
@@ -31,6 +34,9 @@ macro_rules! counters {
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)+
                 for (mine, theirs) in self.faults.iter_mut().zip(other.faults) {
+                    *mine += theirs;
+                }
+                for (mine, theirs) in self.branches.iter_mut().zip(other.branches) {
                     *mine += theirs;
                 }
                 self.marks.add(&other.marks);
@@ -193,6 +199,8 @@ moves_of_keys,
     short_runs,
     /// Faults that fired in them.
     short_faults,
+    /// Their committed moves of keys.
+    short_moves,
     /// Their calls that were checked.
     short_calls_checked,
     /// Their calls for which the search gave up.
@@ -229,6 +237,10 @@ moves_of_keys,
     lane_holes,
     /// Snapshots that arrived and were compared with the files that were sent.
     transfers_checked,
+    /// Stored snapshots that were loaded at once, and compared with the state at their index.
+    snapshots_checked,
+    /// Keyspace events that were matched with their commands.
+    key_events_checked,
 }
 
 impl Counters {
@@ -245,6 +257,10 @@ impl Counters {
             short_calls_checked: self.calls_checked,
             short_calls_undecided: self.calls_undecided,
             marks: self.marks,
+            branches: self.branches,
+            short_moves: self.moves_of_keys,
+            snapshots_checked: self.snapshots_checked,
+            key_events_checked: self.key_events_checked,
             ..Self::default()
         }
     }

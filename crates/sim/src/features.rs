@@ -114,7 +114,10 @@ impl Features {
 
     /// Draws sessions and up to five more features, of those that take effect within a second.
     pub(crate) fn draw_few(seed: u64) -> Self {
-        use Feature::{Appends, Commands, Memory, Queues, Secrets, Sentinel, Upgrades};
+        use Feature::{
+            Appends, Blocking, Collections, Commands, Databases, Eviction, Kills, Memory, Queues,
+            Scripts, Secrets, Sentinel, Upgrades,
+        };
         let (mut random, mut features) =
             (Random::new(seed ^ 0xfe3_u64 << 40), Self::NONE.with(Commands));
         let count = random.between(2, 6) as usize;
@@ -122,11 +125,19 @@ impl Features {
             let (feature, _, percent) = *random.pick(&FEATURES);
             let is_slow =
                 matches!(feature, Appends | Memory | Queues | Secrets | Sentinel | Upgrades);
+            // Long scripts take most of the time of their runs.
+            let percent = match feature {
+                Kills => 5,
+                Feature::Moves | Feature::Replication | Eviction => 90,
+                _ => percent,
+            };
             if !is_slow && random.chance(percent) {
                 features = features.with(feature);
             }
         }
-        features
+        let needs = [(Blocking, Collections), (Eviction, Databases), (Kills, Scripts)];
+        let needed = needs.into_iter().filter(|(feature, _)| features.has(*feature));
+        needed.fold(features, |all, (_, feature)| all.with(feature))
     }
 
     /// Whether the set has this feature.

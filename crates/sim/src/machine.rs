@@ -28,7 +28,7 @@ pub(crate) struct Machine {
     pub(crate) boots: u64,
     /// The start time of the last process.
     pub(crate) started: Micros,
-    /// The last turn in which the node knew that it may lack a change of users (P19).
+    /// The last turn in which the node had given up waiting for its lease on users (P19).
     pub(crate) stale_at: Option<Micros>,
     /// The last turn in which the node had every such change.
     pub(crate) current_at: Micros,

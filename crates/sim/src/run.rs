@@ -73,7 +73,10 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
     match family {
         GROUPS | HURT_GROUPS => return groups::run(family, seed),
         LANES => return lanes::run(seed),
-        PACKETS => return packets::run(seed, listener),
+        PACKETS => {
+            config.forcing.begin(seed);
+            return packets::run(seed, listener);
+        }
         _ => {}
     }
     let mut place = None;

@@ -56,6 +56,7 @@ impl World {
         match event {
             Event::Turn { at, boot } => {
                 cluster.turn(at, boot, |cluster| faults.after_turn(cluster));
+                faults.fire_if_triggered(cluster, clients, at);
                 clients.basic.record_expired(cluster.take_expired(), cluster.now);
             }
             Event::Arrive { id, side } => clients.deliver(cluster, id, side),
@@ -84,6 +85,7 @@ impl World {
     /// The counters of the run so far.
     pub fn counters(&self) -> Counters {
         let mut counters = self.cluster.counters;
+        counters.branches = crate::forcing::taken();
         for machine in &self.cluster.machines {
             counters.lost_sectors += machine.disk.counters().lost_sectors;
             counters.lost_names += machine.disk.counters().lost_names;

@@ -17,6 +17,7 @@ use super::sub_table::{Bucket, Removed, SubTable};
 use super::totals::Totals;
 use super::{Entry, digest};
 use crate::hashing::KeyHasher;
+use crate::rare::Limit;
 use crate::values::Large;
 
 /// Maximum number of keys in a sub-table.
@@ -146,7 +147,7 @@ impl SlotTable {
     ) {
         let table = self.table_mut(hash);
         table.insert(hasher, hash, key, value, expires_at_ms);
-        if table.len() > KEYS_PER_TABLE {
+        if table.len() > Limit::TableKeys.of(KEYS_PER_TABLE, 2) {
             self.split(hasher, hash);
         }
         let sums = (value.bytes.len() as u64, digest::of_flat(hash, value));
@@ -159,7 +160,7 @@ impl SlotTable {
         let item_totals = ItemTotals::of(hash, item.view());
         let table = self.table_mut(hash);
         table.put(hasher, hash, Removed::Large(item));
-        if table.len() > KEYS_PER_TABLE {
+        if table.len() > Limit::TableKeys.of(KEYS_PER_TABLE, 2) {
             self.split(hasher, hash);
         }
         self.account_in(hash, item_totals);

@@ -25,6 +25,7 @@ use super::item::{Item, ItemView};
 use super::slot_table::{KEYS_PER_TABLE, SlotTable};
 use super::slots::{PAGE_SLOTS, PAGES, Page, Slots, TableId, TableSet};
 use crate::hashing::KeyHasher;
+use crate::rare::Limit;
 use crate::scope::SlotSet;
 use crate::values::Large;
 
@@ -306,7 +307,7 @@ impl SnapshotView {
     ) -> bool {
         let mut steps = 0;
         while self.position.0 < TableId::END {
-            if steps >= STEPS_PER_CALL {
+            if steps >= Limit::SnapshotSteps.of(STEPS_PER_CALL, 2) {
                 return false;
             }
             if let Some(&hash) = self.pending.last() {

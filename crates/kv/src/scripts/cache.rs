@@ -12,6 +12,7 @@ use super::Named;
 use crate::args::{Malformed, Reader};
 use crate::hashing::hash_words;
 use crate::permissions::Permissions;
+use crate::rare::Limit;
 
 /// Maximum bytes of cached script sources per shard.
 const BYTES_MAX: usize = 4 << 20;
@@ -97,7 +98,7 @@ impl ScriptCache {
 
     /// Evicts old scripts until `bytes` more bytes fit; returns whether they do.
     fn evict_to_fit(&mut self, bytes: usize, now_ms: u64) -> bool {
-        while self.bytes + bytes > BYTES_MAX {
+        while self.bytes + bytes > Limit::ShardScripts.of(BYTES_MAX, 1_000) {
             let old = self.by_use.peek().filter(|Reverse((used_ms, _))| used_ms + KEPT_MS < now_ms);
             let Some(&Reverse((used_ms, name))) = old else { return false };
             self.by_use.pop();

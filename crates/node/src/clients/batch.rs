@@ -6,6 +6,7 @@
 
 use flotilla_kv::Args;
 use flotilla_kv::command::{Flag, Merge, Route, Spec};
+use flotilla_kv::rare::Limit;
 use flotilla_shard::Gate;
 
 use crate::clients::connection::Client;
@@ -71,7 +72,9 @@ impl Batch {
     /// Whether another command may join.
     pub(crate) fn has_room(&self) -> bool {
         let commands_max = if self.is_write { COMMANDS_MAX } else { READS_MAX };
-        !self.spans_shards && self.members.len() < commands_max && self.bytes < BYTES_MAX
+        !self.spans_shards
+            && self.members.len() < Limit::BatchedCommands.of(commands_max, 2)
+            && self.bytes < BYTES_MAX
     }
 
     /// Whether such a command may join. Reads do not join writes, because every replica would have

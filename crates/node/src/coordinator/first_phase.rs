@@ -10,6 +10,7 @@
 //! coordinator releases all locks, and the next attempt asks one shard at a time, ascending.
 
 use flotilla_kv::execute::home_call::Parcels;
+use flotilla_kv::rare::Branch;
 use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
 use flotilla_shard::ShardId;
 
@@ -153,6 +154,7 @@ impl FirstPhase {
                 self.decision = Decision::Commit;
                 Step::Committed
             }
+            ReplyKind::Ok if Branch::LockRefused.is_forced() => Step::Retry,
             ReplyKind::Ok => {
                 self.locked += 1;
                 if self.locked == self.asked { self.advance() } else { Step::Wait }

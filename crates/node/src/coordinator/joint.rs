@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, NodeId, ShardId};
 use smallvec::SmallVec;
@@ -167,7 +168,8 @@ impl Coordinator {
         io: &mut CoordinatorIo<'_>,
         members: impl Iterator<Item = Commands>,
     ) {
-        self.joining.paused_until = io.cx.last_now.time + PAUSE_MICROS;
+        self.joining.paused_until =
+            io.cx.last_now.time + Limit::JointPauseMicros.of(PAUSE_MICROS, 0);
         members.for_each(|commands| self.begin_split(io, commands));
     }
 }

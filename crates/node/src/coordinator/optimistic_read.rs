@@ -7,6 +7,7 @@
 
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::entry_of;
+use flotilla_kv::rare::{Branch, Limit};
 use flotilla_shard::{ShardId, slot_of};
 
 use super::{Commands, Coordinator, CoordinatorIo, Outgoing};
@@ -59,7 +60,7 @@ impl OptimisticRead {
             self.commands.gather.answer(part as usize, reply);
         } else if let CoordinatorRequest::Mark(index) = request {
             let last_reply = &mut self.marks[index as usize].last_reply;
-            if self.is_validating && last_reply.as_deref() != Some(reply) {
+            if self.is_validating && Branch::ReadChanged.or(last_reply.as_deref() != Some(reply)) {
                 return ReadState::Changed;
             }
             *last_reply = Some(reply.to_vec());
@@ -133,7 +134,7 @@ impl Coordinator {
     fn attempt_read(&mut self, io: &mut CoordinatorIo<'_>, mut read: OptimisticRead) {
         let Some(commands) = io.unless_outdated(read.commands) else { return };
         read = OptimisticRead { commands, attempts: read.attempts + 1, ..read };
-        if read.attempts > ATTEMPTS_MAX {
+        if read.attempts > Limit::ReadAttempts.of(ATTEMPTS_MAX, 1) {
             let deadline = io.cx.request_deadline();
             return self.begin(io, Commands { deadline, ..read.commands });
         }

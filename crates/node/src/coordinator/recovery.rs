@@ -12,6 +12,7 @@
 //! itself ends all transactions that hold locks in its shard, using the log's reserved space, and
 //! reads continue.
 
+use flotilla_kv::rare::{Branch, Limit};
 use flotilla_kv::{Machine, OpenTransaction, TransactionId, TransactionRole};
 use flotilla_raft::Time;
 use flotilla_shard::{NodeId, ShardId};
@@ -41,7 +42,7 @@ impl Coordinator {
         if now.time < self.next_recovery_at(shards) {
             return;
         }
-        self.check_at = now.time + CHECK_MICROS;
+        self.check_at = now.time + Limit::RecoveryMicros.of(CHECK_MICROS, 2_000);
         if !shards.is_disk_full {
             self.used_reserve_bytes = 0;
         }
@@ -109,7 +110,7 @@ impl Coordinator {
                 } else {
                     is_old && holds_locks
                 };
-                if is_orphan {
+                if Branch::OrphanRecovered.or(is_orphan) {
                     orphans.push(Orphan { shard, transaction: open, is_stuck });
                 }
             }

@@ -2,6 +2,7 @@
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::{Parcels, read_decision};
+use flotilla_kv::rare::Branch;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -118,7 +119,7 @@ impl SecondPhase {
     /// Handles a shard's acknowledgement, or an error if the shard was unreachable.
     pub(super) fn on_reply(&mut self, reply: ShardReply<'_>, now: Time) {
         self.asked.retain(|shard| *shard != reply.shard);
-        if reply.is_error() {
+        if Branch::DecisionRepeated.or(reply.is_error()) {
             self.next_at = now + PAUSE_MICROS;
         } else if self.decision == Decision::Unknown {
             let results = read_decision(reply.bytes);
@@ -159,6 +160,11 @@ impl Coordinator {
         number: u64,
         second_phase: SecondPhase,
     ) {
+        if Branch::DecisionWaits.is_forced() {
+            let late = second_phase.not_before(io.cx.last_now.time + PAUSE_MICROS / 4);
+            self.second_phases.insert(number, late);
+            return;
+        }
         self.second_phases.insert(number, second_phase);
         self.advance_second_phase(io, number);
     }

@@ -11,6 +11,7 @@ use std::collections::btree_map::Entry;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::{pack, peek};
+use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, ShardId};
 
@@ -161,7 +162,7 @@ impl Coordinator {
                 continue;
             };
             let read = entry.get_mut();
-            if !part.is_some_and(|part| read.on_part(index, part)) {
+            if Branch::SharedReadFails.or(!part.is_some_and(|part| read.on_part(index, part))) {
                 let commands = entry.remove().commands;
                 if reply.kind == ReplyKind::Refused && commands.deadline <= io.cx.last_now.time {
                     io.fail(commands, reply.bytes);

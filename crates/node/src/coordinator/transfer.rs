@@ -5,6 +5,7 @@
 //! ends with `end` in both shards, whose reply alone says whether the move has happened.
 
 use flotilla_kv::moves::{self, COPY_DIFFERS, Progress};
+use flotilla_kv::rare::Branch;
 use flotilla_kv::{ArgsBuf, WHOLE_SHARD, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -109,7 +110,7 @@ impl Transfer {
                 let step = self.switch.as_mut().map(|(attempt, _)| attempt.on_reply(reply));
                 return step.is_some_and(|step| self.take_step(io, &step));
             }
-            _ if reply.is_error() => return false,
+            _ if Branch::MoveFails.or(reply.is_error()) => return false,
             (Stage::Begin(shard), _) if shard == to => self.begin_in(io, from),
             (Stage::Page, Some([progress, items @ ..])) => {
                 let is_last = *progress == Progress::CaughtUp as u8;
@@ -142,7 +143,7 @@ impl Transfer {
             // A backup pauses the nodes so that all transactions end (P25).
             None if io.callers.are_paused() && self.bytes_left == 0 => return false,
             None if io.callers.are_paused() => self.due_at = now + PAUSE_MICROS,
-            None if is_last || self.bytes_left == 0 => {
+            None if is_last || Branch::MoveSwitchesEarly.or(self.bytes_left == 0) => {
                 let id = io.cx.transaction_id(io.requests.next_number());
                 let mut attempt =
                     FirstPhase::borrow(id, *to, vec![*from.min(to), *from.max(to)], true);

@@ -1,5 +1,6 @@
 //! Sends queued requests to local or remote leaders.
 
+use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, NodeId, ShardId};
 
@@ -53,6 +54,9 @@ impl Requests {
         }
         let node = queue.target().map(|(_, node)| node);
         if !queue.is_resend_due(now.time) {
+            if Branch::RequestsWait.is_forced() {
+                queue.delay(now.time);
+            }
             return node.filter(|_| queue.has_unsent()).map_or(Due::Nothing, Due::Send);
         }
         // The leader's replies may be in transit, or wait for a job that runs here too.

@@ -121,6 +121,11 @@ impl Node {
         &self.cx.log_writes.waiting
     }
 
+    /// The seed of the tables' hashes; `None` before the founding.
+    pub fn hash_seed(&self) -> Option<u64> {
+        self.cx.record.as_ref().map(|record| record.hash_seed)
+    }
+
     /// Returns a hash of a replica's table and sessions; `None` while the table can't be read, or
     /// if this node has no such replica. The hash costs some thousand cycles, so call this only
     /// when the applied index has changed.

@@ -7,6 +7,7 @@
 //! replies, requests (P15), so that a heartbeat never waits behind a client's value.
 
 use flotilla_kv::entry::Origin;
+use flotilla_kv::rare::Limit;
 use flotilla_raft::{Message, Time};
 use flotilla_shard::{Layout, NodeId, ShardId};
 
@@ -54,7 +55,7 @@ impl Outbox {
     pub(crate) fn push_raft(&mut self, shard: ShardId, message: Message) {
         self.raft_bytes += length_of(&message);
         self.raft.push((shard, message));
-        if self.raft_bytes >= BODY_BYTES {
+        if self.raft_bytes >= Limit::PacketBytes.of(BODY_BYTES, 200) {
             let mut body = Vec::with_capacity(self.raft_bytes);
             self.encode_raft(&mut body);
             self.first.push((PacketKind::Raft, body));
@@ -78,7 +79,11 @@ impl Outbox {
     /// Appends to a packet of this kind, which is sent before the open requests and replies.
     pub(crate) fn add(&mut self, kind: PacketKind, encode: impl FnOnce(&mut Vec<u8>)) {
         match self.first.last_mut() {
-            Some((last, body)) if *last == kind && body.len() < BODY_BYTES => encode(body),
+            Some((last, body))
+                if *last == kind && body.len() < Limit::PacketBytes.of(BODY_BYTES, 200) =>
+            {
+                encode(body)
+            }
             _ => {
                 let mut body = Vec::new();
                 encode(&mut body);
@@ -96,7 +101,7 @@ impl Outbox {
     /// the wire. If the last item is `joined` to the next one, a body may grow twice as long: both
     /// items must arrive together.
     pub(crate) fn close_full_bodies(&mut self, joined: bool) {
-        let most = if joined { 2 * BODY_BYTES } else { BODY_BYTES };
+        let most = if joined { 2 * BODY_BYTES } else { Limit::PacketBytes.of(BODY_BYTES, 200) };
         let bodies =
             [(PacketKind::Replies, &mut self.replies), (PacketKind::Requests, &mut self.requests)];
         for (kind, body) in bodies {

@@ -1,12 +1,12 @@
 //! No node is given an entry or a cluster map that its program does not know, and the level rises
 //! only once no disk takes such a program (P12, and "Live upgrades" there).
 
+use flotilla_kv::EntryView;
 use flotilla_kv::cluster::map_in;
-use flotilla_kv::command::table_version;
+use flotilla_kv::command::{entry_of, table_version};
 use flotilla_node::WriteBatch;
 use flotilla_raft::EntryKind;
-use flotilla_shard::ClusterMap;
-use flotilla_shard::{MemberState, NodeId};
+use flotilla_shard::{ClusterMap, MemberState, NodeId};
 use flotilla_storage::{MemoryDisk, examine};
 
 use super::View;
@@ -27,6 +27,12 @@ pub(crate) fn check(batch: &WriteBatch, known: u8) -> Result<(), String> {
             let version = u16::from_le_bytes([low, high]);
             if version > table_version(known) {
                 return Err(of(format!("an entry of version {version}")));
+            }
+            let chunks = EntryView::parse(payload).into_iter().flat_map(|entry| entry.chunks());
+            for args in chunks.flat_map(|chunk| chunk.commands()).map(|command| command.args) {
+                if let Some(spec) = entry_of(args).filter(|spec| spec.level_of(args) > known) {
+                    return Err(of(format!("a later form of {}", spec.name)));
+                }
             }
         }
     }

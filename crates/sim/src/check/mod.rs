@@ -33,6 +33,7 @@
 //! | a fault stalls only the work that depends on it | `steadiness.rs` |
 //! | a replica applies committed entries without delay | `lag.rs` |
 //! | no replica lags, and no log grows, for ever | `bounds.rs` |
+//! | a stored snapshot has the state of its index | `snapshots.rs` |
 //! | a received snapshot equals one sent file | `transfers.rs` |
 //! | a job is delivered once, and is not lost | `jobs.rs` |
 //! | pub/sub messages arrive in order | `channels.rs` |
@@ -72,6 +73,7 @@ pub(crate) mod serializability;
 pub(crate) mod shadow;
 pub(crate) mod shard_clock;
 mod slots;
+pub(crate) mod snapshots;
 mod state_machine;
 pub(crate) mod steadiness;
 pub(crate) mod stops;
@@ -120,7 +122,7 @@ pub(crate) struct Checkers {
     pub(crate) logs: Vec<NodeLogs>,
     elections: ElectionSafety,
     matching: LogMatching,
-    states: StateMachineSafety,
+    pub(crate) states: StateMachineSafety,
     /// The logs of the disks that are unmounted, by machine.
     unmounted: BTreeMap<usize, NodeLogs>,
     pub(crate) slots: SlotOwnership,

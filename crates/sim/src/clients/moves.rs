@@ -7,6 +7,7 @@ use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::config::Ending;
 use crate::event::ClientEvent;
+use crate::family::SHORT;
 use crate::features::Feature;
 
 /// The longest time between two edits.
@@ -21,7 +22,8 @@ const NAMES: [&str; 20] = [
 pub(super) fn start(cluster: &mut Cluster) {
     if cluster.config.features.has(Feature::Moves) {
         let delay = cluster.random.between(MILLI, PACE_MAX);
-        cluster.after(cluster.rest(delay), ClientEvent::MoveKeys);
+        cluster
+            .after(cluster.rest(delay / cluster.config.tempo.haste.min(2)), ClientEvent::MoveKeys);
     }
 }
 
@@ -47,6 +49,18 @@ fn draw(cluster: &mut Cluster, keys: &[Vec<u8>]) -> Edit {
         cluster.config.ending == Ending::Whole || layout.shards[0].len() == layout.nodes.len();
     let most = if may_add { SHARDS_MAX } else { layout.shards.len() as u64 };
     let random = &mut cluster.random;
+    if cluster.config.family == SHORT && !keys.is_empty() && random.chance(80) {
+        // A split would outlast the run's clients.
+        let key = hashed_part(&keys[random.position(keys.len())]);
+        let shard = ShardId(random.between(1, layout.shards.len() as u64) as u32);
+        let name = key.escape_ascii().to_string();
+        if random.chance(30) {
+            return Edit::Move(name, shard);
+        }
+        let members = Members { keys: [key.to_vec()].into(), ..Members::default() };
+        let group = Group::new(members, GroupReason::Operator, 0);
+        return Edit::Add(Group { name, shard: Some(shard), ..group });
+    }
     let (name, number) = (format!("g{}", random.below(3)), random.between(1, most) as u32);
     let member = if keys.is_empty() || random.chance(40) {
         random.pick(&NAMES).as_bytes()

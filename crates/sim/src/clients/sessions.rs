@@ -4,6 +4,7 @@
 
 mod generations;
 mod judge;
+mod key_events;
 mod messages;
 mod outcomes;
 mod read_back;
@@ -16,10 +17,11 @@ use flotilla_shard::FEATURE_LEVEL;
 
 use crate::check::documents::{Document, Documents};
 use crate::check::sequential::brief;
-use crate::clock::{MILLI, Micros};
+use crate::clock::{MILLI, Micros, right_ms};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::event::ClientEvent;
+use crate::family::SHORT;
 use crate::features::Feature;
 use crate::mixed::call::Call;
 use crate::mixed::composer::{Composer, Role, timeout_ms};
@@ -100,6 +102,9 @@ pub(crate) struct Sessions {
 impl Sessions {
     pub(super) fn new(seed: u64, config: &Config) -> Self {
         let mut composer = Composer::new(seed, config.features, config.workload.filler);
+        if config.family == SHORT {
+            composer.shorten();
+        }
         composer.has_one_shard =
             config.layout.shard_ids().count() == 1 && !config.features.has(Feature::Moves);
         Self {
@@ -118,6 +123,12 @@ impl Sessions {
     /// Ends the random calls of all sessions.
     pub(super) fn stop_random_commands(&mut self) {
         self.is_ending = true;
+    }
+
+    /// Lets the sessions draw calls again.
+    pub(crate) fn resume(&mut self, cluster: &mut Cluster) {
+        self.is_ending = false;
+        (0..self.all.len()).for_each(|at| self.session_step(cluster, at));
     }
 
     /// Closes the connections to machines that will never run again.
@@ -215,7 +226,10 @@ impl Sessions {
         let machine = *cluster.random.pick(&machines);
         let may_select =
             cluster.config.features.has(Feature::Databases) && cluster.level() > Some(0);
-        let database = audited.unwrap_or(u8::from(may_select && cluster.random.chance(30)));
+        let is_of_cache =
+            cluster.config.family == SHORT && cluster.config.features.has(Feature::Eviction);
+        let selects = may_select && cluster.random.chance(if is_of_cache { 85 } else { 30 });
+        let database = audited.unwrap_or(selects.into());
         let is_resp3 = cluster.random.chance(40);
         let greeting = self.composer.greeting(role, database, is_resp3);
         let session = &mut self.all[at];
@@ -298,6 +312,9 @@ impl Sessions {
             process => process.as_ref().map_or(0, |process| process.node.level()),
         };
         let (clock_ms, replies) = (cluster.checkers.shard_clocks.bounds_ms().0, Vec::new());
+        // A shard's clock stands still between entries, but reads go by the time of day.
+        let clock_ms =
+            if cluster.config.family == SHORT { clock_ms.max(right_ms(sent)) } else { clock_ms };
         let pending = Pending { call, number, generation, sent, clock_ms, level, replies };
         connection.waiting.push_back(pending);
     }
@@ -356,6 +373,12 @@ impl Sessions {
             let replies = brief(&Value::Array(pending.replies.clone()));
             format!("{wrong}: call {}, {} -> {replies}", pending.number, pending.call.text())
         })?;
+        if !has_failed
+            && role == Role::Subscriber
+            && pending.call.steps().any(|it| it.has_word("__key*"))
+        {
+            self.messages.events.subscribe(self.last_call + 1);
+        }
         self.read_back(cluster, at, &pending);
         let session = &mut self.all[at];
         let is_greeting = matches!(pending.call, Call::Greeting(..));
@@ -401,6 +424,9 @@ impl Sessions {
             self.record_unknown(cluster, at, id, &pending);
         }
         cluster.trace_line(|| format!("session {at} has no connection"));
+        if self.all[at].role == Role::Subscriber {
+            self.messages.events.unsubscribe();
+        }
         self.messages.unsubscribe(id);
         step_session_later(cluster, at, usual);
     }
@@ -436,7 +462,8 @@ fn step_session_later(cluster: &mut Cluster, session: usize, usual: Micros) {
 /// Sessions work in bursts that begin together, so that few calls meet often.
 fn session_rest(cluster: &mut Cluster, role: Role) -> Micros {
     let usual = cluster.config.workload.session_rest;
-    let is_busy = cluster.is_in_fault_phase() && role != Role::Administrator;
+    let is_busy = (cluster.is_in_fault_phase() || cluster.now >= cluster.calm_from)
+        && role != Role::Administrator;
     let period = if is_busy { usual } else { usual * cluster.rest(LONG_REST).div_ceil(usual) };
     let until_burst = if is_busy && cluster.random.chance(BURST_PERCENT) {
         0

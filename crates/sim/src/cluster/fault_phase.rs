@@ -7,6 +7,7 @@ impl Cluster {
     /// Ends the phase of faults for the rest of the run.
     pub(crate) fn end_fault_phase(&mut self) {
         self.in_fault_phase = false;
+        crate::forcing::relax();
     }
 
     /// Lets no new fault begin for this long.

@@ -85,6 +85,16 @@ impl Cluster {
         (0..self.machines.len()).filter(gone).collect()
     }
 
+    /// The failure message if two machines have no open link.
+    pub(crate) fn describe_missing_link(&self) -> Option<String> {
+        let count = self.machines.len();
+        let links = self.network.select(|it| {
+            it.open == [true; 2] && it.parties.iter().all(|party| party.machine().is_some())
+        });
+        (links.len() != count * (count - 1) / 2)
+            .then(|| format!("{count} nodes have {} links", links.len()))
+    }
+
     /// Whether only an operator's actions, and no failures, happen from this time on.
     pub(crate) fn is_orderly_at(&self, moment: Micros) -> bool {
         self.config.is_orderly() && moment > BEGIN + self.config.tempo.settled_by
@@ -92,7 +102,8 @@ impl Cluster {
 
     /// Whether no node and no link changes from this moment on.
     pub(crate) fn is_calm_at(&self, moment: Micros) -> bool {
-        matches!(self.config.family, CALM | SHORT) && self.is_orderly_at(moment)
+        moment >= self.calm_from
+            || (matches!(self.config.family, CALM | SHORT) && self.is_orderly_at(moment))
     }
 
     /// Whether a call sent at this time has waited for about the request timeout.

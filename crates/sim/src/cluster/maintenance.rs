@@ -5,9 +5,10 @@ use flotilla_storage::{Chore, Damage, FailingDisk};
 
 use super::Cluster;
 use super::crash_points::CrashPoint;
-use crate::check::bounds;
+use crate::check::{bounds, snapshots};
 use crate::clock::Micros;
 use crate::event::ClusterEvent;
+use crate::family::SHORT;
 use crate::fault::Fault;
 use crate::helper::{Done, Job};
 use crate::machine::Incoming;
@@ -188,6 +189,17 @@ impl Cluster {
                 if replicas.any(|it| it.applied < index) {
                     self.counters.transfers_checked += 1;
                     arrived = self.checkers.transfers.check(at, shard, index);
+                }
+                // Only short runs never damage a disk.
+                if let Some(seed) = process.node.hash_seed().filter(|_| self.config.family == SHORT)
+                {
+                    self.counters.snapshots_checked += 1;
+                    let state = snapshots::state_of(&mut machine.disk, &stored.file, seed);
+                    let same = state
+                        .map_err(|error| error.to_string())
+                        .and_then(|hash| self.checkers.states.on_state(shard, index.0, hash, at));
+                    let wrong = |why| format!("node {}'s snapshot of shard {shard}: {why}", at + 1);
+                    arrived = arrived.and(same.map(drop).map_err(wrong));
                 }
                 process.log.snapshot_durable(stored);
                 machine.without_room.remove(&shard);

@@ -87,6 +87,8 @@ pub(crate) struct Cluster {
     partition: u64,
     /// Machines that stay off.
     dead: BTreeSet<usize>,
+    /// The moment from which a repaired cluster counts as one that never had a fault.
+    pub(crate) calm_from: Micros,
     /// Whether the run is in its phase of faults.
     in_fault_phase: bool,
     /// No new fault begins before this time.
@@ -104,6 +106,7 @@ impl Cluster {
     /// Creates the machines and schedules their first boot.
     pub(crate) fn new(seed: u64, config: Config, listener: Option<Listener>) -> Self {
         let mut random = Random::new(seed);
+        config.forcing.begin(seed);
         let nodes = config.layout.nodes.len() + config.joiners;
         let machines = (0..nodes).map(|_| Machine::new(clocks(&config, &mut random))).collect();
         let mut cluster = Self {
@@ -120,6 +123,7 @@ impl Cluster {
             armed_crashes: Default::default(),
             dead: BTreeSet::new(),
             in_fault_phase: true,
+            calm_from: Micros::MAX,
             faults_suspended_until: 0,
             level: None,
             expired: Vec::new(),

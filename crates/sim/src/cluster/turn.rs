@@ -78,8 +78,8 @@ impl Cluster {
         let mut outputs = std::mem::take(&mut process.outputs);
         let write = process.node.end_turn(read, &mut outputs);
         process.node.note_turn(read, 0);
-        let is_current = process.node.users_freshness().0 == Freshness::Current;
-        self.note_freshness(at, is_current);
+        let (freshness, _) = process.node.users_freshness();
+        self.note_freshness(at, freshness);
         if self.trace.is_recording() {
             self.trace_writes(at, boot, write.as_ref());
         }
@@ -116,13 +116,19 @@ impl Cluster {
         self.take_time(at);
     }
 
-    fn note_freshness(&mut self, at: usize, is_current: bool) {
+    fn note_freshness(&mut self, at: usize, freshness: Freshness) {
         let machine = &mut self.machines[at];
-        if is_current {
+        if freshness == Freshness::Current {
             machine.current_at = self.now;
             return;
         }
-        machine.stale_at = Some(self.now);
+        // The node's clock may be fast.
+        let patience = self.config.node.request_timeout_ms * 750;
+        if freshness == Freshness::CutOff
+            || self.now - machine.current_at.max(machine.started) >= patience
+        {
+            machine.stale_at = Some(self.now);
+        }
         let timeout = self.config.node.election_timeout_ms * 1_000;
         if self.now - machine.current_at >= CUT_OFF_TIMEOUTS * timeout {
             machine.cut_off_at = Some(self.now);

@@ -4,6 +4,7 @@ use crate::clock::{MILLI, Micros, SECOND};
 use crate::config::{Config, Driver, Ending, Tempo, Workload};
 use crate::fault::{Fault, FaultMix};
 use crate::features::Features;
+use crate::forcing::Forcing;
 use crate::layout::layout;
 use crate::random::Random;
 
@@ -65,6 +66,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         scenario: None,
         replica_counts: &[3],
         tempo: Tempo::LONG,
+        forcing: Forcing::default(),
         workload: workload(random),
         plan: Vec::new(),
         victim: None,
@@ -79,6 +81,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         every: random.between(250, 900) * MILLI,
         weights: vec![
             (Fault::Crash, 1),
+            (Fault::CrashWriter, 1),
             (Fault::CrashInRecovery, 1),
             (Fault::Reset, 1),
             (Fault::ClientReset, 1),
@@ -98,7 +101,7 @@ fn workload(random: &mut Random) -> Workload {
         together: false,
         pace: PACE,
         keys: KEYS,
-        expiring_percent: *random.pick(&[0, 0, 6]),
+        expiring_percent: *random.pick(&[0, 3, 8]),
         lives_max_ms: LIVES_MAX_MS,
         collections_percent: 0,
         streams_percent: 0,

@@ -92,6 +92,9 @@ pub(super) fn damage(config: &mut Config, mix: &mut FaultMix, random: &mut Rando
     if random.chance(25) {
         config.layout = local(*random.pick(&[6, 7]), 1, 3);
         mix.add(&[(Fault::WipedDisk, 20)]);
+    } else if random.chance(20) {
+        // A restored image needs peers that have not restarted since it was made.
+        mix.weights = vec![(Fault::OlderDisk, 4), (Fault::LyingSync, 1)];
     }
 }
 

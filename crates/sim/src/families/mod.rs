@@ -23,7 +23,7 @@ use crate::random::Random;
 use crate::scenario::Scenario;
 
 /// The multiples of this prime are the seeds of long runs. All others are of the family `short`.
-pub const LONG_EVERY: u64 = 11;
+pub const LONG_EVERY: u64 = 29;
 /// Long runs go to the families in cycles of this length: a prime, so that the seeds of a family
 /// have all remainders.
 const CYCLE: u64 = 139;

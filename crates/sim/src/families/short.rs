@@ -7,11 +7,18 @@ use super::sessions::calm;
 use crate::clock::MILLI;
 use crate::config::{Config, Tempo};
 use crate::fault::{Fault, FaultMix};
+use crate::forcing::Forcing;
 use crate::layout::local;
 use crate::random::Random;
 
 /// Faults that take effect at once, and from which a cluster recovers within an election.
-const FAULTS: [Fault; 12] = [
+const FAULTS: [Fault; 18] = [
+    Fault::PowerLoss,
+    Fault::CrashAtMoment,
+    Fault::ClientReset,
+    Fault::Bridge,
+    Fault::OneWay,
+    Fault::Flapping,
     Fault::Crash,
     Fault::CrashLeader,
     Fault::CrashWriter,
@@ -25,29 +32,42 @@ const FAULTS: [Fault; 12] = [
     Fault::LongPause,
     Fault::DiskStall,
 ];
+/// The faults of a single node.
+const RESTARTS: [Fault; 3] = [Fault::Kill, Fault::Crash, Fault::CrashWriter];
+
 /// The sessions send about this many bursts of calls.
 const BURSTS: u64 = 14;
 
 pub(super) fn short(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     calm(config, mix, random);
-    let has_faults = random.chance(50);
-    let nodes = *random.pick(if has_faults { &[3, 3, 3, 4] } else { &[1, 1, 3, 3] });
-    config.layout = local(nodes, *random.pick(&[1, 2, 2, 3]), nodes.min(3));
+    let has_faults = random.chance(40);
+    // One node has all the concurrency between shards, at a third of the cost.
+    let nodes = *random.pick(if has_faults {
+        &[1, 1, 1, 2, 3, 3, 3, 3, 4]
+    } else {
+        &[1, 1, 1, 1, 1, 1, 2, 2, 3]
+    });
+    config.layout = local(nodes, *random.pick(&[1, 2, 2, 2, 3, 3]), nodes.min(3));
     config.tempo = Tempo::SHORT;
-    config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 1 << 20, 1 << 20]);
-    config.turn_delay = *random.pick(&[60, 60, 1_000]);
+    config.forcing = Forcing::draw(random);
+    config.skew_ms = *random.pick(&[0, 0, 0, config.skew_ms]);
+    config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 1 << 20, 1 << 20, 1 << 20]);
+    config.node.snapshot_write_bytes_per_second = *random.pick(&[48 << 20, 60_000, 15_000]);
+    config.turn_delay = *random.pick(&[60, 300, 1_000]);
     config.workload.plain_clients = 0;
-    config.workload.read_back_percent = *random.pick(&[0, 30, 100]);
-    let span = if has_faults { random.between(300, 800) } else { random.between(100, 400) } * MILLI;
+    config.split_percent = config.split_percent.min(2);
+    config.workload.read_back_percent = *random.pick(&[0, 0, 30, 100]);
+    let span = if has_faults { random.between(250, 600) } else { random.between(100, 300) } * MILLI;
     config.workload.session_rest = span / BURSTS;
     config.faults_until = config.tempo.clients_from + span;
     if has_faults {
         config.node.election_timeout_ms = 120;
         config.node.heartbeat_ms = 40;
         config.node.request_timeout_ms = 1_000;
-        config.fault_duration_max = random.between(60, 300) * MILLI;
-        mix.every = span / random.between(1, 5);
+        config.fault_duration_max = if nodes == 1 { 20 } else { random.between(30, 300) } * MILLI;
+        mix.every = span / random.between(2, 6);
         mix.from = config.tempo.clients_from + random.below(mix.every);
-        mix.add(&[(*random.pick(&FAULTS), 2), (*random.pick(&FAULTS), 1)]);
+        let faults: &[Fault] = if nodes == 1 { &RESTARTS } else { &FAULTS };
+        mix.add(&[(*random.pick(faults), 2), (*random.pick(faults), 2), (Fault::Reset, 1)]);
     }
 }

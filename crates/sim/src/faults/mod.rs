@@ -40,6 +40,8 @@ pub(crate) struct Faults {
     rollbacks: Vec<Rollback>,
     /// The machines that were told to stop.
     stopping: BTreeSet<usize>,
+    /// The fault that waits for a node to pass a trigger.
+    armed: Option<Planned>,
 }
 
 impl Faults {
@@ -47,7 +49,13 @@ impl Faults {
     pub(crate) fn start(cluster: &mut Cluster) -> Self {
         schedule_fault(cluster, 0);
         let rollbacks = cluster.machines.iter().map(|_| Rollback::default()).collect();
-        Self { figure_8: None, torn_transfer: None, rollbacks, stopping: BTreeSet::new() }
+        Self {
+            figure_8: None,
+            torn_transfer: None,
+            rollbacks,
+            stopping: BTreeSet::new(),
+            armed: None,
+        }
     }
 
     pub(crate) fn handle(&mut self, cluster: &mut Cluster, clients: &Clients, event: FaultEvent) {
@@ -86,17 +94,42 @@ impl Faults {
     fn fault(&mut self, cluster: &mut Cluster, clients: &Clients, number: usize) {
         let planned = cluster.config.plan[number];
         schedule_fault(cluster, number + 1);
-        if cluster.may_begin_fault() {
-            self.cause(cluster, clients, planned);
+        // A fault that has found no trigger fires in place of the next one.
+        let due = if cluster.config.forcing.triggers.is_empty() {
+            Some(planned)
+        } else {
+            self.armed.replace(planned)
+        };
+        if let Some(planned) = due.filter(|_| cluster.may_begin_fault()) {
+            self.cause(cluster, clients, planned, cluster.config.victim);
         }
     }
 
-    fn cause(&mut self, cluster: &mut Cluster, clients: &Clients, planned: Planned) {
+    /// Hits the node that has just had its turn with the armed fault, if that turn passed a trigger.
+    pub(crate) fn fire_if_triggered(
+        &mut self,
+        cluster: &mut Cluster,
+        clients: &Clients,
+        at: usize,
+    ) {
+        let is_due = crate::forcing::take_trigger() && cluster.may_begin_fault();
+        if let Some(planned) = self.armed.take_if(|_| is_due) {
+            self.cause(cluster, clients, planned, Some(at));
+        }
+    }
+
+    fn cause(
+        &mut self,
+        cluster: &mut Cluster,
+        clients: &Clients,
+        planned: Planned,
+        victim: Option<usize>,
+    ) {
         let Planned { fault, word, .. } = planned;
         let mut random = Random::new(word);
         cluster.trace.mix(fault as u64);
         let any = random.position(cluster.machines.len());
-        let any = cluster.config.victim.unwrap_or(any);
+        let any = victim.unwrap_or(any);
         cluster.trace_line(|| format!("fault {fault}"));
         let random = &mut random;
         let fired = match fault {

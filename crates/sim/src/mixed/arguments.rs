@@ -56,6 +56,8 @@ pub(super) struct Arguments {
     last_long_life: u64,
     /// The last stream id that was drawn for a new entry.
     last_id: u64,
+    /// Whether the run is short, so that keys must expire within a few calls.
+    pub(super) is_short: bool,
 }
 
 /// The keys and values that a command is drawn for.
@@ -92,7 +94,15 @@ impl Draft<'_> {
 
 impl Arguments {
     pub(super) fn new(random: Random, features: Features, filler: usize) -> Self {
-        Self { random, features, filler, last_number: 0, last_long_life: 0, last_id: 0 }
+        Self {
+            random,
+            features,
+            filler,
+            last_number: 0,
+            last_long_life: 0,
+            last_id: 0,
+            is_short: false,
+        }
     }
 
     /// Draws one form of a command. Returns `None` if the form is excluded or a node would reject
@@ -183,7 +193,11 @@ impl Arguments {
         let is_compared = draft.has("GT") || draft.has("LT");
         let may_be_short = self.features.has(Feature::Expiry) && !is_absolute && !is_compared;
         if may_be_short && self.random.chance(75) {
-            let longest = *self.random.pick(&[30, 200, SHORT_LIFE_MAX_MS]);
+            let longest = *self.random.pick(if self.is_short {
+                &[8, 25, 80]
+            } else {
+                &[30, 200, SHORT_LIFE_MAX_MS]
+            });
             let units = self.random.between(1, longest).div_ceil(unit_ms);
             draft.lives_ms = Some(units * unit_ms);
             return units;

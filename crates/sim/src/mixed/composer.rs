@@ -15,8 +15,18 @@ use crate::check::documents::{Document, Rights};
 use crate::features::{Feature, Features, PASSWORD};
 use crate::random::Random;
 
+/// The commands of a narrow theme: their writes add up, and their reads show every change. Most
+/// other calls change nothing or hide an earlier change, and so can't show a wrong order.
+const TELLING: &str = "append get mget mset getdel copy rename exists pexpire psetex \
+    lpop lmove llen blpop blmove sunion sunionstore smove srem smembers hincrby hgetall hpexpire \
+    zincrby zunion zunionstore zpopmin bzpopmin xlen xread xack publish flushdb swapdb move";
+/// The share of narrow themes in a short run, percent.
+const NARROW_PERCENT: u64 = 65;
+
 /// The commands that a stranger tries.
-const INTRUSIONS: [&str; 8] = [
+const INTRUSIONS: [&str; 10] = [
+    "AUTH default guess",
+    "HELLO 3 AUTH default guess",
     "GET mix:secret",
     "SET mix:secret 1",
     "DBSIZE",
@@ -82,6 +92,11 @@ impl Composer {
         Self { arguments, features, has_one_shard: true, user_versions: [0; 2], grants: 0 }
     }
 
+    /// Makes themes narrow and times to live brief, for a short run.
+    pub(crate) fn shorten(&mut self) {
+        self.arguments.is_short = true;
+    }
+
     pub(crate) fn random(&mut self) -> &mut Random {
         &mut self.arguments.random
     }
@@ -99,20 +114,36 @@ impl Composer {
         let enabled = enabled.flat_map(|it| std::iter::repeat_n(it, weight(it.0)));
         // Level 0 has strings alone.
         let enabled: Vec<_> = enabled.filter(|it| level > 0 || it.0 == "string").collect();
+        let is_short = self.arguments.is_short;
         let random = self.random();
-        let foci = Foci::draw(features, random);
+        let foci = if is_short { Foci::draw_dense } else { Foci::draw }(features, random);
+        let is_narrow = is_short && random.chance(NARROW_PERCENT);
+        let enabled: Vec<_> =
+            enabled.into_iter().filter(|it| !is_narrow || weight(it.0) > 1).collect();
         let can_block = |it: &&&(&str, _, _)| matches!(it.0, "list" | "sorted-set" | "stream");
         let blocking: Vec<_> = enabled.iter().filter(can_block).copied().collect();
         let blocks = foci.has(Focus::Blocking) && !blocking.is_empty();
         let first = *random.pick(if blocks { &blocking } else { &enabled });
-        let second = if random.chance(50) { first } else { *random.pick(&enabled) };
+        let second = if is_narrow || random.chance(50) { first } else { *random.pick(&enabled) };
         let types = [first.0, first.0, second.0, second.0];
         let mut commands = Vec::new();
         for entry in DRAWN.iter().filter(|entry| is_enabled(entry.spec, features)) {
             let spec = entry.spec;
             let is_typed = TYPES.iter().any(|(group, ..)| *group == spec.group);
             let (percent, weight) = match spec.name {
+                "set" if is_narrow && first.0 == "string" => (100, 4),
+                "append" | "mget" if is_narrow && first.0 == "string" => (100, 8),
                 _ if is_among(spec, first.2) || is_among(spec, second.2) => (100, 14),
+                "pexpire" | "psetex" | "hpexpire"
+                    if is_narrow && !features.has(Feature::Expiry) =>
+                {
+                    (5, 1)
+                }
+                _ if is_narrow
+                    && (!is_among(spec, TELLING) || (is_typed && spec.group != first.0)) =>
+                {
+                    (u64::from(spec.has_keys()), 2)
+                }
                 // Level 1 must go on losing a borrowed stream without entries and groups.
                 "xgroup|destroy" if !Gate::ExactCopies.is_open(level) => (0, 0),
                 _ if is_typed && !types.contains(&spec.group) => (2, 1),
@@ -179,7 +210,10 @@ impl Composer {
             return Call::Unchecked(step_of("UNWATCH"));
         }
         let foci = theme.foci;
-        if self.uses(Feature::Transactions, if is_watching { 45 } else { 12 }) {
+        if self.uses(
+            Feature::Transactions,
+            if is_watching { 45 } else { foci.percent(Focus::Transactions, 12) },
+        ) {
             let most = if foci.has(Focus::Watches) { 2 } else { 4 };
             let count = self.random().between(u64::from(!is_watching), most);
             let mut items: Vec<Item> = (0..count).map(|_| self.item(role, theme, true)).collect();
@@ -287,11 +321,14 @@ impl Composer {
         }
         // The checker orders a pipeline by the keys of its steps, and patterns may name fewer.
         let may_hide = !is_tidy || !steps.iter().any(Step::has_key_patterns);
-        let hides = may_hide && self.random().chance(if is_tidy { 2 } else { 30 });
+        let hidden_percent = if self.arguments.is_short { 60 } else { 30 };
+        let hides = may_hide && self.random().chance(if is_tidy { 2 } else { hidden_percent });
         let declared = if hides { used & self.random().below(ALL_KEYS.into()) as u8 } else { used };
         let fails = self.random().chance(theme.foci.percent(Focus::Failures, 8));
         let ending = match self.random().below(100) {
-            99 if self.uses(Feature::Jobs, 50) => Ending::Long,
+            99 if self.uses(Feature::Jobs, if self.arguments.is_short { 5 } else { 50 }) => {
+                Ending::Long
+            }
             94..99 if self.uses(Feature::Kills, 100) => Ending::Long,
             92..94
                 if Gate::KillableScripts.is_open(theme.level) && self.uses(Feature::Kills, 100) =>

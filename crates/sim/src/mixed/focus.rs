@@ -7,8 +7,10 @@ use crate::random::Random;
 /// A kind of calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Focus {
-    /// `WATCH` and transactions.
+    /// `WATCH`.
     Watches,
+    /// Transactions without `WATCH`.
+    Transactions,
     /// Scripts and functions, also with undeclared keys.
     Scripts,
     /// Transactions and scripts that are discarded or fail.
@@ -49,6 +51,17 @@ impl Foci {
         let drawn =
             CHANCES.iter().filter(|(_, it, percent)| features.has(*it) && random.chance(*percent));
         Self(drawn.fold(0, |all, (focus, ..)| all | 1 << *focus as u8))
+    }
+
+    /// Draws the foci of a run with few features: each of those features is likely to be one.
+    pub(super) fn draw_dense(features: Features, random: &mut Random) -> Self {
+        let mut foci = Self::draw(features, random);
+        let more =
+            CHANCES.iter().filter(|it| it.1 != Feature::Commands || it.0 == Focus::SeveralKeys);
+        for (focus, feature, _) in more.chain(&[(Focus::Transactions, Feature::Transactions, 0)]) {
+            foci.0 |= u16::from(features.has(*feature) && random.chance(45)) << *focus as u8;
+        }
+        foci
     }
 
     pub(super) fn has(self, focus: Focus) -> bool {

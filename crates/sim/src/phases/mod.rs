@@ -24,6 +24,7 @@ use crate::cluster::Cluster;
 use crate::config::Ending;
 use crate::counters::Counters;
 use crate::faults::upgrades;
+use crate::features::Feature;
 use crate::marks::Mark;
 use crate::scenarios::run_scenario;
 use crate::wait::{await_agreement, await_answers, await_balance, await_unlocked};
@@ -96,6 +97,9 @@ pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
     world.clients.stop_random_commands();
     world.faults.repair_all(&mut world.cluster);
     await_moves(world)?;
+    if !world.cluster.config.plan.is_empty() {
+        run_calm_end(world)?;
+    }
     close_sessions(world)?;
     await_clients(world, |it| liveness::are_ready(it.view(), &[]).err())?;
     await_unlocked(world, world.now() + ANSWERED_WITHIN)?;
@@ -103,6 +107,21 @@ pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
     await_clients(world, |it| it.clients.cachers.describe_stale())?;
     await_clients(world, |it| it.clients.replicas.audit(&mut it.cluster))?;
     await_agreement(world, world.now() + CONVERGED_WITHIN)
+}
+
+/// Lets the sessions work on the repaired cluster, where no message or wakeup may get lost.
+fn run_calm_end(world: &mut World) -> Result<(), String> {
+    let features = world.cluster.config.features;
+    if features.has(Feature::Channels) || features.has(Feature::Blocking) {
+        await_clients(world, |it| it.cluster.describe_missing_link())?;
+        await_clients(world, |it| liveness::are_ready(it.view(), &[]).err())?;
+        world.run_for(4 * SESSION_POLL)?;
+        world.cluster.calm_from = world.now();
+        world.clients.sessions.resume(&mut world.cluster);
+        world.run_for(3 * world.cluster.config.workload.session_rest)?;
+        world.clients.stop_random_commands();
+    }
+    Ok(())
 }
 
 /// Repairs only a quorum of every shard, if there is a choice, and checks that it makes progress.

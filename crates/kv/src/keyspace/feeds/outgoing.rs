@@ -11,6 +11,7 @@ use super::Feeds;
 use crate::feed::{Tag, push_args, push_item, take_item};
 use crate::keyspace::{DATABASES, Keyspace, MovingKeys, OldItem, TableId, Watched, Written};
 use crate::moves::{Progress, to_word};
+use crate::rare::Limit;
 use crate::scope::SlotSet;
 use crate::values::Large;
 
@@ -157,7 +158,10 @@ impl Outgoing {
     fn begin_key(&mut self, keyspace: &Keyspace, at: TableId, key: &[u8]) -> bool {
         let item = keyspace.slots.get(at).and_then(|it| it.find(keyspace.hasher.hash(key), key));
         let Some(item) = item.filter(|_| !self.follows(at, key)) else { return item.is_some() };
-        if self.replays && (item.large.is_some() || item.body.len() > FOLLOWED_BYTES) {
+        if self.replays
+            && (item.large.is_some()
+                || item.body.len() > Limit::FollowedBytes.of(FOLLOWED_BYTES, 0))
+        {
             self.followed.entry(at).or_default().insert(key.to_vec());
         }
         let head = OldItem {

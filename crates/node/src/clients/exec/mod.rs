@@ -13,6 +13,7 @@ mod watch;
 
 use flotilla_kv::command::{Route, Spec};
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::rare::Limit;
 use flotilla_resp::encode;
 use flotilla_shard::{Gate, ShardId};
 
@@ -138,7 +139,8 @@ impl ExecPlanner<'_> {
             return Err(WATCH_FAILED.to_vec());
         }
         let (mut draft, mut rest) = (Draft::default(), client.queued().unwrap_or_default());
-        let is_large = cx.has(Gate::Packs) && rest.len() >= packing::TRANSACTION_MIN;
+        let is_large = cx.has(Gate::Packs)
+            && rest.len() >= Limit::PackedCommands.of(packing::TRANSACTION_MIN, 2);
         let map = cx.map.as_ref().filter(|_| is_large && client.port_kind() == PortKind::Plain);
         while let Some((queued, later)) = rest.split_first() {
             let member = if let Some(map) = map

@@ -4,6 +4,7 @@
 //! [pack](flotilla_kv::execute::pack) for each shard, which keeps the order of each key's commands.
 
 use flotilla_kv::execute::pack;
+use flotilla_kv::rare::Limit;
 use flotilla_shard::{ShardId, SlotMap, slot_of};
 
 use super::may_grow;
@@ -29,7 +30,8 @@ fn key_of(Queued { spec, args, denied, .. }: &Queued) -> Option<&[u8]> {
 pub(super) fn leading_run(queued: &[Queued]) -> Option<&[Queued]> {
     let database = queued.first()?.args.as_args().database();
     let belongs = |it: &&Queued| key_of(it).is_some() && it.args.as_args().database() == database;
-    Some(&queued[..queued.iter().take_while(belongs).count()]).filter(|run| run.len() >= RUN_MIN)
+    Some(&queued[..queued.iter().take_while(belongs).count()])
+        .filter(|run| run.len() >= Limit::PackedCommands.of(RUN_MIN, 2))
 }
 
 /// Plans a run, or returns the reply that rejects the whole transaction.

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::Message;
 use flotilla_resp::encode;
 use flotilla_shard::NodeId;
@@ -93,7 +94,7 @@ impl PubSub {
 
     /// Whether this turn may deliver more messages.
     pub(crate) fn has_budget(&self) -> bool {
-        self.spent_bytes < BYTES_PER_TURN
+        self.spent_bytes < Limit::DeliveredBytes.of(BYTES_PER_TURN, 1)
     }
 
     /// Publishes a message on each node to the audience that `audience_of` names for that node.

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::iter;
 
+use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::Message;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, NodeId};
@@ -52,7 +53,9 @@ impl CountExchange {
 
     /// Sends a turn's share of the changed counts to all peers.
     pub(super) fn send_changes(&mut self, cx: &mut Context, subscribers: &Subscribers) {
-        for (topic, name) in iter::from_fn(|| self.changed.pop_first()).take(NAMES_PER_TURN) {
+        for (topic, name) in iter::from_fn(|| self.changed.pop_first())
+            .take(Limit::SharedNames.of(NAMES_PER_TURN, 1))
+        {
             let count = subscribers.local(topic).get(&name).map_or(0, |conns| conns.len() as u64);
             send_to_peers(cx, (topic, &name, ChannelUpdate::Subscribers(count)));
         }

@@ -5,6 +5,7 @@
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, take_item};
 use flotilla_kv::functions::library_codes;
+use flotilla_kv::rare::{Branch, Limit};
 use flotilla_kv::{Args, ArgsBuf, DocumentKind, Documents, Loss, Server};
 use flotilla_raft::Time;
 use flotilla_rdb::Writer;
@@ -235,7 +236,10 @@ impl Transfer {
     }
 
     fn acknowledge(&mut self, io: &mut TransferIo<'_>) {
-        let (now, bytes_max) = (io.cx.last_now.time, ACK_BYTES.min(self.feed.bytes_max / 4));
+        let (now, bytes_max) = (
+            io.cx.last_now.time,
+            Limit::FeedAckBytes.of(ACK_BYTES, 1).min(self.feed.bytes_max / 4),
+        );
         let is_due = |it: &&mut FeedReader| it.ack_at <= now || it.unacknowledged > bytes_max;
         for reader in self.readers.iter_mut().filter(is_due) {
             (reader.ack_at, reader.unacknowledged) = (now + ACK_EVERY, 0);
@@ -330,7 +334,7 @@ impl Transfer {
     /// Sends the reads that are due, and returns the time of the next one.
     fn read_on(&mut self, io: &mut TransferIo<'_>) -> Time {
         let (now, mut due_at) = (io.cx.last_now.time, Time::NEVER);
-        if io.client.unsent() >= UNSENT_BYTES_MAX {
+        if Branch::FeedCongested.or(io.client.unsent() >= UNSENT_BYTES_MAX) {
             return now + PAUSE_MIN;
         }
         let copying = self.readers.iter().position(|reader| reader.copy != Cursor::END);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use flotilla_kv::command::{Flag, Role, Route, ScriptSource, Spec};
 use flotilla_kv::functions::{Functions, library_code, loaded_script, script_flushes};
+use flotilla_kv::rare::Limit;
 use flotilla_kv::scripts::ScriptCall;
 use flotilla_kv::{Args, DocumentKind, Documents};
 use flotilla_lua::{Flags, sha1};
@@ -80,7 +81,7 @@ impl Catalog {
             self.bytes += text.len();
             text.into()
         });
-        while self.bytes > SCRIPT_CACHE_BYTES_MAX
+        while self.bytes > Limit::NodeScripts.of(SCRIPT_CACHE_BYTES_MAX, 0)
             && self.order.len() > 1
             && let Some(oldest) = self.order.pop_front()
         {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
 use flotilla_resp::encode;
 
@@ -123,7 +124,7 @@ impl Outbox {
         let queue = self.queues.entry(ConnId(client.id())).or_default();
         queue.behind = queue.behind.max(behind.min(end));
         queue.bytes += key_len + KEY_BYTES;
-        if queue.bytes > WAITING_BYTES_MAX {
+        if Branch::InvalidationsOverflow.or(queue.bytes > WAITING_BYTES_MAX) {
             *queue = Queue { new: vec![null()], behind: end, ..Queue::default() };
             return None;
         }

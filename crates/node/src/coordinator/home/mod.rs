@@ -20,6 +20,7 @@ use std::slice::Iter;
 use flotilla_kv::command::{Spec, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::{HomeCall, HomeReply, Keys};
+use flotilla_kv::rare::Branch;
 use flotilla_kv::scripts::{ScriptCall, ScriptNotes, ScriptReply, ScriptSetting};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_shard::ShardId;
@@ -124,7 +125,8 @@ impl Coordinator {
         if let Some(shard) = io.unreachable_among(&shards).or(io.unreachable_among(&[home])) {
             return self.delay(io, shard, commands, Self::begin_computation);
         }
-        shards.extend((commands.home.refusals >= REFUSALS_MAX).then_some(home));
+        shards
+            .extend(Branch::HomeLocked.or(commands.home.refusals >= REFUSALS_MAX).then_some(home));
         shards.sort_unstable();
         shards.dedup();
         // A transaction that holds no locks yet may wait.
@@ -193,6 +195,11 @@ impl Coordinator {
             Step::Locked if !call.loans.missing().is_empty() => return,
             Step::Locked if !call.commands.has_time_to_commit(io.cx) => {
                 Some(errors::not_locked(io.cx, call.loans.home).into_bytes())
+            }
+            Step::Locked
+                if !call.commands.riders.is_empty() && Branch::RidersSeparate.is_forced() =>
+            {
+                return self.run_alone(io, number);
             }
             Step::Locked => {
                 if let Some(args) = call.encode() {

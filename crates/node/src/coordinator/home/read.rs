@@ -5,6 +5,7 @@
 
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::lending::read_at_home;
+use flotilla_kv::rare::{Branch, Limit};
 
 use super::loans::Loans;
 use crate::coordinator::optimistic_read::ATTEMPTS_MAX;
@@ -27,7 +28,9 @@ pub(in crate::coordinator) fn is_optimistic(commands: &Commands) -> bool {
     let [request] = &commands.requests[..] else { return false };
     let is_read = entry_of(request.args())
         .is_some_and(|spec| !spec.is_write() && !spec.reads_pattern_keys(request.args()));
-    is_read && commands.client.watch.is_empty() && commands.home.failed_reads < ATTEMPTS_MAX
+    is_read
+        && commands.client.watch.is_empty()
+        && commands.home.failed_reads < Limit::ReadAttempts.of(ATTEMPTS_MAX, 1)
 }
 
 impl HomeRead {
@@ -91,7 +94,9 @@ impl Coordinator {
                 read.marks.push((index, reply.bytes.to_vec()));
             }
             CoordinatorRequest::HomeMark(index) => {
-                if !read.marks.iter().any(|(of, mark)| *of == index && mark == reply.bytes) {
+                if Branch::HomeReadChanged
+                    .or(!read.marks.iter().any(|(of, mark)| *of == index && mark == reply.bytes))
+                {
                     let mut commands = self.home_reads.take(number).commands;
                     commands.home.failed_reads += 1;
                     return self.begin_computation(io, commands);

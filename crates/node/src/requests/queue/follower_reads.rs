@@ -11,6 +11,7 @@ use flotilla_kv::args::ArgsBuf;
 use flotilla_kv::command::{Family, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::machine::{LOOKED_AT, ReadOutcome};
+use flotilla_kv::rare::{Branch, Limit};
 use flotilla_raft::{Index, Time};
 use flotilla_shard::Gate;
 
@@ -99,7 +100,7 @@ impl RequestQueue {
                 .and_then(|(replica, index)| self.serve(cx, replica, (id, index), replies))
                 .is_none()
             {
-                self.local.paused_until = now + PAUSE_MICROS;
+                self.local.paused_until = now + Limit::FollowerPauseMicros.of(PAUSE_MICROS, 1);
             }
             if self.local.kept.front().is_some_and(|first| *first < id) {
                 self.release_kept();
@@ -216,7 +217,7 @@ impl RequestQueue {
             };
             let (args, start, place) =
                 (read.args.as_args(), replies.bytes.len(), (read.slot, read.generation));
-            if start >= SERVED_BYTES && (whole.0 > 0 || number == 0) {
+            if start >= Limit::ServedBytes.of(SERVED_BYTES, 16) && (whole.0 > 0 || number == 0) {
                 break;
             }
             // Only the leader can tell whether an error is final: it knows access times and maps.
@@ -226,7 +227,7 @@ impl RequestQueue {
                 && machine.try_read(args, place, clock_ms, elements_max, &mut replies.bytes)
                     == Some(ReadOutcome::Done)
                 && !is_error(&replies.bytes[start..]);
-            if !is_served {
+            if Branch::FollowerRefuses.or(!is_served) {
                 outcome = None;
                 break;
             }

@@ -1,6 +1,7 @@
 //! Hands out a queue's unsent requests: writes in batches, and reads one at a time.
 
 use flotilla_kv::entry::{ChunkHead, ChunkWriter, Origin};
+use flotilla_kv::rare::Branch;
 use flotilla_raft::Time;
 
 use super::{Read, ReadToSend, RequestQueue, Write};
@@ -172,7 +173,17 @@ impl RequestQueue {
 
     /// Whether the resend timeout has expired.
     pub(crate) fn is_resend_due(&self, now: Time) -> bool {
-        !self.nothing_in_flight() && now.since(self.progress_at) >= self.resend_micros
+        !self.nothing_in_flight()
+            && Branch::RequestsResent.or(now.since(self.progress_at) >= self.resend_micros)
+    }
+
+    /// Holds back the unsent requests for some milliseconds, unless they have just waited.
+    #[cold]
+    pub(crate) fn delay(&mut self, now: Time) {
+        const DELAY_MICROS_MAX: u64 = 12_000;
+        if self.has_unsent() && now.since(self.not_before) > DELAY_MICROS_MAX / 4 {
+            self.not_before = now + now.0 * 97 % DELAY_MICROS_MAX;
+        }
     }
 
     /// Extends the resend timeout, because a reply seems to be on its way.

@@ -14,6 +14,7 @@ use flotilla_kv::command::{Cost, Role, resolve};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
 use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
+use flotilla_kv::rare::Limit;
 use flotilla_raft::{Index, RequestId};
 use flotilla_resp::encode;
 use flotilla_shard::{NodeId, ShardId};
@@ -248,7 +249,9 @@ impl LeaderState {
         let has_locks = machine.lock_queue_end().is_some()
             || self.ready.get(1).is_some_and(|it| it.has_passed_locks);
         while let Some(group) = self.ready.front_mut().filter(|_| self.heavy_reads.is_none()) {
-            if group.index > applied || replies.bytes.len() + work >= SERVED_BYTES {
+            if group.index > applied
+                || replies.bytes.len() + work >= Limit::ServedBytes.of(SERVED_BYTES, 16)
+            {
                 return;
             }
             if self.wakeups.reservations.delays(machine, &group.reads, &mut group.wait) {
@@ -265,7 +268,7 @@ impl LeaderState {
                 // Joined reads may exceed the budget, up to the limit at which their whole reply is
                 // rejected.
                 let more = if joined { MAX_REPLY_BYTES } else { 0 };
-                if replies.bytes.len() + work >= SERVED_BYTES + more {
+                if replies.bytes.len() + work >= Limit::ServedBytes.of(SERVED_BYTES, 16) + more {
                     break;
                 }
                 if served.is_multiple_of(LOOKED_AT) && served + 1 < group.reads.len() {

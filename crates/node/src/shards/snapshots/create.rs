@@ -1,6 +1,7 @@
 //! Creates snapshots of this node's own tables, one slice per turn (P11).
 
 use flotilla_kv::SlotSet;
+use flotilla_kv::rare::{Branch, Limit};
 use flotilla_raft::{Body, Index, Term, Time};
 use flotilla_shard::{ShardId, Slot};
 
@@ -104,7 +105,8 @@ impl Shards {
             }
             return;
         };
-        let walked = machine.walk_snapshot(SLICE_BYTES, &mut creating.chunk);
+        let walked =
+            machine.walk_snapshot(Limit::SnapshotSlice.of(SLICE_BYTES, 256), &mut creating.chunk);
         if let Some(part) = walked.part {
             let content = std::mem::take(&mut creating.chunk);
             let rate = cx.options.snapshot_write_bytes_per_second;
@@ -162,6 +164,10 @@ impl Shards {
             return;
         }
         self.snapshots.begun_at = size.as_ref().map_or(0, |size| size.log);
+        if Branch::SnapshotDue.is_forced() {
+            let loaded = self.replicas.values().filter(|it| it.has_table() && it.is_loaded());
+            return self.snapshots.due.extend(loaded.map(|it| it.shard));
+        }
         let Some(size) = size else { return };
         for replica in self.replicas.values() {
             let shard = replica.shard;

@@ -9,6 +9,7 @@ use crate::check::sequential::{self, Kind, Operation};
 use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::counters::Counters;
+use crate::family::SHORT;
 use crate::fault::Fault;
 use crate::mixed::arguments::TREE_ELEMENTS;
 use crate::mixed::call::{Call, Item};
@@ -115,7 +116,13 @@ impl Sessions {
         if generations.last().is_none_or(|last| last.is_over() || last.theme.level < level) {
             // At level 0, a command over several shards is not atomic.
             let is_tagged = level == 0 || composer.random().chance(TAGGED_PERCENT);
-            let theme = composer.theme(Keys::new(generations.len(), is_tagged), level);
+            // A short run has few generations, whose keys would else always be in the same shards.
+            let first = if cluster.config.family == SHORT {
+                100 * composer.random().position(99)
+            } else {
+                0
+            };
+            let theme = composer.theme(Keys::new(first + generations.len(), is_tagged), level);
             let (operations, known_until) = (Vec::new(), Micros::MAX);
             generations.push(Generation {
                 theme,
@@ -136,6 +143,7 @@ impl Sessions {
         counters: &mut Counters,
     ) -> Result<(), String> {
         self.messages.check_delivered()?;
+        counters.key_events_checked = self.messages.events.check()?;
         for (number, generation) in self.generations.iter().enumerate() {
             let operations = self.history_of(cluster, number);
             let count = operations.len() as u64;

@@ -70,8 +70,13 @@ impl<'a> Judge<'a> {
             Call::Transaction(items, closing) => self.judge_transaction(items, *closing)?,
             Call::Watch(step) => self.judge_step(step, reply, false)?,
             Call::Unchecked(_) => {}
+            Call::Intrusion(step)
+                if step.has_word("guess")
+                    && self.cluster.config.node.password.is_none()
+                    && self.has_old_users() => {}
             Call::Intrusion(_) => {
-                let refusals = ["NOAUTH", "LOADING", "CLUSTERDOWN", "UNAVAILABLE", "ERR"];
+                let refusals =
+                    ["NOAUTH", "WRONGPASS", "LOADING", "CLUSTERDOWN", "UNAVAILABLE", "ERR"];
                 if !reply.as_error().is_some_and(|error| refusals.contains(&code(error))) {
                     return Err("a stranger gets an answer".to_owned());
                 }
@@ -80,8 +85,7 @@ impl<'a> Judge<'a> {
             _ if self.is_refusal(&[], reply)? => {}
             Call::Greeting(_, Some(version)) => match reply.as_error() {
                 Some(_) => self.sees(Document::User, |it| it != *version || it == 0)?,
-                // A node without a lease may log in by its old users, and runs no command (P19).
-                None if self.cluster.machines[self.machine].stale_at >= Some(pending.sent) => {}
+                None if self.has_old_users() => {}
                 None => self.sees(Document::User, |it| it == *version && it > 0)?,
             },
             Call::Probe(_, document) => {
@@ -104,6 +108,12 @@ impl<'a> Judge<'a> {
             Call::Greeting(..) | Call::Change(..) => {}
         }
         Ok(reply.as_error().is_none())
+    }
+
+    /// A node that has waited in vain for its lease logs clients in by its old users, and runs no
+    /// command for them (P19).
+    fn has_old_users(&self) -> bool {
+        self.cluster.machines[self.machine].stale_at >= Some(self.pending.sent)
     }
 
     fn judge_transaction(&mut self, items: &'a [Item], closing: Closing) -> Result<(), String> {

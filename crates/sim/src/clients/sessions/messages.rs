@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_resp::Value;
 
+use super::key_events::KeyEvents;
 use crate::clock::Micros;
 use crate::mixed::PREFIX;
 
@@ -21,6 +22,7 @@ pub(super) struct Messages {
     unpublished: BTreeSet<Vec<u8>>,
     /// The messages that the present subscriber must get, with the times of their replies.
     owed: BTreeMap<Vec<u8>, Micros>,
+    pub(super) events: KeyEvents,
 }
 
 impl Messages {
@@ -45,6 +47,7 @@ impl Messages {
             return Ok(false);
         };
         if !channel.starts_with(PREFIX.as_bytes()) {
+            self.events.receive(channel, text);
             return Ok(true);
         }
         if self.received.insert(text.to_vec(), connection) == Some(connection) {

@@ -9,6 +9,7 @@ use crate::check::documents::{Document, Rights};
 use crate::check::sequential::{Kind, Operation};
 use crate::clock::{MILLI, Micros, right_ms};
 use crate::cluster::Cluster;
+use crate::family::SHORT;
 use crate::fault::Fault;
 use crate::marks::Mark;
 use crate::mixed::call::{Call, Closing, Ending, Item, Source};
@@ -155,6 +156,10 @@ impl Sessions {
     ) -> Result<(), String> {
         let (machine, is_calm) =
             (self.all[at].connection.machine, cluster.is_calm_at(pending.sent));
+        for (step, reply) in ran {
+            let is_owed = is_calm && cluster.config.family == SHORT;
+            self.messages.events.record(step, reply.as_ref(), is_owed.then_some(pending.number));
+        }
         for step in pending.call.steps().filter(|step| is_publish(step.spec)) {
             let text = step.words()[2];
             if ran.iter().any(|(it, _)| is_publish(it.spec) && it.words()[2] == text) {
@@ -191,8 +196,9 @@ impl Sessions {
         if let Some((step, timeout_ms)) = blocked {
             if pending.replies == [Value::Null] && !operation.is_optional {
                 cluster.counters.marks.reach(Mark::BlockedInVain);
-                if is_calm {
-                    operation.sent += (timeout_ms * MILLI).saturating_sub(WOKEN_WITHIN);
+                let awake = operation.sent + (timeout_ms * MILLI).saturating_sub(WOKEN_WITHIN);
+                if is_calm || awake >= cluster.calm_from {
+                    operation.sent = awake;
                 }
                 // The node looks at each key at a moment of its own.
                 let part = |key: usize| Operation {
@@ -237,6 +243,9 @@ impl Sessions {
             matches!(pending.call, Call::Transaction(_, closing) if closing != Closing::Exec);
         if steps.is_empty() || is_dropped {
             return;
+        }
+        for (step, _) in &steps {
+            self.messages.events.record(step, None, None);
         }
         cluster.counters.unknown += 1;
         let is_one_command = matches!(pending.call, Call::Single(Item::Command(_)));

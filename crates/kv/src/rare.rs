@@ -1,0 +1,142 @@
+//! Named points at which a simulator forces a rare branch or shrinks a limit, as FoundationDB's
+//! `BUGGIFY` does [Zhou et al., 2021]. No reply may depend on them.
+//!
+//! The simulator's choice is thread-local, since the points lie deep inside tables and queues. A
+//! server never makes a choice.
+
+use std::cell::Cell;
+
+/// Gets a branch and its condition, and returns whether the branch is taken.
+pub type Chooser = fn(Branch, bool) -> bool;
+
+thread_local! {
+    static CHOOSER: Cell<Option<Chooser>> = const { Cell::new(None) };
+    static SHRUNK: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Sets this thread's chooser of branches, and its shrunk limits.
+pub fn simulate(chooser: Option<Chooser>, shrunk: &[Limit]) {
+    CHOOSER.set(chooser);
+    SHRUNK.set(shrunk.iter().fold(0, |all, limit| all | 1 << *limit as u8));
+}
+
+macro_rules! points {
+    ($(#[$head:meta])+ $kind:ident { $($(#[$doc:meta])+ $name:ident,)+ }) => {
+        $(#[$head])+
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $kind {
+            $($(#[$doc])+ $name,)+
+        }
+
+        impl $kind {
+            /// All variants.
+            pub const ALL: &[Self] = &[$(Self::$name),+];
+        }
+    };
+}
+
+points! {
+    /// A branch that one node may take at any time. Applying an entry has none.
+    Branch {
+        /// The requests for one shard wait, as after a refusal.
+        RequestsWait,
+        /// A node resends its open requests.
+        RequestsResent,
+        /// A turn ends with work left.
+        TurnEnds,
+        /// A follower can't serve a read that it has kept.
+        FollowerRefuses,
+        /// A shared read over several shards goes on alone.
+        SharedReadFails,
+        /// A key has changed between the two rounds of a read.
+        ReadChanged,
+        /// A lent value has changed during a read.
+        HomeReadChanged,
+        /// A shard does not grant the locks of a transaction.
+        LockRefused,
+        /// Calls that would share a commit run one by one.
+        RidersSeparate,
+        /// A call locks the keys in its home before it runs.
+        HomeLocked,
+        /// A coordinator sends its decision late.
+        DecisionWaits,
+        /// A request of the second phase fails.
+        DecisionRepeated,
+        /// A leader takes a coordinator for dead.
+        OrphanRecovered,
+        /// A move locks its shards before the copy has caught up.
+        MoveSwitchesEarly,
+        /// A step of a move fails.
+        MoveFails,
+        /// A replica makes a snapshot although its log is short.
+        SnapshotDue,
+        /// Too many invalidations wait for a client.
+        InvalidationsOverflow,
+        /// A Redis replica does not take its bytes.
+        FeedCongested,
+    }
+}
+
+points! {
+    /// A limit that small runs would never reach. All replicas of a run have the same value.
+    Limit {
+        /// Keys in one hash table.
+        TableKeys,
+        /// Expired keys that an entry removes.
+        Purges,
+        /// Bytes of a snapshot that one turn writes.
+        SnapshotSlice,
+        /// Steps of one such slice.
+        SnapshotSteps,
+        /// Size from which a move replays the changes of a value.
+        FollowedBytes,
+        /// Bytes of scripts that a shard caches.
+        ShardScripts,
+        /// Bytes of scripts that a node caches.
+        NodeScripts,
+        /// Commands from which a transaction is packed.
+        PackedCommands,
+        /// Pipelined commands that share a transaction.
+        BatchedCommands,
+        /// Attempts of a read before it takes locks.
+        ReadAttempts,
+        /// Time between two searches for orphaned transactions.
+        RecoveryMicros,
+        /// Time without follower reads after a failed one.
+        FollowerPauseMicros,
+        /// Time without joint transactions after a failed one.
+        JointPauseMicros,
+        /// Bytes of replies to the reads of one pass.
+        ServedBytes,
+        /// Bytes after which a packet ends.
+        PacketBytes,
+        /// Bytes of messages that one turn delivers.
+        DeliveredBytes,
+        /// Channels whose subscribers one turn reports.
+        SharedNames,
+        /// Bytes of effects after which a node acknowledges them.
+        FeedAckBytes,
+    }
+}
+
+impl Branch {
+    /// Whether to take the branch: if `is_due`, or if the simulator forces it.
+    #[inline]
+    pub fn or(self, is_due: bool) -> bool {
+        CHOOSER.get().map_or(is_due, |choose| choose(self, is_due))
+    }
+
+    /// Whether the simulator forces the branch.
+    #[inline]
+    pub fn is_forced(self) -> bool {
+        self.or(false)
+    }
+}
+
+impl Limit {
+    /// The `usual` value, or `tiny` if the simulator has shrunk the limit.
+    #[inline]
+    pub fn of<T>(self, usual: T, tiny: T) -> T {
+        if SHRUNK.get() >> self as u8 & 1 == 0 { usual } else { tiny }
+    }
+}

@@ -1,0 +1,72 @@
+//! Keyspace events (P18). A subscriber gets no more events than commands have run. In a calm
+//! cluster, it gets one for each command that was sent after it had subscribed.
+
+use std::collections::BTreeMap;
+
+use flotilla_resp::Value;
+
+use crate::mixed::{PREFIX, Step};
+
+/// Each of these commands has one event of its own name, which no other command has.
+const COUNTED: [&str; 3] = ["append", "hincrby", "lset"];
+
+#[derive(Debug, Default)]
+pub(super) struct KeyEvents {
+    /// The first call after the subscription, if the present subscriber has asked for events.
+    since: Option<u64>,
+    /// By channel and key.
+    counts: BTreeMap<(Vec<u8>, Vec<u8>), Count>,
+}
+
+#[derive(Debug, Default)]
+struct Count {
+    possible: u64,
+    owed: u64,
+    /// By the present subscriber.
+    received: u64,
+}
+
+impl KeyEvents {
+    pub(super) fn subscribe(&mut self, next_call: u64) {
+        self.since = Some(next_call);
+    }
+
+    pub(super) fn unsubscribe(&mut self) {
+        self.since = None;
+        self.counts.values_mut().for_each(|count| (count.owed, count.received) = (0, 0));
+    }
+
+    /// Records a command that has run or may have. `calm_call` numbers a call without faults.
+    pub(super) fn record(&mut self, step: &Step, reply: Option<&Value>, calm_call: Option<u64>) {
+        if COUNTED.contains(&step.spec.name) && reply.is_none_or(|it| it.as_error().is_none()) {
+            let channel =
+                format!("__keyevent@{}__:{}", step.args.as_args().database(), step.spec.name);
+            let count = self.counts.entry((channel.into(), step.words()[1].into())).or_default();
+            count.possible += 1;
+            count.owed +=
+                u64::from(reply.is_some() && self.since.is_some() && self.since <= calm_call);
+        }
+    }
+
+    pub(super) fn receive(&mut self, channel: &[u8], key: &[u8]) {
+        let is_counted = COUNTED.iter().any(|name| channel.ends_with(name.as_bytes()));
+        if is_counted && key.starts_with(PREFIX.as_bytes()) {
+            self.counts.entry((channel.into(), key.into())).or_default().received += 1;
+        }
+    }
+
+    /// Checks the counts at the end of a run. Returns the number of events.
+    pub(super) fn check(&self) -> Result<u64, String> {
+        let check = |((channel, key), count): (&(Vec<u8>, Vec<u8>), &Count)| {
+            if (count.owed..=count.possible).contains(&count.received) {
+                return Ok(count.received);
+            }
+            Err(format!(
+                "{} of {} has a wrong {count:?}",
+                channel.escape_ascii(),
+                key.escape_ascii()
+            ))
+        };
+        self.counts.iter().map(check).sum()
+    }
+}

@@ -1,0 +1,99 @@
+//! Forces the product's rare branches and shrinks its limits, at the points of
+//! [`flotilla_kv::rare`]. Each short run draws a few of them.
+
+use std::cell::RefCell;
+
+use flotilla_kv::rare::{Branch, Limit, simulate};
+
+use crate::random::Random;
+
+/// How often each branch was taken, with or without force.
+pub(crate) type Taken = [u64; Branch::ALL.len()];
+
+/// The points of one run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Forcing {
+    /// Each forced branch with its chance, per mille.
+    branches: Vec<(Branch, u64)>,
+    limits: Vec<Limit>,
+    /// Each fault waits until a node passes one of these points, and hits that node.
+    pub(crate) triggers: Vec<Branch>,
+}
+
+struct State {
+    forcing: Forcing,
+    random: Random,
+    taken: Taken,
+    is_triggered: bool,
+}
+
+thread_local! {
+    static STATE: RefCell<Option<State>> = const { RefCell::new(None) };
+}
+
+impl Forcing {
+    pub(crate) fn draw(random: &mut Random) -> Self {
+        use Branch::{DecisionRepeated, DecisionWaits, LockRefused, MoveFails};
+        let mut forcing = Self::default();
+        for &branch in Branch::ALL {
+            // The share of runs in percent, and the chances. Some points are passed in each turn.
+            let (share, chances) = match branch {
+                Branch::RequestsWait => (65, [100, 600]),
+                Branch::SnapshotDue => (25, [3, 20]),
+                Branch::RequestsResent => (15, [5, 30]),
+                MoveFails | DecisionRepeated | LockRefused => (12, [20, 80]),
+                Branch::SharedReadFails | Branch::FollowerRefuses | DecisionWaits => {
+                    (40, [200, 500])
+                }
+                _ => (25, [50, 300]),
+            };
+            if random.chance(share) {
+                forcing.branches.push((branch, *random.pick(&chances)));
+            }
+        }
+        forcing.limits.extend(Limit::ALL.iter().filter(|_| random.chance(30)));
+        if forcing.branches.iter().any(|it| it.0 == Branch::OrphanRecovered) {
+            forcing.limits.push(Limit::RecoveryMicros);
+        }
+        if random.chance(40) {
+            let steps = [LockRefused, DecisionWaits, DecisionRepeated];
+            forcing.triggers = vec![MoveFails, *random.pick(&steps)];
+        }
+        forcing
+    }
+
+    /// Applies the points to all nodes of this thread, in place of those of the last run.
+    pub(crate) fn begin(&self, seed: u64) {
+        let (forcing, random) = (self.clone(), Random::new(seed ^ 0xf0ce << 40));
+        STATE.set(Some(State { forcing, random, taken: [0; _], is_triggered: false }));
+        simulate(Some(choose), &self.limits);
+    }
+}
+
+/// Forces no more branches, so that all work ends.
+pub(crate) fn relax() {
+    with_state(|state| state.forcing.branches.clear());
+}
+
+/// Whether a node has passed a trigger since the last call.
+pub(crate) fn take_trigger() -> bool {
+    with_state(|state| std::mem::take(&mut state.is_triggered))
+}
+
+pub(crate) fn taken() -> Taken {
+    with_state(|state| state.taken)
+}
+
+fn choose(branch: Branch, is_due: bool) -> bool {
+    with_state(|State { forcing, random, taken, is_triggered }| {
+        let mut forced = forcing.branches.iter().filter(|it| it.0 == branch);
+        let is_taken = is_due || forced.any(|it| random.below(1_000) < it.1);
+        *is_triggered |= forcing.triggers.contains(&branch);
+        taken[branch as usize] += u64::from(is_taken);
+        is_taken
+    })
+}
+
+fn with_state<T>(work: impl FnOnce(&mut State) -> T) -> T {
+    STATE.with_borrow_mut(|state| work(state.as_mut().expect("a run has begun")))
+}
