@@ -11,6 +11,8 @@ x-node: &node
     - --secret-file=/run/secrets/secret
     - --password-file=/run/secrets/password
   secrets: [secret, password]
+  # A node derives its own limit from this one.
+  mem_limit: ${NODE_MEMORY:-2g}
   restart: unless-stopped
   # Longer than --stop-wait (20 s) and the last answers (5 s).
   stop_grace_period: 40s

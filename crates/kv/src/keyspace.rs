@@ -24,6 +24,7 @@ mod item;
 mod moving;
 mod observers;
 mod prefetch;
+mod relocation;
 mod scan;
 mod slot_table;
 mod slots;
@@ -50,6 +51,8 @@ pub use self::digest::ItemDigest;
 pub use self::prefetch::LOOKED_AT;
 pub(crate) use self::scan::KeyPage;
 pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
+#[doc(hidden)]
+pub use relocation::Relocation;
 
 pub(crate) use self::dry_run::{KeyBackup, LockedKey};
 pub(crate) use self::feeds::{CopyError, Feeds, Lease};

@@ -97,6 +97,8 @@ pub use entry::{
 pub use flotilla_shard::Slot;
 #[doc(hidden)]
 pub use internal::Internal;
+#[doc(hidden)]
+pub use keyspace::Relocation;
 pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};
 pub use machine::{Answer, Answers, Diverged, Expiring, LOOKED_AT, Machine, Outcome, ReadOutcome};
 #[doc(hidden)]

@@ -5,12 +5,30 @@
 //!
 //! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
 
-/// Size of a string that a command such as `APPEND` builds.
+/// Size of a key, a value or another argument.
+///
+/// A longer one is an error. Above 16 MiB, the node needs six times the request's size in free
+/// memory, since it logs and sends a value in one piece.
+pub const LARGE_VALUE_BYTES_MAX: usize = 128 << 20;
+
+/// Size of a request, or of a reply to a write.
+///
+/// A longer request is a protocol error, and an error replaces a longer reply. A write becomes one
+/// log entry, and every replica keeps its reply for a retry.
+pub const LARGE_WRITE_BYTES_MAX: usize = 160 << 20;
+
+/// Size of a reply to a read, such as `LRANGE`, `KEYS` or `DUMP`.
+///
+/// An error replaces a longer reply. Above 64 MiB, the leader needs three times the reply's size in
+/// free memory.
+pub const LONG_REPLY_BYTES_MAX: usize = 576 << 20;
+
+/// Size of a string below feature level 3.
 ///
 /// The command fails and changes nothing. A client must be able to send the string back.
 pub const MAX_VALUE_BYTES: usize = 16 << 20;
 
-/// Size of a reply with many values, such as that of `MGET`, `KEYS` or `SCAN`.
+/// Size of a reply below feature level 3, and of one about the groups of a stream.
 ///
 /// An error replaces a longer reply. A short command may name one long value many times.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;

@@ -13,6 +13,7 @@
 mod answers;
 mod awaited;
 mod batch;
+mod buffers;
 mod cost;
 mod expiring;
 mod groups;

@@ -2,7 +2,7 @@
 //!
 //! | `FLOTILLA …` | to | meaning |
 //! |---|---|---|
-//! | `move_read measure move keys` | sender | the last slot that fits into one move, and the bytes |
+//! | `move_read measure move keys [bytes]` | sender | the last slot that fits into one move, and the bytes |
 //! | `move begin move shard replays` | both | the shard takes part, unless it knows a later move |
 //! | `move_read page number page bytes` | sender | the next page; the last one can be read again |
 //! | `move piece items number page` | receiver | adds a page to the copy |
@@ -51,6 +51,14 @@ pub enum Progress {
 #[must_use]
 pub fn measure(planned: &Move, keys: usize) -> ArgsBuf {
     Internal::MoveRead.encode_with_numbers(&[b"measure", &to_json(planned)], &[keys as u64])
+}
+
+/// Builds `measure`, for a move of about this many keys and bytes at most.
+#[must_use]
+pub fn measure_within(planned: &Move, keys: usize, bytes: u64) -> ArgsBuf {
+    let mut args = measure(planned, keys);
+    args.push(bytes.to_string().as_bytes());
+    args
 }
 
 /// Builds `begin`. Without `replays`, a large value is sent again after each change.

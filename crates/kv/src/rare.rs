@@ -74,6 +74,10 @@ points! {
         InvalidationsOverflow,
         /// A Redis replica does not take its bytes.
         FeedCongested,
+        /// A client's node has no room for a long reply.
+        ReplyPostponed,
+        /// A leader has no room for a long reply.
+        LinkSaturated,
     }
 }
 
@@ -116,6 +120,12 @@ points! {
         SharedNames,
         /// Bytes of effects after which a node acknowledges them.
         FeedAckBytes,
+        /// The memory budget.
+        Budget,
+        /// Bytes from which a reply may be postponed.
+        LongReplyBytes,
+        /// Bytes of a value from which nodes expect long turns.
+        LongValueBytes,
     }
 }
 

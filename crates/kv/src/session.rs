@@ -122,6 +122,11 @@ impl Sessions {
         if session.apply_head(head) { Admission::Session(session) } else { Admission::Void }
     }
 
+    /// The bytes of all recorded replies.
+    pub(crate) fn all_reply_bytes(&self) -> usize {
+        self.nodes.values().flat_map(|node| node.lanes.values()).map(Session::reply_bytes).sum()
+    }
+
     /// The lowest incarnation of a node that may still write, if the node is known.
     pub(crate) fn min_incarnation(&self, node: u32) -> Option<u64> {
         self.nodes.get(&node).map(|node| node.min_incarnation)

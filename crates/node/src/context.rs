@@ -15,11 +15,13 @@ use flotilla_shard::{
     ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, SlotMap,
 };
 
+use crate::budget::Budget;
 use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
 use crate::health::monitor::Monitor;
 use crate::log_writes::LogWrites;
 use crate::options::Options;
+use crate::patience::Patience;
 use crate::quorum_checks::QuorumChecks;
 use crate::transport::codec::{Announcement, BlockedId, Kill};
 use crate::transport::links::Links;
@@ -94,6 +96,10 @@ pub(crate) struct Context {
     /// Every frame up to this one is durable.
     pub(crate) durable_through: u64,
 
+    pub(crate) budget: Budget,
+    /// The option `max_pending_bytes`, before the budget has lowered it.
+    pub(crate) pending_bytes_at_start: usize,
+    pub(crate) patience: Patience,
     /// Reusable buffers for commands and outgoing bytes.
     pub(crate) pool: BufferPool,
     /// The state of the jitter's generator.
@@ -175,6 +181,9 @@ impl Context {
             recovered_through: boot.durable_through,
             durable_through: boot.durable_through,
             pool: BufferPool::default(),
+            budget: Budget::default(),
+            pending_bytes_at_start: boot.options.max_pending_bytes,
+            patience: Patience::default(),
             random: SplitMix64::new(boot.seed),
             outputs: Vec::new(),
             notifications: Notifications::default(),

@@ -242,6 +242,15 @@ pub struct DiskSpace {
     pub segment_bytes: u64,
 }
 
+/// The memory that a node accounts for, bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryShare {
+    /// Keys and values.
+    pub tables: u64,
+    /// All that draws from the budget.
+    pub buffers: u64,
+}
+
 /// A node's memory use and limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUse {
@@ -251,6 +260,8 @@ pub struct MemoryUse {
     pub max_bytes: u64,
     /// The number of other nodes in the process.
     pub other_nodes: u32,
+    /// The sum of their shares.
+    pub others: MemoryShare,
 }
 
 /// A part of a snapshot.

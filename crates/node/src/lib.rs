@@ -35,6 +35,7 @@
 
 mod api;
 mod boot;
+mod budget;
 mod buffer_pool;
 mod clients;
 mod cluster;
@@ -48,9 +49,11 @@ pub mod limits;
 mod link_events;
 mod log_line;
 mod log_writes;
+mod memory;
 mod node;
 mod offload;
 mod options;
+mod patience;
 mod prefixes;
 mod quorum_checks;
 mod requests;
@@ -88,6 +91,7 @@ pub use clients::stats::command_counts::CommandCount;
 pub use cluster::requests::setting;
 pub use event::*;
 pub use flotilla_access::{HttpDenial, HttpResource, LinkSecrets, PasswordHash, Secrets, Users};
+pub use flotilla_kv::Relocation;
 pub use health::meters::TcpState;
 pub use health::tolerance::{Tolerance, Voter};
 pub use health::{Cause, Finding, Health, HealthState, NodeHealth, ShardHealth};

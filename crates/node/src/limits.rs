@@ -2,8 +2,10 @@
 //!
 //! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
 
-use flotilla_kv::limits::{MAX_REPLY_BYTES, MAX_VALUE_BYTES, WATCH_LIFETIME_MS};
-use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
+use flotilla_kv::limits::{
+    LARGE_WRITE_BYTES_MAX, LONG_REPLY_BYTES_MAX, MAX_VALUE_BYTES, WATCH_LIFETIME_MS,
+};
+use flotilla_resp::limits::VALUE_BYTES_MAX;
 
 use crate::transport::codec::MAX_PACKET;
 
@@ -62,7 +64,7 @@ pub(crate) const WATCH_AGE_MAX_MICROS: u64 = 50 * 60 * 1_000_000;
 /// Size of any reply that another node computes.
 ///
 /// An error replaces a longer reply. A reply travels between nodes in one packet.
-pub const FORWARDED_REPLY_BYTES_MAX: usize = 96 << 20;
+pub const FORWARDED_REPLY_BYTES_MAX: usize = 608 << 20;
 
 /// Values that one command, transaction or script copies from several shards.
 ///
@@ -89,10 +91,10 @@ pub(crate) const SCRIPT_CACHE_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(MAX_VALUE_BYTES <= VALUE_BYTES_MAX);
 
 // A reply of a multi-key command reaches the client from any node.
-const _: () = assert!(MAX_REPLY_BYTES <= FORWARDED_REPLY_BYTES_MAX);
+const _: () = assert!(LONG_REPLY_BYTES_MAX <= FORWARDED_REPLY_BYTES_MAX);
 
 // Every request and every reply fits into a packet.
-const _: () = assert!(REQUEST_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
+const _: () = assert!(LARGE_WRITE_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
 
 // A cross-shard command can copy the longest string.
 const _: () = assert!(VALUE_BYTES_MAX < BORROWED_BYTES_MAX);

@@ -99,7 +99,11 @@ impl Node {
     /// Counts the parts of a slowly arriving packet as heartbeats, since those wait behind it.
     fn note_partial_packet(&mut self, conn: ConnId, now: Now) {
         let link = self.cx.links.get(conn).filter(|link| link.reader.unfinished() > 0);
-        let Some(node) = link.and_then(|link| link.node) else { return };
+        let Some((node, bytes)) = link.and_then(|it| Some((it.node?, it.reader.unfinished())))
+        else {
+            return;
+        };
+        self.cx.expect_long_turns(bytes, now.time);
         let Some(peer) = self.cx.peers.map.get_mut(&node) else { return };
         let pause = self.cx.options.heartbeat_ms * 1_000;
         if peer.link == Some(conn) && now.time.since(peer.notified_at) >= pause {
@@ -266,6 +270,7 @@ impl Node {
                 }
                 cx.queue_control(node, &Control::StopSeen);
             }
+            (Control::LongTurns(micros), Some(_)) => cx.patience.extend(micros, now.time),
             (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
             (Control::Found(groups), Some(node)) => {
                 self.clients.sharding_mut().on_found(node, groups);

@@ -55,6 +55,9 @@ impl Node {
                 clients.connections_mut().on_congested(conn, congested);
             }
             Event::Unsent { conn, bytes, has_progressed } => {
+                if let Some(peer) = cx.peers.map.values_mut().find(|peer| peer.link == Some(conn)) {
+                    peer.unsent = bytes;
+                }
                 clients.connections_mut().on_unsent(cx, conn, bytes, has_progressed, now.time);
             }
             Event::Overrun { conn } => clients.connections_mut().on_overrun(conn),
@@ -68,6 +71,7 @@ impl Node {
             }
             Event::Damaged { shard, indexes } => shards.on_damaged(cx, shard, indexes, now),
             Event::EntriesRead { shard, from, entries } => {
+                cx.expect_long_turns(entries.iter().map(|it| it.payload.len()).sum(), now.time);
                 shards.step(cx, shard, Input::Loaded { from, entries }, now);
             }
             Event::SnapshotDamaged { shard, index } => shards.on_snapshot_damaged(shard, index),
@@ -78,7 +82,7 @@ impl Node {
             Event::SnapshotFailed { shard } => shards.on_snapshot_failed(cx, shard, now),
             Event::DiskFull { is_full } => shards.on_disk_full(cx, is_full, now),
             Event::Disk(disk) => shards.on_disk_space(cx, disk, now),
-            Event::Memory(memory) => shards.on_memory_use(cx, memory, now),
+            Event::Memory(memory) => self.on_memory_use(memory, now),
             Event::SnapshotChunk { shard, index, number, result } => {
                 shards.on_snapshot_chunk(cx, (shard, index, number), result, now);
             }
@@ -91,7 +95,7 @@ impl Node {
     pub fn end_turn(&mut self, now: Now, outputs: &mut Vec<Output>) -> Option<WriteBatch> {
         let mut write = None;
         self.cx.last_now = now;
-        if !self.cx.stopped {
+        if !self.cx.stopped && !self.announce_long_turns(now) {
             if self.clients.connections().has_backlog() {
                 self.limit_output_buffers(now);
             }
@@ -100,10 +104,12 @@ impl Node {
             shards.apply_budget = APPLIED_PER_TURN;
             shards.watch_loading(cx, now);
             shards.watch_clocks(cx, now);
+            self.clients.resume_reads(&mut self.cx, &mut self.shards);
             self.run_passes(now);
             let Self { cx, shards, cluster, clients } = self;
             shards.watch_copies(cx, now);
             shards.walk_snapshot(cx, now);
+            shards.pace_writes(cx, now.time);
             shards.abort_late_transfers(cx, now);
             shards.resume_snapshot_transfers(cx, now);
             shards.free_memory();
@@ -132,11 +138,11 @@ impl Node {
             let Self { cx, shards, cluster, clients } = self;
             clients.serve(cx, shards, cluster, now);
             self.flush_queues(now);
-            let Self { cx, shards, .. } = self;
+            let Self { cx, shards, clients, .. } = self;
             shards.await_attempts();
             shards.evict(cx, now);
             shards.propose(cx, now);
-            shards.serve_reads(cx, now);
+            shards.serve_reads(cx, now, |cx| clients.connections().reply_room(cx) > 0);
             served += shards.replies.bytes.len() + shards.replies.work;
             self.deliver_replies(now);
             if !self.has_work()
@@ -173,11 +179,19 @@ impl Node {
         if !replies.items.is_empty() {
             clients.connections_mut().release_throttled();
         }
+        let saturated = cx.saturated_nodes(&replies);
         for (shard, origin, answer) in &replies.items {
             if *origin == cx.origin {
                 clients.on_answer(cx, shards, *shard, answer, &replies.bytes, now);
             } else if cx.peers.is_present(*origin) {
-                shards.send_answer(cx, *shard, NodeId(origin.node), answer, &replies.bytes);
+                let node = NodeId(origin.node);
+                shards.send_answer(
+                    cx,
+                    *shard,
+                    (node, saturated.contains(&node)),
+                    answer,
+                    &replies.bytes,
+                );
             }
         }
         replies.clear();

@@ -72,5 +72,6 @@ impl Node {
             Work::Computation(job) => clients.finish_computation_job(cx, *job),
             Work::Conversion(conn, job) => clients.connections_mut().finish_conversion(conn, job),
         }
+        cx.expect_long_turns(shards.replies.bytes.len(), now.time);
     }
 }

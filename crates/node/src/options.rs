@@ -1,9 +1,10 @@
 //! The limits and timeouts of a node, with their defaults.
 
 use flotilla_access::{LinkSecrets, PasswordHash};
+use flotilla_kv::limits::{LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX};
 use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use flotilla_shard::sharding::ShardCount;
-use flotilla_shard::{META, ShardId, Site};
+use flotilla_shard::{Gate, META, ShardId, Site};
 
 use crate::log_line::LogLevel;
 
@@ -74,6 +75,8 @@ pub struct Options {
     pub max_value_bytes: usize,
     /// The largest request, bytes.
     pub max_request_bytes: usize,
+    /// The longest request that the free memory has room for, bytes. The node keeps this current.
+    pub request_room_bytes: usize,
     /// The maximum number of uncompleted commands per shard and origin; beyond, clients wait.
     pub max_pending_commands: usize,
     /// The maximum bytes of uncompleted requests per shard and origin; beyond, clients wait.
@@ -133,6 +136,15 @@ pub struct Serve {
 }
 
 impl Options {
+    /// The longest argument and the longest request at present, bytes.
+    pub(crate) fn size_limits(&self, level: u8) -> (usize, usize) {
+        let room = if Gate::LargeValues.is_open(level) { self.request_room_bytes } else { 0 };
+        (
+            self.max_value_bytes.min(room.max(VALUE_BYTES_MAX)),
+            self.max_request_bytes.min(room.max(REQUEST_BYTES_MAX)),
+        )
+    }
+
     /// The inline limit of a shard. Meta's table never leaves, since every request may need it.
     pub(crate) fn inline_elements_max(&self, shard: ShardId) -> usize {
         if shard == META { usize::MAX } else { self.max_inline_elements }
@@ -163,8 +175,9 @@ impl Default for Options {
             max_write_bytes: 2 << 20,
             max_inline_elements: 50_000,
             max_script_instructions: flotilla_kv::limits::LONG_INSTRUCTIONS_MAX,
-            max_value_bytes: VALUE_BYTES_MAX,
-            max_request_bytes: REQUEST_BYTES_MAX,
+            max_value_bytes: LARGE_VALUE_BYTES_MAX,
+            max_request_bytes: LARGE_WRITE_BYTES_MAX,
+            request_room_bytes: usize::MAX,
             max_pending_commands: 4_096,
             max_pending_bytes: 64 << 20,
             max_unread_bytes: 64 << 20,

@@ -13,7 +13,11 @@ impl Node {
             return Time::NEVER;
         }
         let replicas = shards.replicas.summary();
-        let work = if shards.freeing || self.has_work() || replicas.has_backlog {
+        let work = if shards.freeing
+            || cx.patience.has_skipped_turn
+            || self.has_work()
+            || replicas.has_backlog
+        {
             cx.last_now.time
         } else {
             shards.next_snapshot_slice_at()
@@ -47,6 +51,7 @@ impl Node {
 
     /// Runs all timers that are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
+        self.be_patient(now);
         let Self { cx, shards, .. } = self;
         for shard in shards.replicas.shards_of(|it| it.due <= now.time) {
             shards.step(cx, shard, Input::Wake, now);

@@ -6,6 +6,7 @@
 
 use alloc::vec::Vec;
 
+use crate::Entry;
 use crate::log::Position;
 use crate::raft::Raft;
 use crate::role::Role;
@@ -52,10 +53,20 @@ impl Raft {
         if last <= self.emitted_index {
             return;
         }
+        let admitted =
+            if self.limits_apply() { self.admit_to_apply(last, effects) } else { Some(last) };
+        if let Some(last) = admitted {
+            let entries = self.log.range(self.emitted_index.next(), last);
+            self.emit(last, entries, effects);
+        }
+    }
+
+    /// Passes the next committed entries, which end at `last`, to the host.
+    #[inline]
+    pub(crate) fn emit(&mut self, last: Index, entries: Vec<Entry>, effects: &mut Vec<Effect>) {
         if self.applied_index == self.emitted_index {
             self.applied_at = self.now;
         }
-        let entries = self.log.range(self.emitted_index.next(), last);
         self.emitted_index = last;
         effects.push(Effect::Apply { entries });
     }

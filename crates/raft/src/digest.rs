@@ -83,6 +83,7 @@ impl Raft {
             noted_leader: _,
             // A setting of the host, like the configuration.
             promotable: _,
+            backlog,
             due: _,
         } = self;
         let ages = Ages {
@@ -93,7 +94,7 @@ impl Raft {
         };
         (hard_state, configurations).hash(hasher);
         now.0.checked_rem(*reserve_period).hash(hasher);
-        (commit_index, emitted_index, applied_index).hash(hasher);
+        (commit_index, emitted_index, applied_index, backlog).hash(hasher);
         (read_nonce, read_number).hash(hasher);
         (applied_index < emitted_index && ages.is_stalled(*applied_at)).hash(hasher);
         log.digest(ages, hasher);

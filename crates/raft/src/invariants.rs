@@ -18,8 +18,8 @@ impl Raft {
         assert!(self.commit_index <= last, "only entries of the log are committed");
         let hole_is_next = self.log.holes().first() == Some(&self.emitted_index.next());
         assert!(self.emitted_index <= self.commit_index, "only what is committed was handed out");
-        let waits = hole_is_next || self.lacks_state();
-        let handed_out = self.emitted_index == self.commit_index || waits;
+        let waits = || hole_is_next || self.lacks_state() || self.limits_apply();
+        let handed_out = self.emitted_index == self.commit_index || waits();
         assert!(handed_out, "what is committed was handed out");
         assert!(self.applied_index <= self.emitted_index, "only what was handed out is applied");
         assert!(self.log.durable_index() <= last, "only entries of the log are durable");
@@ -83,7 +83,7 @@ impl Raft {
             let own = self.log.last_term() == self.hard_state.term;
             assert!(own, "a leader's log ends in its term");
             assert!(leader.first_index <= last, "a term begins with an entry");
-        } else {
+        } else if self.log.holes().last() > Some(&self.log.unloaded_through()) {
             assert!(leader.first_index == last.next(), "no term is opened over a hole");
         }
         if let Some(held) = self.held_index() {

@@ -123,6 +123,7 @@
 
 extern crate alloc;
 
+mod backlog;
 pub mod chunks;
 mod claim;
 mod commit;

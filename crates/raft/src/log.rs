@@ -21,6 +21,7 @@ use core::ops::Range;
 use crate::digest::Ages;
 use crate::writes::Writes;
 use crate::{Entry, HardState, Index, SnapshotMeta, Term, Time, Write, WriteSeq};
+use crate::{EntryKind, Payload};
 
 /// The fixed cost of an entry in addition to its payload, in all byte counts.
 const ENTRY_BYTES: u64 = 32;
@@ -53,6 +54,8 @@ pub(crate) struct Log {
     base_end: u64,
     /// The holes: entries whose payload is damaged. None of them has been emitted for applying.
     holes: BTreeSet<Index>,
+    /// No entry above this index is [unloaded](crate::backlog).
+    unloaded_through: Index,
     writes: Writes,
 }
 
@@ -73,6 +76,7 @@ impl Log {
             ends: VecDeque::with_capacity(entries.len() + room),
             base_end: 0,
             holes: BTreeSet::new(),
+            unloaded_through: Index(0),
             writes,
         };
         let mut last = snapshot;
@@ -89,6 +93,32 @@ impl Log {
         let known = |&index: &Index| index > self.base && index <= self.last_index();
         assert!(holes.iter().all(known), "what is damaged is an entry of the log");
         self.holes = holes;
+    }
+
+    /// Takes all normal entries without a payload as unloaded.
+    pub(crate) fn find_unloaded(&mut self) {
+        let last = self.entries.iter().rfind(|entry| self.is_blank(entry));
+        self.unloaded_through = last.map_or(Index(0), |entry| entry.index);
+    }
+
+    /// Drops the oldest payloads above `kept` until at most `max_bytes` remain up to `last`.
+    pub(crate) fn unload(&mut self, kept: Index, last: Index, max_bytes: u64) {
+        let mut index = kept.max(self.unloaded_through);
+        while index < last && self.bytes_between(index, last) > max_bytes {
+            index = index.next();
+            let at = self.offset(index);
+            if self.entries[at].kind == EntryKind::Normal {
+                self.entries[at].payload = Payload::default();
+            }
+            self.unloaded_through = index;
+        }
+    }
+
+    /// Turns an entry into a hole if it is unloaded.
+    pub(crate) fn lose(&mut self, index: Index) {
+        if self.lacks_payload(index) {
+            self.holes.insert(index);
+        }
     }
 
     /// Replaces a damaged entry with an intact one of the same index and term. Returns whether
@@ -139,6 +169,7 @@ impl Log {
             self.terms.pop_back();
         }
         self.holes.split_off(&index);
+        self.unloaded_through = self.unloaded_through.min(index.previous());
         self.writes.truncated_to(index.previous());
     }
 
@@ -187,20 +218,22 @@ impl Log {
     /// Evicts the oldest entries from memory until at most `max_bytes` remain up to `limit`. The
     /// disk has all entries up to `limit`.
     pub(crate) fn evict(&mut self, limit: Index, max_bytes: usize) {
-        if max_bytes == usize::MAX {
+        if max_bytes == usize::MAX && self.base >= self.unloaded_through {
             return;
         }
         let limit_end = self.bytes_through(limit);
-        if limit_end.saturating_sub(self.base_end) <= max_bytes as u64 {
+        let is_due = |log: &Self| {
+            log.base < limit
+                && (limit_end - log.base_end > max_bytes as u64 || log.base < log.unloaded_through)
+        };
+        if !is_due(self) {
             return;
         }
-        while let (Some(entry), Some(&end)) = (self.entries.front(), self.ends.front()) {
-            if entry.index > limit || limit_end - self.base_end <= max_bytes as u64 {
-                break;
-            }
-            (self.base, self.base_end) = (entry.index, end);
+        while is_due(self)
+            && let Some(end) = self.ends.pop_front()
+        {
+            (self.base, self.base_end) = (self.base.next(), end);
             self.entries.pop_front();
-            self.ends.pop_front();
         }
         self.advance_start();
     }
@@ -213,6 +246,7 @@ impl Log {
         self.ends.clear();
         self.terms.clear();
         self.holes.clear();
+        self.unloaded_through = Index(0);
         self.start = Position { index: meta.index, term: meta.term };
         self.snapshot = self.start;
         self.base = meta.index;
@@ -256,7 +290,31 @@ impl Log {
 
     /// The entry at `index`, if it is in memory and intact.
     pub(crate) fn whole_entry(&self, index: Index) -> Option<&Entry> {
-        self.entry(index).filter(|_| !self.holes.contains(&index))
+        self.entry(index).filter(|_| !self.holes.contains(&index) && !self.lacks_payload(index))
+    }
+
+    /// Whether an entry is evicted or unloaded.
+    #[inline]
+    pub(crate) fn lacks_payload(&self, index: Index) -> bool {
+        index <= self.base
+            || (index <= self.unloaded_through
+                && self.entry(index).is_some_and(|it| self.is_blank(it)))
+    }
+
+    fn is_blank(&self, entry: &Entry) -> bool {
+        entry.kind == EntryKind::Normal
+            && entry.payload.is_empty()
+            && !self.holes.contains(&entry.index)
+    }
+
+    /// The index before the first unloaded entry of `from..=last`, or `last`.
+    pub(crate) fn loaded_through(&self, from: Index, last: Index) -> Index {
+        let mut candidates = (from.0..=last.min(self.unloaded_through).0).map(Index);
+        candidates.find(|index| self.lacks_payload(*index)).map_or(last, Index::previous)
+    }
+
+    pub(crate) fn unloaded_through(&self) -> Index {
+        self.unloaded_through
     }
 
     /// The index before the first entry in memory.
@@ -336,6 +394,10 @@ impl Log {
             self.ends.partition_point(|&end| end <= limit).max(first + 1)
         };
         let fitting = hole.map_or(fitting, |&hole| fitting.min(self.offset(hole)));
+        if from <= self.unloaded_through {
+            let last = Index(self.base.0 + fitting as u64);
+            return self.range(from, self.loaded_through(from, last));
+        }
         self.copy(first..fitting)
     }
 
@@ -395,9 +457,19 @@ impl Log {
     /// Hashes the state that determines this log's behaviour. The running sums follow from the
     /// rest.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
-        let Self { start, snapshot, base, terms, entries, ends: _, base_end: _, holes, writes } =
-            self;
-        (start, snapshot, base, terms, entries, holes).hash(hasher);
+        let Self {
+            start,
+            snapshot,
+            base,
+            terms,
+            entries,
+            ends: _,
+            base_end: _,
+            holes,
+            unloaded_through,
+            writes,
+        } = self;
+        (start, snapshot, base, terms, entries, holes, unloaded_through).hash(hasher);
         writes.digest(ages, hasher);
     }
 
@@ -415,7 +487,8 @@ impl Log {
                 known = run.term;
             }
             assert_eq!(known, entry.term, "the runs of terms are those of the entries");
-            end += entry_bytes(entry.payload.len());
+            let has_size = entry.index > self.unloaded_through;
+            end = if has_size { end + entry_bytes(entry.payload.len()) } else { stored };
             assert_eq!(end, stored, "the running sums are those of the entries");
             before = Position { index: entry.index, term: entry.term };
         }

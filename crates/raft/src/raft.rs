@@ -3,6 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use crate::backlog::Backlog;
 use crate::config::Random;
 use crate::configuration::ConfigurationHistory;
 use crate::lease::{self, Promise};
@@ -43,6 +44,7 @@ pub struct Raft {
     pub(crate) read_number: u64,
     /// The term and leader reported in the last `LeaderChanged`.
     pub(crate) noted_leader: (Term, Option<ReplicaId>),
+    pub(crate) backlog: Backlog,
     /// The learners that a membership change may promote; `None` for all.
     pub(crate) promotable: Option<Vec<ReplicaId>>,
     /// The wake-up deadline, as of the end of the last step.
@@ -91,6 +93,7 @@ impl Raft {
             read_number: 0,
             noted_leader: (hard_state.term, None),
             promotable: None,
+            backlog: Backlog::UNLIMITED,
             due: Time(0),
         };
         let founding = raft.config.campaign_at_start && hard_state.term == Term(0);
@@ -115,6 +118,8 @@ impl Raft {
         let keeps_deadline = matches!(input, Input::Applied(_))
             && self.now < self.due
             && !self.config.shares_heartbeats;
+        // A failed load is repeated in a later step.
+        let is_load = matches!(input, Input::Loaded { .. });
         match input {
             Input::Wake => self.on_wake(effects),
             Input::Message(message) => self.on_message(message, effects),
@@ -149,6 +154,9 @@ impl Raft {
             Input::Loaded { from, entries } => self.on_loaded(from, entries, effects),
             Input::PeerAlive(peer) => self.on_peer_alive(peer, effects),
             Input::PeerGone(peer) => self.on_peer_gone(peer),
+        }
+        if self.emitted_index < self.commit_index && !is_load {
+            self.advance_backlog(effects);
         }
         self.hasten_heartbeat();
         if let Some(write) = self.log.ask_write(self.hard_state, self.now) {

@@ -162,7 +162,7 @@ impl Raft {
                 covered = covered.max(Some(index));
             } else if self.log.term_at(index) != Some(term) {
                 missing.push(index);
-            } else if index <= self.log.base() {
+            } else if self.log.lacks_payload(index) {
                 on_disk = on_disk.or(Some(index));
             } else if let Some(entry) = self.log.whole_entry(index).filter(|_| room > 0) {
                 room = room.saturating_sub(entry.payload.len());
@@ -299,7 +299,9 @@ impl Raft {
             }
         }
         let given_up = self.log.holes().iter().find(|&&hole| self.nobody_can_have(hole)).copied();
-        if let Some(hole) = given_up {
+        // A leader may have sent and committed an unloaded entry before that became a hole.
+        let sent = self.commit_index.min(self.log.unloaded_through());
+        if let Some(hole) = given_up.filter(|hole| *hole > sent) {
             self.give_up(hole, effects);
         }
     }
@@ -310,7 +312,11 @@ impl Raft {
     }
 
     /// Handles disk damage in a running replica: rewrites the entries that are still in memory.
-    pub(crate) fn on_damaged(&self, indexes: &[Index], effects: &mut Vec<Effect>) {
+    /// Unloaded entries become holes.
+    pub(crate) fn on_damaged(&mut self, indexes: &[Index], effects: &mut Vec<Effect>) {
+        for &index in indexes.iter().filter(|index| **index > self.emitted_index) {
+            self.log.lose(index);
+        }
         let whole = |&index: &Index| self.log.whole_entry(index).cloned();
         let entries: Vec<Entry> = indexes.iter().filter_map(whole).collect();
         if !entries.is_empty() {

@@ -61,6 +61,7 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) {
         self.serve_loaded(from, &entries, effects);
+        self.apply_loaded(from, &entries, effects);
         let Some((sender, leader)) = self.sender() else { return };
         leader.loads.retain(|&asked| asked != from);
         // The loaded entries may have been replaced meanwhile. Index and term identify an entry.
@@ -192,7 +193,7 @@ impl Sender<'_> {
             if !progress.has_room(messages_max, bytes_max) {
                 return;
             }
-            if progress.next <= self.log.base() {
+            if self.log.lacks_payload(progress.next) {
                 return self.ask_to_load(progress.next, loads, effects);
             }
             let prev = Position { index: prev_index, term: prev_term };

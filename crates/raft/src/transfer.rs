@@ -198,6 +198,12 @@ impl Raft {
         self.applied_at = self.applied_at.max(now);
     }
 
+    /// Changes [`Config::stall_timeout`](crate::Config::stall_timeout), for a host that writes a very
+    /// long entry.
+    pub fn set_stall_timeout(&mut self, micros: u64) {
+        self.config.stall_timeout = micros;
+    }
+
     /// The part of the host that has had pending work but made no progress for longer than the
     /// stall timeout: the log or the state machine. A lost state counts as a stalled state machine.
     pub(crate) fn stall(&self) -> Option<Stall> {

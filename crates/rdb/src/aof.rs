@@ -12,7 +12,13 @@ const READ_BYTES: u64 = 64 << 10;
 /// snapshot.
 const MARKER_BYTES: usize = 40;
 
-/// A streaming reader of commands, within the limits of a request.
+/// A decoder for all commands that Redis logs or replicates. They may exceed a cluster's limits.
+pub fn decoder() -> RequestDecoder {
+    let (max_bulk, max_request_bytes, max_elements) = (1 << 30, 1 << 30, 1 << 30);
+    RequestDecoder::new(Limits { max_bulk, max_request_bytes, max_elements, ..Limits::default() })
+}
+
+/// A streaming reader of commands.
 pub struct Commands<'a> {
     source: Box<dyn Read + 'a>,
     decoder: RequestDecoder,
@@ -25,7 +31,7 @@ pub struct Commands<'a> {
 impl<'a> Commands<'a> {
     /// Reads the commands that begin at this offset of a file.
     pub fn new(source: Box<dyn Read + 'a>, offset: u64) -> Self {
-        let decoder = RequestDecoder::new(Limits::default());
+        let decoder = decoder();
         Self { source, decoder, buffer: Vec::new(), start: 0, offset }
     }
 
@@ -74,7 +80,7 @@ impl<'a> Commands<'a> {
     }
 }
 
-const UNREADABLE: Problem = Problem::Damaged("command, or one with an argument above 16 MiB");
+const UNREADABLE: Problem = Problem::Damaged("command");
 
 /// The names of the files to load from a directory, in order: the base and the increments.
 ///

@@ -2,12 +2,12 @@
 //!
 //! `cargo xtask update` generates `docs/limits.md` from the comments and values here.
 
-/// Size of a key, a value or another argument.
+/// Size of a key, a value or another argument, below feature level 3.
 ///
 /// A longer argument is an error. Every replica logs and copies a value in one piece.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
-/// Size of a request.
+/// Size of a request below feature level 3.
 ///
 /// A longer request is a protocol error. A node holds a whole request in memory, and a write
 /// becomes one log entry.

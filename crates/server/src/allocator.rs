@@ -1,8 +1,15 @@
 //! The allocator: mimalloc with a count of its bytes. An idle node makes it return unused memory.
 
-use cap::Cap;
+use std::alloc::{GlobalAlloc, Layout};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
 use mimalloc::MiMalloc;
 
+/// The size of the allocator's smallest pages.
+pub(crate) const PAGE_BYTES: usize = 64 << 10;
+/// A larger block has pages of its own.
+pub(crate) const SHARED_BYTES_MAX: usize = 512 << 10;
 /// The size of a block that the allocator maps separately from the system, bytes.
 const BLOCK_BYTES: usize = 1 << 20;
 /// The number of blocks freed in a row. Each free makes the allocator scan at most a quarter of its
@@ -27,10 +34,71 @@ pub(crate) fn release_empty_pages() {
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
-#[global_allocator]
-static ALLOCATOR: Cap<MiMalloc> = Cap::new(MiMalloc, usize::MAX);
+/// Returns all freed memory to the system at once.
+#[expect(unsafe_code, reason = "the interface of a C library")]
+pub(crate) fn purge() {
+    // SAFETY: as above.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
 
-/// Memory that this process has allocated and not freed, bytes.
+/// Memory that this process has allocated and not freed, with the allocator's rounding, bytes.
 pub(crate) fn used_memory() -> u64 {
-    ALLOCATOR.allocated() as u64
+    USED.load(Relaxed) as u64
+}
+
+/// The size of the block that holds `bytes`. The allocator has four sizes for each doubling.
+#[inline]
+pub(crate) fn block_bytes(bytes: usize) -> usize {
+    let step = if bytes > SHARED_BYTES_MAX { PAGE_BYTES } else { 1 << (bytes | 64).ilog2() >> 2 };
+    bytes.wrapping_add(step - 1) & !(step - 1)
+}
+
+static USED: AtomicUsize = AtomicUsize::new(0);
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
+
+struct Counting;
+
+// SAFETY: each call passes its arguments and its result on unchanged. Rust ends the process when an
+// allocation fails, so the count need not be undone.
+#[expect(unsafe_code, reason = "the interface of an allocator")]
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        USED.fetch_add(block_bytes(layout.size()), Relaxed);
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        USED.fetch_add(block_bytes(layout.size()), Relaxed);
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        USED.fetch_sub(block_bytes(layout.size()), Relaxed);
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        USED.fetch_add(block_bytes(bytes).wrapping_sub(block_bytes(layout.size())), Relaxed);
+        unsafe { MiMalloc.realloc(block, layout, bytes) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(unsafe_code, reason = "the interface of a C library")]
+    fn counted_blocks_have_the_allocators_sizes() {
+        for bytes in (16..SHARED_BYTES_MAX).step_by(7) {
+            // SAFETY: the function only computes.
+            assert_eq!(
+                block_bytes(bytes),
+                unsafe { libmimalloc_sys::mi_good_size(bytes) },
+                "{bytes}"
+            );
+        }
+    }
 }

@@ -18,6 +18,7 @@ use flotilla_storage::{BuildOn, Chore, Damage};
 use crate::allocator::release_empty_pages;
 use crate::backup::LaneEnd;
 use crate::clock::Clock;
+use crate::compaction::Compaction;
 use crate::config::ServerError;
 use crate::console::{Console, Level, log_line, set_log_level};
 use crate::frames::Frames;
@@ -100,6 +101,7 @@ pub(crate) struct Lane {
     late_turns: u32,
     /// The earliest time of the next release of unused memory.
     release_at: Instant,
+    compaction: Compaction,
 }
 
 /// The components of a lane.
@@ -191,6 +193,7 @@ impl Lane {
             late_micros,
             late_turns: 0,
             release_at: Instant::now(),
+            compaction: Compaction::default(),
         }
     }
 
@@ -263,6 +266,7 @@ impl Lane {
         self.network.check_links(now);
         self.do_chores(now)?;
         self.publish_if_due(now);
+        self.compaction.advance(&mut self.node, now);
         if now >= self.release_at && now - asleep_from >= IDLE_SLEEP {
             self.release_at = now + RELEASE_EVERY;
             release_empty_pages();
@@ -288,6 +292,7 @@ impl Lane {
         until
             .min(self.frames.seal_due().unwrap_or(until))
             .min(self.network.deadline().unwrap_or(until))
+            .min(self.compaction.deadline().unwrap_or(until))
     }
 
     fn wake_if_due(&mut self, before: Now, now: Now) {
@@ -458,14 +463,13 @@ impl Lane {
                 self.space.removed(name);
             }
             let event = match answer {
-                Answer::ChoreDone(Chore::Read(read)) => {
+                Answer::ChoreDone(chore) => {
+                    self.frames.log().chore_done(&chore);
+                    let Chore::Read(read) = chore else { continue };
                     let (shard, from) = (read.shard, read.from);
                     Event::EntriesRead { shard, from, entries: read.into_entries() }
                 }
-                Answer::ChoreDone(chore) => {
-                    self.frames.log().chore_done(&chore);
-                    continue;
-                }
+
                 Answer::ChoreFailed(chore, reason) => {
                     self.frames.log().chore_fails(&chore);
                     log_line(Level::Warning, format_args!("{reason}; will retry"));
@@ -565,10 +569,9 @@ impl Lane {
         let now = self.clock.now();
         self.node.handle(now, Event::Disk(disk));
         if let Some(memory) = &self.memory {
-            if let Some(bytes) = self.node.take_max_memory() {
-                memory.change_max(bytes);
-            }
-            self.node.handle(now, Event::Memory(memory.measure()));
+            let memory = memory.measure(&mut self.node);
+            self.node.handle(now, Event::Memory(memory));
+            self.compaction.on_measurement(&memory, Instant::now());
         }
         let allowance = self.space.allowance(free, self.node.reserved_disk_bytes());
         let log = self.frames.log();

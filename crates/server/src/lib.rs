@@ -34,6 +34,7 @@ mod admin;
 mod allocator;
 mod backup;
 mod clock;
+mod compaction;
 mod config;
 mod connection;
 mod console;

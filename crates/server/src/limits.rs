@@ -14,7 +14,7 @@ pub(crate) const CLIENTS_MAX: u64 = 1 << 20;
 ///
 /// The node sends the earlier replies and an error, and closes the connection; at twice the size it
 /// closes at once. A client that never reads must not fill the node's memory.
-pub(crate) const CLIENT_UNSENT_BYTES_MAX: usize = 256 << 20;
+pub(crate) const CLIENT_UNSENT_BYTES_MAX: usize = 640 << 20;
 
 /// HTTP connections that a node serves at once.
 ///

@@ -1,64 +1,96 @@
 //! The memory usage and the memory limit of the process.
 //!
-//! Usage counts the bytes requested from the allocator: freed memory can be reused, even while the
-//! system still counts it. The limit leaves headroom for overhead.
+//! Usage counts the allocator's live blocks. The resident size may exceed the limit by its
+//! [`headroom`].
 
+use std::collections::HashMap;
 use std::fs::read_to_string;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
+use std::time::{Duration, Instant};
 
-use flotilla_node::MemoryUse;
+use flotilla_node::{MemoryShare, MemoryUse, Node};
 use flotilla_shard::Layout;
 use rustix::process::{Resource, getrlimit};
 
 use crate::allocator::used_memory;
 use crate::config::Config;
 
-/// The default share of the machine's or the container's memory for all nodes there, percent. The
-/// rest is for allocator fragmentation, the kernel's socket and file buffers, and requests in
-/// flight when the limit is reached.
-const SHARE_PERCENT: u64 = 60;
+/// The default share of a machine's memory for all nodes there, percent. Other programs run too.
+const MACHINE_PERCENT: u64 = 60;
+/// The same for a container. The rest is for the headroom and for the kernel's buffers.
+const CONTAINER_PERCENT: u64 = 80;
+const HEADROOM_BYTES_MIN: u64 = 64 << 20;
+/// The limits of the container are read this often, since they may change.
+const READ_EVERY: Duration = Duration::from_secs(2);
 /// A cgroup without a limit reports a number at least this large.
 const NO_LIMIT: u64 = 1 << 60;
 
 /// The memory of this process, which its nodes share.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
-    max_bytes: Arc<AtomicU64>,
-    max_at_start: u64,
-    other_nodes: u32,
+    shared: Arc<Mutex<Shared>>,
+    /// The value of `--max-memory`.
+    configured: Option<u64>,
+    /// The nodes in this process, and on this host.
+    nodes: (u64, u64),
+}
+
+#[derive(Debug)]
+struct Shared {
+    /// The limit that a client has set.
+    changed: Option<u64>,
+    /// The default limit of all nodes on the host, and the time at which it was read.
+    default: (u64, Instant),
+    shares: HashMap<ThreadId, MemoryShare>,
 }
 
 impl Memory {
-    /// Sets the joint limit of the nodes of a process: the configured limit, or their share.
     pub(crate) fn of(config: &Config, nodes_here: usize) -> Self {
-        let share = || {
-            let all = nodes_on_host(&config.layout, config.me).max(nodes_here) as u64;
-            limit() / 100 * SHARE_PERCENT / all * nodes_here as u64
+        let all = nodes_on_host(&config.layout, config.me).max(nodes_here);
+        let shared = Shared {
+            changed: None,
+            default: (default_limit(), Instant::now()),
+            shares: HashMap::new(),
         };
-        let max_bytes = config.max_memory.unwrap_or_else(share);
         Self {
-            max_bytes: Arc::new(AtomicU64::new(max_bytes)),
-            max_at_start: max_bytes,
-            other_nodes: nodes_here as u32 - 1,
+            shared: Arc::new(Mutex::new(shared)),
+            configured: config.max_memory,
+            nodes: (nodes_here as u64, all as u64),
         }
     }
 
-    /// Changes the joint limit of this process's nodes; 0 restores the initial limit.
-    pub(crate) fn change_max(&self, bytes: u64) {
-        let bytes = if bytes == 0 { self.max_at_start } else { bytes };
-        self.max_bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    /// Returns the current usage and limit.
-    pub(crate) fn measure(&self) -> MemoryUse {
-        MemoryUse {
-            used_bytes: used_memory(),
-            max_bytes: self.max_bytes.load(Ordering::Relaxed),
-            other_nodes: self.other_nodes,
+    /// Measures the process for the node of this thread, and adopts a limit that its client has set.
+    pub(crate) fn measure(&self, node: &mut Node) -> MemoryUse {
+        let mut shared = self.shared.lock().expect("no thread panics with the lock");
+        if let Some(bytes) = node.take_max_memory() {
+            shared.changed = Some(bytes).filter(|bytes| *bytes > 0);
         }
+        if self.configured.is_none() && shared.default.1.elapsed() >= READ_EVERY {
+            shared.default = (default_limit(), Instant::now());
+        }
+        let (me, mut others) = (thread::current().id(), MemoryShare::default());
+        shared.shares.insert(me, node.memory_share());
+        for (_, share) in shared.shares.iter().filter(|(lane, _)| **lane != me) {
+            others.tables += share.tables;
+            others.buffers += share.buffers;
+        }
+        let (here, all) = self.nodes;
+        let max_bytes = shared.changed.or(self.configured).unwrap_or(shared.default.0 / all * here);
+        MemoryUse { used_bytes: used_memory(), max_bytes, other_nodes: here as u32 - 1, others }
     }
+}
+
+/// The most by which the resident size exceeds a limit.
+pub(crate) fn headroom(limit: u64) -> u64 {
+    (limit / 100 * 15).max(HEADROOM_BYTES_MIN)
+}
+
+/// The default limit within a container of this size.
+fn within_container(bytes: u64) -> u64 {
+    let beside_headroom = (bytes - bytes / 20).saturating_sub(HEADROOM_BYTES_MIN);
+    beside_headroom.min(bytes / 100 * CONTAINER_PERCENT).max(bytes / 4)
 }
 
 /// Counts the layout's nodes on this node's host.
@@ -68,14 +100,14 @@ fn nodes_on_host(layout: &Layout, me: flotilla_shard::NodeId) -> usize {
     layout.nodes.iter().filter(|address| host(address) == own).count()
 }
 
-/// Returns the lowest of the machine's memory, the container's limit and the rlimits, bytes.
-fn limit() -> u64 {
+/// The default limit, by the machine's memory, the rlimits and the container's limits.
+fn default_limit() -> u64 {
     let machine = read_to_string("/proc/meminfo").ok().and_then(|text| total_of(&text));
     let own = [Resource::As, Resource::Data].map(|what| getrlimit(what).current);
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let groups = limits_of_groups(&groups, |file| read_to_string(file).ok());
-    let known = own.into_iter().flatten().chain(machine).chain(groups);
-    known.min().unwrap_or(u64::MAX)
+    let known = own.into_iter().flatten().chain(machine).map(|it| it / 100 * MACHINE_PERCENT);
+    known.chain(groups.into_iter().map(within_container)).min().unwrap_or(u64::MAX)
 }
 
 /// Parses the machine's total memory from `/proc/meminfo`.
@@ -91,24 +123,24 @@ fn limits_of_groups(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Vec
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         let (Some(kinds), Some(group)) = (fields.next(), fields.next()) else { continue };
-        let (root, file) = match kinds {
-            "" => ("/sys/fs/cgroup", "memory.max"),
+        let (root, files): (_, &[&str]) = match kinds {
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             _ if kinds.split(',').any(|kind| kind == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
         for above in Path::new(group.trim_start_matches('/')).ancestors() {
-            let text = read(&Path::new(root).join(above).join(file));
-            limits.extend(text.and_then(|text| text.trim().parse::<u64>().ok()));
+            let texts =
+                files.iter().filter_map(|file| read(&Path::new(root).join(above).join(file)));
+            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
         }
     }
     limits.retain(|limit| *limit < NO_LIMIT);
     limits
 }
 
-/// Returns the resident set size of this process, bytes: for programs whose allocator does not
-/// report its usage.
+/// Returns the resident set size of this process, bytes.
 pub(crate) fn resident_memory() -> u64 {
     let pages = read_to_string("/proc/self/statm")
         .ok()
@@ -132,10 +164,11 @@ mod tests {
             "0::/pods/one\n",
             read(&[
                 ("/sys/fs/cgroup/pods/one/memory.max", "max\n"),
+                ("/sys/fs/cgroup/pods/one/memory.high", "1500000\n"),
                 ("/sys/fs/cgroup/pods/memory.max", "2000000\n"),
             ]),
         );
-        assert_eq!(second, [2_000_000]);
+        assert_eq!(second, [1_500_000, 2_000_000]);
         let first = limits_of_groups(
             "9:cpu:/\n4:memory:/docker/1234\n",
             read(&[("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1000000\n")]),
@@ -148,7 +181,16 @@ mod tests {
     #[test]
     fn this_process_has_some_memory_and_a_limit() {
         assert_eq!(total_of("MemTotal:       16 kB\nMemFree: 1 kB\n"), Some(16_384));
-        assert!(resident_memory() > 100_000 && limit() > resident_memory());
+        assert!(resident_memory() > 100_000 && default_limit() > resident_memory());
+    }
+
+    #[test]
+    fn default_limit_and_headroom_fit_into_container() {
+        for container in [128 << 20, 256 << 20, 512 << 20, 2 << 30, 64 << 30] {
+            let limit = within_container(container);
+            assert!(limit + headroom(limit) <= container - container / 20, "{container}");
+        }
+        assert_eq!(within_container(1_000_000_000), 800_000_000);
     }
 
     #[test]

@@ -12,6 +12,8 @@ const JOIN_BYTES: usize = 16 << 10;
 const KEPT_PIECES: usize = 16;
 /// The most buffers in one vectored write.
 const PIECES_PER_WRITE: usize = 64;
+/// The longest copy that may delay the event loop.
+const COPIED_BYTES_MAX: usize = 8 << 20;
 
 /// The queue of unsent bytes.
 #[derive(Debug, Default)]
@@ -59,12 +61,23 @@ impl Outbox {
             match self.write_once(socket) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(count) => self.advance(count, spent),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.free_sent_bytes();
+                    break;
+                }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
         Ok(())
+    }
+
+    /// Replaces a mostly sent buffer by its rest, since only unsent bytes count against the budget.
+    fn free_sent_bytes(&mut self) {
+        let rest = &self.pieces[0][self.sent..];
+        if self.sent > rest.len().max(JOIN_BYTES) && rest.len() <= COPIED_BYTES_MAX {
+            (self.pieces[0], self.sent) = (rest.to_vec(), 0);
+        }
     }
 
     fn write_once(&self, socket: &mut impl Write) -> Result<usize> {

@@ -90,7 +90,7 @@ pub(crate) fn run_node(
     let storage = fit_to_disk(config.storage.clone(), total_bytes(&config.data));
     let read = ObservedDisk::new(&mut disk, &shared)
         .map_err(RecoverError::from)
-        .and_then(|mut disk| Recovery::read(&mut disk, storage, seed));
+        .and_then(|mut disk| Recovery::read_without_payloads(&mut disk, storage, seed));
     if shared.is_stopping() {
         // Nothing on disk has been changed yet.
         return Ok(());

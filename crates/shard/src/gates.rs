@@ -89,6 +89,10 @@ gates! {
     HealthReports = 3,
     /// The setting `leader-zone`.
     LeaderZone = 3,
+    /// Values of 128 MiB and replies of 512 MiB, and nodes that announce the long turns for them.
+    LargeValues = 3,
+    /// A leader postpones a long reply while the link is full.
+    PostponedReplies = 3,
 }
 
 impl Gate {

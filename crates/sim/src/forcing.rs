@@ -55,11 +55,20 @@ impl Forcing {
         if forcing.branches.iter().any(|it| it.0 == Branch::OrphanRecovered) {
             forcing.limits.push(Limit::RecoveryMicros);
         }
+        if forcing.limits.contains(&Limit::LongReplyBytes) {
+            forcing.branches.push((Branch::ReplyPostponed, 300));
+        }
         if random.chance(40) {
             let steps = [LockRefused, DecisionWaits, DecisionRepeated];
             forcing.triggers = vec![MoveFails, *random.pick(&steps)];
         }
         forcing
+    }
+
+    /// The points of a long run: half of them have a tiny memory budget.
+    pub(crate) fn of_long_run(seed: u64) -> Self {
+        let is_tight = Random::new(seed ^ 0xb0d6 << 40).chance(50);
+        Self { limits: is_tight.then_some(Limit::Budget).into_iter().collect(), ..Self::default() }
     }
 
     /// Applies the points to all nodes of this thread, in place of those of the last run.

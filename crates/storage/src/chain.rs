@@ -139,7 +139,7 @@ pub(crate) struct Search<'a> {
 
 /// The maximum bytes of segments, newest first, to keep in memory until replay. The rest of a
 /// longer log is read twice.
-const KEPT_BYTES_MAX: u64 = 64 << 20;
+const KEPT_BYTES_MAX: u64 = 16 << 20;
 
 impl<'a> Search<'a> {
     pub(crate) fn new(survey: &'a Survey) -> Self {

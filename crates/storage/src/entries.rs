@@ -15,6 +15,8 @@ use crate::live::Place;
 pub(crate) struct Spot {
     pub(crate) place: Place,
     pub(crate) whole: bool,
+    /// The length of the payload on disk.
+    pub(crate) bytes: u32,
 }
 
 /// Entries by index, each with its spot.
@@ -118,7 +120,7 @@ mod tests {
     fn some(index: u64) -> (Entry, Spot) {
         let payload = Payload::new(index.to_le_bytes().to_vec());
         let entry = Entry { index: Index(index), term: Term(1), kind: EntryKind::Normal, payload };
-        (entry, Spot { place: Place { segment: 1, offset: index }, whole: true })
+        (entry, Spot { place: Place { segment: 1, offset: index }, whole: true, bytes: 8 })
     }
 
     fn of(indexes: &[u64]) -> Entries {

@@ -32,6 +32,9 @@ pub struct EntryLoad {
     pub from: Index,
     /// The read of the segment that has this entry; `None` if the log lacks the entry.
     pub(crate) read: Option<RelocationLoad>,
+    /// The frame of the first entry, unless a relocation is in flight. Later frames may not be
+    /// written yet, so only this one counts as damaged if it is unreadable.
+    pub(crate) durable_offset: Option<u64>,
 }
 
 impl EntryLoad {

@@ -133,6 +133,8 @@ pub struct Log {
     scrubber: Scrubber,
     /// Whether the next frame must begin a new segment, whose checkpoint repeats all metadata.
     wants_segment: bool,
+    /// The last frame that may hold relocated entries.
+    relocated_through: u64,
     /// The last sequence assigned.
     sequence: u64,
     /// The last frame of the log; differs from `sequence` only after recovery.
@@ -191,6 +193,7 @@ impl Log {
             bad_snapshots: BTreeSet::new(),
             scrubber: Scrubber::default(),
             wants_segment: false,
+            relocated_through: 0,
             sequence: parts.sequence,
             last_kept: parts.last_kept,
             last_is_empty: true,
@@ -216,7 +219,12 @@ impl Log {
         // The entries of a removed shard need no relocation.
         relocated.retain(|(shard, _)| !leaving.contains(shard));
         let renewed = std::mem::take(&mut self.renewed);
-        self.write_frame(&Turn { node_state, leaving, renewed, relocated, writes })
+        let relocates = !relocated.is_empty();
+        let frame = self.write_frame(&Turn { node_state, leaving, renewed, relocated, writes });
+        if relocates {
+            self.relocated_through = frame.sequence;
+        }
+        frame
     }
 
     /// Removes a shard in the next frame, before that frame's writes.
@@ -350,13 +358,25 @@ impl Log {
             let id = segment_id(segment.nonce, number, segment.bytes);
             Some(RelocationLoad { file: segment.file.to_string(), id, wanted, damaged: Vec::new() })
         };
-        Chore::Read(EntryLoad { shard, from, read: read() })
+        let (read, is_settled) = (read(), self.relocated_through <= self.durable_through());
+        let first = read.as_ref().and_then(|read| read.wanted.first()).filter(|_| is_settled);
+        Chore::Read(EntryLoad {
+            shard,
+            from,
+            durable_offset: first.map(|it| it.place.offset),
+            read,
+        })
     }
 
     /// Takes the result of a completed chore.
     pub fn chore_done(&mut self, chore: &Chore) {
         match chore {
             Chore::Prepare { name, bytes } => self.segments.prepared(name, *bytes, true),
+            Chore::Read(EntryLoad { read: Some(load), durable_offset: Some(offset), .. }) => {
+                for bad in load.damaged.iter().filter(|bad| bad.offset == *offset) {
+                    self.puncture(load.id.number, &load.file, bad);
+                }
+            }
             Chore::Remove { .. } | Chore::Read(_) => {}
             Chore::Load(load) => {
                 self.relocation.loaded(load);

@@ -163,10 +163,29 @@ impl Recovery {
         options: Options,
         seed: u64,
     ) -> Result<(Self, RecoveredLane), RecoverError> {
+        Self::read_with(disk, options, seed, false)
+    }
+
+    /// Like [`Recovery::read`], in bounded memory: the normal entries of the data shards have empty
+    /// payloads, and [`Log::read_entries`] gives the real ones.
+    pub fn read_without_payloads(
+        disk: &mut dyn Disk,
+        options: Options,
+        seed: u64,
+    ) -> Result<(Self, RecoveredLane), RecoverError> {
+        Self::read_with(disk, options, seed, true)
+    }
+
+    fn read_with(
+        disk: &mut dyn Disk,
+        options: Options,
+        seed: u64,
+        streams: bool,
+    ) -> Result<(Self, RecoveredLane), RecoverError> {
         let mut tracking = ErrorTrackingDisk { disk, first_error: None };
         let survey = Survey::take(&mut tracking)?;
         let mut search = Search::new(&survey);
-        let (chain, replay, mut lane) = read(&mut tracking, &mut search)?;
+        let (chain, replay, mut lane) = read(&mut tracking, &mut search, streams)?;
         let gives_up = replay.loses || replay.in_doubt;
         if let Some(error) = tracking.first_error.filter(|_| gives_up) {
             return Err(error.into());
@@ -224,7 +243,7 @@ impl Log {
 /// Returns the state that a recovery would find, without changing any file or opening a segment.
 pub fn examine(disk: &mut dyn Disk) -> Result<RecoveredLane, RecoverError> {
     let survey = Survey::take(disk)?;
-    let (_, replay, mut lane) = read(disk, &mut Search::new(&survey))?;
+    let (_, replay, mut lane) = read(disk, &mut Search::new(&survey), false)?;
     hand_over(replay, &mut Live::default(), &mut lane);
     Ok(lane)
 }
@@ -233,12 +252,14 @@ pub fn examine(disk: &mut dyn Disk) -> Result<RecoveredLane, RecoverError> {
 fn read(
     disk: &mut dyn Disk,
     search: &mut Search<'_>,
+    streams: bool,
 ) -> Result<(Chain, Replay, RecoveredLane), RecoverError> {
     let mut chain = search.find_chain(disk)?;
     if chain.links.is_empty() {
         check_blank(search.survey, &chain)?;
     }
     let mut reading = Reading::default();
+    reading.replay.streams = streams;
     reading.chain(disk, search.survey, &mut chain)?;
     let Reading { replay, damage } = reading;
     let mut lane = RecoveredLane {

@@ -15,8 +15,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_raft::{Entry, HardState, Index, Payload, Recovered, SnapshotMeta, Term};
-use flotilla_shard::ShardId;
+use flotilla_raft::{Entry, EntryKind, HardState, Index, Payload, Recovered, SnapshotMeta, Term};
+use flotilla_shard::{META, ShardId};
 
 use crate::entries::{Entries, Spot};
 use crate::format::ENTRY_HEAD;
@@ -51,6 +51,8 @@ pub(crate) struct Replay {
     /// Whether data that is unreadable now has cost a shard. Earlier recoveries' losses don't
     /// count.
     pub(crate) loses: bool,
+    /// Whether the payloads of the data shards stay on disk.
+    pub(crate) streams: bool,
 }
 
 /// One shard's log while it is replayed.
@@ -116,6 +118,7 @@ impl Replay {
         payloads: &mut Option<Payloads<'_>>,
         is_checkpoint: bool,
     ) -> Result<(), Contradiction> {
+        let streams = self.streams && record.shard() != Some(META);
         match record {
             Record::Incomplete => self.incomplete = true,
             Record::Node(state) => {
@@ -140,19 +143,16 @@ impl Replay {
             Record::Entries { shard, previous_term, identities } => {
                 let log = self.shard(shard)?;
                 log.make_way(shard, previous_term, identities.first)?;
-                let spot = Spot { place, whole: payloads.is_some() };
-                each(&identities, payloads, |entry| {
+                each(&identities, payloads, (place, streams), |entry, spot| {
                     log.append(entry, spot);
                     Ok(())
                 })?;
             }
             Record::Relocated { shard, identities } => {
-                let spot = Spot { place, whole: payloads.is_some() };
-                self.shard(shard)?.relocate(shard, &identities, payloads, spot)?;
+                self.shard(shard)?.relocate(shard, &identities, payloads, (place, streams))?;
             }
             Record::Holes { shard, identities } => {
-                let spot = Spot { place, whole: false };
-                self.shard(shard)?.relocate(shard, &identities, &mut None, spot)?;
+                self.shard(shard)?.relocate(shard, &identities, &mut None, (place, streams))?;
             }
             Record::Reset { shard, keeps_later, to } => {
                 let (meta, file) = *to;
@@ -227,17 +227,27 @@ impl Replay {
 fn each(
     identities: &Identities,
     payloads: &mut Option<Payloads<'_>>,
-    mut give: impl FnMut(Entry) -> Result<(), Contradiction>,
+    (place, streams): (Place, bool),
+    mut give: impl FnMut(Entry, Spot) -> Result<(), Contradiction>,
 ) -> Result<(), Contradiction> {
     let Some(payloads) = payloads else {
         let empty = || Payload::new(Vec::new());
         let mut all = identities.iter();
         return all.try_for_each(|(index, term, kind)| {
-            give(Entry { index, term, kind, payload: empty() })
+            give(
+                Entry { index, term, kind, payload: empty() },
+                Spot { place, whole: false, bytes: 0 },
+            )
         });
     };
     let mut entries = payloads.take(identities).ok_or("the body is shorter than its table says")?;
-    entries.try_for_each(give)
+    entries.try_for_each(|mut entry| {
+        let spot = Spot { place, whole: true, bytes: entry.payload.len() as u32 };
+        // A view would keep its whole frame in memory.
+        let is_dropped = streams && entry.kind == EntryKind::Normal;
+        entry.payload = Payload::new(if is_dropped { &[] } else { entry.payload.bytes() }.to_vec());
+        give(entry, spot)
+    })
 }
 
 impl ReplayedShard {
@@ -277,10 +287,10 @@ impl ReplayedShard {
         shard: ShardId,
         identities: &Identities,
         payloads: &mut Option<Payloads<'_>>,
-        spot: Spot,
+        source: (Place, bool),
     ) -> Result<(), Contradiction> {
         let mut missing = Vec::new();
-        each(identities, payloads, |mut entry| {
+        each(identities, payloads, source, |mut entry, spot| {
             let (index, term) = (entry.index, entry.term);
             let known = self.term_at(index);
             let inside = index > self.snapshot.index && index <= self.last.0;
@@ -423,9 +433,13 @@ impl ReplayedShard {
         let mut damaged = Vec::new();
         let mut at = 0;
         while let Some(&spot) = spots.get(at) {
-            let same = spots[at..].iter().take_while(|other| **other == spot).count();
+            let same = spots[at..]
+                .iter()
+                .take_while(|it| (it.place, it.whole) == (spot.place, spot.whole))
+                .count();
             let run = &entries[at..at + same];
-            let bytes = run.iter().map(|entry| (ENTRY_HEAD + entry.payload.len()) as u64).sum();
+            let bytes =
+                spots[at..at + same].iter().map(|it| ENTRY_HEAD as u64 + u64::from(it.bytes)).sum();
             let (first, last) = (run[0].index, run[same - 1].index);
             let extent = Extent { first, last, place: spot.place, bytes, whole: spot.whole };
             log.restore(extent, run, live);
@@ -456,7 +470,7 @@ mod tests {
             file: None,
             lost: false,
         };
-        let spot = Spot { place: Place { segment: 3, offset: 8192 }, whole: false };
+        let spot = (Place { segment: 3, offset: 8192 }, false);
         let relocate = |log: &mut ReplayedShard, index| {
             let identity = (Index(index), Term(2), EntryKind::Normal);
             let relocated = log.relocate(said.shard, &Identities::of([identity]), &mut None, spot);

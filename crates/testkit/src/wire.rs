@@ -9,6 +9,8 @@ use super::PATIENCE;
 
 /// Bytes read at once.
 const READ_BYTES: usize = 16 << 10;
+/// A longer reply is parsed only when it may be complete.
+const HUGE_BYTES: usize = 32 << 20;
 
 /// A connection of which each byte is the test's own.
 #[derive(Debug)]
@@ -90,16 +92,18 @@ impl Wire {
     }
 
     fn read_more(&mut self) -> Result<()> {
-        let end = self.unread.len();
         // A long reply is parsed again after each read, so the reads grow with it.
-        self.unread.resize(end + end.max(READ_BYTES), 0);
-        let read = self.stream.read(&mut self.unread[end..]);
-        self.unread.truncate(end + read.as_ref().copied().unwrap_or(0));
-        match read {
-            Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
-            Ok(_) => Ok(()),
-            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
-            Err(error) => Err(error),
+        let mut bytes = vec![0; self.unread.len().clamp(READ_BYTES, HUGE_BYTES / 4)];
+        loop {
+            match self.stream.read(&mut bytes) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(count) => self.unread.extend_from_slice(&bytes[..count]),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+            if self.unread.len() < HUGE_BYTES || self.unread.ends_with(b"\r\n") {
+                return Ok(());
+            }
         }
     }
 }

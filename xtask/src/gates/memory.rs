@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn keys_have_sixteen_bytes_and_values_thirty_two() {
-        let there = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let there = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = there.local_addr().expect("it is bound").port();
         let server = thread::spawn(move || {
             let (mut stream, _) = there.accept().expect("somebody comes");

@@ -86,7 +86,9 @@ impl Failure {
     /// Appends the error reply.
     pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
         let text: &[u8] = match self {
-            Self::ReplyTooLong => return out.extend_from_slice(super::REPLY_TOO_LONG),
+            Self::ReplyTooLong => {
+                return out.extend(super::reply_too_long(super::full_reply_max()));
+            }
             Self::Rejected(text) => text,
             Self::Text(text) => text,
             Self::NotExecutableHere => b"ERR the command can't be executed by a shard in this way",

@@ -10,9 +10,11 @@
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
+use super::full_reply_max;
+use super::reply_too_long;
 use super::{
-    Failure, MAX_REPLY_BYTES, REPLY_TOO_LONG, ReadCall, WriteCall, admit, check_lowered_limit,
-    finish_reply, may_have_long_reply, run_read,
+    Failure, ReadCall, WriteCall, admit, check_lowered_limit, finish_reply, may_have_long_reply,
+    run_read,
 };
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Cost, Role, Route, Run, Spec, entry_of};
@@ -99,13 +101,13 @@ pub(crate) fn read(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
 
 /// Runs the commands of a pack in order, and appends their replies.
 fn run_each(pack: Args<'_>, out: &mut Vec<u8>, mut run: impl FnMut(Slot, Args<'_>, &mut Vec<u8>)) {
-    let (end, mut reply) = (out.len() + MAX_REPLY_BYTES, Vec::new());
+    let (end, mut reply) = (out.len() + full_reply_max(), Vec::new());
     for command in commands(pack) {
         reply.clear();
         match command {
             None => Failure::NotExecutableHere.write_to(&mut reply),
             Some((_, args)) if out.len() > end && may_have_long_reply(args) => {
-                reply.extend_from_slice(REPLY_TOO_LONG);
+                reply.extend(reply_too_long(full_reply_max()));
             }
             Some((slot, args)) => run(slot, args, &mut reply),
         }

@@ -15,7 +15,9 @@ use std::cell::Cell;
 use flotilla_shard::Gate;
 
 use super::{Failure, MAX_REPLY_BYTES};
-use crate::limits::{SMALL_WORK_MAX, WORK_MAX};
+use crate::limits::{
+    LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX, MAX_VALUE_BYTES, SMALL_WORK_MAX, WORK_MAX,
+};
 
 /// The number of string bytes that count as the same work as one element of a collection.
 pub(crate) const BYTES_PER_ELEMENT: usize = 1_024;
@@ -29,8 +31,10 @@ const REPLY_BYTES_PER_ELEMENT: usize = 100;
 
 thread_local! {
     static WORK: Cell<u64> = const { Cell::new(0) };
-    /// The limit on elements at the running command's feature level.
-    static FULL_LIMIT: Cell<usize> = const { Cell::new(SMALL_WORK_MAX) };
+    /// The running command's feature level.
+    static LEVEL: Cell<u8> = const { Cell::new(0) };
+    /// The limit on a reply from the level of large values on.
+    static REPLY_LIMIT: Cell<usize> = const { Cell::new(LARGE_WRITE_BYTES_MAX) };
     /// The lowered limit on elements, within [`try_within`].
     static LOWERED_LIMIT: Cell<usize> = const { Cell::new(usize::MAX) };
 }
@@ -38,12 +42,12 @@ thread_local! {
 /// Selects the limits and the way to count work for the next command.
 #[inline]
 pub(crate) fn set_level(level: u8) {
-    FULL_LIMIT.set(if Gate::LongCommands.is_open(level) { WORK_MAX } else { SMALL_WORK_MAX });
+    LEVEL.set(level);
 }
 
 /// Whether the running command has the limit [`WORK_MAX`], unless a lowered limit applies.
 pub(crate) fn has_large_limit() -> bool {
-    FULL_LIMIT.get() == WORK_MAX
+    Gate::LongCommands.is_open(LEVEL.get())
 }
 
 /// Runs a read with its work limited to `elements`. Returns `None` if the read exceeds that limit.
@@ -67,7 +71,7 @@ pub(crate) fn with_limit<T>(elements: usize, run: impl FnOnce() -> T) -> T {
 
 /// The number of elements that the running command may process.
 pub(crate) fn work_max() -> usize {
-    FULL_LIMIT.get().min(LOWERED_LIMIT.get())
+    LOWERED_LIMIT.get().min(if has_large_limit() { WORK_MAX } else { SMALL_WORK_MAX })
 }
 
 /// The lowered limit on elements; `usize::MAX` if there is none.
@@ -78,7 +82,34 @@ pub(crate) fn lowered_limit() -> usize {
 /// The length in bytes that the reply of the running command may have.
 #[inline]
 pub(crate) fn reply_max() -> usize {
-    LOWERED_LIMIT.get().saturating_mul(REPLY_BYTES_PER_ELEMENT).min(MAX_REPLY_BYTES)
+    LOWERED_LIMIT.get().saturating_mul(REPLY_BYTES_PER_ELEMENT).min(full_reply_max())
+}
+
+/// The same without a lowered limit.
+#[inline]
+pub(crate) fn full_reply_max() -> usize {
+    if Gate::LargeValues.is_open(LEVEL.get()) { REPLY_LIMIT.get() } else { MAX_REPLY_BYTES }
+}
+
+/// The longest string that the running command may build.
+pub(crate) fn value_max() -> usize {
+    if Gate::LargeValues.is_open(LEVEL.get()) { LARGE_VALUE_BYTES_MAX } else { MAX_VALUE_BYTES }
+}
+
+/// Runs a read outside the log with another limit on its reply.
+#[doc(hidden)]
+pub fn with_reply_limit<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
+    REPLY_LIMIT.set(bytes);
+    let done = read();
+    REPLY_LIMIT.set(LARGE_WRITE_BYTES_MAX);
+    done
+}
+
+/// The error for a reply above this limit.
+#[doc(hidden)]
+pub fn reply_too_long(bytes_max: usize) -> Vec<u8> {
+    let mib = bytes_max >> 20;
+    format!("-ERR the reply would be longer than {mib} MiB: ask for fewer keys at once\r\n").into()
 }
 
 /// Counts elements that a command examines, beyond those in its reply.

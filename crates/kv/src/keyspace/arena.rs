@@ -25,6 +25,7 @@ use smallvec::SmallVec;
 use super::item::{ItemView, as_field, from_field};
 use super::prefetch::CACHE_LINE;
 use crate::hashing::are_equal;
+use crate::values::Relocate;
 
 /// Maximum key length of a small item.
 const KEY_MAX: usize = 0x7F;
@@ -183,6 +184,12 @@ impl Arena {
         }
         assert_eq!(packed.length, self.used(), "the offsets must cover all items");
         *self = packed;
+    }
+
+    pub(super) fn relocate(&mut self, relocate: Relocate<'_>) {
+        for chunk in &mut self.chunks {
+            relocate(chunk);
+        }
     }
 
     /// Loads all chunks in their order, which is quicker than item by item in the table's order.

@@ -124,7 +124,11 @@ impl Feed {
     }
 
     fn is_above_limit(&self) -> bool {
-        self.bytes + self.copy.as_ref().map_or(0, FrozenKeys::bytes) > self.bytes_max
+        self.memory() > self.bytes_max
+    }
+
+    fn memory(&self) -> u64 {
+        self.bytes + self.copy.as_ref().map_or(0, FrozenKeys::bytes)
     }
 }
 
@@ -140,6 +144,20 @@ impl Keyspace {
         if let Some(feed) = self.renew(lease) {
             (feed.copy, feed.first) = (Some(copy), 0);
         }
+    }
+
+    pub(crate) fn feed_bytes(&self) -> u64 {
+        self.feeds().map_or(0, |feeds| feeds.open.values().map(Feed::memory).sum())
+    }
+
+    pub(crate) fn outgoing_bytes(&self) -> u64 {
+        let outgoing = self.feeds().and_then(|feeds| feeds.outgoing.as_ref()?.lock().ok());
+        outgoing.map_or(0, |outgoing| outgoing.backlog as u64)
+    }
+
+    pub(crate) fn drop_longest_feed(&mut self) {
+        let most = self.feeds().and_then(|feeds| feeds.open.values().map(Feed::memory).max());
+        self.close_feeds(|_, feed| Some(feed.memory()) == most);
     }
 
     /// Frees the copy before a cursor, and the effects before an entry. A replica that has loaded a

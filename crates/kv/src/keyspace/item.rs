@@ -17,7 +17,7 @@
 //! snapshot sees it.
 
 use crate::values::hash::first_expiry_ms;
-use crate::values::{Kind, Large, Value};
+use crate::values::{Kind, Large, Relocate, Value};
 
 const HEADER: usize = 16;
 
@@ -242,6 +242,19 @@ impl Item {
     pub(crate) fn allocated(&self) -> usize {
         let tree = self.large().map_or(0, |large| large.sums().bytes as usize);
         self.bytes().len() + tree
+    }
+
+    /// Visits the item's bytes, or the leaf with this row. Returns the next row, if there is one.
+    pub(super) fn relocate(&mut self, row: usize, relocate: Relocate<'_>) -> Option<usize> {
+        match self {
+            Self::Tree(tree) => tree.large.as_mut()?.relocate(row, relocate),
+            Self::Flat(bytes) => {
+                let mut moved = std::mem::take(bytes).into_vec();
+                relocate(&mut moved);
+                *bytes = moved.into_boxed_slice();
+                None
+            }
+        }
     }
 
     /// Frees a part of a tree; returns whether the rest may be dropped at once.

@@ -66,10 +66,17 @@ fn items_of(table: &SlotTable) -> impl Iterator<Item = ItemView<'_>> {
 
 impl Keyspace {
     /// The last slot of a move with about `keys_max` keys, and the bytes up to there.
-    pub(crate) fn measure(&self, keys: &MovingKeys, keys_max: usize) -> (Slot, u64) {
+    pub(crate) fn measure(
+        &self,
+        keys: &MovingKeys,
+        keys_max: usize,
+        bytes_max: u64,
+    ) -> (Slot, u64) {
         let (mut last, mut cost, mut bytes) = (Slot(0), 0, 0);
         for (at, table) in self.tables_from(keys, Slot(0).into()) {
-            if at.slot() > last && (cost > keys_max * EXAMINED_PER_KEY || bytes >= MOVE_BYTES_MAX) {
+            if at.slot() > last
+                && (cost > keys_max * EXAMINED_PER_KEY || bytes >= bytes_max.min(MOVE_BYTES_MAX))
+            {
                 return (last, bytes);
             }
             let (count, more) = if keys.takes_all_of(at.slot()) {

@@ -12,13 +12,14 @@ use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::offset_of;
 
+use super::Relocation;
 use super::item::{Flat, Item, ItemView};
 use super::sub_table::{Bucket, Removed, SubTable};
 use super::totals::Totals;
 use super::{Entry, digest};
 use crate::hashing::KeyHasher;
 use crate::rare::Limit;
-use crate::values::Large;
+use crate::values::{Large, Relocate};
 
 /// Maximum number of keys in a sub-table.
 pub(crate) const KEYS_PER_TABLE: usize = 1_000;
@@ -285,6 +286,19 @@ impl SlotTable {
             self.join(hasher, hash);
         }
         Some(result)
+    }
+
+    /// Takes a step of a [`Relocation`]. Returns whether the slot has more.
+    pub(super) fn relocate(&mut self, cursor: &mut Relocation, relocate: Relocate<'_>) -> bool {
+        if self.table_mut(cursor.hash).relocate(cursor, relocate) {
+            return true;
+        }
+        let Some((next, _)) = self.rest.range(cursor.hash..).find(|(at, _)| **at > cursor.hash)
+        else {
+            return false;
+        };
+        (cursor.hash, cursor.item) = (*next, 0);
+        true
     }
 
     /// Frees the holes in the sub-table that covers `hash`.

@@ -11,9 +11,11 @@
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
+use super::Relocation;
 use super::arena::{Arena, OFFSET_MASK};
 use super::item::{Flat, Item, ItemView};
 use crate::hashing::KeyHasher;
+use crate::values::Relocate;
 
 /// A table with fewer buckets is not shrunk.
 const CAPACITY_MIN: usize = 16;
@@ -427,6 +429,19 @@ impl SubTable {
         if self.arena.is_sparse() {
             self.pack();
         }
+    }
+
+    /// Takes a step of a [`Relocation`]. Returns whether the table has more.
+    pub(super) fn relocate(&mut self, cursor: &mut Relocation, relocate: Relocate<'_>) -> bool {
+        let next_row = if let Some(number) = cursor.item.checked_sub(1) {
+            self.large.get_mut(number).and_then(|item| item.relocate(cursor.row, relocate))
+        } else {
+            self.arena.relocate(relocate);
+            None
+        };
+        cursor.row = next_row.unwrap_or(0);
+        cursor.item += usize::from(next_row.is_none());
+        cursor.item <= self.large.len()
     }
 
     /// Packs the arena, unless it has hardly any holes.

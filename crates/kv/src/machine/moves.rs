@@ -48,6 +48,10 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
+    pub(super) fn incoming_bytes(&self) -> u64 {
+        self.incoming.as_ref().map_or(0, Incoming::memory)
+    }
+
     pub(super) fn is_active(&self) -> bool {
         self.current.is_some()
     }

@@ -20,7 +20,7 @@ pub(crate) type SetEdit = KeyedEdit<1>;
 /// A hash or a set in a tree.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyedTree<const WIDTH: usize> {
-    tree: Tree<WIDTH>,
+    pub(super) tree: Tree<WIDTH>,
     sums: Sums,
 }
 

@@ -13,7 +13,7 @@ const PACKED_BYTES_MAX: usize = 1 << 10;
 /// A list in a tree.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListTree {
-    tree: Tree<1>,
+    pub(super) tree: Tree<1>,
     total: Total,
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod hash;
 pub(crate) mod keyed;
 pub(crate) mod list;
 pub(crate) mod packed;
+mod relocation;
 pub(crate) mod rows;
 pub(crate) mod serialize;
 pub(crate) mod set_algebra;
@@ -159,6 +160,8 @@ impl Owned {
         }
     }
 }
+
+pub(crate) use relocation::Relocate;
 
 /// A collection that has outgrown a packed string.
 #[derive(Clone, Debug)]

@@ -76,7 +76,7 @@ type Groups = BTreeMap<Arc<[u8]>, Group>;
 pub(crate) struct StreamTree {
     /// Whether the head is present; the head is the first row when a snapshot is loaded.
     has_head: bool,
-    entries: Entries,
+    pub(super) entries: Entries,
     groups: Arc<Groups>,
     /// The totals over the groups; `groups_rows` counts their snapshot rows.
     groups_sums: Sums,

@@ -14,6 +14,7 @@
 
 mod differences;
 mod journal;
+mod relocation;
 
 use std::cmp::Ordering;
 use std::ops::Range;

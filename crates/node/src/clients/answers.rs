@@ -11,7 +11,7 @@ use crate::requests::shard_reply::{KEYS_MOVED, is_error, is_refusal};
 use crate::requests::{Due, Failure, OpenRequests, ReplyTo, RequestKind, ShardReply, to_answer};
 use crate::sharding::EndedCall;
 use crate::shards::Shards;
-use crate::shards::replies::Answer;
+use crate::shards::replies::{Answer, is_long_or_postponed};
 use crate::transport::codec::{LinkError, Replies};
 
 impl Clients {
@@ -110,9 +110,23 @@ impl Clients {
             Answer::Read { id, epoch, reply } => {
                 let is_refused = reply.is_none();
                 let reply = reply.as_ref().map_or(KEYS_MOVED, |range| &bytes[range.clone()]);
-                let completed = self.requests.complete_read(shard, *id, *epoch, reply, now.time);
+                if is_long_or_postponed(reply.len()) || self.requests.has_postponed() {
+                    let clients = &self.connections;
+                    let has_room = |to| {
+                        clients.reply_room(cx) > 0
+                            && clients.takes_long_reply(cx, to) != Some(false)
+                    };
+                    if self.requests.postpones(cx, (shard, (*id, *epoch)), reply.len(), has_room) {
+                        return;
+                    }
+                }
+                let completed =
+                    self.requests.complete_read(cx, shard, (*id, *epoch), reply, now.time);
                 let Some((read, joined)) = completed else { return };
+                // A command's own parts must not take the room of its last one.
+                self.connections.note_reply(reply.len());
                 for (reply_to, reply) in joined {
+                    self.connections.note_reply(reply.len());
                     self.deliver(cx, shards, shard, reply_to, RequestKind::Read, &reply);
                 }
                 if is_refused {

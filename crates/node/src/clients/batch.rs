@@ -65,7 +65,8 @@ impl Batch {
     pub(crate) fn into_commands(self, cx: &Context, client: &mut Client, conn: ConnId) -> Commands {
         let Self { mut requests, members, places, is_write, .. } = self;
         let positions = requests.iter_mut().map(|it| std::mem::take(&mut it.positions)).collect();
-        let gather = Gather::of_batch(places[0], is_write, members, positions);
+        let gather =
+            Gather::of_batch(places[0], is_write, members, positions).allowing(cx.reply_max());
         Commands::new(cx, client.wait_for(conn, places, is_write), requests, gather)
     }
 

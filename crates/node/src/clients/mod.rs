@@ -11,6 +11,7 @@ pub mod connection;
 mod answers;
 pub(crate) mod batch;
 mod blocking;
+mod buffers;
 mod dispatch;
 pub(crate) mod documents;
 mod eval;

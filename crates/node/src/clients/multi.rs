@@ -198,7 +198,7 @@ impl Clients {
     /// Sends a transaction on its path.
     fn submit_transaction(&mut self, cx: &mut Context, shards: &Shards, started: Started) {
         let Started { mut plan, conn, place } = started;
-        let gather = plan.take_gather(place);
+        let gather = plan.take_gather(place).allowing(cx.reply_max());
         let ExecPlan { requests, path, is_write, watch, .. } = plan;
         let Some(caller) = self.connections.get_mut(conn) else { return };
         let pause =

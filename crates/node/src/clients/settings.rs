@@ -2,8 +2,9 @@
 //!
 //! Applications and test suites also set Redis's settings for memory layout, defragmentation, the
 //! sampling of eviction and dumps at their start, and restore them at the end. A node accepts and
-//! stores those, within Redis's limits, but ignores them: it has one layout for all sizes, frees
-//! memory incrementally and syncs every write. Sources: `redis.conf` and the replies of Redis 7.4.
+//! stores those, within Redis's limits, but ignores them: it has one layout for all sizes, always
+//! compacts, frees memory incrementally and syncs every write. Sources: `redis.conf` and the
+//! replies of Redis 7.4.
 
 mod output_limits;
 
@@ -45,7 +46,7 @@ const KNOWN: &[(&str, &str, ValueType)] = &[
     ("active-defrag-threshold-lower", "10", ValueType::Integer(0, 1000)),
     ("active-defrag-threshold-upper", "100", ValueType::Integer(0, 1000)),
     ("active-expire-effort", "1", ValueType::Integer(1, 10)),
-    ("activedefrag", "no", ValueType::Flag),
+    ("activedefrag", "yes", ValueType::Flag),
     ("activerehashing", "yes", ValueType::Flag),
     ("aof-use-rdb-preamble", "yes", ValueType::Flag),
     ("auto-aof-rewrite-min-size", "67108864", COUNT),

@@ -141,7 +141,10 @@ impl Clients {
         let gather = if caller.changes_documents() {
             Some(Gather::of_request(place, true))
         } else {
-            merge.map(|it| Gather::new(place, spec.is_write(), it, positions_of(&requests)))
+            merge.map(|it| {
+                Gather::new(place, spec.is_write(), it, positions_of(&requests))
+                    .allowing(cx.reply_max())
+            })
         };
         if let Some(gather) = gather {
             return self.submit_gathered(cx, conn, intent, requests, gather);

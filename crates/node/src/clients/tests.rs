@@ -108,7 +108,7 @@ fn a_forbidden_command_is_denied_on_every_path() {
 
 #[test]
 fn a_full_node_refuses_growth_on_every_path() {
-    let full = MemoryUse { used_bytes: 1 << 30, max_bytes: 1 << 30, other_nodes: 0 };
+    let full = MemoryUse { used_bytes: 1 << 30, max_bytes: 1 << 30, ..MemoryUse::default() };
     assert_refused(|host| host.tell(Event::Memory(full)), &["OOM command not allowed"]);
 }
 

@@ -24,6 +24,8 @@ impl Clients {
             self.drain(cx, shards, cluster, conn, now);
             if self.connections.has_long_requests() {
                 self.connections.account_long_request(conn);
+                let arriving = self.connections.get(conn).filter(|caller| !caller.is_waiting());
+                cx.expect_long_turns(arriving.map_or(0, |it| it.client.unread()), now.time);
             }
         }
         self.drive_long_work(cx, shards, now);

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use flotilla_kv::command::{Combine, Merge, PartReply, is_null};
-use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG, pack};
+use flotilla_kv::execute::{MAX_REPLY_BYTES, pack, reply_too_long};
 
 use flotilla_resp::encode;
 
@@ -28,6 +28,8 @@ pub(crate) struct Gather {
     replies: Vec<u8>,
     /// Bytes of the replies so far.
     bytes: usize,
+    /// The longest reply to a read.
+    bytes_max: usize,
 }
 
 /// The clients' commands whose parts wait for replies, by the id in [`ReplyTo::Part`].
@@ -137,7 +139,22 @@ impl Gather {
         let missing = positions.len();
         let part = |positions| Part { reply: None, positions };
         let parts = positions.into_iter().map(part).collect();
-        Self { place, write, is_watch: false, whole, parts, missing, replies: Vec::new(), bytes: 0 }
+        Self {
+            place,
+            write,
+            is_watch: false,
+            whole,
+            parts,
+            missing,
+            replies: Vec::new(),
+            bytes: 0,
+            bytes_max: MAX_REPLY_BYTES,
+        }
+    }
+
+    /// Raises the limit on the reply to a read.
+    pub(crate) fn allowing(self, bytes_max: usize) -> Self {
+        Self { bytes_max, ..self }
     }
 
     /// Expects `count` replies, to be joined by `combine`, in place of the reply to the only
@@ -213,7 +230,7 @@ impl Gather {
     fn is_too_long(&self) -> bool {
         let commands =
             if let GatherKind::Batch(members) = &self.whole { members.len().min(4) } else { 1 };
-        !self.write && self.bytes > commands * MAX_REPLY_BYTES
+        !self.write && self.bytes > self.bytes_max.max(commands * MAX_REPLY_BYTES)
     }
 
     fn answered(&self) -> Vec<PartReply<'_>> {
@@ -228,7 +245,7 @@ impl Gather {
     pub(crate) fn answers(&self) -> Vec<Vec<u8>> {
         let GatherKind::Batch(members) = &self.whole else { return vec![self.combined()] };
         if self.is_too_long() {
-            return vec![REPLY_TOO_LONG.to_vec()];
+            return vec![reply_too_long(self.bytes_max)];
         }
         let mut answers = Vec::new();
         answer_each(members, &self.answered(), |member| answers.push(member));
@@ -239,7 +256,7 @@ impl Gather {
     /// precedence over other errors, because the client cannot safely retry it.
     pub(crate) fn combined(&self) -> Vec<u8> {
         if self.is_too_long() {
-            return REPLY_TOO_LONG.to_vec();
+            return reply_too_long(self.bytes_max);
         }
         let replies = || self.parts.iter().filter_map(|part| self.reply_of(part));
         if let Some(uncertain) = replies().find(|reply| is_uncertain(reply)) {
@@ -350,7 +367,7 @@ mod tests {
         assert!(!gather.answer(2, &half));
         assert!(gather.answer(1, &half));
         assert_eq!(gather.replies.capacity(), 0);
-        assert_eq!(gather.combined(), REPLY_TOO_LONG);
+        assert_eq!(gather.combined(), flotilla_kv::execute::REPLY_TOO_LONG);
     }
 
     #[test]

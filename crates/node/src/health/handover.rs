@@ -101,7 +101,7 @@ impl Context {
 impl Shards {
     /// Hands over the shards for which this node has been a slow leader for some seconds.
     pub(super) fn hand_over_if_slow(&mut self, cx: &mut Context, now: Now) {
-        if cx.options.keeps_slow_leaders {
+        if cx.options.keeps_slow_leaders || cx.patience.lasts(now.time) {
             return;
         }
         let (mut is_slow, mut handovers) = (false, Vec::new());

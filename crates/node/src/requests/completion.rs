@@ -1,7 +1,8 @@
 //! Ends requests: with a leader's reply, after a leader's refusal, or at their timeout.
 
+use flotilla_kv::execute::MAX_REPLY_BYTES;
 use flotilla_raft::Time;
-use flotilla_shard::ShardId;
+use flotilla_shard::{Gate, ShardId};
 
 use super::queue::{FailedRequest, Read, RequestQueue, Write};
 use super::window::LONG_BYTES;
@@ -51,9 +52,9 @@ impl Requests {
     #[inline(always)]
     pub(crate) fn complete_read(
         &mut self,
+        cx: &Context,
         shard: ShardId,
-        id: u64,
-        epoch: u64,
+        (id, epoch): (u64, u64),
         reply: &[u8],
         now: Time,
     ) -> Option<(Read, JoinedReplies)> {
@@ -64,7 +65,9 @@ impl Requests {
         };
         queue.note_reply(reply.len());
         if read.joined {
-            queue.keep(id, read, reply);
+            // An earlier leader serves the rest of a longer command from another state.
+            let bytes_max = if cx.has(Gate::LargeValues) { usize::MAX } else { MAX_REPLY_BYTES };
+            queue.keep(id, read, reply, bytes_max);
             return None;
         }
         Some((read, queue.take_buffered(id)))

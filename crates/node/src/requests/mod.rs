@@ -9,6 +9,7 @@ pub(crate) mod commands;
 mod completion;
 pub(crate) mod errors;
 mod forward;
+mod long_replies;
 mod open_requests;
 pub(crate) mod plan;
 pub(crate) mod queue;
@@ -42,6 +43,8 @@ use window::{LONG_BYTES, Window};
 pub(crate) struct Requests {
     queues: RequestQueues,
     window: Window,
+    /// Whether a queue may have postponed reads.
+    has_postponed: bool,
     /// The last number given to a request for a log, or to other work such as a transaction. One
     /// sequence serves both, so that one low-water mark covers both.
     last_seq: u64,

@@ -15,6 +15,7 @@ mod busy_script;
 mod completion;
 mod follower_reads;
 mod pending;
+mod postponed;
 mod read_table;
 mod sending;
 
@@ -99,6 +100,7 @@ pub(crate) struct RequestQueue {
     /// Reads behind writes that wait for disk space at the target; sent after those writes.
     held_reads: VecDeque<u64>,
     local: FollowerReads,
+    postponed: postponed::Postponed,
     next_read: u64,
     last_seq: u64,
     /// The seq of the latest attempt of a blocked client.
@@ -138,6 +140,7 @@ impl RequestQueue {
             unsent_reads: VecDeque::new(),
             held_reads: VecDeque::new(),
             local: FollowerReads::default(),
+            postponed: postponed::Postponed::default(),
             next_read: 1,
             last_seq: 0,
             last_attempt: 0,
@@ -249,6 +252,8 @@ impl RequestQueue {
 
     /// Queues a read.
     pub(crate) fn push_read(&mut self, read: Read) {
+        let read = if self.postponed.is_empty() { Some(read) } else { self.postponed.admit(read) };
+        let Some(read) = read else { return };
         let id = self.next_read;
         self.next_read += 1;
         self.bytes += read.args.as_args().bytes().len();
@@ -332,6 +337,9 @@ impl RequestQueue {
 
     /// The time of the next request timeout or resend.
     pub(crate) fn deadline(&self) -> Time {
+        if self.postponed.has_news {
+            return Time(0);
+        }
         let write =
             self.writes.get(self.untimed_prefix_len()).map_or(Time::NEVER, |write| write.deadline);
         let read = self.reads.first().map_or(Time::NEVER, |(_, read)| read.deadline);
@@ -372,6 +380,11 @@ impl RequestQueue {
         self.writes.len() + self.reads.len() >= commands || self.bytes >= bytes
     }
 
+    /// The bytes of all pending requests.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Bytes of the pending long writes.
     pub(crate) fn long_bytes(&self) -> usize {
         self.long_bytes
@@ -379,7 +392,7 @@ impl RequestQueue {
 
     /// Whether the queue has no pending requests.
     pub(crate) fn is_idle(&self) -> bool {
-        self.writes.is_empty() && self.reads.is_empty()
+        self.writes.is_empty() && self.reads.is_empty() && self.postponed.is_empty()
     }
 }
 

@@ -274,7 +274,12 @@ impl Planner {
             return Stage::Idle;
         };
         let number = env.requests.next_number();
-        submit(env, whole.from, number, moves::measure(&whole, env.cx.options.move_keys));
+        submit(
+            env,
+            whole.from,
+            number,
+            moves::measure_within(&whole, env.cx.options.move_keys, env.cx.budget.quarter()),
+        );
         Stage::Measuring(number, whole)
     }
 

@@ -3,17 +3,21 @@
 use flotilla_kv::args::Args;
 use flotilla_kv::command::{Role, resolve};
 use flotilla_kv::entry::{Chunk, Origin};
-use flotilla_shard::{FEATURE_LEVEL, NodeId, ShardId};
+use flotilla_kv::rare::Branch;
+use flotilla_shard::{FEATURE_LEVEL, Gate, NodeId, ShardId};
 
 use crate::context::Context;
 use crate::limits::FORWARDED_REPLY_BYTES_MAX;
 use crate::shards::Shards;
 use crate::shards::leader::{LeaderRead, refuse};
-use crate::shards::replies::Answer;
+use crate::shards::replies::{Answer, Replies, is_long_or_postponed};
 use crate::transport::codec::{
     ConfirmingTerm, LinkError, ReadOutcome, Reply, ReplyEncoder, Request, Requests, WriteOutcome,
 };
 use crate::transport::peers::Peer;
+
+/// The longest reply that a node below feature level 3 takes from a link.
+const SMALL_REPLY_BYTES_MAX: usize = 96 << 20;
 
 /// An encoded batch of writes.
 #[derive(Debug)]
@@ -153,14 +157,24 @@ impl Shards {
         &mut self,
         cx: &mut Context,
         shard: ShardId,
-        node: NodeId,
+        (node, is_saturated): (NodeId, bool),
         answer: &Answer,
         bytes: &[u8],
     ) {
         let (term, leader) = self.leaders.get(shard);
+        let is_long = |reply: &std::ops::Range<usize>| is_long_or_postponed(reply.len());
+        let is_postponed =
+            is_saturated && matches!(answer, Answer::Read { reply: Some(it), .. } if is_long(it));
+        let bytes_max = if cx.has(Gate::LargeValues) {
+            FORWARDED_REPLY_BYTES_MAX
+        } else {
+            SMALL_REPLY_BYTES_MAX
+        };
         let Some(outbox) = cx.peers.outbox(node) else { return };
         let reply_bytes = |range: &std::ops::Range<usize>| -> &[u8] {
-            if range.len() > FORWARDED_REPLY_BYTES_MAX {
+            if is_postponed {
+                b""
+            } else if range.len() > bytes_max {
                 b"-ERR the reply is too long to be sent between nodes: ask in smaller parts\r\n"
             } else {
                 &bytes[range.clone()]
@@ -206,6 +220,25 @@ impl Shards {
     pub(crate) fn has_local_work(&self, cx: &Context) -> bool {
         let replicas = self.replicas.summary();
         replicas.has_work || replicas.has_wakeups || self.next_entry_at(cx) <= cx.last_now.time
+    }
+}
+
+impl Context {
+    /// The nodes whose long replies among these are postponed. One decision holds for all of them,
+    /// since the parts of one command could fill a link in each attempt.
+    #[inline]
+    pub(crate) fn saturated_nodes(&self, replies: &Replies) -> Vec<NodeId> {
+        if replies.have_room || !is_long_or_postponed(replies.bytes.len().max(1)) {
+            return Vec::new();
+        }
+        self.peers.map.keys().copied().filter(|node| self.is_saturated(*node)).collect()
+    }
+
+    /// Whether the link to a node has no room for a long reply.
+    pub(super) fn is_saturated(&self, node: NodeId) -> bool {
+        let bytes = self.peers.map.get(&node).map_or(0, |peer| peer.unsent + peer.outbox.bytes());
+        self.has(Gate::PostponedReplies)
+            && Branch::LinkSaturated.or(bytes as u64 > 2 * self.budget.in_flight())
     }
 }
 

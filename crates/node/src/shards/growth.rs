@@ -18,7 +18,7 @@
 //! A node repeats its report while it is full. Peers ignore the report of a full node that has
 //! fallen silent, as they ignore a node without a link.
 //!
-//! The log can be freed without deleting data. So the less capacity is left, the shorter the log at
+//! The log can be freed without deleting data. So the less disk space is left, the shorter the log at
 //! which snapshots are due ([`Growth::log_budget`]).
 
 use flotilla_kv::command::{Flag, Spec};
@@ -27,6 +27,7 @@ use flotilla_shard::{Gate, NodeId, ShardId};
 
 use crate::context::Context;
 use crate::event::{DiskSpace, MemoryUse, Notice, Now};
+use crate::memory::Overhead;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::small_map::SmallMap;
@@ -94,6 +95,9 @@ pub(crate) struct Growth {
     disk: Option<DiskSpace>,
     /// The last measurement of this node's memory.
     pub(crate) memory: Option<MemoryUse>,
+    /// The [data](crate::memory) of the process, bytes.
+    pub(crate) data_bytes: u64,
+    pub(crate) overhead: Option<Overhead>,
     /// The highest measured memory use, bytes.
     pub(crate) memory_peak: u64,
     /// The memory limit that a client has set, until the driver fetches it.
@@ -226,12 +230,16 @@ impl Shards {
 
     /// Handles a memory measurement.
     pub(crate) fn on_memory_use(&mut self, cx: &mut Context, memory: MemoryUse, now: Now) {
-        let left = memory.max_bytes.saturating_sub(memory.used_bytes);
+        let left = memory.data_max().saturating_sub(self.growth.data_bytes);
         let before = self.growth.own.memory;
         self.growth.own.memory = if self.measure_cache(memory, now.time) {
             Capacity::Ample
         } else {
-            Capacity::of(before, left, memory.max_bytes / WARN_PART)
+            Capacity::of(
+                before,
+                left,
+                (memory.max_bytes / WARN_PART).saturating_sub(memory.max_bytes - memory.data_max()),
+            )
         };
         self.growth.memory = Some(memory);
         self.growth.memory_peak = self.growth.memory_peak.max(memory.used_bytes);
@@ -267,11 +275,7 @@ impl Shards {
             .growth
             .disk()
             .map(|it| self.growth_bytes_left(cx, it) / nodes_on_file_system(cx, it.place));
-        let memory = self.growth.memory;
-        let memory = memory.map(|memory| memory.max_bytes.saturating_sub(memory.used_bytes));
-        let [disk, memory] = [disk, memory].map(|left| left.map(|left| left / GROWTH_TIMES));
-        let budgets = [disk, self.cache.log_budget().or(memory)];
-        self.growth.log_budget = budgets.into_iter().flatten().min();
+        self.growth.log_budget = disk.map(|left| left / GROWTH_TIMES);
         self.report_capacity(cx);
         self.update_growth_limits(cx, now);
     }
@@ -320,7 +324,7 @@ impl Shards {
             ));
         }
         if let Some(memory) = self.growth.memory.filter(|_| capacities.memory != Capacity::Ample) {
-            let (used, max) = (mib(memory.used_bytes), mib(memory.max_bytes));
+            let (used, max) = (mib(self.growth.data_bytes), mib(memory.max_bytes));
             let what = match capacities.memory {
                 Capacity::Full => "writes that need memory are refused (OOM), deletes work",
                 _ => "writes that need memory will be refused soon",
@@ -369,14 +373,14 @@ impl Shards {
         }
     }
 
-    /// The additional data that this node can hold, bytes. The node stays below 80 % of its memory,
-    /// and reserves three times its data plus 512 MiB on its disk. A cache fills all memory, and
-    /// its keys make way.
+    /// The additional data that this node can hold, bytes. The node stays below the warning on its
+    /// memory, and reserves three times its data plus 512 MiB on its disk. The keys of a cache make way.
     pub(crate) fn capacity_for_replicas(&self) -> u64 {
         let memory = self.growth.memory.filter(|memory| memory.max_bytes > 0);
         let memory = memory.map(|it| {
-            let most = if self.cache.has_plan() { it.max_bytes } else { it.max_bytes / 5 * 4 };
-            most.saturating_sub(it.used_bytes.saturating_sub(self.cache.evictable_bytes()))
+            let most =
+                if self.cache.settings.evicts() { it.max_bytes } else { it.max_bytes / 8 * 7 };
+            most.saturating_sub(self.growth.data_bytes.saturating_sub(self.cache.evictable_bytes()))
         });
         let data: u64 = self.replicas.values().filter_map(Replica::known_bytes).sum();
         let disk = self.growth.disk().filter(|disk| disk.total_bytes > 0).map(|disk| {

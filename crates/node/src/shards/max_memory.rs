@@ -1,5 +1,6 @@
 //! A node's memory limit, as set by `--max-memory` and `CONFIG SET maxmemory`.
 
+use crate::budget::Budget;
 use crate::context::Context;
 use crate::event::{MemoryUse, Now};
 use crate::shards::Shards;
@@ -30,6 +31,13 @@ pub(crate) fn size_bytes(text: &str) -> Result<u64, String> {
     };
     let number: u64 = digits.parse().map_err(|_| "not a number of bytes".to_owned())?;
     number.checked_mul(unit).ok_or_else(|| "the number is too large".to_owned())
+}
+
+impl MemoryUse {
+    /// The most data of the process. As in Redis, buffers come on top of a test suite's tiny limit.
+    pub(crate) fn data_max(&self) -> u64 {
+        if self.max_bytes < LEAST_BYTES { self.max_bytes } else { Budget::data_max(self.max_bytes) }
+    }
 }
 
 impl Shards {
@@ -71,7 +79,8 @@ mod tests {
             host.ask(command);
             host.take_answer()
         };
-        let full = MemoryUse { used_bytes: 200 << 20, max_bytes: 200 << 20, other_nodes: 0 };
+        let full =
+            MemoryUse { used_bytes: 200 << 20, max_bytes: 200 << 20, ..MemoryUse::default() };
         host.tell(Event::Memory(full));
         assert!(ask(&mut host, "SET key value").starts_with("-OOM "));
         assert_eq!(ask(&mut host, "CONFIG SET maxmemory 1gb"), "+OK\r\n");
@@ -83,7 +92,7 @@ mod tests {
         host.tell(Event::Memory(MemoryUse {
             used_bytes: 1 << 20,
             max_bytes: 1 << 30,
-            other_nodes: 0,
+            ..MemoryUse::default()
         }));
         for (limit, reply) in [(1, "-OOM "), (0, "+OK")] {
             ask(&mut host, &format!("CONFIG SET maxmemory {limit}"));

@@ -1,5 +1,6 @@
 //! The shards with a replica on this node: Raft cores, tables, leader state, and snapshots.
 
+mod buffers;
 pub(crate) mod cache;
 pub(crate) mod disk_full;
 mod election_log;
@@ -31,6 +32,7 @@ use crate::Boot;
 use crate::Durations;
 use crate::context::Context;
 use crate::event::Now;
+use crate::shards::buffers::SnapshotPace;
 use crate::shards::cache::Cache;
 use crate::shards::election_log::ElectionLog;
 use crate::shards::growth::Growth;
@@ -103,6 +105,7 @@ pub(crate) struct Shards {
 
     pub(crate) snapshots: Snapshots,
     pub(crate) catch_up: CatchUp,
+    snapshot_pace: SnapshotPace,
     pub(crate) loading: Loading,
 
     /// The disk and memory capacity of this node and its peers.
@@ -152,6 +155,7 @@ impl Shards {
             jobs: 0,
             snapshots: Snapshots::default(),
             catch_up: CatchUp::default(),
+            snapshot_pace: SnapshotPace::default(),
             loading: Loading::default(),
             growth: Growth::default(),
             cache: Cache::default(),
@@ -232,6 +236,7 @@ impl Shards {
         let machine = Machine::new(record.hash_seed, &ranges);
         let snapshot = recovered.snapshot.clone();
         let mut raft = Raft::new(config, recovered, now.time);
+        raft.load_payloads_on_demand();
         raft.set_promotable(Some(Vec::new()));
         Replica::new(shard, id, members, raft, snapshot, machine, record.hash_seed)
     }

@@ -56,6 +56,7 @@ pub(crate) struct TableFigures {
     /// Number, keys and expiring keys of each non-empty database above 0.
     pub(crate) databases: Vec<(u8, u64, u64)>,
     pub(crate) bytes: u64,
+    pub(crate) memory: u64,
     /// The key lookups by reads, and the hits.
     pub(crate) lookups: (u64, u64),
     /// The changes to keys since the last snapshot began.
@@ -194,6 +195,7 @@ impl Replica {
                 expiring_keys: machine.expiring_count(),
                 databases: machine.other_databases(),
                 bytes: machine.bytes(),
+                memory: machine.memory(),
                 lookups: machine.lookups(),
                 changes: machine.changes_since_snapshot(),
                 ahead_ms: machine.ahead_ms(),

@@ -125,7 +125,7 @@ impl Shards {
                 {
                     self.catch_up.begin_from_disk((shard, follower.id), now.time);
                 }
-                let bytes = self.cache.inflight_bytes().min(cx.options.max_entry_bytes as u64);
+                let bytes = (cx.budget.in_flight() / 4).min(cx.options.max_entry_bytes as u64);
                 cx.outputs.push(Output::ReadEntries { shard, from, bytes });
             }
             Effect::Restore(meta) => {
@@ -283,8 +283,13 @@ impl Shards {
         }
     }
 
-    /// Serves the reads whose index is applied.
-    pub(crate) fn serve_reads(&mut self, cx: &mut Context, now: Now) {
+    /// Serves the reads whose index is applied. This node's clients take long replies if it `has_room`.
+    pub(crate) fn serve_reads(
+        &mut self,
+        cx: &mut Context,
+        now: Now,
+        has_room: impl Fn(&Context) -> bool,
+    ) {
         if !self.replicas.summary().has_work {
             return;
         }
@@ -303,6 +308,15 @@ impl Shards {
             if let Some(lead) = &mut replica.lead {
                 let limits = (clock_ms, elements_max);
                 lead.serve(shard, replica.applied, machine, limits, &mut self.replies);
+                if let Some(heavy) = &mut lead.heavy_reads {
+                    let origin = heavy.origin();
+                    heavy.bytes_max = cx.reply_max();
+                    let is_full =
+                        if origin == cx.me { !has_room(cx) } else { cx.is_saturated(origin) };
+                    if is_full {
+                        lead.postpone_heavy_reads(shard, &mut self.replies);
+                    }
+                }
                 if let Some(heavy) =
                     lead.heavy_reads.as_ref().filter(|_| cx.has(Gate::LongCommands))
                 {

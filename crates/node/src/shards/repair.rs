@@ -13,6 +13,7 @@ use flotilla_shard::ShardId;
 use crate::context::Context;
 use crate::event::{Notice, Now, Output};
 use crate::shards::Shards;
+use crate::shards::replica::Replica;
 
 /// The delay before the first retry, microseconds. Each further delay doubles.
 const FIRST_PAUSE_MICROS: u64 = 1_000_000;
@@ -55,11 +56,11 @@ impl Shards {
         indexes: Vec<Index>,
         now: Now,
     ) {
-        if self.replicas.get(shard).is_some() {
-            // Entries that have left memory are applied, and a snapshot replaces them.
-            if self.cache.has_plan() && !self.snapshots.is_due(shard) {
-                self.snapshots.due.push_back(shard);
-            }
+        if let Some(Replica { raft, lost_entries, .. }) = self.replicas.get_mut(shard) {
+            // Peers repair the entries that are still to be applied. A snapshot replaces the others.
+            lost_entries.extend(indexes.iter().filter(|index| **index <= raft.commit_index()));
+            lost_entries.retain(|index| raft.is_only_on_disk(*index));
+            lost_entries.sort_unstable();
             self.step(cx, shard, Input::Damaged { indexes }, now);
         } else {
             self.holes.entry(shard).or_default().extend(indexes);
@@ -105,6 +106,9 @@ impl Shards {
             cx.notice(Notice::Warning(format!(
                 "the snapshot of shard {shard} at index {index} was loaded on a later attempt"
             )));
+            // The replay begins again, and needs the entries that were lost meanwhile.
+            let indexes = replica.lost_entries.clone();
+            self.step(cx, shard, Input::Damaged { indexes }, now);
             self.step(cx, shard, Input::StateFound, now);
         }
     }
@@ -145,7 +149,7 @@ impl Shards {
         }
         for replica in self.replicas.values() {
             let is_due = self.snapshots.due.contains(&replica.shard);
-            if replica.snapshot_damaged && replica.applied > replica.snapshot.index && !is_due {
+            if replica.mending_snapshot().is_some_and(|least| replica.applied >= least) && !is_due {
                 self.snapshots.due.push_back(replica.shard);
             }
         }

@@ -15,6 +15,7 @@ use flotilla_raft::{Entry, Index, Raft, ReplicaId, SnapshotMeta, Term, Time};
 use flotilla_shard::{Membership, NodeId, ShardId};
 
 use crate::event::SnapshotChunk;
+use crate::shards::buffers::LogShare;
 use crate::shards::leader::LeaderState;
 use crate::shards::leader::trial::Trials;
 use crate::shards::offload::{Offloaded, TableChange};
@@ -114,6 +115,8 @@ pub(crate) struct Replica {
     pub(crate) snapshot: SnapshotMeta,
     /// Whether that snapshot has become unreadable on disk.
     pub(crate) snapshot_damaged: bool,
+    /// Committed entries that were only on disk when they were damaged, ascending.
+    pub(crate) lost_entries: Vec<Index>,
     /// The next retry of loading a lost state from this disk.
     pub(crate) next_attempt: Backoff,
     /// The last entry applied.
@@ -133,6 +136,7 @@ pub(crate) struct Replica {
     pub(crate) deferred_until: Option<Time>,
     /// The next entry, if it is too heavy for the event loop and waits for a job.
     pub(crate) heavy_entry: Option<Entry>,
+    pub(super) log_share: LogShare,
     answers: Answers,
     hash_seed: u64,
     /// The key lookups of reads in previous tables: all, and the hits.
@@ -176,12 +180,14 @@ impl Replica {
             cut: None,
             snapshot,
             snapshot_damaged: false,
+            lost_entries: Vec::new(),
             next_attempt: Backoff::default(),
             queue: VecDeque::new(),
             was_costly: false,
             deferred_until: None,
             heavy_entry: None,
             answers: Answers::default(),
+            log_share: LogShare::default(),
             hash_seed,
             former_lookups: (0, 0),
             expired: 0,
@@ -232,6 +238,12 @@ impl Replica {
         if self.cut.take().is_some() {
             self.state.change_table(TableChange::CancelSnapshot);
         }
+    }
+
+    /// The least index of a snapshot that would make the disk whole again, if one is needed.
+    pub(crate) fn mending_snapshot(&self) -> Option<Index> {
+        let lost = self.lost_entries.last().copied().filter(|last| *last > self.snapshot.index);
+        self.snapshot_damaged.then(|| self.snapshot.index.next()).or(lost)
     }
 
     /// Whether the replica has memory to free.
@@ -322,6 +334,16 @@ impl Replica {
         }
     }
 
+    /// The memory of the table, or of its loaded part, bytes.
+    pub(crate) fn memory(&self) -> u64 {
+        match &self.state {
+            State::Serving(machine) => machine.memory(),
+            State::Offloaded(away) => away.figures.memory,
+            State::Loading { restorer, .. } => restorer.bytes(),
+            State::Halted => 0,
+        }
+    }
+
     /// The size of a complete table, bytes.
     pub(crate) fn table_bytes(&self) -> Option<u64> {
         self.known_bytes().filter(|_| self.has_table())
@@ -353,7 +375,10 @@ impl Replica {
 
     /// Whether committed entries wait that need no other node to be applied.
     fn has_unapplied(&self) -> bool {
-        !self.queue.is_empty() || self.heavy_entry.is_some() || self.is_offloaded()
+        !self.queue.is_empty()
+            || self.heavy_entry.is_some()
+            || self.is_offloaded()
+            || self.raft.has_backlog()
     }
 
     /// Begins to replace the table with the snapshot `meta`, which is durable here.

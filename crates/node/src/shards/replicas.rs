@@ -123,7 +123,7 @@ impl Summary {
             is_loading,
             is_partial: !replica.has_table() || is_loading,
             has_garbage: replica.has_garbage(),
-            lacks_snapshot: replica.snapshot_damaged,
+            lacks_snapshot: replica.mending_snapshot().is_some(),
             has_transactions: machine.is_some_and(Machine::has_open_transactions),
             records_events: machine.is_some_and(Machine::has_listeners),
             ..Self::NOTHING

@@ -3,10 +3,20 @@
 use std::ops::Range;
 
 use flotilla_kv::entry::Origin;
+use flotilla_kv::rare::Limit;
 use flotilla_shard::ShardId;
 
 use crate::shards::leader::trackers::Invalidation;
 use crate::transport::codec::RefusalReason;
+
+/// A reply of this size may be postponed (P35).
+const LONG_BYTES: usize = 32 << 10;
+
+/// Whether a reply to a read is long, or empty because its leader has postponed the read.
+#[inline]
+pub(crate) fn is_long_or_postponed(bytes: usize) -> bool {
+    bytes.wrapping_sub(1) >= Limit::LongReplyBytes.of(LONG_BYTES, 12)
+}
 
 /// One answer; bytes are in [`Replies::bytes`].
 #[derive(Clone, Debug)]
@@ -66,6 +76,9 @@ pub(crate) struct Replies {
     pub(crate) items: Vec<(ShardId, Origin, Answer)>,
     /// The cost of the replies beyond their length, in bytes.
     pub(crate) work: usize,
+    /// Whether a job has made these replies, which began only with room for them.
+    pub(crate) have_room: bool,
+
     /// The changes of tracked keys, which are delivered before the answers.
     pub(crate) invalidations: Vec<Invalidation>,
 }
@@ -100,6 +113,6 @@ impl Replies {
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);
         self.items.clear();
-        self.work = 0;
+        (self.work, self.have_room) = (0, false);
     }
 }

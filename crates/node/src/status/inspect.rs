@@ -101,6 +101,11 @@ impl Node {
         (self.cx.map_version(), applied)
     }
 
+    /// The memory budget, as of the last measurement.
+    pub fn budget_bytes(&self) -> u64 {
+        self.cx.budget.bytes()
+    }
+
     /// Returns this node's number.
     pub fn id(&self) -> NodeId {
         self.cx.me

@@ -76,6 +76,15 @@ pub struct Status {
     /// The peak of the used memory, sampled several times a second, bytes.
     #[serde(default)]
     pub used_memory_peak: u64,
+    /// The part of the used memory that counts against the limit: tables and their overhead, bytes.
+    #[serde(default)]
+    pub data_memory: u64,
+    /// The budget of the buffers, bytes.
+    #[serde(default)]
+    pub budget_bytes: u64,
+    /// The bytes of each kind of buffer.
+    #[serde(default)]
+    pub buffers: BTreeMap<String, u64>,
     /// The memory limit of the process, bytes; 0 if there is no limit.
     #[serde(default)]
     pub max_memory: u64,
@@ -170,7 +179,7 @@ pub struct CacheStatus {
     pub databases: Vec<CacheDatabase>,
     /// The memory of the keys in the reporting node's replicas that may be evicted, bytes.
     pub evictable_bytes: u64,
-    /// The memory of that node's logs and snapshots, which eviction does not count, bytes.
+    /// The memory of that node's buffers, which eviction does not count, bytes.
     pub uncounted_bytes: u64,
     /// The number of that node's replicas that are still freeing removed values.
     pub freeing: u64,

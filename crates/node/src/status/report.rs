@@ -76,6 +76,9 @@ impl<'a> Overview<'a> {
             used_memory: self.shards.growth.memory.map_or(0, |memory| memory.used_bytes),
             used_memory_peak: self.shards.growth.memory_peak,
             max_memory: self.shards.growth.memory.map_or(0, |memory| memory.max_bytes),
+            data_memory: self.shards.growth.data_bytes,
+            budget_bytes: self.cx.budget.bytes(),
+            buffers: self.cx.budget.used.named().collect(),
             cache: self.cache_status(),
             tracking: self.clients.tracking_status(),
             sentinel: self.clients.sentinel_status(),
@@ -107,7 +110,7 @@ impl<'a> Overview<'a> {
         };
         CacheStatus {
             evictable_bytes: self.shards.cache.evictable_bytes(),
-            uncounted_bytes: self.shards.reserved_memory(),
+            uncounted_bytes: self.cx.budget.used.total(),
             freeing: self.shards.replicas.shards_of(|it| it.has_garbage).len() as u64,
             policy: (settings.policy != Policy::default()).then(|| settings.policy.name().into()),
             databases: settings.budgets.iter().map(of_database).collect(),

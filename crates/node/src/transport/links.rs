@@ -95,6 +95,11 @@ impl Links {
         self.remove(id).is_some() || self.new_connections.remove(&id).is_some()
     }
 
+    /// The bytes of the packets that are still arriving.
+    pub(crate) fn unfinished_bytes(&self) -> usize {
+        self.all.values().map(|link| link.reader.unfinished()).sum()
+    }
+
     /// Returns the link of a connection.
     pub(crate) fn get(&self, id: ConnId) -> Option<&Link> {
         self.all.get(&id).map(|link| &**link)

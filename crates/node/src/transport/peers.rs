@@ -136,6 +136,8 @@ pub(crate) struct Peer {
     pub(crate) hello: Option<Hello>,
     /// The queued output.
     pub(crate) outbox: Outbox,
+    /// The bytes in the driver's send buffer, if they are many.
+    pub(crate) unsent: usize,
     /// The generation of the last leader announcement sent to the peer.
     pub(crate) announcement_sent: u64,
     /// The generation of the latest leader announcement received on this link.
@@ -173,6 +175,7 @@ impl Peer {
             redial_at: Time(0),
             hello: None,
             outbox: Outbox::default(),
+            unsent: 0,
             announcement_sent: 0,
             announcement_received: 0,
             is_fit: false,
@@ -201,7 +204,7 @@ impl Peer {
         self.durable_sent = 0;
         self.vitals = None;
         self.pause = REDIAL_MICROS;
-        self.outbox = Outbox::default();
+        (self.outbox, self.unsent) = (Outbox::default(), 0);
     }
 
     /// Changes the peer's address, and abandons a dial of the former address.
@@ -216,7 +219,7 @@ impl Peer {
         self.link = None;
         self.dialing = None;
         self.map_update = MapUpdate::default();
-        self.outbox = Outbox::default();
+        (self.outbox, self.unsent) = (Outbox::default(), 0);
         self.redial_at = now + if self.is_dialed { self.pause } else { UNHEARD_MICROS };
         self.pause = (self.pause * 2).min(REDIAL_MICROS_MAX);
     }

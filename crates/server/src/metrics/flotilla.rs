@@ -80,6 +80,11 @@ fn capacity(report: &Report, to: &mut Families<'_>) -> fmt::Result {
         let free = status.max_memory.saturating_sub(status.used_memory);
         to.gauge("flotilla_memory_free_bytes", "Memory left below the limit", free)?;
     }
+    to.gauge("flotilla_memory_data_bytes", "Tables and their overhead", status.data_memory)?;
+    to.gauge("flotilla_memory_budget_bytes", "Budget of all buffers", status.budget_bytes)?;
+    let buffers =
+        status.buffers.iter().map(|(name, bytes)| (vec![("buffer", name.clone())], *bytes));
+    to.gauges("flotilla_memory_buffer_bytes", "Memory that draws from the budget", buffers)?;
     let help = "Whether writes are refused because memory is full";
     to.gauge("flotilla_memory_full", help, u64::from(status.memory_full))
 }

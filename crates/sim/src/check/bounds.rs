@@ -6,11 +6,12 @@
 //! | under load, every replica applies the committed entries | `check_caught_up` |
 //! | a log that cannot get another file keeps a reserve, or takes no writes (P15) | `check_reserve` |
 //! | the log above a snapshot stays within a multiple of the snapshot threshold | `check_logs` |
+//! | applied entries leave the memory, whatever a peer lacks (P35) | `check_budget` |
 
 use std::collections::BTreeMap;
 
-use flotilla_node::Now;
-use flotilla_shard::ShardId;
+use flotilla_node::{Node, Now};
+use flotilla_shard::{META, ShardId};
 
 use super::View;
 use crate::clock::Micros;
@@ -97,4 +98,23 @@ pub(crate) fn check_reserve(process: &Process) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// Checks that each log whose entries are all applied and durable keeps no more than the budget in
+/// memory. Returns the number of such logs that are longer than the budget.
+pub(crate) fn check_budget(node: &Node) -> Result<u64, String> {
+    let (budget, mut longer) = (node.budget_bytes(), 0);
+    for replica in node.inspect().filter(|it| it.shard != META && it.applied == it.last) {
+        let Some(core) =
+            node.core(replica.shard).filter(|it| it.status().durable_index == replica.last)
+        else {
+            continue;
+        };
+        let (shard, kept) = (replica.shard, core.memory_bytes());
+        if kept > budget {
+            return Err(format!("shard {shard} keeps {kept} bytes of log; the budget is {budget}"));
+        }
+        longer += u64::from(core.log_bytes() > budget);
+    }
+    Ok(longer)
 }

@@ -27,7 +27,9 @@ pub(crate) fn check(
         return Ok(None);
     }
     let core = node.core(replica.shard);
-    let Some(core) = core.filter(|core| core.damaged() == 0 && !core.lacks_state()) else {
+    let Some(core) =
+        core.filter(|core| core.damaged() == 0 && !core.lacks_state() && !core.has_backlog())
+    else {
         return Ok(None);
     };
     if node.deadline() > now.time {

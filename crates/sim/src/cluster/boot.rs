@@ -1,7 +1,8 @@
 //! Starts processes, recovers their logs, and ends them.
 
 use flotilla_node::{Boot, BootError, Durability, Node, Options, Secrets, Serve};
-use flotilla_shard::{FEATURE_LEVEL, Layout, NodeId, Site};
+use flotilla_raft::{EntryKind, Payload};
+use flotilla_shard::{FEATURE_LEVEL, Layout, META, NodeId, Site};
 use flotilla_storage::{Disk as _, DyingDisk, FailingDisk, Log, MemoryDisk, RecoveredLane};
 
 use super::{Cluster, DOWNTIME_MIN, Loss};
@@ -65,6 +66,7 @@ impl Cluster {
         if let Err(broken) = self.checkers.on_boot(at, &lane, one_frame, &mut self.counters) {
             return self.fail(broken);
         }
+        drop_payloads(&mut lane);
         let boot = self.boot_of(at, lane);
         self.start_node(at, boot, log);
     }
@@ -389,4 +391,13 @@ impl Cluster {
             self.send_reset(id, side);
         }
     }
+}
+
+/// Leaves the payloads on disk, as the server's recovery does. The checkers have needed them.
+fn drop_payloads(lane: &mut RecoveredLane) {
+    let data = lane.shards.iter_mut().chain(&mut lane.lost).filter(|(shard, _)| **shard != META);
+    let entries = data.flat_map(|(_, recovered)| &mut recovered.entries);
+    entries
+        .filter(|it| it.kind == EntryKind::Normal)
+        .for_each(|it| it.payload = Payload::default());
 }

@@ -156,14 +156,16 @@ impl Cluster {
             // No injected fault causes this error: a file is missing.
             Err(error) => return self.fail(format!("node {}: the helper failed: {error}", at + 1)),
             Ok(Done::Nothing) => None,
-            Ok(Done::Chore(Chore::Read(read))) => {
-                let (shard, from, entries) = (read.shard, read.from, read.into_entries());
-                Some(Incoming::EntriesRead { shard, from, entries })
-            }
             Ok(Done::Chore(chore)) => {
                 process.log.chore_done(&chore);
                 process.lacks_files &= !matches!(chore, Chore::Prepare { .. });
-                None
+                match chore {
+                    Chore::Read(read) => {
+                        let (shard, from, entries) = (read.shard, read.from, read.into_entries());
+                        Some(Incoming::EntriesRead { shard, from, entries })
+                    }
+                    _ => None,
+                }
             }
             Ok(Done::ChoreFailed(chore)) => {
                 process.failed_chores.push(chore);

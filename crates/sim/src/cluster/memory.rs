@@ -1,27 +1,31 @@
-//! The simulator measures no memory; it tells a node what the server would have measured.
+//! The simulator measures no memory. A node gets its own count, and a limit.
 
 use flotilla_node::MemoryUse;
 
 use super::Cluster;
+use crate::check::bounds::check_budget;
 use crate::features::Feature;
 use crate::machine::Incoming;
 
 const MAX_BYTES: u64 = 1 << 30;
-/// The limit with eviction: so low that entries leave the log's window in memory (P27).
-const CACHE_MAX_BYTES: u64 = 256 << 10;
+/// The memory of a node without data.
+const OVERHEAD_BYTES: u64 = 8 << 20;
 
 impl Cluster {
-    /// Tells a node that its memory is empty, or full while that fault lasts.
+    /// Tells a node that its limit is ample, or below its data while that fault lasts.
     pub(crate) fn report_memory(&mut self, at: usize) {
         let Some(process) = &self.machines[at].process else { return };
-        let evicts = self.config.features.has(Feature::Eviction);
-        // The planner moves no replica to a node with so little room.
-        let is_small = evicts && !self.config.changes_membership();
-        let max_bytes = if is_small { CACHE_MAX_BYTES } else { MAX_BYTES };
-        // A node that evicts smooths its measurements, and would reach a mere 100 % too late.
-        let full_bytes = if evicts { max_bytes / 5 * 7 } else { max_bytes };
-        let used_bytes = process.memory_full_since.map_or(0, |_| full_bytes);
-        let memory = MemoryUse { used_bytes, max_bytes, other_nodes: 0 };
+        match check_budget(&process.node) {
+            Ok(logs) => self.counters.budgets_checked += logs,
+            Err(broken) => return self.fail(format!("node {}: {broken}", at + 1)),
+        }
+        let share = process.node.memory_share();
+        // Far above its limit, a node refuses writes also if it can evict.
+        let low =
+            if self.config.features.has(Feature::Eviction) { OVERHEAD_BYTES / 8 * 7 } else { 1 };
+        let max_bytes = process.memory_full_since.map_or(MAX_BYTES, |_| low);
+        let used_bytes = OVERHEAD_BYTES + share.tables + share.buffers;
+        let memory = MemoryUse { used_bytes, max_bytes, ..MemoryUse::default() };
         self.notify_node(at, self.machines[at].boots, Incoming::Memory(memory));
     }
 }

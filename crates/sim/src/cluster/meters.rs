@@ -26,6 +26,7 @@ impl Cluster {
         {
             self.schedule(done, ClusterEvent::DiskProbed { at, boot });
         }
+        self.report_memory(at);
         for (id, side) in self.network.links_of(at) {
             let Some((_, to)) = self.network.machines(id, side) else { continue };
             let is_cut = self.network.is_cut(at, to) || self.network.is_cut(to, at);

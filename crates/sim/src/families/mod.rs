@@ -19,6 +19,7 @@ use crate::family::{
 };
 use crate::fault::FaultMix;
 use crate::features::{Feature, Features};
+use crate::forcing::Forcing;
 use crate::random::Random;
 use crate::scenario::Scenario;
 
@@ -133,6 +134,7 @@ impl Family {
         let random = &mut Random::new(seed ^ 0x5ce0_a810);
         let (mut config, mut mix) = defaults::usual(random);
         config.family = self.name;
+        config.forcing = Forcing::of_long_run(seed);
         config.scenario =
             (seed as usize).checked_rem(self.scenarios.len()).map(|at| self.scenarios[at]);
         (self.configure)(&mut config, &mut mix, random);

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::command::resolve;
 use flotilla_kv::keyspace::DATABASES;
-use flotilla_kv::limits::MAX_VALUE_BYTES;
+use flotilla_kv::limits::LARGE_VALUE_BYTES_MAX;
 use flotilla_kv::{ArgsBuf, FrameSize, Replay};
 use flotilla_rdb::{Key, Omission, Reader, Record};
 use flotilla_server::wall_ms;
@@ -149,7 +149,7 @@ impl Dataset {
         let place = (key.database, &key.name[..]);
         if key.database >= DATABASES.into() {
             self.unsupported.add_key(place, &format!("a cluster has {DATABASES} databases"));
-        } else if longest > MAX_VALUE_BYTES {
+        } else if longest > LARGE_VALUE_BYTES_MAX {
             self.unsupported.add_key(place, &reason(&Omission::LongText));
         } else if let Some(omission) = omission {
             if omission.keeps_contents() {
@@ -197,7 +197,7 @@ fn reason(omission: &Omission) -> String {
     match omission {
         Omission::Module(name) => format!("the value has the module type {name}"),
         Omission::Array => "the value is an array".to_owned(),
-        Omission::LongText => "a string, element or entry is larger than 16 MiB".to_owned(),
+        Omission::LongText => "a string, element or entry is larger than 128 MiB".to_owned(),
         Omission::Metadata => "the key loses the metadata of a module".to_owned(),
     }
 }

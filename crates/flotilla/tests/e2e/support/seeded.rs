@@ -27,6 +27,9 @@ pub(crate) struct Seeded {
     pub(crate) flags: Vec<&'static str>,
     /// The host of all addresses. A cluster trusts a name to stay with its node, and no IP address.
     pub(crate) host: &'static str,
+    /// The size of their log segments; `None` is the product's default.
+    pub(crate) segment_bytes: Option<&'static str>,
+
     /// The flags by which verbs log in.
     login: Vec<&'static str>,
     ailments: Option<Ailments>,
@@ -46,6 +49,7 @@ impl Seeded {
             secrets: "a secret\n",
             flags: vec!["--shards=4", "--founding-delay-ms=100", "--stop-wait=0"],
             host: "localhost",
+            segment_bytes: Some(SEGMENT_BYTES),
             login: Vec::new(),
             ailments: None,
             ports: PortRange::claim(PLACES),
@@ -109,7 +113,9 @@ impl Seeded {
         std::fs::write(&secrets, self.secrets).expect("a file in the test's directory");
         let mut command = flotilla();
         command.args(["serve", "--seeds", &seeds.join(","), "--advertise", &self.address(place)]);
-        command.args(["--segment-bytes", SEGMENT_BYTES]).args(&self.flags);
+        command
+            .args(self.segment_bytes.map(|it| format!("--segment-bytes={it}")))
+            .args(&self.flags);
         command.arg("--data").arg(self.disk(disk)).arg("--secret-file").arg(secrets);
         if let Some(ailments) = &self.ailments {
             ailments.equip(&mut command, self.port(place));

@@ -14,7 +14,7 @@ use crate::args::{Args, ArgsIter};
 use crate::execute::number::integer;
 use crate::execute::options::Keyword;
 use crate::execute::{
-    BYTES_PER_ELEMENT, Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, record_work,
+    BYTES_PER_ELEMENT, Failure, Lookup, ReadCall, WriteCall, record_work, value_max,
 };
 use crate::parse::until_nul;
 use flotilla_resp::encode;
@@ -350,7 +350,7 @@ impl Field {
 pub(crate) fn bitfield(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (key, count, end) = (call.arg(1), count_actions(call.args)?, written_end(call.args));
     let bytes = call.string(key)?.map_or(0, |found| found.value.len());
-    if end > MAX_VALUE_BYTES {
+    if end > value_max() {
         return Err(Failure::TooLong);
     }
     if end > bytes {

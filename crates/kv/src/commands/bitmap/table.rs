@@ -23,7 +23,7 @@ const WRITE_BITS: Spec = Spec {
     family: Family::Bitmap,
     level: 1,
     categories: &[Category::Write, Category::Bitmap, Category::Slow],
-    difference: "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).",
+    difference: "Fails if the resulting string would exceed 128 MiB (Redis: 512 MiB).",
     ..WRITE
 };
 

@@ -3,7 +3,7 @@
 use crate::args::Args;
 use crate::command::find;
 use crate::execute::number::integer;
-use crate::execute::{Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall};
+use crate::execute::{Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, value_max};
 use flotilla_resp::encode;
 
 /// `STRLEN key`
@@ -117,7 +117,7 @@ pub(crate) fn copy_padding(_: Args<'_>) -> usize {
 /// Refuses a string of `before_bytes` followed by `more_bytes` that would be too long.
 fn check_length(before_bytes: usize, more_bytes: usize) -> Result<(), Failure> {
     match before_bytes.checked_add(more_bytes) {
-        Some(bytes) if bytes <= MAX_VALUE_BYTES => Ok(()),
+        Some(bytes) if bytes <= value_max() => Ok(()),
         _ => Err(Failure::TooLong),
     }
 }

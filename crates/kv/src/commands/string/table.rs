@@ -32,7 +32,7 @@ const COUNTER: Spec =
     Spec { key_flag_list: &[KeyFlag::ReadWrite, KeyFlag::Access, KeyFlag::Update], ..GROW_STRING };
 
 /// The limit for a string that grows in place.
-const VALUE_LIMIT: &str = "Fails if the resulting string would exceed 16 MiB (Redis: 512 MiB).";
+const VALUE_LIMIT: &str = "Fails if the resulting string would exceed 128 MiB (Redis: 512 MiB).";
 
 /// The family's rows, by name.
 pub(crate) const COMMANDS: &[Spec] = &[

@@ -47,7 +47,7 @@ pub(super) struct Outgoing {
     current: Option<Sending>,
     queued: VecDeque<Vec<u8>>,
     /// The bytes of `changed` and `queued`.
-    backlog: usize,
+    pub(super) backlog: usize,
     /// Whether a flush, a swap or the backlog has made the pages so far useless.
     is_lost: bool,
     /// The number of pages so far, and the last one.

@@ -35,6 +35,11 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
+    /// The bytes of the pieces and of their keys.
+    pub(super) fn memory(&self) -> u64 {
+        self.state.keyspace.memory() + self.pieces.iter().map(|it| it.len() as u64).sum::<u64>()
+    }
+
     pub(super) fn new(hash_seed: u64) -> Self {
         let (mut state, loader) = (ShardState::new(hash_seed), KeyLoader::new(hash_seed));
         state.set_level(Gate::KeyMoves.level());

@@ -39,7 +39,11 @@ impl Machine {
             b"sizes" => Some(to_json(&keyspace.sizes_of(&from_json(body)?))),
             b"measure" => {
                 let keys = MovingKeys::of(from_json(body)?);
-                Some(to_json(&keyspace.measure(&keys, number(args, 4)? as usize)))
+                Some(to_json(&keyspace.measure(
+                    &keys,
+                    number(args, 4)? as usize,
+                    number(args, 5).unwrap_or(u64::MAX),
+                )))
             }
             b"page" => {
                 let (keys, size) = (self.moves.named_by(args)?, number(args, 6)? as usize);

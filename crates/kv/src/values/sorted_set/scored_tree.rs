@@ -21,9 +21,9 @@ pub(super) const REBUILT_PER_REMOVED: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScoredTree {
     /// The sort word is the score, the element is the member.
-    pub(super) by_score: Tree<1>,
+    pub(in crate::values) by_score: Tree<1>,
     /// The sort word is the member's hash, the elements are member and score.
-    pub(super) by_member: Tree<2>,
+    pub(in crate::values) by_member: Tree<2>,
     sums: Sums,
 }
 

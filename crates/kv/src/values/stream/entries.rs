@@ -14,7 +14,7 @@ use crate::values::tree::{Place, Tree};
 pub(crate) struct Entries {
     /// The sort word is the id's time part, the key is its sequence part, and the value is a
     /// record.
-    pub(super) records: Summed,
+    pub(in crate::values) records: Summed,
     pub(super) shapes: Shapes,
     pub(super) head: Head,
 }

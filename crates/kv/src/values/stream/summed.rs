@@ -8,8 +8,8 @@ use crate::values::tree::{Leaf, Place, Tree};
 
 /// Key-value entries, ordered by sort word and key.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Summed {
-    tree: Tree<2>,
+pub(in crate::values) struct Summed {
+    pub(in crate::values) tree: Tree<2>,
     sums: Sums,
 }
 

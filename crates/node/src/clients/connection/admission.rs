@@ -10,6 +10,7 @@ use flotilla_kv::command::{
 use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_resp::encode;
+use flotilla_resp::limits::VALUE_BYTES_MAX;
 use flotilla_shard::{FEATURE_LEVEL, Gate};
 
 use super::identity::Occasion;
@@ -26,8 +27,8 @@ impl Client {
     pub(super) fn admit(&mut self, options: &Options, level: u8) -> Option<&'static Spec> {
         let args = self.args.as_args();
         // If the total is within the limit, so is each argument.
-        let is_long = args.bytes().len() > options.max_value_bytes
-            && args.iter().any(|arg| arg.len() > options.max_value_bytes);
+        let is_long = args.bytes().len() > options.max_value_bytes.min(VALUE_BYTES_MAX)
+            && size_refusal(args, options, level).is_some();
         match resolve(args) {
             Ok(spec)
                 if !is_long
@@ -79,7 +80,7 @@ impl Client {
         let mut out = std::mem::take(&mut self.scratch);
         out.clear();
         let admitted = self
-            .look_up(options, &mut out)
+            .look_up(options, level, &mut out)
             .filter(|spec| self.check(spec, options, level, &mut out));
         if admitted.is_none() {
             self.reply(&out);
@@ -89,15 +90,14 @@ impl Client {
     }
 
     /// Finds the request's command. Writes the error if the request is too long or malformed.
-    fn look_up(&mut self, options: &Options, out: &mut Vec<u8>) -> Option<&'static Spec> {
+    fn look_up(
+        &mut self,
+        options: &Options,
+        level: u8,
+        out: &mut Vec<u8>,
+    ) -> Option<&'static Spec> {
         let args = self.args.as_args();
-        let longest = args.iter().map(<[u8]>::len).max().unwrap_or_default();
-        if longest > options.max_value_bytes {
-            let text = format!(
-                "ERR string exceeds maximum allowed size (proto-max-bulk-len): {longest} of {} \
-                 bytes",
-                options.max_value_bytes
-            );
+        if let Some(text) = size_refusal(args, options, level) {
             encode::error(out, text);
             self.transaction.on_refused(None);
             return None;
@@ -162,7 +162,7 @@ impl Client {
         self.transaction.queue(
             spec,
             self.args.as_args(),
-            options.max_request_bytes,
+            options.size_limits(level).1,
             databases,
             out,
         );
@@ -207,6 +207,33 @@ impl Client {
         encode::error(out, aborted.to_owned() + error);
         self.transaction.on_refused(Some(spec));
     }
+}
+
+/// The error for a request that is too long.
+fn size_refusal(args: Args<'_>, options: &Options, level: u8) -> Option<String> {
+    let (value_max, request_max) = options.size_limits(level);
+    let longest = args.iter().map(<[u8]>::len).max().unwrap_or_default();
+    let bytes = args.bytes().len();
+    if longest <= value_max && bytes <= request_max {
+        return None;
+    }
+    Some(if longest > options.max_value_bytes || !Gate::LargeValues.is_open(level) {
+        let (size, most) =
+            if longest > value_max { (longest, value_max) } else { (bytes, request_max) };
+        format!(
+            "ERR string exceeds maximum allowed size (proto-max-bulk-len): {size} of {most} bytes"
+        )
+    } else {
+        no_room(bytes)
+    })
+}
+
+/// The error for a request of this size, for which the node lacks memory.
+pub(super) fn no_room(bytes: usize) -> String {
+    format!(
+        "OOM a request of {} MiB needs six times as much free memory: raise maxmemory",
+        bytes >> 20
+    )
 }
 
 /// Whether a RESP2 subscriber may send this command.

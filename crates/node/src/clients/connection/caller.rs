@@ -172,8 +172,11 @@ impl Caller {
     /// Decides whether the driver reads from the socket. Returns the decision if it has changed.
     #[inline]
     pub(super) fn update_reading(&mut self, options: &Options) -> Option<bool> {
+        // Only a client that does not read, or may hang up while blocked, must be read far ahead.
+        let is_served = || !self.is_congested && self.blocked_id.is_none();
+        let ahead = || if is_served() { options.max_pending_bytes / 8 } else { usize::MAX };
         let is_full = self.long_request.is_paused()
-            || (self.is_waiting() && self.client.unread() >= options.max_unread_bytes);
+            || (self.is_waiting() && self.client.unread() >= options.max_unread_bytes.min(ahead()));
         (std::mem::replace(&mut self.is_reading, !is_full) == is_full).then_some(!is_full)
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use flotilla_raft::Time;
 
 use super::caller::Caller;
+use super::holdings::Holdings;
 use super::idle_clients::IdleClients;
 use super::long_requests::LongRequests;
 use super::monitors::Monitors;
@@ -26,6 +27,7 @@ pub(crate) struct Connections {
     pub(super) replanning: IdMap<ConnId, Replanning>,
     pub(super) long_requests: LongRequests,
     pub(super) output_buffers: OutputBuffers,
+    pub(super) holdings: Holdings,
     pub(super) idle: IdleClients,
     pub(super) monitors: Monitors,
     /// The clients whose connections broke before all their commands had started, and when.
@@ -99,6 +101,7 @@ impl Connections {
 
     /// Delivers a reply that a job has converted.
     pub(crate) fn finish_conversion(&mut self, conn: ConnId, conversion: Conversion) {
+        self.output_buffers.converting -= conversion.cost;
         let Some(mut caller) = self.connection(conn) else { return };
         caller.client.finish_conversion(conversion);
         caller.on_reply();

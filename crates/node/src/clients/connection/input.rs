@@ -2,7 +2,9 @@
 
 use flotilla_kv::command::Spec;
 use flotilla_kv::{Args, ArgsBuf};
+use flotilla_shard::FEATURE_LEVEL;
 
+use super::admission::no_room;
 use super::{Client, Queued};
 use crate::{Now, Options};
 
@@ -67,6 +69,9 @@ impl Client {
                         self.last = Some(spec);
                         return Next::Command(spec);
                     }
+                }
+                Ok(false) if self.unread() > options.size_limits(FEATURE_LEVEL).1 => {
+                    self.close_with_error(&no_room(self.unread()));
                 }
                 Ok(false) => return Next::Idle,
                 Err(error) => {

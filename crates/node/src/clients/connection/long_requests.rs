@@ -32,6 +32,8 @@ pub(super) struct LongRequests {
     paused: VecDeque<ConnId>,
     /// Whether a client may have begun a long request since the last accounting.
     needs_accounting: bool,
+    /// The part of `BUDGET_BYTES` that the node has no memory for.
+    shortfall: usize,
 }
 
 /// One client's long request.
@@ -97,7 +99,7 @@ impl LongRequests {
     fn pause_if_over_budget(&mut self, conn: ConnId, request: &mut LongRequest) -> bool {
         let must_pause = request.bytes > 0
             && request.state == ReadState::Reading
-            && self.bytes > BUDGET_BYTES
+            && self.bytes + self.shortfall > BUDGET_BYTES
             && self.reading > 1;
         if must_pause {
             self.remove_reader(request.state);
@@ -109,7 +111,7 @@ impl LongRequests {
 
     /// The next client that may resume.
     fn next(&mut self) -> Option<ConnId> {
-        let has_budget = self.bytes <= BUDGET_BYTES && self.resumed < RESUMED_MAX;
+        let has_budget = self.bytes + self.shortfall <= BUDGET_BYTES && self.resumed < RESUMED_MAX;
         if has_budget || self.reading == 0 { self.paused.pop_front() } else { None }
     }
 
@@ -121,6 +123,11 @@ impl LongRequests {
 }
 
 impl Connections {
+    /// Lowers the budget to `room`, with space for buffers that double.
+    pub(crate) fn limit_long_requests(&mut self, room: usize) {
+        self.long_requests.shortfall = BUDGET_BYTES.saturating_sub(room / 2);
+    }
+
     /// Whether any client may have a long request. Usually none has, and accounting is skipped.
     #[inline]
     pub(crate) fn has_long_requests(&self) -> bool {

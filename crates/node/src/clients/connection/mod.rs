@@ -48,6 +48,7 @@ mod connections;
 mod description;
 mod document_waits;
 mod error_codes;
+mod holdings;
 mod identity;
 mod idle_clients;
 mod input;

@@ -36,6 +36,7 @@ impl Connections {
     #[inline]
     pub(crate) fn begin_flush(&mut self) {
         self.flush_monitors();
+        self.output_buffers.unflushed = 0;
         self.schedule.end_turn();
     }
 
@@ -51,6 +52,7 @@ impl Connections {
         while let Some(conn) = self.schedule.next_to_flush() {
             let Some(caller) = self.callers.get_mut(&conn) else { continue };
             while let Some(conversion) = caller.client.take_conversion() {
+                self.output_buffers.converting += conversion.cost;
                 self.conversions.push_back((conn, conversion));
             }
             let must_send = caller.client.has_output();

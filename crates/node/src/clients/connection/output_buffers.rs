@@ -19,11 +19,11 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::transport::peers::SILENT_MICROS;
 
-/// By default the buffers of all clients may take one part in this many of the memory limit.
-const MEMORY_SHARE: u64 = 4;
 /// A client that only has replies unread counts as stuck after this long without progress,
 /// microseconds. Back pressure bounds the buffer of such a client while the client reads.
 const STUCK_MICROS: u64 = 1_000_000;
+/// The same without `maxmemory-clients`. Long replies are postponed meanwhile, so memory is safe.
+const BUDGET_STUCK_MICROS: u64 = 5_000_000;
 /// The interval between checks of the limits that depend on time, microseconds.
 const CHECK_MICROS: u64 = 50_000;
 /// A link with more unsent bytes than this is congested.
@@ -33,7 +33,7 @@ const LINK_MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 const OVER_SOFT_LIMIT: Closing = Closing::Abort("see the soft limit of client-output-buffer-limit");
 const OVER_TOTAL_LIMIT: Closing =
-    Closing::Abort("all clients' unread bytes exceed maxmemory-clients, or a quarter of maxmemory");
+    Closing::Abort("all clients' unread bytes exceed maxmemory-clients, or the free memory");
 
 /// The connections whose sockets have not taken all bytes.
 #[derive(Debug, Default)]
@@ -41,6 +41,9 @@ pub(super) struct OutputBuffers {
     clients: BTreeMap<ConnId, Backlog>,
     /// The sum over `clients`, bytes.
     total: usize,
+    /// The replies to reads in this turn, and those that jobs convert, bytes.
+    pub(super) unflushed: usize,
+    pub(super) converting: usize,
     /// The congested links.
     links: BTreeMap<ConnId, Backlog>,
     /// Whether a buffer has grown since the last check.
@@ -60,6 +63,11 @@ struct Backlog {
 }
 
 impl OutputBuffers {
+    /// The bytes on their way to clients.
+    pub(super) fn bytes(&self) -> usize {
+        self.total + self.unflushed + self.converting
+    }
+
     /// Forgets a connection that has closed.
     pub(super) fn remove(&mut self, conn: ConnId) {
         self.total -= self.clients.remove(&conn).map_or(0, |backlog| backlog.bytes);
@@ -86,6 +94,11 @@ impl Connections {
     #[inline]
     pub(crate) fn has_backlog(&self) -> bool {
         !self.output_buffers.clients.is_empty() || !self.output_buffers.links.is_empty()
+    }
+
+    /// Counts the reply to a read until the driver has it.
+    pub(crate) fn note_reply(&mut self, bytes: usize) {
+        self.output_buffers.unflushed += bytes;
     }
 
     /// Whether publishers must wait for a congested link.
@@ -153,7 +166,9 @@ impl Connections {
             buffers.checked_at = now;
             excess.clients = self.take_over_soft_limit(settings, now);
         }
-        let limit = settings.clients_memory(max_memory).unwrap_or(max_memory / MEMORY_SHARE);
+        let of_budget = (cx.budget.for_readers() - 1, BUDGET_STUCK_MICROS);
+        let limit =
+            settings.clients_memory(max_memory).map_or(of_budget, |bytes| (bytes, STUCK_MICROS));
         excess.clients.extend(self.take_over_total_limit(limit, now));
         excess.links = self.take_stalled_links(cx, now);
         excess
@@ -180,14 +195,18 @@ impl Connections {
     }
 
     /// Forgets and returns clients, the largest buffer first, until all buffers fit into `limit`.
-    fn take_over_total_limit(&mut self, limit: u64, now: Time) -> Vec<(ConnId, Closing)> {
+    fn take_over_total_limit(
+        &mut self,
+        (limit, stuck_micros): (u64, u64),
+        now: Time,
+    ) -> Vec<(ConnId, Closing)> {
         let fits = |buffers: &OutputBuffers| limit == 0 || buffers.total as u64 <= limit;
         let mut largest = Vec::new();
         if fits(&self.output_buffers) {
             return largest;
         }
         let may_grow = |(conn, backlog): &(&ConnId, &Backlog)| {
-            now.since(backlog.progress_at) >= STUCK_MICROS
+            now.since(backlog.progress_at) >= stuck_micros
                 || self.callers.get(*conn).is_some_and(|it| it.client.is_listening())
         };
         let behind = self.output_buffers.clients.iter().filter(may_grow);
@@ -208,7 +227,9 @@ impl Connections {
         for (conn, backlog) in self.output_buffers.links.clone() {
             if let Some(peer) = cx.peers.map.values().find(|peer| peer.link == Some(conn)) {
                 let idle = now.since(backlog.progress_at.max(peer.heard_at));
-                if idle < SILENT_MICROS && backlog.bytes <= LINK_MESSAGE_BYTES_MAX {
+                if idle < SILENT_MICROS + cx.patience.micros(now)
+                    && backlog.bytes <= LINK_MESSAGE_BYTES_MAX
+                {
                     continue;
                 }
                 stalled.push(conn);
@@ -265,7 +286,7 @@ mod tests {
             host.tell(Event::Memory(MemoryUse {
                 used_bytes: 0,
                 max_bytes: 100 << 20,
-                other_nodes: 0,
+                ..MemoryUse::default()
             }));
             for (conn, megabytes) in READERS.into_iter().zip([7, 13, 6]) {
                 assert_eq!(host.closed, []);

@@ -48,6 +48,8 @@ const CONVERTED_INLINE_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Conversion {
     place: u64,
     bytes: Vec<u8>,
+    /// The memory of the reply in both protocols.
+    pub(super) cost: usize,
 }
 
 impl Conversion {
@@ -213,7 +215,11 @@ impl Replies {
         let converts = has_items && matches!(waiting, Place::Waiting(Encoding::Resp2, _));
         if converts {
             *waiting = Place::Converting;
-            self.conversions.push(Conversion { place, bytes: resp3.to_vec() });
+            self.conversions.push(Conversion {
+                place,
+                bytes: resp3.to_vec(),
+                cost: 2 * resp3.len(),
+            });
         }
         converts
     }
@@ -225,7 +231,7 @@ impl Replies {
     }
 
     /// Sets the reply that a job has converted.
-    pub(super) fn finish_conversion(&mut self, Conversion { place, bytes }: Conversion) {
+    pub(super) fn finish_conversion(&mut self, Conversion { place, bytes, .. }: Conversion) {
         let index = (place - self.first) as usize;
         if index > 0 {
             self.places[index] = Place::Held(self.hold(Encoding::Resp3, &bytes));
@@ -258,6 +264,11 @@ impl Replies {
     /// The size of the buffers for replies, bytes.
     pub(super) fn capacity(&self) -> usize {
         self.ready.capacity() + self.held.capacity()
+    }
+
+    /// The bytes that wait for no earlier reply.
+    pub(super) fn ready_bytes(&self) -> usize {
+        self.ready.len()
     }
 
     /// Whether bytes are ready to send.

@@ -63,9 +63,7 @@ impl Connections {
     pub(crate) fn on_congested(&mut self, conn: ConnId, congested: bool) {
         let Some(caller) = self.callers.get_mut(&conn) else { return };
         caller.is_congested = congested;
-        if !congested {
-            self.wake(conn);
-        }
+        if congested { self.schedule_flush(conn) } else { self.wake(conn) }
     }
 
     /// Closes a client that keeps sending requests without reading the replies.

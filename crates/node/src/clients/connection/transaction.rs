@@ -49,6 +49,14 @@ pub(crate) struct Queued {
 }
 
 impl Transaction {
+    /// The bytes of the queued commands.
+    pub(super) fn queued_bytes(&self) -> usize {
+        match self {
+            Self::Open(queue) => queue.bytes,
+            Self::Closed => 0,
+        }
+    }
+
     /// Opens a transaction.
     pub(super) fn begin() -> Self {
         Self::Open(Box::default())

@@ -167,6 +167,11 @@ fn memory(inputs: &Inputs<'_>, lines: &mut Lines) {
     lines.size("maxmemory", inputs.status.max_memory);
     lines.field("maxmemory_policy", inputs.status.cache.policy());
     lines.field("mem_not_counted_for_evict", inputs.status.cache.uncounted_bytes);
+    lines.field("mem_data", inputs.status.data_memory);
+    lines.field("mem_budget", inputs.status.budget_bytes);
+    for (name, bytes) in &inputs.status.buffers {
+        lines.field(&format!("mem_buffer_{name}"), bytes);
+    }
     lines.field("lazyfree_pending_objects", inputs.status.cache.freeing);
     for CacheDatabase { database, budget, bytes } in &inputs.status.cache.databases {
         lines.field(&format!("cache_db{database}"), format_args!("budget={budget},bytes={bytes}"));

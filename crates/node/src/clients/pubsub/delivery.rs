@@ -92,6 +92,11 @@ impl PubSub {
         self.spent_bytes = 0;
     }
 
+    /// The bytes of the peers' messages that wait for delivery.
+    pub(crate) fn inbox_bytes(&self) -> usize {
+        self.inbox.bytes
+    }
+
     /// Whether this turn may deliver more messages.
     pub(crate) fn has_budget(&self) -> bool {
         self.spent_bytes < Limit::DeliveredBytes.of(BYTES_PER_TURN, 1)

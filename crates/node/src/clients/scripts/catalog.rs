@@ -81,13 +81,22 @@ impl Catalog {
             self.bytes += text.len();
             text.into()
         });
-        while self.bytes > Limit::NodeScripts.of(SCRIPT_CACHE_BYTES_MAX, 0)
+        self.shrink(Limit::NodeScripts.of(SCRIPT_CACHE_BYTES_MAX, 0));
+        Some(name)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Evicts the oldest scripts from `EVAL`, except the last one.
+    pub(super) fn shrink(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max
             && self.order.len() > 1
             && let Some(oldest) = self.order.pop_front()
         {
             self.bytes -= self.cache.remove(&oldest).map_or(0, |text| text.len());
         }
-        Some(name)
     }
 
     /// Applies the meta shard's function libraries and script flushes.

@@ -105,6 +105,15 @@ pub(crate) enum Suspended {
 }
 
 impl Scripts {
+    /// The bytes of the scripts from `EVAL`.
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.catalog.bytes()
+    }
+
+    pub(crate) fn shrink_cache(&mut self, bytes_max: usize) {
+        self.catalog.shrink(bytes_max);
+    }
+
     /// Sends a job to its shard. A client that has gone can't send requests, so this node itself
     /// runs the job of such a client.
     pub(crate) fn submit(&mut self, env: &mut Env<'_>, mut job: Job) -> Option<Outcome> {

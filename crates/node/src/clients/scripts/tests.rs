@@ -139,7 +139,7 @@ fn full_memory_stops_a_script_at_its_first_growing_command() {
         host.tell(Event::Memory(MemoryUse {
             used_bytes: 200 << 20,
             max_bytes: 100 << 20,
-            other_nodes: 0,
+            ..MemoryUse::default()
         }));
         for keys in [&["a"][..], &["a", "b", "c", "d"], &[]] {
             let mut run = |script: &str| eval(&mut host, script, keys);

@@ -49,6 +49,8 @@ pub(crate) struct Tracking {
     script_keys: IdMap<ConnId, Vec<Vec<u8>>>,
     /// The setting `tracking-table-max-keys`; 0 for no limit.
     keys_max: usize,
+    /// The share of the memory budget.
+    bytes_max: Option<usize>,
     /// The number of times that all caches were dropped because invalidations may have been lost.
     losses: u64,
 }
@@ -196,7 +198,7 @@ impl Tracking {
             self.subscriptions.restart();
             self.invalidate_all(clients, None);
         }
-        while let Some(key) = self.table.surplus_key(self.keys_max) {
+        while let Some(key) = self.table.surplus_key(self.keys_max, self.bytes_max) {
             self.table.retain(&key, |(conn, behind)| {
                 let reader = tracker(clients, conn).filter(|(_, mode)| !mode.is_broadcast());
                 reader.inspect(|(caller, _)| self.outbox.add_key(&caller.client, &key, behind));
@@ -204,6 +206,15 @@ impl Tracking {
             });
         }
         self.subscriptions.update(cx, shards, self.prefixes.keys(), self.table.take_changes());
+    }
+
+    pub(crate) fn set_bytes_max(&mut self, bytes: usize) {
+        self.bytes_max = Some(bytes);
+    }
+
+    /// The memory of the tracked keys.
+    pub(crate) fn bytes(&self) -> usize {
+        self.table.bytes()
     }
 
     /// Sends the clients the invalidations that overtake no reply.

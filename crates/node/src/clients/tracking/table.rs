@@ -67,9 +67,14 @@ impl Table {
     }
 
     /// The next key to drop, if the table is above a limit. `keys_max` is 0 for no limit.
-    pub(super) fn surplus_key(&mut self, keys_max: usize) -> Option<Box<[u8]>> {
-        let bytes = self.key_bytes + self.items * size_of::<Reader>();
-        if bytes <= TRACKED_KEY_BYTES_MAX && (keys_max == 0 || self.keys() <= keys_max) {
+    pub(super) fn surplus_key(
+        &mut self,
+        keys_max: usize,
+        bytes_max: Option<usize>,
+    ) -> Option<Box<[u8]>> {
+        if self.bytes() <= bytes_max.unwrap_or(usize::MAX).min(TRACKED_KEY_BYTES_MAX)
+            && (keys_max == 0 || self.keys() <= keys_max)
+        {
             return None;
         }
         let later = self.readers.range::<[u8], _>((Excluded(&*self.last_dropped), Unbounded));
@@ -88,6 +93,10 @@ impl Table {
 
     pub(super) fn keys(&self) -> usize {
         self.readers.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.key_bytes + self.items * size_of::<Reader>()
     }
 
     pub(super) fn items(&self) -> usize {

@@ -1,6 +1,6 @@
 //! Removes requests from a queue: at their replies, or when they fail.
 
-use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
+use flotilla_kv::execute::REPLY_TOO_LONG;
 use flotilla_raft::Time;
 
 use super::{BufferedReply, FailedRequest, RESEND_MICROS, Read, RequestQueue, Write};
@@ -117,10 +117,10 @@ impl RequestQueue {
     }
 
     /// Puts back a read that is joined to the next one, and buffers its reply.
-    pub(crate) fn keep(&mut self, id: u64, read: Read, reply: &[u8]) {
+    pub(crate) fn keep(&mut self, id: u64, read: Read, reply: &[u8], bytes_max: usize) {
         let total = self.buffered.get(&(id - 1)).map_or(0, |before| before.total) + reply.len();
         // Do not buffer a reply that is too long to send.
-        let reply = if total > MAX_REPLY_BYTES { REPLY_TOO_LONG } else { reply };
+        let reply = if total > bytes_max { REPLY_TOO_LONG } else { reply };
         self.buffered.insert(id, BufferedReply { bytes: reply.to_vec(), total });
         self.bytes += read.args.as_args().bytes().len();
         self.reads.insert(id, read);

@@ -416,7 +416,7 @@ fn a_restart_asks_for_all_parts_of_a_command_again() {
     };
     let answer = |queue: &mut RequestQueue, id, epoch, reply: &[u8]| {
         let read = queue.complete_read(id, epoch, Time(1)).expect("the read is pending");
-        queue.keep(id, read, reply);
+        queue.keep(id, read, reply, MAX_REPLY_BYTES);
     };
     assert_eq!(send(&mut queue), [1, 2, 3]);
     answer(&mut queue, 1, 1, b"old");

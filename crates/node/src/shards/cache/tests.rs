@@ -32,7 +32,11 @@ fn count(host: &mut Host) -> usize {
 fn host_at_limit(policy: &str) -> Host {
     let mut host = Host::start(None, BTreeMap::new());
     assert_eq!(ask(&mut host, &format!("CONFIG SET maxmemory-policy {policy}")), "+OK\r\n");
-    host.tell(Event::Memory(MemoryUse { used_bytes: 0, max_bytes: 200_000, other_nodes: 0 }));
+    host.tell(Event::Memory(MemoryUse {
+        used_bytes: 0,
+        max_bytes: 200_000,
+        ..MemoryUse::default()
+    }));
     host
 }
 
@@ -99,7 +103,11 @@ fn a_key_that_is_only_read_stays() {
 fn a_full_cache_has_room_for_another_replica() {
     let mut host = host_at_limit("allkeys-lru");
     fill(&mut host, 400, "");
-    host.tell(Event::Memory(MemoryUse { used_bytes: 199_000, max_bytes: 200_000, other_nodes: 0 }));
+    host.tell(Event::Memory(MemoryUse {
+        used_bytes: 199_000,
+        max_bytes: 200_000,
+        ..MemoryUse::default()
+    }));
     assert!(host.node.shards.capacity_for_replicas() > 150_000);
 }
 

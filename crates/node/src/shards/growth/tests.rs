@@ -28,7 +28,7 @@ fn disk(free_bytes: u64) -> Event<'static> {
 }
 
 fn memory(used_bytes: u64) -> Event<'static> {
-    Event::Memory(MemoryUse { used_bytes, max_bytes: 1 << 30, other_nodes: 0 })
+    Event::Memory(MemoryUse { used_bytes, max_bytes: 1 << 30, ..MemoryUse::default() })
 }
 
 fn answer(host: &mut Host, command: &str) -> String {

@@ -84,10 +84,7 @@ impl Shards {
             let allowance = lead.eviction.allowance(cx, now.time);
             let excess = machine.excess(&self.cache.settings, allowance).filter(|_| may_evict);
             let Eviction { low_water, holds_writes, .. } = lead.eviction;
-            if self.awaits_snapshot(shard) {
-                let lead = self.replicas.get_mut(shard).and_then(|it| it.lead.as_mut());
-                lead.expect("the replica leads").eviction.holds_writes = true;
-            } else if excess.is_some() || low_water.is_some() || holds_writes {
+            if excess.is_some() || low_water.is_some() || holds_writes {
                 self.evict_from(cx, shard, excess, now);
             }
         }

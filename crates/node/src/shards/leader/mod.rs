@@ -80,6 +80,8 @@ pub(crate) struct LeaderState {
     entry_bytes: usize,
     /// Whether writes wait, so that a replica can catch up.
     pub(crate) is_delayed: bool,
+    /// Whether writes wait until snapshots hold fewer old values.
+    pub(crate) awaits_snapshot: bool,
     gate: EpochGate,
     /// The Raft core rejected the last proposal as busy; staged batches wait until it has capacity.
     blocked: bool,
@@ -127,6 +129,7 @@ impl LeaderState {
             clock_entry_at: Time(0),
             shortage: Shortage::None,
             is_delayed: false,
+            awaits_snapshot: false,
             blocked: false,
             gate: EpochGate::default(),
             staged: Vec::new(),
@@ -234,6 +237,7 @@ impl LeaderState {
     fn is_held(&self) -> bool {
         self.blocked
             || self.is_delayed
+            || self.awaits_snapshot
             || self.trials.holds_entries()
             || self.eviction.holds_writes
             || self.wakeups.reservations.holds_writes()

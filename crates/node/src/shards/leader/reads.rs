@@ -12,12 +12,12 @@ use std::mem;
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Cost, Role, resolve};
 use flotilla_kv::entry::{Origin, WHOLE_SHARD};
-use flotilla_kv::execute::{MAX_REPLY_BYTES, REPLY_TOO_LONG};
+use flotilla_kv::execute::{MAX_REPLY_BYTES, reply_too_long, with_reply_limit};
 use flotilla_kv::machine::{LOOKED_AT, Machine, ReadOutcome};
 use flotilla_kv::rare::Limit;
 use flotilla_raft::{Index, RequestId};
 use flotilla_resp::encode;
-use flotilla_shard::{NodeId, ShardId};
+use flotilla_shard::{META, NodeId, ShardId};
 
 use super::access_times::AccessTimes;
 use super::hot_keys::HotKeys;
@@ -99,6 +99,8 @@ pub(crate) struct HeavyReads {
     pub(super) reads: Vec<LeaderRead>,
     /// The time from which remaining TTLs are computed, milliseconds.
     now_ms: u64,
+    /// The most bytes of all replies.
+    pub(crate) bytes_max: usize,
     /// The outcome and the reply of each read that was executed.
     results: Vec<(ReadOutcome, Vec<u8>)>,
 }
@@ -114,11 +116,13 @@ impl HeavyReads {
         let mut bytes = 0;
         for LeaderRead { args, slot, generation, .. } in &self.reads {
             let mut reply = Vec::new();
-            let outcome = if bytes > MAX_REPLY_BYTES {
-                reply.extend_from_slice(REPLY_TOO_LONG);
+            let outcome = if bytes > self.bytes_max {
+                reply = reply_too_long(self.bytes_max);
                 ReadOutcome::Done
             } else {
-                machine.read(args.as_args(), *slot, *generation, self.now_ms, &mut reply)
+                with_reply_limit(self.bytes_max, || {
+                    machine.read(args.as_args(), *slot, *generation, self.now_ms, &mut reply)
+                })
             };
             bytes += reply.len();
             self.results.push((outcome, reply));
@@ -265,10 +269,9 @@ impl LeaderState {
             }
             let (mut served, mut joined) = (0, false);
             while let Some(read) = group.reads.get(served) {
-                // Joined reads may exceed the budget, up to the limit at which their whole reply is
-                // rejected.
-                let more = if joined { MAX_REPLY_BYTES } else { 0 };
-                if replies.bytes.len() + work >= Limit::ServedBytes.of(SERVED_BYTES, 16) + more {
+                // Joined reads need one state, so a job serves those beyond the budget.
+                let is_over = replies.bytes.len() + work >= Limit::ServedBytes.of(SERVED_BYTES, 16);
+                if is_over && !joined {
                     break;
                 }
                 if served.is_multiple_of(LOOKED_AT) && served + 1 < group.reads.len() {
@@ -298,11 +301,17 @@ impl LeaderState {
                     continue;
                 }
 
-                let Some(outcome) = machine.try_read(args, place, now_ms, elements_max, out) else {
+                let read_now = || machine.try_read(args, place, now_ms, elements_max, out);
+                let Some(outcome) = (!is_over || shard == META).then(read_now).flatten() else {
                     let rest = group.reads[served..].iter().take_while(|read| read.joined).count();
                     let end = group.reads.len().min(served + rest + 1);
                     let reads = group.reads.drain(served..end).collect();
-                    self.heavy_reads = Some(HeavyReads { reads, now_ms, results: Vec::new() });
+                    self.heavy_reads = Some(HeavyReads {
+                        reads,
+                        now_ms,
+                        bytes_max: MAX_REPLY_BYTES,
+                        results: Vec::new(),
+                    });
                     break;
                 };
                 let uses = (&mut self.hot_keys, &mut self.access_times, now_ms);
@@ -336,6 +345,15 @@ impl LeaderState {
         (is_ready || self.locked.needs_check(applied)) && self.heavy_reads.is_none()
     }
 
+    /// Asks the origin to repeat the heavy reads later, since it has no room for their replies.
+    pub(crate) fn postpone_heavy_reads(&mut self, shard: ShardId, replies: &mut Replies) {
+        if let Some(LeaderRead { origin, id, epoch, .. }) =
+            self.heavy_reads.take().and_then(|it| it.reads.into_iter().next())
+        {
+            replies.push(shard, origin, Answer::Read { id, epoch, reply: Some(0..0) });
+        }
+    }
+
     /// Answers the reads that a job has executed, unless they were rejected meanwhile.
     pub(crate) fn answer_heavy_reads(
         &mut self,
@@ -346,6 +364,7 @@ impl LeaderState {
         if self.heavy_reads.take().is_none() {
             return;
         }
+        replies.have_room = true;
         for (read, (outcome, reply)) in done.reads.iter().zip(done.results) {
             let start = replies.store_owned(reply);
             let uses = (&mut self.hot_keys, &mut self.access_times, done.now_ms);

@@ -12,8 +12,8 @@
 //!
 //! A copy that makes no progress is given up, so that a broken disk costs neither memory nor speed.
 //!
-//! A node that may evict keys keeps the log on disk (P27), by deferring its own snapshots. There, a
-//! follower that needs entries from the disk counts as a copy too.
+//! The leader keeps that log on disk, by deferring its own snapshots. A follower that needs entries
+//! from the disk counts as a copy too.
 
 use flotilla_raft::{FollowerState, Index, ReplicaId, Time};
 use flotilla_shard::{NodeId, ShardId};
@@ -175,8 +175,7 @@ impl Shards {
         let budget = cx.options.catch_up_bytes.max(data / 2);
         let usual = FULL_FACTOR * cx.options.snapshot_log_bytes.max(data / 2);
         let kept: u64 = self.replicas.values().map(|it| it.raft.kept_log_bytes()).sum();
-        let kept = if self.cache.has_plan() { kept.max(self.kept_on_disk()) } else { kept };
-        let [usual, budget] = [usual, budget].map(|bytes| bytes.min(self.cache.copy_budget_max()));
+        let kept = kept.max(self.kept_on_disk());
         ((usual + budget).saturating_sub(kept), budget)
     }
 

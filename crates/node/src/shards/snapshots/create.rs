@@ -75,9 +75,8 @@ impl Shards {
         // The log grows during a pause between two parts, too.
         creating.is_unthrottled |= size.is_some_and(|size| size.is_times(UNTHROTTLE_FACTOR));
         for _ in 0..HURRIED_SLICES {
+            let is_hurried = self.old_value_bytes() > cx.budget.old_values().0;
             let Some(creating) = &mut self.snapshots.creating else { return };
-            let machine = self.replicas.get(creating.shard).and_then(Replica::machine);
-            let is_hurried = machine.is_some_and(|machine| self.cache.hurries_snapshot(machine));
             creating.is_unthrottled |= is_hurried;
             creating.appends_max = if is_hurried { HURRIED_SLICES } else { APPENDS_OPEN_MAX };
             self.serialize_slice(cx, now);
@@ -186,7 +185,7 @@ impl Shards {
     /// is about to be. The snapshot waits while the copy budget and the disk space last.
     fn waits_for_transfer(&self, cx: &Context, shard: ShardId, size: LogSize, now: Time) -> bool {
         let is_awaited = |(of, at): (ShardId, Time)| of == shard && now.since(at) < STALLED_MICROS;
-        if self.cache.has_plan() && self.catch_up.keeps_log_of(shard) {
+        if self.catch_up.keeps_log_of(shard) {
             return !self.growth.is_out_of_space();
         }
         let has_room = || !size.is_early && self.copy_budget(cx).0 > 0;
@@ -238,26 +237,18 @@ impl Shards {
     /// Whether a replica accepts no entries from its leader now. A follower that is far behind
     /// receives entries faster than it can compact its log.
     pub(crate) fn has_full_log(&self, shard: ShardId) -> bool {
-        let awaits_table =
-            || self.replicas.get(shard).is_some_and(|it| self.cache.awaits_table(it));
-        (self.cache.has_plan() && (self.awaits_snapshot(shard) || awaits_table()))
-            || self.snapshots.full_from.is_some_and(|least| {
-                let can_drop = |replica: &Replica| {
-                    let whole = !replica.raft.lacks_state() && replica.raft.damaged() == 0;
-                    whole && replica.raft.committed_log_bytes() >= least
-                };
-                // An incoming snapshot prevents the replica from creating its own.
-                let receives = self.snapshots.receiving.contains_key(&shard);
-                !receives && self.replicas.get(shard).is_some_and(can_drop)
-            })
-    }
-
-    /// Whether a table must not change until its snapshot has written some old values (P27).
-    #[inline]
-    pub(crate) fn awaits_snapshot(&self, shard: ShardId) -> bool {
-        let machine = || self.replicas.get(shard).and_then(Replica::machine);
-        self.snapshots.creating.as_ref().is_some_and(|creating| creating.shard == shard)
-            && machine().is_some_and(|machine| self.cache.awaits_snapshot(machine))
+        self.snapshots.full_from.is_some_and(|least| {
+            let can_drop = |replica: &Replica| {
+                let whole = !replica.raft.lacks_state() && replica.raft.damaged() == 0;
+                // The core counts only entries in memory, and those are few beside `least`.
+                let has_evicted = replica.raft.is_only_on_disk(replica.snapshot.index.next())
+                    && replica.applied > replica.snapshot.index;
+                whole && (has_evicted || replica.raft.committed_log_bytes() >= least)
+            };
+            // An incoming snapshot prevents the replica from creating its own.
+            let receives = self.snapshots.receiving.contains_key(&shard);
+            !receives && self.replicas.get(shard).is_some_and(can_drop)
+        })
     }
 
     fn begin_snapshot(&mut self, cx: &mut Context, now: Now) {

@@ -389,6 +389,11 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
+    /// Whether the node writes a snapshot of its own.
+    pub(crate) fn is_creating(&self) -> bool {
+        self.creating.is_some()
+    }
+
     /// Ends a round when no snapshot is due, and pauses for as long as the round took. Otherwise,
     /// with low capacity, each delete would make the next round due.
     pub(crate) fn end_round(&mut self, now: Time) {

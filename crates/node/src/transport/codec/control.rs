@@ -32,6 +32,8 @@ pub(crate) enum Control {
     Lease(LeaseMessage),
     /// A job executes a read of the receiver in this shard; only from feature level 2 on.
     LongRead(ShardId),
+    /// A long value is on its way, and turns may take this many microseconds.
+    LongTurns(u64),
     /// The bytes of keys that the sender has room for in each of these shards, which the receiver
     /// leads; only while keys may be evicted (P27).
     Allowances(Vec<(ShardId, u64)>),

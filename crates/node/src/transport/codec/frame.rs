@@ -35,7 +35,7 @@ use super::{LinkError, Packet, PacketKind};
 pub(crate) const MAX_BODY: usize = 256 << 10;
 
 /// The longest packet, bytes.
-pub(crate) const MAX_PACKET: usize = 128 << 20;
+pub(crate) const MAX_PACKET: usize = 640 << 20;
 
 /// The capacity up to which a buffer is not shrunk and may be reused, bytes.
 const SHORT_BODY: usize = 128;

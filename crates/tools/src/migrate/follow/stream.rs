@@ -3,10 +3,11 @@
 use anyhow::{Context as _, bail};
 use flotilla_kv::command::{Flag, resolve};
 use flotilla_kv::keyspace::DATABASES;
+use flotilla_kv::limits::{LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_rdb::shown;
-use flotilla_resp::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
-use flotilla_resp::{Limits, RequestDecoder};
+use flotilla_resp::RequestDecoder;
+use flotilla_resp::limits::ARGUMENTS_MAX;
 
 use super::link::Link;
 use super::mark::Position;
@@ -59,14 +60,11 @@ impl Stream {
         from: &Position,
         has_siblings: bool,
     ) -> Self {
-        // Redis takes longer commands than a cluster does, and their keys must be named.
-        let (max_bulk, max_request_bytes, max_elements) = (1 << 30, 1 << 30, 1 << 30);
-        let limits = Limits { max_bulk, max_request_bytes, max_elements, ..Limits::default() };
         Self {
             link: Link::start(connection),
             offsets,
             has_siblings,
-            decoder: RequestDecoder::new(limits),
+            decoder: flotilla_rdb::aof::decoder(),
             buffer: Vec::new(),
             start: 0,
             open: Unit { end: from.offset, database: from.database, ..Unit::default() },
@@ -123,7 +121,7 @@ impl Stream {
             Step::AllKeys if self.has_siblings => bail!(NeedsCopy("one master was flushed")),
             // The streams of two masters have no common order.
             _ if is_among(args, &MIGRATIONS) => bail!(NeedsCopy("a slot is migrating")),
-            _ if self.open.bytes > REQUEST_BYTES_MAX => {
+            _ if self.open.bytes > LARGE_WRITE_BYTES_MAX => {
                 bail!(NeedsCopy("a transaction of the source has more than 64 MiB"))
             }
             _ => {
@@ -155,8 +153,10 @@ fn refusal(args: Args<'_>, database: u64) -> Option<String> {
     let name = || shown(args.get(0).unwrap_or_default());
     if database >= DATABASES.into() {
         Some(format!("a cluster has {DATABASES} databases"))
-    } else if args.len() > ARGUMENTS_MAX || args.iter().any(|word| word.len() > VALUE_BYTES_MAX) {
-        Some(format!("the command {} has an argument above 16 MiB, or too many", name()))
+    } else if args.len() > ARGUMENTS_MAX
+        || args.iter().any(|word| word.len() > LARGE_VALUE_BYTES_MAX)
+    {
+        Some(format!("the command {} has an argument above 128 MiB, or too many", name()))
     } else {
         // The importer's user may do more than a source should, such as change passwords.
         let is_plain = resolve(args).is_ok_and(|spec| !spec.is_of_node() && !spec.has(Flag::Admin));

@@ -3,7 +3,7 @@
 use flotilla_rdb::{Kind, Payload, Piece, Problem};
 use flotilla_shard::Gate;
 
-use crate::execute::{Failure, MAX_REPLY_BYTES, MAX_VALUE_BYTES, WriteCall, work_max};
+use crate::execute::{Failure, MAX_REPLY_BYTES, WriteCall, full_reply_max, value_max, work_max};
 use crate::values::stream::StreamContent;
 use crate::values::{ListEdit, SetEdit, SortedSetEdit, StreamEdit};
 
@@ -26,13 +26,13 @@ impl Content {
     pub(super) fn read(payload: Payload<'_>) -> Result<Self, Failure> {
         let (texts, scored, fields, stream) = Default::default();
         let mut content = Self { kind: Kind::Other, texts, scored, fields, stream };
-        content.kind = match payload.value(MAX_REPLY_BYTES, &mut |piece| content.push(piece)) {
+        content.kind = match payload.value(full_reply_max(), &mut |piece| content.push(piece)) {
             Ok((kind, _)) => kind,
             Err(Problem::TooLong) => return Err(Failure::TooLong),
             Err(_) => return Err(BAD_FORMAT),
         };
         let Self { kind, texts, scored, fields, stream } = &content;
-        let is_long_string = *kind == Kind::String && texts[0].len() > MAX_VALUE_BYTES;
+        let is_long_string = *kind == Kind::String && texts[0].len() > value_max();
         if is_long_string || stream.record_bytes > MAX_REPLY_BYTES {
             return Err(Failure::TooLong);
         }

@@ -129,7 +129,7 @@ fn a_cache_that_loads_above_its_limit_blocks_no_writes() {
     host.tell(Event::Memory(MemoryUse {
         used_bytes: 70 << 20,
         max_bytes: 64 << 20,
-        other_nodes: 0,
+        ..MemoryUse::default()
     }));
     assert!(host.status().loaded_percent.is_some() && !host.status().memory_full);
 }

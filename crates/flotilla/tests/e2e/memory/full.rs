@@ -7,9 +7,6 @@ use crate::support::{Nodes, Resident, Wire, status, wait_for};
 
 /// The memory limit of each node, in bytes.
 const MEMORY: u64 = 96 << 20;
-/// The most memory that a node may use above its limit, in bytes: fragmentation, and requests that
-/// were in flight when the limit was reached.
-const BESIDE: u64 = 96 << 20;
 /// A value of the test, bytes.
 const VALUE: usize = 10_000;
 
@@ -45,12 +42,16 @@ fn beyond_the_limit_writes_are_refused_and_deletes_make_room() {
         }
         assert_eq!(error, "OOM command not allowed when used memory > 'maxmemory'.", "{round}");
         assert!(
-            count * VALUE > MEMORY as usize / 4,
+            count * VALUE > MEMORY as usize / 4 * 3,
             "{count} values are all that there is room for"
         );
         for node in 1..=3 {
             let resident = resident(&nodes, node);
-            assert!(resident < MEMORY + BESIDE, "node {node} has {} MiB", resident >> 20);
+            assert!(
+                resident < super::resident_max(MEMORY),
+                "node {node} has {} MiB",
+                resident >> 20
+            );
             let says = status(nodes.port(node)).expect("it answers");
             assert_eq!(says.max_memory, MEMORY);
             assert!(says.used_memory > MEMORY / 2, "{says:?}");

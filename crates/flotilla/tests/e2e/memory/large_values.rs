@@ -1,0 +1,66 @@
+//! Values of 128 MiB and replies of 512 MiB.
+
+use super::*;
+
+const LIMIT_MIB: usize = 3_072;
+const LAST_BIT: usize = 128 * MIB * 8 - 1;
+
+fn term(nodes: &Seeded) -> u64 {
+    nodes.status(1).data_replicas().find(|it| it.shard == 1).expect("a replica").term
+}
+
+#[test]
+#[ignore = "needs a release build in FLOTILLA"]
+fn largest_values_go_everywhere_at_full_size() {
+    let (mut nodes, large) = (cluster(LIMIT_MIB), NOISE.repeat(16));
+    let (mut wire, first_term) = (nodes.wire(leader_and_follower(&nodes).1), term(&nodes));
+    for words in [&[b"SET", &b"a"[..], &large], &[b"LPUSH", &b"b"[..], &large]] {
+        assert_eq!(wire.ask(words).expect("the node lives").as_error(), None);
+    }
+    assert_eq!(wire.say(&format!("SETBIT c {LAST_BIT} 1")), "0");
+    let is_large = |reply: &Value| matches!(reply, Value::Bulk(bytes) if *bytes == large);
+    let four = wire.ask(&[b"MGET", b"a", b"a", b"a", b"a"]).expect("the node lives");
+    assert!(
+        matches!(&four, Value::Array(it) if it.iter().filter(|it| is_large(it)).count() == 4),
+        "{:?}",
+        four.as_error()
+    );
+    for too_much in ["APPEND a x", "MGET a a a a a"] {
+        let refusal = wire.say(too_much);
+        assert!(refusal.starts_with("ERR "), "{too_much}");
+    }
+    assert_eq!(term(&nodes), first_term, "no election");
+
+    let check = |nodes: &Seeded| {
+        let mut wire = nodes.wire(2);
+        assert!(is_large(&wire.ask(&[b"GET", b"a"]).expect("the node lives")));
+        assert!(is_large(&wire.ask(&[b"LINDEX", b"b", b"0"]).expect("the node lives")));
+        assert_eq!(wire.say("BITPOS c 1"), LAST_BIT.to_string());
+    };
+    operate(&nodes, &["set", "shards", "3"]);
+    assert!(
+        nodes.status(1).data_replicas().any(|it| it.shard > 1 && it.keys > 0),
+        "a key has moved"
+    );
+    assert_eq!(term(&nodes), first_term, "no election in a move");
+    check(&nodes);
+    let both = wire.ask(&[b"MGET", b"a", b"c"]).expect("the node lives");
+    assert_eq!(both.as_error(), None);
+    copy_both_ways(&mut nodes, LIMIT_MIB, |copy| {
+        check(copy);
+        assert_eq!(term(copy), first_term, "no election in a copy");
+    });
+}
+
+#[test]
+#[ignore = "needs a release build in FLOTILLA"]
+fn large_value_needs_room_for_its_copies() {
+    let mut nodes = cluster(256);
+    let mut wire = nodes.wire(leader_and_follower(&nodes).1);
+    let mut set = |times| wire.ask(&[b"SET", b"a", &NOISE.repeat(times)]).expect("the node lives");
+    assert_eq!(set(4).as_error(), None);
+    let refusal = set(12);
+    assert!(refusal.as_error().is_some_and(|it| it.contains("memory")), "{refusal:?}");
+    assert_eq!(nodes.wire(1).say("STRLEN a"), (32 * MIB).to_string());
+    assert_limit_held(&mut nodes, "a large value");
+}

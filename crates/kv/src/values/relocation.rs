@@ -1,0 +1,25 @@
+//! Shows the leaves of a large value to a host that compacts its memory.
+
+use super::Large;
+use super::sorted_set::ScoredTree;
+
+/// May move an allocation to other memory, with the same capacity. Returns whether it has.
+pub(crate) type Relocate<'a> = &'a mut dyn FnMut(&mut Vec<u8>) -> bool;
+
+impl Large {
+    /// Visits the leaves with this row. Returns the first row of the next leaf, if there is one.
+    pub(crate) fn relocate(&mut self, row: usize, relocate: Relocate<'_>) -> Option<usize> {
+        match self {
+            Self::Hash(hash) => hash.fields.tree.relocate(row, relocate),
+            Self::List(list) => list.tree.relocate(row, relocate),
+            Self::Set(set) => set.tree.relocate(row, relocate),
+            Self::Stream(stream) => stream.entries.records.tree.relocate(row, relocate),
+            Self::SortedSet(ScoredTree { by_score, by_member, .. }) => {
+                match row.checked_sub(by_score.len()) {
+                    None => by_score.relocate(row, relocate).or(Some(by_score.len())),
+                    Some(row) => Some(by_score.len() + by_member.relocate(row, relocate)?),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Visits the leaves of a tree, one at a time. Leaves that a snapshot shares stay where they are.
+
+use super::{Node, Shared, Tree};
+use crate::values::Relocate;
+
+/// A longer element has pages of its own.
+const LONG_BYTES_MAX: usize = 64 << 10;
+
+impl<const WIDTH: usize> Tree<WIDTH> {
+    /// Visits the leaf with this row. Returns the first row of the next leaf, if there is one.
+    pub(crate) fn relocate(&mut self, row: usize, relocate: Relocate<'_>) -> Option<usize> {
+        let (mut node, mut rows) = (&mut self.root, 0..self.len);
+        loop {
+            match Shared::get_mut(node) {
+                Some(Node::Inner(inner)) => {
+                    let at = inner.lens.iter().position(|len| {
+                        rows.end = rows.start + len;
+                        rows.start = if row < rows.end { rows.start } else { rows.end };
+                        row < rows.end
+                    })?;
+                    node = &mut inner.children[at].node;
+                }
+                Some(Node::Leaf(leaf)) => {
+                    // The other parts of a leaf are as old as these, and so on pages as sparse.
+                    if relocate(&mut leaf.row.payloads) | relocate(&mut leaf.row.codes) {
+                        leaf.words = leaf.words.clone();
+                        leaf.row
+                            .long
+                            .iter_mut()
+                            .filter(|it| it.len() < LONG_BYTES_MAX)
+                            .for_each(|it| *it = it[..].into());
+                    }
+                    break;
+                }
+                None => break,
+            }
+        }
+        (row < rows.end && rows.end < self.len).then_some(rows.end)
+    }
+}

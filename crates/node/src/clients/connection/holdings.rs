@@ -1,0 +1,85 @@
+//! The memory that clients hold, and their room for long replies (P35).
+
+use flotilla_raft::Time;
+use flotilla_resp::limits::REQUEST_BYTES_MAX;
+
+use super::Connections;
+use crate::context::Context;
+use crate::event::ConnId;
+use crate::requests::ReplyTo;
+
+/// A count of all clients pauses this long for each of them, microseconds.
+const MICROS_PER_CLIENT: u64 = 50;
+/// A client with this many bytes of waiting replies gets no long reply.
+const WAITING_BYTES_MAX: usize = 2 << 20;
+/// Under pressure, an idle client keeps no larger buffers than this.
+const KEPT_BYTES: usize = 16 << 10;
+
+/// The bytes that all clients held at the last count.
+#[derive(Debug, Default)]
+pub(super) struct Holdings {
+    next_at: Time,
+    requests: usize,
+    replies: usize,
+    /// The commands behind `MULTI`, and the client with the most of them.
+    queued: usize,
+    largest: Option<(usize, ConnId)>,
+    /// The clients with large buffers.
+    large: Vec<ConnId>,
+}
+
+impl Connections {
+    /// The bytes of the clients' requests and of their replies.
+    pub(crate) fn buffered_bytes(&mut self, now: Time) -> (usize, usize) {
+        if now >= self.holdings.next_at {
+            let next_at = now + MICROS_PER_CLIENT * self.len() as u64;
+            let mut sum = Holdings { next_at, ..Holdings::default() };
+            for (conn, caller) in self.callers.iter() {
+                let (client, queued) = (&caller.client, caller.client.transaction.queued_bytes());
+                let (requests, replies) =
+                    (client.buffer.capacity() + client.args.capacity(), client.replies.capacity());
+                sum.requests += requests + queued;
+                sum.replies += replies;
+                sum.queued += queued;
+                sum.largest = sum.largest.max(Some((queued, *conn)));
+                sum.large.extend((requests + replies > KEPT_BYTES).then_some(*conn));
+            }
+            self.holdings = sum;
+        }
+        (self.holdings.requests, self.holdings.replies + self.output_buffers.bytes())
+    }
+
+    /// Frees the large buffers that hold nothing.
+    pub(crate) fn release_long_buffers(&mut self) {
+        for conn in std::mem::take(&mut self.holdings.large) {
+            if let Some(caller) = self.callers.get_mut(&conn).filter(|it| it.parked.is_none()) {
+                caller.client.release_buffers();
+            }
+        }
+    }
+
+    /// The client to close, if open transactions exceed both `room` and the limit of one.
+    pub(crate) fn take_largest_transaction(&mut self, room: usize) -> Option<ConnId> {
+        let is_over = self.holdings.queued > room.max(REQUEST_BYTES_MAX);
+        self.holdings.largest.take_if(|_| is_over).map(|(_, conn)| conn)
+    }
+
+    /// The bytes that further long replies may take. One reply may exceed that.
+    pub(crate) fn reply_room(&self, cx: &Context) -> usize {
+        (cx.budget.for_readers() as usize).saturating_sub(self.output_buffers.bytes())
+    }
+
+    /// Whether the owner of a read has room for a long reply; `None` if that client has closed.
+    pub(crate) fn takes_long_reply(&self, cx: &Context, to: ReplyTo) -> Option<bool> {
+        if to.conn() == ConnId::NOBODY {
+            return Some(true);
+        }
+        let client = &self.get(to.conn())?.client;
+        // Held replies leave only behind the first one.
+        let is_later = matches!(to, ReplyTo::Client { place, .. } if place > client.replies.open_places().start);
+        let waiting = if is_later { client.reply_bytes() } else { client.replies.ready_bytes() };
+        // Such a client reads only once it has sent its whole pipeline.
+        let is_sending = client.unread() >= cx.options.max_unread_bytes;
+        Some(is_sending || waiting + client.unsent() < WAITING_BYTES_MAX)
+    }
+}

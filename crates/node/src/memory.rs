@@ -1,0 +1,92 @@
+//! Measures a node's memory, tells data from buffers, and hands out the [budget](crate::budget).
+//!
+//! *Data* is the size of the tables and their *overhead*: hash tables, the allocator's rounding,
+//! connections. The overhead is the rest of the allocated bytes, so a measurement also holds the
+//! passing copies of the driver and of jobs. The estimate therefore rises quickly only with the
+//! tables.
+
+use flotilla_kv::Relocation;
+
+use crate::budget::{Budget, Buffer, Buffers};
+use crate::buffer_pool::BufferPool;
+use crate::event::{MemoryShare, MemoryUse, Now};
+use crate::node::Node;
+use crate::shards::replica::Replica;
+
+/// Beside tables that keep their size, one measurement adds at most this part of the limit.
+const DRIFT_PART: u64 = 4_096;
+
+/// The estimate of the overhead.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Overhead {
+    bytes: u64,
+    /// The size of the tables at the last measurement.
+    tables: u64,
+}
+
+impl Overhead {
+    /// The next estimate. Long values and jobs make a measurement `is_noisy`.
+    fn follow(self, measured: Self, limit: u64, is_noisy: bool) -> Self {
+        let drift = limit / DRIFT_PART;
+        let grown = measured.tables.saturating_sub(self.tables);
+        let most = self.bytes.saturating_add(if is_noisy { drift / 16 } else { drift + 2 * grown });
+        // Buffers may share their bytes, and then hide overhead.
+        let shrunk = self.tables.saturating_sub(measured.tables);
+        let least = (self.bytes - self.bytes / 32).saturating_sub(2 * shrunk);
+        Self {
+            bytes: measured.bytes.clamp(if is_noisy { self.bytes } else { least }, most),
+            ..measured
+        }
+    }
+}
+
+impl Node {
+    /// This node's tables and buffers, for the other nodes of its process.
+    pub fn memory_share(&self) -> MemoryShare {
+        MemoryShare { tables: self.shards.tables_memory(), buffers: self.cx.budget.used.total() }
+    }
+
+    /// Shows `relocate` some allocations of the table at position `replica`, from `cursor` on.
+    /// Returns whether that table has more, and `None` if there is no such table.
+    pub fn relocate(
+        &mut self,
+        replica: usize,
+        cursor: &mut Relocation,
+        relocate: &mut dyn FnMut(&mut Vec<u8>) -> bool,
+    ) -> Option<bool> {
+        let shard = *self.shards.replicas.keys().nth(replica)?;
+        let machine = self.shards.replicas.get_mut(shard)?.machine_mut();
+        Some(machine.is_some_and(|machine| machine.relocate(cursor, relocate)))
+    }
+
+    pub(crate) fn on_memory_use(&mut self, memory: MemoryUse, now: Now) {
+        let Self { cx, shards, clients, .. } = self;
+        let mut used = Buffers::default();
+        shards.count_buffers(&mut used);
+        clients.count_buffers(&mut used, now.time);
+        let unsent: usize = cx.peers.map.values().map(|peer| peer.unsent).sum();
+        used[Buffer::Links] = (unsent + cx.links.unfinished_bytes()) as u64;
+
+        let tables = shards.tables_memory() + memory.others.tables;
+        let known = tables + used.total() + memory.others.buffers;
+        let measured = Overhead { bytes: memory.used_bytes.saturating_sub(known), tables };
+        let is_noisy =
+            cx.patience.lasts(now.time) || shards.replicas.values().any(Replica::is_offloaded);
+        let follow = |old: Overhead| old.follow(measured, memory.max_bytes, is_noisy);
+        let overhead =
+            *shards.growth.overhead.insert(shards.growth.overhead.map_or(measured, follow));
+        shards.growth.data_bytes = tables + overhead.bytes;
+
+        let nodes = u64::from(memory.other_nodes) + 1;
+        cx.budget = Budget::new(memory.max_bytes / nodes, shards.growth.data_bytes / nodes, used);
+        if cx.budget.is_exceeded() {
+            cx.pool = BufferPool::default();
+        }
+        shards.spend_budget(cx);
+        clients.spend_budget(cx, shards);
+        shards.on_memory_use(cx, memory, now);
+    }
+}
+
+#[cfg(test)]
+mod tests;

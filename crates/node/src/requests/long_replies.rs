@@ -1,0 +1,82 @@
+//! Decides which replies to reads are postponed, and sends those reads again.
+
+use flotilla_kv::rare::Branch;
+use flotilla_raft::Time;
+use flotilla_shard::ShardId;
+
+use super::queue::RequestQueue;
+use super::{Failure, ReplyTo, Requests};
+use crate::context::Context;
+use crate::shards::replies::is_long_or_postponed;
+
+impl Requests {
+    #[inline]
+    pub(crate) fn has_postponed(&self) -> bool {
+        self.has_postponed
+    }
+
+    /// The bytes of all pending requests.
+    pub(crate) fn bytes(&self) -> usize {
+        self.queues.active().map(RequestQueue::bytes).sum()
+    }
+
+    /// Postpones a read if its reply of this size has no room. Returns whether so.
+    #[cold]
+    pub(crate) fn postpones(
+        &mut self,
+        cx: &Context,
+        (shard, read): (ShardId, (u64, u64)),
+        bytes: usize,
+        has_room: impl FnOnce(ReplyTo) -> bool,
+    ) -> bool {
+        let Some(queue) = self.queues.get_mut(shard) else { return false };
+        let owner = queue.weigh_reply(read, bytes);
+        if !is_long_or_postponed(bytes) {
+            return false;
+        }
+        queue.on_long_reply(bytes, cx.last_now.time, cx.request_deadline());
+        let Some((to, is_reserved)) = owner else { return false };
+        // The node's own reads have bounded replies.
+        let may_wait = !is_reserved && to.may_get_busy();
+        let waits = bytes == 0 || (may_wait && Branch::ReplyPostponed.or(!has_room(to)));
+        if waits {
+            queue.postpone(read.0, to.conn());
+            self.has_postponed = true;
+        }
+        waits
+    }
+
+    /// Sends postponed reads again, for replies of about `room` bytes. Fails those of closed
+    /// clients.
+    pub(crate) fn resume_reads(
+        &mut self,
+        cx: &Context,
+        room: usize,
+        has_room: impl Fn(ReplyTo) -> Option<bool>,
+    ) -> Vec<(ShardId, Vec<Failure>)> {
+        let (room, mut failures) = (room.min(cx.budget.in_flight() as usize), Vec::new());
+        self.has_postponed = false;
+        for at in 0.. {
+            let Some(shard) = self.active_at(at) else { break };
+            let Some(queue) = self.queues.get_mut(shard).filter(|it| it.has_postponed()) else {
+                continue;
+            };
+            let failed = queue.resume_reads(room, cx.request_deadline(), &has_room).into_iter();
+            let fail =
+                |request| Failure { request, error: "-ERR the client has closed\r\n".into() };
+            failures.push((shard, failed.map(fail).collect()));
+            self.has_postponed |= queue.has_postponed();
+        }
+        failures
+    }
+
+    /// Neither resends nor fails the requests to leaders that may be in a long turn.
+    pub(crate) fn be_patient(&mut self, cx: &Context, now: Time) {
+        for queue in self.queues.values_mut() {
+            if queue.target().is_some_and(|(_, node)| node == cx.me || cx.may_be_busy(node, now)) {
+                queue.postpone_resend(now);
+                queue.postpone_timeouts(cx.request_deadline());
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The shards' side of the [budget](crate::budget): logs, snapshots, feeds and moves.
+
+use flotilla_kv::Machine;
+use flotilla_raft::Time;
+use flotilla_shard::META;
+
+use super::Shards;
+use super::replica::Replica;
+use crate::budget::{Buffer, Buffers};
+use crate::context::Context;
+use crate::event::Notice;
+
+/// Shares of the logs' budget are multiples of one in this many, so that they seldom change.
+const STEPS: u64 = 64;
+/// Writes wait for a snapshot at most this long at a time, microseconds. One large old value would
+/// else stop them until the snapshot reaches its key.
+const HELD_MICROS_MAX: u64 = 250_000;
+/// A follower that waits for its snapshot looks again after this time, microseconds.
+const DEFERRED_MICROS: u64 = 5_000;
+
+/// One replica's share of the logs' budget, which follows its share of the writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogShare {
+    appended: u64,
+    /// The appended bytes, of which older ones count less.
+    recent: u64,
+    tail: u64,
+    in_flight: u64,
+}
+
+/// Makes writes wait while the old values of snapshots exceed their share.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotPace {
+    held_since: Option<Time>,
+    /// The old values when writes last went on although there were too many.
+    forgiven: u64,
+}
+
+impl Shards {
+    /// The memory of all local tables, also of those that load.
+    pub(crate) fn tables_memory(&self) -> u64 {
+        self.replicas.values().map(Replica::memory).sum()
+    }
+
+    pub(crate) fn count_buffers(&self, used: &mut Buffers) {
+        used[Buffer::Log] = self.replicas.values().map(|it| it.raft.memory_bytes()).sum();
+        used[Buffer::Replies] = self.replies.bytes.capacity() as u64;
+        for machine in self.replicas.values().filter_map(Replica::machine) {
+            used[Buffer::Snapshots] += machine.copied_bytes();
+            used[Buffer::Feeds] += machine.feed_bytes();
+            used[Buffer::Moves] += machine.move_bytes();
+            used[Buffer::Replies] += machine.kept_reply_bytes();
+        }
+    }
+
+    pub(crate) fn spend_budget(&mut self, cx: &mut Context) {
+        self.share_among_logs(cx);
+        if cx.budget.used[Buffer::Feeds] > cx.budget.for_readers() {
+            let machines = self.replicas.values_mut().filter_map(Replica::machine_mut);
+            machines
+                .max_by_key(|it| it.feed_bytes())
+                .into_iter()
+                .for_each(Machine::drop_longest_feed);
+            let text = "a Redis replica lags by more than this node has memory for, and may need a new copy";
+            cx.notice(Notice::Warning(text.to_owned()));
+        }
+    }
+
+    fn share_among_logs(&mut self, cx: &Context) {
+        let data = || self.replicas.values().filter(|replica| replica.shard != META);
+        let added = |it: &Replica| it.raft.appended_bytes().saturating_sub(it.log_share.appended);
+        let is_idle = data().all(|it| added(it) == 0);
+        let recent =
+            |it: &Replica| it.log_share.recent / 8 * if is_idle { 8 } else { 7 } + added(it);
+        let all: u64 = data().map(|it| recent(it) + 1).sum();
+        let share_of = |it: &Replica| {
+            let steps = ((recent(it) + 1) * STEPS).div_ceil(all);
+            let (tail, in_flight) = (
+                cx.budget.log_tail() * steps / STEPS,
+                cx.budget.in_flight() * steps.max(STEPS / 8) / STEPS,
+            );
+            let share = LogShare {
+                appended: it.raft.appended_bytes(),
+                recent: recent(it),
+                tail,
+                in_flight,
+            };
+            (share != it.log_share).then_some((it.shard, share))
+        };
+        for (shard, share) in data().filter_map(share_of).collect::<Vec<_>>() {
+            let Some(Replica { raft, log_share, .. }) = self.replicas.get_mut(shard) else {
+                continue;
+            };
+            *log_share = share;
+            raft.set_max_window_bytes(share.tail as usize);
+            raft.set_max_inflight_bytes(share.in_flight as usize);
+            raft.set_max_unapplied_bytes(share.in_flight as usize);
+            raft.set_max_pending_bytes(share.in_flight as usize);
+        }
+    }
+
+    /// The old values of all unfinished snapshots.
+    pub(crate) fn old_value_bytes(&self) -> u64 {
+        self.replicas.values().filter_map(Replica::machine).map(Machine::copied_bytes).sum()
+    }
+
+    /// Lets leaders stop proposing, and followers stop applying, while snapshots must catch up.
+    #[inline]
+    pub(crate) fn pace_writes(&mut self, cx: &Context, now: Time) {
+        if self.snapshots.is_creating() || self.snapshot_pace.held_since.is_some() {
+            self.hold_writes(cx, now);
+        }
+    }
+
+    fn hold_writes(&mut self, cx: &Context, now: Time) {
+        let (old, (_, most)) = (self.old_value_bytes(), cx.budget.old_values());
+        let pace = &mut self.snapshot_pace;
+        let is_overdue = pace.held_since.is_some_and(|since| now.since(since) >= HELD_MICROS_MAX);
+        pace.forgiven = if is_overdue { old } else { pace.forgiven.min(old) };
+        let holds = self.snapshots.is_creating() && old > most.max(pace.forgiven + most / 16);
+        let since = pace.held_since.take();
+        pace.held_since = holds.then(|| since.unwrap_or(now));
+        if !holds && since.is_none() {
+            return;
+        }
+        for replica in self.replicas.values_mut() {
+            let waits = holds && replica.machine().is_some_and(|it| it.copied_bytes() > 0);
+            match &mut replica.lead {
+                Some(lead) => lead.awaits_snapshot = waits,
+                None if waits => replica.deferred_until = Some(now + DEFERRED_MICROS),
+                None => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Committed entries that wait on disk for the host, after a start or while the host is slow.
+//!
+//! Such an entry is *unloaded*: the log keeps its index and term, and an empty payload. The core
+//! loads unloaded entries in batches as the host applies them, and keeps none of these payloads.
+//! Damage turns an unloaded entry into a hole, which peers [repair](crate::repair).
+//!
+//! Invariants: only durable, normal entries are unloaded; the host has at most two loaded batches.
+
+use alloc::vec::Vec;
+
+use crate::{Effect, Entry, Index, Raft};
+
+/// The flow control of committed entries.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Backlog {
+    max_bytes: u64,
+    /// The first index of the load in flight.
+    loading: Option<Index>,
+    /// The next load waits until this index is applied.
+    load_after: Index,
+}
+
+impl Backlog {
+    pub(crate) const UNLIMITED: Self =
+        Self { max_bytes: u64::MAX, loading: None, load_after: Index(0) };
+}
+
+impl Raft {
+    /// Declares that the normal entries of [`Recovered`](crate::Recovered) with an empty payload
+    /// have their payload on disk. The core then asks for them with [`Effect::Load`]. Call this
+    /// before the first step.
+    pub fn load_payloads_on_demand(&mut self) {
+        self.log.find_unloaded();
+    }
+
+    /// Stops [`Effect::Apply`] while the host has this many unapplied bytes. As many further bytes
+    /// of committed entries stay in memory, and the others wait on disk. There is no limit at first.
+    pub fn set_max_unapplied_bytes(&mut self, bytes: usize) {
+        self.backlog.max_bytes = bytes as u64;
+    }
+
+    /// Changes [`Config::max_uncommitted_bytes`](crate::Config::max_uncommitted_bytes) and
+    /// [`Config::max_undurable_bytes`](crate::Config::max_undurable_bytes).
+    pub fn set_max_pending_bytes(&mut self, bytes: usize) {
+        (self.config.max_uncommitted_bytes, self.config.max_undurable_bytes) = (bytes, bytes);
+    }
+
+    /// Whether committed entries wait for the host or for its disk, and not for a repair.
+    pub fn has_backlog(&self) -> bool {
+        self.emitted_index < self.commit_index
+            && !self.lacks_state()
+            && self.log.holes().first() != Some(&self.emitted_index.next())
+    }
+
+    /// Whether only the disk has the payload of an entry above the snapshot.
+    pub fn is_only_on_disk(&self, index: Index) -> bool {
+        index > self.log.snapshot().index && self.log.lacks_payload(index)
+    }
+
+    /// The bytes of the entries in memory, including those that a snapshot covers.
+    pub fn memory_bytes(&self) -> u64 {
+        self.log.bytes_above(self.log.unloaded_through())
+    }
+
+    /// Whether flow control may hold back committed entries.
+    pub(crate) fn limits_apply(&self) -> bool {
+        self.log.unloaded_through() > self.emitted_index
+            || (self.applied_index < self.emitted_index && self.backlog.max_bytes < u64::MAX)
+    }
+
+    /// The last of the committed entries up to `last` that the host gets now.
+    #[cold]
+    pub(crate) fn admit_to_apply(
+        &mut self,
+        last: Index,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Index> {
+        let (from, max_bytes) = (self.emitted_index.next(), self.backlog.max_bytes);
+        if self.log.lacks_payload(from) {
+            if self.backlog.loading.is_none()
+                && self.applied_index >= self.backlog.load_after.min(self.emitted_index)
+            {
+                self.backlog.loading = Some(from);
+                effects.push(Effect::Load { from, bytes: self.config.max_message_bytes });
+            }
+        } else if self.log.bytes_between(self.applied_index, self.emitted_index) <= max_bytes {
+            return Some(self.log.loaded_through(from, last));
+        }
+        None
+    }
+
+    /// Passes waiting entries to the host, and unloads those beyond the limit.
+    #[cold]
+    pub(crate) fn advance_backlog(&mut self, effects: &mut Vec<Effect>) {
+        self.hand_out(effects);
+        let last = self.commit_index.min(self.log.durable_index());
+        self.log.unload(self.emitted_index, last, self.backlog.max_bytes);
+    }
+
+    /// Passes loaded entries to the host, if they are the next committed ones.
+    pub(crate) fn apply_loaded(
+        &mut self,
+        from: Index,
+        loaded: &[Entry],
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.backlog.loading.take_if(|asked| *asked == from).is_none() || self.lacks_state() {
+            return;
+        }
+        let is_next = |(entry, index): &(&Entry, u64)| {
+            entry.index.0 == *index
+                && entry.index <= self.commit_index
+                && self.log.term_at(entry.index) == Some(entry.term)
+                && !self.log.holes().contains(&entry.index)
+        };
+        let next = loaded.iter().zip(self.emitted_index.next().0..).take_while(is_next);
+        let entries: Vec<Entry> = next.map(|(entry, _)| entry.clone()).collect();
+        if let Some(last) = entries.last() {
+            self.backlog.load_after = self.emitted_index;
+            self.emit(last.index, entries, effects);
+            self.hand_out(effects);
+        }
+    }
+}
