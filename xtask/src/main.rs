@@ -54,7 +54,11 @@ enum Verb {
         files: Vec<String>,
     },
     /// Measure the line coverage of the consensus core by its own tests
-    Coverage,
+    Coverage {
+        /// Measure the product under the simulator instead
+        #[arg(long)]
+        simulator: bool,
+    },
     /// Measure how nodes are wiped, restart, join, leave, die and move under load
     Elastic(elastic::Options),
     /// Model-check three replicas: [--long] [--scope NAME] [--states N] [--jobs N]
@@ -113,7 +117,7 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Check => checks::after_edit(),
         Verb::Ci => checks::lints(),
         Verb::CoreMutants { files } => core_mutants::hunt(&files),
-        Verb::Coverage => coverage::run(),
+        Verb::Coverage { simulator } => coverage::run(simulator),
         Verb::Elastic(options) => elastic::run(&options),
         Verb::Explore { options } => explore(&options),
         Verb::Instructions(update) => gates::instructions(update.write),

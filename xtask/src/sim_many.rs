@@ -19,8 +19,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail, ensure};
 use flotilla_sim::{
-    Branch, Counters, Fault, Features, Mark, Script, config_of, is_family, lacking, run, shrink,
-    trace_of,
+    Branch, Counters, Fault, Features, LONG_EVERY, Mark, Script, config_of, is_family, lacking,
+    run, shrink, trace_of,
 };
 
 use crate::{cargo, cores, cpu, none_failed, shown, target};
@@ -60,6 +60,9 @@ pub(crate) struct Options {
     /// Do not require a minimum count of each fault and mark
     #[arg(long)]
     few: bool,
+    /// Run only this many of the short seeds behind each long one
+    #[arg(long, default_value_t = LONG_EVERY)]
+    shorts: u64,
 }
 
 /// The arguments of `sim-worker`.
@@ -73,6 +76,9 @@ pub(crate) struct WorkerOptions {
     step: u64,
     /// The time after which no further seed starts
     seconds: u64,
+    /// Run only this many of the short seeds behind each long one
+    #[arg(long, default_value_t = LONG_EVERY)]
+    shorts: u64,
     #[command(flatten)]
     kind: Kind,
 }
@@ -233,6 +239,7 @@ fn work(program: &Path, options: &Options, first: u64, sum: &Mutex<Sum>) -> anyh
             .arg("sim-worker")
             .args([next, end, options.jobs, left.unwrap_or(u64::MAX)].map(|n| n.to_string()))
             .args(options.kind.arguments())
+            .arg(format!("--shorts={}", options.shorts))
             .stdout(Stdio::piped())
             .spawn()
             .with_context(|| format!("can't run {}", program.display()))?;
@@ -299,11 +306,11 @@ fn heard(line: &str, running: &mut Option<u64>, sum: &mut Sum) {
 
 /// Runs one worker's seeds, and prints the result of each.
 pub(crate) fn worker(options: &WorkerOptions) {
-    let WorkerOptions { first, end, step, seconds, ref kind } = *options;
+    let WorkerOptions { first, end, step, seconds, shorts, ref kind } = *options;
     let began = Instant::now();
     std::panic::set_hook(Box::new(|_| {}));
-    let mut seed = first;
-    while seed < end && began.elapsed().as_secs() < seconds {
+    let seeds = (first..end).step_by(step as usize).filter(|seed| seed % LONG_EVERY <= shorts);
+    for seed in seeds.take_while(|_| began.elapsed().as_secs() < seconds) {
         println!("begin {seed}");
         let cpu = cpu::of_thread();
         match run(seed, kind.script(seed).config(), None) {
@@ -314,7 +321,6 @@ pub(crate) fn worker(options: &WorkerOptions) {
             Err(failure) => println!("failed {seed} {}", failure.reason.replace('\n', "\\n")),
         }
         println!("cpu {}", cpu::of_thread() - cpu);
-        seed += step;
     }
 }
 

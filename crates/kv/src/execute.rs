@@ -211,7 +211,7 @@ impl ShardView<'_> {
     }
 
     #[inline]
-    fn admit_and_read(
+    pub(crate) fn admit_and_read(
         self,
         scope: &Scope<'_>,
         args: Args<'_>,

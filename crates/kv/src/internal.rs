@@ -69,6 +69,8 @@ commands! {
     Compute = b"compute",
     /// A read with lent values, keys: answers the read.
     ComputeReadOnly = b"compute_ro",
+    /// Reads a shard for the transaction that locks it.
+    ReadLocked = b"read_locked",
     /// Reports the versions of the cluster's documents.
     Versions = b"VERSIONS",
     /// Kind, version, changes: changes documents by compare-and-swap.

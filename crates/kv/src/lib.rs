@@ -56,6 +56,8 @@ pub mod documents;
 pub mod entry;
 #[doc(hidden)]
 pub mod eviction;
+#[doc(hidden)]
+pub mod exclusive;
 pub mod execute;
 #[doc(hidden)]
 pub mod feed;

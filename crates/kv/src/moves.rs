@@ -32,6 +32,9 @@ use crate::args::ArgsBuf;
 use crate::documents::{Documents, Kind};
 use crate::internal::Internal;
 
+/// The key of the flush by which tracking nodes hear of a move. Older nodes drop all keys for it.
+pub const NEW_OWNERS: &[u8] = b"moved";
+
 /// The name of the [`Sharding`] among the settings of shard 0.
 pub(crate) const SHARDING: &[u8] = b"sharding";
 

@@ -20,6 +20,12 @@ pub fn simulate(chooser: Option<Chooser>, shrunk: &[Limit]) {
     SHRUNK.set(shrunk.iter().fold(0, |all, limit| all | 1 << *limit as u8));
 }
 
+/// Returns a function that gives another thread the limits of this one.
+pub fn inherit_limits() -> impl FnOnce() + Send {
+    let shrunk = SHRUNK.get();
+    move || SHRUNK.set(shrunk)
+}
+
 macro_rules! points {
     ($(#[$head:meta])+ $kind:ident { $($(#[$doc:meta])+ $name:ident,)+ }) => {
         $(#[$head])+
@@ -50,14 +56,14 @@ points! {
         SharedReadFails,
         /// A key has changed between the two rounds of a read.
         ReadChanged,
-        /// A lent value has changed during a read.
-        HomeReadChanged,
         /// A shard does not grant the locks of a transaction.
         LockRefused,
         /// Calls that would share a commit run one by one.
         RidersSeparate,
         /// A call locks the keys in its home before it runs.
         HomeLocked,
+        /// A call over several shards locks all of them.
+        CallIsExclusive,
         /// A coordinator sends its decision late.
         DecisionWaits,
         /// A request of the second phase fails.
@@ -108,8 +114,8 @@ points! {
         RecoveryMicros,
         /// Time without follower reads after a failed one.
         FollowerPauseMicros,
-        /// Time without joint transactions after a failed one.
-        JointPauseMicros,
+        /// Bytes of the values that an exclusive call fetches and keeps.
+        FetchedBytes,
         /// Bytes of replies to the reads of one pass.
         ServedBytes,
         /// Bytes after which a packet ends.

@@ -34,6 +34,7 @@ pub use crate::compat::scripts::{ScriptContext, run_script};
 pub use crate::limits::{
     INSTRUCTIONS_MAX, LONG_INSTRUCTIONS_MAX, SHORT_INSTRUCTIONS_MAX, UNTRIED_INSTRUCTIONS_MAX,
 };
+pub(crate) use all_keys::option;
 pub(crate) use attempt::{Attempt, eval};
 pub(crate) use budget::Budget;
 pub(crate) use cache::ScriptCache;

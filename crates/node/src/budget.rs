@@ -89,6 +89,8 @@ pub(crate) struct Budget {
     room: u64,
     /// The part of that room for readers that lag.
     for_readers: u64,
+    /// The part of the resident size above the limit that one passing need may take.
+    headroom: u64,
     pub(crate) used: Buffers,
 }
 
@@ -103,7 +105,13 @@ impl Budget {
         let bytes = (limit / PART).clamp(BYTES_MIN, AMPLE_BYTES.max(data / 8));
         let room = limit.saturating_sub(data);
         let for_readers = (room / 4).max(bytes / 2);
-        Self { bytes: Limit::Budget.of(bytes, 8 << 10), room, for_readers, used }
+        Self {
+            bytes: Limit::Budget.of(bytes, 8 << 10),
+            room,
+            for_readers,
+            headroom: limit / 12,
+            used,
+        }
     }
 
     /// The most data within a limit.
@@ -141,14 +149,25 @@ impl Budget {
         self.bytes / 4
     }
 
-    /// Each of these: unread replies, long requests that arrive, feeds, and tracked keys.
+    /// Each of these: unread replies, long requests that arrive, and tracked keys.
     pub(crate) fn for_readers(&self) -> u64 {
         self.for_readers
     }
 
     /// The longest request that the node has room for.
     pub(crate) fn request_max(&self) -> usize {
-        (self.room / REQUEST_COPIES) as usize
+        ((self.room + self.headroom) / REQUEST_COPIES) as usize
+    }
+
+    /// The longest string that a short command may pad. It may exist already, so the room only
+    /// adds.
+    pub(crate) fn padding_max(&self) -> usize {
+        (self.room / 2 + self.headroom).max(BYTES_MIN) as usize
+    }
+
+    /// The feeds of Redis replicas. A full cache still has room for a long value in one.
+    pub(crate) fn for_feeds(&self) -> u64 {
+        self.for_readers + self.headroom.max(BYTES_MIN)
     }
 
     /// The longest reply to a read that the node has room for.

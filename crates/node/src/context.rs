@@ -79,6 +79,8 @@ pub(crate) struct Context {
     pub(crate) level: u8,
     /// The setting `leader-zone`, which shard 0 stores with the placement of keys.
     pub(crate) leader_zone: Option<String>,
+    /// At the leader of shard 0: a shard that stays far above its share, with the cause.
+    pub(crate) heavy_shard: Option<(ShardId, String)>,
 
     pub(crate) links: Links,
     pub(crate) peers: Peers,
@@ -171,6 +173,7 @@ impl Context {
             members: Membership::default(),
             level: 0,
             leader_zone: None,
+            heavy_shard: None,
             links: Links::default(),
             health: Monitor::new(boot.seed, now.time),
             announcement: Announcement { generation: 1, ..Announcement::default() },

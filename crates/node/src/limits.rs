@@ -68,16 +68,18 @@ pub const FORWARDED_REPLY_BYTES_MAX: usize = 608 << 20;
 
 /// Values that one command, transaction or script copies from several shards.
 ///
-/// The command fails and changes nothing. The values in the shard that runs the call don't count.
-/// The client's node holds the copies in memory while the keys are locked.
+/// The call waits until its declared keys have moved into one shard, or else fails. The values in
+/// the shard that runs the call don't count. The client's node holds the copies in memory while the
+/// keys are locked.
 pub(crate) const BORROWED_BYTES_MAX: usize = 64 << 20;
 
-/// Restarts of a script that needs undeclared keys of other shards, or replies of its node.
+/// Restarts of a script for replies of its node, such as `INFO`.
 ///
-/// The script fails and changes nothing. Each restart runs the whole script again.
+/// The script fails and changes nothing. Each restart runs the whole script again. Below
+/// feature level 3, restarts for undeclared keys count too.
 pub(crate) const RESTARTS_MAX: u32 = 16;
 
-/// Restarts of a script for commands such as `KEYS` over several shards.
+/// Restarts of a script for commands such as `KEYS` below feature level 3.
 ///
 /// The script fails and changes nothing. Each restart asks all shards.
 pub(crate) const QUERIES_MAX: u32 = 32;
@@ -96,7 +98,7 @@ const _: () = assert!(LONG_REPLY_BYTES_MAX <= FORWARDED_REPLY_BYTES_MAX);
 // Every request and every reply fits into a packet.
 const _: () = assert!(LARGE_WRITE_BYTES_MAX < MAX_PACKET && FORWARDED_REPLY_BYTES_MAX < MAX_PACKET);
 
-// A cross-shard command can copy the longest string.
+// A cross-shard command can copy the longest string of feature level 2.
 const _: () = assert!(VALUE_BYTES_MAX < BORROWED_BYTES_MAX);
 
 // No shard has dropped a watch that the node still trusts.

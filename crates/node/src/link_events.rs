@@ -273,8 +273,9 @@ impl Node {
             (Control::LongTurns(micros), Some(_)) => cx.patience.extend(micros, now.time),
             (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
             (Control::Found(groups), Some(node)) => {
-                self.clients.sharding_mut().on_found(node, groups);
+                self.clients.sharding_mut().on_found(&self.cx, node, groups);
             }
+            (Control::GroupCalls(calls), Some(_)) => self.clients.sharding_mut().on_calls(calls),
             (Control::Report(report), Some(node)) => {
                 cluster.planning.on_report(node, report, now.time);
             }

@@ -72,7 +72,10 @@ impl Node {
         let measured = Overhead { bytes: memory.used_bytes.saturating_sub(known), tables };
         let is_noisy =
             cx.patience.lasts(now.time) || shards.replicas.values().any(Replica::is_offloaded);
-        let follow = |old: Overhead| old.follow(measured, memory.max_bytes, is_noisy);
+        let follow = |old: Overhead| {
+            let old = Overhead { bytes: old.bytes.min(memory.used_bytes), ..old };
+            old.follow(measured, memory.max_bytes, is_noisy)
+        };
         let overhead =
             *shards.growth.overhead.insert(shards.growth.overhead.map_or(measured, follow));
         shards.growth.data_bytes = tables + overhead.bytes;

@@ -142,7 +142,7 @@ impl Node {
             shards.await_attempts();
             shards.evict(cx, now);
             shards.propose(cx, now);
-            shards.serve_reads(cx, now, |cx| clients.connections().reply_room(cx) > 0);
+            shards.serve_reads(cx, now, |cx| clients.connections().reply_room(cx, 0) > 0);
             served += shards.replies.bytes.len() + shards.replies.work;
             self.deliver_replies(now);
             if !self.has_work()

@@ -77,6 +77,8 @@ pub struct Options {
     pub max_request_bytes: usize,
     /// The longest request that the free memory has room for, bytes. The node keeps this current.
     pub request_room_bytes: usize,
+    /// The longest string that `SETRANGE` and `SETBIT` have room for; the node lowers it likewise.
+    pub padding_room_bytes: usize,
     /// The maximum number of uncompleted commands per shard and origin; beyond, clients wait.
     pub max_pending_commands: usize,
     /// The maximum bytes of uncompleted requests per shard and origin; beyond, clients wait.
@@ -178,6 +180,7 @@ impl Default for Options {
             max_value_bytes: LARGE_VALUE_BYTES_MAX,
             max_request_bytes: LARGE_WRITE_BYTES_MAX,
             request_room_bytes: usize::MAX,
+            padding_room_bytes: usize::MAX,
             max_pending_commands: 4_096,
             max_pending_bytes: 64 << 20,
             max_unread_bytes: 64 << 20,

@@ -8,14 +8,15 @@
 
 use alloc::vec::Vec;
 
+use crate::Time;
 use crate::{Effect, Entry, Index, Raft};
 
 /// The flow control of committed entries.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Backlog {
     max_bytes: u64,
-    /// The first index of the load in flight.
-    loading: Option<Index>,
+    /// The first index of the load in flight, and its start.
+    pub(crate) loading: Option<(Index, Time)>,
     /// The next load waits until this index is applied.
     load_after: Index,
 }
@@ -34,7 +35,8 @@ impl Raft {
     }
 
     /// Stops [`Effect::Apply`] while the host has this many unapplied bytes. As many further bytes
-    /// of committed entries stay in memory, and the others wait on disk. There is no limit at first.
+    /// of committed entries stay in memory, and the others wait on disk. There is no limit at
+    /// first.
     pub fn set_max_unapplied_bytes(&mut self, bytes: usize) {
         self.backlog.max_bytes = bytes as u64;
     }
@@ -80,7 +82,7 @@ impl Raft {
             if self.backlog.loading.is_none()
                 && self.applied_index >= self.backlog.load_after.min(self.emitted_index)
             {
-                self.backlog.loading = Some(from);
+                self.backlog.loading = Some((from, self.now));
                 effects.push(Effect::Load { from, bytes: self.config.max_message_bytes });
             }
         } else if self.log.bytes_between(self.applied_index, self.emitted_index) <= max_bytes {
@@ -104,7 +106,8 @@ impl Raft {
         loaded: &[Entry],
         effects: &mut Vec<Effect>,
     ) {
-        if self.backlog.loading.take_if(|asked| *asked == from).is_none() || self.lacks_state() {
+        if self.backlog.loading.take_if(|(asked, _)| *asked == from).is_none() || self.lacks_state()
+        {
             return;
         }
         let is_next = |(entry, index): &(&Entry, u64)| {

@@ -198,8 +198,8 @@ impl Raft {
         self.applied_at = self.applied_at.max(now);
     }
 
-    /// Changes [`Config::stall_timeout`](crate::Config::stall_timeout), for a host that writes a very
-    /// long entry.
+    /// Changes [`Config::stall_timeout`](crate::Config::stall_timeout), for a host that writes a
+    /// very long entry.
     pub fn set_stall_timeout(&mut self, micros: u64) {
         self.config.stall_timeout = micros;
     }
@@ -213,7 +213,9 @@ impl Raft {
             return Some(Stall::Log);
         }
         let unapplied = self.applied_index < self.emitted_index;
-        let applies_late = self.lacks_state() || late(unapplied.then_some(self.applied_at));
+        let applies_late = self.lacks_state()
+            || late(unapplied.then_some(self.applied_at))
+            || late(self.backlog.loading.map(|(_, since)| since));
         applies_late.then_some(Stall::Apply)
     }
 }

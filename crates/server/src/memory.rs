@@ -61,7 +61,8 @@ impl Memory {
         }
     }
 
-    /// Measures the process for the node of this thread, and adopts a limit that its client has set.
+    /// Measures the process for the node of this thread, and adopts a limit that its client has
+    /// set.
     pub(crate) fn measure(&self, node: &mut Node) -> MemoryUse {
         let mut shared = self.shared.lock().expect("no thread panics with the lock");
         if let Some(bytes) = node.take_max_memory() {

@@ -93,6 +93,12 @@ gates! {
     LargeValues = 3,
     /// A leader postpones a long reply while the link is full.
     PostponedReplies = 3,
+    /// A call on unknown keys locks all shards, and a script stops soon after it has lacked a key.
+    ExclusiveCalls = 3,
+    /// Nodes report the calls of groups, by which groups are weighed, placed and ended.
+    GroupLoads = 3,
+    /// A move of keys goes on after `FLUSHDB`.
+    FlushesInMoves = 3,
 }
 
 impl Gate {

@@ -7,7 +7,7 @@
 //! | 3 | a voter is on a node that is down or leaving | a voter on a live node replaces it |
 //! | 4 | a shard's number of voters differs from the settings | one joint change |
 //! | 5 | two voters share a failure domain, or none is in the leader zone | one voter moves |
-//! | 6 | a node has two replicas more than another node | one replica moves |
+//! | 6 | a node has two replicas more than another node | one replica moves; shards without keys don't count, and follow shard 1 |
 //! | 7 | a node is the preferred leader of two shards more than another node | a chain of transfers, within the leader zone |
 //!
 //! Invariants: a shard has one goal at a time; a voter is replaced, never just dropped, unless the
@@ -85,12 +85,17 @@ pub struct ShardFacts {
 /// Returns the membership with the next steps planned; equal to `members` if there is nothing to
 /// do.
 pub fn next_steps(members: &Membership, survey: &Survey) -> Membership {
-    plan(members, survey, None)
+    plan(members, survey, Wishes::default())
 }
 
-fn plan(members: &Membership, survey: &Survey, leader_zone: Option<&str>) -> Membership {
+fn plan(
+    members: &Membership,
+    survey: &Survey,
+    Wishes { leader_zone, first_spare }: Wishes<'_>,
+) -> Membership {
     let mut planner = Planner::new(members.clone(), survey);
     planner.follow_reports();
+    planner.first_spare = first_spare;
     planner.leader_zone = leader_zone.filter(|zone| planner.members.zones().contains(zone));
     planner.cancel_goals();
     planner.count();
@@ -99,6 +104,7 @@ fn plan(members: &Membership, survey: &Survey, leader_zone: Option<&str>) -> Mem
         planner.resize();
         planner.spread();
         while planner.balance() {}
+        planner.park_spares();
     }
     planner.end_leaves();
     planner.choose_leaders();
@@ -115,7 +121,7 @@ pub fn next_steps_without(
     survey: &Survey,
     displaced: &[NodeId],
 ) -> Membership {
-    next_steps_led_from(members, survey, displaced, None)
+    next_steps_led_from(members, survey, displaced, Wishes::default())
 }
 
 /// Like [`next_steps_without`], and gives every shard a preferred leader in `leader_zone`.
@@ -124,13 +130,13 @@ pub fn next_steps_led_from(
     members: &Membership,
     survey: &Survey,
     displaced: &[NodeId],
-    leader_zone: Option<&str>,
+    wishes: Wishes<'_>,
 ) -> Membership {
     let is_active = |node: &&NodeId| members.state_of(**node) == MemberState::Active;
     let displaced = || displaced.iter().filter(is_active).map(|node| position(*node));
     let mut next = members.clone();
     displaced().for_each(|at| next.nodes[at].state = MemberState::Leaving);
-    next = plan(&next, survey, leader_zone);
+    next = plan(&next, survey, wishes);
     for at in displaced() {
         if next.nodes[at].state == MemberState::Leaving {
             next.nodes[at].state = MemberState::Active;
@@ -225,6 +231,16 @@ struct Planner<'a> {
     loads: Vec<Load>,
     /// The zone that should lead, if it has a node.
     leader_zone: Option<&'a str>,
+    first_spare: Option<ShardId>,
+}
+
+/// The planner's input from the placement of keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Wishes<'a> {
+    /// The zone that should lead.
+    pub leader_zone: Option<&'a str>,
+    /// This shard and all higher ones have no keys, and get none.
+    pub first_spare: Option<ShardId>,
 }
 
 /// A node's load once all goals are reached.
@@ -239,7 +255,7 @@ struct Load {
 
 impl<'a> Planner<'a> {
     fn new(members: Membership, survey: &'a Survey) -> Self {
-        Self { members, survey, loads: Vec::new(), leader_zone: None }
+        Self { members, survey, loads: Vec::new(), leader_zone: None, first_spare: None }
     }
 
     /// Copies the reported sites and voters into the membership.
@@ -295,7 +311,8 @@ impl<'a> Planner<'a> {
         self.loads = vec![Load::default(); self.members.nodes.len()];
         for (shard, placement) in self.members.placements().skip(1) {
             for node in placement.wanted() {
-                self.loads[position(*node)].replicas += 1;
+                self.loads[position(*node)].replicas +=
+                    usize::from(self.first_spare.is_none_or(|it| shard < it));
             }
             for node in placement.targets() {
                 self.loads[position(node)].incoming += 1;
@@ -377,7 +394,7 @@ impl<'a> Planner<'a> {
         for shard in self.healthy_shards() {
             let voters = self.members.voters_of(shard);
             let before = self.crowding(voters);
-            if before == [0; 4] {
+            if before == [0; 4] || self.is_spare(shard) {
                 continue;
             }
             let from = self.worst_voter(voters);
@@ -404,7 +421,7 @@ impl<'a> Planner<'a> {
         let found = pairs.find_map(|(from, to)| {
             let improves = |shard: &&ShardId| {
                 let voters = self.members.voters_of(**shard);
-                **shard != META && voters.contains(&from) && {
+                **shard != META && !self.is_spare(**shard) && voters.contains(&from) && {
                     let rest = self.without(**shard, from);
                     self.fits(**shard, &rest, to)
                         && self.crowding_with(&rest, to) <= self.crowding(voters)
@@ -414,6 +431,23 @@ impl<'a> Planner<'a> {
             shards.iter().find(improves).map(|shard| (*shard, (from, to)))
         });
         found.is_some_and(|(shard, nodes)| self.try_move(shard, nodes, Reason::Balance))
+    }
+
+    /// Puts the shards without keys beside shard 1, so that none loses its majority alone.
+    fn park_spares(&mut self) {
+        let first = self.members.voters_of(ShardId(1)).to_vec();
+        for shard in self.healthy_shards() {
+            let voters = self.members.voters_of(shard);
+            let differs =
+                voters.len() == first.len() && voters.iter().any(|it| !first.contains(it));
+            if self.is_spare(shard) && differs && first.iter().all(|node| self.is_usable(*node)) {
+                self.try_goal(shard, Goal { voters: first.clone(), reason: Reason::Balance });
+            }
+        }
+    }
+
+    fn is_spare(&self, shard: ShardId) -> bool {
+        self.first_spare.is_some_and(|first| shard >= first)
     }
 
     /// Prefers leaders in the leader zone, and evens them out once no replica moves.
@@ -426,7 +460,11 @@ impl<'a> Planner<'a> {
             }
         }
         if self.members.settings.spreads_leaders && !self.members.is_changing() {
+            let used =
+                self.members.placements().filter(|(shard, _)| !self.is_spare(*shard)).count();
+            let spares = self.members.shards.split_off(used);
             leaders::even_out(&mut self.members, |node| nodes.contains(&node));
+            self.members.shards.extend(spares);
         }
     }
 

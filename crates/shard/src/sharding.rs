@@ -7,6 +7,7 @@
 mod finder;
 mod groups;
 mod moves;
+mod placement;
 mod sizes;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ use crate::{MAX_SHARDS, ShardId, SlotMap};
 pub use finder::{Call, Finder};
 pub use groups::{Group, GroupReason, MEMBERS_MAX, Members, NAME_BYTES_MAX};
 pub use moves::{Move, MoveReason};
-pub use sizes::Sizes;
+pub use sizes::{Sizes, Use};
 
 /// The default of [`Sharding::split_after_ms`].
 const SPLIT_AFTER_MS: u64 = 600_000;

@@ -24,6 +24,9 @@ use append::Turn;
 pub use damage::Damage;
 use scrub::Scrubber;
 
+/// A frame counts as damaged after this many failed reads of its entries, since an error may pass.
+const FAILED_READS_MAX: u32 = 4;
+
 /// The default size of a segment in bytes.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 
@@ -135,6 +138,8 @@ pub struct Log {
     wants_segment: bool,
     /// The last frame that may hold relocated entries.
     relocated_through: u64,
+    /// The failed reads of entries, by the segment and the offset of their frame.
+    failed_reads: BTreeMap<(u64, u64), u32>,
     /// The last sequence assigned.
     sequence: u64,
     /// The last frame of the log; differs from `sequence` only after recovery.
@@ -194,6 +199,7 @@ impl Log {
             scrubber: Scrubber::default(),
             wants_segment: false,
             relocated_through: 0,
+            failed_reads: BTreeMap::new(),
             sequence: parts.sequence,
             last_kept: parts.last_kept,
             last_is_empty: true,
@@ -374,8 +380,15 @@ impl Log {
             Chore::Prepare { name, bytes } => self.segments.prepared(name, *bytes, true),
             Chore::Read(EntryLoad { read: Some(load), durable_offset: Some(offset), .. }) => {
                 for bad in load.damaged.iter().filter(|bad| bad.offset == *offset) {
-                    self.puncture(load.id.number, &load.file, bad);
+                    let failures = self.failed_reads.entry((load.id.number, *offset)).or_default();
+                    *failures += 1;
+                    if *failures >= FAILED_READS_MAX {
+                        self.puncture(load.id.number, &load.file, bad);
+                    }
                 }
+                self.failed_reads.retain(|(number, _), _| {
+                    self.segments.chain.iter().any(|it| it.number == *number)
+                });
             }
             Chore::Remove { .. } | Chore::Read(_) => {}
             Chore::Load(load) => {

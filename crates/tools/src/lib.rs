@@ -18,5 +18,6 @@ pub mod upgrade;
 
 mod cache;
 mod confirm;
+mod room;
 mod sharding;
 mod view;

@@ -17,7 +17,7 @@ use crate::arguments::Set;
 use crate::members::{Cluster, PATIENCE};
 use crate::print::count;
 use crate::status::{ANSWER_TIMEOUT, joined, progress};
-use crate::view::ClusterView;
+use crate::view::{ClusterView, ShardView};
 
 /// The arguments of one `FLOTILLA CHANGE`.
 pub(crate) type Request = Vec<Vec<u8>>;
@@ -85,6 +85,7 @@ pub(crate) fn set_shards(set: &Set, value: &str) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let ShardingReport { sharding, notes, .. } = watch_moves(&mut cluster)?;
+    await_spares(&mut cluster);
     let summary = Summary::of(&sharding);
     ensure!(
         value.parse().map_or(sharding.is_auto, |shards: u32| shards == sharding.shards),
@@ -192,6 +193,22 @@ fn check_level(view: &ClusterView) -> anyhow::Result<()> {
         view.level
     );
     Ok(())
+}
+
+/// Waits a while for the emptied shards to move beside shard 1.
+fn await_spares(cluster: &mut Cluster) {
+    let (nodes, until) = (
+        |shard: &ShardView| shard.replicas.iter().map(|it| it.node).collect::<Vec<_>>(),
+        Instant::now() + PATIENCE,
+    );
+    cluster.look();
+    while let [_, first, others @ ..] = &cluster.view.shards[..]
+        && others.iter().any(|it| it.slots == 0 && nodes(it) != nodes(first))
+        && cluster.view.settings.moves
+        && Instant::now() < until
+    {
+        cluster.look();
+    }
 }
 
 fn shares(sharding: &Sharding) -> String {

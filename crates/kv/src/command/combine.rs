@@ -49,6 +49,13 @@ pub struct PartReply<'a> {
     pub positions: &'a [u32],
 }
 
+impl<'a> PartReply<'a> {
+    /// Replies whose positions don't matter.
+    pub fn all(replies: &'a [Vec<u8>]) -> Vec<Self> {
+        replies.iter().map(|reply| Self { reply, positions: &[] }).collect()
+    }
+}
+
 impl Combine {
     /// Appends the reply of the whole command, as [`Merge::replies`] does.
     pub fn replies(self, parts: &[PartReply<'_>], out: &mut Vec<u8>) {

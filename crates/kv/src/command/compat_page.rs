@@ -34,11 +34,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (
         "Whole-keyspace commands",
         "`KEYS`, `SCAN`, `DBSIZE`, `FLUSHALL`, `FLUSHDB` and `SWAPDB` run on each shard \
-         separately, so they are atomic across shards only inside `MULTI`/`EXEC`. A cross-shard \
-         transaction may contain only one of these three kinds of command: commands that list or \
-         count keys; `FLUSHALL`, `FLUSHDB` and `SWAPDB`; commands such as `RENAME` or \
-         `SINTERSTORE` with keys in different shards, and scripts. A script that uses an \
-         undeclared key of another shard makes its transaction a cross-shard one.",
+         separately, so they are atomic across shards only inside `MULTI`/`EXEC` or a script, \
+         which then [locks all shards](sharding.md#scripts-that-need-all-keys).",
     ),
     (
         "Transactions",

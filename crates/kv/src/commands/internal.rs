@@ -129,7 +129,17 @@ const STORE_SHARDING: Spec = Spec {
     ..FEED_CLOSE
 };
 
-static HIDDEN: [Spec; 16] = [
+/// Like the reads of a move, it must not wait behind the reads that its own locks hold up.
+const READ_LOCKED: Spec = Spec {
+    name: "flotilla|read_locked",
+    level: 3,
+    role: Role::Transfer,
+    run: Run::Read(crate::exclusive::reads::read_locked),
+    ..FEED_CLOSE
+};
+
+static HIDDEN: [Spec; 17] = [
+    with_released_fields(&READ_LOCKED, &Names::NONE),
     with_released_fields(&PEEK, &Names::NONE),
     with_released_fields(&LEND, &Names::NONE),
     with_released_fields(&COMPUTE_READ_ONLY, &Names::NONE),

@@ -16,8 +16,7 @@ const KILL_DIFFERENCE: &str = "Works on any node, for the busy scripts of all sh
 /// The differences between these scripts and those of Redis.
 const DIFFERENCE: &str = "A script is rolled back if it reaches a limit: 10 billion instructions, \
     1 GiB of Lua memory, 2 GiB of new data, 64 MiB of published messages, or a command's own \
-    limit. In a cluster with several shards, `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and \
-    `FLUSHALL` see the keyspace as of the script's start, and `SWAPDB` fails. A cross-shard script \
+    limit. A cross-shard script \
     runs in the shard of its largest values, and copies the others there, up to 64 MiB.";
 
 const EVAL: Spec = Spec {

@@ -25,12 +25,12 @@ pub(crate) struct ReadCall<'a> {
     /// The cluster-wide documents that this shard stores.
     pub(crate) documents: Option<&'a Documents>,
     pub(crate) context: &'a EntryContext,
-    pub(super) lock_queue: Option<&'a LockQueue>,
+    pub(crate) lock_queue: Option<&'a LockQueue>,
     pub(crate) scope: &'a Scope<'a>,
     pub(crate) args: Args<'a>,
     pub(crate) spec: &'static Spec,
     /// The seed of random choices: equal on all replicas for a read in the log.
-    pub(super) seed: u64,
+    pub(crate) seed: u64,
     /// Whether the read is in the log, so that every replica executes the read.
     pub(crate) is_logged: bool,
     pub(crate) has_several_slots: bool,

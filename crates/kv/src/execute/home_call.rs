@@ -18,6 +18,11 @@ use crate::transactions::{TransactionId, WatchCheck, number};
 const FLAGS_AT: usize = 8;
 const PARCELS_AT: usize = 9;
 
+/// The error of a call whose values are too large to travel.
+pub const TOO_MUCH: &[u8] =
+    b"-ERR the command was not executed: it would send more than 64 MiB of \
+    values and replies between shards: use the same {tag} in its keys\r\n";
+
 /// A lender's reply to a decision with a malformed value. The lender has released its locks.
 pub const RESULT_NOT_STORED: &[u8] = b"-ERR a call over several shards has sent a value that \
     can't be restored, so a key keeps its old value: please report this bug\r\n";

@@ -21,7 +21,7 @@ use crate::args::{Args, ArgsBuf, Reader};
 use crate::command::{Role, entry_of};
 use crate::commands::generic::dump;
 use crate::internal::Internal;
-use crate::keyspace::{DATABASES, Keyspace};
+use crate::keyspace::{DATABASES, Entry, Keyspace};
 use crate::limits::SMALL_VALUE_BYTES_MAX;
 use crate::scope::{Scope, SlotSet};
 use crate::state::ShardState;
@@ -78,11 +78,55 @@ fn with_keys<'a>(mut args: ArgsBuf, database: u8, keys: impl Iterator<Item = &'a
 pub(crate) struct LentValue<'a> {
     pub(crate) database: u8,
     pub(crate) key: &'a [u8],
-    expires_at_ms: u64,
-    payload: &'a [u8],
+    pub(crate) expires_at_ms: u64,
+    pub(crate) payload: &'a [u8],
 }
 
 impl<'a> LentValue<'a> {
+    /// A record that has the size of its value in place of the expiry, and no payload.
+    pub(crate) fn withheld(key: &'a [u8], bytes: u64) -> Self {
+        Self { database: 0, key, expires_at_ms: bytes, payload: &[] }
+    }
+
+    pub(crate) fn withheld_bytes(self) -> Option<u64> {
+        (!self.exists() && self.expires_at_ms > 0).then_some(self.expires_at_ms)
+    }
+
+    /// Appends the record of a key to a parcel.
+    pub(crate) fn write_entry(
+        call: &ReadCall<'_>,
+        key: &[u8],
+        entry: Option<Entry<'_>>,
+        parcel: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        let payload = entry.map_or(Ok(Vec::new()), |entry| dump::payload_of(call, entry.value))?;
+        let expires_at_ms = entry.and_then(|it| it.expires_at_ms).map_or(0, |at| call.wall_ms(at));
+        LentValue { database: call.args.database(), key, expires_at_ms, payload: &payload }
+            .write_to(parcel);
+        if parcel.len() > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
+    }
+
+    /// Whether the value exists, and no part of it expires.
+    pub(crate) fn is_lasting(self) -> bool {
+        self.exists() && self.expires_at_ms == 0 && !dump::has_expiring_fields(self.payload)
+    }
+
+    /// The command that gives the key this value.
+    pub(crate) fn to_write(self) -> ArgsBuf {
+        if !self.exists() {
+            return ArgsBuf::from_slices(&[b"DEL", self.key]);
+        }
+        let at = self.expires_at_ms.to_string();
+        ArgsBuf::from_slices(&[
+            b"RESTORE",
+            self.key,
+            at.as_bytes(),
+            self.payload,
+            b"REPLACE",
+            b"ABSTTL",
+        ])
+    }
+
     /// The records of a parcel.
     pub(crate) fn all(parcel: &'a [u8]) -> impl Iterator<Item = Self> {
         let mut reader = Reader::new(parcel);
@@ -97,7 +141,7 @@ impl<'a> LentValue<'a> {
         })
     }
 
-    fn write_to(self, out: &mut Vec<u8>) {
+    pub(crate) fn write_to(self, out: &mut Vec<u8>) {
         out.push(self.database);
         out.extend_from_slice(&self.expires_at_ms.to_le_bytes());
         for text in [self.key, self.payload] {
@@ -124,9 +168,7 @@ impl<'a> LentValue<'a> {
             keyspace.feed_removal(keyspace.table(slot, self.database), self.key);
             return true;
         }
-        let at = self.expires_at_ms.to_string();
-        let words = [b"RESTORE", self.key, at.as_bytes(), self.payload, b"REPLACE", b"ABSTTL"];
-        let mut restore = ArgsBuf::from_slices(&words);
+        let mut restore = self.to_write();
         restore.set_database(self.database);
         restore.set_quiet();
         let scope = Scope { slot: Some(slot), now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
@@ -146,16 +188,11 @@ pub(crate) fn lend(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         return Ok(());
     }
     check_work(call.args.len())?;
-    let (database, mut parcel) = (call.args.database(), Vec::new());
+    let mut parcel = Vec::new();
     for key in call.args.iter().skip(KEYS_AT) {
         let entry = call.keyspace.find(call.table_of(key), key, call.now_ms());
         call.keyspace.note_use(call.table_of(key), key);
-        let payload = entry.map_or(Ok(Vec::new()), |entry| dump::payload_of(call, entry.value))?;
-        let expires_at_ms = entry.and_then(|it| it.expires_at_ms).map_or(0, |at| call.wall_ms(at));
-        LentValue { database, key, expires_at_ms, payload: &payload }.write_to(&mut parcel);
-        if parcel.len() > reply_max() {
-            return Err(Failure::ReplyTooLong);
-        }
+        LentValue::write_entry(call, key, entry, &mut parcel)?;
     }
     encode::bulk(out, parcel);
     Ok(())
@@ -184,9 +221,7 @@ pub(crate) fn compute_read_only(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Resul
     let command = input.get(0).and_then(|it| Args::parse(it).ok()).ok_or(MALFORMED)?;
     let parcels = input.get(1).ok_or(MALFORMED)?;
     check_work(parcels.len() / ELEMENT_BYTES)?;
-    let mut state = ShardState::new(call.keyspace.hash_seed());
-    state.set_level(call.level());
-    state.keyspace.ahead_ms = call.keyspace.ahead_ms;
+    let mut state = call.empty_state();
     for value in LentValue::all(parcels) {
         // The lenders decide whether their keys have expired, and a read changes no expiry.
         if !(LentValue { expires_at_ms: 0, ..value }).store(&mut state, call.now_ms()) {
@@ -203,4 +238,14 @@ pub(crate) fn compute_read_only(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Resul
     let slot = first.map(|(_, key)| slot_of(key));
     let scope = Scope { slot, owned: SlotSet::all(), ..*call.scope };
     state.view().admit_and_read(&scope, command, out)
+}
+
+impl ReadCall<'_> {
+    /// A temporary state with this shard's seed, level and clock.
+    pub(crate) fn empty_state(&self) -> ShardState {
+        let mut state = ShardState::new(self.keyspace.hash_seed());
+        state.set_level(self.level());
+        state.keyspace.ahead_ms = self.keyspace.ahead_ms;
+        state
+    }
 }

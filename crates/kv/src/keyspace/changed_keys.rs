@@ -103,6 +103,12 @@ impl Keyspace {
         }
     }
 
+    pub(super) fn note_new_owners(&mut self) {
+        if let Some(changed) = self.changed_keys() {
+            changed.push(crate::moves::NEW_OWNERS, ChangeKind::Flush);
+        }
+    }
+
     /// Records that a database was emptied or swapped.
     pub(crate) fn note_flush(&mut self) {
         if let Some(changed) = self.changed_keys() {

@@ -1,7 +1,6 @@
 //! The keys of a move between shards (P14): their sums, their removal, and their adoption.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_shard::sharding::{Members, Move};
 use flotilla_shard::{SLOTS, Slot, hashed_part, slot_of};
@@ -194,7 +193,7 @@ impl Keyspace {
     /// Tells the observers that the shard has gained or lost keys: blocked clients are registered
     /// again, and clients drop their caches.
     pub(crate) fn note_move(&mut self) {
-        self.note_flush();
+        self.note_new_owners();
         if let Some(observers) = &mut self.observers {
             observers.note_swap();
         }
@@ -220,6 +219,7 @@ impl Keyspace {
     /// For the pins, tables are sampled in proportion to their bytes, so no large value is missed.
     pub(crate) fn sizes_of(&self, Members { pins, keys }: &Members) -> Vec<u64> {
         let mut sizes: BTreeMap<&[u8], u64> = pins.iter().map(|it| (&it[..], 0)).collect();
+        let lengths: BTreeSet<usize> = pins.iter().map(Vec::len).collect();
         let tables = || self.slots.existing().map(|(_, it)| it).filter(|it| it.len() > 0);
         let samples = SAMPLED_KEYS * tables().count() as u64 / self.len().max(1);
         let step = if self.len() <= SAMPLED_KEYS { 1 } else { self.memory() / samples.max(32) };
@@ -232,10 +232,9 @@ impl Keyspace {
             let total = u128::from(sample().map(memory_of).sum::<u64>());
             for item in sample() {
                 let name = hashed_part(item.key());
-                let before = sizes
-                    .range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(name)))
-                    .next_back();
-                if let Some((_, size)) = before.filter(|(pin, _)| name.starts_with(pin)) {
+                // A candidate for a pin may lie inside another pin.
+                for prefix in lengths.iter().filter_map(|length| name.get(..*length)) {
+                    let Some(size) = sizes.get_mut(prefix) else { continue };
                     *size += (u128::from(memory_of(item)) * u128::from(weight) / total) as u64;
                 }
             }

@@ -103,6 +103,10 @@ struct Walk<'a> {
 }
 
 impl Keyspace {
+    pub(crate) fn scan_position(&self, key: &[u8]) -> ScanPosition {
+        ScanPosition { slot: flotilla_shard::slot_of(key), hash: self.hasher.hash(key) }
+    }
+
     /// Visits about `count` keys of database 0 that are not expired at `now_ms`, and returns the
     /// next long cursor: 0 after the last slot, or the start of the first slot reached for which
     /// `owned` is false. A cursor with an invalid slot returns 0.

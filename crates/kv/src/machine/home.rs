@@ -14,23 +14,20 @@ use super::batch::{Execution, REPLY_CACHE_FULL};
 use super::groups::{Group, LockRequest, bytes_of};
 use super::scripts::marked_as_long;
 use crate::args::{Args, ArgsBuf};
-use crate::command::entry_of;
 use crate::commands::transactions::two_phase::watcher_in;
 use crate::entry::ChunkCommand;
-use crate::execute::home_call::{HomeCall, HomeReply, Parcels};
+use crate::exclusive::scope_of;
+use crate::execute::home_call::{HomeCall, HomeReply, Parcels, TOO_MUCH};
 use crate::execute::lending::{self, LentValue, Loan};
 use crate::execute::{MAX_REPLY_BYTES, take_work};
 use crate::feed::Tag;
 use crate::keyspace::TableId;
 use crate::limits::SHORT_ELEMENTS_MAX;
-use crate::scope::{Scope, SlotSet};
+use crate::scope::Scope;
 use crate::scripts::{
     Attempt, ELEMENT_WORK, SHORT_INSTRUCTIONS_MAX, Stop, is_script, pattern_keys,
 };
 use crate::transactions::{Place, Prepared, State};
-
-const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it would send more than 64 MiB of \
-    values and replies between shards: use the same {tag} in its keys\r\n";
 
 impl Execution<'_> {
     /// Executes a call whose keys in this shard are not locked by others.
@@ -173,9 +170,7 @@ impl Execution<'_> {
 
     /// Executes a command on own and lent keys. Returns false at a limit.
     fn write_anywhere(&mut self, args: Args<'_>, is_long: bool, out: &mut Vec<u8>) -> bool {
-        let first = entry_of(args).and_then(|spec| spec.keys(args).ok()?.next());
-        let (slot, now_ms) = (first.map(|(_, key)| slot_of(key)), self.clock_ms);
-        let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: SlotSet::all() };
+        let scope = scope_of(args, self.clock_ms);
         self.state.write_within(&scope, args, elements_max(is_long), out)
     }
 

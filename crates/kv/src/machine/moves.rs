@@ -180,7 +180,12 @@ impl Execution<'_> {
         self.end_move(planned.number);
         if planned.from == shard {
             let keys = MovingKeys::of(planned.clone());
-            self.state.keyspace.begin_sending(keys, &self.ownership.owned, replays);
+            self.state.keyspace.begin_sending(
+                keys,
+                &self.ownership.owned,
+                replays,
+                self.state.context.level,
+            );
         }
         self.moves.shard = shard;
         self.moves.begin(planned, self.state.keyspace.hash_seed());

@@ -1,8 +1,8 @@
 //! The commands of a script that concern all keys, such as `KEYS`, `SCAN` and `FLUSHDB`.
 //!
-//! In a cluster of one shard they run like any other command. Otherwise the client's node asks all
-//! shards for the names of their keys just before the script. A script that flushes runs on that
-//! node.
+//! In a cluster of one shard they run like any other command. Otherwise the script runs as an
+//! [exclusive](crate::exclusive) call. Below feature level 3, the client's node instead asks all
+//! shards for the names of their keys just before the script.
 
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{Gate, slot_of};
@@ -145,7 +145,7 @@ fn keys_query(pattern: &[u8], database: u8) -> ArgsBuf {
 }
 
 /// The value of the first option of a `SCAN` with this name.
-fn option<'a>(args: Args<'a>, name: &[u8]) -> Option<&'a [u8]> {
+pub(crate) fn option<'a>(args: Args<'a>, name: &[u8]) -> Option<&'a [u8]> {
     let is_named = |at: &usize| args.get(*at).is_some_and(|it| it.eq_ignore_ascii_case(name));
     args.get((2..args.len()).step_by(2).find(is_named)? + 1)
 }

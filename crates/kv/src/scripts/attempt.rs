@@ -151,6 +151,10 @@ impl ScriptAccess for Access<'_> {
         !is_taken
     }
 
+    fn guesses(&self) -> Option<usize> {
+        (self.attempt.lacks_input() || self.query.is_some()).then(|| self.attempt.others.len())
+    }
+
     fn checks_keys(&self) -> bool {
         self.attempt.checks_keys
     }

@@ -44,6 +44,12 @@ const COPYING_DISCOUNT: u64 = 1024;
 const LOADING_WORK_PER_BYTE: u64 = 16;
 const LOADING_WORK_MAX: u64 = 16 * SHORT_INSTRUCTIONS_MAX;
 
+/// A run that has lacked input goes on to find further keys: at most this many, and for this many
+/// commands without a new one.
+const GUESSED_KEYS_MAX: usize = 100_000;
+const FRUITLESS_COMMANDS_MAX: u32 = 200;
+
+const LACKS_INPUT: &str = "ERR script stopped: it needs keys of other shards";
 const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of data";
 
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
@@ -76,6 +82,16 @@ pub fn with_engine<R>(work: impl FnOnce(&mut Engine) -> R) -> R {
 /// Decides which keys and commands a script may use. An implementation that denies a key must roll
 /// back the script's changes.
 pub trait ScriptAccess {
+    /// Either answers a command and returns true, or lets it run on the state.
+    fn answers(&mut self, _: &mut ShardState, _: Args<'_>, _: &mut Vec<u8>) -> bool {
+        false
+    }
+
+    /// The number of keys that the run has found, once it has lacked input and so can't count.
+    fn guesses(&self) -> Option<usize> {
+        None
+    }
+
     /// Whether the script may use this key.
     fn admits(&mut self, keyspace: &Keyspace, database: u8, key: &[u8]) -> bool;
 
@@ -184,12 +200,15 @@ pub fn run_script_with(
     });
     let Runner { host: ScriptHost { state, .. }, mut run, limit_error, .. } = runner;
     state.context.is_in_script = false;
+    // Such a run has reached no limit: its caller asks for the input.
+    let lacks_input = limit_error.as_deref() == Some(LACKS_INPUT);
+    let work = if lacks_input { work % (LONG_INSTRUCTIONS_MAX + 1) } else { work };
     // The rest of the loading builds a library's tables, which each call copies.
     let compiling = loading.min(for_loading);
     let copying = compiling / COPYING_DISCOUNT + (loading - compiling) / LOADING_DISCOUNT;
     state.context.note_script(work + copying);
     state.context.note_compilation(call.sha1, compiling / LOADING_DISCOUNT);
-    if is_short && stopped == Some(Limit::Instructions) {
+    if is_short && stopped == Some(Limit::Instructions) && !lacks_input {
         run.stop = Some(Stop::IsLong);
     } else if stopped.is_some() {
         run.stop = Some(Stop::AtLimit);
@@ -204,7 +223,7 @@ pub fn run_script_with(
         let budget = &mut state.context.budget;
         budget.spent += work + loading;
         budget.is_exhausted = stopped == Some(Limit::Instructions) && limit_error.is_none();
-        budget.error = stopped.map(|_| run.reply.clone());
+        budget.error = stopped.filter(|_| !lacks_input).map(|_| run.reply.clone());
     }
     run
 }
@@ -230,6 +249,8 @@ pub(super) struct Runner<'a, 'b> {
     bytes_before: u64,
     /// The error of a command that has reached a limit. The script ends there.
     limit_error: Option<String>,
+    /// The keys that a run without input has found, and its commands since the last one.
+    guessing: (usize, u32),
 }
 
 impl<'a, 'b> Runner<'a, 'b> {
@@ -253,6 +274,7 @@ impl<'a, 'b> Runner<'a, 'b> {
             listing: None,
             has_written: false,
             limit_error: None,
+            guessing: (0, 0),
         }
     }
 
@@ -278,6 +300,16 @@ impl<'a, 'b> Runner<'a, 'b> {
             self.limit_error = Some(TOO_MUCH_GROWTH.to_owned());
         } else if self.published_bytes > PUBLISHED_BYTES_MAX {
             self.limit_error = Some(TOO_MUCH_PUBLISHED.to_owned());
+        } else if let Some(keys) = self.access.guesses()
+            && Gate::ExclusiveCalls.is_open(self.host.state.context.level)
+        {
+            self.guessing = (keys, if keys > self.guessing.0 { 0 } else { self.guessing.1 + 1 });
+            if keys > GUESSED_KEYS_MAX
+                || self.guessing.1 > FRUITLESS_COMMANDS_MAX
+                || self.setting.is_suspended
+            {
+                self.limit_error = Some(LACKS_INPUT.to_owned());
+            }
         }
         self.limit_error.is_some()
     }
@@ -346,7 +378,9 @@ impl<'a, 'b> Runner<'a, 'b> {
         take_work();
         let (mut out, mut elements) = (mem::take(&mut self.reply), 0);
         out.clear();
-        if spec.has_keys() {
+        if self.access.answers(self.host.state, buffer.as_args(), &mut out) {
+            // Other shards have done the work.
+        } else if spec.has_keys() {
             // The search for the keys of patterns counts as work, wherever the keys are.
             if self.access.checks_keys() || spec.reads_pattern_keys(buffer.as_args()) {
                 self.admit_keys(spec, buffer.as_args());

@@ -113,7 +113,7 @@ impl Clients {
                 if is_long_or_postponed(reply.len()) || self.requests.has_postponed() {
                     let clients = &self.connections;
                     let has_room = |to| {
-                        clients.reply_room(cx) > 0
+                        clients.reply_room(cx, reply.len()) > 0
                             && clients.takes_long_reply(cx, to) != Some(false)
                     };
                     if self.requests.postpones(cx, (shard, (*id, *epoch)), reply.len(), has_room) {
@@ -297,7 +297,7 @@ impl Clients {
             caller.client.note_watch_reply(command, reply);
             let (commands, is_transaction) = (command.commands(), command.is_transaction());
             let call = EndedCall { conn, commands, is_transaction };
-            self.sharding.on_call_ended(cx, &self.stats.samples, call, reply);
+            self.sharding.on_call_ended(cx, &self.stats.samples, call);
         }
     }
 

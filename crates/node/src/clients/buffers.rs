@@ -23,6 +23,7 @@ impl Clients {
         cx.options.max_pending_bytes =
             cx.pending_bytes_at_start.min(budget.in_flight() as usize / queues);
         cx.options.request_room_bytes = budget.request_max();
+        cx.options.padding_room_bytes = budget.padding_max();
         self.scripts.shrink_cache(budget.quarter() as usize);
         self.tracking.set_bytes_max(for_readers);
         self.connections.limit_long_requests(for_readers);
@@ -44,7 +45,10 @@ impl Clients {
     #[inline]
     pub(crate) fn resume_reads(&mut self, cx: &mut Context, shards: &mut Shards) {
         if self.requests.has_postponed() {
-            let (room, clients) = (self.connections.reply_room(cx), &self.connections);
+            let (room, clients) = (
+                [0, usize::MAX].map(|bytes| self.connections.reply_room(cx, bytes)),
+                &self.connections,
+            );
             for (shard, failures) in
                 self.requests.resume_reads(cx, room, |to| clients.takes_long_reply(cx, to))
             {

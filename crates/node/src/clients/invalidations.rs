@@ -1,5 +1,7 @@
 //! Passes the leaders' messages about tracked keys to [`tracking`](super::tracking).
 
+use flotilla_kv::keyspace::ChangeKind;
+use flotilla_kv::moves::NEW_OWNERS;
 use flotilla_shard::NodeId;
 
 use crate::TrackingStatus;
@@ -21,7 +23,7 @@ impl Clients {
         for item in TrackingItems::new(body) {
             match item? {
                 (shard, TrackingMessage::Alive(number)) => self.tracking.on_alive(shard, number),
-                item @ (_, TrackingMessage::Changed { .. }) => self.on_changed(item),
+                item @ (_, TrackingMessage::Changed { .. }) => self.on_changed(cx, item),
                 item => shards.on_tracking_item(cx, node, item),
             }
         }
@@ -34,7 +36,7 @@ impl Clients {
     pub(crate) fn deliver_invalidations(&mut self, cx: &mut Context, all: Vec<Invalidation>) {
         for invalidation in all {
             if invalidation.node == cx.me {
-                self.on_changed(invalidation.item());
+                self.on_changed(cx, invalidation.item());
             } else {
                 cx.queue_tracking(invalidation.node, invalidation.item());
             }
@@ -48,8 +50,12 @@ impl Clients {
     }
 
     /// A change arrives before the reply to its write, so the write's request is still pending.
-    fn on_changed(&mut self, (shard, message): TrackingItem<'_>) {
+    fn on_changed(&mut self, cx: &Context, (shard, message): TrackingItem<'_>) {
         if let TrackingMessage::Changed { kind, seq, key } = message {
+            // The map tells which keys have moved.
+            if (kind, key) == (ChangeKind::Flush, NEW_OWNERS) {
+                return self.sharding.on_news_of_move(cx, &mut self.requests, shard);
+            }
             let writer = self.requests.owner_of_write(shard, seq);
             self.tracking.on_change(&self.connections, kind, key, writer);
         }

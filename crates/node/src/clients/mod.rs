@@ -85,6 +85,7 @@ pub(crate) struct Clients {
     kills: Kills,
     busy_meter: BusyMeter,
     sharding: ShardingState,
+    gatherings: Vec<moves::Gathering>,
     acl: Acl,
     documents: DocumentState,
     /// The settings that clients have changed and that only the client side uses.
@@ -109,6 +110,7 @@ impl Clients {
             kills: Kills::default(),
             busy_meter: BusyMeter::default(),
             sharding: ShardingState::default(),
+            gatherings: Vec::new(),
             acl,
             documents: DocumentState::new(cx),
             settings: Settings::new(cx.options.log_level),

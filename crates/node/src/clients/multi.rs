@@ -220,8 +220,9 @@ impl Clients {
                 let commands = Commands::new(cx, pause(), requests, gather);
                 self.begin_cross_shard_read(cx, commands);
             }
-            ExecPath::CrossShard => {
-                let commands = Commands::new(cx, pause(), requests, gather);
+            ExecPath::CrossShard | ExecPath::Exclusive => {
+                let mut commands = Commands::new(cx, pause(), requests, gather);
+                commands.is_exclusive = matches!(path, ExecPath::Exclusive);
                 self.begin_cross_shard(cx, commands);
             }
         }

@@ -46,7 +46,7 @@ impl Clients {
             && spec.combine.is_none()
             && self.stats.samples.take(cx, Sampled::Commands)
         {
-            self.sharding.sample(cx, [requests[0].args()].into_iter(), &[]);
+            self.sharding.sample(cx, &self.stats.samples, [requests[0].args()].into_iter(), &[]);
         }
         if cx.has(Gate::Blocking) && blocking_timeout(requests[0].args()).is_some() {
             return self.start_blocking(cx, shards, conn, spec, now);

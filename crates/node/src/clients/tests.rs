@@ -1,6 +1,7 @@
 //! Rights and limits hold on every path from a command to its effect.
 
 mod over_shards;
+mod twins;
 
 use std::collections::BTreeMap;
 

@@ -45,6 +45,7 @@ impl Clients {
             Effect::Reply { client, replies } => {
                 self.answer_waiting(cx, &client, &replies);
             }
+            Effect::TooLarge { client, keys } => self.gather_keys(cx, client, keys),
             Effect::Moved(result) => self.sharding.on_move_ended(cx, *result),
             Effect::Publish(messages) => self.pubsub.publish(cx, &mut self.connections, messages),
             Effect::Notes(conn, notes) => self.record_notes(cx, conn, notes),

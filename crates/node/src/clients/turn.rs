@@ -36,7 +36,7 @@ impl Clients {
         self.pubsub.publish_committed(cx, &mut self.connections);
         self.process_wakeups(cx, shards);
         self.answer_scripts(cx, shards, cluster, now);
-        if self.coordinator.has_shared(cx) {
+        if self.coordinator.has_shared() {
             self.coordinate(cx, Coordinator::send_shared);
         }
         if self.tracking.is_used() {
@@ -49,7 +49,7 @@ impl Clients {
     pub(crate) fn has_work(&self, cx: &Context) -> bool {
         self.connections.has_ready()
             || self.blocked.has_work()
-            || self.coordinator.has_shared(cx)
+            || self.coordinator.has_shared()
             || self.documents.has_news()
             || !cx.notifications.woken.is_empty()
             || (!cx.notifications.key_events.is_empty() && self.documents.may_deliver_messages())

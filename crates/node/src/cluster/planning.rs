@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use flotilla_raft::{Term, Time};
 use flotilla_shard::{
     Gate, Life, META, MemberState, Membership, NodeFacts, NodeId, Request, ShardFacts, ShardId,
-    Survey, grant, is_outage, next_steps_led_from,
+    Survey, Wishes, grant, is_outage, next_steps_led_from,
 };
 
 use crate::cluster::Cluster;
@@ -215,9 +215,11 @@ impl Cluster {
         self.add_shard(&mut members, &known);
         let is_displaced = |node: &NodeId| self.planning.successor_of(cx, *node, now).is_some();
         let displaced: Vec<NodeId> = cx.members.node_ids().filter(is_displaced).collect();
-        let zone = cx.leader_zone.as_deref();
+        let last = cx.data_shards.iter().map(|it| it.0).fold(self.planning.wanted_shards, u32::max);
+        let wishes =
+            Wishes { leader_zone: cx.leader_zone.as_deref(), first_spare: Some(ShardId(last + 1)) };
         survey
-            .map(|survey| next_steps_led_from(&members, &survey, &displaced, zone))
+            .map(|survey| next_steps_led_from(&members, &survey, &displaced, wishes))
             .unwrap_or(members)
     }
 

@@ -28,6 +28,10 @@ pub(crate) struct Commands {
     pub(super) deadline: Time,
     /// Whether the shards lock their keys one at a time.
     pub(super) is_sequential: bool,
+    /// Whether the commands lock all data shards.
+    pub(crate) is_exclusive: bool,
+    /// The number of validated reads during which a key has changed.
+    pub(super) failed_reads: u32,
     pub(super) scripts: ScriptInput,
     pub(super) home: HomeHistory,
     /// Set if other commands on the same keys wait for the end of these.
@@ -39,7 +43,7 @@ pub(crate) struct Commands {
 }
 
 /// The input that earlier runs of the commands' scripts have lacked.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ScriptInput {
     /// Undeclared keys, with their databases.
     pub(super) extra_keys: Keys,
@@ -66,6 +70,8 @@ impl Commands {
             deadline: cx.request_deadline(),
             map_epoch: cx.map_epoch(),
             is_sequential: false,
+            is_exclusive: false,
+            failed_reads: 0,
             scripts: ScriptInput::default(),
             home: HomeHistory::default(),
             sharing: None,

@@ -72,11 +72,6 @@ impl FirstPhase {
         Self::borrow(id, primary, secondaries.to_vec(), is_sequential || secondaries.len() == 1)
     }
 
-    /// A split attempt that never waits for a lock: the primary locks its keys beforehand too.
-    pub(super) fn joint(id: TransactionId, primary: ShardId, shards: Vec<ShardId>) -> Self {
-        Self { is_write_back: true, ..Self::borrow(id, primary, shards, false) }
-    }
-
     /// An attempt that first locks the keys in all of `shards`, ascending.
     pub(super) fn borrow(
         id: TransactionId,
@@ -100,9 +95,11 @@ impl FirstPhase {
     }
 
     /// Continues an attempt that has borrowed its values. Only secondaries with writes prepare.
-    pub(super) fn write_back(self, has_writes: impl Fn(ShardId) -> bool) -> Self {
+    pub(super) fn write_back(self, adds_keys: bool, has_writes: impl Fn(ShardId) -> bool) -> Self {
         let to_lock = self.secondaries.iter().copied().filter(|it| has_writes(*it)).collect();
-        let locking = locking_of(self.secondaries.len() == 1);
+        // A shard can try only the writes of keys that its lock names.
+        let locking =
+            if adds_keys { Locking::More } else { locking_of(self.secondaries.len() == 1) };
         Self { to_lock, asked: 0, locked: 0, locking, is_write_back: true, ..self }
     }
 
@@ -224,11 +221,6 @@ impl FirstPhase {
     /// Whether all shards of this round have granted their locks.
     pub(super) fn is_locked(&self) -> bool {
         self.locked == self.to_lock.len()
-    }
-
-    /// Whether the attempt has no effect if it ends now.
-    pub(super) fn is_void(&self) -> bool {
-        self.decision == Decision::Abort
     }
 
     pub(super) fn is_committed(&self) -> bool {

@@ -2,12 +2,12 @@
 //!
 //! | commands | run as | module |
 //! |---|---|---|
-//! | reads | two rounds without locks | [`shared_read`], [`optimistic_read`] |
+//! | reads | two rounds without locks | [`validated_read`] |
 //! | writes that split by key, such as `MSET` | a two-phase commit | [`transaction`] |
 //! | scripts, and others such as `RENAME` | the same, in one shard, on lent values | [`home`] |
 //! | moves of one element, such as `LMOVE` | the same, planned by this node | [`borrow`] |
+//! | calls on unknown keys, or on all | the same, with all shards locked | [`borrow`] |
 //! | writes and pops on the keys of a running one | one shared commit | [`sharing`] |
-//! | small writes while others run | one joint transaction | [`joint`] |
 //! | `SCAN` | rounds of reads until the page is full | [`scan`] |
 //! | a move of keys | a copy, and a two-phase commit | [`transfer`] |
 //!
@@ -17,28 +17,29 @@
 
 mod borrow;
 mod commands;
+mod compat;
 mod first_phase;
 pub(crate) mod gather;
 mod home;
-mod joint;
-mod optimistic_read;
-mod query;
+mod loans;
+mod peeks;
 mod reachability;
 mod recovery;
 pub(crate) mod scan;
 mod second_phase;
-mod shared_read;
 mod sharing;
 mod stream_reads;
 #[cfg(test)]
 mod tests;
 mod transaction;
 mod transfer;
+mod validated_read;
 mod waiting_client;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::command::Merge;
+use flotilla_kv::execute::home_call::TOO_MUCH;
 use flotilla_kv::scripts::{Message, ScriptNotes};
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
@@ -54,20 +55,20 @@ use crate::shards::Shards;
 use crate::shards::leader::trial::KillSwitch;
 
 use borrow::Computation;
-pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS, TOO_MUCH};
+pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 pub(crate) use commands::{Answers, Commands, shards_of};
-use home::{CallAtHome, HomeRead, Sizes};
-use joint::Joining;
-use optimistic_read::OptimisticRead;
-use query::PendingQuery;
+use compat::PendingQuery;
+use home::CallAtHome;
+use loans::Sizes;
+use peeks::Peeks;
 use reachability::Delayed;
 use scan::Scan;
 use second_phase::SecondPhase;
-use shared_read::SharedReads;
 use sharing::Sharing;
 use stream_reads::split_xread;
 use transaction::Transaction;
 pub(crate) use transfer::MoveResult;
+use validated_read::ValidatedRead;
 pub(crate) use waiting_client::{Callers, WaitingClient};
 
 /// The cross-shard work that this node coordinates, or finishes for other nodes. The maps' keys
@@ -78,7 +79,7 @@ pub(crate) struct Coordinator {
     transactions: IdMap<u64, Transaction>,
     /// Calls that run in their home, and are not decided yet.
     calls: IdMap<u64, CallAtHome>,
-    home_reads: IdMap<u64, HomeRead>,
+
     sizes: Sizes,
     /// Commands that wait for borrowed values.
     computations: IdMap<u64, Computation>,
@@ -88,14 +89,15 @@ pub(crate) struct Coordinator {
     locks_kept_until: Time,
     /// The jobs that the driver has not taken yet.
     jobs: VecDeque<ComputationJob>,
-    shared_reads: SharedReads,
-    reads: IdMap<u64, OptimisticRead>,
+    /// The exclusive computations that wait for reads between two jobs.
+    reading: IdMap<u64, ComputationJob>,
+    peeks: Peeks,
+    reads: BTreeMap<u64, Box<ValidatedRead>>,
     scans: IdMap<u64, Scan>,
     /// Whole-keyspace queries of scripts.
     queries: IdMap<u64, PendingQuery>,
     /// Commands that wait to share the next transaction on their keys.
     waiting: BTreeMap<Sharing, VecDeque<Commands>>,
-    joining: Joining,
     /// Commands that wait for an unreachable shard before they take locks.
     delayed: IdMap<u64, Delayed>,
     /// Transactions whose decision must still reach some shards.
@@ -130,6 +132,9 @@ pub(crate) struct CoordinatorIo<'a> {
 pub(crate) enum Effect {
     /// Answer a client, and cancel its watch. A single reply answers every command of a batch.
     Reply { client: WaitingClient, replies: Vec<Vec<u8>> },
+    /// Bring the keys of a call together, since its values are too large to travel.
+    TooLarge { client: WaitingClient, keys: Vec<Vec<u8>> },
+
     /// Record the end of a move of keys.
     Moved(Box<MoveResult>),
     /// Publish the messages of committed scripts.
@@ -158,22 +163,19 @@ impl Coordinator {
         if commands.is_computation() {
             self.begin_computation(io, commands);
         } else {
-            self.join_or_begin(io, commands);
+            self.begin_split(io, commands);
         }
     }
 
     /// Whether [`Coordinator::send_shared`] has work to do.
     #[inline]
-    pub(crate) fn has_shared(&self, cx: &Context) -> bool {
-        self.shared_reads.is_due() || self.members_due_at(cx) <= cx.last_now.time
+    pub(crate) fn has_shared(&self) -> bool {
+        self.peeks.is_due()
     }
 
-    /// Queues the requests that the reads and transactions of this pass share.
+    /// Queues the requests that the reads of this pass share.
     pub(crate) fn send_shared(&mut self, io: &mut CoordinatorIo<'_>) {
-        self.shared_reads.send(io);
-        if self.members_due_at(io.cx) <= io.cx.last_now.time {
-            self.begin_members(io);
-        }
+        self.peeks.send(io, self.reads.len());
     }
 
     /// Handles the reply of `shard` to a request of the work `number`. Ignores replies to work that
@@ -191,11 +193,8 @@ impl Coordinator {
             Request::Borrow | Request::KeyValue(_) | Request::KeyDetail(_) => {
                 self.on_borrow_reply(io, shards, number, request, reply);
             }
-            Request::Loan(_) if self.home_reads.contains_key(&number) => {
-                self.on_home_read_reply(io, number, request, reply);
-            }
-            Request::HomeRead | Request::HomeMark(_) => {
-                self.on_home_read_reply(io, number, request, reply);
+            Request::Loan(_) if self.reads.contains_key(&number) => {
+                self.on_read_reply(io, number, request, reply);
             }
             Request::Lend | Request::Loan(_) => self.on_lender_reply(io, number, request, reply),
             Request::Compute => self.on_home_reply(io, number, reply),
@@ -205,6 +204,7 @@ impl Coordinator {
             Request::Reachability => self.on_reachability_reply(io, number, reply),
             Request::Read(_) | Request::Mark(_) => self.on_read_reply(io, number, request, reply),
             Request::Peek => self.on_peek_reply(io, number, reply),
+            Request::LockedRead => self.on_locked_read(number, reply),
             Request::ScanPage => self.on_scan_reply(io, shards, number, reply),
             Request::Query(part) => self.on_query_reply(io, number, part, reply),
             Request::Transfer => self.on_transfer_reply(io, number, reply),
@@ -237,10 +237,7 @@ impl Coordinator {
     /// Whether no transaction, computation or second phase is in progress.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        self.lowest().is_none()
-            && self.joining.is_empty()
-            && self.second_phases.is_empty()
-            && self.waiting.is_empty()
+        self.lowest().is_none() && self.second_phases.is_empty() && self.waiting.is_empty()
     }
 
     /// Whether this node still tracks its transaction `number`.
@@ -265,7 +262,15 @@ impl CoordinatorIo<'_> {
     /// Answers each of these commands and of their riders with the same error.
     fn fail(&mut self, commands: Commands, error: impl Into<Vec<u8>>) {
         let error = error.into();
-        commands.into_all().for_each(|commands| self.answer(commands, vec![error.clone()]));
+        for commands in commands.into_all() {
+            if error == TOO_MUCH && !commands.is_exclusive {
+                let keys = commands.declared_keys().into_iter().map(|(_, key)| key).collect();
+                self.ended.extend(commands.sharing);
+                self.effects.push(Effect::TooLarge { client: commands.client, keys });
+            } else {
+                self.answer(commands, vec![error.clone()]);
+            }
+        }
     }
 
     /// Returns commands that may begin an attempt. After a move, they must be planned again.

@@ -111,9 +111,9 @@ impl Scan {
     fn take_reply(&mut self) -> Vec<u8> {
         let mut replies = std::mem::take(&mut self.replies);
         let Some(merge) = self.merge else { return replies.pop().unwrap_or_default() };
-        let parts = replies.iter().map(|reply| PartReply { reply, positions: &[] });
+
         let mut reply = Vec::new();
-        merge.replies(&parts.collect::<Vec<_>>(), &mut reply);
+        merge.replies(&PartReply::all(&replies), &mut reply);
         reply
     }
 }

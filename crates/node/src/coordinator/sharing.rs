@@ -12,7 +12,7 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::Keys;
 use flotilla_raft::Time;
 
-use super::home::is_optimistic;
+use super::validated_read::is_optimistic;
 use super::{Commands, Coordinator, CoordinatorIo};
 use crate::context::Context;
 use crate::requests::errors;
@@ -118,13 +118,8 @@ impl Coordinator {
         }
     }
 
-    /// Fails the commands that have waited until their deadline, and separates the members of slow
-    /// joint transactions.
+    /// Fails the commands that have waited until their deadline.
     pub(crate) fn expire_waiting(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
-        let slow = self.transactions.iter().filter(|(_, it)| it.separates_at(io.cx) <= now);
-        for number in slow.map(|(number, _)| *number).collect::<Vec<_>>() {
-            self.retry(io, number);
-        }
         for waiting in self.waiting.values_mut() {
             while let Some(commands) =
                 waiting.pop_front_if(|it| it.deadline.max(io.cx.timeouts_from) <= now)
@@ -138,11 +133,7 @@ impl Coordinator {
     /// When the next wait for other transactions ends.
     pub(crate) fn next_expiry_at(&self, cx: &Context) -> Time {
         let firsts = self.waiting.values().filter_map(VecDeque::front);
-        let joint = self.transactions.values().map(|it| it.separates_at(cx));
-        firsts
-            .map(|commands| commands.deadline.max(cx.timeouts_from))
-            .chain(joint)
-            .fold(self.members_due_at(cx), Time::min)
+        firsts.map(|commands| commands.deadline.max(cx.timeouts_from)).min().unwrap_or(Time::NEVER)
     }
 
     /// Puts commands back at the head of their queue, in their order. Their leader has not ended.

@@ -4,7 +4,6 @@ mod rig;
 
 use self::rig::Rig;
 use crate::event::ConnId;
-use crate::options::Options;
 
 const OK: &str = "+OK";
 const DOWN: &str = "-CLUSTERDOWN no leader";
@@ -104,64 +103,6 @@ fn a_move_to_a_key_of_another_type_writes_nothing() {
     rig.exchange(2, "RUN 0 1", &[OK]);
     assert!(rig.answers().starts_with("7 -WRONGTYPE "));
     finish_commit(rig);
-}
-
-/// Begins the joint transaction of clients 7 and 8, and lets shard 2 prepare.
-fn joint() -> Rig {
-    let mut rig = Rig::new();
-    rig.begin(7, "DEL a b");
-    rig.begin(8, "MSET a 1 c 2");
-    rig.exchange(2, "HOLD 2 TRY 0, DEL b, MSET c 2", &[OK, ":9", OK]);
-    rig
-}
-
-#[test]
-fn transactions_of_one_pass_run_as_one_and_the_primarys_last_replies_count() {
-    let mut rig = joint();
-    rig.exchange(1, "HOLD 2 TRY 0, DEL a, MSET a 1", &[OK, ":1", OK]);
-    rig.exchange(2, "RUN 0 1, DEL b, MSET c 2", &[OK, ":1", OK]);
-    assert_eq!(rig.answers(), "7 :2, 8 +OK");
-    finish_commit(rig);
-}
-
-#[test]
-fn a_busy_key_or_an_error_separates_the_members_of_a_joint_transaction() {
-    for refusal in ["-BUSY x", "-UNCERTAIN late", "-OOM full"] {
-        let mut rig = joint();
-        rig.exchange(1, "HOLD 2 TRY 0, DEL a, MSET a 1", &[refusal, "_", "_"]);
-        rig.exchange(2, "FINISH ABORT", &[OK]);
-        let alone = "FINISH ABORT, HOLD 2 WAIT 0, DEL a, HOLD 2 WAIT 0, MSET a 1";
-        rig.exchange(1, alone, &[OK, OK, ":0", DOWN, DOWN]);
-        rig.exchange(2, "RUN 0 1, DEL b", &[OK, ":1"]);
-        assert_eq!(rig.answers(), format!("8 {DOWN}, 7 :1"));
-        finish_commit(rig);
-    }
-}
-
-#[test]
-fn the_members_run_alone_after_a_quarter_of_their_timeout_without_a_vote() {
-    let mut rig = joint();
-    assert_eq!(rig.await_expiry(), Options::default().request_timeout_ms * 1_000 / 4);
-    let all = "HOLD 2 TRY 0, DEL a, MSET a 1, FINISH ABORT, \
-               HOLD 2 WAIT 0, DEL a, HOLD 2 WAIT 0, MSET a 1";
-    rig.exchange(1, all, &[OK, ":1", OK, OK, OK, ":1", DOWN, DOWN]);
-    rig.exchange(2, "FINISH ABORT, RUN 0 1, DEL b", &[OK, OK, ":1"]);
-    assert_eq!(rig.answers(), format!("8 {DOWN}, 7 :2"));
-    finish_commit(rig);
-}
-
-#[test]
-fn a_joint_transaction_that_may_have_committed_is_not_repeated() {
-    let mut rig = joint();
-    rig.exchange(1, "HOLD 2 TRY 0, DEL a, MSET a 1", &[OK, ":1", OK]);
-    rig.exchange(2, "RUN 0 1, DEL b, MSET c 2", &["-UNCERTAIN late"; 3]);
-    assert_eq!(rig.answers(), "7 -UNCERTAIN late, 8 -UNCERTAIN late");
-    rig.exchange(1, "", &[]);
-    rig.exchange(2, "RESOLVE", &[":1"]);
-    rig.exchange(1, "FINISH COMMIT", &[OK]);
-    rig.exchange(2, "FINISH COMMIT", &[OK]);
-    rig.exchange(2, "CLOSE", &[OK]);
-    rig.finish();
 }
 
 #[test]

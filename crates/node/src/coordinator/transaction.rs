@@ -1,7 +1,5 @@
 //! Drives a transaction whose writes are known through its [first phase](super::first_phase).
 
-use std::collections::BTreeSet;
-
 use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::scripts::Message;
@@ -11,7 +9,6 @@ use flotilla_shard::ShardId;
 use super::commands::ScriptInput;
 use super::first_phase::{FirstPhase, Step};
 use super::{Commands, Coordinator, CoordinatorIo, Effect, Outgoing, shards_of};
-use crate::context::Context;
 use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply, errors};
 
 /// A client's transaction and the progress of its current attempt.
@@ -23,8 +20,6 @@ pub(super) struct Transaction {
     parts: Vec<(u32, Request)>,
     /// Set if the transaction writes back the results of a computation.
     results: Option<Results>,
-    /// Whether the commands and their riders are the members of a [joint](super::joint) one.
-    is_joint: bool,
 }
 
 /// The results of a computation that count only once its writes are committed.
@@ -44,39 +39,14 @@ impl Transaction {
         parts: Vec<(u32, Request)>,
         results: Option<Results>,
     ) -> Self {
-        Self { attempt, commands, parts, results, is_joint: false }
-    }
-
-    /// The number of members of a joint transaction; 1 for any other.
-    pub(super) fn members(&self) -> usize {
-        if self.is_joint { self.commands.all().count() } else { 1 }
-    }
-
-    /// When a joint transaction stops waiting for its locks, so that its members have time to run
-    /// alone: after a quarter of their timeout.
-    pub(super) fn separates_at(&self, cx: &Context) -> Time {
-        if self.is_joint && !self.attempt.is_locked() {
-            Time(self.commands.deadline.0.saturating_sub(6 * cx.deadline_slack()))
-        } else {
-            Time::NEVER
-        }
+        Self { attempt, commands, parts, results }
     }
 
     /// Sends a shard its commands, behind `HOLD` or `RUN`.
     fn send(&self, io: &mut CoordinatorIo<'_>, shard: ShardId, first: Outgoing, deadline: Time) {
         let own = self.parts.iter().filter(|(_, request)| request.shard == shard);
-        // A primary that has prepared executes its commands again, and those replies count.
-        let is_repeated = first.0 == CoordinatorRequest::Prepare
-            && self.is_joint
-            && shard == self.attempt.primary();
-        let own = own.map(|(part, request)| {
-            let purpose = if is_repeated {
-                CoordinatorRequest::Ignored
-            } else {
-                CoordinatorRequest::Command(*part)
-            };
-            (purpose, request.slot, request.args().into())
-        });
+        let own =
+            own.map(|(part, it)| (CoordinatorRequest::Command(*part), it.slot, it.args().into()));
         let requests = std::iter::once(first).chain(own);
         io.submit(RequestKind::Write, shard, self.attempt.number(), requests, deadline);
     }
@@ -115,21 +85,6 @@ impl Coordinator {
         }
         let parts = take_parts(&mut commands);
         self.attempt_split(io, &shards, commands, parts);
-    }
-
-    /// Begins the joint transaction of commands and their riders.
-    pub(super) fn begin_joint(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
-        let Some(mut commands) = io.unless_outdated(commands) else { return };
-        let parts = take_parts(&mut commands);
-        let shards: BTreeSet<ShardId> = parts.iter().map(|(_, request)| request.shard).collect();
-        // Any shard can decide, since none waits for a lock. A leader on this node saves two hops.
-        let is_led_here = |shard: &&ShardId| io.requests.leader_of(**shard) == Some(io.cx.me);
-        let primary = *shards.iter().max_by_key(is_led_here).expect("a transaction has a shard");
-        let id = io.cx.transaction_id(io.requests.next_number());
-        let attempt = FirstPhase::joint(id, primary, shards.into_iter().collect());
-        commands.reset();
-        let transaction = Transaction::new(attempt, commands, parts, None);
-        self.begin_transaction(io, Transaction { is_joint: true, ..transaction });
     }
 
     /// Begins an attempt of a split transaction, under a new number.
@@ -194,9 +149,6 @@ impl Coordinator {
                 return transaction.commit(io);
             }
             Step::Committed => return self.conclude(io, number),
-            _ if transaction.is_joint && transaction.attempt.is_void() => {
-                return self.retry(io, number);
-            }
             Step::Retry => return self.retry(io, number),
             Step::Locked => errors::not_locked(io.cx, transaction.attempt.primary()).into_bytes(),
             Step::TimedOut(shard) => errors::not_locked(io.cx, shard).into_bytes(),
@@ -245,18 +197,10 @@ impl Coordinator {
         io.ended.extend(sharing);
     }
 
-    /// Releases all locks and retries: in shard order, which cannot deadlock, or member by member.
+    /// Releases all locks and retries in shard order, which cannot deadlock.
     pub(super) fn retry(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
         let Some(transaction) = self.end_attempt(io, number) else { return };
-        let Transaction { attempt, mut commands, parts, results, is_joint } = transaction;
-        if is_joint {
-            let mut requests = parts.into_iter().map(|(_, request)| request);
-            let members = commands.into_all().map(|member| {
-                let requests = requests.by_ref().take(member.gather.len()).collect();
-                Commands { requests, ..member }
-            });
-            return self.separate(io, members);
-        }
+        let Transaction { attempt, mut commands, parts, results } = transaction;
         commands.is_sequential = true;
         if results.is_some() {
             // The scripts may take another path on the next values.
@@ -270,11 +214,7 @@ impl Coordinator {
     /// Removes a transaction, and sends the decision of its attempt.
     fn end_attempt(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Option<Transaction> {
         let transaction = self.transactions.remove(&number)?;
-        if transaction.is_joint {
-            self.end_joint(io, &transaction.attempt, transaction.members());
-        } else {
-            self.send_decision(io, &transaction.attempt);
-        }
+        self.send_decision(io, &transaction.attempt);
         Some(transaction)
     }
 }

@@ -160,6 +160,8 @@ pub enum Cause {
     Behind,
     /// The disk or the memory is full, or nearly so.
     ShortOfRoom,
+    /// The node leads a shard that stays far above its share of the data.
+    Unbalanced,
     /// The node is silent, and the observer can't see why.
     #[serde(other)]
     Unknown,
@@ -187,6 +189,7 @@ impl Cause {
             Self::StarvedOfCpu => ("starved_of_cpu", "is starved of CPU"),
             Self::Behind => ("behind", "is behind"),
             Self::ShortOfRoom => ("short_of_room", "is short of room"),
+            Self::Unbalanced => ("unbalanced", "has too large a share"),
             Self::Unknown => ("unknown", "is out of reach"),
         }
     }
@@ -217,7 +220,7 @@ pub struct NodeHealth {
 }
 
 /// The load and the size of a shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ShardHealth {
     /// The shard's number.
@@ -230,7 +233,13 @@ pub struct ShardHealth {
     pub writes_per_second: u64,
     /// The keys that all replicas together have looked up for reads.
     pub reads_per_second: u64,
+    /// Further counts, for `INFO keyspace`.
+    #[serde(skip)]
+    pub details: KeyDetails,
 }
+
+/// The keys with an expiry, and each database above 0 with its keys and its expiring keys.
+type KeyDetails = (u64, Vec<(u8, u64, u64)>);
 
 /// Names shards, as in "shards meta, 1".
 fn shard_names(shards: &[u32]) -> String {

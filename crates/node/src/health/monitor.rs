@@ -261,6 +261,7 @@ impl Overview<'_> {
             hung_sync: cx.health.disk.hung_sync(now).filter(|_| !shards.is_disk_full),
             used_memory: shards.growth.memory.map_or(0, |memory| memory.used_bytes),
             max_memory: shards.growth.memory.map_or(0, |memory| memory.max_bytes),
+            heavy_shard: cx.heavy_shard.clone(),
             shortages: shards.shortages(cx, shards.growth.own),
             is_resting: cx.health.handover.is_resting(now),
             links: heard.map(|(node, peer)| (*node, peer.meter.vitals())).collect(),

@@ -71,8 +71,15 @@ impl Progress {
     fn lead(&self, replica: &Replica) -> LeadVitals {
         let (table, raft) = (replica.table_figures(), replica.raft.status());
         let writes = self.rate(replica.shard, |it| it.writes);
-        let mut lead =
-            LeadVitals { keys: table.keys, bytes: table.bytes, writes, ..LeadVitals::default() };
+        let details = (table.expiring_keys > 0 || !table.databases.is_empty())
+            .then_some((table.expiring_keys, table.databases));
+        let mut lead = LeadVitals {
+            keys: table.keys,
+            bytes: table.bytes,
+            writes,
+            details,
+            ..LeadVitals::default()
+        };
         let overdue = self.overdue(replica.shard);
         for follower in &raft.followers {
             let Some(node) = replica.node_of(follower.id) else { continue };

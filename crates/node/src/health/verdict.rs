@@ -84,6 +84,13 @@ impl Observations<'_> {
                 Finding::new(node, Cause::SlowDisk, evidence)
             }));
             findings.extend(self.behind(node));
+            if let Some((shard, why)) = &vitals.heavy_shard {
+                findings.push(Finding::new(
+                    *self.leaders.get(shard).unwrap_or(&node),
+                    Cause::Unbalanced,
+                    why,
+                ));
+            }
             if !vitals.shortages.is_empty() {
                 findings.push(Finding::new(node, Cause::ShortOfRoom, vitals.shortages.join("; ")));
             }
@@ -169,9 +176,16 @@ impl Observations<'_> {
     }
 
     fn shard_figures(&self, shard: ShardId) -> Option<ShardHealth> {
-        let &LeadVitals { keys, bytes, writes, .. } = self.lead(shard)?;
+        let &LeadVitals { keys, bytes, writes, ref details, .. } = self.lead(shard)?;
         let reads_per_second = self.reports.values().filter_map(|it| it.reads.get(&shard)).sum();
-        Some(ShardHealth { id: shard.0, keys, bytes, writes_per_second: writes, reads_per_second })
+        Some(ShardHealth {
+            id: shard.0,
+            keys,
+            bytes,
+            writes_per_second: writes,
+            reads_per_second,
+            details: details.clone().unwrap_or_default(),
+        })
     }
 }
 

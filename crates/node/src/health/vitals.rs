@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use flotilla_shard::{NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 
+use super::KeyDetails;
+
 /// The recent reports by sender, the observer's own included.
 pub(super) type Reports<'a> = BTreeMap<NodeId, &'a Vitals>;
 
@@ -24,6 +26,8 @@ pub(crate) struct Vitals {
     pub(super) max_memory: u64,
     /// The resources that are low or exhausted, as text.
     pub(super) shortages: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) heavy_shard: Option<(ShardId, String)>,
     /// Whether the node has handed over for slowness, and wants no leadership yet.
     pub(super) is_resting: bool,
     /// The peers that the node hears.
@@ -68,6 +72,9 @@ pub(super) enum Unfit {
 #[serde(default)]
 pub(super) struct LeadVitals {
     pub(super) keys: u64,
+    /// The keys with an expiry, and the counts of the databases above 0, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) details: Option<KeyDetails>,
     pub(super) bytes: u64,
     /// The commands logged per second.
     pub(super) writes: u64,

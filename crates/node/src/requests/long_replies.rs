@@ -46,15 +46,16 @@ impl Requests {
         waits
     }
 
-    /// Sends postponed reads again, for replies of about `room` bytes. Fails those of closed
-    /// clients.
+    /// Sends postponed reads again, for replies of about `room` bytes: of long ones, and of huge
+    /// ones. Fails those of closed clients.
     pub(crate) fn resume_reads(
         &mut self,
         cx: &Context,
-        room: usize,
+        room: [usize; 2],
         has_room: impl Fn(ReplyTo) -> Option<bool>,
     ) -> Vec<(ShardId, Vec<Failure>)> {
-        let (room, mut failures) = (room.min(cx.budget.in_flight() as usize), Vec::new());
+        let (room, mut failures) =
+            (room.map(|it| it.min(cx.budget.in_flight() as usize)), Vec::new());
         self.has_postponed = false;
         for at in 0.. {
             let Some(shard) = self.active_at(at) else { break };

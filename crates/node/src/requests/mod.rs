@@ -201,11 +201,6 @@ impl Requests {
         self.queues.get(shard)?.owner_of_write(seq)
     }
 
-    /// The node that has got a shard's last request.
-    pub(crate) fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
-        self.queues.get(shard)?.target().map(|(_, node)| node)
-    }
-
     /// The time of the next request timeout or resend.
     pub(crate) fn deadline(&self) -> Time {
         self.queues.active().map(RequestQueue::deadline).min().unwrap_or(Time::NEVER)

@@ -50,10 +50,6 @@ pub(crate) enum CoordinatorRequest {
     Loan(u32),
     /// The call itself, whose entry in the home commits.
     Compute,
-    /// A read that the home answers on lent values.
-    HomeRead,
-    /// The mark of the group of lent keys with this index.
-    HomeMark(u32),
     /// A request of the second phase.
     Decision,
     /// A request of the second phase, with which a leader ends a transaction in its own shard.
@@ -68,6 +64,8 @@ pub(crate) enum CoordinatorRequest {
     Peek,
     /// A shard's share of a `SCAN` page.
     ScanPage,
+    /// A read of an exclusive computation.
+    LockedRead,
     /// A script's whole-keyspace query, sent to the data shard with this index.
     Query(u32),
     /// A step of a move of keys.
@@ -122,10 +120,10 @@ impl ReplyTo {
 
     /// Whether the request may fail with `BUSY`. Blocked clients and the node's own work wait.
     pub(super) fn may_get_busy(self) -> bool {
-        use CoordinatorRequest::{Decision, Ignored, Recovery, Transfer};
+        use CoordinatorRequest::{Decision, Ignored, LockedRead, Recovery, Transfer};
         match self {
             Self::Coordinator { request, .. } => {
-                !matches!(request, Decision | Ignored | Recovery | Transfer)
+                !matches!(request, Decision | Ignored | LockedRead | Recovery | Transfer)
             }
             _ => self.conn() != ConnId::NOBODY,
         }

@@ -5,7 +5,7 @@ use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
 /// One request to one shard.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) shard: ShardId,
     pub(crate) slot: u16,

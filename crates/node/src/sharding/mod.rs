@@ -11,7 +11,7 @@ mod planner;
 mod samples;
 mod sampling;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_kv::{Documents, WHOLE_SHARD, moves};
 use flotilla_raft::Time;
@@ -41,6 +41,8 @@ pub(crate) struct ShardingState {
     /// The shards whose map is being read, and those of them that have refused a request.
     asked: BTreeSet<ShardId>,
     awaited: BTreeSet<ShardId>,
+    /// The shards that have announced a move, each with whether its open read is older than that.
+    moved: BTreeMap<ShardId, bool>,
     /// The epoch of the last map by which a shard has refused a request.
     refused_epoch: u64,
     sampler: Sampler,
@@ -104,6 +106,7 @@ impl ShardingState {
         let now = env.cx.last_now.time;
         self.due_at = Some(now + tick_micros(env.cx));
         self.report_found(env);
+        self.report_calls(env);
         // A node whose clients are all blocked gets no refusal.
         if let Some(moving) = &self.stored.as_ref()?.sharding.moving
             && moving.next.epoch() > env.cx.map_epoch()
@@ -114,6 +117,7 @@ impl ShardingState {
         }
         if !leads_meta(env.shards) || !env.cx.has(Gate::KeyMoves) {
             self.planner.resign();
+            env.cx.heavy_shard = None;
             return None;
         }
         let order = self.planner.advance(env, self.stored.as_ref()?);
@@ -129,9 +133,32 @@ impl ShardingState {
     }
 
     /// Records the end of such a read.
-    pub(crate) fn on_map_read(&mut self, shard: ShardId) {
+    pub(crate) fn on_map_read(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        reply: ShardReply<'_>,
+    ) {
+        let shard = reply.shard;
         self.asked.remove(&shard);
         self.awaited.remove(&shard);
+        if let Some(is_outdated) = self.moved.remove(&shard)
+            && (is_outdated || reply.is_error())
+            && cx.has_tracking_clients
+        {
+            self.on_news_of_move(cx, requests, shard);
+        }
+    }
+
+    /// Reads the map of a shard whose tracked keys may have moved, until that succeeds.
+    pub(crate) fn on_news_of_move(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        shard: ShardId,
+    ) {
+        self.moved.insert(shard, self.asked.contains(&shard));
+        self.read_map(cx, requests, shard);
     }
 
     /// Records that the node has a newer map, with which refused commands can try again.
@@ -208,4 +235,9 @@ fn tick_micros(cx: &Context) -> u64 {
 /// The day of the wall clock, counted from 1970.
 fn today(cx: &Context) -> u32 {
     (cx.last_now.wall_ms / 86_400_000) as u32
+}
+
+/// The time in the seconds by which groups are found; the simulator shortens them.
+fn second(cx: &Context) -> u64 {
+    (cx.last_now.time.0 / 1_000).checked_div(cx.options.recurrence_ms).unwrap_or(0)
 }

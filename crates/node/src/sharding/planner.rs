@@ -5,9 +5,11 @@
 //! ended it; only the node that has recorded a move runs it, and any later leader only ends it. So
 //! the maps of a cluster form one sequence.
 
+mod candidates;
 mod measuring;
 mod splitting;
 
+use candidates::Candidates;
 use flotilla_kv::{ArgsBuf, WHOLE_SHARD, moves};
 use flotilla_raft::Time;
 use flotilla_shard::sharding::{
@@ -17,6 +19,7 @@ use flotilla_shard::{Gate, Life, META, NodeId, ShardId, Slot};
 
 use self::measuring::Measuring;
 use self::splitting::Splitting;
+use super::second;
 use super::{Env, Stored, tick_micros, today};
 use crate::context::Context;
 use crate::coordinator::MoveResult;
@@ -33,6 +36,8 @@ const EDITS_MAX: usize = 512;
 const PAUSE_FACTOR: u64 = 3;
 /// After failed moves, the pause doubles this often.
 const DOUBLINGS_MAX: u32 = 5;
+/// The health names an imbalance that has outlasted three measurements.
+const LASTING_TICKS: u64 = 75;
 /// A node that has both shards needs no room for a move up to this size, so that a new node can
 /// relieve a full cluster.
 const SMALL_MOVE_BYTES: u64 = 64 << 20;
@@ -66,7 +71,12 @@ pub(super) struct Planner {
     not_before: Time,
     /// The reason why no move is under way, although one is due.
     obstacle: Option<String>,
-    measuring: Measuring,
+    /// The pairs of shards whose move lacks room, so that other moves go first.
+    blocked: Vec<[ShardId; 2]>,
+    /// Since when a shard is far above its share although no keys move.
+    heavy_since: Option<Time>,
+    candidates: Candidates,
+    pub(super) measuring: Measuring,
     splitting: Splitting,
 }
 
@@ -85,6 +95,11 @@ enum Stage {
 }
 
 impl Planner {
+    /// Takes a group that a node has found.
+    pub(super) fn propose(&mut self, group: Group, second: u64) {
+        self.candidates.add(group, second);
+    }
+
     pub(super) fn queue(&mut self, edit: Edit) {
         let is_repeated = if is_found(&edit) {
             self.edits.contains(&edit)
@@ -112,6 +127,9 @@ impl Planner {
         let is_new = !stored.is_written && Gate::KeyMoves.is_open(env.cx.record.as_ref()?.level());
         let first = env.cx.options.first_shards.filter(|_| is_new);
         next.is_auto |= first == Some(ShardCount::Auto);
+        for group in self.candidates.admit(&next, self.measuring.sizes(), second(env.cx)) {
+            self.queue(Edit::Add(group));
+        }
         for edit in &self.edits {
             let sizes = self.measuring.sizes();
             let is_too_large = |group| !sizes.may_join(&next.joined_by(group));
@@ -122,7 +140,7 @@ impl Planner {
         }
         self.splitting.advance(env.cx, &mut next);
         env.planning.want_shards(env.cx, next.shards);
-        if self.measuring.advance(env, &next) {
+        if self.measuring.advance(env, &next, &self.candidates) {
             let is_near = |shard: &ShardId| {
                 env.shards
                     .target_of(env.cx, *shard)
@@ -132,6 +150,14 @@ impl Planner {
             next.review_groups(self.measuring.sizes(), &near, today(env.cx));
         }
         let order = self.advance_move(env, &mut next);
+        let (heavy, now) = (
+            next.heavy_shard(self.measuring.sizes()).filter(|_| next.moving.is_none()),
+            env.cx.last_now.time,
+        );
+        self.heavy_since = heavy.as_ref().map(|_| self.heavy_since.unwrap_or(now));
+        env.cx.heavy_shard = heavy.filter(|_| {
+            self.heavy_since.is_some_and(|it| now.since(it) >= LASTING_TICKS * tick_micros(env.cx))
+        });
         if next != stored.sharding || !stored.is_written && (first.is_some() || self.has_edits()) {
             let number = env.requests.next_number();
             submit(env, META, number, moves::store(stored.version, &next));
@@ -267,7 +293,12 @@ impl Planner {
                 .is_none()
                 .then(|| format!("a leader of shard {shard}")),
         };
-        let Some(whole) = sharding.next_move(|shard| obstacle_in(shard).is_none()) else {
+        let Some(whole) =
+            sharding.next_move_except(&self.blocked, |shard| obstacle_in(shard).is_none())
+        else {
+            if !std::mem::take(&mut self.blocked).is_empty() {
+                return Stage::Idle;
+            }
             let due = sharding.next_move(|_| true);
             let obstacle = due.and_then(|due| obstacle_in(due.from).or(obstacle_in(due.to)));
             self.obstacle = obstacle.map(|what| format!("moves of keys wait for {what}"));
@@ -299,6 +330,11 @@ impl Planner {
             self.obstacle = Some(format!(
                 "moves of keys wait for {mib} MiB of free memory and disk on node {node}"
             ));
+            if planned.reason == MoveReason::Group {
+                self.blocked.push([planned.from, planned.to]);
+            } else {
+                self.blocked.clear();
+            }
             self.not_before = now + tick_micros(env.cx);
             return Stage::Idle;
         }

@@ -1,13 +1,15 @@
 //! Passes samples of this node's calls to the [`Finder`], and its groups to the leader of shard 0.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use flotilla_kv::command::{Route, entry_of};
 use flotilla_kv::{Args, ArgsBuf};
-use flotilla_shard::sharding::{Call, Edit, Finder, Group, GroupReason, Members};
-use flotilla_shard::{META, NodeId, hashed_part};
+use flotilla_shard::sharding::{Call, Edit, Finder, Group, GroupReason, Members, NAME_BYTES_MAX};
+use flotilla_shard::{Gate, META, NodeId, hashed_part};
 
+use super::second;
 use super::{Env, ShardingState, today};
 use crate::context::Context;
-use crate::coordinator::TOO_MUCH;
 use crate::event::ConnId;
 use crate::sharding::{Sampled, Samples};
 use crate::transport::codec::Control;
@@ -16,6 +18,10 @@ use crate::transport::codec::Control;
 const REPORTED_MAX: usize = 128;
 /// The most uses of keys that a sample looks at.
 const USES_MAX: usize = 512;
+/// The keys of a sample that count for the calls of groups.
+const COUNTED_KEYS_MAX: usize = 16;
+/// The calls of a found group count for this many seconds, until it forms or is found again.
+const CANDIDATE_SECONDS: u64 = 10;
 
 /// The samples of a node.
 #[derive(Debug, Default)]
@@ -24,6 +30,41 @@ pub(super) struct Sampler {
     /// The commands of the script whose reply comes next, with its client.
     script: Option<(ConnId, Vec<ArgsBuf>)>,
     found: Vec<Group>,
+    /// The calls since the last report on each pin and key of a group, or of a found one.
+    calls: BTreeMap<Vec<u8>, Counted>,
+    reported_at: u64,
+}
+
+#[derive(Debug, Default)]
+struct Counted {
+    calls: u64,
+    is_pin: bool,
+    /// The last second in which a group had this member.
+    second: u64,
+}
+
+impl Sampler {
+    fn count_for(&mut self, members: &Members, second: u64) {
+        for name in members.names() {
+            let counted = self.calls.entry(name.clone()).or_default();
+            (counted.is_pin, counted.second) = (members.pins.contains(name), second);
+        }
+    }
+
+    fn count(&mut self, call: &Call<'_>, weight: u64) {
+        let names: BTreeSet<&[u8]> =
+            call.declared.iter().chain(&call.used).map(|key| hashed_part(key)).collect();
+        let prefixes = names
+            .iter()
+            .take(COUNTED_KEYS_MAX)
+            .flat_map(|it| (1..=it.len().min(NAME_BYTES_MAX)).map(|end| &it[..end]));
+        let is_member = |name: &&[u8]| {
+            self.calls.get(*name).is_some_and(|it| it.is_pin || names.contains(name))
+        };
+        for name in prefixes.filter(is_member).collect::<BTreeSet<_>>() {
+            self.calls.get_mut(name).into_iter().for_each(|it| it.calls += weight);
+        }
+    }
 }
 
 /// A client's command, or the commands of its transaction.
@@ -45,22 +86,17 @@ impl ShardingState {
         cx: &Context,
         samples: &Samples,
         call: EndedCall<impl Iterator<Item = Args<'a>> + Clone>,
-        reply: &[u8],
     ) {
         let EndedCall { conn, commands, is_transaction } = call;
         let is_script =
             |args| entry_of(args).is_some_and(|it| matches!(it.route, Route::Script(_)));
-        if reply == TOO_MUCH && cx.options.recurrence_ms > 0 {
-            let keys = keys_of(commands).into_iter().map(|key| hashed_part(key).to_vec());
-            let members = Members { keys: keys.collect(), ..Members::default() };
-            self.add_found(cx, Group::new(members, GroupReason::LargeValues, 0));
-        } else if let Some((_, used)) = self.sampler.script.take().filter(|it| it.0 == conn) {
-            self.sample(cx, commands, &used);
+        if let Some((_, used)) = self.sampler.script.take().filter(|it| it.0 == conn) {
+            self.sample(cx, samples, commands, &used);
         } else if is_transaction
             && !commands.clone().any(is_script)
             && samples.take(cx, Sampled::Transactions)
         {
-            self.sample(cx, commands, &[]);
+            self.sample(cx, samples, commands, &[]);
         }
     }
 
@@ -68,25 +104,26 @@ impl ShardingState {
     pub(crate) fn sample<'a>(
         &mut self,
         cx: &Context,
+        samples: &Samples,
         commands: impl Iterator<Item = Args<'a>>,
         used: &[ArgsBuf],
     ) {
-        let Some(second) = (cx.last_now.time.0 / 1_000).checked_div(cx.options.recurrence_ms)
-        else {
-            return;
-        };
+        let second = second(cx);
         let call =
             Call { declared: keys_of(commands), used: keys_of(used.iter().map(ArgsBuf::as_args)) };
+        if !self.sampler.calls.is_empty() {
+            self.sampler.count(&call, samples.weight.get());
+        }
         for group in self.sampler.finder.sample(&call, second) {
             self.add_found(cx, group);
         }
     }
 
     /// Takes groups that this node or a peer has found, as the leader of shard 0.
-    pub(crate) fn on_found(&mut self, node: NodeId, groups: Vec<Group>) {
+    pub(crate) fn on_found(&mut self, cx: &Context, node: NodeId, groups: Vec<Group>) {
         self.planner.last_finder = Some(node);
         for group in groups {
-            self.planner.queue(Edit::Add(group));
+            self.planner.propose(group, second(cx));
         }
         self.wake();
     }
@@ -94,16 +131,65 @@ impl ShardingState {
     pub(super) fn report_found(&mut self, env: &mut Env<'_>) {
         let found = std::mem::take(&mut self.sampler.found);
         match env.shards.target_of(env.cx, META).filter(|_| !found.is_empty()) {
-            Some((_, leader)) if leader == env.cx.me => self.on_found(leader, found),
+            Some((_, leader)) if leader == env.cx.me => self.on_found(env.cx, leader, found),
             Some((_, leader)) => env.cx.queue_control(leader, &Control::Found(found)),
             None => {}
         }
+    }
+
+    pub(crate) fn on_calls(&mut self, calls: Vec<(Vec<u8>, u64)>) {
+        self.planner.measuring.add_calls(calls);
+    }
+
+    /// Sends the counted calls to the leader of shard 0, once a second.
+    pub(super) fn report_calls(&mut self, env: &mut Env<'_>) {
+        let (sampler, second) = (&mut self.sampler, second(env.cx));
+        if std::mem::replace(&mut sampler.reported_at, second) == second
+            || !env.cx.has(Gate::GroupLoads)
+        {
+            return;
+        }
+        for group in self.stored.iter().flat_map(|it| &it.sharding.groups) {
+            sampler.count_for(&group.members, second);
+        }
+        sampler.calls.retain(|_, it| second <= it.second + CANDIDATE_SECONDS);
+        let used = sampler.calls.iter_mut().filter(|(_, it)| it.calls > 0);
+        let calls: Vec<_> =
+            used.map(|(name, it)| (name.clone(), std::mem::take(&mut it.calls))).collect();
+        match env.shards.target_of(env.cx, META).filter(|_| !calls.is_empty()) {
+            Some((_, leader)) if leader == env.cx.me => self.on_calls(calls),
+            Some((_, leader)) => env.cx.queue_control(leader, &Control::GroupCalls(calls)),
+            None => {}
+        }
+    }
+
+    /// Asks for a group of keys whose values are too large to travel. Returns whether it may form.
+    pub(crate) fn ask_for_group(&mut self, cx: &Context, keys: &[Vec<u8>]) -> bool {
+        let members = Members {
+            keys: keys.iter().map(|key| hashed_part(key).to_vec()).collect(),
+            ..Members::default()
+        };
+        let group = Group::new(members, GroupReason::LargeValues, 0);
+        let may_form = cx.options.recurrence_ms > 0
+            && cx.has(Gate::KeyMoves)
+            && self
+                .stored
+                .as_ref()
+                .is_some_and(|it| it.sharding.clone().apply(&Edit::Add(group.clone())).is_ok());
+        if may_form {
+            self.add_found(cx, group);
+            self.due_at.get_or_insert(cx.last_now.time);
+        }
+        may_form
     }
 
     fn add_found(&mut self, cx: &Context, group: Group) {
         let group = Group { used_on: today(cx), ..group };
         let is_news = self.stored.as_ref().is_some_and(|stored| stored.sharding.lacks(&group));
         if is_news && self.sampler.found.len() < REPORTED_MAX {
+            if cx.has(Gate::GroupLoads) {
+                self.sampler.count_for(&group.members, second(cx));
+            }
             self.sampler.found.push(group);
             self.due_at.get_or_insert(cx.last_now.time);
         }

@@ -55,13 +55,14 @@ impl Shards {
 
     pub(crate) fn spend_budget(&mut self, cx: &mut Context) {
         self.share_among_logs(cx);
-        if cx.budget.used[Buffer::Feeds] > cx.budget.for_readers() {
+        if cx.budget.used[Buffer::Feeds] > cx.budget.for_feeds() {
             let machines = self.replicas.values_mut().filter_map(Replica::machine_mut);
             machines
                 .max_by_key(|it| it.feed_bytes())
                 .into_iter()
                 .for_each(Machine::drop_longest_feed);
-            let text = "a Redis replica lags by more than this node has memory for, and may need a new copy";
+            let text = "a Redis replica lags by more than this node has memory for, and may need \
+                a new copy";
             cx.notice(Notice::Warning(text.to_owned()));
         }
     }

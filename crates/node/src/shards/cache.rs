@@ -143,7 +143,8 @@ impl Shards {
             && cache.above_limit.is_none_or(|(since, _)| now.since(since) < PATIENCE_MICROS)
     }
 
-    /// Keeps the leaders' records of uses, and sends the allowances to the leaders, if a plan is due.
+    /// Keeps the leaders' records of uses, and sends the allowances to the leaders, if a plan is
+    /// due.
     pub(crate) fn plan_memory(&mut self, cx: &mut Context, now: Time) {
         if self.cache.plan_at.is_none_or(|at| now < at) {
             return;

@@ -18,8 +18,8 @@
 //! A node repeats its report while it is full. Peers ignore the report of a full node that has
 //! fallen silent, as they ignore a node without a link.
 //!
-//! The log can be freed without deleting data. So the less disk space is left, the shorter the log at
-//! which snapshots are due ([`Growth::log_budget`]).
+//! The log can be freed without deleting data. So the less disk space is left, the shorter the log
+//! at which snapshots are due ([`Growth::log_budget`]).
 
 use flotilla_kv::command::{Flag, Spec};
 use flotilla_raft::{ReplicaId, Time};
@@ -374,7 +374,8 @@ impl Shards {
     }
 
     /// The additional data that this node can hold, bytes. The node stays below the warning on its
-    /// memory, and reserves three times its data plus 512 MiB on its disk. The keys of a cache make way.
+    /// memory, and reserves three times its data plus 512 MiB on its disk. The keys of a cache make
+    /// way.
     pub(crate) fn capacity_for_replicas(&self) -> u64 {
         let memory = self.growth.memory.filter(|memory| memory.max_bytes > 0);
         let memory = memory.map(|it| {

@@ -235,6 +235,9 @@ impl Shards {
         let ranges = record.map.ranges_of(shard);
         let machine = Machine::new(record.hash_seed, &ranges);
         let snapshot = recovered.snapshot.clone();
+        if shard != META {
+            config.max_window_bytes = cx.budget.log_tail() as usize;
+        }
         let mut raft = Raft::new(config, recovered, now.time);
         raft.load_payloads_on_demand();
         raft.set_promotable(Some(Vec::new()));

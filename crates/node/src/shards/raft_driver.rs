@@ -283,7 +283,8 @@ impl Shards {
         }
     }
 
-    /// Serves the reads whose index is applied. This node's clients take long replies if it `has_room`.
+    /// Serves the reads whose index is applied. This node's clients take long replies if it
+    /// `has_room`.
     pub(crate) fn serve_reads(
         &mut self,
         cx: &mut Context,

@@ -57,7 +57,8 @@ impl Shards {
         now: Now,
     ) {
         if let Some(Replica { raft, lost_entries, .. }) = self.replicas.get_mut(shard) {
-            // Peers repair the entries that are still to be applied. A snapshot replaces the others.
+            // Peers repair the entries that are still to be applied. A snapshot replaces the
+            // others.
             lost_entries.extend(indexes.iter().filter(|index| **index <= raft.commit_index()));
             lost_entries.retain(|index| raft.is_only_on_disk(*index));
             lost_entries.sort_unstable();
@@ -80,7 +81,10 @@ impl Shards {
              replica still votes and acknowledges writes, and fetches another snapshot from its \
              peers"
         )));
+        // The replay begins again, and needs the entries that were lost meanwhile.
+        let indexes = replica.lost_entries.clone();
         self.step(cx, shard, Input::StateLost, now);
+        self.step(cx, shard, Input::Damaged { indexes }, now);
     }
 
     /// Retries loading the unreadable snapshots whose retry is due.
@@ -106,9 +110,6 @@ impl Shards {
             cx.notice(Notice::Warning(format!(
                 "the snapshot of shard {shard} at index {index} was loaded on a later attempt"
             )));
-            // The replay begins again, and needs the entries that were lost meanwhile.
-            let indexes = replica.lost_entries.clone();
-            self.step(cx, shard, Input::Damaged { indexes }, now);
             self.step(cx, shard, Input::StateFound, now);
         }
     }
@@ -136,6 +137,8 @@ impl Shards {
         to: ReplicaId,
         now: Now,
     ) {
+        // A copy from the log must not defer the snapshot that replaces it.
+        self.catch_up.forget((shard, to));
         if !self.snapshots.is_due(shard) {
             self.snapshots.due.push_back(shard);
         }

@@ -154,10 +154,27 @@ impl Status {
         &self,
         is_counted: impl Fn(&ReplicaStatus) -> bool,
     ) -> BTreeMap<u8, (u64, u64)> {
+        let counted = self.data_replicas().filter(|replica| is_counted(replica));
+        Self::sum_databases(counted.map(|it| (it.keys, it.expiring_keys, &it.databases)))
+    }
+
+    /// The same for the whole cluster. Shards without a replica here count by their last report.
+    pub(crate) fn all_databases(&self) -> BTreeMap<u8, (u64, u64)> {
+        let own = self.data_replicas().map(|it| (it.keys, it.expiring_keys, &it.databases));
+        let others = self
+            .health
+            .shards
+            .iter()
+            .filter(|it| self.replicas.iter().all(|own| own.shard != it.id));
+        Self::sum_databases(own.chain(others.map(|it| (it.keys, it.details.0, &it.details.1))))
+    }
+
+    fn sum_databases<'a>(
+        shards: impl Iterator<Item = (u64, u64, &'a Vec<(u8, u64, u64)>)>,
+    ) -> BTreeMap<u8, (u64, u64)> {
         let mut databases = BTreeMap::<u8, (u64, u64)>::new();
-        for replica in self.data_replicas().filter(|replica| is_counted(replica)) {
-            let (mut keys, mut expires) = (replica.keys, replica.expiring_keys);
-            for &(database, of_keys, of_expires) in &replica.databases {
+        for (mut keys, mut expires, others) in shards {
+            for &(database, of_keys, of_expires) in others {
                 let sum = databases.entry(database).or_default();
                 *sum = (sum.0 + of_keys, sum.1 + of_expires);
                 (keys, expires) = (keys - of_keys, expires - of_expires);

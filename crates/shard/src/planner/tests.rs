@@ -8,6 +8,7 @@ struct Cluster {
     /// Replicas of data shards that were copied.
     copies: usize,
     leader_zone: Option<&'static str>,
+    first_spare: Option<ShardId>,
 }
 
 impl Cluster {
@@ -23,7 +24,13 @@ impl Cluster {
         };
         let shards = members.placements().map(facts).collect();
         let nodes = members.node_ids().map(|node| (node, up())).collect();
-        Self { members, survey: Survey { nodes, shards }, copies: 0, leader_zone: None }
+        Self {
+            members,
+            survey: Survey { nodes, shards },
+            copies: 0,
+            leader_zone: None,
+            first_spare: None,
+        }
     }
 
     fn ask(&mut self, request: Request) -> Result<(), String> {
@@ -44,7 +51,12 @@ impl Cluster {
     }
 
     fn step(&mut self) {
-        self.members = next_steps_led_from(&self.members, &self.survey, &[], self.leader_zone);
+        self.members = next_steps_led_from(
+            &self.members,
+            &self.survey,
+            &[],
+            Wishes { leader_zone: self.leader_zone, first_spare: self.first_spare },
+        );
     }
 
     /// Plans and finishes moves until nothing is left to do; `check` sees every goal.
@@ -397,5 +409,21 @@ fn any_zone_may_fail_after_random_foundings_joins_leaves_and_replacements() {
                 break;
             }
         }
+    }
+}
+
+#[test]
+fn spare_shards_go_beside_shard_1_and_spread_again_for_a_split() {
+    let mut cluster = Cluster::new(5, 5, 3);
+    for (first_spare, expected) in [(Some(ShardId(2)), [0, 0, 5, 5, 5]), (None, [3; 5])] {
+        cluster.first_spare = first_spare;
+        cluster.settle();
+        let members = &cluster.members;
+        let mut counts: Vec<_> = members
+            .node_ids()
+            .map(|it| members.votes_of(it).filter(|it| *it != META).count())
+            .collect();
+        counts.sort_unstable();
+        assert_eq!(counts, expected);
     }
 }

@@ -28,6 +28,9 @@ pub struct Group {
     pub reason: GroupReason,
     /// The last day on which a call used the keys together, counted from 1970.
     pub used_on: u32,
+    /// The pins and keys that the cluster has added to a group of the operator.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub found: BTreeSet<Vec<u8>>,
 }
 
 /// The keys of a group.
@@ -61,7 +64,7 @@ impl Group {
         let mut name =
             members.names().next().map(|it| it.escape_ascii().to_string()).unwrap_or_default();
         name.truncate(NAME_BYTES_MAX);
-        Self { name, members, shard: None, reason, used_on }
+        Self { name, members, shard: None, reason, used_on, found: BTreeSet::new() }
     }
 }
 
@@ -81,7 +84,8 @@ impl Members {
         self.names().next().is_none()
     }
 
-    fn names(&self) -> impl Iterator<Item = &Vec<u8>> {
+    /// The pins, and then the keys.
+    pub fn names(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.pins.iter().chain(&self.keys)
     }
 
@@ -93,9 +97,9 @@ impl Members {
     }
 
     /// Drops the members that may have keys under a prefix.
-    fn exclude(&mut self, prefix: &[u8]) {
-        self.pins.retain(|pin| !overlap(pin, prefix));
-        self.keys.retain(|key| !key.starts_with(prefix));
+    fn exclude(&mut self, prefix: &[u8], is_found: impl Fn(&[u8]) -> bool) {
+        self.pins.retain(|pin| !overlap(pin, prefix) || !is_found(pin));
+        self.keys.retain(|key| !key.starts_with(prefix) || !is_found(key));
     }
 }
 
@@ -152,11 +156,23 @@ impl Sharding {
             group.used_on = group.used_on.max(part.used_on);
         }
         group.members.normalize();
+        if is_named(&&group) {
+            let is_chosen = |name: &&Vec<u8>| {
+                all()
+                    .filter(is_named)
+                    .any(|it| !it.found.contains(*name) && it.members.names().any(|it| it == *name))
+            };
+            group.found = group.members.names().filter(|name| !is_chosen(name)).cloned().collect();
+        }
         let names: Vec<String> = joined.iter().map(|it| it.name.clone()).collect();
         let others = || self.groups.iter().filter(|it| !names.contains(&it.name));
         let members = || others().chain([&group]).map(|it| &it.members);
         let pins: usize = members().map(|it| it.pins.len()).sum();
-        if pins.max(members().map(|it| it.keys.len()).sum()) > MEMBERS_MAX {
+        // A quarter of the places is kept for the operator and for calls that need a group.
+        let is_needed = matches!(new.reason, GroupReason::Operator | GroupReason::LargeValues)
+            || joined.iter().any(|it| it.members == group.members);
+        let most = if is_needed { MEMBERS_MAX } else { MEMBERS_MAX / 4 * 3 };
+        if pins.max(members().map(|it| it.keys.len()).sum()) > most {
             return Err(format!(
                 "all groups together have at most {MEMBERS_MAX} prefixes and {MEMBERS_MAX} keys: \
                  remove a group first"
@@ -185,8 +201,9 @@ impl Sharding {
             ));
         }
         self.forbidden.insert(prefix.to_vec());
-        for group in self.groups.iter_mut().filter(|it| it.reason != GroupReason::Operator) {
-            group.members.exclude(prefix);
+        for Group { members, found, reason, .. } in &mut self.groups {
+            members
+                .exclude(prefix, |name| *reason != GroupReason::Operator || found.contains(name));
         }
         self.groups.retain(|group| !group.members.is_empty());
         Ok(())
@@ -207,7 +224,7 @@ impl Sharding {
             return Ok(());
         }
         let mut allowed = members.clone();
-        self.forbidden.iter().for_each(|prefix| allowed.exclude(prefix));
+        self.forbidden.iter().for_each(|prefix| allowed.exclude(prefix, |_| true));
         allowed.pins.retain(|pin| !self.oversized.iter().any(|it| overlap(pin, it)));
         // Otherwise one call could turn the pins `bull:a:` and `bull:b:` into `bull:`.
         allowed.pins.retain(|pin| {

@@ -49,14 +49,30 @@ impl Sharding {
     /// The next move between two shards that are ready for one. The caller may
     /// [shorten](Self::shortened) it.
     pub fn next_move(&self, is_ready: impl Fn(ShardId) -> bool) -> Option<Move> {
+        self.next_move_except(&[], is_ready)
+    }
+
+    /// The same, without moves of groups from and to these `blocked` shards.
+    pub fn next_move_except(
+        &self,
+        blocked: &[[ShardId; 2]],
+        is_ready: impl Fn(ShardId) -> bool,
+    ) -> Option<Move> {
         let mut goal = self.goal_of_groups();
         let pairs =
             self.layers(&goal).flat_map(|(now, then)| overlay(now, then, |from, to| [from, to]));
-        let is_due = |[from, to]: &[ShardId; 2]| from != to && is_ready(*from) && is_ready(*to);
+        let is_due = |[from, to]: &[ShardId; 2]| {
+            from != to && !blocked.contains(&[*from, *to]) && is_ready(*from) && is_ready(*to)
+        };
         if let Some(shards) = pairs.map(|range| range.2).find(is_due) {
             return Some(self.move_towards(&goal, shards, MoveReason::Group));
         }
         let ([from, to], count) = self.imbalance(is_ready)?;
+        if blocked.contains(&[from, to]) {
+            goal.pins
+                .iter_mut()
+                .for_each(|(pin, then)| then.clone_from(self.map.owners_under(pin)));
+        }
         let grouped = self.grouped_slots();
         let is_free =
             |slot: &Slot| self.map.owner(*slot) == Some(from) && !grouped.contains_key(slot);

@@ -1,14 +1,20 @@
-//! The decisions about groups that depend on their bytes: their shards, their limits, and the slots
-//! that make room for them.
+//! The measured bytes and calls of groups, and the rules by which a found group earns its place.
 
 use std::collections::BTreeMap;
 
 use super::{Group, GroupReason, Members, Sharding};
-use crate::{SLOTS, ShardId};
+use crate::ShardId;
 
-/// A group is gathered where it has more than these bytes, and most of its data. Groups move for
-/// the sake of balance only out of a smaller shard, where one move takes a whole group.
-const LARGE_BYTES: u64 = 16 << 20;
+/// A group is gathered where it has more than these bytes, and most of its data.
+pub(super) const LARGE_BYTES: u64 = 16 << 20;
+/// Fewer bytes unbalance nothing.
+pub(super) const SMALL_BYTES: u64 = 1 << 20;
+/// A call a second pays for a pin of this many bytes; one with undeclared keys, for many more.
+const BYTES_PER_CALL: [u64; 2] = [32 << 10, 2 << 20];
+/// A pin is judged by its calls once they were counted for this long.
+const COUNTED_SECONDS_MIN: u64 = 10;
+/// A found group ends after this many seconds without a call, if its pins hold no keys.
+const IDLE_SECONDS_MAX: u64 = 120;
 /// A group that the cluster has found ends after this many days without use.
 const UNUSED_DAYS_MAX: u32 = 7;
 
@@ -21,6 +27,21 @@ pub struct Sizes {
     pub members: BTreeMap<Vec<u8>, BTreeMap<ShardId, u64>>,
     /// The memory limit of a node; 0 for none.
     pub memory_bytes: u64,
+    /// The calls on each pin and single key; empty below feature level 3.
+    pub uses: BTreeMap<Vec<u8>, Use>,
+}
+
+/// The calls on several keys that use one pin or key.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Use {
+    /// The calls per second of late.
+    pub calls: u64,
+    /// The most calls per second so far.
+    pub peak: u64,
+    /// The time since the last call.
+    pub idle_seconds: u64,
+    /// The time since the counting began.
+    pub seconds: u64,
 }
 
 impl Sizes {
@@ -48,7 +69,39 @@ impl Sizes {
         members.pins.iter().chain(&members.keys).all(|name| self.members.contains_key(name))
     }
 
-    fn by_shard(&self, members: &Members) -> BTreeMap<ShardId, u64> {
+    /// The time since any of these members was used.
+    #[must_use]
+    pub fn idle_seconds(&self, members: &Members) -> u64 {
+        self.uses_of(members).map(|it| it.idle_seconds).min().unwrap_or(0)
+    }
+
+    pub(super) fn calls_of(&self, group: &Group) -> u64 {
+        self.uses_of(&group.members).map(|it| it.calls).max().unwrap_or(0)
+    }
+
+    fn uses_of(&self, members: &Members) -> impl Iterator<Item = &Use> {
+        members.names().filter_map(|name| self.uses.get(name))
+    }
+
+    /// All bytes, divided evenly.
+    pub(super) fn share(&self, shards: u32) -> u64 {
+        self.shards.values().sum::<u64>() / u64::from(shards)
+    }
+
+    fn of_pin(&self, pin: &[u8]) -> Option<u64> {
+        Some(self.members.get(pin)?.values().sum())
+    }
+
+    /// The most bytes that a pin may drag along: half of a shard's share, or what its calls pay
+    /// for.
+    fn earned(&self, pin: &[u8], reason: GroupReason, shards: u32) -> u64 {
+        let price = BYTES_PER_CALL[usize::from(reason >= GroupReason::UndeclaredKeys)];
+        let paid = self.uses.get(pin).map_or(u64::MAX / 2, |it| it.peak * price);
+        // One shard may split later.
+        paid.max(self.share(shards.max(2)) / 2).max(SMALL_BYTES)
+    }
+
+    pub(super) fn by_shard(&self, members: &Members) -> BTreeMap<ShardId, u64> {
         let mut sums = BTreeMap::new();
         let names = members.pins.iter().chain(&members.keys);
         for (shard, bytes) in names.filter_map(|name| self.members.get(name)).flatten() {
@@ -58,7 +111,7 @@ impl Sizes {
     }
 
     fn pin_exceeds(&self, pin: &[u8], thirds: u64) -> Option<bool> {
-        Some(self.exceeds(self.members.get(pin)?.values().sum(), thirds))
+        Some(self.exceeds(self.of_pin(pin)?, thirds))
     }
 
     fn exceeds(&self, bytes: u64, thirds: u64) -> bool {
@@ -81,67 +134,41 @@ impl Sharding {
     /// Among equally suited shards, a new group gets one that is `near` its clients.
     pub fn review_groups(&mut self, sizes: &Sizes, near: &[ShardId], today: u32) {
         self.oversized.retain(|pin| sizes.pin_exceeds(pin, 1) != Some(false));
-        for group in self.groups.iter_mut().filter(|it| it.reason < GroupReason::UndeclaredKeys) {
-            let is_oversized = |pin: &Vec<u8>| sizes.pin_exceeds(pin, 2) == Some(true);
-            self.oversized.extend(group.members.pins.extract_if(.., is_oversized));
+        for Group { members, found, reason, .. } in &mut self.groups {
+            let is_found = |pin: &Vec<u8>| *reason != GroupReason::Operator || found.contains(pin);
+            let is_oversized = |pin: &Vec<u8>| {
+                is_found(pin) && self.shards > 1 && sizes.pin_exceeds(pin, 2) == Some(true)
+            };
+            self.oversized.extend(members.pins.extract_if(.., is_oversized));
+            // Scripts on undeclared keys lose far more without their pin, so a backlog does not end
+            // it.
+            members.pins.retain(|pin| {
+                let is_counted =
+                    sizes.uses.get(pin).is_some_and(|it| it.seconds >= COUNTED_SECONDS_MIN);
+                let has_outgrown =
+                    sizes.of_pin(pin) > Some(sizes.earned(pin, *reason, self.shards) / 2 * 3);
+                !(*reason < GroupReason::UndeclaredKeys && is_counted && has_outgrown)
+            });
         }
-        self.groups.retain(|group| {
-            let is_used = today <= group.used_on + UNUSED_DAYS_MAX;
-            (is_used || group.reason == GroupReason::Operator) && !group.members.is_empty()
+        self.groups.retain(|Group { members, reason, used_on, .. }| {
+            let is_over = sizes.idle_seconds(members) > IDLE_SECONDS_MAX
+                && members.pins.iter().all(|pin| sizes.of_pin(pin) == Some(0));
+            let is_used = today <= used_on + UNUSED_DAYS_MAX && !is_over;
+            (is_used || *reason == GroupReason::Operator) && !members.is_empty()
         });
         self.place_groups(sizes, near);
-        self.displace_slots(sizes);
     }
 
-    fn place_groups(&mut self, sizes: &Sizes, near: &[ShardId]) {
-        let mut counts: BTreeMap<ShardId, usize> = self.wanted_shards().map(|it| (it, 0)).collect();
-        for group in &mut self.groups {
-            match group.shard.and_then(|shard| counts.get_mut(&shard)) {
-                Some(count) => *count += 1,
-                None => group.shard = None,
-            }
-        }
-        for group in self.groups.iter_mut().rev() {
-            let (parts, total) = (sizes.by_shard(&group.members), sizes.of(group));
-            let bytes_in = |shard: &ShardId| parts.get(shard).copied().unwrap_or(0);
-            let rank = |it: &ShardId| {
-                let holds_little = bytes_in(it) <= LARGE_BYTES.max(total / 2);
-                (holds_little, counts[it], !near.contains(it), total - bytes_in(it))
-            };
-            let best = counts.keys().copied().min_by_key(rank).expect("there is a shard");
-            if let Some(shard) = group.shard {
-                let is_small = sizes.shards.get(&shard).is_some_and(|bytes| *bytes <= LARGE_BYTES);
-                if group.reason == GroupReason::Operator
-                    || !is_small
-                    || counts[&shard] < counts[&best] + 2
-                {
-                    continue;
-                }
-                counts.entry(shard).and_modify(|count| *count -= 1);
-            }
-            counts.entry(best).and_modify(|count| *count += 1);
-            group.shard = Some(best);
-        }
-    }
-
-    /// Counts the large groups of each shard as slots of average size. The number follows only
-    /// large changes, so that moves end under a steady load.
-    fn displace_slots(&mut self, sizes: &Sizes) {
-        let grouped: u64 = self.groups.iter().map(|group| sizes.of(group)).sum();
-        let others = sizes.shards.values().sum::<u64>().saturating_sub(grouped);
-        let share = u32::from(SLOTS) / self.shards;
-        let mut displaced = BTreeMap::new();
-        for shard in self.wanted_shards().filter(|_| self.shards > 1) {
-            let here = self.groups.iter().filter(|group| group.shard == Some(shard));
-            let bytes = here.map(|it| sizes.of(it)).sum::<u64>().saturating_sub(4 * LARGE_BYTES);
-            let slot_bytes =
-                others.max(4 * LARGE_BYTES * u64::from(self.shards)) / u64::from(SLOTS);
-            let wanted = (bytes / slot_bytes).min(u64::from(share) * 3 / 4) as u32;
-            let before = self.displaced.get(&shard).copied().unwrap_or(0);
-            let slots =
-                if wanted == 0 || wanted.abs_diff(before) > share / 4 { wanted } else { before };
-            displaced.extend((slots > 0).then_some((shard, slots)));
-        }
-        self.displaced = displaced;
+    /// Whether a found group's new pins are measured, and gain more than they drag along.
+    #[must_use]
+    pub fn is_worth(&self, found: &Group, sizes: &Sizes) -> bool {
+        let is_new = |pin: &&Vec<u8>| self.groups.iter().all(|it| it.members.pin_of(pin).is_none());
+        let is_earned = |pin: &Vec<u8>| {
+            sizes.of_pin(pin).is_some_and(|bytes| {
+                bytes <= sizes.earned(pin, found.reason, self.shards) && !sizes.exceeds(bytes, 2)
+            })
+        };
+        found.members.pins.iter().filter(is_new).all(is_earned)
+            && sizes.may_join(&self.joined_by(found))
     }
 }

@@ -81,6 +81,7 @@ fn a_growing_pin_displaces_slots_and_is_dropped_at_last() {
             shards: [(ShardId(1), 12 << 30), (ShardId(3), gib << 30)].into(),
             members: [(b"a".to_vec(), [(ShardId(3), gib << 30)].into())].into(),
             memory_bytes: 9 << 30,
+            ..Sizes::default()
         };
         settle(&mut sharding, &sizes, SLOTS);
         let slots = sharding.map.slot_counts()[&ShardId(3)];
@@ -90,6 +91,110 @@ fn a_growing_pin_displaces_slots_and_is_dropped_at_last() {
     assert_eq!(grow_to(7), (false, false, false));
     assert_eq!(grow_to(4), (false, false, false));
     assert_eq!(grow_to(2), (false, false, true));
+}
+
+/// Pins in shard 1 with their MiB and calls, beside other MiB.
+fn measured(pins: &[(String, u64, u64)], others: u64) -> Sizes {
+    let all = pins.iter().map(|it| it.1).sum::<u64>() + others;
+    let bytes =
+        |(pin, mib, _): &(String, u64, u64)| (pin.clone().into(), [(ShardId(1), mib << 20)].into());
+    let calls = |(pin, _, calls): &(String, u64, u64)| {
+        (pin.clone().into(), Use { calls: *calls, peak: *calls, seconds: 99, idle_seconds: 0 })
+    };
+    Sizes {
+        shards: [(ShardId(1), all << 20)].into(),
+        members: pins.iter().map(bytes).collect(),
+        uses: pins.iter().map(calls).collect(),
+        memory_bytes: 1 << 30,
+    }
+}
+
+#[test]
+fn groups_spread_by_bytes_and_calls_and_come_to_rest() {
+    for (count, others) in [(10, 0), (50, 0), (50, 200), (7, 100)] {
+        let pins: Vec<_> = (0..count)
+            .map(|n| {
+                (
+                    format!("q{n}:"),
+                    if count == 10 { 3 } else { 1 + id(n) % 9 },
+                    if n < 5 { 5_000 } else { 1 },
+                )
+            })
+            .collect();
+        let (mut sharding, sizes) = (with_shards(1), measured(&pins, others));
+        for (pin, ..) in &pins {
+            sharding
+                .apply(&Edit::Add(group(&[pin], &[], GroupReason::UndeclaredKeys)))
+                .expect("allowed");
+        }
+        settle(&mut sharding, &sizes, SLOTS);
+        sharding.shards = 5;
+        let moved: Vec<usize> = (0..5).map(|_| settle(&mut sharding, &sizes, SLOTS)).collect();
+        assert_eq!(moved[3..], [0, 0], "{count} groups");
+        for (shard, slots) in sharding.map.slot_counts() {
+            let here = sharding.groups.iter().filter(|it| it.shard == Some(shard));
+            let bytes = here.clone().map(|it| sizes.of(it)).sum::<u64>()
+                + (others << 20) * u64::from(slots) / u64::from(SLOTS);
+            assert!(bytes.abs_diff(sizes.share(5)) <= sizes.share(25), "{count} groups: {bytes}");
+            assert!(here.map(|it| sizes.calls_of(it)).sum::<u64>() < 11_000, "{count} groups");
+        }
+    }
+}
+
+#[test]
+fn small_groups_beside_a_giant_rest_although_their_calls_vary() {
+    let mut sharding = with_shards(2);
+    for round in 0..20 {
+        let pins: Vec<_> = (0..40)
+            .map(|n| (format!("q{n}:"), if n == 0 { 300 } else { 2 }, 8 + id(n + 40 * round) % 5))
+            .collect();
+        for (pin, ..) in &pins {
+            sharding
+                .apply(&Edit::Add(group(&[pin], &[], GroupReason::UndeclaredKeys)))
+                .expect("allowed");
+        }
+        assert!(settle(&mut sharding, &measured(&pins, 0), SLOTS) == 0 || round < 2, "{round}");
+    }
+}
+
+#[test]
+fn pin_must_pay_for_what_it_drags_along() {
+    use GroupReason::{UndeclaredKeys, UsedTogether};
+    for (mib, others, calls, reason, is_worth) in [
+        (3, 0, 20, UsedTogether, false),
+        (3, 90, 20, UsedTogether, true),
+        (3, 0, 500, UsedTogether, true),
+        (30, 0, 20, UndeclaredKeys, true),
+        (800, 0, 9_000, UndeclaredKeys, false),
+    ] {
+        let sizes = measured(&[("a".into(), mib, calls)], others);
+        assert_eq!(
+            with_shards(3).is_worth(&group(&["a"], &[], reason), &sizes),
+            is_worth,
+            "{mib} {calls}"
+        );
+    }
+}
+
+#[test]
+fn found_members_end_with_their_keys_or_by_forbid() {
+    let (mut sharding, mut sizes) =
+        (with_shards(3), measured(&[("a".into(), 0, 0), ("c".into(), 60, 0)], 0));
+    for (pins, keys, reason) in [
+        (&["a"][..], &[][..], GroupReason::UndeclaredKeys),
+        (&["c"], &[], GroupReason::UndeclaredKeys),
+        (&[], &["own"], GroupReason::Operator),
+        (&["b:"], &["own"], GroupReason::UndeclaredKeys),
+    ] {
+        sharding.apply(&Edit::Add(group(pins, keys, reason))).expect("allowed");
+    }
+    let names = |it: &Sharding| it.measured().names().cloned().collect::<Vec<_>>().join(&b' ');
+    sizes.uses.values_mut().for_each(|it| it.idle_seconds = 200);
+    sharding.review_groups(&sizes, &[], 0);
+    assert_eq!(names(&sharding), b"b: c own");
+    assert!(sharding.heavy_shard(&sizes).is_some_and(|(_, why)| why.contains("above all 'c'")));
+    sharding.apply(&Edit::Forbid(Vec::new())).expect("allowed");
+    assert_eq!(names(&sharding), b"own");
 }
 
 fn edits() -> impl Strategy<Value = Edit> {

@@ -1,7 +1,7 @@
 //! After the faults the planner comes to rest: every machine is a member, and replicas are spread
 //! evenly, or so that any zone may fail (P22).
 
-use flotilla_shard::{META, Membership, NodeId};
+use flotilla_shard::{Membership, NodeId, Placement, ShardId};
 
 use super::View;
 
@@ -28,7 +28,14 @@ pub(crate) fn pending_work(view: View<'_>) -> Option<String> {
     if members.zones().len() >= 3 {
         return needed_zone(members);
     }
-    let count = |node| members.votes_of(node).filter(|shard| *shard != META).count();
+    let used = view.status_of(0)?.shards.iter().rfind(|it| !it.ranges.is_empty())?.id;
+    let is_apart = |(_, it): &(ShardId, &Placement)| {
+        it.voters.iter().any(|node| !members.voters_of(ShardId(1)).contains(node))
+    };
+    if let Some((shard, _)) = members.placements().skip(used as usize + 1).find(is_apart) {
+        return Some(format!("the spare shard {shard} is not beside shard 1"));
+    }
+    let count = |node| members.votes_of(node).filter(|shard| (1..=used).contains(&shard.0)).count();
     let counts: Vec<usize> = members.node_ids().map(count).collect();
     let spread = counts.iter().max()? - counts.iter().min()?;
     (spread > 1).then(|| format!("the nodes have {counts:?} replicas"))

@@ -105,7 +105,8 @@ impl Faults {
         }
     }
 
-    /// Hits the node that has just had its turn with the armed fault, if that turn passed a trigger.
+    /// Hits the node that has just had its turn with the armed fault, if that turn passed a
+    /// trigger.
     pub(crate) fn fire_if_triggered(
         &mut self,
         cluster: &mut Cluster,

@@ -297,8 +297,9 @@ impl Composer {
     }
 
     fn script(&mut self, role: Role, theme: &Theme, source: Source) -> Item {
-        let sees_all_keys =
-            self.has_one_shard && role == Role::Default && Gate::WideScans.is_open(theme.level);
+        let sees_all_keys = role == Role::Default
+            && if self.has_one_shard { Gate::WideScans } else { Gate::ExclusiveCalls }
+                .is_open(theme.level);
         let is_read_only = self.random().chance(15);
         let may_write = !is_read_only || self.random().chance(20);
         let is_allowed = |spec: &Spec| {

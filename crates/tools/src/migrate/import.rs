@@ -124,6 +124,16 @@ impl Import {
              them from the source, or pass --skip-unsupported",
             dataset.unsupported.findings.count
         );
+        if !self.check {
+            // The estimate may be a quarter too high.
+            let bytes = copy(&dataset, None, wall_ms(), progress)?.memory_bytes / 5 * 4;
+            crate::room::prepare(
+                &self.at,
+                &self.login.read()?,
+                (bytes, (!self.follow && !self.replace).then_some(1)),
+                progress,
+            )?;
+        }
         Ok(dataset)
     }
 

@@ -42,6 +42,9 @@ use crate::migrate::load::Loader;
 use crate::migrate::serialized::Serialized;
 use crate::status::look_at_founded;
 
+/// The least memory that a key takes besides its name and value.
+const KEY_BYTES: u64 = 12;
+
 /// Runs the subcommand.
 pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
@@ -54,6 +57,17 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let Documents { users, cache, sharding } = read_documents(&restore.from, &manifest)?;
     let users = if restore.without_users { Vec::new() } else { users };
     let users = Users::check(users, &login, &mut pipe)?;
+    if manifest.settings.as_ref().is_some_and(|saved| !settings::has_no_planner(saved)) {
+        settings::await_planner(&restore.at, &login)?;
+    }
+    // A cluster in use must not split for a restore that the marker then refuses.
+    let shards = (key_count(&mut pipe)? == 0).then(|| sharding.as_ref().map_or(1, |it| it.shards));
+    crate::room::prepare(
+        &restore.at,
+        &login,
+        (totals.bytes + totals.keys * KEY_BYTES, shards),
+        &mut progress,
+    )?;
     let mark = Mark::set(&mut pipe, &manifest, restore.again)?;
     if let Some(saved) = &manifest.settings {
         settings::restore(saved, &addresses.join(","), &login, &mut progress)?;

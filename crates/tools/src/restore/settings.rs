@@ -1,14 +1,17 @@
 //! Restores the settings of `flotilla set`.
 
+use std::time::{Duration, Instant};
+
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
 use flotilla_shard::Settings;
 
-use crate::members::{change_setting, setting_values};
+use crate::members::{Cluster, change_setting, setting_values};
 use crate::status::look_at_founded;
 
 /// The settings that would start a cluster's planner.
 const PLANNER: [&str; 3] = ["replicas", "moves", "leaders"];
+const FIRST_PLAN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Gives the cluster at `at` the saved settings. A setting that can't be restored is no reason to
 /// withhold the keys, so the operator gets its command instead.
@@ -48,6 +51,16 @@ pub(super) fn report(name: &str, value: &str, outcome: Result<String, String>) -
     }
 }
 
+/// Gives a cluster that was just founded the time for its first plan, which sets its defaults.
+pub(super) fn await_planner(at: &str, login: &Login) -> anyhow::Result<()> {
+    let (mut cluster, until) =
+        (Cluster::new(at, login.clone())?, Instant::now() + FIRST_PLAN_WITHIN);
+    while has_no_planner(&cluster.view.settings) && Instant::now() < until {
+        cluster.look();
+    }
+    Ok(())
+}
+
 /// The saved settings that the cluster lacks, by the names and values of `flotilla set`.
 fn differences(saved: &Settings, present: &Settings) -> Vec<(&'static str, String)> {
     let mut saved = *saved;
@@ -61,7 +74,7 @@ fn differences(saved: &Settings, present: &Settings) -> Vec<(&'static str, Strin
 }
 
 /// Whether the planner is off, as `run` and `up` found their clusters.
-fn has_no_planner(settings: &Settings) -> bool {
+pub(super) fn has_no_planner(settings: &Settings) -> bool {
     (settings.replicas, settings.moves, settings.spreads_leaders) == (None, false, false)
 }
 

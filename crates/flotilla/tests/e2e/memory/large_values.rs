@@ -55,12 +55,13 @@ fn largest_values_go_everywhere_at_full_size() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn large_value_needs_room_for_its_copies() {
-    let mut nodes = cluster(256);
+    let mut nodes = cluster(224);
     let mut wire = nodes.wire(leader_and_follower(&nodes).1);
     let mut set = |times| wire.ask(&[b"SET", b"a", &NOISE.repeat(times)]).expect("the node lives");
     assert_eq!(set(4).as_error(), None);
     let refusal = set(12);
     assert!(refusal.as_error().is_some_and(|it| it.contains("memory")), "{refusal:?}");
     assert_eq!(nodes.wire(1).say("STRLEN a"), (32 * MIB).to_string());
+    assert!(nodes.wire(1).say(&format!("SETBIT b {LAST_BIT} 1")).starts_with("OOM "));
     assert_limit_held(&mut nodes, "a large value");
 }

@@ -7,10 +7,14 @@ use flotilla_cli::login::Login;
 use serde_json::Value;
 
 use super::session::Session;
-use crate::support::{PATIENCE, Process, Seeded, is_running, wait_for};
+use crate::memory::resident_max;
+use crate::support::{PATIENCE, Process, Resident, Seeded, is_running, wait_for};
 
 /// The places that nodes take: the three seeds, and one more.
 pub(super) const PLACES: [usize; 4] = [1, 2, 3, 4];
+/// The memory limit of each node, bytes.
+pub(super) const MEMORY_LIMIT: u64 = 32 << 20;
+
 /// The password that replaces the one of the nodes' file.
 const LATER_PASSWORD: &str = "the-later-password";
 /// The time between two looks at the processes.
@@ -39,6 +43,7 @@ impl Cluster {
         nodes.host = host;
         // Small logs have snapshots made and sent.
         nodes.flags = vec![format!("--shards={shards}").leak(), "--snapshot-log-bytes=1000000"];
+        nodes.flags.push(format!("--max-memory={MEMORY_LIMIT}").leak());
         if seeds > 1 {
             nodes.prepare_ailments(PLACES.len());
         }
@@ -91,6 +96,11 @@ impl Cluster {
                 assert!(
                     is_there || self.leaving == Some(place),
                     "node {place} has ended by itself"
+                );
+                let peak = Resident::of(self.nodes.process(place).id()).map_or(0, |it| it.peak);
+                assert!(
+                    peak <= resident_max(MEMORY_LIMIT),
+                    "node {place} had {peak} resident bytes"
                 );
             }
         }

@@ -4,11 +4,10 @@
 //! [`workloads`] share keys and count what they do in a [`ledger`]; [`strangers`] knock; [`faults`]
 //! strike; an [`audit`] compares the data with the ledger, also in restored backups.
 //!
-//! The soak fails if a node ends by itself or panics, a stranger gets an answer, a reply or a count
-//! is wrong, a sick node is not named, the cluster is not well 30 s after a fault, or a workload
-//! has hardly run.
-//! `cargo xtask soak` sets the variables `FLOTILLA_SOAK_*`. The seed repeats the choices of a run,
-//! and not its timing.
+//! The soak fails if a node ends by itself, panics or outgrows its memory limit, a stranger gets an
+//! answer, a reply or a count is wrong, a sick node is not named, the cluster is not well 30 s
+//! after a fault, or a workload has hardly run. `cargo xtask soak` sets the variables
+//! `FLOTILLA_SOAK_*`. The seed repeats the choices of a run, and not its timing.
 
 mod audit;
 mod cluster;

@@ -5,7 +5,6 @@ use crate::args::Args;
 use crate::command::{Category, Effect, Event, Events, Family, Flag, KeyFlag, Run, Spec};
 use crate::commands::string::range::{copy_padding, offset_padding};
 use crate::commands::{READ, WRITE, bitmap};
-use crate::limits::MAX_VALUE_BYTES;
 
 const READ_BITS: Spec = Spec {
     arity: -2,
@@ -50,7 +49,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(bitmap::bitfield),
         events: Events::Each(Event::Change("setbit")),
         key_flags_by_options: Some(bitfield_key_flags),
-        padding: Some(bitfield_padding),
+        padding: Some(bitmap::written_end),
         ..WRITE_BITS
     },
     Spec {
@@ -117,10 +116,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ..WRITE_BITS
     },
 ];
-
-fn bitfield_padding(args: Args<'_>) -> usize {
-    bitmap::written_end(args).min(MAX_VALUE_BYTES)
-}
 
 fn bitfield_key_flags(args: Args<'_>) -> &'static [KeyFlag] {
     if only_gets(args) {

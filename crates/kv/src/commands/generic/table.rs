@@ -71,8 +71,7 @@ const SORT: Spec = Spec {
     complexity: "O(N+M*log(M)) for N elements of which M are given",
     difference: "On the cluster port, keys that `BY` and `GET` refer to must be in the same shard \
                  as the sorted key. Strings are compared byte by byte regardless of locale, and \
-                 so are elements with equal weights. A transaction over several shards can't \
-                 have such patterns beside a flush or `SWAPDB`.",
+                 so are elements with equal weights.",
     cost: Cost::Values,
     has_long_reply: Some(sort::has_no_destination),
     effect: Effect::Value,

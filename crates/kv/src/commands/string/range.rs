@@ -1,7 +1,7 @@
 //! Parts of strings, and strings that grow in place.
 
 use crate::args::Args;
-use crate::command::find;
+use crate::command::{Spec, find};
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, MAX_VALUE_BYTES, ReadCall, WriteCall, value_max};
 use flotilla_resp::encode;
@@ -99,14 +99,24 @@ const COPIED_BYTES: usize = 1 << 20;
 pub fn padding(args: Args<'_>) -> usize {
     // The names of the most frequent commands are shorter.
     let spec = args.name().filter(|name| name.len() > 3).and_then(find);
-    spec.and_then(|spec| spec.padding).map_or(0, |padding_of| padding_of(args))
+    spec.map_or(0, |spec| spec.padding_of(args).min(MAX_VALUE_BYTES))
+}
+
+impl Spec {
+    /// Like [`padding`], without an upper bound.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn padding_of(&self, args: Args<'_>) -> usize {
+        self.padding.map_or(0, |padding_of| padding_of(args))
+    }
 }
 
 /// The padding of a write at the offset in the second argument, in units of which `PER_BYTE` make
 /// a byte.
 pub(crate) fn offset_padding<const PER_BYTE: i64>(args: Args<'_>) -> usize {
     let offset = args.get(2).and_then(|offset| integer(offset).ok()).unwrap_or(0);
-    usize::try_from(offset / PER_BYTE).unwrap_or(0).min(MAX_VALUE_BYTES)
+    usize::try_from(offset / PER_BYTE).unwrap_or(0)
 }
 
 /// The padding of a command that copies or expands a value of unknown length.

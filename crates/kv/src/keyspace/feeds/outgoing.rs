@@ -7,7 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
+use flotilla_shard::Gate;
+
 use super::Feeds;
+use crate::args::Args;
 use crate::feed::{Tag, push_args, push_item, take_item};
 use crate::keyspace::{DATABASES, Keyspace, MovingKeys, OldItem, TableId, Watched, Written};
 use crate::moves::{Progress, to_word};
@@ -34,6 +37,7 @@ type Encode = fn(&mut Vec<u8>, usize, &OldItem<'_>, Option<Written>) -> Option<W
 pub(super) struct Outgoing {
     keys: MovingKeys,
     replays: bool,
+    level: u8,
     /// The database of each table number.
     databases: [u8; DATABASES as usize],
     /// The first table and hash that were not listed.
@@ -78,17 +82,38 @@ impl Outgoing {
     pub(super) fn take_replays(&mut self, mut unit: &[u8]) -> Vec<u8> {
         let mut others = Vec::new();
         while let Some((tag, words)) = take_item(&mut unit) {
-            self.is_lost |= tag == Tag::Databases;
-            if tag != Tag::Replay {
+            if tag == Tag::Databases {
+                self.on_flush_or_swap(words);
+            }
+            if tag == Tag::Replay {
+                self.queue(tag, words);
+            } else {
                 push_args(tag, words, &mut others);
-            } else if !self.is_lost {
-                let mut item = Vec::new();
-                push_args(tag, words, &mut item);
-                self.add_to_backlog(item.len());
-                self.queued.push_back(item);
             }
         }
         others
+    }
+
+    /// The receiver repeats a `FLUSHDB`. Anything else begins the move again.
+    fn on_flush_or_swap(&mut self, command: Args<'_>) {
+        self.is_lost |= !Gate::FlushesInMoves.is_open(self.level)
+            || !command.name().is_some_and(|it| it.eq_ignore_ascii_case(b"flushdb"));
+        let is_flushed = |at: &TableId, _: &mut _| {
+            self.databases[usize::from(at.database())] == command.database()
+        };
+        for (at, keys) in self.followed.extract_if(.., is_flushed).collect::<Vec<_>>() {
+            keys.iter().for_each(|key| self.mark_changed(at, key));
+        }
+        self.queue(Tag::Databases, command);
+    }
+
+    fn queue(&mut self, tag: Tag, words: Args<'_>) {
+        if !self.is_lost {
+            let mut item = Vec::new();
+            push_args(tag, words, &mut item);
+            self.add_to_backlog(item.len());
+            self.queued.push_back(item);
+        }
     }
 
     fn mark_changed(&mut self, at: TableId, key: &[u8]) {
@@ -205,8 +230,13 @@ impl Feeds {
         if command.len() > REPLAY_BYTES_MAX {
             self.resend(at, key);
         } else if let Some(outgoing) = self.outgoing_mut().filter(|it| it.follows(at, key)) {
-            let database = outgoing.database_of(at);
-            self.push(Tag::Replay, database, &[key, &to_word(context), command]);
+            let (database, level) = (outgoing.database_of(at), outgoing.level);
+            let words = [key, &to_word(context), command, &[level]];
+            self.push(
+                Tag::Replay,
+                database,
+                &words[..3 + usize::from(Gate::LargeValues.is_open(level))],
+            );
         }
     }
 
@@ -241,10 +271,17 @@ impl Feeds {
 
 impl Keyspace {
     /// Begins to send some of the shard's keys.
-    pub(crate) fn begin_sending(&mut self, keys: MovingKeys, owned: &SlotSet, replays: bool) {
+    pub(crate) fn begin_sending(
+        &mut self,
+        keys: MovingKeys,
+        owned: &SlotSet,
+        replays: bool,
+        level: u8,
+    ) {
         let outgoing = Outgoing {
             keys,
             replays,
+            level,
             databases: std::array::from_fn(|tables| self.database_of(tables as u8)),
             cursor: (TableId::new(0, 0), 0),
             listed: Vec::new(),

@@ -134,9 +134,13 @@ impl Incoming {
         match tag {
             Tag::File => self.loader.load(first, keyspace).ok()?,
             Tag::Command => _ = self.write(words.get(1)?, words, 0),
+            Tag::Databases => keyspace.clear_database(words.database()),
             Tag::Replay => {
                 let [now_ms, ahead_ms, index, draws] = from_word(words.get(1)?)?;
                 if let Ok(command) = Args::parse(words.get(2)?) {
+                    if let Some(&[level]) = words.get(3) {
+                        self.state.set_level(level);
+                    }
                     self.state.switch_to(ReplayContext { now_ms, seed: (index, draws), ahead_ms });
                     self.write(first, command, now_ms);
                 } else {

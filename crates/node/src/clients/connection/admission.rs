@@ -9,6 +9,7 @@ use flotilla_kv::command::{
 };
 use flotilla_kv::execute::with_trimming_block;
 use flotilla_kv::keyspace::DATABASES;
+use flotilla_kv::limits::LARGE_VALUE_BYTES_MAX;
 use flotilla_resp::encode;
 use flotilla_resp::limits::VALUE_BYTES_MAX;
 use flotilla_shard::{FEATURE_LEVEL, Gate};
@@ -32,6 +33,7 @@ impl Client {
         match resolve(args) {
             Ok(spec)
                 if !is_long
+                    && spec.padding_of(args) <= options.padding_room_bytes
                     && (level >= FEATURE_LEVEL || spec.level_of(args) <= level)
                     && !self.transaction.is_open()
                     && !self.is_resp2_subscriber()
@@ -215,7 +217,12 @@ fn size_refusal(args: Args<'_>, options: &Options, level: u8) -> Option<String> 
     let longest = args.iter().map(<[u8]>::len).max().unwrap_or_default();
     let bytes = args.bytes().len();
     if longest <= value_max && bytes <= request_max {
-        return None;
+        // A shard refuses a string beyond the fixed limit.
+        let padding = resolve(args).map_or(0, |spec| spec.padding_of(args));
+        let lacks_room = padding > options.padding_room_bytes
+            && padding < LARGE_VALUE_BYTES_MAX
+            && Gate::LargeValues.is_open(level);
+        return lacks_room.then(|| no_room(padding));
     }
     Some(if longest > options.max_value_bytes || !Gate::LargeValues.is_open(level) {
         let (size, most) =

@@ -64,11 +64,17 @@ impl Connections {
         self.holdings.largest.take_if(|_| is_over).map(|(_, conn)| conn)
     }
 
-    /// The bytes that further long replies may take. One reply may exceed that.
-    pub(crate) fn reply_room(&self, cx: &Context) -> usize {
-        (cx.budget.for_readers() as usize).saturating_sub(self.output_buffers.bytes())
+    /// The bytes that further replies of this size may take. One reply may exceed that. Slow
+    /// readers of huge replies hold up only other huge replies.
+    pub(crate) fn reply_room(&self, cx: &Context, bytes: usize) -> usize {
+        let (room, buffers) = (cx.budget.for_readers() as usize, &self.output_buffers);
+        let is_small = buffers.bytes() >= room && bytes <= WAITING_BYTES_MAX / 2;
+        room.saturating_sub(if is_small {
+            buffers.bytes_up_to(2 * WAITING_BYTES_MAX)
+        } else {
+            buffers.bytes()
+        })
     }
-
     /// Whether the owner of a read has room for a long reply; `None` if that client has closed.
     pub(crate) fn takes_long_reply(&self, cx: &Context, to: ReplyTo) -> Option<bool> {
         if to.conn() == ConnId::NOBODY {
@@ -76,7 +82,8 @@ impl Connections {
         }
         let client = &self.get(to.conn())?.client;
         // Held replies leave only behind the first one.
-        let is_later = matches!(to, ReplyTo::Client { place, .. } if place > client.replies.open_places().start);
+        let first = client.replies.open_places().start;
+        let is_later = matches!(to, ReplyTo::Client { place, .. } if place > first);
         let waiting = if is_later { client.reply_bytes() } else { client.replies.ready_bytes() };
         // Such a client reads only once it has sent its whole pipeline.
         let is_sending = client.unread() >= cx.options.max_unread_bytes;

@@ -22,7 +22,7 @@ use crate::transport::peers::SILENT_MICROS;
 /// A client that only has replies unread counts as stuck after this long without progress,
 /// microseconds. Back pressure bounds the buffer of such a client while the client reads.
 const STUCK_MICROS: u64 = 1_000_000;
-/// The same without `maxmemory-clients`. Long replies are postponed meanwhile, so memory is safe.
+/// The same for the budget. Long replies are postponed meanwhile, so memory is safe.
 const BUDGET_STUCK_MICROS: u64 = 5_000_000;
 /// The interval between checks of the limits that depend on time, microseconds.
 const CHECK_MICROS: u64 = 50_000;
@@ -66,6 +66,12 @@ impl OutputBuffers {
     /// The bytes on their way to clients.
     pub(super) fn bytes(&self) -> usize {
         self.total + self.unflushed + self.converting
+    }
+
+    /// The same without the clients that have more than `most` unsent.
+    pub(super) fn bytes_up_to(&self, most: usize) -> usize {
+        self.bytes()
+            - self.clients.values().map(|it| it.bytes).filter(|it| *it > most).sum::<usize>()
     }
 
     /// Forgets a connection that has closed.
@@ -167,9 +173,14 @@ impl Connections {
             excess.clients = self.take_over_soft_limit(settings, now);
         }
         let of_budget = (cx.budget.for_readers() - 1, BUDGET_STUCK_MICROS);
-        let limit =
-            settings.clients_memory(max_memory).map_or(of_budget, |bytes| (bytes, STUCK_MICROS));
-        excess.clients.extend(self.take_over_total_limit(limit, now));
+        for limit in settings
+            .clients_memory(max_memory)
+            .map(|bytes| (bytes, STUCK_MICROS))
+            .into_iter()
+            .chain([of_budget])
+        {
+            excess.clients.extend(self.take_over_total_limit(limit, now));
+        }
         excess.links = self.take_stalled_links(cx, now);
         excess
     }
@@ -281,7 +292,9 @@ mod tests {
 
     #[test]
     fn the_largest_buffers_go_when_all_together_are_too_large() {
-        for (command, grace) in [("SUBSCRIBE news", 0), ("MONITOR", 0), ("PING", 1_100_000)] {
+        for (command, grace) in
+            [("SUBSCRIBE news", 0), ("MONITOR", 0), ("PING", BUDGET_STUCK_MICROS + 100_000)]
+        {
             let mut host = host_with(command);
             host.tell(Event::Memory(MemoryUse {
                 used_bytes: 0,

@@ -15,7 +15,7 @@ use flotilla_kv::command::{Route, Spec};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::rare::Limit;
 use flotilla_resp::encode;
-use flotilla_shard::{Gate, ShardId};
+use flotilla_shard::{Gate, META, ShardId};
 
 use crate::buffer_pool::BufferPool;
 use crate::clients::connection::{Client, Queued};
@@ -74,6 +74,8 @@ pub(super) enum ExecPath {
     CrossShardRead,
     /// The coordinator runs a two-phase commit.
     CrossShard,
+    /// The same with all data shards locked, for commands that mix keys with the whole keyspace.
+    Exclusive,
 }
 
 impl ExecPlan {
@@ -129,17 +131,24 @@ struct Draft {
     flushes: bool,
     /// Whether a `SCAN` asks all shards; decided at the first one.
     scans_all: Option<bool>,
+    /// Whether the plan is for [`ExecPath::Exclusive`].
+    is_exclusive: bool,
 }
 
 impl ExecPlanner<'_> {
     /// Plans the transaction.
     pub(super) fn plan(mut self) -> Result<ExecPlan, Vec<u8>> {
-        let Self { cx, client, .. } = self;
+        self.plan_as(Draft::default())
+    }
+
+    fn plan_as(&mut self, mut draft: Draft) -> Result<ExecPlan, Vec<u8>> {
+        let Self { cx, client, .. } = *self;
         if client.watch.is_too_old(cx.last_now.time) {
             return Err(WATCH_FAILED.to_vec());
         }
-        let (mut draft, mut rest) = (Draft::default(), client.queued().unwrap_or_default());
+        let mut rest = client.queued().unwrap_or_default();
         let is_large = cx.has(Gate::Packs)
+            && !draft.is_exclusive
             && rest.len() >= Limit::PackedCommands.of(packing::TRANSACTION_MIN, 2);
         let map = cx.map.as_ref().filter(|_| is_large && client.port_kind() == PortKind::Plain);
         while let Some((queued, later)) = rest.split_first() {
@@ -156,7 +165,24 @@ impl ExecPlanner<'_> {
             };
             draft.members.push(member);
         }
+        if !draft.is_exclusive && self.must_lock_all(&draft) {
+            return self.plan_as(Draft { is_exclusive: true, ..Draft::default() });
+        }
         self.choose_path(draft)
+    }
+
+    /// Whether shards can't answer a transaction's commands on all keys by themselves.
+    fn must_lock_all(&self, Draft { requests, has_scripts, lists, flushes, .. }: &Draft) -> bool {
+        let Self { cx, client, .. } = *self;
+        let mut queued = client.queued().unwrap_or_default().iter();
+        (*lists || *flushes)
+            && cx.has(Gate::ExclusiveCalls)
+            && client.port_kind() == PortKind::Plain
+            && (cx.data_shards.len() > 1 || requests.iter().any(|it| it.shard == META))
+            && (*has_scripts
+                || (*lists && *flushes)
+                || requests.iter().any(|it| it.spans_shards)
+                || queued.any(|it| it.spec.reads_pattern_keys(it.args.as_args())))
     }
 
     /// Plans one command, behind which the commands `later` are queued.
@@ -211,6 +237,11 @@ impl ExecPlanner<'_> {
     /// Plans a command of the shards. A `SCAN` asks all shards at once if that is possible.
     fn plan_requests(&mut self, draft: &mut Draft, Queued { spec, args, .. }: &Queued) -> Plan {
         let (planner, args) = (Planner::of(self.cx, self.shards), args.as_args());
+        if draft.is_exclusive && !spec.has_keys() && !spec.is_of_meta() {
+            let mut request = Request::whole(self.cx.data_shards[0], WHOLE_SHARD, args.into());
+            request.spans_shards = true;
+            return Plan::Requests([request].into_iter().collect(), None);
+        }
         let is_wide = spec.route == Route::Scan
             && *draft.scans_all.get_or_insert_with(|| may_scan_all_shards(self.cx, self.client));
         match is_wide.then(|| count_of(args)).flatten() {
@@ -222,7 +253,9 @@ impl ExecPlanner<'_> {
     /// Decides how the planned commands run together.
     fn choose_path(&self, draft: Draft) -> Result<ExecPlan, Vec<u8>> {
         let Self { cx, client, .. } = *self;
-        let Draft { mut requests, members, scripts, has_scripts, lists, flushes, .. } = draft;
+        let Draft {
+            mut requests, members, scripts, has_scripts, lists, flushes, is_exclusive, ..
+        } = draft;
         let same_slot = |pair: &[Request]| pair[0].slot == pair[1].slot;
         if client.port_kind() == PortKind::Cluster && !requests.windows(2).all(same_slot) {
             return Err(SEVERAL_SLOTS.to_vec());
@@ -237,7 +270,7 @@ impl ExecPlanner<'_> {
             }
             // This node executes such a transaction on borrowed keys, and has nothing else there.
             let is_borrowing = spans_shards || has_scripts;
-            if (lists && flushes) || (is_borrowing && (lists || flushes)) {
+            if !is_exclusive && ((lists && flushes) || (is_borrowing && (lists || flushes))) {
                 return Err(MIXED_KEYSPACE_COMMANDS.to_vec());
             }
             if !is_borrowing && cx.data_shards.len() > 1 {
@@ -246,7 +279,13 @@ impl ExecPlanner<'_> {
             let commands = scripts.into_commands(requests);
             requests = self.scripts.for_node(&self.view, client.user(), commands);
             let needs_locks = is_write || spans_shards || lists;
-            if needs_locks { ExecPath::CrossShard } else { ExecPath::CrossShardRead }
+            if is_exclusive {
+                ExecPath::Exclusive
+            } else if needs_locks {
+                ExecPath::CrossShard
+            } else {
+                ExecPath::CrossShardRead
+            }
         } else if has_scripts {
             ExecPath::ShardWithScripts(Box::new(scripts))
         } else {

@@ -184,8 +184,8 @@ fn a_transaction_can_list_keys_or_remove_all() {
 }
 
 #[test]
-fn a_scan_does_not_follow_a_script_to_borrowed_values() {
-    let [_, mut host] = hosts();
+fn below_level_3_a_scan_does_not_follow_a_script_to_borrowed_values() {
+    let mut host = Host::knowing(2);
     // The scan begins in the shard of `b`, which lacks some of the other keys.
     let script = "EVAL \"redis.call('MSET', 'a', 1, 'c', 1, 'd', 1)\" 1 b";
     let answer = answers(&mut host, &format!("MULTI\n{script}\nSCAN 0\nEXEC\nEXISTS a"));
@@ -255,7 +255,7 @@ fn what_is_lent_comes_back_whole() {
     }
     let mut host = Host::with_shards(3, None, BTreeMap::new());
     let all = answers(&mut host, "SET a 1\nMULTI\nRENAME a e\nFLUSHALL\nEXEC\nEXISTS a");
-    assert!(all.contains(" -EXECABORT ") && all.ends_with(" :1 "), "{all}");
+    assert!(all.ends_with("*2 +OK +OK :0 "), "{all}");
 }
 
 #[test]

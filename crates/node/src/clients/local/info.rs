@@ -355,9 +355,10 @@ fn sentinel(inputs: &Inputs<'_>, lines: &mut Lines) {
 }
 
 fn keyspace(inputs: &Inputs<'_>, lines: &mut Lines) {
-    let is_counted =
-        |replica: &ReplicaStatus| inputs.port_kind == PortKind::Plain || replica.role == "leader";
-    let databases = inputs.status.databases(is_counted);
+    let databases = match inputs.port_kind {
+        PortKind::Plain => inputs.status.all_databases(),
+        _ => inputs.status.databases(|replica| replica.role == "leader"),
+    };
     for (database, (keys, expires)) in databases {
         // Monitoring tools expect all three fields. Redis also reports 0 for an unknown average.
         let line = format_args!("keys={keys},expires={expires},avg_ttl=0");

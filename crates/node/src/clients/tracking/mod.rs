@@ -21,7 +21,7 @@ use flotilla_kv::command::{Flag, Route, Spec, by_full_name};
 use flotilla_kv::keyspace::ChangeKind;
 use flotilla_kv::scripts::ScriptCalls;
 use flotilla_raft::Time;
-use flotilla_shard::{NodeId, ShardId};
+use flotilla_shard::{NodeId, ShardId, SlotMap};
 
 use crate::TrackingStatus;
 use crate::clients::connection::{Caller, Client, Connections, Queued, TrackingMode};
@@ -35,6 +35,9 @@ use crate::shards::Shards;
 use outbox::Outbox;
 use subscriptions::Subscriptions;
 use table::Table;
+
+/// With more tracked keys, a move invalidates all of them: the search would stall the node.
+const COMPARED_KEYS_MAX: usize = 250_000;
 
 /// The tracking clients of a node.
 #[derive(Debug, Default)]
@@ -193,19 +196,48 @@ impl Tracking {
         clients: &Connections,
     ) {
         if self.subscriptions.has_lost_any(cx, shards) {
-            self.losses += 1;
-            self.table.clear();
-            self.subscriptions.restart();
-            self.invalidate_all(clients, None);
+            self.lose_all(clients);
         }
         while let Some(key) = self.table.surplus_key(self.keys_max, self.bytes_max) {
-            self.table.retain(&key, |(conn, behind)| {
-                let reader = tracker(clients, conn).filter(|(_, mode)| !mode.is_broadcast());
-                reader.inspect(|(caller, _)| self.outbox.add_key(&caller.client, &key, behind));
-                false
-            });
+            self.invalidate(clients, &key);
         }
         self.subscriptions.update(cx, shards, self.prefixes.keys(), self.table.take_changes());
+    }
+
+    /// Invalidates the keys that the `next` map gives to another shard.
+    pub(crate) fn before_new_map(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        clients: &Connections,
+        next: &SlotMap,
+    ) {
+        let Some(map) = cx.map.as_ref().filter(|_| self.is_used()) else { return };
+        // A key may have left and come back, and a new shard has not known the prefixes.
+        let has_gap = next.epoch() > map.epoch() + 1
+            || (!self.prefixes.is_empty() && !next.shards().is_subset(&map.shards()));
+        if has_gap || self.table.keys() > COMPARED_KEYS_MAX {
+            return self.lose_all(clients);
+        }
+        for key in self.table.keys_where(|key| map.owner_of(key) != next.owner_of(key)) {
+            self.invalidate(clients, &key);
+        }
+        self.register(cx, shards, clients);
+    }
+
+    fn lose_all(&mut self, clients: &Connections) {
+        self.losses += 1;
+        self.table.clear();
+        self.subscriptions.restart();
+        self.invalidate_all(clients, None);
+    }
+
+    fn invalidate(&mut self, clients: &Connections, key: &[u8]) {
+        self.table.retain(key, |(conn, behind)| {
+            let reader = tracker(clients, conn).filter(|(_, mode)| !mode.is_broadcast());
+            reader.inspect(|(caller, _)| self.outbox.add_key(&caller.client, key, behind));
+            false
+        });
     }
 
     pub(crate) fn set_bytes_max(&mut self, bytes: usize) {

@@ -34,8 +34,6 @@ struct Subscription {
     leader: Option<(u64, NodeId)>,
     /// The renewals since the leader's last answer.
     unanswered: u8,
-    /// The shard's generation at the start.
-    generation: u32,
 }
 
 impl Subscriptions {
@@ -50,7 +48,9 @@ impl Subscriptions {
         if std::mem::take(&mut self.must_restart) {
             self.end_all(cx, shards);
         }
-        if prefixes.clone().next().is_some() && self.by_shard.len() < cx.data_shards.len() {
+        if prefixes.clone().next().is_some()
+            && cx.data_shards.iter().any(|it| self.by_shard.get(it).is_none())
+        {
             for shard in cx.data_shards.clone() {
                 self.begin(cx, shards, shard, prefixes.clone());
             }
@@ -116,7 +116,6 @@ impl Subscriptions {
         self.by_shard.iter().any(|(shard, subscription)| {
             subscription.unanswered > UNANSWERED_MAX
                 || subscription.leader != shards.target_of(cx, *shard)
-                || subscription.generation != cx.generation_of(*shard)
         })
     }
 
@@ -136,8 +135,7 @@ impl Subscriptions {
         self.by_shard.get_or_insert(shard, || {
             self.last_number += 1;
             let (number, leader) = (self.last_number, shards.target_of(cx, shard));
-            let subscription =
-                Subscription { number, leader, unanswered: 0, generation: cx.generation_of(shard) };
+            let subscription = Subscription { number, leader, unanswered: 0 };
             let prefixes = prefixes.map(|prefix| TrackingMessage::AddPrefix(prefix));
             for message in [TrackingMessage::Begin(number)].into_iter().chain(prefixes) {
                 subscription.send(cx, shards, shard, message);

@@ -82,6 +82,10 @@ impl Table {
         Some(self.last_dropped.clone())
     }
 
+    pub(super) fn keys_where(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<Box<[u8]>> {
+        self.readers.keys().filter(|key| is_wanted(key)).cloned().collect()
+    }
+
     /// Removes all keys, for subscriptions that begin again.
     pub(super) fn clear(&mut self) {
         *self = Self::default();

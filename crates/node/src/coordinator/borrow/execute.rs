@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::entry::WHOLE_SHARD;
+use flotilla_kv::exclusive::LockedKeys;
 use flotilla_kv::scripts::{
     Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, pattern_keys, run_script_with,
 };
 use flotilla_kv::{Args, KeyEvent, Scope, ShardState, Slot, SlotSet};
 use flotilla_lua::Interrupt;
-use flotilla_shard::{SLOTS, slot_of};
+use flotilla_shard::{SLOTS, SlotMap, slot_of};
 
+use super::exclusive::requests_of;
 use super::key::BorrowedKey;
 use super::script_access::{BorrowedKeys, MissingInput};
 use super::{RESTARTS_FOR_RECEIVERS, is_of_meta};
-use crate::coordinator::Commands;
+use crate::coordinator::commands::ScriptInput;
 use crate::requests::Request;
 
 /// The seeds, the time and the options with which commands are executed.
@@ -33,10 +35,14 @@ pub(super) struct Setting {
     pub(super) is_job: bool,
 }
 
-/// The effects of executed commands, apart from their replies.
+/// The replies and the effects of executed commands.
 #[derive(Debug, Default)]
 pub(super) struct Computed {
     pub(super) writes: Vec<Request>,
+    /// Each reply with the index of its request.
+    pub(super) replies: Vec<(usize, Vec<u8>)>,
+    /// The error that has ended an exclusive computation.
+    pub(super) error: Option<Vec<u8>>,
     /// The input that scripts still lack. The run counts only if there is none.
     pub(super) missing: MissingInput,
     /// The messages of scripts.
@@ -45,23 +51,22 @@ pub(super) struct Computed {
 }
 
 /// A temporary keyspace with the borrowed values.
-struct Executor<'a> {
+struct Executor<'a, 'b> {
     state: ShardState,
     slots: SlotSet,
     setting: Setting,
-    access: BorrowedKeys<'a>,
+    access: BorrowedKeys<'a, 'b>,
     may_ask_for_receivers: bool,
     to_publish: Vec<Message>,
 }
 
-/// Executes the commands on the values of `keys`, and stores the replies in the commands' gather.
-pub(super) fn execute(
-    commands: &mut Commands,
-    keys: &[BorrowedKey],
+/// Executes the commands on the values of `keys`, or on all keys if they are `locked`.
+pub(super) fn execute<'b>(
+    (requests, scripts): (&[Request], &ScriptInput),
+    (keys, locked): (&[BorrowedKey], Option<(LockedKeys<'b>, &'b SlotMap)>),
     setting: Setting,
     interrupt: Option<Interrupt>,
 ) -> Computed {
-    let Commands { requests, gather, scripts, .. } = commands;
     // The shards have already decided which keys expired, so none may expire here.
     let expiries = keys.iter().filter_map(|key| key.expiry()?.at_ms());
     let now_ms = expiries.map(|at_ms| at_ms.saturating_sub(1)).fold(setting.now_ms, u64::min);
@@ -71,7 +76,13 @@ pub(super) fn execute(
         state: empty_state(setting),
         slots: SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]),
         setting: Setting { now_ms, ..setting },
-        access: BorrowedKeys { borrowed: &borrowed, known, missing },
+        access: BorrowedKeys {
+            borrowed: &borrowed,
+            known,
+            missing,
+            locked,
+            stops_at_once: setting.is_job,
+        },
         may_ask_for_receivers: scripts.restarts < RESTARTS_FOR_RECEIVERS,
         to_publish: Vec::new(),
     };
@@ -79,14 +90,19 @@ pub(super) fn execute(
         executor.state.set_script_budget(setting.instructions_max, interrupt);
     }
     executor.load(keys);
-    gather.reset();
-    for (part, request) in requests.iter().enumerate().filter(|(_, it)| !is_of_meta(it)) {
-        gather.answer(part, &executor.run(request));
-    }
-    let writes = executor.writes(keys);
+    let own = requests.iter().enumerate().filter(|(_, it)| !is_of_meta(it));
+    let replies = own.map(|(part, request)| (part, executor.run(request))).collect();
+    let (mut writes, mut error) =
+        (if keys.is_empty() { Vec::new() } else { executor.writes(keys) }, None);
     let Executor { mut state, access, to_publish, .. } = executor;
+    if let Some((locked, map)) = access.locked {
+        match locked.into_writes(&mut state) {
+            Ok(all) => writes = requests_of(all, map, !setting.records_events),
+            Err(why) => error = Some(why),
+        }
+    }
     let events = if setting.records_events { state.keyspace.take_events() } else { Vec::new() };
-    Computed { writes, missing: access.missing, to_publish, events }
+    Computed { writes, replies, error, missing: access.missing, to_publish, events }
 }
 
 fn empty_state(setting: Setting) -> ShardState {
@@ -100,7 +116,7 @@ fn empty_state(setting: Setting) -> ShardState {
     state
 }
 
-impl Executor<'_> {
+impl Executor<'_, '_> {
     /// Restores the borrowed values, and records all later writes to their keys.
     fn load(&mut self, keys: &[BorrowedKey]) {
         for borrowed in keys {
@@ -120,12 +136,15 @@ impl Executor<'_> {
         if let Some(script) = ScriptCall::of(args) {
             return self.run_script(&script, args);
         }
+        let mut reply = Vec::new();
+        if self.access.answers(&mut self.state, args, &mut reply) {
+            return reply;
+        }
         for key in pattern_keys(&self.state, args, now_ms, usize::MAX).into_iter().flatten() {
             self.access.admits(&self.state.keyspace, args.database(), &key);
         }
         let slot = (request.slot != WHOLE_SHARD).then_some(Slot(request.slot));
         let scope = Scope { slot, now_ms, ttl_clock_ms: now_ms, owned: &self.slots };
-        let mut reply = Vec::new();
         self.state.write(&scope, args, &mut reply);
         reply
     }

@@ -1,5 +1,5 @@
 //! Cross-shard commands that can't be split and don't run at [home](super::home) (P16): moves and
-//! pops of single elements, scripts that flush, transactions that include the meta shard, and all
+//! pops of single elements, [`exclusive`] calls, transactions that include the meta shard, and all
 //! such commands below feature level 2.
 //!
 //! Each shard locks its keys, and this node *borrows* their values. The node executes the commands
@@ -8,13 +8,18 @@
 //! executes its commands in that transaction, such as `FUNCTION LOAD`.
 
 mod element;
+mod exclusive;
 mod execute;
 mod key;
 mod method;
 mod script_access;
 
+use exclusive::Exclusive;
+use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::ELEMENT_BYTES;
+use flotilla_kv::execute::home_call::TOO_MUCH;
+use flotilla_kv::rare::Branch;
 use flotilla_kv::scripts::{ScriptCall, Stop};
 use flotilla_lua::Interrupt;
 use flotilla_raft::Time;
@@ -25,7 +30,9 @@ use super::transaction::{Results, Transaction};
 use super::{Commands, Coordinator, CoordinatorIo, Effect};
 use crate::limits::{BORROWED_BYTES_MAX, QUERIES_MAX, RESTARTS_MAX};
 use crate::log_line::{LogLine, LogTopic};
-use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply, commands, errors};
+use crate::requests::{
+    CoordinatorRequest, ReplyKind, Request, RequestKind, ShardReply, commands, errors,
+};
 use crate::shards::Shards;
 use crate::shards::leader::trial::{KILLED, KillSwitch};
 use crate::transport::codec::{Activity, KillOutcome};
@@ -34,6 +41,9 @@ use key::{BorrowedKey, keys_of};
 use method::Method;
 pub(super) use script_access::MissingInput;
 
+/// A script that has lacked keys this often locks all shards.
+pub(super) const EXTENSIONS_MAX: u32 = 6;
+
 /// After this many restarts, a message to a further channel counts no receivers.
 pub(crate) const RESTARTS_FOR_RECEIVERS: u32 = 3;
 
@@ -41,9 +51,6 @@ pub(crate) const RESTARTS_FOR_RECEIVERS: u32 = 3;
 pub(crate) const TOO_MANY_QUESTIONS: &[u8] = b"-ERR the script was not executed: it calls too \
     many different commands such as INFO, which only a node can answer; pass their results as \
     arguments\r\n";
-
-pub(crate) const TOO_MUCH: &[u8] = b"-ERR the command was not executed: it needs more than 64 MiB \
-    of values from several shards: use the same {tag} in its keys\r\n";
 
 const ALL_KEYS: &[u8] =
     b"-ERR the script was not executed: it swaps databases, which a script can \
@@ -72,15 +79,24 @@ pub(crate) struct ComputationJob {
     setting: Setting,
     /// Set if the commands have scripts.
     interrupt: Option<Interrupt>,
+    exclusive: Option<Exclusive>,
     computed: Computed,
 }
 
 impl ComputationJob {
     /// Executes the commands.
     pub(crate) fn run(&mut self) {
+        if let Some(exclusive) = &mut self.exclusive {
+            return exclusive.resume(&mut self.computed);
+        }
         let Computation { commands, keys, .. } = &mut self.computation;
         let setting = Setting { is_job: true, ..self.setting };
-        self.computed = execute(commands, keys, setting, self.interrupt.clone());
+        self.computed = execute(
+            (&commands.requests, &commands.scripts),
+            (keys, None),
+            setting,
+            self.interrupt.clone(),
+        );
     }
 
     pub(crate) fn is_killable(&self) -> bool {
@@ -95,6 +111,13 @@ impl Computation {
         let mut requests = vec![(CoordinatorRequest::Borrow, WHOLE_SHARD, hold)];
         if shard == META {
             requests.push((CoordinatorRequest::Ignored, WHOLE_SHARD, commands::lock_meta()));
+        } else if self.commands.is_exclusive {
+            // A command on all keys locks them.
+            requests.push((
+                CoordinatorRequest::Ignored,
+                WHOLE_SHARD,
+                ArgsBuf::from_slices(&[b"DBSIZE"]),
+            ));
         }
         for (index, borrowed) in (0..).zip(&self.keys).filter(|(_, key)| key.shard == shard) {
             let [value, detail] = self.method.queries(index as usize, borrowed);
@@ -133,8 +156,15 @@ impl Computation {
         if let Some(writes) = self.method.plan(&self.keys, &mut self.commands) {
             return Some(Computed { writes, ..Computed::default() });
         }
-        let is_small = self.bytes / ELEMENT_BYTES <= elements_max;
-        let computed = is_small.then(|| execute(&mut self.commands, &self.keys, setting, None));
+        let is_small = self.bytes / ELEMENT_BYTES <= elements_max && !self.commands.is_exclusive;
+        let computed = is_small.then(|| {
+            execute(
+                (&self.commands.requests, &self.commands.scripts),
+                (&self.keys, None),
+                setting,
+                None,
+            )
+        });
         computed.filter(|it| !matches!(it.missing.stop, Some((Stop::IsLong, _))))
     }
 
@@ -152,7 +182,9 @@ impl Computation {
         let of_meta = (0..).zip(&commands.requests).filter(|(_, request)| is_of_meta(request));
         let of_meta = of_meta.map(|(at, it)| (at, Request::whole(META, it.slot, it.args().into())));
         let parts: Vec<(u32, Request)> = writes.chain(of_meta).collect();
-        let attempt = attempt.write_back(|shard| parts.iter().any(|(_, it)| it.shard == shard));
+        let attempt = attempt.write_back(commands.is_exclusive, |shard| {
+            parts.iter().any(|(_, it)| it.shard == shard)
+        });
         let results = Results { replies, to_publish, events };
         Transaction::new(attempt, commands, parts, Some(results))
     }
@@ -168,6 +200,7 @@ impl Commands {
     pub(super) fn runs_at_home(&self, level: u8) -> bool {
         Gate::HomeCalls.is_open(level)
             && !self.home.runs_on_node
+            && !self.is_exclusive
             && matches!(Method::of(&self.requests), Method::Execute)
             && !self.requests.iter().any(is_of_meta)
     }
@@ -176,7 +209,11 @@ impl Commands {
 impl Coordinator {
     /// Begins a computation: commands of which at least one has keys in several shards.
     pub(crate) fn begin_computation(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
-        let Some(commands) = io.unless_outdated(commands) else { return };
+        let Some(mut commands) = io.unless_outdated(commands) else { return };
+        commands.is_exclusive |= io.cx.has(Gate::ExclusiveCalls)
+            && commands.riders.is_empty()
+            && Branch::CallIsExclusive.is_forced()
+            && commands.runs_at_home(io.cx.level);
         if commands.runs_at_home(io.cx.level) {
             self.begin_at_home(io, commands);
         } else {
@@ -186,8 +223,15 @@ impl Coordinator {
 
     /// Begins a computation on this node.
     pub(super) fn begin_on_node(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
-        let keys = io.cx.map.as_ref().map(|map| keys_of(&commands, map)).unwrap_or_default();
+        let keys = io
+            .cx
+            .map
+            .as_ref()
+            .filter(|_| !commands.is_exclusive)
+            .map(|map| keys_of(&commands, map))
+            .unwrap_or_default();
         let mut shards: Vec<ShardId> = keys.iter().map(|borrowed| borrowed.shard).collect();
+        shards.extend(io.cx.data_shards.iter().filter(|_| commands.is_exclusive));
         let method = Method::of(&commands.requests);
         let primary = shards.get(method.primary_key()).or(shards.first()).copied().unwrap_or(META);
         shards.extend(commands.client.watch.keys());
@@ -242,9 +286,21 @@ impl Coordinator {
     }
 
     /// Continues a computation whose commands a job has executed.
-    pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, job: ComputationJob) {
-        let switch = self.offloaded.remove(&job.computation.attempt.number()).flatten();
-        if switch.is_some_and(|(_, switch)| switch.interrupt.is_raised()) {
+    pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, mut job: ComputationJob) {
+        let number = job.computation.attempt.number();
+        let is_killed = job.interrupt.as_ref().is_some_and(Interrupt::is_raised);
+        if let Some(exclusive) = &job.exclusive {
+            // The time of the run itself does not count.
+            let deadline = &mut job.computation.commands.deadline;
+            if job.computed.error.is_none() && exclusive.reads.is_empty() {
+                *deadline = io.cx.request_deadline().max(*deadline);
+            }
+            if !exclusive.reads.is_empty() && !is_killed {
+                return self.send_locked_reads(io, job);
+            }
+        }
+        self.offloaded.remove(&number);
+        if is_killed {
             io.cx.log(LogLine::warning(
                 LogTopic::Client,
                 "script stopped: killed on its client's node",
@@ -297,7 +353,10 @@ impl Coordinator {
         self.offloaded
             .insert(computation.attempt.number(), switch.map(|it| (io.cx.last_now.time, it)));
         let computed = Computed::default();
-        self.jobs.push_back(ComputationJob { computation, setting, interrupt, computed });
+        let mut job = ComputationJob { computation, setting, interrupt, exclusive: None, computed };
+        let map = io.cx.map.as_ref().filter(|_| job.computation.commands.is_exclusive);
+        job.exclusive = map.map(|map| Exclusive::of(&job, map.clone()));
+        self.jobs.push_back(job);
     }
 
     /// Returns a time after which `count` scripts on this node see times that no earlier one has
@@ -313,12 +372,26 @@ impl Coordinator {
     fn write_back(
         &mut self,
         io: &mut CoordinatorIo<'_>,
-        computation: Computation,
+        mut computation: Computation,
         mut computed: Computed,
     ) {
+        if let Some(error) = computed.error {
+            self.send_decision(io, &computation.attempt);
+            return match ReplyKind::of(&error) {
+                ReplyKind::Aborted => self.begin_computation(
+                    io,
+                    Commands { is_sequential: true, ..computation.commands },
+                ),
+                _ => io.fail(computation.commands, error),
+            };
+        }
+
         if !computed.missing.is_empty() {
             self.send_decision(io, &computation.attempt);
             return self.restart(io, computation.commands, computed.missing);
+        }
+        for (part, reply) in std::mem::take(&mut computed.replies) {
+            computation.commands.gather.answer(part, &reply);
         }
         let notes = std::mem::take(&mut computed.missing.notes);
         io.effects.push(Effect::Notes(computation.commands.client.conn, notes));
@@ -342,6 +415,10 @@ impl Coordinator {
         let (lacks_keys, asks) = (!keys.is_empty(), !notes.questions.is_empty());
         let scripts = &mut commands.scripts;
         scripts.extra_keys.extend(keys);
+        let is_lost = lacks_keys && scripts.restarts >= EXTENSIONS_MAX;
+        if (all_keys || query.is_some() || is_lost) && io.cx.has(Gate::ExclusiveCalls) {
+            return self.begin_computation(io, Commands { is_exclusive: true, ..commands });
+        }
         *(if query.is_some() { &mut scripts.queries } else { &mut scripts.restarts }) += 1;
         let error = match &stop {
             _ if all_keys => Some(ALL_KEYS),

@@ -6,19 +6,25 @@
 use std::collections::BTreeSet;
 
 use flotilla_kv::command::Spec;
+use flotilla_kv::exclusive::LockedKeys;
 use flotilla_kv::scripts::{ScriptAccess, ScriptNotes, Stop};
-use flotilla_kv::{Args, ArgsBuf, Keyspace};
+use flotilla_kv::{Args, ArgsBuf, Keyspace, ShardState};
+use flotilla_shard::SlotMap;
 
-use crate::coordinator::query::KeyspaceQuery;
+use crate::coordinator::compat::KeyspaceQuery;
 
 /// The keys that a script may use.
-pub(super) struct BorrowedKeys<'a> {
+pub(super) struct BorrowedKeys<'a, 'b> {
     /// The borrowed keys, with their databases.
     pub(super) borrowed: &'a BTreeSet<(u8, &'a [u8])>,
     /// The scripts' whole-keyspace queries and their results.
     pub(super) known: &'a [(ArgsBuf, Vec<u8>)],
     /// The input that the script still lacks.
     pub(super) missing: MissingInput,
+    /// Set in an exclusive computation, which lacks no key.
+    pub(super) locked: Option<(LockedKeys<'b>, &'b SlotMap)>,
+    /// Whether a run ends at the first input that it lacks, since no other limit would end it soon.
+    pub(super) stops_at_once: bool,
 }
 
 /// Input that scripts need and do not have yet, and the other findings of a run.
@@ -47,9 +53,20 @@ impl MissingInput {
     }
 }
 
-impl ScriptAccess for BorrowedKeys<'_> {
+impl ScriptAccess for BorrowedKeys<'_, '_> {
+    fn answers(&mut self, state: &mut ShardState, args: Args<'_>, out: &mut Vec<u8>) -> bool {
+        self.locked.as_mut().is_some_and(|(keys, _)| keys.answers(state, args, out))
+    }
+
+    fn guesses(&self) -> Option<usize> {
+        let MissingInput { keys, query, all_keys, .. } = &self.missing;
+        let has_failed = self.locked.as_ref().is_some_and(|(keys, _)| keys.has_failed());
+        (has_failed || !keys.is_empty() || query.is_some() || *all_keys)
+            .then_some(if self.stops_at_once { usize::MAX } else { keys.len() })
+    }
+
     fn admits(&mut self, _: &Keyspace, database: u8, key: &[u8]) -> bool {
-        let is_borrowed = self.borrowed.contains(&(database, key));
+        let is_borrowed = self.locked.is_some() || self.borrowed.contains(&(database, key));
         if !is_borrowed {
             self.missing.keys.insert((database, key.to_vec()));
         }
@@ -57,7 +74,7 @@ impl ScriptAccess for BorrowedKeys<'_> {
     }
 
     fn admits_all(&mut self, _: &mut Keyspace) -> bool {
-        false
+        self.locked.is_some()
     }
 
     fn reply_of_all_shards(&mut self, spec: &Spec, args: Args<'_>) -> Option<Vec<u8>> {

@@ -55,7 +55,7 @@ fn writing_back() -> FirstPhase {
     assert_eq!(phase.advance(), lock(&[1, 2, 3]));
     let steps = [1, 2, 3].map(|shard| reply(&mut phase, shard, OK));
     assert_eq!(steps, [Step::Wait, Step::Wait, Step::Locked]);
-    let mut phase = phase.write_back(|shard| shard != ShardId(2));
+    let mut phase = phase.write_back(false, |shard| shard != ShardId(2));
     assert_eq!(phase.advance(), lock(&[3]));
     phase
 }

@@ -116,14 +116,6 @@ impl Rig {
         self.drive(|coordinator, io, _| coordinator.retry_second_phases(io, time));
     }
 
-    /// Lets the time pass until the coordinator stops waiting. Returns that time in microseconds.
-    pub(super) fn await_expiry(&mut self) -> u64 {
-        let time = self.coordinator.next_expiry_at(&self.cx);
-        let waited = time.since(std::mem::replace(&mut self.cx.last_now.time, time));
-        self.drive(|coordinator, io, _| coordinator.expire_waiting(io, time));
-        waited
-    }
-
     /// Takes the replies for clients, each behind its client's id.
     pub(super) fn answers(&mut self) -> String {
         std::mem::take(&mut self.answers).join(", ")

@@ -111,7 +111,7 @@ impl RequestQueue {
     /// reads of closed clients.
     pub(crate) fn resume_reads(
         &mut self,
-        room: usize,
+        room: [usize; 2],
         deadline: Time,
         has_room: impl Fn(ReplyTo) -> Option<bool>,
     ) -> Vec<FailedRequest> {
@@ -126,7 +126,7 @@ impl RequestQueue {
         for (conn, line) in idle {
             match has_room(line.reads[0].reply_to) {
                 None => failed.extend(line.reads.drain(..).map(Read::failed)),
-                Some(true) if expected < room => {
+                Some(true) if expected < room[usize::from(line.reply_bytes > ROUND_BYTES)] => {
                     self.send_round(line, deadline);
                     expected += line.round.1;
                     self.postponed.next = ConnId(conn.0.wrapping_add(1));

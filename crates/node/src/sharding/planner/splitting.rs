@@ -45,7 +45,8 @@ impl Splitting {
         let replicas = cx.members.settings.replicas.map_or(founded, usize::from);
         let wait_ms =
             sharding.split_after_ms.saturating_sub(cx.last_now.time.since(self.since) / 1_000);
-        let grows = sharding.is_auto && self.nodes.len() > replicas.max(sharding.shards as usize);
-        grows.then_some((self.nodes.len() as u32, wait_ms))
+        let living = self.nodes.iter().filter(|(_, is_linked)| *is_linked).count();
+        let grows = sharding.is_auto && living > replicas.max(sharding.shards as usize);
+        grows.then_some((living as u32, wait_ms))
     }
 }

@@ -41,7 +41,10 @@ fn without_capacity_growth_is_refused_and_deletes_work() {
     let mut host = host();
     for (full, error) in [
         (disk(3 * MIB), "-MISCONF the disk of node 1 "),
-        (memory(1 << 30), "-OOM command not allowed when used memory > 'maxmemory'.\r\n"),
+        (
+            Event::Memory(MemoryUse { used_bytes: MIB, max_bytes: 1, ..MemoryUse::default() }),
+            "-OOM command not allowed when used memory > 'maxmemory'.\r\n",
+        ),
     ] {
         for key in ["a", "b", "c", "d"] {
             assert_eq!(answer(&mut host, &format!("SET {key} 1")), "+OK\r\n");
@@ -90,7 +93,7 @@ fn low_capacity_makes_snapshots_due_earlier() {
     host.tell(disk(1 << 30));
     host.wait(500_000);
     assert!(!made(&host), "a tenth of the snapshot threshold");
-    host.tell(memory((1 << 30) - 90_000));
+    host.tell(disk(0));
     host.wait(500_000);
     assert!(made(&host));
 }

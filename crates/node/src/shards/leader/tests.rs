@@ -222,6 +222,10 @@ fn parts_of_a_command_are_served_at_one_moment() {
     lead.on_read_ready(round, Index(0));
     replies.bytes = vec![b'x'; SERVED_BYTES - 1];
     lead.serve(SHARD, Index(0), &machine, (None, usize::MAX), &mut replies);
+    // No entry is applied while a job has the table.
+    let mut rest = lead.heavy_reads.clone().expect("a job serves the parts beyond the budget");
+    rest.execute(&machine);
+    lead.answer_heavy_reads(SHARD, rest, &mut replies);
     assert_eq!(served(&mut replies), [1, 2, 3]);
 }
 

@@ -309,9 +309,13 @@ impl WakeupRegistry {
     ) -> Vec<(BlockedClient, bool)> {
         let Some(clients) = self.by_key.get(&key) else { return Vec::new() };
         let (mut already_woken, mut first_node, mut woken) = (0, None, Vec::new());
+        // A move to another shard takes longer than a pop, so no pop starts beside one.
+        let mut has_woken_mover = false;
         for client in clients {
             let Some(registration) = self.all.get(client) else { continue };
+            let is_mover = registration.claim.as_ref().is_some_and(|it| it.is_cross_shard);
             if matches!(registration.state, Wait::Woken(of, _) if of == key) {
+                has_woken_mover |= is_mover;
                 already_woken += 1;
                 first_node.get_or_insert(client.1);
             }
@@ -331,9 +335,10 @@ impl WakeupRegistry {
                     let claim = claim.filter(|_| Gate::Reservations.is_open(level) && has_waited);
                     let is_ordered = claim.is_some_and(|claim| !claim.is_cross_shard);
                     let is_of_other_node = *first_node.get_or_insert(client.1) != client.1;
-                    if is_of_other_node && !is_ordered && count <= BACKLOG {
+                    if (has_woken_mover || (is_of_other_node && !is_ordered)) && count <= BACKLOG {
                         break;
                     }
+                    has_woken_mover |= is_mover;
                     already_woken += 1;
                     woken.push((*client, claim.is_some()));
                 }

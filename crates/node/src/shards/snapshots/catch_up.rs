@@ -120,6 +120,10 @@ impl CatchUp {
         self.stalled.iter().filter(|(_, until)| **until > now).map(|(node, _)| *node).collect()
     }
 
+    pub(crate) fn forget(&mut self, key: (ShardId, ReplicaId)) {
+        self.copies.remove(&key);
+    }
+
     /// Whether the leader of a shard keeps its log for a copy.
     pub(crate) fn keeps_log_of(&self, shard: ShardId) -> bool {
         self.of(shard).any(|copy| !copy.is_given_up)

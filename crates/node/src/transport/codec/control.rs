@@ -42,6 +42,8 @@ pub(crate) enum Control {
     /// Keys that the sender's clients use together, for meta's leader; only from feature level 2
     /// on.
     Found(Vec<Group>),
+    /// The calls on pins and keys since the last report, for meta's leader; from level 3 on.
+    GroupCalls(Vec<(Vec<u8>, u64)>),
     /// A reading of the sender's clock, to measure the round trip; from feature level 3 on (P33).
     Probe(u64),
     /// The reading of the receiver's probe.

@@ -317,6 +317,7 @@ impl<'a> Judge<'a> {
             _ if has("exceeds maximum allowed size") => self.is_oversized(steps),
             _ if has("a cross-shard transaction can do only") => {
                 (!self.sessions.composer.has_one_shard || !Gate::WideScans.is_open(*level))
+                    && !Gate::ExclusiveCalls.is_open(*level)
                     && steps.iter().any(Step::is_of_keyspace)
             }
             _ => return Ok(false),

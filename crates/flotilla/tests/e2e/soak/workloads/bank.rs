@@ -30,6 +30,7 @@ pub(super) fn workloads() -> Vec<Workload> {
             let arguments = arguments(session, "function");
             ledger.count("function", || session.run(&format!("FCALL transfer {arguments}")))
         }),
+        Workload::new("scripts on all keys", 5, by_listing_script),
         Workload::new("replaced functions", 4, replace_library()),
         Workload::new("long and killed scripts", 12, by_long_script),
     ]
@@ -52,6 +53,16 @@ fn load_library(session: &mut Session, version: u64) -> Outcome {
 /// The keys and arguments of [`TRANSFER`].
 fn arguments(session: &mut Session, field: &str) -> String {
     format!("{KEYS} {} {field}", session.random.between(1, 99))
+}
+
+/// Transfers in a script that must list its own write.
+fn by_listing_script(session: &mut Session, ledger: &Ledger) -> Outcome {
+    let script = format!(
+        "redis.call('SET', 'account:0', 1) assert(#redis.call('KEYS', 'account:?') == 1) \
+            redis.call('DEL', 'account:0') {TRANSFER}"
+    );
+    let arguments = arguments(session, "listing");
+    ledger.count("listing", || session.run_with("EVAL", &script, &arguments))
 }
 
 fn by_transaction(session: &mut Session, ledger: &Ledger) -> Outcome {

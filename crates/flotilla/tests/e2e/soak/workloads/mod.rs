@@ -15,6 +15,9 @@ pub(super) use self::cross_shard::PLAYERS;
 pub(super) use self::keys::{TOKENS, deliver_all};
 pub(super) use self::queues::drain;
 
+const BALLAST_KEYS: u64 = 400;
+const BALLAST_BYTES: u64 = super::cluster::MEMORY_LIMIT / 2 / BALLAST_KEYS;
+
 type Step = Box<dyn FnMut(&mut Session, &Ledger) -> Outcome + Send>;
 
 /// One client.
@@ -45,7 +48,7 @@ pub(super) fn all() -> Vec<Workload> {
         keys::workloads(),
         cross_shard::workloads(),
         caches::workloads(),
-        vec![audit],
+        vec![audit, Workload::new("ballast", 2, |session, _| write_ballast(session, session.step))],
     ]
     .into_iter()
     .flatten()
@@ -54,9 +57,16 @@ pub(super) fn all() -> Vec<Workload> {
 
 /// Creates the keys, users, scripts and functions that the workloads expect. May be repeated.
 pub(super) fn prepare(session: &mut Session) -> Outcome {
+    (0..BALLAST_KEYS).try_for_each(|key| write_ballast(session, key))?;
     bank::prepare(session)?;
     queues::prepare(session)?;
     cross_shard::prepare(session)?;
     caches::prepare(session)?;
     keys::prepare(session)
+}
+
+/// Keeps the nodes near their memory limit, with a value whose size changes.
+fn write_ballast(session: &mut Session, key: u64) -> Outcome {
+    let value = "x".repeat((BALLAST_BYTES * session.random.between(50, 150) / 100) as usize);
+    session.run_with(&format!("SET ballast:{}", key % BALLAST_KEYS), &value, "").map(drop)
 }

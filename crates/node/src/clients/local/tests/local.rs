@@ -252,8 +252,8 @@ fn config_get_matches_patterns() {
     both(
         PortKind::Plain,
         "config get proto-max-bulk-len",
-        "*2\r\n$18\r\nproto-max-bulk-len\r\n$8\r\n16777216\r\n",
-        "%1\r\n$18\r\nproto-max-bulk-len\r\n$8\r\n16777216\r\n",
+        "*2\r\n$18\r\nproto-max-bulk-len\r\n$9\r\n134217728\r\n",
+        "%1\r\n$18\r\nproto-max-bulk-len\r\n$9\r\n134217728\r\n",
     );
     both(
         PortKind::Cluster,
@@ -390,7 +390,8 @@ fn info_has_redis_sections() {
          used_memory_peak:110\r\nused_memory_peak_human:110B\r\nused_memory_dataset:110\r\n\
          number_of_cached_scripts:0\r\nnumber_of_functions:0\r\nnumber_of_libraries:0\r\n\
          maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:noeviction\r\n\
-         mem_not_counted_for_evict:0\r\nlazyfree_pending_objects:0\r\n\r\n\
+         mem_not_counted_for_evict:0\r\nmem_data:0\r\nmem_budget:0\r\n\
+         lazyfree_pending_objects:0\r\n\r\n\
          # Stats\r\ntotal_connections_received:9\r\ntotal_commands_processed:12\r\n\
          instantaneous_ops_per_sec:2\r\ntotal_net_input_bytes:3000\r\n\
          total_net_output_bytes:4000\r\ninstantaneous_input_kbps:0.50\r\n\

@@ -23,7 +23,7 @@ const MOVES_MAX: u32 = 3;
 
 /// The sizes of the large values that shards have refused to lend. A wrong size costs only time.
 #[derive(Debug, Default)]
-pub(in crate::coordinator) struct Sizes(BTreeMap<u64, (u64, Time)>);
+pub(super) struct Sizes(BTreeMap<u64, (u64, Time)>);
 
 impl Sizes {
     fn of(&self, database: u8, key: &[u8], now: Time) -> u64 {
@@ -112,8 +112,7 @@ impl Loans {
         (sizes, now): (&Sizes, Time),
         moves: u32,
     ) -> Option<Self> {
-        let mut loans = Self { home: ShardId(0), limit: 0, groups: vec![], known: BTreeSet::new() };
-        loans.add(map, declared);
+        let mut loans = Self::without_home(map, declared);
         let declared = loans.groups.len();
         loans.add(map, undeclared);
         let mut ranks: SmallMap<ShardId, (u64, bool)> = SmallMap::default();
@@ -126,6 +125,16 @@ impl Loans {
         // Two values of about the same size must not take turns.
         let limit = if moves < MOVES_MAX { 2 * bytes } else { u64::MAX };
         Some(Self { home, limit: limit.min(BORROWED_BYTES_MAX as u64), ..loans })
+    }
+
+    pub(super) fn without_home(map: &SlotMap, keys: Keys) -> Self {
+        let mut loans = Self { home: ShardId(0), limit: 0, groups: vec![], known: BTreeSet::new() };
+        loans.add(map, keys);
+        loans
+    }
+
+    pub(super) fn group_count(&self) -> usize {
+        self.groups.len()
     }
 
     /// Adds the keys that are new, in groups of their own.

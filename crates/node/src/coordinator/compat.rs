@@ -1,4 +1,4 @@
-//! Whole-keyspace queries in scripts, such as `KEYS`.
+//! Whole-keyspace queries in scripts, such as `KEYS`, below feature level 3.
 //!
 //! Such a query aborts the script without effect, as an undeclared key does. The node runs the
 //! query on all shards and restarts the script with the result. The result therefore reflects the

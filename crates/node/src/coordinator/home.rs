@@ -1,39 +1,36 @@
 //! Scripts and commands over several shards that can't be split, such as `ZRANGESTORE` (P16).
 //!
 //! Such a call runs in the log of its *home*, the shard of its largest values. The other shards
-//! lock their keys and *lend* their values ([`loans`]). The home's entry executes the call and
-//! commits. The decision then carries the changed values back. So a call costs two commits and the
-//! size of the lent values. A single command that only reads needs no locks ([`read`]).
+//! lock their keys and *lend* their values ([`loans`](super::loans)). The home's entry executes the
+//! call and commits. The decision then carries the changed values back. So a call costs two commits
+//! and the size of the lent values. A single command that only reads needs no locks
+//! ([`super::validated_read`]).
 //!
 //! | the home replies that the call | so this node |
 //! |---|---|
 //! | lacks keys of other shards | keeps all locks, borrows these keys too, and calls again |
 //! | may not wait for a locked key | releases all locks, waits for the home, and begins again |
-//! | asks for `INFO` or `KEYS` | releases all locks, gets the replies, and begins again |
-//! | flushes databases | [borrows](super::borrow) all values |
-
-mod loans;
-mod read;
+//! | asks for `INFO` | releases all locks, gets the replies, and begins again |
+//! | needs all keys, or lacks keys again and again | [locks all shards](super::borrow) |
 
 use std::slice::Iter;
 
 use flotilla_kv::command::{Spec, entry_of};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::execute::home_call::{HomeCall, HomeReply, Keys};
+use flotilla_kv::execute::home_call::{HomeCall, HomeReply, Keys, TOO_MUCH};
 use flotilla_kv::rare::Branch;
 use flotilla_kv::scripts::{ScriptCall, ScriptNotes, ScriptReply, ScriptSetting};
 use flotilla_kv::{Args, ArgsBuf};
-use flotilla_shard::ShardId;
+use flotilla_shard::{Gate, ShardId};
 
-use super::borrow::{MissingInput, RESTARTS_FOR_RECEIVERS, TOO_MANY_KEYS, TOO_MUCH};
+use super::borrow::{EXTENSIONS_MAX, MissingInput, RESTARTS_FOR_RECEIVERS, TOO_MANY_KEYS};
+use super::compat::KeyspaceQuery;
 use super::first_phase::{FirstPhase, Step};
-use super::query::KeyspaceQuery;
+use super::loans::{KeyGroup, Loans, NoLoan};
+use super::validated_read::{Way, is_optimistic};
 use super::{Commands, Coordinator, CoordinatorIo, Effect};
 use crate::limits::{BORROWED_BYTES_MAX, RESTARTS_MAX};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, errors};
-pub(super) use loans::Sizes;
-use loans::{KeyGroup, Loans, NoLoan};
-pub(super) use read::{HomeRead, is_optimistic};
 
 /// After this many refusals of its home, a call also locks the home's keys, in the order of shards.
 /// A call that did so at once would make the calls behind it do the same, for ever.
@@ -48,8 +45,6 @@ pub(super) struct HomeHistory {
     moves: u32,
     /// The number of attempts that have found the home's keys locked.
     refusals: u32,
-    /// The number of optimistic reads during which a lent value has changed.
-    failed_reads: u32,
 }
 
 /// One attempt of a call.
@@ -119,7 +114,7 @@ impl Coordinator {
         let (home, mut shards) = (loans.home, loans.missing());
         commands.reset();
         if !shards.is_empty() && is_optimistic(&commands) {
-            return self.begin_home_read(io, commands, loans);
+            return self.attempt_read(io, commands, Way::Home(loans.into()));
         }
         shards.extend(commands.client.watch.keys().filter(|shard| **shard != home));
         if let Some(shard) = io.unreachable_among(&shards).or(io.unreachable_among(&[home])) {
@@ -168,7 +163,7 @@ impl Coordinator {
     }
 
     /// Moves a call to the shard whose values were too large, or else ends it with an error.
-    fn without_loan(
+    pub(super) fn without_loan(
         &mut self,
         io: &mut CoordinatorIo<'_>,
         mut commands: Commands,
@@ -265,6 +260,7 @@ impl Coordinator {
                 return self.take_home_step(io, number, Step::Failed(&error));
             }
             Some(HomeReply::NeedsAllKeys) => {
+                call.commands.is_exclusive = io.cx.has(Gate::ExclusiveCalls);
                 call.commands.home.runs_on_node = true;
                 Step::Retry
             }
@@ -290,7 +286,11 @@ impl Coordinator {
             let Some(commands) = self.end_call(io, number) else { return };
             return self.delay(io, shard, commands, Self::begin_computation);
         }
-        let step = if call.extensions > RESTARTS_MAX {
+        call.commands.is_exclusive =
+            call.extensions > EXTENSIONS_MAX && io.cx.has(Gate::ExclusiveCalls);
+        let step = if call.commands.is_exclusive {
+            Step::Retry
+        } else if call.extensions > RESTARTS_MAX {
             Step::Failed(TOO_MANY_KEYS)
         } else {
             call.attempt.extend(shards)

@@ -1,0 +1,167 @@
+//! Commands travel to a large value, instead of the value to the node.
+//!
+//! The shard keeps no state for the call, so each trial repeats the call's earlier writes of that
+//! key. Once the trials have cost as much as the value would, the node fetches it.
+
+use flotilla_resp::{Value, parse_value};
+
+use super::reads::LockedRead;
+use super::{Key, Local, LockedKeys};
+use crate::args::{Args, ArgsBuf};
+use crate::command::{Combine, PartReply, Spec};
+use crate::limits::MAX_REPLY_BYTES;
+use crate::rare::Limit;
+use crate::state::ShardState;
+
+/// A round trip costs as much as this many bytes of a value.
+const TRIP_BYTES: u64 = 4 << 10;
+/// The writes that the commit can repeat: they depend on neither time nor chance, and their short
+/// replies can't be refused.
+const REPEATABLE: &str = "del unlink append setrange setbit lpush rpush lpushx rpushx linsert \
+    lrem lset ltrim hset hmset hsetnx hdel hincrby sadd srem zadd zincrby zrem zremrangebyrank \
+    zremrangebyscore zremrangebylex xack xdel xtrim";
+
+/// Pops, and the trims that the commit has in their place.
+const POPS: [(&str, [&[u8]; 3]); 4] = [
+    ("lpop", [b"LTRIM", b"1", b"-1"]),
+    ("rpop", [b"LTRIM", b"0", b"-2"]),
+    ("zpopmin", [b"ZREMRANGEBYRANK", b"0", b"0"]),
+    ("zpopmax", [b"ZREMRANGEBYRANK", b"-1", b"-1"]),
+];
+
+/// A value that exists, and has stayed in its shard.
+#[derive(Debug)]
+pub(super) struct Large {
+    bytes: u64,
+    writes: Vec<ArgsBuf>,
+    /// The cost of the trials so far, in bytes.
+    spent: u64,
+}
+
+impl Large {
+    pub(super) fn of(bytes: u64) -> Self {
+        Self { bytes, writes: Vec::new(), spent: 0 }
+    }
+}
+
+impl LockedKeys<'_> {
+    pub(super) fn is_large(&self, (database, key): &Key) -> bool {
+        self.databases[usize::from(*database)].large.contains_key(key)
+    }
+
+    /// Answers a command with a large value among its `keys`, unless the node needs that value.
+    pub(super) fn ship(
+        &mut self,
+        state: &mut ShardState,
+        (spec, args): (&Spec, Args<'_>),
+        keys: &[Key],
+        out: &mut Vec<u8>,
+    ) -> Option<bool> {
+        let [(database, key)] = keys else {
+            let is_sum = spec.combine == Some(Combine::Sum);
+            if is_sum {
+                self.sum_over_keys(state, args, out);
+            }
+            return Some(is_sum);
+        };
+        let (database, id_at) = (usize::from(*database), id_position(spec, args));
+        let source = self.databases[database].source?;
+        let large = self.databases[database].large.get_mut(key)?;
+        // A trim has other keyspace events than a pop.
+        let trim = POPS.iter().find(|it| it.0 == spec.name && args.len() == 2 && !self.is_quiet);
+        let may_ship = !spec.is_write()
+            || trim.is_some()
+            || (spec.name == "set" && args.len() == 3)
+            || id_at.is_some()
+            || REPEATABLE.split(' ').any(|it| it == spec.name);
+        let is_dearer = large.spent > Limit::FetchedBytes.of(large.bytes, 3 * TRIP_BYTES)
+            && large.bytes < MAX_REPLY_BYTES as u64 / 4 * 3;
+        if !may_ship || is_dearer || spec.reads_pattern_keys(args) {
+            return Some(false);
+        }
+        let commands = large.writes.iter().map(ArgsBuf::as_args).chain([args]).map(|it| it.bytes());
+        let trial = LockedRead::Trial.encode(
+            (self.id, self.now_ms),
+            source,
+            [&key[..]].into_iter().chain(commands),
+        );
+        large.spent += TRIP_BYTES + trial.as_args().bytes().len() as u64;
+        let body = self.read(vec![(self.map.owner_of(key)?, trial)])?.pop()?;
+        let (is_left, reply) = body.split_first()?;
+        if spec.is_write() && !reply.starts_with(b"-") {
+            let write = match trim {
+                Some((_, [verb, first, last])) => {
+                    ArgsBuf::from_slices(&[verb, key, first, last]).with_context_of(args)
+                }
+                None => with_id(args, id_at, reply),
+            };
+            self.databases[database].large.get_mut(key)?.writes.push(write.clone());
+            self.add_write(write)?;
+        }
+        if *is_left == 0 {
+            self.databases[database].large.remove(key);
+            self.databases[database].add_local(key, Local { is_in_shard: true, may_drop: false });
+        }
+        out.extend_from_slice(reply);
+        Some(true)
+    }
+
+    /// Makes the large values among these keys local.
+    pub(super) fn fetch_large(&mut self, state: &mut ShardState, keys: &[Key]) -> Option<()> {
+        for key in keys {
+            let Some(large) = self.databases[usize::from(key.0)].large.remove(&key.1) else {
+                continue;
+            };
+            (large.bytes <= MAX_REPLY_BYTES as u64).then_some(())?;
+            self.fetch_page(state, std::slice::from_ref(key), u64::MAX)?;
+            for mut write in large.writes {
+                write.set_database(key.0);
+                write.set_quiet();
+                self.run(state, write.as_args());
+            }
+        }
+        Some(())
+    }
+
+    /// Answers `DEL`, `EXISTS` and the like key by key.
+    fn sum_over_keys(&mut self, state: &mut ShardState, args: Args<'_>, out: &mut Vec<u8>) {
+        let answer = |key| {
+            let (one, mut reply) = (
+                ArgsBuf::from_slices(&[args.name().unwrap_or_default(), key]).with_context_of(args),
+                Vec::new(),
+            );
+            if self.answers(state, one.as_args(), &mut reply) {
+                reply
+            } else {
+                self.run(state, one.as_args())
+            }
+        };
+        let replies: Vec<Vec<u8>> = args.iter().skip(1).map(answer).collect();
+        Combine::Sum.replies(&PartReply::all(&replies), out);
+    }
+}
+
+/// The position of the id in an `XADD` whose options don't depend on the time.
+fn id_position(spec: &Spec, args: Args<'_>) -> Option<usize> {
+    let mut at = (spec.name == "xadd").then_some(2)?;
+    loop {
+        at += match &args.get(at)?.to_ascii_lowercase()[..] {
+            b"nomkstream" => 1,
+            b"maxlen" | b"minid" | b"limit" => {
+                2 + usize::from(matches!(args.get(at + 1)?, b"=" | b"~"))
+            }
+            [b'*' | b'0'..=b'9', ..] => return Some(at),
+            _ => return None,
+        };
+    }
+}
+
+/// Puts the id that the trial has generated into an `XADD`.
+fn with_id(args: Args<'_>, id_at: Option<usize>, reply: &[u8]) -> ArgsBuf {
+    let (Some(at), Ok(Some((Value::Bulk(id), _)))) = (id_at, parse_value(reply)) else {
+        return args.into();
+    };
+    let mut words: Vec<&[u8]> = args.iter().collect();
+    words[at] = &id;
+    ArgsBuf::from_slices(&words).with_context_of(args)
+}

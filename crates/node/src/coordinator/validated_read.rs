@@ -1,0 +1,248 @@
+//! Atomic reads over several shards, without locks or log entries (P16).
+//!
+//! Each shard serves its part together with a *mark* that says when those keys last changed. After
+//! all parts, the node fetches the marks again. If none has changed, all values were current at the
+//! last reply of the first round. If the keys keep changing, the read takes locks.
+
+use flotilla_kv::command::entry_of;
+use flotilla_kv::execute::lending::read_at_home;
+use flotilla_kv::execute::peek;
+use flotilla_kv::rare::{Branch, Limit};
+use flotilla_shard::{Gate, ShardId};
+use smallvec::SmallVec;
+
+use super::loans::Loans;
+use super::peeks::{Peeks, may_peek};
+use super::{Commands, Coordinator, CoordinatorIo, KEYS_MOVED, Outgoing};
+use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
+
+/// After this many attempts with changed keys, a read takes locks.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// One attempt of a read.
+#[derive(Debug)]
+pub(super) struct ValidatedRead {
+    commands: Commands,
+    way: Way,
+    /// The marks of the first round.
+    marks: Vec<SmallVec<[u8; 16]>>,
+    /// The replies that this round still lacks.
+    missing: usize,
+    is_validating: bool,
+}
+
+/// The requests by which a read gets its parts.
+#[derive(Debug)]
+pub(super) enum Way {
+    /// Small parts share [peeks](super::peeks) with other reads.
+    Peeks,
+    /// Each shard answers its own parts, as for `MGET`.
+    Parts(Box<Loans>),
+    /// The home answers on lent values, as for `SINTER`.
+    Home(Box<Loans>),
+}
+
+/// Whether a computation is a single read of declared keys, and has attempts left.
+pub(super) fn is_optimistic(commands: &Commands) -> bool {
+    let [request] = &commands.requests[..] else { return false };
+    let is_read = entry_of(request.args())
+        .is_some_and(|spec| !spec.is_write() && !spec.reads_pattern_keys(request.args()));
+    is_read && commands.client.watch.is_empty() && has_attempts(commands)
+}
+
+fn has_attempts(commands: &Commands) -> bool {
+    commands.failed_reads < Limit::ReadAttempts.of(ATTEMPTS_MAX, 1)
+}
+
+impl ValidatedRead {
+    fn send_round(&mut self, io: &mut CoordinatorIo<'_>, peeks: &mut Peeks, number: u64) {
+        let Commands { requests, deadline, .. } = &self.commands;
+        let (Way::Parts(loans) | Way::Home(loans)) = &self.way else {
+            self.missing = requests.len();
+            return peeks.add(number, &self.commands, self.is_validating);
+        };
+        let mut reads: Vec<(ShardId, Outgoing)> = Vec::new();
+        if let Way::Home(_) = self.way {
+            reads.extend(
+                loans
+                    .missing()
+                    .into_iter()
+                    .flat_map(|shard| loans.requests(shard).map(move |it| (shard, it))),
+            );
+        } else if !self.is_validating {
+            reads.extend(requests.iter().zip(0..).map(|(it, part)| {
+                (it.shard, (CoordinatorRequest::Read(part), it.slot, it.args().into()))
+            }));
+        }
+        reads.extend(
+            loans.lent().map(|(index, it)| (it.shard, it.mark(CoordinatorRequest::Mark(index)))),
+        );
+        // Each shard serves its parts and its marks from one state.
+        reads.sort_by_key(|(shard, _)| *shard);
+        self.missing = reads.len();
+        let mut reads = reads.into_iter().peekable();
+        while let Some(&(shard, _)) = reads.peek() {
+            let own = std::iter::from_fn(|| Some(reads.next_if(|(of, _)| *of == shard)?.1));
+            io.submit(RequestKind::Read, shard, number, own, *deadline);
+        }
+    }
+
+    /// Returns false if the keys have changed since the first round.
+    fn on_mark(&mut self, index: usize, mark: &[u8]) -> bool {
+        if !self.is_validating {
+            self.marks[index] = mark.into();
+        }
+        self.marks[index][..] == *mark
+    }
+}
+
+impl Coordinator {
+    /// Begins a read whose requests each have one shard.
+    pub(crate) fn begin_read(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        if !io.cx.has(Gate::SharedReads) || !may_peek(&commands.requests) {
+            self.begin_read_alone(io, commands);
+        } else if let Some(commands) = io.unless_outdated(commands) {
+            self.attempt_read(io, commands, Way::Peeks);
+        }
+    }
+
+    fn begin_read_alone(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
+        let Some(commands) = io.unless_outdated(commands) else { return };
+        let map = io.cx.map.as_ref().filter(|_| has_attempts(&commands));
+        match map.map(|map| Loans::without_home(map, commands.declared_keys())) {
+            Some(keys) => self.attempt_read(io, commands, Way::Parts(keys.into())),
+            None => self.begin(io, Commands { deadline: io.cx.request_deadline(), ..commands }),
+        }
+    }
+
+    pub(super) fn attempt_read(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        mut commands: Commands,
+        way: Way,
+    ) {
+        commands.reset();
+        let count = match &way {
+            Way::Peeks => commands.requests.len(),
+            Way::Parts(loans) | Way::Home(loans) => loans.group_count(),
+        };
+        let (number, marks) = (io.requests.next_number(), vec![SmallVec::new(); count]);
+        let mut read =
+            Box::new(ValidatedRead { commands, way, marks, missing: 0, is_validating: false });
+        read.send_round(io, &mut self.peeks, number);
+        self.reads.insert(number, read);
+    }
+
+    /// Handles a part, a lent value or a mark.
+    pub(super) fn on_read_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        request: CoordinatorRequest,
+        reply: ShardReply<'_>,
+    ) {
+        let Some(mut read) = self.reads.remove(&number) else { return };
+        match (request, &mut read.way) {
+            _ if reply.kind == ReplyKind::Refused => return io.fail(read.commands, reply.bytes),
+            (CoordinatorRequest::Read(part), _) => {
+                _ = read.commands.gather.answer(part as usize, reply.bytes)
+            }
+            (CoordinatorRequest::Loan(index), Way::Home(loans)) => {
+                if let Err(why) =
+                    loans.on_reply(index, reply.bytes, (&mut self.sizes, io.cx.last_now.time))
+                {
+                    return self.without_loan(io, read.commands, loans, &why, reply);
+                }
+            }
+            (CoordinatorRequest::Mark(index), _) => {
+                let has_changed = !read.on_mark(index as usize, reply.bytes);
+                if read.is_validating && Branch::ReadChanged.or(has_changed) {
+                    read.commands.failed_reads += 1;
+                    let again = if let Way::Home(_) = read.way {
+                        Self::begin_computation
+                    } else {
+                        Self::begin_read_alone
+                    };
+                    return again(self, io, read.commands);
+                }
+            }
+            _ => {}
+        }
+        self.advance_read(io, number, read);
+    }
+
+    /// Hands out the parts of a peek. A read whose part is skipped or has changed goes on alone.
+    pub(super) fn on_peek_reply(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        let mut replies = reply.bytes;
+        for (number, index) in self.peeks.take_parts(reply.shard, number) {
+            let part = peek::next_part(&mut replies);
+            let Some(mut read) = self.reads.remove(&number) else { continue };
+            let part = part.filter(|(mark, _)| read.on_mark(index, mark));
+            if !Branch::SharedReadFails.or(part.is_none())
+                && let Some((_, part)) = part
+            {
+                read.commands.gather.answer(index, part);
+                self.advance_read(io, number, read);
+            } else if reply.kind == ReplyKind::Refused
+                && read.commands.deadline <= io.cx.last_now.time
+            {
+                io.fail(read.commands, reply.bytes);
+            } else {
+                self.begin_read_alone(io, read.commands);
+            }
+        }
+    }
+
+    /// Counts a reply, and ends the round with its last one.
+    fn advance_read(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        number: u64,
+        mut read: Box<ValidatedRead>,
+    ) {
+        read.missing -= 1;
+        match &read.way {
+            _ if read.missing > 0 => {}
+            Way::Home(loans) if !read.commands.gather.is_complete() => {
+                let own = loans.at_home().next().expect("the home has a key");
+                let args = read_at_home(
+                    read.commands.requests[0].args(),
+                    &loans.parcel(|_| true),
+                    own.keys(),
+                );
+                io.submit(
+                    RequestKind::Read,
+                    own.shard,
+                    number,
+                    [own.request(CoordinatorRequest::Read(0), args)],
+                    read.commands.deadline,
+                );
+                read.missing = 1;
+            }
+            _ if !read.is_validating => {
+                read.is_validating = true;
+                read.send_round(io, &mut self.peeks, number);
+            }
+            _ => {}
+        }
+        if read.missing > 0 {
+            self.reads.insert(number, read);
+        } else {
+            let replies = read.commands.gather.answers();
+            io.answer(read.commands, replies);
+        }
+    }
+
+    /// Has all reads planned again, since their next rounds would go to the former owners.
+    pub(crate) fn on_new_map(&mut self, io: &mut CoordinatorIo<'_>) {
+        self.peeks = Peeks::default();
+        for read in std::mem::take(&mut self.reads).into_values() {
+            io.fail(read.commands, KEYS_MOVED);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Makes sure that a restore or an import fits, before it writes a key.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use flotilla_cli::login::Login;
+use flotilla_cli::progress::{Progress, mib};
+use flotilla_shard::SLOTS;
+
+use crate::members::Cluster;
+use crate::sharding::{report, request, settle, store};
+use crate::view::{ClusterView, NodeView};
+
+/// The longest wait for one move of keys.
+const PATIENCE: Duration = Duration::from_mins(1);
+
+/// Fails unless one copy of `bytes` fits. A cluster that would split later by itself splits now if
+/// it is short of room, into at least `shards`; never with `None`.
+pub(crate) fn prepare(
+    at: &str,
+    login: &Login,
+    (bytes, shards): (u64, Option<u32>),
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    let mut cluster = Cluster::new(at, login.clone())?;
+    let view = &cluster.view;
+    let nodes = view.nodes.iter().filter(|it| it.up && view.is_active(it.id)).count();
+    let replicas = view.shards.get(1).map_or(nodes, |it| it.replicas.len());
+    let shards = shards.map_or(0, |it| it.max(nodes as u32));
+    if nodes > replicas
+        && too_small(view, 4 * bytes).is_some()
+        && report(view, login).is_ok_and(|it| it.sharding.is_auto && it.sharding.shards < shards)
+    {
+        progress
+            .say(&format!("splitting into {shards} shards first, to use the memory of all nodes"));
+        for value in [&shards.to_string(), "auto"] {
+            store(&mut cluster, vec![request(&["SET", "shards", value])])?;
+        }
+        settle(&mut cluster, PATIENCE, &mut |line| progress.show(|| line.to_owned()))?;
+        cluster.look();
+    }
+    if let Some((node, needed)) = too_small(&cluster.view, bytes) {
+        bail!(
+            "no key was written: {} would get at least {} of data, and its memory limit is {}. \
+                Raise \
+             --max-memory to 1.25 times the data, or add nodes and run `flotilla set shards`",
+            node.address,
+            mib(needed),
+            mib(node.max_memory)
+        );
+    }
+    Ok(())
+}
+
+/// A node whose share of `bytes` exceeds its room for data, and that share.
+fn too_small(view: &ClusterView, bytes: u64) -> Option<(&NodeView, u64)> {
+    let host = |node: &NodeView| node.address.rsplit_once(':').map(|it| it.0.to_owned());
+    view.nodes.iter().filter(|node| node.max_memory > 0).find_map(|node| {
+        // The lanes of a process share its limit.
+        let is_here = |id| {
+            view.nodes
+                .iter()
+                .any(|it| it.id == id && it.process == node.process && host(it) == host(node))
+        };
+        let copies = view.shards.iter().map(|it| {
+            u64::from(it.slots)
+                * it.replicas.iter().filter(|it| it.voter && is_here(it.node)).count() as u64
+        });
+        let needed = bytes / u64::from(SLOTS) * copies.sum::<u64>();
+        (needed > node.max_memory - node.max_memory / 16).then_some((node, needed))
+    })
+}
