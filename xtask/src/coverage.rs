@@ -9,7 +9,8 @@ use crate::cargo;
 pub(crate) fn run(is_of_simulator: bool) -> anyhow::Result<()> {
     let mut command = cargo(if is_of_simulator {
         "llvm-cov run --profile quick --package xtask --show-missing-lines \
-         --ignore-filename-regex (xtask|sim|client|testkit)/ -- sim-worker 0 5046 1 3600"
+         --ignore-filename-regex (xtask|sim|client|testkit)/ -- sim-worker 0 5046 1 3600 \
+         --shorts 10"
     } else {
         "llvm-cov --summary-only --package flotilla-raft"
     });

@@ -290,12 +290,35 @@ fn a_lost_page_is_noticed() {
 }
 
 #[test]
-fn a_flush_or_a_swap_stops_a_move() {
-    for line in ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"] {
+fn flushall_or_a_swap_stops_a_move() {
+    for line in ["FLUSHALL", "SWAPDB 0 1"] {
         let mut scene = Scene::new();
         scene.begin();
         scene.from.run(line);
         assert_eq!(scene.read_page(), None, "{line}");
+    }
+}
+
+#[test]
+fn receiver_repeats_a_flush_and_a_write_of_level_3_also_from_its_snapshot() {
+    let mut scene = Scene::new();
+    scene.begin();
+    for line in [
+        "SET m:old 1",
+        "SETBIT m:bits 140000 1",
+        "FLUSHDB",
+        "SETBIT m:bits 140001 1",
+        "SETBIT m:bits 140000000 1",
+    ] {
+        scene.from.run(line);
+        while !scene.copy_page() {}
+    }
+    scene.to.restore(include_bytes!("fixtures/move-of-level-3.snap"));
+    scene.switch();
+    for (line, reply) in
+        [("DBSIZE", ":1"), ("GETBIT m:bits 140000", ":0"), ("STRLEN m:bits", ":17500001")]
+    {
+        assert_eq!(scene.to.run(line).trim(), reply);
     }
 }
 

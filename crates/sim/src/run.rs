@@ -74,7 +74,8 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
         GROUPS | HURT_GROUPS => return groups::run(family, seed),
         LANES => return lanes::run(seed),
         PACKETS => {
-            config.forcing.begin(seed);
+            // These small worlds have no disk to read entries from, and so no tight budget.
+            crate::Forcing::default().begin(seed);
             return packets::run(seed, listener);
         }
         _ => {}

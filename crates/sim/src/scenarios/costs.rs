@@ -54,8 +54,9 @@ pub(super) fn quiet_world(seed: u64, config: &Config, shards: usize) -> Result<W
         ..config.workload.clone()
     };
     let (layout, features) = (local(3, shards, 3), Features::NONE);
-    let node = flotilla_node::Options::default();
-    let config = Config { layout, features, node, workload, split_percent: 0, ..config.clone() };
+    let (node, forcing) = Default::default();
+    let config =
+        Config { layout, features, node, forcing, workload, split_percent: 0, ..config.clone() };
     let mut world = World::new(seed, config, None);
     await_step(&mut world, "the cluster is founded", Cluster::is_intact)?;
     world.run_for(SECOND)?;

@@ -162,3 +162,21 @@ fn what_is_being_read_is_not_used_again_or_removed() {
     assert!(matches!(slow, Chore::Scrub(_)));
     lane.reopen();
 }
+
+#[test]
+fn read_of_entries_tells_of_damage_only_once_it_lasts() {
+    let (mut lane, frames) = sample();
+    let (file, offset, _) = frames[3].clone();
+    let read = |lane: &mut Lane| {
+        let mut chore = lane.log.read_entries(ShardId(1), Index(4), 1);
+        chore.run(&mut lane.disk).expect("it only reads");
+        lane.log.chore_done(&chore);
+        let Chore::Read(read) = chore else { panic!("it is a read") };
+        (read.into_entries().len(), lane.log.take_damage().len())
+    };
+    for expected in [(0, 0), (1, 0), (0, 0)] {
+        lane.disk.flip(&file, offset + 250, 1);
+        assert_eq!(read(&mut lane), expected);
+    }
+    assert_eq!([read(&mut lane), read(&mut lane)], [(0, 0), (0, 1)]);
+}

@@ -230,6 +230,20 @@ fn sentinel_is_no_source() {
 }
 
 #[test]
+#[ignore = "needs a release build in FLOTILLA"]
+fn long_value_is_no_damage_and_import_that_cannot_fit_writes_nothing() {
+    let scene = Scene::new(1, 1);
+    let mut wire = crate::support::Wire::connect(scene.nodes.port(1)).expect("it listens");
+    scene.write("long.aof", &crate::support::request(&[b"SET", b"a", &vec![b'x'; 17 << 20]]));
+    for (limit, text, keys) in [("12mb", "no key was written", "0"), ("1gb", "imported 1 key", "1")]
+    {
+        assert_eq!(wire.say(&format!("CONFIG SET maxmemory {limit}")), "OK");
+        scene.run("import long.aof", keys == "1", &[text]);
+        assert_eq!(wire.say("DBSIZE"), keys);
+    }
+}
+
+#[test]
 fn import_fails_if_the_cluster_evicts() {
     let scene = Scene::new(1, 1);
     scene.run("set cache 0 100kb", true, &[]);

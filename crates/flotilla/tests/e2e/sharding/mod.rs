@@ -1,5 +1,6 @@
 //! Keys move between shards while clients work.
 
+mod answers;
 mod backups;
 mod groups;
 mod watches;

@@ -108,7 +108,7 @@ fn five_shards_answer_as_one() {
                 // The move begins in the turn of the next command.
                 let (key, shard) = (number % 11, number % 5 + 1);
                 let add = format!("FLOTILLA CHANGE GROUP ADD {key} KEY k{key} SHARD {shard}");
-                hosts[1].wait(10_000);
+                hosts[1].wait(400_000);
                 hosts[1].ask_as(ConnId(2), "PING");
                 let (host, line) = (&mut hosts[1], add + "\r\n");
                 host.node

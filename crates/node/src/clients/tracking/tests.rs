@@ -110,3 +110,17 @@ fn a_script_that_only_writes_leaves_the_keys_of_an_earlier_script_tracked() {
     assert_eq!(ask(&mut host, "EVAL redis.call([[set]],KEYS[1],1) 1 z"), "_\r\n");
     assert!(host.node.clients.tracking_status().keys > 0);
 }
+
+#[test]
+fn move_invalidates_only_the_keys_that_it_takes() {
+    let mut host = tracking("");
+    ask(&mut host, "MGET a b c d e f");
+    let owner = host.node.cx.map.as_ref().and_then(|map| map.owner_of(b"a")).expect("an owner");
+    let mut messages =
+        after(&mut host, &format!("FLOTILLA CHANGE GROUP ADD g KEY a SHARD {}", owner.0 % 2 + 1));
+    messages += &after(&mut host, "PING");
+    assert_eq!(messages, invalidation("a"));
+    for key in ["b", "c", "d", "e", "f"] {
+        assert_eq!(after(&mut host, &format!("SET {key} 1")), invalidation(key));
+    }
+}
