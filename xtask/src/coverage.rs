@@ -5,15 +5,21 @@ use anyhow::{Context as _, ensure};
 
 use crate::cargo;
 
-/// Runs `cargo llvm-cov`.
+/// Prints the coverage of each file.
 pub(crate) fn run(is_of_simulator: bool) -> anyhow::Result<()> {
-    let mut command = cargo(if is_of_simulator {
-        "llvm-cov run --profile quick --package xtask --show-missing-lines \
-         --ignore-filename-regex (xtask|sim|client|testkit)/ -- sim-worker 0 5046 1 3600 \
-         --shorts 10"
-    } else {
-        "llvm-cov --summary-only --package flotilla-raft"
-    });
+    if !is_of_simulator {
+        return llvm_cov("--summary-only --package flotilla-raft");
+    }
+    llvm_cov("clean --profraw-only")?;
+    llvm_cov("run --no-report --profile quick -p xtask -- sim-worker 0 5046 1 3600 --shorts 10")?;
+    llvm_cov(
+        "report --profile quick -p flotilla-node -p flotilla-kv -p flotilla-raft \
+         --show-missing-lines",
+    )
+}
+
+fn llvm_cov(arguments: &str) -> anyhow::Result<()> {
+    let mut command = cargo(&format!("llvm-cov {arguments}"));
     ensure!(
         command.status().context("can't run cargo llvm-cov")?.success(),
         "cargo llvm-cov failed. It is installed by `cargo install cargo-llvm-cov`, and needs \

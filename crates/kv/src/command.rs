@@ -41,6 +41,7 @@ mod passwords;
 mod readiness;
 mod resolve;
 mod route;
+mod shipping;
 mod split;
 mod stream_reads;
 mod table;
@@ -72,6 +73,7 @@ pub use resolve::{Rejected, resolve};
 pub use route::SubscriptionKind;
 #[doc(hidden)]
 pub use route::{ReplicaVerb, Role, Route, ScriptSource};
+pub(crate) use shipping::{Shipping, id_position};
 pub use split::{Part, split, split_by};
 pub use stream_reads::{StreamRead, StreamReads, awaits_idle_entries, stream_reads};
 
@@ -157,6 +159,8 @@ pub struct Spec {
     pub(crate) work_by_options: Option<WorkFn>,
     /// Computes the bytes that the command may generate beyond its payload.
     pub(crate) padding: Option<fn(Args<'_>) -> usize>,
+    /// Whether the write can travel to a large value in another shard.
+    pub(crate) shipping: Shipping,
     /// The keyspace events of a write.
     pub(crate) events: Events,
     /// The effects of a write.

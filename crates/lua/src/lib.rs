@@ -49,6 +49,7 @@
 
 mod bits;
 mod convert;
+mod coroutine;
 mod dialect;
 mod engine;
 mod flags;
@@ -70,6 +71,7 @@ mod stdlib_guards;
 mod structs;
 mod vm;
 
+pub use coroutine::{Coroutine, Yielded};
 pub use engine::{Engine, Error, Limit, Limits, Run};
 pub use flags::Flags;
 pub use functions::{Function, Library, library_name};

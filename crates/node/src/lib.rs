@@ -42,7 +42,6 @@ mod cluster;
 mod cluster_events;
 mod context;
 mod coordinator;
-mod coroutine;
 mod event;
 mod health;
 mod id_map;

@@ -239,7 +239,7 @@ moves_of_keys,
     transfers_checked,
     /// Stored snapshots that were loaded at once, and compared with the state at their index.
     snapshots_checked,
-    /// Logs that were longer than the memory budget, and kept no more than that in memory.
+    /// Logs that kept within the memory budget, and had older entries only on disk.
     budgets_checked,
     /// Keyspace events that were matched with their commands.
     key_events_checked,

@@ -75,7 +75,7 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
         LANES => return lanes::run(seed),
         PACKETS => {
             // These small worlds have no disk to read entries from, and so no tight budget.
-            crate::Forcing::default().begin(seed);
+            crate::forcing::Forcing::default().begin(seed);
             return packets::run(seed, listener);
         }
         _ => {}

@@ -9,7 +9,8 @@ const KV: [&str; 7] = [
     "args hashing internal limits parse rare scope",
     "values",
     "keyspace documents cache_settings feed following moves",
-    "command commands compat entry execute functions permissions scripts state transactions",
+    "command commands compat entry exclusive execute functions permissions scripts state \
+     transactions",
     "session",
     "cluster eviction machine replay snapshot",
     "lib",

@@ -38,7 +38,7 @@ mod sorted_set;
 use crate::args::Args;
 use crate::command::{
     Combine, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Passwords, Reach,
-    Role, Route, Run, Spec, Timeout,
+    Role, Route, Run, Shipping, Spec, Timeout,
 };
 use crate::parse::parse_i64;
 use crate::values::Value;
@@ -98,6 +98,7 @@ pub(crate) const NODE: Spec = Spec {
     cost: Cost::Arguments,
     has_long_reply: None,
     padding: None,
+    shipping: Shipping::Never,
     difference: "",
     replies_by_protocol: false,
     timeout: Timeout::None,

@@ -8,26 +8,13 @@ use flotilla_resp::{Value, parse_value};
 use super::reads::LockedRead;
 use super::{Key, Local, LockedKeys};
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Combine, PartReply, Spec};
+use crate::command::{Combine, PartReply, Shipping, Spec};
 use crate::limits::MAX_REPLY_BYTES;
 use crate::rare::Limit;
 use crate::state::ShardState;
 
 /// A round trip costs as much as this many bytes of a value.
 const TRIP_BYTES: u64 = 4 << 10;
-/// The writes that the commit can repeat: they depend on neither time nor chance, and their short
-/// replies can't be refused.
-const REPEATABLE: &str = "del unlink append setrange setbit lpush rpush lpushx rpushx linsert \
-    lrem lset ltrim hset hmset hsetnx hdel hincrby sadd srem zadd zincrby zrem zremrangebyrank \
-    zremrangebyscore zremrangebylex xack xdel xtrim";
-
-/// Pops, and the trims that the commit has in their place.
-const POPS: [(&str, [&[u8]; 3]); 4] = [
-    ("lpop", [b"LTRIM", b"1", b"-1"]),
-    ("rpop", [b"LTRIM", b"0", b"-2"]),
-    ("zpopmin", [b"ZREMRANGEBYRANK", b"0", b"0"]),
-    ("zpopmax", [b"ZREMRANGEBYRANK", b"-1", b"-1"]),
-];
 
 /// A value that exists, and has stayed in its shard.
 #[derive(Debug)]
@@ -64,16 +51,18 @@ impl LockedKeys<'_> {
             }
             return Some(is_sum);
         };
-        let (database, id_at) = (usize::from(*database), id_position(spec, args));
+        let database = usize::from(*database);
         let source = self.databases[database].source?;
         let large = self.databases[database].large.get_mut(key)?;
-        // A trim has other keyspace events than a pop.
-        let trim = POPS.iter().find(|it| it.0 == spec.name && args.len() == 2 && !self.is_quiet);
-        let may_ship = !spec.is_write()
-            || trim.is_some()
-            || (spec.name == "set" && args.len() == 3)
-            || id_at.is_some()
-            || REPEATABLE.split(' ').any(|it| it == spec.name);
+        let is_shortest = args.len() == spec.arity.unsigned_abs() as usize;
+        let may_ship = match spec.shipping {
+            Shipping::Never => !spec.is_write(),
+            Shipping::Command => true,
+            Shipping::WithoutOptions => is_shortest,
+            // A trim has other keyspace events than a pop.
+            Shipping::Trim(_) => is_shortest && !self.is_quiet,
+            Shipping::WithId(position) => position(args).is_some(),
+        };
         let is_dearer = large.spent > Limit::FetchedBytes.of(large.bytes, 3 * TRIP_BYTES)
             && large.bytes < MAX_REPLY_BYTES as u64 / 4 * 3;
         if !may_ship || is_dearer || spec.reads_pattern_keys(args) {
@@ -89,11 +78,12 @@ impl LockedKeys<'_> {
         let body = self.read(vec![(self.map.owner_of(key)?, trial)])?.pop()?;
         let (is_left, reply) = body.split_first()?;
         if spec.is_write() && !reply.starts_with(b"-") {
-            let write = match trim {
-                Some((_, [verb, first, last])) => {
+            let write = match spec.shipping {
+                Shipping::Trim([verb, first, last]) => {
                     ArgsBuf::from_slices(&[verb, key, first, last]).with_context_of(args)
                 }
-                None => with_id(args, id_at, reply),
+                Shipping::WithId(position) => with_id(args, position(args), reply),
+                _ => ArgsBuf::from(args),
             };
             self.databases[database].large.get_mut(key)?.writes.push(write.clone());
             self.add_write(write)?;
@@ -138,21 +128,6 @@ impl LockedKeys<'_> {
         };
         let replies: Vec<Vec<u8>> = args.iter().skip(1).map(answer).collect();
         Combine::Sum.replies(&PartReply::all(&replies), out);
-    }
-}
-
-/// The position of the id in an `XADD` whose options don't depend on the time.
-fn id_position(spec: &Spec, args: Args<'_>) -> Option<usize> {
-    let mut at = (spec.name == "xadd").then_some(2)?;
-    loop {
-        at += match &args.get(at)?.to_ascii_lowercase()[..] {
-            b"nomkstream" => 1,
-            b"maxlen" | b"minid" | b"limit" => {
-                2 + usize::from(matches!(args.get(at + 1)?, b"=" | b"~"))
-            }
-            [b'*' | b'0'..=b'9', ..] => return Some(at),
-            _ => return None,
-        };
     }
 }
 

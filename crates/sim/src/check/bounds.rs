@@ -101,7 +101,7 @@ pub(crate) fn check_reserve(process: &Process) -> Result<(), String> {
 }
 
 /// Checks that each log whose entries are all applied and durable keeps no more than the budget in
-/// memory. Returns the number of such logs that are longer than the budget.
+/// memory. Returns the number of such logs with entries that are only on disk.
 pub(crate) fn check_budget(node: &Node) -> Result<u64, String> {
     let (budget, mut longer) = (node.budget_bytes(), 0);
     for replica in node.inspect().filter(|it| it.shard != META && it.applied == it.last) {
@@ -114,7 +114,7 @@ pub(crate) fn check_budget(node: &Node) -> Result<u64, String> {
         if kept > budget {
             return Err(format!("shard {shard} keeps {kept} bytes of log; the budget is {budget}"));
         }
-        longer += u64::from(core.log_bytes() > budget);
+        longer += u64::from(core.is_only_on_disk(core.status().snapshot_index.next()));
     }
     Ok(longer)
 }

@@ -2,7 +2,7 @@
 
 use super::combine;
 use crate::args::Args;
-use crate::command::{Category, Effect, Event, Events, Family, Flag, KeyFlag, Run, Spec};
+use crate::command::{Category, Effect, Event, Events, Family, Flag, KeyFlag, Run, Shipping, Spec};
 use crate::commands::string::range::{copy_padding, offset_padding};
 use crate::commands::{READ, WRITE, bitmap};
 
@@ -113,6 +113,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(bitmap::setbit),
         events: Events::Each(Event::Change("setbit")),
         padding: Some(offset_padding::<8>),
+        shipping: Shipping::Command,
         ..WRITE_BITS
     },
 ];

@@ -4,7 +4,7 @@ use super::{dump, expiry, object, rename_copy, sort, whole};
 use crate::args::Args;
 use crate::command::{
     Category, Combine, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Local,
-    Merge, Role, Route, Run, Spec,
+    Merge, Role, Route, Run, Shipping, Spec,
 };
 use crate::commands::string::range::copy_padding;
 use crate::commands::{NODE, READ, READ_MANY, WRITE, WRITE_MANY, generic};
@@ -176,6 +176,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(generic::del),
         role: Role::Delete,
         events: Events::Each(Event::Removal("del")),
+        shipping: Shipping::Command,
         ..WRITE_MANY
     },
     Spec {
@@ -471,6 +472,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(generic::del),
         role: Role::Delete,
         events: Events::Each(Event::Removal("del")),
+        shipping: Shipping::Command,
         ..WRITE_MANY
     },
     Spec {

@@ -1,7 +1,9 @@
 //! The commands of hashes.
 
 use super::with_expiry;
-use crate::command::{Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Run, Spec};
+use crate::command::{
+    Category, Cost, Effect, Event, Events, Family, Flag, KeyFlag, Run, Shipping, Spec,
+};
 use crate::commands::string::counter;
 use crate::commands::{READ, WRITE, hash, page_work};
 
@@ -71,6 +73,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of fields named",
         run: Run::Write(hash::hdel),
         events: Events::Each(Event::Shrink("hdel")),
+        shipping: Shipping::Command,
         ..GROW_HASH
     },
     Spec {
@@ -153,6 +156,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         effect: Effect::Fields,
         run: Run::Write(hash::hincrby),
         events: Events::Each(Event::Change("hincrby")),
+        shipping: Shipping::Command,
         ..GROW_HASH
     },
     Spec {
@@ -203,6 +207,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of fields named",
         run: Run::Write(hash::hmset),
         events: Events::Each(Event::Change("hset")),
+        shipping: Shipping::Command,
         ..GROW_HASH
     },
     Spec {
@@ -283,6 +288,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of fields named",
         run: Run::Write(hash::hset),
         events: Events::Each(Event::Change("hset")),
+        shipping: Shipping::Command,
         ..GROW_HASH
     },
     Spec {
@@ -306,6 +312,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.0.0",
         run: Run::Write(hash::hsetnx),
         events: Events::Each(Event::Change("hset")),
+        shipping: Shipping::Command,
         ..GROW_HASH
     },
     Spec {

@@ -2,8 +2,8 @@
 
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
-    Timeout,
+    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping,
+    Spec, Timeout,
 };
 use crate::commands::{READ, WRITE, list};
 use crate::execute::timeout;
@@ -165,6 +165,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Values,
         run: Run::Write(list::linsert),
         events: Events::Each(Event::Change("linsert")),
+        shipping: Shipping::Command,
         ..GROW_LIST
     },
     Spec {
@@ -216,6 +217,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Count,
         run: Run::Write(list::lpop),
         events: Events::Each(Event::Shrink("lpop")),
+        shipping: Shipping::Trim(&[b"LTRIM", b"1", b"-1"]),
         ..POP
     },
     Spec {
@@ -235,6 +237,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         run: Run::Write(list::lpush),
         events: Events::Each(Event::Change("lpush")),
+        shipping: Shipping::Command,
         ..PUSH
     },
     Spec {
@@ -243,6 +246,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.2.0",
         run: Run::Write(list::lpushx),
         events: Events::Each(Event::Change("lpush")),
+        shipping: Shipping::Command,
         ..PUSH
     },
     Spec {
@@ -268,6 +272,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Values,
         run: Run::Write(list::lrem),
         events: Events::Each(Event::Shrink("lrem")),
+        shipping: Shipping::Command,
         ..GROW_LIST
     },
     Spec {
@@ -282,6 +287,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      modulo 2³².",
         run: Run::Write(list::lset),
         events: Events::Each(Event::Change("lset")),
+        shipping: Shipping::Command,
         ..GROW_LIST
     },
     Spec {
@@ -296,6 +302,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(list::ltrim),
         events: Events::Each(Event::Shrink("ltrim")),
         work_by_options: Some(ltrim_work),
+        shipping: Shipping::Command,
         ..GROW_LIST
     },
     Spec {
@@ -304,6 +311,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Count,
         run: Run::Write(list::rpop),
         events: Events::Each(Event::Shrink("rpop")),
+        shipping: Shipping::Trim(&[b"LTRIM", b"0", b"-2"]),
         ..POP
     },
     Spec {
@@ -324,6 +332,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "1.0.0",
         run: Run::Write(list::rpush),
         events: Events::Each(Event::Change("rpush")),
+        shipping: Shipping::Command,
         ..PUSH
     },
     Spec {
@@ -332,6 +341,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "2.2.0",
         run: Run::Write(list::rpushx),
         events: Events::Each(Event::Change("rpush")),
+        shipping: Shipping::Command,
         ..PUSH
     },
 ];

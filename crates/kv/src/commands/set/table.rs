@@ -2,7 +2,8 @@
 
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
+    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping,
+    Spec,
 };
 use crate::commands::{READ, WRITE, page_work, set};
 
@@ -70,6 +71,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of members named",
         run: Run::Write(set::sadd),
         events: Events::Each(Event::Change("sadd")),
+        shipping: Shipping::Command,
         ..WRITE_SET
     },
     Spec {
@@ -212,6 +214,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(N) in the number of members named",
         run: Run::Write(set::srem),
         events: Events::Each(Event::Shrink("srem")),
+        shipping: Shipping::Command,
         ..WRITE_SET
     },
     Spec {

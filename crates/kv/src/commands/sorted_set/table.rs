@@ -3,8 +3,8 @@
 use super::{blocking, combine, range};
 use crate::args::Args;
 use crate::command::{
-    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
-    Timeout,
+    Category, Cost, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Shipping,
+    Spec, Timeout,
 };
 use crate::commands::{READ, WRITE, has_word, page_work, sorted_set};
 use crate::execute::timeout;
@@ -149,6 +149,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: "A score of -0 is stored as 0, even in large sorted sets.",
         run: Run::Write(sorted_set::zadd),
         events: Events::ByArguments(zadd_event),
+        shipping: Shipping::Command,
         ..GROW
     },
     Spec {
@@ -203,6 +204,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N) in the number of members",
         run: Run::Write(sorted_set::zincrby),
         events: Events::Each(Event::Change("zincr")),
+        shipping: Shipping::Command,
         ..GROW
     },
     Spec {
@@ -289,6 +291,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Count,
         run: Run::Write(sorted_set::zpopmax),
         events: Events::Each(Event::Shrink("zpopmax")),
+        shipping: Shipping::Trim(&[b"ZREMRANGEBYRANK", b"-1", b"-1"]),
         ..POP
     },
     Spec {
@@ -302,6 +305,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Count,
         run: Run::Write(sorted_set::zpopmin),
         events: Events::Each(Event::Shrink("zpopmin")),
+        shipping: Shipping::Trim(&[b"ZREMRANGEBYRANK", b"0", b"0"]),
         ..POP
     },
     Spec {
@@ -391,6 +395,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N) for each member",
         run: Run::Write(sorted_set::zrem),
         events: Events::Each(Event::Shrink("zrem")),
+        shipping: Shipping::Command,
         ..REMOVE
     },
     Spec {
@@ -404,6 +409,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         effect: Effect::Ranks,
         run: Run::Write(range::zremrangebylex),
         events: Events::Each(Event::Shrink("zremrangebylex")),
+        shipping: Shipping::Command,
         ..REMOVE
     },
     Spec {
@@ -416,6 +422,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Values,
         run: Run::Write(range::zremrangebyrank),
         events: Events::Each(Event::Shrink("zremrangebyrank")),
+        shipping: Shipping::Command,
         ..REMOVE
     },
     Spec {
@@ -428,6 +435,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         cost: Cost::Values,
         run: Run::Write(range::zremrangebyscore),
         events: Events::Each(Event::Shrink("zremrangebyscore")),
+        shipping: Shipping::Command,
         ..REMOVE
     },
     Spec {

@@ -3,7 +3,7 @@
 use super::{claiming, deleting, group, idempotence, info, reading};
 use crate::command::{
     Category, Cost, Effect, Events, Family, Flag, FurtherKeys, KeyFlag, Local, Role, Route, Run,
-    Spec, Timeout,
+    Shipping, Spec, Timeout, id_position,
 };
 use crate::commands::{NODE, READ, WRITE, page_work, stream};
 use crate::values::stream::stream_of;
@@ -200,6 +200,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key group id [id ...]",
         complexity: "O(log N) for each id",
         run: Run::Write(stream::group::xack),
+        shipping: Shipping::Command,
         ..CHANGE
     },
     Spec {
@@ -230,6 +231,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         role: Role::StreamTrim,
         events: Events::Reported,
         work_by_options: Some(|args, value| Some(stream::xadd_work(args, stream_of(value)?))),
+        shipping: Shipping::WithId(id_position),
         ..CHANGE
     },
     Spec {
@@ -275,6 +277,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         complexity: "O(log N) for each id",
         run: Run::Write(deleting::xdel),
         events: Events::Stream("xdel"),
+        shipping: Shipping::Command,
         ..CHANGE
     },
     Spec {
@@ -420,6 +423,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(stream::xtrim),
         role: Role::StreamTrim,
         events: Events::Stream("xtrim"),
+        shipping: Shipping::Command,
         ..CHANGE
     },
 ];

@@ -3,7 +3,8 @@
 use super::{bounded, counter, lcs, range};
 use crate::args::Args;
 use crate::command::{
-    Category, Combine, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run, Spec,
+    Category, Combine, Effect, Event, Events, Family, Flag, FurtherKeys, KeyFlag, Role, Run,
+    Shipping, Spec,
 };
 use crate::commands::{READ, READ_MANY, WRITE, WRITE_MANY, has_word, string};
 
@@ -47,6 +48,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         difference: VALUE_LIMIT,
         run: Run::Write(range::append),
         events: Events::Each(Event::Change("append")),
+        shipping: Shipping::Command,
         ..GROW_STRING
     },
     Spec {
@@ -318,6 +320,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         role: Role::Set,
         events: Events::ByArguments(set_event),
         key_flags_by_options: Some(set_key_flags),
+        shipping: Shipping::WithoutOptions,
         ..GROW_SLOWLY
     },
     Spec {
@@ -354,6 +357,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         run: Run::Write(range::setrange),
         events: Events::Each(Event::Change("setrange")),
         padding: Some(range::offset_padding::<1>),
+        shipping: Shipping::Command,
         ..GROW_SLOWLY
     },
     Spec {

@@ -126,7 +126,7 @@ fn scripts_publish_and_ask_about_all_keys() {
     assert_eq!(evaluate(hello), (":1\r\n".to_owned(), message.to_owned()));
     let removal = "for _, key in ipairs(redis.call('scan', 0, 'match', 'a*')[2]) do \
                    redis.call('del', key) end return redis.call('dbsize')";
-    assert_eq!(evaluate(removal).0, ":3\r\n", "as it was before the script");
+    assert_eq!(evaluate(removal).0, ":1\r\n", "it sees its own writes");
     assert_eq!(evaluate("return redis.call('dbsize')").0, ":1\r\n");
 }
 

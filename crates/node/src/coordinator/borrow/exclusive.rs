@@ -11,12 +11,12 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::exclusive::LockedKeys;
 use flotilla_kv::execute::pack;
 use flotilla_kv::rare::Limit;
+use flotilla_lua::{Coroutine, Yielded};
 use flotilla_shard::{ShardId, SlotMap, slot_of};
 
 use super::ComputationJob;
 use super::execute::{Computed, Setting, execute};
 use crate::coordinator::{Coordinator, CoordinatorIo};
-use crate::coroutine::{Coroutine, Yielded};
 use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply};
 
 /// This many writes travel in packs (P15).
@@ -41,7 +41,9 @@ impl Exclusive {
         let (setting, interrupt) = (job.setting, job.interrupt.clone());
         let expected = [commands.declared_keys(), commands.scripts.extra_keys.clone()].concat();
         let (requests, scripts) = (commands.requests.clone(), commands.scripts.clone());
+        let shrink_alike = flotilla_kv::rare::inherit_limits();
         let run = Coroutine::new(move |read_shards| {
+            shrink_alike();
             let locked = LockedKeys::new(id, &map, read_shards, expected, setting.records_events);
             let setting = Setting { now_ms: locked.now_ms(), is_job: true, ..setting };
             execute((&requests, &scripts), (&[], Some((locked, &map))), setting, interrupt)

@@ -5,34 +5,35 @@
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// Lua's own limit is 1 MiB.
+/// A script uses up to 1.5 MiB.
 const STACK_BYTES: usize = 4 << 20;
 
 /// A function that asks questions `Q`, gets answers `A`, and returns `R`.
 #[derive(Debug)]
-pub(crate) struct Coroutine<Q, A, R> {
+pub struct Coroutine<Q, A, R> {
     answers: Sender<A>,
     steps: Receiver<Yielded<Q, R>>,
 }
 
+/// The reason why a [`Coroutine`] has stopped.
 #[derive(Debug)]
-pub(crate) enum Yielded<Q, R> {
+pub enum Yielded<Q, R> {
+    /// It waits for an answer.
     Asks(Q),
+    /// It has ended.
     Returns(R),
 }
 
 impl<Q: Send + 'static, A: Send + 'static, R: Send + 'static> Coroutine<Q, A, R> {
     /// The function begins with the first [`Self::resume`]. Once the coroutine is dropped, its
-    /// questions get `None`.
-    pub(crate) fn new(
+    /// questions get `None`. Fails if the system refuses a thread.
+    pub fn new(
         function: impl FnOnce(&mut dyn FnMut(Q) -> Option<A>) -> R + Send + 'static,
     ) -> std::io::Result<Self> {
         let ((answers, answered), (yielded, steps)) = (channel(), channel());
-        let shrink_alike = flotilla_kv::rare::inherit_limits();
         let thread = std::thread::Builder::new().name("coroutine".into()).stack_size(STACK_BYTES);
         thread.spawn(move || {
             answered.recv().ok()?;
-            shrink_alike();
             let result = function(&mut |question| {
                 yielded.send(Yielded::Asks(question)).ok()?;
                 answered.recv().ok()
@@ -43,7 +44,7 @@ impl<Q: Send + 'static, A: Send + 'static, R: Send + 'static> Coroutine<Q, A, R>
     }
 
     /// Runs the function up to its next question; `None` if it has panicked.
-    pub(crate) fn resume(&self, answer: A) -> Option<Yielded<Q, R>> {
+    pub fn resume(&self, answer: A) -> Option<Yielded<Q, R>> {
         self.answers.send(answer).ok()?;
         self.steps.recv().ok()
     }
