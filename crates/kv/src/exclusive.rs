@@ -46,6 +46,8 @@ pub struct LockedKeys<'a> {
     map: &'a SlotMap,
     read_shards: ReadShards<'a>,
     now_ms: u64,
+    /// Whether an importer has paused expiry in the shards (P31).
+    pauses_expiry: bool,
     databases: [Database; DATABASES as usize],
     /// Keys that a listing or an earlier attempt has named.
     expected: VecDeque<Key>,
@@ -109,6 +111,7 @@ impl<'a> LockedKeys<'a> {
             map,
             read_shards,
             now_ms: 0,
+            pauses_expiry: false,
             databases: std::array::from_fn(|at| Database {
                 source: Some(at as u8),
                 ..Database::default()
@@ -122,6 +125,7 @@ impl<'a> LockedKeys<'a> {
             error: None,
         };
         let times = keys.read_all(&LockedRead::Time.encode((id, 0), 0, [])).unwrap_or_default();
+        keys.pauses_expiry = times.iter().any(|it| it.last() == Some(&1));
         let times = times.iter().filter_map(|it| Some(u64::from_le_bytes(*it.first_chunk()?)));
         keys.now_ms = times.min().unwrap_or(0);
         keys
@@ -140,6 +144,9 @@ impl<'a> LockedKeys<'a> {
 
     /// Either answers a command and returns true, or prepares `state` for the command.
     pub fn answers(&mut self, state: &mut ShardState, args: Args<'_>, out: &mut Vec<u8>) -> bool {
+        if self.pauses_expiry && !state.pauses_expiry() {
+            pause_expiry(state);
+        }
         let answered = match entry_of(args) {
             _ if self.has_failed() => None,
             Some(spec) if spec.has_keys() => self.answer_keyed(state, spec, args, out),
@@ -317,7 +324,7 @@ impl<'a> LockedKeys<'a> {
             match spec.role {
                 Role::FlushAll => self.databases = Default::default(),
                 Role::FlushDatabase => {
-                    self.databases[usize::from(args.database())] = Database::default()
+                    self.databases[usize::from(args.database())] = Database::default();
                 }
                 _ => self.databases.swap(database(1)?, database(2)?),
             }
@@ -331,7 +338,8 @@ impl<'a> LockedKeys<'a> {
     fn record_of(&self, state: &ShardState, (database, key): &Key) -> Option<Vec<u8>> {
         let (lend, mut reply) =
             (lending::request(*database, u64::MAX, [&key[..]].into_iter()), Vec::new());
-        state.view().read(&scope_of(lend.as_args(), self.now_ms), lend.as_args(), &mut reply);
+        let scope = scope_of(lend.as_args(), state.expiry_clock(self.now_ms));
+        state.view().read(&scope, lend.as_args(), &mut reply);
         if let Loan::Parcel(record) = Loan::read(&reply)? { Some(record) } else { None }
     }
 
@@ -355,6 +363,11 @@ impl<'a> LockedKeys<'a> {
         let bodies: Result<_, _> = replies.into_iter().map(body).collect();
         bodies.map_err(|error| self.error = Some(error)).ok()
     }
+}
+
+fn pause_expiry(state: &mut ShardState) {
+    let pause = ArgsBuf::from_slices(&[b"FLOTILLA", b"EXPIRY", b"PAUSE"]);
+    state.write(&scope_of(pause.as_args(), 0), pause.as_args(), &mut Vec::new());
 }
 
 fn hash_of(state: &ShardState, record: &[u8]) -> Option<u64> {

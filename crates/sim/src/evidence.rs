@@ -25,7 +25,11 @@ const STAGED: [(Fault, u64); 8] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 68] = [
+const FLOORS: [(&str, u64); 72] = [
+    ("short_moves", 2_000),
+    ("snapshots_checked", 30_000),
+    ("key_events_checked", 1_500),
+    ("budgets_checked", 30_000),
     ("short_faults", 4_000),
     ("short_calls_checked", 500_000),
     ("turns", 5_000_000),

@@ -7,7 +7,8 @@ use crate::cpu;
 
 /// A run that uses more CPU time is considered endless. A normal run takes a tenth of a second.
 pub(super) const ENDLESS_SECONDS: u64 = 10;
-/// The memory limit, above the needs of any run without a mutant.
+/// The memory limit, above the needs of any run without a mutant. It does not cover address space,
+/// of which each waiting script reserves gigabytes.
 const MEMORY_MAX: u64 = 8 << 30;
 /// The upper bound of seeds, which keeps them short.
 const SEEDS: u64 = 1 << 40;
@@ -28,7 +29,7 @@ pub(crate) struct WorkerOptions {
 /// Runs seeds until one fails or the CPU time is used up.
 pub(crate) fn worker(options: &WorkerOptions) -> anyhow::Result<()> {
     let WorkerOptions { base, from, budget, .. } = *options;
-    setrlimit(Resource::As, limit(MEMORY_MAX))?;
+    setrlimit(Resource::Data, limit(MEMORY_MAX))?;
     std::panic::set_hook(Box::new(|_| {}));
     // Consecutive seeds, as in `sim-many`, give each family its share.
     let first = Random::new(base).word() % SEEDS;

@@ -3,7 +3,7 @@
 use redis::Commands as _;
 
 use crate::bench::bench;
-use crate::support::{Nodes, Seeded, Wire, client, status, wait_for};
+use crate::support::{Nodes, Resident, Seeded, Wire, client, status, wait_for};
 
 #[test]
 fn a_budget_holds_on_all_replicas_and_after_a_restart() {
@@ -78,6 +78,10 @@ fn ten_times_the_limit_are_written_without_an_error() {
     }
     for node in 1..=3 {
         let peak = status(nodes.port(node)).expect("the node runs").used_memory_peak;
-        assert!((LIMIT / 4 * 3..LIMIT).contains(&peak), "node {node} has used {peak} bytes");
+        // Buffers evict nothing, so their least budget comes on top of the data.
+        let most = LIMIT / 16 * 15 + (16 << 20);
+        assert!((LIMIT / 8 * 7..most).contains(&peak), "node {node} has used {peak} bytes");
+        let resident = Resident::of(nodes.process_id(node)).expect("the node lives").peak;
+        assert!(resident <= crate::memory::resident_max(LIMIT), "node {node}: {resident} bytes");
     }
 }

@@ -48,7 +48,9 @@ impl LockedKeys<'_> {
                     encode::bulk(out, next.map_or(0, |it| it.cursor(LEVEL)).to_string());
                 }
                 encode::array_header(out, keys.len());
-                keys.iter().for_each(|key| encode::bulk(out, key));
+                for key in &keys {
+                    encode::bulk(out, key);
+                }
                 self.expected = keys.into_iter().map(|key| (args.database(), key)).collect();
             }
         }

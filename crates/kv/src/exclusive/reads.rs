@@ -7,8 +7,9 @@
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
-use super::scope_of;
+use super::{pause_expiry, scope_of};
 use crate::args::{Args, ArgsBuf};
+use crate::documents::Documents;
 use crate::execute::lending::LentValue;
 use crate::execute::{Failure, Lookup, ReadCall, check_work, lowered_limit};
 use crate::internal::Internal;
@@ -29,7 +30,7 @@ const LIFETIME_MS_MIN: u64 = 3_600_000;
 /// The kinds of reads, with their further arguments.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LockedRead {
-    /// The shard's present Unix time, in milliseconds.
+    /// The shard's present Unix time in milliseconds, and whether it pauses expiry.
     Time,
     /// A limit and keys: a parcel, which withholds the values above the limit.
     Values,
@@ -71,13 +72,20 @@ pub(crate) fn read_locked(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), 
         .and_then(|at| kinds.get(at as usize))
         .ok_or(MALFORMED)?
     {
-        LockedRead::Time => present_ms.to_le_bytes().to_vec(),
+        LockedRead::Time => [&present_ms.to_le_bytes()[..], &[is_paused(call).into()]].concat(),
+        LockedRead::Values if is_paused(call) => {
+            values(&ReadCall { scope: &Scope { now_ms: 0, ..scope }, ..*call })?
+        }
         LockedRead::Values => values(call)?,
         LockedRead::Listing => listing(call)?,
         LockedRead::Trial => trial(call)?,
     };
     encode::bulk(out, body);
     Ok(())
+}
+
+fn is_paused(call: &ReadCall<'_>) -> bool {
+    call.documents.is_some_and(Documents::pauses_expiry)
 }
 
 fn values(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
@@ -128,6 +136,9 @@ fn trial(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
         .ok_or(MALFORMED)?;
     let mut state = call.empty_state();
     state.set_random_seed(call.seed);
+    if is_paused(call) {
+        pause_expiry(&mut state);
+    }
     let at = state.keyspace.table(slot_of(key), database);
     state.keyspace.set_value(at, key, entry.value, entry.expires_at_ms);
     let (elements, now_ms, mut body) = (lowered_limit(), call.scope.ttl_clock_ms, vec![0]);

@@ -32,10 +32,10 @@ impl Execution<'_> {
     /// Whether a group must wait for the next entry: the group is a call at home or contains a
     /// script, and this entry has used up its script budget.
     pub(super) fn is_deferred(&self, group: &Group<'_>) -> bool {
-        let budget = if !Gate::ScriptBudgets.is_open(self.state.context.level) {
-            INSTRUCTIONS_MAX
-        } else {
+        let budget = if Gate::ScriptBudgets.is_open(self.state.context.level) {
             SHORT_INSTRUCTIONS_MAX
+        } else {
+            INSTRUCTIONS_MAX
         };
         self.state.context.script_work >= budget
             && (has_scripts(group) || is_home_call(group[0].args))

@@ -152,7 +152,7 @@ impl ScriptAccess for Access<'_> {
     }
 
     fn guesses(&self) -> Option<usize> {
-        (self.attempt.lacks_input() || self.query.is_some()).then(|| self.attempt.others.len())
+        (self.attempt.lacks_input() || self.query.is_some()).then_some(self.attempt.others.len())
     }
 
     fn checks_keys(&self) -> bool {

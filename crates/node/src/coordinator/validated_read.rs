@@ -145,7 +145,7 @@ impl Coordinator {
         match (request, &mut read.way) {
             _ if reply.kind == ReplyKind::Refused => return io.fail(read.commands, reply.bytes),
             (CoordinatorRequest::Read(part), _) => {
-                _ = read.commands.gather.answer(part as usize, reply.bytes)
+                _ = read.commands.gather.answer(part as usize, reply.bytes);
             }
             (CoordinatorRequest::Loan(index), Way::Home(loans)) => {
                 if let Err(why) =

@@ -82,7 +82,7 @@ impl Outbox {
             Some((last, body))
                 if *last == kind && body.len() < Limit::PacketBytes.of(BODY_BYTES, 200) =>
             {
-                encode(body)
+                encode(body);
             }
             _ => {
                 let mut body = Vec::new();

@@ -95,6 +95,8 @@ pub(crate) struct Sessions {
     documents: Documents,
     messages: Messages,
     last_call: u64,
+    /// Whether a session has drawn `SCRIPT KILL` or `FUNCTION KILL` like any other command.
+    has_sent_kill: bool,
     /// Whether sessions draw no more calls.
     is_ending: bool,
 }
@@ -114,6 +116,7 @@ impl Sessions {
             documents: Documents::default(),
             messages: Messages::default(),
             last_call: 0,
+            has_sent_kill: false,
             is_ending: false,
         }
     }
@@ -302,6 +305,7 @@ impl Sessions {
         let (number, sent) = (self.last_call, cluster.now);
         cluster.trace_line(|| format!("session {at} sends call {number}: {}", call.text()));
         cluster.counters.commands += 1;
+        self.has_sent_kill |= call.steps().any(|step| step.spec.name.ends_with("|kill"));
         if let Call::Change(_, document, version) = call {
             self.documents.send(document, number, version, sent);
         }

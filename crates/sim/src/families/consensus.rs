@@ -32,12 +32,15 @@ pub(super) fn leaders_crash(_: &mut Config, mix: &mut FaultMix, _: &mut Random) 
     mix.add(&[(Fault::CrashLeader, 8), (Fault::Crash, 2)]);
 }
 
-pub(super) fn power_loss(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
+pub(super) fn power_loss(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
+    // Long frames have many sectors to lose.
+    config.workload.filler = 2_000;
+    mix.every /= 3;
     mix.add(&[
         (Fault::PowerLoss, 6),
         (Fault::Unmounted, 2),
         (Fault::Crash, 4),
-        (Fault::CrashWriter, 3),
+        (Fault::CrashWriter, 15),
         (Fault::CrashAtMoment, 3),
         (Fault::Kill, 6),
     ]);
@@ -51,7 +54,7 @@ pub(super) fn partitions(config: &mut Config, mix: &mut FaultMix, _: &mut Random
     config.workload.pipeline_max = 8;
     config.workload.eager_percent = 50;
     // A ring of three nodes cuts nothing.
-    let ring = if config.layout.nodes.len() > 3 { 14 } else { 2 };
+    let ring = if config.layout.nodes.len() > 3 { 40 } else { 2 };
     mix.add(&[
         (Fault::Halves, 4),
         (Fault::Isolate, 3),

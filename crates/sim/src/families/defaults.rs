@@ -81,7 +81,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
         every: random.between(250, 900) * MILLI,
         weights: vec![
             (Fault::Crash, 1),
-            (Fault::CrashWriter, 1),
+            (Fault::CrashWriter, 3),
             (Fault::CrashInRecovery, 1),
             (Fault::Reset, 1),
             (Fault::ClientReset, 1),
@@ -101,7 +101,7 @@ fn workload(random: &mut Random) -> Workload {
         together: false,
         pace: PACE,
         keys: KEYS,
-        expiring_percent: *random.pick(&[0, 3, 8]),
+        expiring_percent: *random.pick(&[0, 8, 20]),
         lives_max_ms: LIVES_MAX_MS,
         collections_percent: 0,
         streams_percent: 0,

@@ -14,9 +14,10 @@ pub(super) fn segments(config: &mut Config, mix: &mut FaultMix, _: &mut Random) 
     config.node.snapshot_log_bytes = 6 << 10;
     config.workload.filler = 800;
     config.workload.rest = 12 * MILLI;
+    mix.every /= 2;
     mix.add(&[
         (Fault::Crash, 4),
-        (Fault::CrashWriter, 8),
+        (Fault::CrashWriter, 16),
         (Fault::CrashAtMoment, 8),
         (Fault::Kill, 3),
         (Fault::SlowDisk, 4),
@@ -34,7 +35,7 @@ pub(super) fn failing_disks(config: &mut Config, mix: &mut FaultMix, random: &mu
     mix.add(&[
         (Fault::WriteError, 4),
         (Fault::SyncError, 6),
-        (Fault::ReadError, 4),
+        (Fault::ReadError, 10),
         (Fault::NoSpace, 4),
         (Fault::RepeatedWrite, 3),
         (Fault::DiskHang, 3),
@@ -92,9 +93,9 @@ pub(super) fn damage(config: &mut Config, mix: &mut FaultMix, random: &mut Rando
     if random.chance(25) {
         config.layout = local(*random.pick(&[6, 7]), 1, 3);
         mix.add(&[(Fault::WipedDisk, 20)]);
-    } else if random.chance(20) {
+    } else if random.chance(35) {
         // A restored image needs peers that have not restarted since it was made.
-        mix.weights = vec![(Fault::OlderDisk, 4), (Fault::LyingSync, 1)];
+        mix.weights = vec![(Fault::OlderDisk, 4), (Fault::LyingSync, 2)];
     }
 }
 

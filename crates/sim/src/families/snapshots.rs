@@ -21,7 +21,7 @@ pub(super) fn snapshots(config: &mut Config, mix: &mut FaultMix, random: &mut Ra
         (Fault::SlowDisk, 4),
         (Fault::DiskStall, 1),
         (Fault::Clog, 1),
-        (Fault::Vanish, 4),
+        (Fault::Vanish, 8),
     ]);
 }
 

@@ -62,7 +62,7 @@ fn times(config: &mut Config, random: &mut Random) {
     config.latency = *random.pick(&[50, 300, 1_000, 4_000]);
     config.disk_latency = *random.pick(&[30, 150, 1_000, 5_000]);
     config.skew_ms = *random.pick(&[0, 150, 500]);
-    config.drift_ppm = *random.pick(&[0, 200, 200, 200_000]);
+    config.drift_ppm = *random.pick(&[0, 200, 200_000, 200_000]);
     config.node.election_timeout_ms = *random.pick(&[120, 250, 400, 400]);
     config.node.heartbeat_ms = config.node.election_timeout_ms / *random.pick(&[3, 4, 10]);
     config.node.request_timeout_ms = *random.pick(&[300, 1_000, 3_000]);

@@ -31,7 +31,7 @@ const WRONG: [(&[u8], &str); 16] = [
     (b"*1\r\n$536870912\r\n", "invalid bulk length"),
     (b"*1\r\n$\r\n", "invalid bulk length"),
     (b"SET k \"unbalanced\r\n", "unbalanced quotes"),
-    (b"*2\r\n$4\r\nECHO\r\n$67108860\r\n", "exceeds the limit of 67108864 bytes"),
+    (b"*2\r\n$4\r\nECHO\r\n$167772156\r\n", "exceeds the limit of 167772160 bytes"),
     (&LONG_LINE, "too big inline request"),
 ];
 

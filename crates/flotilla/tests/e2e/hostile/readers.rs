@@ -87,8 +87,8 @@ fn short_requests_for_long_values_cost_little() {
             assert_eq!(wire.reply().expect("a reply"), Value::Integer(long.len() as i64));
         }
     });
-    scene.bounded("MGET of 80 MiB", growth_max, P99_MAX, || {
-        let get = request(&[b"MGET", b"long", b"long", b"long", b"long", b"long"]);
+    scene.bounded("MGET of 592 MiB", growth_max, P99_MAX, || {
+        let get = request(&[&[b"MGET".as_slice()][..], &[b"long".as_slice(); 37]].concat());
         wire.send(&get.repeat(requests)).expect("the node reads");
         for _ in 0..requests {
             assert!(wire.reply().expect("a reply").as_error().is_some());
@@ -107,7 +107,7 @@ fn a_reply_without_measure_is_refused() {
     scene.bounded("MGET of 40 GB", growth_max, P99_MAX, || {
         let reply = scene.connect().ask(&many).expect("the node answers");
         let error = reply.as_error().expect("an error");
-        assert!(error.starts_with("ERR the reply would be longer than 64 MiB"), "{error}");
+        assert!(error.starts_with("ERR the reply would be longer than 576 MiB"), "{error}");
     });
 }
 

@@ -44,7 +44,7 @@ fn sizing_rule_holds_and_evicts_nothing() {
 fn sizing_rule_holds_at_full_size() {
     let (mut nodes, keys) = four_fifths_of_limit_hold_data(512, "noeviction");
     copy_both_ways(&mut nodes, 512, |copy| {
-        assert_eq!(copy.wire(1).say("DBSIZE"), keys.to_string())
+        assert_eq!(copy.wire(1).say("DBSIZE"), keys.to_string());
     });
 }
 

@@ -153,8 +153,7 @@ fn a_cluster_follows(program: &str, has_field_expiry: bool) {
         follow_rounds([source.port, replica.port, scene.nodes.port(1)], &lines, has_field_expiry);
         scene.run("import --cut-over", true, &["the lag was zero; 0 writes"]);
         let printed = importer.printed();
-        let mut warnings = printed.lines().filter(|line| line.starts_with("warning:"));
-        assert!(warnings.all(|line| line.contains("cross-shard transaction can do only one")));
+        assert!(!printed.contains("warning:"), "{printed}");
     }
 }
 

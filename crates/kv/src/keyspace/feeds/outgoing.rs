@@ -98,11 +98,13 @@ impl Outgoing {
     fn on_flush_or_swap(&mut self, command: Args<'_>) {
         self.is_lost |= !Gate::FlushesInMoves.is_open(self.level)
             || !command.name().is_some_and(|it| it.eq_ignore_ascii_case(b"flushdb"));
-        let is_flushed = |at: &TableId, _: &mut _| {
-            self.databases[usize::from(at.database())] == command.database()
-        };
+        let databases = self.databases;
+        let is_flushed =
+            |at: &TableId, _: &mut _| databases[usize::from(at.database())] == command.database();
         for (at, keys) in self.followed.extract_if(.., is_flushed).collect::<Vec<_>>() {
-            keys.iter().for_each(|key| self.mark_changed(at, key));
+            for key in &keys {
+                self.mark_changed(at, key);
+            }
         }
         self.queue(Tag::Databases, command);
     }

@@ -32,7 +32,7 @@ impl Connections {
     /// The bytes of the clients' requests and of their replies.
     pub(crate) fn buffered_bytes(&mut self, now: Time) -> (usize, usize) {
         if now >= self.holdings.next_at {
-            let next_at = now + MICROS_PER_CLIENT * self.len() as u64;
+            let next_at = now + MICROS_PER_CLIENT * self.len();
             let mut sum = Holdings { next_at, ..Holdings::default() };
             for (conn, caller) in self.callers.iter() {
                 let (client, queued) = (&caller.client, caller.client.transaction.queued_bytes());

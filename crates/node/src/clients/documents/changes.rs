@@ -56,10 +56,10 @@ pub(crate) fn changes_documents(client: &Client, spec: &Spec) -> bool {
 impl DocumentState {
     /// The newest version that counts on every node; without leases, on this node.
     pub(super) fn acknowledged(&self, cx: &Context) -> u64 {
-        if !cx.has(Gate::DocumentLeases) {
-            self.lease.version()
-        } else {
+        if cx.has(Gate::DocumentLeases) {
             self.lease.acknowledged(cx.me, cx.members.voters_of(META))
+        } else {
+            self.lease.version()
         }
     }
 

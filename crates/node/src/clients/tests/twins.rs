@@ -102,7 +102,9 @@ fn five_shards_answer_as_one() {
         let mut hosts = [1, 5].map(with_shards);
         let mut audit =
             [["SELECT", "0"], ["SELECT", "1"]].map(|it| vec![it.map(String::from).into()]);
-        audit.iter_mut().for_each(|it| it.push(["EVAL", ALL_DATA, "0"].map(String::from).into()));
+        for call in &mut audit {
+            call.push(["EVAL", ALL_DATA, "0"].map(String::from).into());
+        }
         for (number, call) in calls.iter().chain(&audit).enumerate() {
             if moves && number % 3 == 0 {
                 // The move begins in the turn of the next command.
@@ -146,6 +148,18 @@ fn script_does_not_run_on_with_an_invented_value() {
         let text = "while redis.call('LPOP', ARGV[1]) ~= 'end' do end return 1";
         assert_eq!(answer(&mut host, &["EVAL", text, "1", "d", key]), ":1\r\n");
     }
+}
+
+#[test]
+fn exclusive_call_expires_nothing_while_an_importer_pauses_expiry() {
+    let mut host = with_shards(5);
+    let script = "redis.call('DBSIZE') redis.call('SET', 'b', 2, 'PXAT', 1) \
+        return redis.call('PERSIST', 'a')";
+    answer(&mut host, &["FLOTILLA", "EXPIRY", "PAUSE"]);
+    answer(&mut host, &["SET", "a", "1", "PXAT", "1"]);
+    assert_eq!(answer(&mut host, &["EVAL", script, "0"]), ":1\r\n");
+    assert_eq!(answer(&mut host, &["PERSIST", "b"]), ":1\r\n");
+    assert_eq!(answer(&mut host, &["EXISTS", "a", "b"]), ":2\r\n");
 }
 
 #[test]

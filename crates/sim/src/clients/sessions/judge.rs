@@ -290,8 +290,9 @@ impl<'a> Judge<'a> {
             }
             _ if has("Script killed") => {
                 self.marks.push(Mark::ScriptKilled);
-                // A kill also ends a short script whose borrowed values need a job.
-                has_kills && items.iter().any(|item| matches!(item, Item::Script(_)))
+                // A kill also ends a short script that runs in a job of its own node.
+                (has_kills || self.sessions.has_sent_kill)
+                    && items.iter().any(|item| matches!(item, Item::Script(_)))
             }
             _ if has("leader has stopped or changed") => has_kills && long_scripts > 0,
             // The scripts of a transaction share the limit of their trial.
