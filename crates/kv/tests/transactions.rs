@@ -176,6 +176,15 @@ fn home_decides_once() {
 }
 
 #[test]
+fn aborted_transaction_waits_for_no_lock() {
+    let mut shard = Shard::new();
+    assert_eq!(shard.replies(2, &["FLOTILLA RESOLVE 1 1 6"]), [":0 "]);
+    shard.apply(2, &["FLOTILLA HOLD 2 1 1 9 WAIT 0", "GET a"]);
+    let late = shard.replies(1, &["FLOTILLA RUN 1 1 6 0 2", "SET a 2"]);
+    assert_eq!(late, ["-ABORTED the transaction was taken for dead ", "_ "]);
+}
+
+#[test]
 fn recovery_finds_the_results_of_a_call_or_prevents_the_call() {
     let (mut shard, push) = (Shard::new(), request("RPOPLPUSH a b"));
     let call = |number| HomeCall {

@@ -95,6 +95,8 @@ gates! {
     PostponedReplies = 3,
     /// A call on unknown keys locks all shards, and a script stops soon after it has lacked a key.
     ExclusiveCalls = 3,
+    /// A transaction that recovery has aborted waits for no lock.
+    QuickAborts = 3,
     /// Nodes report the calls of groups, by which groups are weighed, placed and ended.
     GroupLoads = 3,
     /// A move of keys goes on after `FLUSHDB`.

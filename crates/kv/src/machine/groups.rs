@@ -5,6 +5,7 @@
 //! queue together with the commands joined to it.
 
 use flotilla_resp::encode;
+use flotilla_shard::Gate;
 use smallvec::{SmallVec, smallvec};
 
 use super::Machine;
@@ -96,6 +97,11 @@ impl Execution<'_> {
             self.refuse(group, |out| encode::error(out, BUSY), sink);
         } else if is_home_call(group[0].args) && !may_wait(group[0].args) {
             self.refuse(group, |out| HomeReply::Busy(Vec::new()).write_to(out), sink);
+        } else if Gate::QuickAborts.is_open(self.state.context.level)
+            && id.is_some_and(|id| self.state.transactions.outcomes.is_aborted(id))
+        {
+            // It may hold locks in a later shard, for which the holder here waits.
+            self.refuse_aborted(group, sink);
         } else {
             let state = State::Waits(id);
             let group = bytes_of(sink.head, sender, group);

@@ -123,11 +123,14 @@ impl Execution<'_> {
         if chunk.head().origin != sink.head.origin {
             return;
         }
-        let group: Group<'_> = chunk.commands().collect();
+        self.refuse_aborted(&chunk.commands().collect(), sink);
+    }
+
+    pub(super) fn refuse_aborted(&mut self, group: &Group<'_>, sink: &mut AnswerSink<'_>) {
         if is_home_call(group[0].args) {
-            self.refuse(&group, |out| HomeReply::Aborted.write_to(out), sink);
+            self.refuse(group, |out| HomeReply::Aborted.write_to(out), sink);
         } else {
-            self.refuse(&group, |out| encode::error(out, ABORTED), sink);
+            self.refuse(group, |out| encode::error(out, ABORTED), sink);
         }
     }
 

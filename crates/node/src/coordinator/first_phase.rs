@@ -97,9 +97,9 @@ impl FirstPhase {
     /// Continues an attempt that has borrowed its values. Only secondaries with writes prepare.
     pub(super) fn write_back(self, adds_keys: bool, has_writes: impl Fn(ShardId) -> bool) -> Self {
         let to_lock = self.secondaries.iter().copied().filter(|it| has_writes(*it)).collect();
-        // A shard can try only the writes of keys that its lock names.
-        let locking =
-            if adds_keys { Locking::More } else { locking_of(self.secondaries.len() == 1) };
+        // A shard can try only the writes of keys that its lock names. If recovery has released
+        // that lock, a wait would break the order of shards.
+        let locking = if adds_keys { Locking::More } else { Locking::Try };
         Self { to_lock, asked: 0, locked: 0, locking, is_write_back: true, ..self }
     }
 

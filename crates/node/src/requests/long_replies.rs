@@ -40,7 +40,7 @@ impl Requests {
         let may_wait = !is_reserved && to.may_get_busy();
         let waits = bytes == 0 || (may_wait && Branch::ReplyPostponed.or(!has_room(to)));
         if waits {
-            queue.postpone(read.0, to.conn());
+            queue.postpone(read.0, to);
             self.has_postponed = true;
         }
         waits

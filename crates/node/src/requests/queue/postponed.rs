@@ -11,12 +11,23 @@ use flotilla_raft::Time;
 
 use super::{FailedRequest, Read, RequestQueue};
 use crate::event::ConnId;
-use crate::requests::ReplyTo;
+use crate::requests::{CoordinatorRequest, ReplyTo};
 
 /// The reads of one client that are sent together have replies of about this size.
 const ROUND_BYTES: usize = 1 << 20;
 /// Each read counts as at least this many bytes, since the next reply may be long again.
 const READ_BYTES_MIN: usize = 16 << 10;
+
+/// The line for the reads of lock holders. Other rounds may await their locks.
+const LOCK_HOLDERS: ConnId = ConnId(ConnId::NOBODY.0 - 1);
+
+fn line_of(owner: ReplyTo) -> ConnId {
+    use CoordinatorRequest::{LockedRead, Transfer};
+    match owner {
+        ReplyTo::Coordinator { request: LockedRead | Transfer, .. } => LOCK_HOLDERS,
+        _ => owner.conn(),
+    }
+}
 
 /// The postponed reads of one queue.
 #[derive(Debug, Default)]
@@ -68,7 +79,7 @@ impl RequestQueue {
         bytes: usize,
     ) -> Option<(ReplyTo, bool)> {
         let reply_to = self.reads.get(id).filter(|_| epoch == self.epoch)?.reply_to;
-        let Some(line) = self.postponed.lines.get_mut(&reply_to.conn()) else {
+        let Some(line) = self.postponed.lines.get_mut(&line_of(reply_to)) else {
             return Some((reply_to, false));
         };
         self.postponed.has_news = true;
@@ -88,7 +99,8 @@ impl RequestQueue {
     }
 
     /// Takes back the command of the read `id`, and the later reads of its client.
-    pub(crate) fn postpone(&mut self, id: u64, conn: ConnId) {
+    pub(crate) fn postpone(&mut self, id: u64, owner: ReplyTo) {
+        let conn = owner.conn();
         let is_joined = |id: &u64| self.reads.get(*id).is_some_and(|read| read.joined);
         let first = (0..id).rev().take_while(is_joined).last().unwrap_or(id);
         let last = id + (id..self.next_read).take_while(is_joined).count() as u64;
@@ -101,7 +113,7 @@ impl RequestQueue {
         let mut reads: VecDeque<Read> =
             ids.into_iter().filter_map(|id| self.take_read(id)).collect();
         self.forget_failed_reads();
-        let line = self.postponed.lines.entry(conn).or_default();
+        let line = self.postponed.lines.entry(line_of(owner)).or_default();
         reads.append(&mut line.reads);
         (line.reads, line.reply_bytes) = (reads, self.postponed.long_bytes);
         self.postponed.has_news = true;
@@ -124,9 +136,10 @@ impl RequestQueue {
         idle.rotate_left(first);
         let mut failed = Vec::new();
         for (conn, line) in idle {
+            let fits = expected < room[usize::from(line.reply_bytes > ROUND_BYTES)];
             match has_room(line.reads[0].reply_to) {
                 None => failed.extend(line.reads.drain(..).map(Read::failed)),
-                Some(true) if expected < room[usize::from(line.reply_bytes > ROUND_BYTES)] => {
+                Some(true) if fits || *conn == LOCK_HOLDERS => {
                     self.send_round(line, deadline);
                     expected += line.round.1;
                     self.postponed.next = ConnId(conn.0.wrapping_add(1));

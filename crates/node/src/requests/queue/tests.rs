@@ -490,3 +490,17 @@ fn a_forwarded_read_goes_behind_the_kept_reads() {
     read(&mut queue, 2);
     assert_eq!(served_and_sent(&host, &mut queue), (0, vec![1, 3, 5]));
 }
+
+#[test]
+fn postponed_read_of_a_lock_holder_passes_a_round_that_may_await_its_locks() {
+    let mut queue = RequestQueue::new(BATCH_BYTES);
+    for request in [CoordinatorRequest::Read(0), CoordinatorRequest::LockedRead] {
+        let (id, owner) = (queue.next_read, of_transaction(request));
+        let args = ArgsBuf::from_slices(&[b"DBSIZE"]);
+        let read = Submission::single(WHOLE_SHARD, args, owner, Time(TIMEOUT));
+        queue.submit(RequestKind::Read, read, &mut OpenRequests::default(), &mut 0);
+        queue.postpone(id, owner);
+        queue.resume_reads([1, 1], Time(TIMEOUT), |_| Some(true));
+    }
+    assert_eq!(queue.reads.len(), 2);
+}
