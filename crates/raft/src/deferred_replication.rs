@@ -60,12 +60,25 @@ impl Reserve {
         let (fastest, least_merit, steps_in_at) = (PACE_MIN, 0, Time::NEVER);
         let mut reserve = Self { me, period, fastest, least_merit, steps_in_at, now };
         if period > 0 {
-            let voters = || leader.progress.iter().filter(|known| configuration.is_voter(known.id));
+            // In the usual group both followers vote, and a commit needs the better one.
+            let is_trio = (leader.progress.len(), configuration.voters.len()) == (2, 3)
+                && !configuration.is_joint();
+            let voters = || {
+                leader.progress.iter().filter(|known| is_trio || configuration.is_voter(known.id))
+            };
             let fastest = voters().map(|known| known.pace).min().unwrap_or_default();
             reserve.fastest = fastest.max(PACE_MIN);
-            reserve.least_merit = quorum::reached(configuration, |id| {
-                if id == me { u64::MAX } else { leader.value_of(id, |known| reserve.merit(known)) }
-            });
+            reserve.least_merit = if is_trio {
+                reserve.merit(&leader.progress[0]).max(reserve.merit(&leader.progress[1]))
+            } else {
+                quorum::reached(configuration, |id| {
+                    if id == me {
+                        u64::MAX
+                    } else {
+                        leader.value_of(id, |known| reserve.merit(known))
+                    }
+                })
+            };
             let needed = voters().filter(|known| reserve.is_needed(known));
             let own = log.writes().waiting_since().map(|since| since + PATIENCE * reserve.fastest);
             let late = needed.map(late_at).chain(own).min();

@@ -42,8 +42,7 @@ pub(crate) fn prepare(
     if let Some((node, needed)) = too_small(&cluster.view, bytes) {
         bail!(
             "no key was written: {} would get at least {} of data, and its memory limit is {}. \
-                Raise \
-             --max-memory to 1.25 times the data, or add nodes and run `flotilla set shards`",
+             Raise --max-memory to 1.25 times the data, or add nodes and run `flotilla set shards`",
             node.address,
             mib(needed),
             mib(node.max_memory)

@@ -59,7 +59,10 @@ struct Lines(String);
 
 impl Lines {
     fn field(&mut self, name: &str, value: impl std::fmt::Display) {
-        write!(self.0, "{name}:{value}\r\n").expect("writing to a String cannot fail");
+        self.0.push_str(name);
+        self.0.push(':');
+        write!(self.0, "{value}").expect("writing to a String cannot fail");
+        self.0.push_str("\r\n");
     }
 
     /// Writes a size in bytes, and again as a `_human` field.
