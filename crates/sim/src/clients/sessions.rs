@@ -381,7 +381,10 @@ impl Sessions {
             && role == Role::Subscriber
             && pending.call.steps().any(|it| it.has_word("__key*"))
         {
-            self.messages.events.subscribe(self.last_call + 1);
+            let links = cluster.network.links_of(self.all[at].connection.machine);
+            let news =
+                cluster.network.waiting().into_iter().filter(|it| links.contains(&(it.0, it.1)));
+            self.messages.events.subscribe(news.map(|it| it.2).fold(cluster.now, Micros::max));
         }
         self.read_back(cluster, at, &pending);
         let session = &mut self.all[at];

@@ -153,10 +153,10 @@ fn script_does_not_run_on_with_an_invented_value() {
 #[test]
 fn exclusive_call_expires_nothing_while_an_importer_pauses_expiry() {
     let mut host = with_shards(5);
-    let script = "redis.call('DBSIZE') redis.call('SET', 'b', 2, 'PXAT', 1) \
+    let script = "redis.call('DBSIZE') redis.call('SET', 'b', 2, 'PXAT', 5) \
         return redis.call('PERSIST', 'a')";
     answer(&mut host, &["FLOTILLA", "EXPIRY", "PAUSE"]);
-    answer(&mut host, &["SET", "a", "1", "PXAT", "1"]);
+    answer(&mut host, &["SET", "a", "1", "PXAT", "5"]);
     assert_eq!(answer(&mut host, &["EVAL", script, "0"]), ":1\r\n");
     assert_eq!(answer(&mut host, &["PERSIST", "b"]), ":1\r\n");
     assert_eq!(answer(&mut host, &["EXISTS", "a", "b"]), ":2\r\n");

@@ -1,10 +1,12 @@
 //! Keyspace events (P18). A subscriber gets no more events than commands have run. In a calm
-//! cluster, it gets one for each command that was sent after it had subscribed.
+//! cluster, it gets one for each command that was sent after its subscription had reached all
+//! nodes.
 
 use std::collections::BTreeMap;
 
 use flotilla_resp::Value;
 
+use crate::clock::Micros;
 use crate::mixed::{PREFIX, Step};
 
 /// Each of these commands has one event of its own name, which no other command has.
@@ -12,8 +14,8 @@ const COUNTED: [&str; 3] = ["append", "hincrby", "lset"];
 
 #[derive(Debug, Default)]
 pub(super) struct KeyEvents {
-    /// The first call after the subscription, if the present subscriber has asked for events.
-    since: Option<u64>,
+    /// The arrival of the present subscriber's subscription to events at the last node.
+    since: Option<Micros>,
     /// By channel and key.
     counts: BTreeMap<(Vec<u8>, Vec<u8>), Count>,
 }
@@ -27,8 +29,8 @@ struct Count {
 }
 
 impl KeyEvents {
-    pub(super) fn subscribe(&mut self, next_call: u64) {
-        self.since = Some(next_call);
+    pub(super) fn subscribe(&mut self, known_at: Micros) {
+        self.since = Some(known_at);
     }
 
     pub(super) fn unsubscribe(&mut self) {
@@ -36,15 +38,15 @@ impl KeyEvents {
         self.counts.values_mut().for_each(|count| (count.owed, count.received) = (0, 0));
     }
 
-    /// Records a command that has run or may have. `calm_call` numbers a call without faults.
-    pub(super) fn record(&mut self, step: &Step, reply: Option<&Value>, calm_call: Option<u64>) {
+    /// Records a command that has run or may have. `calm_at` is the start of a call without faults.
+    pub(super) fn record(&mut self, step: &Step, reply: Option<&Value>, calm_at: Option<Micros>) {
         if COUNTED.contains(&step.spec.name) && reply.is_none_or(|it| it.as_error().is_none()) {
             let channel =
                 format!("__keyevent@{}__:{}", step.args.as_args().database(), step.spec.name);
             let count = self.counts.entry((channel.into(), step.words()[1].into())).or_default();
             count.possible += 1;
             count.owed +=
-                u64::from(reply.is_some() && self.since.is_some() && self.since <= calm_call);
+                u64::from(reply.is_some() && self.since.is_some() && self.since < calm_at);
         }
     }
 

@@ -158,7 +158,7 @@ impl Sessions {
             (self.all[at].connection.machine, cluster.is_calm_at(pending.sent));
         for (step, reply) in ran {
             let is_owed = is_calm && cluster.config.family == SHORT;
-            self.messages.events.record(step, reply.as_ref(), is_owed.then_some(pending.number));
+            self.messages.events.record(step, reply.as_ref(), is_owed.then_some(pending.sent));
         }
         for step in pending.call.steps().filter(|step| is_publish(step.spec)) {
             let text = step.words()[2];
