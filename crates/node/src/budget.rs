@@ -139,6 +139,11 @@ impl Budget {
         (self.bytes / 8).min(AMPLE_BYTES / 4)
     }
 
+    /// One read of entries from disk. With much less, a replica on a slow disk never catches up.
+    pub(crate) fn log_read(&self) -> u64 {
+        (self.in_flight() / 4).max(2 << 10)
+    }
+
     /// Old values beyond which a snapshot hurries, and beyond which writes wait.
     pub(crate) fn old_values(&self) -> (u64, u64) {
         (self.bytes / 8, self.bytes / 2)

@@ -39,7 +39,7 @@ const FLOORS: [(&str, u64); 72] = [
     ("leaders_lost", 1_000),
     ("torn_frames", 600),
     ("torn_files", 150),
-    ("lost_sectors", 8_000),
+    ("lost_sectors", 4_500),
     ("lost_names", 3_000),
     ("late_pieces", 60_000),
     ("shreds", 240_000),

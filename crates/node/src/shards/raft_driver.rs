@@ -125,7 +125,7 @@ impl Shards {
                 {
                     self.catch_up.begin_from_disk((shard, follower.id), now.time);
                 }
-                let bytes = (cx.budget.in_flight() / 4).min(cx.options.max_entry_bytes as u64);
+                let bytes = cx.budget.log_read().min(cx.options.max_entry_bytes as u64);
                 cx.outputs.push(Output::ReadEntries { shard, from, bytes });
             }
             Effect::Restore(meta) => {

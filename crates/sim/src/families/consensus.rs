@@ -46,7 +46,7 @@ pub(super) fn power_loss(config: &mut Config, mix: &mut FaultMix, _: &mut Random
     ]);
 }
 
-pub(super) fn partitions(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
+pub(super) fn partitions(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     // Partitions outlast the requests, whose outcomes are then uncertain.
     config.node.request_timeout_ms = 500;
     config.fault_duration_max = 2_500 * MILLI;
@@ -54,6 +54,9 @@ pub(super) fn partitions(config: &mut Config, mix: &mut FaultMix, _: &mut Random
     config.workload.pipeline_max = 8;
     config.workload.eager_percent = 50;
     // A ring of three nodes cuts nothing.
+    if random.chance(40) {
+        config.layout = local(5, 2, 5);
+    }
     let ring = if config.layout.nodes.len() > 3 { 40 } else { 2 };
     mix.add(&[
         (Fault::Halves, 4),

@@ -77,10 +77,10 @@ pub(super) fn damage(config: &mut Config, mix: &mut FaultMix, random: &mut Rando
     config.node.snapshot_log_bytes = random.between(3, 48) << 10;
     mix.every = random.between(300, 900) * MILLI;
     mix.from += SECOND;
-    config.faults_until = random.between(5, 10) * SECOND;
+    config.faults_until = random.between(8, 14) * SECOND;
     mix.add(&[
-        (Fault::Rot, 8),
-        (Fault::LostWrite, 8),
+        (Fault::Rot, 20),
+        (Fault::LostWrite, 14),
         (Fault::MisdirectedWrite, 6),
         (Fault::WipedDisk, 3),
         (Fault::Unmounted, 3),
