@@ -57,11 +57,13 @@ pub(super) fn partitions(config: &mut Config, mix: &mut FaultMix, random: &mut R
     if random.chance(40) {
         config.layout = local(5, 2, 5);
     }
-    let ring = if config.layout.nodes.len() > 3 { 40 } else { 2 };
+    let ring = if config.layout.nodes.len() > 3 { 14 } else { 2 };
+    mix.every /= 2;
+    config.faults_until *= 2;
     mix.add(&[
         (Fault::Halves, 4),
         (Fault::Isolate, 3),
-        (Fault::IsolateLeader, 5),
+        (Fault::IsolateLeader, 10),
         (Fault::PairOff, 3),
         (Fault::Bridge, 3),
         (Fault::Ring, ring),
