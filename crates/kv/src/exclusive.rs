@@ -1,8 +1,8 @@
 //! Runs commands on one node while their transaction locks all data shards (P16).
 //!
 //! The node's temporary keyspace gets each value when a command first names its key. A large value
-//! stays in its shard, which tries the commands on a copy ([`shipping`]). Commands on all keys
-//! merge the shards' replies with the call's own changes ([`listings`]). The result is a list of
+//! stays in its shard, which tries the commands on a copy (`shipping`). Commands on all keys
+//! merge the shards' replies with the call's own changes (`listings`). The result is a list of
 //! ordinary writes, which the transaction commits.
 
 mod listings;

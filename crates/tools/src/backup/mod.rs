@@ -6,9 +6,9 @@
 //! is in the log of one of these voters, and therefore in the snapshot. Each snapshot is read back
 //! from disk and verified before the next shard is requested. If the snapshots may split a
 //! transaction or a move of keys, all shards are copied again from one point in time
-//! ([`consistent`]).
+//! (`consistent`).
 //!
-//! Without a majority, [`from_data`] makes the same files from the directories of stopped nodes.
+//! Without a majority, `from_data` makes the same files from the directories of stopped nodes.
 
 mod check;
 mod consistent;

@@ -2,11 +2,11 @@
 //!
 //! | step | module |
 //! |---|---|
-//! | files, standard input and live servers become files that can be read several times | [`source`], [`live`] |
-//! | a first pass verifies the files, and names the keys that a cluster can't hold | [`dataset`], [`findings`] |
-//! | the commands of an append-only file become a snapshot | [`replay`] |
-//! | each key of the snapshots becomes commands, which are safe to repeat | [`serialized`], [`load`] |
-//! | a live server's later writes are applied exactly once | [`follow`] |
+//! | files, standard input and live servers become files that can be read several times | `source`, `live` |
+//! | a first pass verifies the files, and names the keys that a cluster can't hold | `dataset`, `findings` |
+//! | the commands of an append-only file become a snapshot | `replay` |
+//! | each key of the snapshots becomes commands, which are safe to repeat | `serialized`, `load` |
+//! | a live server's later writes are applied exactly once | `follow` |
 //!
 //! An export converts a backup into a snapshot. A comparison reads the snapshots of both sides.
 
