@@ -4,6 +4,7 @@ use super::defaults::{KEYS, LIVES_MAX_MS, PACE, SESSION_REST};
 use crate::clock::{MILLI, SECOND};
 use crate::config::{Config, Workload};
 use crate::fault::{Fault, FaultMix};
+use crate::forcing::Forcing;
 use crate::layout::local;
 use crate::random::Random;
 
@@ -101,6 +102,8 @@ pub(super) fn damage(config: &mut Config, mix: &mut FaultMix, random: &mut Rando
 
 /// A small data set in many files, without faults, for `sectors.rs`.
 pub(super) fn sectors(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
+    // The files must include snapshots, and a tight budget would keep them from falling due.
+    config.forcing = Forcing::default();
     config.layout = local(3, 2, 3);
     config.node.election_timeout_ms = 200;
     config.node.heartbeat_ms = 30;
