@@ -18,9 +18,9 @@ pub struct Coroutine<Q, A, R> {
 /// The reason why a [`Coroutine`] has stopped.
 #[derive(Debug)]
 pub enum Yielded<Q, R> {
-    /// It waits for an answer.
+    /// The function waits for an answer.
     Asks(Q),
-    /// It has ended.
+    /// The function has ended.
     Returns(R),
 }
 

@@ -14,7 +14,7 @@ macro_rules! counters {
             pub faults: [u64; Fault::ALL.len()],
             /// Rare branches.
             pub marks: Marks,
-            /// How often the nodes took each named branch.
+            /// The number of times that the nodes took each named branch.
             pub branches: Taken,
         }
 

@@ -7,7 +7,7 @@ use flotilla_kv::rare::{Branch, Limit, simulate};
 
 use crate::random::Random;
 
-/// How often each branch was taken, with or without force.
+/// The number of times that each branch was taken, with or without force.
 pub(crate) type Taken = [u64; Branch::ALL.len()];
 
 /// The points of one run.

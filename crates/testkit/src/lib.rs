@@ -15,7 +15,7 @@ pub use wire::{Wire, request};
 
 /// A step that takes longer than this is a failure, also on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// How often a condition is looked at.
+/// The interval between two checks of a condition.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Looks until `look` gives something; panics with `what` if that takes too long.

@@ -2,7 +2,7 @@
 
 use crate::args::Args;
 
-/// How the commit repeats a write that the value's shard has tried on a copy.
+/// The form in which the commit repeats a write that a shard has tried on a copy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shipping {
     /// Not at all: the node fetches the value.

@@ -100,7 +100,7 @@ impl Execution<'_> {
         } else if Gate::QuickAborts.is_open(self.state.context.level)
             && id.is_some_and(|id| self.state.transactions.outcomes.is_aborted(id))
         {
-            // It may hold locks in a later shard, for which the holder here waits.
+            // The transaction may hold locks in a later shard, for which the holder here waits.
             self.refuse_aborted(group, sink);
         } else {
             let state = State::Waits(id);
