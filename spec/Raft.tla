@@ -381,6 +381,20 @@ CommitAs(n, t, i) ==
 
 Commit(n, i) == role[n] = "L" /\ CommitAs(n, term[n], i)
 
+\* A follower counts for itself: its disk and the leader's have an entry of the term. Only traces
+\* take this step; Leases.tla explores it, with the reads that must heed it.
+CommitEarly(m, i) ==
+    LET t == term[m] IN
+    /\ role[m] # "L" /\ commit[m] < i /\ i <= Min(Len(llog[t]), Common(log[m], disk[m].log))
+    /\ log[m][i].t = t
+    /\ \E n \in led[t] : Common(llog[t], disk[n].log) >= i /\ Quorum(Conf(llog[t]), {m, n})
+    /\ commit' = [commit EXCEPT ![m] = i]
+    /\ committed' = committed \o
+         [k \in 1..(Max(i, Len(committed)) - Len(committed)) |->
+             [e |-> log[m][Len(committed) + k], by |-> t]]
+    /\ UNCHANGED <<term, vote, log, base, role, leaderOf, loyal, agreed, disk, dead, top, pre,
+                   xfer, leaders, read, left>>
+
 \* A follower is told of what is committed, and has it.
 Learn(m, i) ==
     /\ role[m] = "F" /\ leaderOf[m] # Nil

@@ -115,6 +115,10 @@ Commits ==
                                top, pre, xfer, leaders, committed, read, left>>
     /\ Quiet
 
+CommitsEarly ==
+    /\ E.k = "commit" /\ E.t \in Terms /\ term[E.n] = E.t /\ Len(log[E.n]) = E.l
+    /\ E.i > lcommit[E.t] /\ CommitEarly(E.n, E.i) /\ Quiet
+
 Compacts ==
     /\ E.k = "snapshot" /\ E.i \in 1..commit[E.n]
     /\ log[E.n][E.i].t = E.it
@@ -160,7 +164,7 @@ Looks ==
 
 Event ==
     \/ Enters \/ Campaigns \/ Votes \/ Leads \/ Rests \/ Proposes \/ Receives \/ Commits
-    \/ Compacts \/ Installs \/ Syncs \/ Boots \/ Looks
+    \/ CommitsEarly \/ Compacts \/ Installs \/ Syncs \/ Boots \/ Looks
 
 -----------------------------------------------------------------------------
 (* What holds after each event, as far as the event can have broken it *)

@@ -91,6 +91,7 @@ fn check(tlc: &Tlc, long: bool) -> anyhow::Result<()> {
     check_models(tlc, "Elastic", &ELASTIC, None)?;
     check_models(tlc, "Levels", &["levels"], None)?;
     check_models(tlc, "Moves", &MOVES, None)?;
+    check_models(tlc, "Leases", &["leases", "lease_restarts"], None)?;
     let floor = if long { LONG_FLOOR } else { FLOOR };
     if states < floor {
         bail!("{states} distinct states, at least {floor} are wanted");

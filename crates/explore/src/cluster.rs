@@ -9,7 +9,7 @@ use flotilla_raft::{Configuration, Input, Payload, ReplicaId, RequestId, Time};
 
 use crate::parcel::Parcel;
 use crate::replica::Replica;
-use crate::scope::{Budget, Scope};
+use crate::scope::{Budget, Scope, Shortcuts};
 use crate::witness::Witness;
 use crate::{fingerprint, word_of};
 
@@ -83,6 +83,11 @@ impl Cluster {
         }
         (witness, budget, requests).hash(&mut hasher);
         hasher.finish()
+    }
+
+    /// The number of replicas that hold a read lease.
+    pub(crate) fn holders(&self) -> usize {
+        self.replicas.iter().filter_map(|it| it.raft.leased_index(it.now)).count()
     }
 
     /// All actions that are enabled in this state.
@@ -162,6 +167,12 @@ impl Cluster {
                 let id = next.request();
                 let payload = Payload::new(vec![u8::try_from(id.0).expect("few are explored")]);
                 next.input(at, scope, Input::Propose { id, payload })?;
+                if scope.shortcuts >= Shortcuts::EarlyCommits {
+                    next.step(at, scope, |replica, _, _| {
+                        replica.raft.commit_early_at(ReplicaId(u64::from(at + 1) % 3 + 1));
+                        Ok(())
+                    })?;
+                }
             }
             Action::Read(at) => {
                 budget.reads -= 1;
@@ -212,6 +223,13 @@ impl Cluster {
             return Ok(());
         };
         let at = u8::try_from(at).expect("there are few replicas");
+        if let Parcel::Signal(signal) = parcel {
+            return self.step(at, scope, |replica, witness, out| {
+                let mut effects = Vec::new();
+                replica.raft.on_signal(replica.now, *signal, &mut effects);
+                replica.finish_step(effects, witness, out)
+            });
+        }
         if let Parcel::Snapshot { from, to, meta, .. } = parcel {
             let delivered = Some(meta.index);
             self.step(at, scope, |replica, _, out| {
@@ -277,6 +295,7 @@ impl Cluster {
         under_way_max: usize::MAX,
         states_max: 0,
         actions_max: 0,
+        shortcuts: Shortcuts::None,
         fault: None,
     };
 

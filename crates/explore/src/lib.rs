@@ -12,6 +12,7 @@
 //! - all replicas apply the same entries, and snapshots cover only those entries;
 //! - every committed entry is on the disks of a quorum;
 //! - no message relies on a write that its sender's disk has not reported as durable;
+//! - the holder of a read lease has every committed entry;
 //! - a read sees every entry committed before the read was requested.
 //!
 //! The model has no real time: the replicas' clocks are never compared, and each advances only to
@@ -30,7 +31,7 @@ use foldhash::quality::FixedState;
 
 use parcel::Parcel;
 
-pub use scope::{Begin, Budget, HostFault, Scope};
+pub use scope::{Begin, Budget, HostFault, Scope, Shortcuts};
 pub use search::{Explored, Violation, explore};
 
 /// A hasher with a fixed seed, so that state counts are comparable between processes.

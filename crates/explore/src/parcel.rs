@@ -7,6 +7,8 @@ use flotilla_raft::{Index, Input, Message, ReplicaId, SnapshotMeta, Term};
 pub(crate) enum Parcel {
     /// A message from core to core.
     Message(Message),
+    /// A signal from core to core.
+    Signal(flotilla_raft::Signal),
     /// A snapshot, from host to host.
     Snapshot {
         /// The sender.
@@ -34,6 +36,7 @@ impl Parcel {
     pub(crate) fn to(&self) -> ReplicaId {
         match self {
             Self::Message(message) => message.to,
+            Self::Signal(signal) => signal.to,
             Self::Snapshot { to, .. } | Self::Sent { to, .. } => *to,
         }
     }
@@ -42,6 +45,7 @@ impl Parcel {
     pub(crate) fn input(&self) -> Input {
         match self.clone() {
             Self::Message(message) => Input::Message(message),
+            Self::Signal(_) => unreachable!("a signal is no input"),
             Self::Snapshot { from, term, meta, .. } => {
                 Input::SnapshotReceived { from, term, meta: Box::new(meta) }
             }
@@ -56,7 +60,7 @@ impl Parcel {
             Self::Snapshot { from, to, .. } => {
                 Some(Self::Sent { from: *to, to: *from, delivered: None })
             }
-            Self::Message(_) | Self::Sent { .. } => None,
+            Self::Message(_) | Self::Signal(_) | Self::Sent { .. } => None,
         }
     }
 }

@@ -69,7 +69,7 @@ impl Image {
 #[derive(Clone)]
 pub(crate) struct Replica {
     pub(crate) raft: Raft,
-    now: Time,
+    pub(crate) now: Time,
     /// The log as the core sees it, including all requested writes.
     pub(crate) memory: Image,
     /// The log as of the last write reported as durable.
@@ -167,6 +167,17 @@ impl Replica {
     ) -> Result<(), String> {
         let mut effects = Vec::new();
         self.raft.step(self.now, input, &mut effects);
+        self.finish_step(effects, witness, out)
+    }
+
+    /// Carries out the effects of a call of the core, and sends its signals.
+    pub(crate) fn finish_step(
+        &mut self,
+        effects: Vec<Effect>,
+        witness: &mut Witness,
+        out: &mut Vec<Parcel>,
+    ) -> Result<(), String> {
+        out.extend(self.raft.take_signals().map(Parcel::Signal));
         let mut applied = None;
         for effect in effects {
             if let Effect::Apply { entries } = &effect {
@@ -265,5 +276,12 @@ fn boot(id: ReplicaId, boots: u64, disk: &Image) -> Raft {
         ..Config::new(id, boots)
     };
     let Image { hard_state, snapshot, entries } = disk.clone();
-    Raft::new(config, Recovered { hard_state, snapshot, entries, damaged: Vec::new() }, Time(0))
+    let mut raft = Raft::new(
+        config,
+        Recovered { hard_state, snapshot, entries, damaged: Vec::new() },
+        Time(0),
+    );
+    raft.enable_read_leases();
+    raft.set_open_rounds_max(2);
+    raft
 }

@@ -23,6 +23,19 @@ pub struct Scope {
     pub actions_max: usize,
     /// A deliberate violation of the host's contract, to test that the checker detects it.
     pub fault: Option<HostFault>,
+    /// The options that save round trips.
+    pub shortcuts: Shortcuts,
+}
+
+/// The options that save round trips; each includes the former.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Shortcuts {
+    /// Only the leader commits.
+    None,
+    /// The replica after the leader commits each proposal early.
+    EarlyCommits,
+    /// Voters hold read leases that outlast the search, so only messages end them.
+    Leases,
 }
 
 /// The initial state of a search.
@@ -89,7 +102,8 @@ impl Scope {
             Begin::Two | Begin::Joint => ids(&[1, 2]),
             _ => ids(&[1, 2, 3]),
         };
-        let mut cluster = Cluster::founded(&founding);
+        let lease = if self.shortcuts == Shortcuts::Leases { 1 << 20 } else { 0 };
+        let mut cluster = Cluster::founded(&Configuration { lease, ..founding });
         match self.begin {
             Begin::Blank => {}
             Begin::Split => cluster.split(),
@@ -109,6 +123,9 @@ impl Scope {
                 cluster.make_joint();
             }
         }
+        if lease > 0 && !matches!(self.begin, Begin::Joint) {
+            assert!(cluster.holders() >= 2, "the search begins with holders");
+        }
         cluster.budget = self.budget;
         cluster
     }
@@ -123,10 +140,16 @@ impl Scope {
             under_way_max: 6,
             states_max,
             actions_max: usize::MAX,
+            shortcuts: Shortcuts::None,
             fault: None,
         };
         let none = Budget::default();
         let every = Budget { crashes: 1, losses: 1, repeats: 1, ..none };
+        let with = |shortcuts, name, begin, budget| Self {
+            shortcuts,
+            under_way_max: 8,
+            ..scope(name, begin, 2, Budget { proposals: 1, ..budget })
+        };
         vec![
             scope("pre-votes", Begin::Blank, 2, every),
             scope("elections", Begin::Split, 3, every),
@@ -151,6 +174,20 @@ impl Scope {
                     ..every
                 },
             ),
+            with(
+                Shortcuts::EarlyCommits,
+                "early",
+                Begin::Led,
+                Budget { reads: 1, crashes: 1, ..none },
+            ),
+            with(Shortcuts::EarlyCommits, "early-joint", Begin::Joint, every),
+            with(
+                Shortcuts::Leases,
+                "leases",
+                Begin::Led,
+                Budget { transfers: 1, crashes: 1, ..none },
+            ),
+            with(Shortcuts::Leases, "leases-change", Begin::Led, Budget { changes: 1, ..none }),
         ]
     }
 }

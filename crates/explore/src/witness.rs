@@ -109,6 +109,16 @@ impl Witness {
         for other in all.iter().filter(|other| other.raft.id() != replica.raft.id()) {
             check_matching(&replica.memory, &other.memory)?;
         }
+        let (last, term) = (self.last_committed(), self.committed.last().map(|it| it.term));
+        for holder in all {
+            if holder
+                .raft
+                .leased_index(holder.now)
+                .is_some_and(|end| end < last || holder.memory.term_at(last) != term)
+            {
+                return Err(format!("{} holds a lease without entry {last}", holder.raft.id()));
+            }
+        }
         if replica.raft.commit_index() > self.last_committed() {
             return Err(format!("{} commits what nobody applied", replica.raft.id()));
         }

@@ -9,6 +9,7 @@ fn scope(begin: Begin, term_max: u64, budget: Budget) -> Scope {
         begin,
         term_max,
         budget,
+        shortcuts: flotilla_explore::Shortcuts::None,
         under_way_max: 6,
         states_max: 400_000,
         actions_max: usize::MAX,

@@ -79,6 +79,8 @@ pub(crate) struct Context {
     pub(crate) level: u8,
     /// The setting `leader-zone`, which shard 0 stores with the placement of keys.
     pub(crate) leader_zone: Option<String>,
+    /// Whether the setting `reads` is `lease`; `None` until shard 0 is loaded.
+    pub(crate) has_read_leases: Option<bool>,
     /// At the leader of shard 0: a shard that stays far above its share, with the cause.
     pub(crate) heavy_shard: Option<(ShardId, String)>,
 
@@ -173,6 +175,7 @@ impl Context {
             members: Membership::default(),
             level: 0,
             leader_zone: None,
+            has_read_leases: None,
             heavy_shard: None,
             links: Links::default(),
             health: Monitor::new(boot.seed, now.time),

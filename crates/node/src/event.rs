@@ -262,6 +262,8 @@ pub struct MemoryUse {
     pub other_nodes: u32,
     /// The sum of their shares.
     pub others: MemoryShare,
+    /// The most that the process keeps for reuse, such as empty buffers and interpreters, bytes.
+    pub kept_bytes_max: u64,
 }
 
 /// A part of a snapshot.

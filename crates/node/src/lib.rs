@@ -96,6 +96,7 @@ pub use health::meters::TcpState;
 pub use health::tolerance::{Tolerance, Voter};
 pub use health::{Cause, Finding, Health, HealthState, NodeHealth, ShardHealth};
 pub use log_line::{LogLevel, LogLine, LogTopic};
+pub use log_writes::OPEN_WRITES_MAX;
 pub use node::Node;
 pub use offload::Job;
 pub use options::{FORMER_DISK_IS_LOST, Options, Serve};

@@ -271,6 +271,7 @@ impl Node {
                 cx.queue_control(node, &Control::StopSeen);
             }
             (Control::LongTurns(micros), Some(_)) => cx.patience.extend(micros, now.time),
+            (Control::Waking(shard), Some(_)) => shards.on_waking(|it| it == shard, now.time),
             (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
             (Control::Found(groups), Some(node)) => {
                 self.clients.sharding_mut().on_found(&self.cx, node, groups);
@@ -321,6 +322,7 @@ impl Node {
         let alone = members.votes_of(node).filter(|shard| members.has_one_replica(*shard));
         alone.for_each(|shard| self.shards.leaders.reset(shard));
         self.cx.notice(Notice::Link { node, up: true });
+        self.shards.on_waking(|_| true, now.time);
         self.shards.notify_rafts_of_peer(&mut self.cx, node, Input::PeerAlive, now);
         self.cluster.start_if_confirmed(&mut self.cx, &mut self.shards, now);
     }

@@ -1,13 +1,20 @@
 //! The pending writes to the log, until the driver reports them durable.
 //!
-//! Invariants: at most one write is in flight; the Raft cores' writes keep their order; a changed
+//! Invariants: only short writes of Raft cores overlap; the Raft cores' writes keep their order; a changed
 //! node state is in the next write, and so is durable before or with all that depends on it.
 
-use flotilla_raft::{Write, WriteSeq};
+use std::collections::VecDeque;
+
+use flotilla_raft::{Time, Write, WriteSeq};
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
 use crate::event::WriteBatch;
+
+/// The most writes to the log that are in flight.
+pub const OPEN_WRITES_MAX: usize = 3;
+/// No write begins beside one of this size, since the disk's bandwidth then counts.
+const LONG_BYTES: usize = 256 << 10;
 
 /// The queued and in-flight writes of a node.
 #[derive(Debug)]
@@ -18,7 +25,10 @@ pub(crate) struct LogWrites {
     removed: Vec<ShardId>,
     pub(crate) renewed: Vec<ShardId>,
     state: Option<Vec<u8>>,
-    open: Option<OpenWrite>,
+    /// Oldest first.
+    open: VecDeque<OpenWrite>,
+    /// Whether a write may begin beside others, and so need not wait for their syncs (P36).
+    pub(crate) may_overlap: bool,
     last: u64,
 }
 
@@ -26,6 +36,8 @@ pub(crate) struct LogWrites {
 #[derive(Debug)]
 pub(crate) struct OpenWrite {
     sequence: u64,
+    began_at: Time,
+    bytes: usize,
     /// Whether the write includes the node state.
     pub(crate) node_state: bool,
     /// The shards that the write removes.
@@ -38,7 +50,15 @@ impl LogWrites {
     /// Creates the queue of a starting node, whose first write stores `state`.
     pub(crate) fn new(state: Vec<u8>, removed: Vec<ShardId>) -> Self {
         let (waiting, renewed) = (Vec::new(), Vec::new());
-        Self { waiting, removed, renewed, state: Some(state), open: None, last: 0 }
+        Self {
+            waiting,
+            removed,
+            renewed,
+            state: Some(state),
+            open: VecDeque::new(),
+            may_overlap: false,
+            last: 0,
+        }
     }
 
     /// Adds the node state of the founding protocol to the next write.
@@ -63,29 +83,51 @@ impl LogWrites {
 
     /// Completes the in-flight write, which the driver has reported durable, and returns it.
     pub(crate) fn end(&mut self, sequence: u64) -> Option<OpenWrite> {
-        let open = self.open.take()?;
+        let open = self.open.pop_front()?;
         assert_eq!(open.sequence, sequence, "writes are reported in order");
         Some(open)
     }
 
     /// Whether the next write can begin, and there is something to write.
     pub(crate) fn is_due(&self) -> bool {
-        self.open.is_none()
-            && (!self.waiting.is_empty() || self.state.is_some() || !self.removed.is_empty())
+        let is_for_node = self.state.is_some() || !self.removed.is_empty();
+        match self.open.back() {
+            None => is_for_node || !self.waiting.is_empty(),
+            Some(last) => {
+                self.may_overlap
+                    && !self.waiting.is_empty()
+                    && self.open.len() < OPEN_WRITES_MAX
+                    && last.bytes < LONG_BYTES
+                    && !(is_for_node || last.node_state)
+            }
+        }
+    }
+
+    /// The start and the size of the oldest write in flight.
+    pub(crate) fn oldest(&self) -> Option<(Time, usize)> {
+        self.open.front().map(|it| (it.began_at, it.bytes))
     }
 
     /// Begins the next write: one frame of the log with the queued writes, up to `bytes_max`. A
     /// frame must fit in one segment, so an unbounded frame would need a file of its own. While
     /// that file is created more writes would queue up, and need a still larger one.
-    pub(crate) fn begin(&mut self, bytes_max: usize) -> WriteBatch {
+    pub(crate) fn begin(&mut self, bytes_max: usize, now: Time) -> WriteBatch {
         self.last += 1;
         let (sequence, node_state) = (self.last, self.state.take());
         let rest = self.waiting.split_off(self.fitting_count(bytes_max));
         let writes = std::mem::replace(&mut self.waiting, rest);
         let seqs = writes.iter().map(|(shard, write)| (*shard, write.seq)).collect();
         let (removed, has_state) = (std::mem::take(&mut self.removed), node_state.is_some());
-        self.open =
-            Some(OpenWrite { sequence, node_state: has_state, removed: removed.clone(), seqs });
+        let bytes =
+            writes.iter().flat_map(|(_, write)| &write.entries).map(|it| it.payload.len()).sum();
+        self.open.push_back(OpenWrite {
+            sequence,
+            began_at: now,
+            bytes,
+            node_state: has_state,
+            removed: removed.clone(),
+            seqs,
+        });
         let renewed = std::mem::take(&mut self.renewed);
         WriteBatch { sequence, node_state, removed, renewed, writes }
     }

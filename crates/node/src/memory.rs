@@ -25,6 +25,13 @@ pub(crate) struct Overhead {
 }
 
 impl Overhead {
+    /// The part that counts as data. Beside small tables most overhead is memory that the process
+    /// keeps for reuse, which the headroom above the limit covers.
+    fn of_data(self, memory: MemoryUse) -> u64 {
+        let kept = memory.kept_bytes_max.min(memory.max_bytes / 2);
+        self.bytes.saturating_sub(kept).max(self.bytes.min(self.tables / 4))
+    }
+
     /// The next estimate. Long values and jobs make a measurement `is_noisy`.
     fn follow(self, measured: Self, limit: u64, is_noisy: bool) -> Self {
         let drift = limit / DRIFT_PART;
@@ -78,7 +85,7 @@ impl Node {
         };
         let overhead =
             *shards.growth.overhead.insert(shards.growth.overhead.map_or(measured, follow));
-        shards.growth.data_bytes = tables + overhead.bytes;
+        shards.growth.data_bytes = tables + overhead.of_data(memory);
 
         let nodes = u64::from(memory.other_nodes) + 1;
         cx.budget = Budget::new(memory.max_bytes / nodes, shards.growth.data_bytes / nodes, used);

@@ -202,23 +202,29 @@ impl Node {
         self.dispatch_notifications(now);
     }
 
-    /// Returns the next write batch, up to a size limit. Writes queue up while one is in flight.
+    /// Returns the next write batch, up to a size limit. Writes queue up while the disk is busy.
     fn take_write(&mut self, now: Now) -> Option<WriteBatch> {
         if !self.cx.log_writes.is_due() {
             return None;
         }
         self.cluster.persist_positions_if_due(&self.cx, now);
         self.dispatch_notifications(now);
-        let batch = self.cx.log_writes.begin(self.cx.options.max_write_bytes);
-        let entries = batch.writes.iter().flat_map(|(_, write)| &write.entries);
-        self.cx.health.disk.begin_write(now.time, entries.map(|it| it.payload.len()).sum());
+        let batch = self.cx.log_writes.begin(self.cx.options.max_write_bytes, now.time);
+        self.time_oldest_write();
         Some(batch)
     }
 
-    /// Handles the driver's report that the in-flight write is durable.
+    fn time_oldest_write(&mut self) {
+        if let Some((began_at, bytes)) = self.cx.log_writes.oldest() {
+            self.cx.health.disk.begin_write(began_at, bytes);
+        }
+    }
+
+    /// Handles the driver's report that the oldest write is durable.
     fn on_written(&mut self, sequence: u64, now: Now) {
         let Some(written) = self.cx.log_writes.end(sequence) else { return };
         self.cx.health.disk.end_write(now.time);
+        self.time_oldest_write();
         if written.node_state {
             if !self.cx.booted {
                 self.cx.booted = true;

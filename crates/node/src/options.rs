@@ -147,6 +147,12 @@ impl Options {
         )
     }
 
+    /// The time for which a replica reads by one grant (P37). Commits wait twice as long.
+    #[must_use]
+    pub fn read_lease_micros(&self) -> u64 {
+        self.election_timeout_ms * 750
+    }
+
     /// The inline limit of a shard. Meta's table never leaves, since every request may need it.
     pub(crate) fn inline_elements_max(&self, shard: ShardId) -> usize {
         if shard == META { usize::MAX } else { self.max_inline_elements }

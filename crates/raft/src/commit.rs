@@ -24,11 +24,19 @@ impl Raft {
             }
             leader.value_of(id, |progress| progress.matched.0)
         });
-        let reached = Index(reached);
+        let (reached, before) = (leader.holders.limit(Index(reached)), self.commit_index);
+        let (has_holders, announces) =
+            (!leader.holders.is_empty(), !leader.announcements.waiting.is_empty());
         if reached > self.commit_index && self.log.term_at(reached) == Some(self.hard_state.term) {
             self.commit_to(reached, effects);
+            if has_holders {
+                self.tell_holders(before);
+            }
             self.start_round(effects);
             self.advance_change(effects);
+        }
+        if announces {
+            self.announce();
         }
     }
 

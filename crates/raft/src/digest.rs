@@ -77,6 +77,9 @@ impl Raft {
             applied_at,
             election_deadline: _,
             promise,
+            holding,
+            signals,
+            open_rounds_max,
             search,
             read_nonce,
             read_number,
@@ -99,6 +102,8 @@ impl Raft {
         (applied_index < emitted_index && ages.is_stalled(*applied_at)).hash(hasher);
         log.digest(ages, hasher);
         promise.digest(ages, hasher);
+        holding.digest(ages, hasher);
+        (signals, open_rounds_max).hash(hasher);
         search.digest(ages, !log.holes().is_empty(), hasher);
         self.role.name().hash(hasher);
         match role {
@@ -119,13 +124,14 @@ impl Follower {
             spoke_at: _,
             broke_at,
             agreed,
+            announced,
             round,
             ack_owed,
             vote_owed,
             is_needed,
             reads,
         } = self;
-        (leader, agreed, round, ack_owed, vote_owed, is_needed).hash(hasher);
+        (leader, agreed, announced, round, ack_owed, vote_owed, is_needed).hash(hasher);
         heard_at.map(|heard_at| ages.since(heard_at)).hash(hasher);
         ages.since(*broke_at).hash(hasher);
         reads.digest(ages, hasher);
@@ -139,6 +145,8 @@ impl Leader {
             first_index,
             heartbeat_deadline,
             reads,
+            announcements,
+            holders,
             dead,
             loads,
             held,
@@ -146,6 +154,7 @@ impl Leader {
             transfer,
         } = self;
         (first_index, dead, loads, ages.until(*heartbeat_deadline)).hash(hasher);
+        (announcements, holders).hash(hasher);
         for progress in progress {
             progress.digest(ages, hasher);
         }

@@ -13,6 +13,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::config::PEER_GONE_DELAY_MAX;
+use crate::early_commit::Announcements;
 use crate::log::Position;
 use crate::progress::Progress;
 use crate::raft::Raft;
@@ -224,6 +225,7 @@ impl Raft {
 
     /// Switches roles and refuses the requests that were pending in the old role.
     fn change_role(&mut self, role: Role, effects: &mut Vec<Effect>) {
+        self.holding.end();
         match core::mem::replace(&mut self.role, role) {
             Role::Follower(followed) => followed.reads.refuse_all(effects),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
@@ -293,7 +295,8 @@ impl Raft {
 
     fn become_leader(&mut self, effects: &mut Vec<Effect>) {
         assert!(self.log.writes().holds(self.hard_state), "a leader's own vote is durable");
-        let was_handed = matches!(self.role, Role::Candidate(Candidate { transfer: true, .. }));
+        let Role::Candidate(candidate) = &self.role else { return };
+        let (was_handed, holders) = (candidate.transfer, self.inherited_holders(&candidate.votes));
         let first_index = self.log.last_index().next();
         let members = self.configuration().members();
         let others = members.into_iter().filter(|&id| id != self.config.id);
@@ -303,6 +306,8 @@ impl Raft {
             first_index,
             heartbeat_deadline: self.now.next_turn(self.config.heartbeat_interval),
             reads: Reads::default(),
+            announcements: Announcements::default(),
+            holders,
             dead: Vec::new(),
             loads: Vec::new(),
             held: None,

@@ -93,7 +93,7 @@ impl Raft {
         let repeated = |(at, load): (usize, &Index)| leader.loads[..at].contains(load);
         assert!(!leader.loads.iter().enumerate().any(repeated), "each gap is loaded once");
         self.check_members(leader);
-        leader.reads.check(leader.first_index, self.commit_index);
+        leader.reads.check(leader.first_index, self.commit_index, self.read_index());
         if let Some(change) = &leader.change {
             change.check(self.configuration());
         }

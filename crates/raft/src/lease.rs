@@ -130,16 +130,21 @@ impl Raft {
     /// read.
     pub fn lease_until(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
-        let lease = self.configuration().lease;
+        let lease = self.leader_lease();
         let known = self.configurations.current_index() <= self.commit_index
             && leader.first_index <= self.commit_index;
         let from = leader.reads.lease.from.filter(|_| !leader.reads.lease.forgone && known)?;
         (lease > 0).then(|| from + (lease - lease / DRIFT_PART))
     }
 
+    /// The duration of a leader's lease; 0 if it is off.
+    pub(crate) fn leader_lease(&self) -> u64 {
+        if self.holding.is_enabled { 0 } else { self.configuration().lease }
+    }
+
     /// Starts a round only to renew the lease. The following heartbeats carry its number.
     pub(crate) fn start_lease_round(&mut self) {
-        let lease = self.configuration().lease;
+        let lease = self.leader_lease();
         let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
@@ -171,8 +176,8 @@ impl Raft {
     /// Makes or extends the lease promise to the leader `to`, which this voter has heard from or is
     /// about to answer.
     pub(crate) fn promise(&mut self, to: ReplicaId) {
-        let mut lease = self.configuration().lease;
-        if self.is_configuration_unknown() {
+        let mut lease = self.leader_lease();
+        if self.is_configuration_unknown() && !self.holding.is_enabled {
             lease = lease.max(self.config.election_timeout);
         }
         if lease > 0 {

@@ -110,13 +110,19 @@
 //! ([`Input::SetLease`]), the leader serves reads locally. The host must then check
 //! [`Raft::lease_until`] *after* reading the value.
 //!
+//! # Between distant replicas
+//!
+//! Three options save round trips: [`Raft::commit_early_at`] for writes at a follower,
+//! [`Raft::set_open_rounds_max`] for reads at the leader, and [`Raft::enable_read_leases`] for reads
+//! at every voter.
+//!
 //! # Where to find the paper
 //!
 //! `election` [Raft §5.2, §5.4.1], `replication` and `sending` [Raft §5.3], `commit` [Raft §5.4.2],
 //! `configuration`, `quorum` and `membership` [Raft §6, Thesis §4], `snapshot` [Raft §7], `read`
 //! and `lease` [Raft §8, Thesis §6.4], `transfer` [Thesis §3.10], `repair` [PAR FAST'18]. `log`,
 //! `writes` and `progress` hold the state listed in Figure 2, extended for pipelining and
-//! asynchronous writes. `force`, `claim`, `reserve`, [`host`] and [`chunks`] have no counterpart in
+//! asynchronous writes. `force`, `claim`, `deferred_replication`, [`host`] and [`chunks`] have no counterpart in
 //! the papers.
 #![no_std]
 #![forbid(unsafe_code)]
@@ -130,6 +136,7 @@ mod commit;
 mod config;
 mod configuration;
 mod digest;
+mod early_commit;
 mod election;
 mod force;
 #[doc = include_str!("guide.md")]
@@ -148,10 +155,12 @@ mod quorum;
 mod raft;
 mod random;
 mod read;
+mod read_lease;
 mod repair;
 mod replication;
 mod role;
 mod sending;
+mod signal;
 mod snapshot;
 mod status;
 mod transfer;
@@ -166,5 +175,6 @@ pub use io::*;
 pub use message::*;
 pub use raft::Raft;
 pub use random::SplitMix64;
+pub use signal::{Signal, SignalKind, Stamp};
 pub use status::{FollowerState, FollowerStatus, RoleName, Status};
 pub use types::*;

@@ -8,8 +8,10 @@ use crate::config::Random;
 use crate::configuration::ConfigurationHistory;
 use crate::lease::{self, Promise};
 use crate::log::{Log, Position};
+use crate::read_lease::Holding;
 use crate::repair::Search;
 use crate::role::{Follower, Role};
+use crate::signal::Signal;
 use crate::{
     AppendOutcome, Body, Config, Configuration, Effect, HardState, Index, Input, Message, Note,
     Recovered, Refusal, ReplicaId, RequestId, RoleName, SnapshotMeta, Term, Time, WriteSeq,
@@ -37,6 +39,10 @@ pub struct Raft {
     pub(crate) election_deadline: Time,
     /// This voter's lease promise to a leader.
     pub(crate) promise: Promise,
+    pub(crate) holding: Holding,
+    /// The signals that the host has not taken yet.
+    pub(crate) signals: Vec<Signal>,
+    pub(crate) open_rounds_max: usize,
     pub(crate) search: Search,
     /// Distinguishes this run's ReadIndex requests from those sent before a restart.
     pub(crate) read_nonce: u64,
@@ -88,6 +94,9 @@ impl Raft {
             applied_at: now,
             election_deadline,
             promise: Promise::default(),
+            holding: Holding::default(),
+            signals: Vec::new(),
+            open_rounds_max: 1,
             search: Search::default(),
             read_nonce,
             read_number: 0,
@@ -158,15 +167,20 @@ impl Raft {
         if self.emitted_index < self.commit_index && !is_load {
             self.advance_backlog(effects);
         }
+        self.end_step(effects);
+        if !keeps_deadline {
+            self.due = self.next_due();
+        }
+    }
+
+    #[inline]
+    pub(crate) fn end_step(&mut self, effects: &mut Vec<Effect>) {
         self.hasten_heartbeat();
         if let Some(write) = self.log.ask_write(self.hard_state, self.now) {
             effects.push(Effect::Write(write));
         }
         self.note_leader(effects);
         self.check_order();
-        if !keeps_deadline {
-            self.due = self.next_due();
-        }
     }
 
     fn on_wake(&mut self, effects: &mut Vec<Effect>) {
@@ -297,6 +311,7 @@ impl Raft {
             Role::Follower(_) => {
                 self.send_owed_vote(effects);
                 self.send_owed_ack(effects);
+                self.commit_announced(effects);
             }
             Role::PreCandidate(_) => {}
             Role::Candidate(_) => self.ask_for_votes(effects),

@@ -3,7 +3,7 @@
 //! A round begins when the leader takes the next round number. The round's read index is the commit
 //! index at that moment. The round ends when a quorum has answered, in this term, an append that
 //! carried this number or a later one. A read is served by a round that began after the read was
-//! registered. One round of reads is open at a time, and reads that arrive meanwhile share the next
+//! registered. By default one round of reads is open at a time, and reads that arrive meanwhile share the next
 //! round. Heartbeats repeat the newest number, so a lost reply only costs time.
 //!
 //! A follower asks its leader for a read index and serves the read itself. The follower has one
@@ -19,6 +19,7 @@
 //! are answered in arrival order; every read is answered or refused, at the latest when the role
 //! ends.
 
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
@@ -26,6 +27,7 @@ use crate::digest::Ages;
 use crate::lease::Lease;
 use crate::raft::Raft;
 use crate::role::Role;
+use crate::signal::Stamp;
 use crate::{Body, Effect, Index, Refusal, ReplicaId, RequestId, Term, Time, quorum};
 
 /// The reads of one leader's term.
@@ -33,7 +35,8 @@ use crate::{Body, Effect, Index, Refusal, ReplicaId, RequestId, Term, Time, quor
 pub(crate) struct Reads {
     /// The newest round; 0 before the first.
     round: u64,
-    open: Option<OpenRound>,
+    /// Oldest first.
+    open: VecDeque<OpenRound>,
     /// The reads registered since the open round began, or before the first round may begin.
     waiting: Vec<Reader>,
     pub(crate) lease: Lease,
@@ -54,6 +57,8 @@ enum Reader {
     Own(RequestId),
     /// A follower, for its host.
     Follower { from: ReplicaId, nonce: u64, number: u64 },
+    /// A voter, for its read lease.
+    Holder { id: ReplicaId, stamp: Stamp },
 }
 
 /// The reads of a follower.
@@ -86,18 +91,19 @@ impl Reads {
 
     /// The number of unanswered reads.
     pub(crate) fn pending(&self) -> usize {
-        self.waiting.len() + self.open.as_ref().map_or(0, |open| open.readers.len())
+        self.waiting.len() + self.open.iter().map(|open| open.readers.len()).sum::<usize>()
     }
 
     /// Panics unless the invariants of this module hold for a leader whose term began at
     /// `first_index`.
-    pub(crate) fn check(&self, first_index: Index, commit: Index) {
-        if let Some(open) = &self.open {
+    pub(crate) fn check(&self, first_index: Index, commit: Index, read_index: Index) {
+        for open in &self.open {
             assert!(open.index >= first_index, "no round begins before an entry of the term");
-            assert!(open.index <= commit, "a read index is committed");
+            assert!(open.index <= read_index, "a read index is committed or announced");
             assert!(open.number <= self.round, "an open round has begun");
             assert!(!open.readers.is_empty(), "a round is for somebody");
-        } else {
+        }
+        if self.open.is_empty() {
             let early = commit < first_index;
             assert!(self.waiting.is_empty() || early, "who waits, waits for a round");
         }
@@ -113,8 +119,8 @@ impl Reads {
 
     /// Refuses the leader's own reads when it steps down. Followers detect the change themselves.
     pub(crate) fn refuse_all(self, effects: &mut Vec<Effect>) {
-        let open = self.open.map(|open| open.readers).unwrap_or_default();
-        for reader in open.into_iter().chain(self.waiting) {
+        let open = self.open.into_iter().flat_map(|open| open.readers);
+        for reader in open.chain(self.waiting) {
             if let Reader::Own(id) = reader {
                 effects.push(Effect::Refuse { id, reason: Refusal::NotLeader });
             }
@@ -173,12 +179,23 @@ impl Raft {
     /// `term`. Returns `None` if the reads need a round ([`crate::Input::Read`]).
     pub fn confirmed_by(&self, from: ReplicaId, term: Term) -> Option<Index> {
         let Role::Leader(leader) = &self.role else { return None };
-        let sure = term == self.hard_state.term
-            && leader.first_index <= self.commit_index
-            && !leader.dead.contains(&from);
-        let quorum = |id| id == self.config.id || id == from;
-        let configuration = self.configurations.current();
-        (sure && quorum::has_quorum(configuration, quorum)).then_some(self.commit_index)
+        let sure = term == self.hard_state.term && leader.first_index <= self.commit_index;
+        (sure && self.is_quorum_with(from)).then(|| self.read_index())
+    }
+
+    /// Lets up to so many read rounds overlap; the default is 1. More rounds cost more messages,
+    /// and spare a read the wait for the previous round.
+    pub fn set_open_rounds_max(&mut self, rounds: usize) {
+        self.open_rounds_max = rounds.max(1);
+    }
+
+    /// Confirms the request for a lease by the next round. A newer request replaces a waiting one.
+    pub(crate) fn await_round(&mut self, id: ReplicaId, stamp: Stamp, effects: &mut Vec<Effect>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let waiting = &mut leader.reads.waiting;
+        waiting.retain(|it| !matches!(it, Reader::Holder { id: known, .. } if *known == id));
+        waiting.push(Reader::Holder { id, stamp });
+        self.start_round(effects);
     }
 
     /// Asks the leader for a read index for all waiting reads, unless a request is outstanding.
@@ -259,18 +276,21 @@ impl Raft {
         self.ask_for_index(effects);
     }
 
-    /// Begins a round for the waiting reads, unless a round is open or the term's first entry is
+    /// Begins a round for the waiting reads, unless enough are open or the term's first entry is
     /// uncommitted. Until that entry commits, the leader does not know the true commit index.
     pub(crate) fn start_round(&mut self, effects: &mut Vec<Effect>) {
-        let index = self.commit_index;
+        let index = self.read_index();
         let Role::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
-        if reads.open.is_some() || reads.waiting.is_empty() || index < leader.first_index {
+        if reads.waiting.is_empty()
+            || reads.open.len() >= self.open_rounds_max
+            || self.commit_index < leader.first_index
+        {
             return;
         }
         let (number, readers) = (reads.next_round(), core::mem::take(&mut reads.waiting));
-        reads.open = Some(OpenRound { number, index, readers });
-        if self.configurations.current().lease > 0 {
+        reads.open.push_back(OpenRound { number, index, readers });
+        if self.configurations.current().lease > 0 && !self.holding.is_enabled {
             reads.lease.on_round(number, self.now);
         }
         if self.is_sole_voter() {
@@ -279,10 +299,10 @@ impl Raft {
         self.broadcast_round(effects);
     }
 
-    /// Ends the open round if a quorum has answered it, and then starts the next one.
+    /// Ends the rounds that a quorum has answered, and then starts the next one.
     pub(crate) fn finish_round(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.reads.open.is_none() {
+        if leader.reads.open.is_empty() {
             return;
         }
         let newest = leader.reads.round;
@@ -292,7 +312,15 @@ impl Raft {
             }
             leader.value_of(id, |progress| progress.round)
         });
-        let Some(round) = leader.reads.open.take_if(|open| open.number <= answered) else { return };
+        while let Role::Leader(leader) = &mut self.role
+            && let Some(round) = leader.reads.open.pop_front_if(|open| open.number <= answered)
+        {
+            self.answer_round(round, effects);
+        }
+        self.start_round(effects);
+    }
+
+    fn answer_round(&mut self, round: OpenRound, effects: &mut Vec<Effect>) {
         let index = round.index;
         for reader in round.readers {
             match reader {
@@ -302,8 +330,8 @@ impl Raft {
                 Reader::Follower { from, nonce, number } => {
                     self.send(from, Body::ReadIndexReply { nonce, number, index }, effects);
                 }
+                Reader::Holder { id, stamp } => self.grant(id, stamp),
             }
         }
-        self.start_round(effects);
     }
 }

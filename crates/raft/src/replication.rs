@@ -113,6 +113,9 @@ impl Raft {
         follower.round = follower.round.max(round);
         let agreed = follower.agreed;
         self.commit_to(commit.min(agreed), effects);
+        if self.minds_leases() {
+            self.send_receipt(from, agreed, commit);
+        }
         // Entries are acknowledged once they are durable. A heartbeat or a read round does not wait
         // for the disk.
         if is_heartbeat || round_is_news || last <= self.log.durable_index() {
@@ -267,6 +270,7 @@ impl Raft {
                 progress.on_conflict(prev_index, hint_index, hint_term, &self.log);
             }
         }
+        news |= !leader.holders.is_empty() && leader.holders.on_heard(from);
         if news {
             self.advance_commit(effects);
             self.check_newcomers(effects);
@@ -283,6 +287,7 @@ impl Raft {
             return self.become_follower(None, effects);
         }
         self.start_lease_round();
+        self.review_leases(effects);
         let silent = self.claims();
         let next = self.next_heartbeat();
         let (now, timeout) = (self.now, self.silence_max());

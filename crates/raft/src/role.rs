@@ -4,9 +4,11 @@
 
 use alloc::vec::Vec;
 
+use crate::early_commit::Announcements;
 use crate::membership::Change;
 use crate::progress::Progress;
 use crate::read::{FollowerReads, Reads};
+use crate::read_lease::Holders;
 use crate::snapshot::Held;
 use crate::transfer::Transfer;
 use crate::{Index, ReplicaId, RoleName, Time};
@@ -33,6 +35,8 @@ pub(crate) struct Follower {
     pub(crate) broke_at: Time,
     /// The log matches the leader's up to this index, durable or not.
     pub(crate) agreed: Index,
+    /// The leader's highest announcement for an early commit.
+    pub(crate) announced: Index,
     /// The newest read round of the leader.
     pub(crate) round: u64,
     /// The reply to an append is waiting for more of the log to become durable.
@@ -74,6 +78,8 @@ pub(crate) struct Leader {
     pub(crate) first_index: Index,
     pub(crate) heartbeat_deadline: Time,
     pub(crate) reads: Reads,
+    pub(crate) announcements: Announcements,
+    pub(crate) holders: Holders,
     /// The replicas that were or are being replaced because they lost their durable state.
     pub(crate) dead: Vec<ReplicaId>,
     /// The first index of each pending load.

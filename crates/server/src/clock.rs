@@ -4,37 +4,42 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use flotilla_node::Now;
 use flotilla_raft::Time;
+use rustix::time::{ClockId, clock_gettime};
 
 /// The monotonic clock's value at process start, so that no time is 0, microseconds.
 const START_MICROS: u64 = 1_000_000;
 
-/// The source of [`Now`].
+/// The source of [`Now`]. Its monotonic time also runs while the machine sleeps, so leases end.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    start: Instant,
+    start: u64,
 }
 
 impl Clock {
     /// Creates a clock that starts now.
     pub(crate) fn new() -> Self {
-        Self { start: Instant::now() }
+        Self { start: micros_since_boot() }
     }
 
     /// Reads both clocks.
-    pub(crate) fn now(&self) -> Now {
-        Now { time: self.time(Instant::now()), wall_ms: wall_ms() }
+    pub(crate) fn now(self) -> Now {
+        Now { time: self.time(), wall_ms: wall_ms() }
     }
 
-    /// Converts monotonic time to an instant; the start of the process at the earliest.
-    pub(crate) fn instant(&self, time: Time) -> Instant {
-        self.start + Duration::from_micros(time.0.saturating_sub(START_MICROS))
+    /// Converts monotonic time to an instant; the present at the earliest.
+    pub(crate) fn instant(self, time: Time) -> Instant {
+        Instant::now() + Duration::from_micros(time.since(self.time()))
     }
 
-    /// Converts `instant`, which is not before the start of the process, to monotonic time.
-    pub(crate) fn time(&self, instant: Instant) -> Time {
-        let micros = instant.saturating_duration_since(self.start).as_micros();
-        Time(START_MICROS + u64::try_from(micros).expect("no process runs 500,000 years"))
+    /// Reads the monotonic clock.
+    pub(crate) fn time(self) -> Time {
+        Time(START_MICROS + micros_since_boot() - self.start)
     }
+}
+
+fn micros_since_boot() -> u64 {
+    let time = clock_gettime(ClockId::Boottime);
+    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }
 
 /// Milliseconds since 1970; 0 if the wall clock is before that.

@@ -1,6 +1,6 @@
-//! Writes the log's frames to a real disk, always in order: inline on the lane while the disk is
-//! fast, otherwise on one writer thread. The thread starts a write at once; the lane writes after
-//! it has answered its clients.
+//! Writes the log's frames to a real disk: inline on the lane while the disk is fast, otherwise on
+//! writer threads, side by side. A thread starts a write at once; the lane writes after it has
+//! answered its clients.
 //!
 //! If no file is ready for a frame that begins a segment, the frame waits while another thread
 //! creates the file, as it would for a slow disk. On a full disk the frame keeps waiting: nothing
@@ -8,12 +8,12 @@
 //!
 //! There is no `io_uring` driver: ext4 does not start an `O_DSYNC` write at once, so the kernel
 //! hands each write to a worker thread (`iou-wrk`), and both throughput and latency are worse than
-//! with the thread here. XFS may differ. There is no second writer thread either: two frames in
-//! flight gave 0.92 to 1.04 times as many SETs.
+//! with the threads here. XFS may differ.
 //!
-//! Invariants: frames become durable in sequence order; the lane writes a frame only while the
-//! writer thread has none; no frame overtakes a waiting frame.
+//! Invariants: frames are reported durable in sequence order; the lane writes a frame only while
+//! the writer threads have none; no frame overtakes a waiting frame.
 
+use flotilla_node::OPEN_WRITES_MAX;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,11 +53,12 @@ pub(crate) const SEAL_AFTER: Duration = Duration::from_millis(12);
 pub(crate) struct Frames {
     log: Log,
     disk: FileDisk,
-    /// The segment written last, kept open.
-    open: Option<(Arc<str>, Arc<LogFile>)>,
+    /// The segment that each writer wrote last. Writers share no descriptor, since the kernel
+    /// reports a failed sync only once for each.
+    open: [Option<(Arc<str>, Arc<LogFile>)>; OPEN_WRITES_MAX],
     smoothed_micros: u64,
     sync_times: Durations,
-    writer: Writer,
+    writers: Vec<Writer>,
     /// The frame that the lane will write inline.
     inline: Option<(InFlight, Arc<LogFile>, FrameWrite)>,
     /// The frames handed to the writer thread, oldest first.
@@ -77,6 +78,7 @@ pub(crate) struct Frames {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     frame: u64,
+    writer: usize,
     /// The node's batch in the frame, if any; a seal has none.
     batch: Option<u64>,
 }
@@ -93,10 +95,12 @@ impl Frames {
         Ok(Self {
             log,
             disk,
-            open: None,
+            open: Default::default(),
             smoothed_micros: sync_micros.min(SAMPLE_MAX_MICROS),
             sync_times: Durations::default(),
-            writer: Worker::start("log writer", waker, writer)?,
+            writers: std::iter::repeat_n(waker, OPEN_WRITES_MAX)
+                .map(|waker| Worker::start("log writer", waker, writer))
+                .collect::<Result<_, _>>()?,
             inline: None,
             in_flight: VecDeque::new(),
             waiting: VecDeque::new(),
@@ -207,8 +211,8 @@ impl Frames {
     /// Writes the pending inline frame and collects the writer thread's results.
     pub(crate) fn collect(&mut self) -> Result<(), ServerError> {
         self.write_inline()?;
-        while !self.in_flight.is_empty() {
-            match self.writer.take()? {
+        while let Some(oldest) = self.in_flight.front() {
+            match self.writers[oldest.writer].take()? {
                 Some(outcome) => self.on_writer_outcome(outcome)?,
                 None => return Ok(()),
             }
@@ -240,8 +244,8 @@ impl Frames {
 
     fn wait_for_writer(&mut self) -> Result<(), ServerError> {
         self.write_inline()?;
-        while !self.in_flight.is_empty() {
-            let outcome = self.writer.wait()?;
+        while let Some(oldest) = self.in_flight.front() {
+            let outcome = self.writers[oldest.writer].wait()?;
             self.on_writer_outcome(outcome)?;
         }
         Ok(())
@@ -259,24 +263,27 @@ impl Frames {
             self.file_due = Some(Instant::now());
             return Ok(());
         }
-        let file = self.segment(&frame)?;
-        let in_flight = InFlight { frame: frame.sequence, batch };
+        let writer = self.in_flight.back().map_or(0, |last| (last.writer + 1) % OPEN_WRITES_MAX);
+        let file = self.segment(writer, &frame)?;
+        let in_flight = InFlight { frame: frame.sequence, batch, writer };
         if self.in_flight.is_empty() && self.smoothed_micros < inline_below(&frame) {
             self.inline = Some((in_flight, file, frame));
             Ok(())
         } else {
             self.in_flight.push_back(in_flight);
-            self.writer.enqueue((file, frame))
+            self.writers[writer].enqueue((file, frame))
         }
     }
 
     /// Returns the open segment file of a frame.
-    fn segment(&mut self, frame: &FrameWrite) -> Result<Arc<LogFile>, ServerError> {
-        match &self.open {
+    fn segment(&mut self, writer: usize, frame: &FrameWrite) -> Result<Arc<LogFile>, ServerError> {
+        match &self.open[writer] {
             Some((name, file)) if *name == frame.file => Ok(Arc::clone(file)),
             _ => {
+                // An idle writer must not keep the space of a removed file.
+                self.open.iter_mut().for_each(|it| _ = it.take_if(|(name, _)| *name != frame.file));
                 let file = Arc::new(self.disk.open_log(&frame.file).map_err(fatal)?);
-                self.open = Some((Arc::clone(&frame.file), Arc::clone(&file)));
+                self.open[writer] = Some((Arc::clone(&frame.file), Arc::clone(&file)));
                 Ok(file)
             }
         }

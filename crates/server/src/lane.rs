@@ -286,7 +286,7 @@ impl Lane {
     fn deadline(&self, now: Instant) -> Instant {
         let mut until = now + SLEEP_MAX;
         if self.due != Time::NEVER {
-            let wait = Duration::from_micros(self.due.since(self.clock.time(now)));
+            let wait = Duration::from_micros(self.due.since(self.clock.time()));
             until = until.min(now + wait.min(SLEEP_MAX));
         }
         until

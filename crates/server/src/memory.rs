@@ -79,7 +79,13 @@ impl Memory {
         }
         let (here, all) = self.nodes;
         let max_bytes = shared.changed.or(self.configured).unwrap_or(shared.default.0 / all * here);
-        MemoryUse { used_bytes: used_memory(), max_bytes, other_nodes: here as u32 - 1, others }
+        MemoryUse {
+            used_bytes: used_memory(),
+            max_bytes,
+            other_nodes: here as u32 - 1,
+            others,
+            kept_bytes_max: HEADROOM_BYTES_MIN / 4,
+        }
     }
 }
 

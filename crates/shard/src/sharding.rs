@@ -39,6 +39,9 @@ pub struct Sharding {
     /// The zone whose nodes should lead the shards; only from feature level 3 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_zone: Option<String>,
+    /// Whether replicas read by leases; only from feature level 3 on.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub has_read_leases: bool,
     /// The groups, oldest first.
     pub groups: Vec<Group>,
     /// The prefixes under which the cluster forms no group by itself.
@@ -71,6 +74,8 @@ pub enum Edit {
     SplitAfter(u64),
     /// Sets [`Sharding::leader_zone`].
     LeaderZone(Option<String>),
+    /// Sets [`Sharding::has_read_leases`].
+    ReadLeases(bool),
     /// Adds a group, and joins it with the groups that have its name or one of its keys.
     Add(Group),
     /// Fixes the shard of the group with this name.
@@ -93,6 +98,7 @@ impl Sharding {
             is_auto: false,
             split_after_ms: SPLIT_AFTER_MS,
             leader_zone: None,
+            has_read_leases: false,
             groups: Vec::new(),
             forbidden: BTreeSet::new(),
             oversized: BTreeSet::new(),
@@ -113,6 +119,7 @@ impl Sharding {
                 (self.is_auto, self.shards) = (false, *shards);
             }
             Edit::SplitAfter(millis) => self.split_after_ms = *millis,
+            Edit::ReadLeases(is_on) => self.has_read_leases = *is_on,
             Edit::LeaderZone(zone) => self.leader_zone.clone_from(zone),
             Edit::Add(group) => self.add_group(group)?,
             Edit::Move(name, shard) => self.move_group(name, *shard)?,

@@ -32,13 +32,15 @@ pub(crate) struct Clocks {
     pub(crate) frozen_at: Option<Micros>,
     /// A temporary extra offset in milliseconds, and the time at which it ends.
     jump: (i64, Micros),
+    /// The time at which the monotonic clock stopped, as in a suspended virtual machine.
+    pub(crate) stopped_at: Option<Micros>,
 }
 
 impl Clocks {
     /// Creates clocks with these errors.
     pub(crate) fn new(drift_ppm: i64, wall_offset_ms: i64) -> Self {
         let (most_ahead_ms, jump) = (wall_offset_ms, (0, 0));
-        Self { drift_ppm, wall_offset_ms, most_ahead_ms, frozen_at: None, jump }
+        Self { drift_ppm, wall_offset_ms, most_ahead_ms, frozen_at: None, jump, stopped_at: None }
     }
 
     /// Sets the wall clock's offset.
@@ -60,7 +62,7 @@ impl Clocks {
         let (by_ms, until) = self.jump;
         let ahead_ms = self.wall_offset_ms + if at < until { by_ms } else { 0 };
         let wall_ms = i128::from(EPOCH_MS + shown / 1_000) + i128::from(ahead_ms);
-        Now { time: Time(self.local(at)), wall_ms: wall_ms as u64 }
+        Now { time: Time(self.local(self.stopped_at.unwrap_or(at))), wall_ms: wall_ms as u64 }
     }
 
     /// The latest time that other nodes can estimate for this wall clock, milliseconds. They
@@ -78,7 +80,8 @@ impl Clocks {
         while self.local(at) < time.0 {
             at += 1;
         }
-        at
+        // No run lasts a day.
+        if self.stopped_at.is_some_and(|stopped| stopped < at) { at + 86_400 * SECOND } else { at }
     }
 
     fn local(&self, at: Micros) -> u64 {

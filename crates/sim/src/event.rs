@@ -78,6 +78,8 @@ pub(crate) enum ClientEvent {
     Poll { party: Party },
     /// The operator changes the number of shards, or a group.
     MoveKeys,
+    /// The operator turns read leases on or off.
+    SetReads,
     /// A session closes this connection.
     HangUp { session: usize, id: u64 },
     /// A client that does not read asks for large replies.

@@ -87,6 +87,8 @@ features! {
     Moves "moves" 50,
     /// Scripts that need a trial, and an operator who kills them.
     Kills "kills" 40,
+    /// Read leases, which an operator turns on and off.
+    Leases "leases" 45,
 }
 
 /// A set of features. As text: `none`, `all`, or names between spaces or commas.

@@ -96,6 +96,8 @@ marks! {
     SnapshotBuiltOn,
     /// A node took a snapshot from another.
     SnapshotInstalled,
+    /// A replica held a read lease.
+    LeaseHeld,
     /// A node crashed while it read a snapshot.
     CrashWhileLoading,
     /// A segment file was used again.

@@ -159,6 +159,8 @@ fn list_settings(set: &Set) -> anyhow::Result<ExitCode> {
                 "leader-zone: {}",
                 report.sharding.leader_zone.as_deref().unwrap_or("off")
             )?;
+            let reads = if report.sharding.has_read_leases { "lease" } else { "quorum" };
+            writeln!(out, "reads: {reads}")?;
         }
         Err(error) => writeln!(out, "shards, split-after: {error:#}")?,
     }
@@ -192,7 +194,7 @@ pub(crate) fn change_setting(
     name: &str,
     value: &str,
 ) -> anyhow::Result<String> {
-    if matches!(name, "split-after" | "leader-zone") {
+    if matches!(name, "split-after" | "leader-zone" | "reads") {
         let request = sharding::request(&["SET", name, value]);
         return sharding::store(&mut Cluster::new(at, login)?, vec![request])
             .map(|()| String::new());

@@ -217,6 +217,25 @@ const LEVEL_RULES: [Rule; 4] = [
     ("any_program", "levels"),
 ];
 
+/// The same for `Leases.tla`.
+const LEASE_RULES: [Rule; 15] = [
+    ("commit_index", "leases"),
+    ("commit_uncovered", "leases"),
+    ("announce_unsynced", "leases"),
+    ("announce_uncovered", "leases"),
+    ("early_unsynced", "leases"),
+    ("unconfirmed", "leases"),
+    ("returned_grant", "leases"),
+    ("no_index", "leases"),
+    ("from_arrival", "leases"),
+    ("outlives_term", "leases"),
+    ("no_wait", "leases"),
+    ("leader_exempt", "leases"),
+    ("clock_stands", "leases"),
+    ("any_start", "lease_restarts"),
+    ("old_grant", "lease_restarts"),
+];
+
 /// The same for `Moves.tla`.
 const MOVE_RULES: [Rule; 29] = [
     ("no_check", "keys_pipeline"),
@@ -254,11 +273,12 @@ const MOVE_RULES: [Rule; 29] = [
 type Rule = (&'static str, &'static str);
 
 /// The words that select these mutants, their module, and its rules.
-const LEFT_OUT: [(&str, &str, &[Rule]); 4] = [
+const LEFT_OUT: [(&str, &str, &[Rule]); 5] = [
     ("transactions", "Transactions", &TRANSACTION_RULES),
     ("elastic", "Elastic", &ELASTIC_RULES),
     ("elastic levels", "Levels", &LEVEL_RULES),
     ("moves", "Moves", &MOVE_RULES),
+    ("leases", "Leases", &LEASE_RULES),
 ];
 
 /// Runs TLC on every mutant whose name has these words. Fails if one survives.

@@ -36,6 +36,7 @@ use crate::clients::documents::reloads::Reload;
 use crate::clients::plan::shard_of;
 use crate::clients::pubsub::message_of;
 use crate::clients::replication::changes_data;
+use crate::clients::stats::Stats;
 use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -105,6 +106,14 @@ impl Clients {
             self.tracking.on_command(&mut caller.client, spec);
             let stale = (!is_current).then_some(&mut self.documents);
             let start = match check_node(cx, stale, &mut caller, spec) {
+                Verdict::Run
+                    if is_current
+                        && cx.has_read_leases == Some(true)
+                        && read_by_lease(cx, shards, &mut self.stats, &mut caller, spec)
+                            .is_some() =>
+                {
+                    continue;
+                }
                 Verdict::Run if is_current => {
                     fast_path.start(cx, &mut self.requests, &mut caller, spec)
                 }
@@ -335,6 +344,37 @@ impl<'a> FastPath<'a> {
         queue.submit(kind, Submission::single(slot.0, args, reply_to, self.deadline), open);
         Some(Start::Done)
     }
+}
+
+/// Answers a read from the local replica, if its lease allows that (P37).
+#[inline(never)]
+fn read_by_lease(
+    cx: &Context,
+    shards: &Shards,
+    stats: &mut Stats,
+    caller: &mut Connection<'_>,
+    spec: &Spec,
+) -> Option<()> {
+    let client = &caller.client;
+    // A tracking client must get each reply in order with the leader's invalidations (P28).
+    if spec.is_write()
+        || client.pending() > 0
+        || client.tracker.is_some()
+        || !caller.may_read_locally()
+    {
+        return None;
+    }
+    let key = routing_key(cx, caller, spec)?;
+    let slot = slot_of(key);
+    let place = (cx.map.as_ref()?.owner_in(slot, key)?, slot.0);
+    let bytes =
+        caller.client.try_reply(|args, out| shards.read_by_lease(cx, place, (spec, args), out))?;
+    caller.on_local_read(bytes);
+    stats.leased_reads += 1;
+    if stats.timing.note(caller.client.timed_command()) {
+        stats.timing.set_example(ConnId(caller.client.id()), caller.client.args().into());
+    }
+    Some(())
 }
 
 /// Returns the first key of a command that is forwarded whole to its shard, not redirected.

@@ -70,6 +70,10 @@ impl Clients {
         }
         self.follow_sharding(cx, shards);
         cx.leader_zone = self.sharding.leader_zone();
+        let has_leases = self.sharding.has_read_leases();
+        if std::mem::replace(&mut cx.has_read_leases, has_leases) != has_leases {
+            shards.tune_replicas(cx, cx.last_now);
+        }
         match self.documents.update(cx, shards, &mut self.requests, &mut self.connections, now) {
             Some(LeaseEvent::BecameCurrent) => {
                 let revocations = self.acl.confirm_logins(&mut self.connections);

@@ -50,6 +50,7 @@ impl Cluster {
             is_transferring: false,
         });
         cx.linked_nodes().into_iter().for_each(|node| self.send_stop_ticket(cx, node));
+        shards.tune_replicas(cx, now);
         self.transfer_leaderships(cx, shards, now);
     }
 

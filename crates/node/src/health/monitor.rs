@@ -186,11 +186,7 @@ impl Node {
         let findings = [slowness::find(&reports), dead_links(&reports, &cx.members)].concat();
         cx.health.note_findings(findings, now.time);
         shards.hand_over_if_slow(cx, now);
-        for shard in shards.replicas.shards_of(|_| true) {
-            if let Some(replica) = shards.replicas.get_mut(shard) {
-                replica.raft.set_reserve_period(cx.reserve_micros(shard));
-            }
-        }
+        shards.tune_replicas(cx, now);
         let health = Overview::of(self, now).health();
         if let Some(text) = self.cx.health.changes.line_for(&health) {
             let is_alarm = matches!(health.state, HealthState::Degraded | HealthState::Failing);
@@ -329,11 +325,14 @@ impl Context {
             let host = self.address_of(node).rsplit_once(':').filter(|_| names_machine);
             (host.map(|(host, _)| host), self.members.member(node).map(|it| &it.site.zone))
         };
-        let may_wait = |&node: &NodeId| {
-            place(node) == place(self.me) && !self.health.lasting.iter().any(|it| it.concerns(node))
-        };
+        let may_wait = |&node: &NodeId| place(node) == place(self.me) && !self.is_sick(node);
         let defers = shard != META && self.members.voters_of(shard).iter().all(may_wait);
         if defers { self.options.reserve_micros.min(self.options.heartbeat_ms * 1_000) } else { 0 }
+    }
+
+    /// Whether a lasting finding concerns a node.
+    pub(crate) fn is_sick(&self, node: NodeId) -> bool {
+        self.health.lasting.iter().any(|it| it.concerns(node))
     }
 
     /// A peer's last report.

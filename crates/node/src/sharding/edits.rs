@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `SET shards auto\|number`, `SET split-after time` | the number of shards |
 //! | `SET leader-zone zone\|off` | the zone that should lead |
+//! | `SET reads lease\|quorum` | whether replicas read by leases |
 //! | `GROUP ADD name [PREFIX prefix] [KEY key] [SHARD number] [REASON reason]` | adds or extends a group; prefixes and keys may repeat |
 //! | `GROUP MOVE name shard`, `GROUP REMOVE name` | places or ends a group |
 //! | `GROUP FORBID prefix`, `GROUP ALLOW prefix` | limits the groups that the cluster finds |
@@ -58,6 +59,9 @@ impl ShardingState {
         if let Edit::LeaderZone(Some(zone)) = &edit {
             check_leader_zone(cx, zone)?;
         }
+        if edit == Edit::ReadLeases(true) && !cx.has(Gate::Signals) {
+            return Err(needs_level("reads lease", Gate::Signals.level(), cx.level));
+        }
         let mut next = stored.sharding.clone();
         next.apply(&edit).map_err(|why| format!("ERR {why}"))?;
         let is_in_force = next == stored.sharding && stored.is_written && !self.planner.has_edits();
@@ -88,6 +92,11 @@ pub fn sharding_edit(words: &[&[u8]], today: u32) -> Option<Result<Edit, String>
         (b"set", b"leader-zone", []) => {
             let zone = (!first.eq_ignore_ascii_case(b"off")).then(|| text(first));
             return Some(Ok(Edit::LeaderZone(zone)));
+        }
+        (b"set", b"reads", []) => {
+            let is_on = first.eq_ignore_ascii_case(b"lease");
+            let is_known = is_on || first.eq_ignore_ascii_case(b"quorum");
+            (is_known.then_some(Edit::ReadLeases(is_on)), "ERR reads is quorum or lease")
         }
         (b"group", b"add", _) => (group(text(first), rest, today).map(Edit::Add), USAGE),
         (b"group", b"move", [shard]) => {

@@ -185,6 +185,11 @@ impl ShardingState {
         !self.awaited.is_empty()
     }
 
+    /// Whether the setting `reads` is `lease`, if the settings are known.
+    pub(crate) fn has_read_leases(&self) -> Option<bool> {
+        Some(self.stored.as_ref()?.sharding.has_read_leases)
+    }
+
     /// The setting `leader-zone`.
     pub(crate) fn leader_zone(&self) -> Option<String> {
         self.stored.as_ref()?.sharding.leader_zone.clone()

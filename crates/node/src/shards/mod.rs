@@ -8,6 +8,7 @@ pub(crate) mod forwarded;
 pub(crate) mod growth;
 pub(crate) mod leader;
 pub(crate) mod leader_table;
+pub(crate) mod leased_reads;
 pub(crate) mod max_memory;
 pub(crate) mod offload;
 pub(crate) mod peer_messages;
@@ -18,6 +19,7 @@ pub(crate) mod replica;
 pub(crate) mod replicas;
 pub(crate) mod replies;
 pub(crate) mod retired;
+mod round_trips;
 pub(crate) mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -224,7 +226,7 @@ impl Shards {
         config.election_timeout = cx.options.election_timeout_ms * 1_000;
         config.heartbeat_interval = cx.options.heartbeat_ms * 1_000;
         config.stall_timeout = cx.options.beyond_election_micros(config.stall_timeout);
-        config.reserve_period = cx.reserve_micros(shard);
+
         config.max_message_bytes = cx.options.max_append_bytes;
         config.max_held_bytes = cx.held_bytes_per_shard();
         config.max_trailing_bytes = config.max_trailing_bytes.min(config.max_held_bytes / 8);
@@ -240,8 +242,12 @@ impl Shards {
         }
         let mut raft = Raft::new(config, recovered, now.time);
         raft.load_payloads_on_demand();
+        raft.enable_read_leases();
         raft.set_promotable(Some(Vec::new()));
-        Replica::new(shard, id, members, raft, snapshot, machine, record.hash_seed)
+        let mut replica =
+            Replica::new(shard, id, members, raft, snapshot, machine, record.hash_seed);
+        replica.tune(cx);
+        replica
     }
 
     /// Whether the log has data of a shard whose replica has not started.

@@ -62,9 +62,13 @@ impl Shards {
             if known == Some(node) {
                 if self.has_full_log(shard) {
                     strip_entries(&mut message.body);
+                    self.decline_lease(shard);
                 }
                 self.step(cx, shard, Input::Message(message), now);
             }
+        }
+        for (shard, signal) in packet.signals {
+            self.on_signal(cx, (shard, node), signal, now);
         }
     }
 

@@ -40,6 +40,9 @@ impl Shards {
             replica.raft.report_applying(now.time);
         }
         replica.raft.step(now.time, input, &mut effects);
+        if replica.raft.has_signals() {
+            replica.send_signals(cx);
+        }
         self.execute_effects(cx, shard, effects, now);
     }
 
@@ -277,6 +280,13 @@ impl Shards {
         };
         let last = raft.last_index();
         lead.confirm_by_terms(last, |word| raft.confirmed_by(word.replica, word.term));
+        if lead.has_reads_to_confirm()
+            && !lead.has_open_rounds()
+            && let Some(index) = raft.leased_index(now.time)
+        {
+            let id = lead.begin_round(last);
+            lead.on_read_ready(id, index);
+        }
         if lead.has_reads_to_confirm() {
             let id = lead.begin_round(last);
             self.step(cx, shard, Input::Read { id }, now);
@@ -307,6 +317,9 @@ impl Shards {
             machine.set_read_level(cx.level);
             let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
             if let Some(lead) = &mut replica.lead {
+                if replica.raft.configuration().lease > 0 {
+                    lead.forget_access_times();
+                }
                 let limits = (clock_ms, elements_max);
                 lead.serve(shard, replica.applied, machine, limits, &mut self.replies);
                 if let Some(heavy) = &mut lead.heavy_reads {

@@ -18,6 +18,7 @@ use crate::event::SnapshotChunk;
 use crate::shards::buffers::LogShare;
 use crate::shards::leader::LeaderState;
 use crate::shards::leader::trial::Trials;
+use crate::shards::leased_reads::Unapplied;
 use crate::shards::offload::{Offloaded, TableChange};
 use crate::shards::repair::Backoff;
 
@@ -137,6 +138,9 @@ pub(crate) struct Replica {
     /// The next entry, if it is too heavy for the event loop and waits for a job.
     pub(crate) heavy_entry: Option<Entry>,
     pub(super) log_share: LogShare,
+    /// Whether followers commit early, and read rounds overlap (P36).
+    pub(crate) saves_round_trips: bool,
+    pub(crate) unapplied: Unapplied,
     answers: Answers,
     hash_seed: u64,
     /// The key lookups of reads in previous tables: all, and the hits.
@@ -188,6 +192,8 @@ impl Replica {
             heavy_entry: None,
             answers: Answers::default(),
             log_share: LogShare::default(),
+            saves_round_trips: false,
+            unapplied: Unapplied::default(),
             hash_seed,
             former_lookups: (0, 0),
             expired: 0,

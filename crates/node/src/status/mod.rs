@@ -124,6 +124,9 @@ pub struct Status {
     pub connections: u64,
     /// Commands processed since this boot.
     pub commands: u64,
+    /// Reads that this node has answered by a lease.
+    #[serde(default)]
+    pub leased_reads: u64,
     /// Error replies to clients since this boot.
     #[serde(default)]
     pub errors: u64,

@@ -91,6 +91,7 @@ impl<'a> Overview<'a> {
             repaired: self.shards.repaired,
             clients: self.clients.connections().len(),
             connections: self.clients.stats().accepted,
+            leased_reads: self.clients.stats().leased_reads,
             commands: self.clients.stats().commands.total(),
             errors: self.clients.stats().commands.errors(),
             longest_turn_micros: self.clients.stats().turn_times.longest(),

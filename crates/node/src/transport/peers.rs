@@ -39,6 +39,8 @@ pub(crate) struct Outbox {
     raft: Vec<(ShardId, Message)>,
     /// The estimated encoded size of the Raft messages, bytes.
     raft_bytes: usize,
+    /// The encoded signals, which end the last Raft packet.
+    pub(crate) signals: Vec<u8>,
     /// The body of a Replies packet.
     pub(crate) replies: Vec<u8>,
     /// The body of a Requests packet.
@@ -73,7 +75,7 @@ impl Outbox {
     pub(crate) fn bytes(&self) -> usize {
         let Self { raft: _, raft_bytes, replies, requests, first, .. } = self;
         let long: usize = first.iter().map(|(_, body)| body.len()).sum();
-        long + raft_bytes + replies.len() + requests.len()
+        long + raft_bytes + self.signals.len() + replies.len() + requests.len()
     }
 
     /// Appends to a packet of this kind, which is sent before the open requests and replies.
@@ -252,7 +254,8 @@ impl Peer {
         wall_ms: u64,
     ) -> Vec<u8> {
         let mut writer = FrameWriter::with_buffer(next_frame, memory, self.outbox.bytes());
-        let (raft, replies) = (!self.outbox.raft.is_empty(), !self.outbox.replies.is_empty());
+        let raft = !self.outbox.raft.is_empty() || !self.outbox.signals.is_empty();
+        let replies = !self.outbox.replies.is_empty();
         let long = self.outbox.has_closed_replies();
         if self.durable_sent < durable_through && (long || (replies && !raft)) {
             writer.packet_with(PacketKind::Raft, wall_ms, |out| begin_raft(out, durable_through));
@@ -279,6 +282,9 @@ impl Peer {
             writer.packet_with(PacketKind::Raft, wall_ms, |out| {
                 begin_raft(out, durable_through);
                 self.outbox.encode_raft(out);
+                if !self.outbox.signals.is_empty() {
+                    out.append(&mut self.outbox.signals);
+                }
             });
         }
         let bodies = [

@@ -36,6 +36,8 @@ fn shards(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.gauge("flotilla_shards_without_leader", help, leaderless)?;
     let led = status.replicas.iter().filter(|replica| replica.role == "leader").count() as u64;
     to.gauge("flotilla_shards_led", "Shards that this node leads", led)?;
+    let leased = "Reads that this node has answered by a lease";
+    to.counter("flotilla_leased_reads", leased, status.leased_reads)?;
     let won = "How often this node has become the leader of a shard";
     to.counter("flotilla_elections_won", won, report.figures.elections_won)
 }

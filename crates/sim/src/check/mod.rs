@@ -56,6 +56,7 @@ pub(crate) mod histories;
 pub(crate) mod jobs;
 pub(crate) mod lag;
 mod leader_completeness;
+pub(crate) mod leases;
 pub(crate) mod levels;
 pub mod linearizability;
 pub(crate) mod listing;

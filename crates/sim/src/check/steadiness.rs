@@ -26,6 +26,7 @@ use super::View;
 use crate::clock::Micros;
 use crate::config::{Config, Driver};
 use crate::counters::Counters;
+use crate::features::Feature;
 
 /// The time between two checks.
 const POLL_INTERVAL: Micros = 50_000;
@@ -243,7 +244,13 @@ impl Steadiness {
         since: Micros,
     ) -> Result<(), String> {
         let locked = if has_deaf_coordinator(view, requests) { UNLOCKED_WITHIN } else { 0 };
-        let patience = ANSWERED_WITHIN + self.timeout + locked;
+        let (node, has_leases) = (&view.config.node, view.config.features.has(Feature::Leases));
+        let lease = if has_leases {
+            2 * node.read_lease_micros() + 3 * node.heartbeat_ms * 1_000
+        } else {
+            0
+        };
+        let patience = ANSWERED_WITHIN + self.timeout + locked + lease;
         for &OpenRequest { client: number, connection: id, sent, .. } in requests {
             // A client that got `MOVED` stays connected here until it has all its replies.
             let asked = view.network.connection(id).and_then(|it| it.parties[1].machine());

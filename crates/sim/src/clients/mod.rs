@@ -17,6 +17,7 @@ pub(crate) mod basic;
 pub(crate) mod cachers;
 pub(crate) mod eviction;
 pub(crate) mod killer;
+mod leases;
 pub(crate) mod listeners;
 mod logins;
 pub(crate) mod moves;
@@ -67,6 +68,7 @@ impl Clients {
         let (cachers, listeners) = (Cachers::start(cluster), Listeners::start(cluster));
         let (operator, replicas) = (CacheOperator::start(cluster), RedisReplicas::start(cluster));
         moves::start(cluster);
+        leases::start(cluster);
         let killer = Killer::start(cluster);
         Self {
             basic,
@@ -105,6 +107,7 @@ impl Clients {
             ClientEvent::Poll { party: Party::RedisReplica { at } } => {
                 self.replicas.poll(cluster, at);
             }
+            ClientEvent::SetReads => leases::switch(cluster),
             ClientEvent::MoveKeys => moves::edit(cluster, sessions.present_keys()),
             ClientEvent::Poll { party: Party::Killer } => self.killer.poll(cluster),
             ClientEvent::Poll { .. } => self.operator.poll(cluster),

@@ -90,7 +90,7 @@ pub(crate) struct Cluster {
     /// The moment from which a repaired cluster counts as one that never had a fault.
     pub(crate) calm_from: Micros,
     /// Whether the run is in its phase of faults.
-    in_fault_phase: bool,
+    pub(crate) in_fault_phase: bool,
     /// No new fault begins before this time.
     faults_suspended_until: Micros,
     queue: Queue<Event>,

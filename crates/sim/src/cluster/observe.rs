@@ -7,8 +7,9 @@ use super::Cluster;
 use super::trace_lines::state_line;
 use crate::check::shard_clock::{self, Owners};
 use crate::check::steadiness::OpenRequest;
-use crate::check::{Checkers, Observation, View, lag, levels};
+use crate::check::{Checkers, Observation, View, lag, leases, levels};
 use crate::counters::Counters;
+use crate::features::Feature;
 use crate::marks::Mark;
 use crate::trace::mixed;
 
@@ -106,6 +107,13 @@ impl Cluster {
         }
         if let Some(broken) = broken {
             self.fail(broken);
+        }
+        if self.config.features.has(Feature::Leases) {
+            match leases::check(self.view(), &self.checkers.states) {
+                Ok(0) => {}
+                Ok(_) => self.counters.marks.reach(Mark::LeaseHeld),
+                Err(wrong) => self.fail(wrong),
+            }
         }
     }
 

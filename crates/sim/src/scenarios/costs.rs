@@ -46,6 +46,16 @@ pub(super) fn check_costs(seed: u64, config: &Config) -> Result<(), String> {
 
 /// Founds a cluster of three nodes that has no faults and no clients.
 pub(super) fn quiet_world(seed: u64, config: &Config, shards: usize) -> Result<World, String> {
+    quiet_world_of(seed, config, shards, flotilla_node::Options::default())
+}
+
+/// The same with these options.
+pub(super) fn quiet_world_of(
+    seed: u64,
+    config: &Config,
+    shards: usize,
+    node: flotilla_node::Options,
+) -> Result<World, String> {
     let workload = Workload {
         plain_clients: 0,
         cluster_clients: 0,
@@ -54,7 +64,7 @@ pub(super) fn quiet_world(seed: u64, config: &Config, shards: usize) -> Result<W
         ..config.workload.clone()
     };
     let (layout, features) = (local(3, shards, 3), Features::NONE);
-    let (node, forcing) = Default::default();
+    let forcing = <_>::default();
     let config =
         Config { layout, features, node, forcing, workload, split_percent: 0, ..config.clone() };
     let mut world = World::new(seed, config, None);

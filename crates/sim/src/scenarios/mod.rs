@@ -10,6 +10,8 @@ mod idle;
 mod locks;
 mod membership;
 mod planning;
+#[cfg(test)]
+mod round_trips;
 mod sickness;
 mod steps;
 #[cfg(test)]

@@ -38,6 +38,36 @@ impl Client {
         self.replies.push(encoding, resp3);
     }
 
+    /// Answers the present command with the bytes that `read` writes, and returns their number.
+    /// Declines a long reply, which must be able to wait for room (P35).
+    pub(crate) fn try_reply(
+        &mut self,
+        read: impl FnOnce(flotilla_kv::Args<'_>, &mut Vec<u8>) -> Option<()>,
+    ) -> Option<usize> {
+        if self.expected_bytes > EXPECTED_INITIAL_BYTES {
+            return None;
+        }
+        let mut out = std::mem::take(&mut self.scratch);
+        out.clear();
+        let bytes = read(self.args(), &mut out)
+            .map(|()| out.len())
+            .filter(|bytes| *bytes <= EXPECTED_INITIAL_BYTES);
+        if let Some(bytes) = bytes {
+            self.expect(bytes);
+            self.reply(&out);
+        }
+        if out.capacity() <= SHORT_REPLY_BYTES {
+            self.scratch = out;
+        }
+        bytes
+    }
+
+    /// Adds a reply's length to the estimate for the next ones.
+    fn expect(&mut self, bytes: usize) {
+        let decayed = self.expected_bytes - self.expected_bytes / 4;
+        self.expected_bytes = bytes.max(decayed).max(EXPECTED_MIN_BYTES);
+    }
+
     /// Replies to the current command with an error. `text` begins with the code, such as `ERR`.
     pub fn reply_error(&mut self, text: &str) {
         let mut out = std::mem::take(&mut self.scratch);
@@ -98,8 +128,7 @@ impl Client {
     /// Like `fill`, and returns the command that the reply belongs to.
     #[inline(always)]
     pub(crate) fn answer(&mut self, place: u64, resp3: &[u8]) -> TimedCommand {
-        let decayed = self.expected_bytes - self.expected_bytes / 4;
-        self.expected_bytes = resp3.len().max(decayed).max(EXPECTED_MIN_BYTES);
+        self.expect(resp3.len());
         let timed_command = self.replies.fill(place, resp3);
         if is_error(resp3) {
             self.errors.add_code(resp3);

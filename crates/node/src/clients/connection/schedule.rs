@@ -246,6 +246,17 @@ impl Connection<'_> {
         None
     }
 
+    /// Whether this turn has time for another read by a lease.
+    pub(crate) fn may_read_locally(&self) -> bool {
+        self.schedule.local_bytes < LOCAL_BYTES_PER_TURN
+    }
+
+    /// Counts the reply to a read by a lease, and has it sent.
+    pub(crate) fn on_local_read(&mut self, bytes: usize) {
+        self.schedule.local_bytes += bytes;
+        self.schedule.flush(self.conn);
+    }
+
     /// Decodes and admits the client's next command, counts it, and shows it to the monitors.
     #[inline(always)]
     pub(crate) fn decode(

@@ -222,6 +222,7 @@ fn stats(inputs: &Inputs<'_>, lines: &mut Lines) {
         .status
         .data_replicas()
         .fold((0, 0), |sum, replica| (sum.0 + replica.lookups, sum.1 + replica.found));
+    lines.field("leased_reads", inputs.status.leased_reads);
     lines.field("keyspace_hits", found);
     lines.field("keyspace_misses", lookups - found);
     let expired: u64 = inputs.status.data_replicas().map(|replica| replica.expired).sum();

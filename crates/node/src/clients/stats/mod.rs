@@ -21,6 +21,8 @@ pub(crate) struct Stats {
     /// Whether a client has asked for an RDB file since this boot.
     pub(crate) has_failed_save: bool,
     pub(crate) commands: CommandCounts,
+    /// Reads that a local replica has answered by its lease.
+    pub(crate) leased_reads: u64,
     pub(crate) activity: Activity,
     pub(crate) timing: Timing,
     pub(crate) samples: Samples,
@@ -39,6 +41,7 @@ impl Stats {
     pub(crate) fn reset(&mut self) {
         (self.commands, self.accepted) = (CommandCounts::default(), 0);
         (self.activity, self.turn_times) = (Activity::default(), TurnTimes::default());
+        self.leased_reads = 0;
         self.timing.reset_histograms();
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use flotilla_kv::args::ArgsBuf;
-use flotilla_kv::command::{Family, entry_of};
+use flotilla_kv::command::entry_of;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::machine::{LOOKED_AT, ReadOutcome};
 use flotilla_kv::rare::{Branch, Limit};
@@ -21,6 +21,7 @@ use crate::requests::ReplyTo;
 use crate::requests::shard_reply::is_error;
 use crate::shards::leader::hot_keys::MEAN_GAP;
 use crate::shards::leader::reads::SERVED_BYTES;
+use crate::shards::leased_reads::may_read_queue;
 use crate::shards::raft_driver::ENTRY_PER_READ;
 use crate::shards::read_index::{self, ReadIndex};
 use crate::shards::replica::Replica;
@@ -223,7 +224,7 @@ impl RequestQueue {
             // Only the leader can tell whether an error is final: it knows access times and maps.
             let is_served = start < SERVED_BYTES
                 && !expiring.is_read_by(args)
-                && !(has_blocked_clients && may_read_queue(read))
+                && !(has_blocked_clients && entry_of(args).is_none_or(may_read_queue))
                 && machine.try_read(args, place, clock_ms, elements_max, &mut replies.bytes)
                     == Some(ReadOutcome::Done)
                 && !is_error(&replies.bytes[start..]);
@@ -241,11 +242,4 @@ impl RequestQueue {
         self.local.kept.drain(..self.local.kept.partition_point(|id| *id < whole.0));
         outcome
     }
-}
-
-/// Whether a read may see an element that a blocked client is about to take.
-fn may_read_queue(read: &Read) -> bool {
-    !entry_of(read.args.as_args()).is_some_and(|spec| {
-        matches!(spec.family, Family::String | Family::Bitmap | Family::Hash | Family::Set)
-    })
 }

@@ -38,6 +38,11 @@ impl AccessTimes {
         self.buckets.is_empty()
     }
 
+    /// Records that any key may be in use now.
+    pub(super) fn on_any_use(&mut self) {
+        self.any_key = None;
+    }
+
     /// Records the commands of a batch of writes.
     pub(crate) fn on_writes(&mut self, batch: Chunk<'_>, now_ms: u64) {
         if self.buckets.is_empty() {

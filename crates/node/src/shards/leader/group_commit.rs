@@ -196,18 +196,23 @@ impl Shards {
             let (id, entry) = lead.entry(clock, machine, level);
             let payload = Payload::new(entry);
             let before = replica.raft.last_index();
+            let early = (replica.saves_round_trips || replica.raft.configuration().lease > 0)
+                .then(|| replica.early_followers(cx, now.time));
             self.step(cx, shard, Input::Propose { id, payload }, now);
-            self.after_propose(shard, before);
+            self.after_propose(shard, before, early.as_deref().unwrap_or_default());
         }
     }
 
-    fn after_propose(&mut self, shard: ShardId, before: Index) {
+    fn after_propose(&mut self, shard: ShardId, before: Index, early: &[flotilla_raft::ReplicaId]) {
         let Some(replica) = self.replicas.get_mut(shard) else { return };
         let last = replica.raft.last_index();
         if last > before
             && let Some(lead) = &mut replica.lead
         {
             lead.on_clock_entry(last);
+            for follower in early {
+                replica.raft.commit_early_at(*follower);
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 
 mod access_times;
 pub(crate) mod clock;
+mod early_replies;
 pub(crate) mod epoch_gate;
 pub(crate) mod eviction;
 pub(crate) mod group_commit;
@@ -107,6 +108,7 @@ pub(crate) struct LeaderState {
     pub(crate) trials: Trials,
     /// The followers that have got a read index above their applied index.
     pub(crate) lagging_readers: Vec<ReplicaId>,
+    waking: early_replies::Waking,
     hot_keys: HotKeys,
     access_times: AccessTimes,
     next_request: u64,
@@ -146,6 +148,7 @@ impl LeaderState {
             eviction: Eviction::default(),
             trials: Trials::default(),
             lagging_readers: Vec::new(),
+            waking: early_replies::Waking::default(),
             hot_keys: HotKeys::default(),
             access_times: AccessTimes::default(),
             next_request: 1,

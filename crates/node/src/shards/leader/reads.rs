@@ -160,6 +160,16 @@ impl LeaderState {
         !self.staged.is_empty() && self.independent_prefix_len() < self.pending_reads.len()
     }
 
+    /// Whether reads wait for a quorum; later reads must not overtake them.
+    pub(crate) fn has_open_rounds(&self) -> bool {
+        !self.rounds.is_empty()
+    }
+
+    /// Counts all keys as just used: the leader does not see the reads of lease holders.
+    pub(crate) fn forget_access_times(&mut self) {
+        self.access_times.on_any_use();
+    }
+
     /// Whether a quorum round can begin for pending reads.
     pub(crate) fn has_reads_to_confirm(&self) -> bool {
         self.pending_reads.first().is_some_and(|read| read.before <= self.first_unproposed())

@@ -106,6 +106,11 @@ impl WakeupRegistry {
         !self.all.is_empty()
     }
 
+    /// Whether a client waits for this key.
+    pub(super) fn is_awaited(&self, key: AwaitedKey) -> bool {
+        self.by_key.contains_key(&key) || self.consumers.contains_key(&key)
+    }
+
     /// Registers a blocked client. Returns true if it must be woken at once, for an error.
     pub(crate) fn register(
         &mut self,

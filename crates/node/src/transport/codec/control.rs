@@ -34,6 +34,8 @@ pub(crate) enum Control {
     LongRead(ShardId),
     /// A long value is on its way, and turns may take this many microseconds.
     LongTurns(u64),
+    /// The next entries of this shard may wake blocked clients; only with read leases.
+    Waking(ShardId),
     /// The bytes of keys that the sender has room for in each of these shards, which the receiver
     /// leads; only while keys may be evicted (P27).
     Allowances(Vec<(ShardId, u64)>),

@@ -217,6 +217,9 @@ pub(crate) fn packets(input: &[u8]) {
             for (shard, message) in &packet.messages {
                 encoder.push(*shard, message);
             }
+            for (shard, signal) in &packet.signals {
+                encoder.push_signal(*shard, signal);
+            }
         }),
         PacketKind::Wakeups => {
             let items: Result<Vec<_>, _> = WakeupItems::new(body).collect();

@@ -19,11 +19,13 @@
 //! | 11 | FetchEntries | count, then index and term of each: numbers |
 //! | 12 | FetchedEntries | count, then the indexes missing, count: numbers, then index and entry of each |
 //! | 13 | FetchSnapshot | least index: number |
+//! | 14 to 19 | the signals Announce, Commit, Receipt, Request, Grant, Return; level 3 | index, start, time: numbers |
 //!
 //! An entry is `term: number, kind: u8 (0 empty, 1 normal, 2 configuration), payload: bytes`; its
 //! index follows from its position. A received payload is a view into the packet, which therefore
 //! stays in memory as long as any of its entries.
 
+use flotilla_raft::{Signal, SignalKind, Stamp, Time};
 use std::sync::Arc;
 
 use flotilla_raft::{
@@ -48,6 +50,11 @@ const READ_INDEX_REPLY: u8 = 10;
 const FETCH_ENTRIES: u8 = 11;
 const FETCHED_ENTRIES: u8 = 12;
 const FETCH_SNAPSHOT: u8 = 13;
+const FIRST_SIGNAL: u8 = 14;
+const SIGNALS: [SignalKind; 6] = {
+    use SignalKind::{Announce, Commit, Grant, Receipt, Request, Return};
+    [Announce, Commit, Receipt, Request, Grant, Return]
+};
 
 /// The minimum size of an entry's term, kind and payload length, bytes.
 const MIN_ENTRY: usize = 3;
@@ -64,6 +71,19 @@ impl<'a> RaftEncoder<'a> {
     /// Appends to `out`.
     pub(crate) fn new(out: &'a mut Vec<u8>) -> Self {
         Self { out }
+    }
+
+    /// Appends one signal. Signals follow all messages of their packet.
+    pub(crate) fn push_signal(&mut self, shard: ShardId, signal: &Signal) {
+        let Signal { from, to, term, kind, index, stamp } = *signal;
+        let place = SIGNALS.iter().position(|it| *it == kind).expect("all kinds are listed");
+        for number in [shard.0.into(), from.0, to.0, term.0] {
+            put_number(self.out, number);
+        }
+        self.out.push(FIRST_SIGNAL + place as u8);
+        for number in [index.0, stamp.start, stamp.at.0] {
+            put_number(self.out, number);
+        }
     }
 
     /// Appends one message. Panics if the entries in it don't follow `prev_index` without gaps.
@@ -172,17 +192,18 @@ pub(crate) struct RaftPacket {
     pub(crate) durable_through: u64,
     /// The messages, in order; most packets have one.
     pub(crate) messages: SmallVec<[(ShardId, Message); 1]>,
+    pub(crate) signals: Vec<(ShardId, Signal)>,
 }
 
 /// Reads the body of a packet; the payloads of entries are views into it.
 pub(crate) fn decode_raft(body: &Arc<Vec<u8>>) -> Result<RaftPacket, LinkError> {
     let mut decoder = Decoder { reader: Reader::new(body), block: body };
     let durable_through = decoder.reader.number("durable frame")?;
-    let mut messages = SmallVec::new();
+    let mut packet = RaftPacket { durable_through, messages: SmallVec::new(), signals: Vec::new() };
     while !decoder.reader.is_empty() {
-        messages.push(decoder.message()?);
+        decoder.message(&mut packet)?;
     }
-    Ok(RaftPacket { durable_through, messages })
+    Ok(packet)
 }
 
 #[derive(Debug)]
@@ -192,12 +213,18 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    fn message(&mut self) -> Result<(ShardId, Message), LinkError> {
+    fn message(&mut self, packet: &mut RaftPacket) -> Result<(), LinkError> {
         let shard = ShardId(self.reader.small("shard of a message")?);
         let from = ReplicaId(self.reader.number("sender of a message")?);
         let to = ReplicaId(self.reader.number("receiver of a message")?);
         let term = self.term("term of a message")?;
-        let body = match self.reader.byte("kind of message")? {
+        let tag = self.reader.byte("kind of message")?;
+        if tag >= FIRST_SIGNAL || !packet.signals.is_empty() {
+            let (kind, index, stamp) = self.signal(tag)?;
+            packet.signals.push((shard, Signal { from, to, term, kind, index, stamp }));
+            return Ok(());
+        }
+        let body = match tag {
             REQUEST_PRE_VOTE => Body::RequestPreVote {
                 last_index: self.index("candidate's last index")?,
                 last_term: self.term("candidate's last term")?,
@@ -238,7 +265,15 @@ impl Decoder<'_> {
             },
             _ => return Err(LinkError::Value { field: "kind of message" }),
         };
-        Ok((shard, Message { from, to, term, body }))
+        packet.messages.push((shard, Message { from, to, term, body }));
+        Ok(())
+    }
+
+    fn signal(&mut self, tag: u8) -> Result<(SignalKind, Index, Stamp), LinkError> {
+        let kind = SIGNALS.get(usize::from(tag.wrapping_sub(FIRST_SIGNAL)));
+        let kind = *kind.ok_or(LinkError::Value { field: "kind of message" })?;
+        let (index, start) = (self.index("index of a signal")?, self.reader.number("start")?);
+        Ok((kind, index, Stamp { start, at: Time(self.reader.number("time of a signal")?) }))
     }
 
     fn append_entries(&mut self) -> Result<Body, LinkError> {

@@ -254,7 +254,7 @@ fn an_entry_is_a_view_into_the_packet() {
     begin_raft(&mut body, 7);
     RaftEncoder::new(&mut body).push(ShardId(1), &message);
     let body = Arc::new(body);
-    let RaftPacket { durable_through, messages } = decode_raft(&body).expect("just encoded");
+    let RaftPacket { durable_through, messages, .. } = decode_raft(&body).expect("just encoded");
     assert_eq!(durable_through, 7);
     let Body::AppendEntries { entries, .. } = &messages[0].1.body else {
         panic!("an append was encoded")
@@ -356,7 +356,7 @@ proptest! {
         for (shard, message) in &messages {
             encoder.push(*shard, message);
         }
-        let packet = RaftPacket { durable_through, messages: messages.into() };
+        let packet = RaftPacket { durable_through, messages: messages.into(), signals: Vec::new() };
         prop_assert_eq!(decode_raft(&Arc::new(body)), Ok(packet));
     }
 

@@ -1,0 +1,65 @@
+//! Chooses the followers that answer their own clients before the leader knows the commit (P36).
+//!
+//! Only the leader knows the blocked clients, which precede all that follows a push (P17). So no
+//! follower gets ahead of the leader at an entry that may wake one, and lease holders are warned.
+
+use flotilla_kv::entry::Chunk;
+use flotilla_raft::{Index, ReplicaId, Time};
+use smallvec::SmallVec;
+
+use crate::context::Context;
+use crate::shards::leased_reads::{WAKING_MICROS, named_keys};
+use crate::shards::replica::{Replica, State};
+use crate::transport::codec::Control;
+
+/// The entries of a term that may wake blocked clients.
+#[derive(Debug, Default)]
+pub(super) struct Waking {
+    last: Index,
+    /// Lease holders need no further warning before this time.
+    warned_until: Time,
+}
+
+impl Replica {
+    /// Returns the followers that may commit the staged batches early, as the next entry.
+    #[inline(never)]
+    pub(super) fn early_followers(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+    ) -> SmallVec<[ReplicaId; 2]> {
+        self.note_waking(cx, now);
+        let lead = self.lead.as_ref().filter(|it| it.waking.last <= self.applied);
+        let staged = lead.map_or(&[][..], |it| &it.staged);
+        let waits = |id: &ReplicaId| {
+            let node = self.node_of(*id).filter(|node| *node != cx.me);
+            node.is_some_and(|node| staged.iter().any(|it| it.origin.node == node.0))
+        };
+        self.raft.configuration().voters.iter().copied().filter(waits).collect()
+    }
+
+    fn note_waking(&mut self, cx: &mut Context, now: Time) {
+        let (Some(lead), State::Serving(machine)) = (&mut self.lead, &self.state) else { return };
+        let mut commands = lead.staged.iter().flat_map(|it| Chunk::validated(&it.bytes).commands());
+        let wakes = lead.wakeups.has_clients()
+            && (machine.lock_queue_end().is_some()
+                || commands.any(|command| {
+                    let database = command.args.database();
+                    named_keys(command.args).is_none_or(|keys| {
+                        let mut keys = keys.filter_map(|key| machine.awaited_key(database, key));
+                        keys.any(|key| lead.wakeups.is_awaited(key))
+                    })
+                }));
+        if !wakes {
+            return;
+        }
+        lead.waking.last = self.raft.last_index().next();
+        if self.raft.configuration().lease > 0 && now >= lead.waking.warned_until {
+            lead.waking.warned_until = now + WAKING_MICROS / 4;
+            self.unapplied.on_waking(now);
+            for node in cx.linked_nodes() {
+                cx.queue_control(node, &Control::Waking(self.shard));
+            }
+        }
+    }
+}

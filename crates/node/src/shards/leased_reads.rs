@@ -1,0 +1,152 @@
+//! Reads by a lease (P37): a replica answers at once, unless an unapplied entry may change a key.
+
+use flotilla_kv::command::resolve;
+use std::cell::RefCell;
+
+use flotilla_kv::command::{Family, Role, Route, Spec};
+use flotilla_kv::entry::EntryView;
+use flotilla_kv::{Args, ReadOutcome};
+use flotilla_raft::{Index, Term, Time};
+use flotilla_shard::ShardId;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Shards;
+use super::raft_driver::ENTRY_PER_READ;
+use super::replica::{Replica, payload_of};
+use crate::context::Context;
+
+/// After a warning that blocked clients may be woken, the leader reads queues for this long.
+pub(super) const WAKING_MICROS: u64 = 2_000_000;
+/// The leader reads the keys that expire this soon, since only its clock counts (P9).
+const EXPIRY_MARGIN_MS: u64 = 100;
+/// A replica that is further behind leaves all reads to the leader.
+const UNAPPLIED_MAX: u64 = 256;
+const BUCKETS: usize = 4_096;
+
+/// The changes that a replica's table still lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Unapplied {
+    /// Reads bring this up to date, so that writes pay nothing.
+    changes: RefCell<Changes>,
+    waking_until: Time,
+}
+
+/// The keys that the entries of a log change.
+#[derive(Debug, Default)]
+struct Changes {
+    /// A later term may replace the entries.
+    term: Term,
+    through: Index,
+    /// The last entry that names a key of each hash bucket.
+    buckets: Vec<Index>,
+    /// The last entry that may change any key.
+    any_key: Index,
+    stamp_ms: u64,
+}
+
+impl Unapplied {
+    pub(super) fn on_waking(&mut self, now: Time) {
+        self.waking_until = now + WAKING_MICROS;
+    }
+}
+
+impl Changes {
+    /// Adds the unapplied entries up to `end`. Returns `None` if one is not at hand.
+    fn extend(&mut self, replica: &Replica, end: Index) -> Option<()> {
+        let term = replica.raft.term();
+        if self.term != term {
+            *self = Self { term, buckets: vec![Index(0); BUCKETS], ..Self::default() };
+        }
+        self.through = self.through.max(replica.applied);
+        while self.through < end {
+            let index = self.through.next();
+            let payload = payload_of(replica.raft.entry(index)?);
+            if !payload.is_empty() {
+                self.add(index, EntryView::parse(payload).ok()?);
+            }
+            self.through = index;
+        }
+        Some(())
+    }
+
+    fn add(&mut self, index: Index, entry: EntryView<'_>) {
+        self.stamp_ms = self.stamp_ms.max(entry.stamp_ms);
+        for command in entry.chunks().flat_map(|chunk| chunk.commands()) {
+            match named_keys(command.args) {
+                Some(keys) => keys.for_each(|key| self.buckets[bucket_of(key)] = index),
+                None => self.any_key = index,
+            }
+        }
+        if entry.ahead_ms.is_some() {
+            self.any_key = index;
+        }
+    }
+}
+
+impl Shards {
+    /// Records that blocked clients of these shards may be woken, or that such a warning was lost.
+    pub(crate) fn on_waking(&mut self, concerns: impl Fn(ShardId) -> bool, now: Time) {
+        for replica in self.replicas.values_mut().filter(|it| concerns(it.shard)) {
+            replica.unapplied.on_waking(now);
+        }
+    }
+
+    /// Writes the reply to a read into the empty `out`. Returns `None` if the leader must serve.
+    pub(crate) fn read_by_lease(
+        &self,
+        cx: &Context,
+        (shard, slot): (ShardId, u16),
+        (spec, args): (&Spec, Args<'_>),
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
+        let (replica, now) = (self.replicas.get(shard)?, cx.last_now);
+        let (end, machine) = (replica.raft.leased_index(now.time)?, replica.machine()?);
+        let is_for_leader = end.0 > replica.applied.0 + UNAPPLIED_MAX
+            || machine.lock_queue_end().is_some()
+            || self.cache.settings.evicts()
+            || (now.time < replica.unapplied.waking_until && may_read_queue(spec))
+            || spec.tips.contains(&"nondeterministic_output");
+        let mut keys = keys_of(spec, args).filter(|_| !is_for_leader)?;
+        let mut changes = replica.unapplied.changes.borrow_mut();
+        changes.extend(replica, end)?;
+        if changes.any_key > replica.applied
+            || keys.any(|key| changes.buckets[bucket_of(key)] > replica.applied)
+        {
+            return None;
+        }
+        let mut clock_ms = machine.clock_ms().max(changes.stamp_ms);
+        if machine.next_expiry_ms().is_some() || cx.importer != 0 {
+            let median_ms = self.clock.median_ms(replica.voters(), cx.me, now)?;
+            clock_ms = clock_ms.max(median_ms.saturating_add(machine.ahead_ms()));
+        }
+        if machine.expiring_by(clock_ms + EXPIRY_MARGIN_MS).is_read_by(args) {
+            return None;
+        }
+        let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
+        let place = (slot, cx.generation_of(shard));
+        let outcome = machine.try_read(args, place, clock_ms, elements_max, out)?;
+        (outcome == ReadOutcome::Done && out.first() != Some(&b'-')).then_some(())
+    }
+}
+
+/// Whether a read may see an element that a blocked client is about to take.
+pub(crate) fn may_read_queue(spec: &Spec) -> bool {
+    !matches!(spec.family, Family::String | Family::Bitmap | Family::Hash | Family::Set)
+}
+
+/// The keys of a command, unless the command may use others, or another database.
+pub(super) fn named_keys(args: Args<'_>) -> Option<impl Iterator<Item = &[u8]>> {
+    keys_of(resolve(args).ok()?, args)
+}
+
+fn keys_of<'a>(spec: &'a Spec, args: Args<'a>) -> Option<impl Iterator<Item = &'a [u8]>> {
+    let names_all = spec.route == Route::Keyed
+        && spec.has_keys()
+        && !matches!(spec.family, Family::Scripting | Family::Transactions | Family::Server)
+        && !matches!(spec.role, Role::Sort | Role::Move | Role::Copy);
+    Some(spec.keys(args).ok().filter(|_| names_all)?.map(|(_, key)| key))
+}
+
+fn bucket_of(key: &[u8]) -> usize {
+    xxh3_64(key) as usize % BUCKETS
+}

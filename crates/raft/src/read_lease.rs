@@ -1,0 +1,320 @@
+//! Read leases: every voter serves linearizable reads without a message, at the price of trusting
+//! clocks. After Bodega (arXiv 2509.07158); `spec/Leases.tla` models the rules.
+//!
+//! **While a lease lasts, its holder's log has every committed entry.** So the holder's host may
+//! read whatever the unapplied entries of that log do not change.
+//!
+//! | rule | reason |
+//! |---|---|
+//! | a lease counts from the holder's request, which the leader confirms like a read | no later leader existed then |
+//! | a grant names a read index, which the holder's log must reach | earlier commits did not wait for the holder |
+//! | for two lease times after a grant, commits wait for the holder's receipt | clocks drift |
+//! | a new leader counts each voter as a holder until it hears that voter | it knows no grants |
+//! | a lease ends with the term, the configuration, and the holder's process | the next leader knows whom to wait for |
+//!
+//! A receipt leaves before the sync, and never counts for a quorum. The leader counts its wait in
+//! heartbeats, so that a pause of its host can't shorten the wait.
+
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use crate::digest::Ages;
+use crate::role::Role;
+use crate::{Effect, Entry, Index, Raft, ReplicaId, SignalKind, Stamp, Time};
+
+/// Commits wait for a holder this many times as long as the holder reads.
+const MARGIN: u64 = 2;
+/// A holder renews its lease after this part of the lease's time.
+const RENEWAL_PART: u64 = 4;
+/// A follower whose disk is late requests no lease for this many lease times.
+const PAUSE_LEASES: u64 = 8;
+
+/// A replica's own lease.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Holding {
+    /// Whether [`Configuration::lease`](crate::Configuration::lease) means read leases.
+    pub(crate) is_enabled: bool,
+    is_wanted: bool,
+    /// The last request in this role, unless the lease was returned since.
+    asked_at: Option<Time>,
+    /// Earlier requests were returned, and no request is made before this time.
+    valid_from: Time,
+    /// The lease's end, and the read index of its grant.
+    lease: Option<(Time, Index)>,
+}
+
+/// The followers that may hold a lease, as their leader sees them.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Holders {
+    all: Vec<Holder>,
+    /// The log's end at the last two heartbeats. A follower below the older one gets no lease.
+    ends: [Index; 2],
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Holder {
+    id: ReplicaId,
+    /// The latest granted request; `None` for the unknown lease of an earlier term.
+    stamp: Option<Stamp>,
+    received: Index,
+    heartbeats_left: u64,
+}
+
+impl Holding {
+    /// Ends the lease, since the role or the term changes.
+    pub(crate) fn end(&mut self) {
+        (self.asked_at, self.lease) = (None, None);
+    }
+
+    pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
+        let Self { is_enabled, is_wanted, asked_at, valid_from, lease } = self;
+        (is_enabled, is_wanted, asked_at.map(|at| ages.exactly(at)), valid_from).hash(hasher);
+        lease.map(|(until, index)| (ages.until(until), index)).hash(hasher);
+    }
+}
+
+impl Holders {
+    /// Lowers `index` to the entries that all holders have.
+    pub(crate) fn limit(&self, index: Index) -> Index {
+        self.all.iter().fold(index, |index, holder| index.min(holder.received))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Records that a replica is in the leader's term. Returns whether commits waited for that.
+    #[inline(never)]
+    pub(crate) fn on_heard(&mut self, id: ReplicaId) -> bool {
+        self.all.extract_if(.., |it| it.id == id && it.stamp.is_none()).count() > 0
+    }
+}
+
+impl Holder {
+    /// The time of the latest granted request, if this is the start of `id` that made `stamp`.
+    fn asked_at(&self, id: ReplicaId, stamp: Stamp) -> Option<Time> {
+        self.stamp.filter(|own| self.id == id && own.start == stamp.start).map(|own| own.at)
+    }
+}
+
+impl Raft {
+    /// Makes [`Input::SetLease`](crate::Input::SetLease) mean leases at every voter, instead of a
+    /// leader's lease. All hosts of a group must call this before the first step, transport
+    /// [`Signal`](crate::Signal)s, and use another seed at each start. A lease should last at least
+    /// four heartbeats.
+    ///
+    /// Reads are linearizable while no clock runs twice as fast as another. A holder that dies
+    /// stops commits once, for two lease times.
+    pub fn enable_read_leases(&mut self) {
+        (self.holding.is_enabled, self.holding.is_wanted) = (true, true);
+        self.promise = crate::lease::Promise::default();
+    }
+
+    /// Says whether this replica should hold a lease. A host declines while it is slow or about to
+    /// stop, so that commits do not wait for this replica.
+    pub fn set_lease_wanted(&mut self, is_wanted: bool) {
+        self.holding.is_wanted = is_wanted;
+        if !is_wanted && self.holding.asked_at.is_some() {
+            self.return_lease();
+        }
+    }
+
+    /// Returns an index of this log above which nothing is committed at `now`, if this replica
+    /// holds a read lease. The host reads its clock *after* the read has arrived.
+    #[inline]
+    #[must_use]
+    pub fn leased_index(&self, now: Time) -> Option<Index> {
+        let (until, index) = self.holding.lease?;
+        let end = if self.is_leader() { self.read_index() } else { self.log.last_index() };
+        (now < until && self.configurations.current_index() <= index).then_some(end)
+    }
+
+    /// The entry at `index`, if it is in memory and undamaged.
+    #[must_use]
+    pub fn entry(&self, index: Index) -> Option<&Entry> {
+        self.log.whole_entry(index)
+    }
+
+    /// The duration of read leases; 0 if they are off.
+    pub(crate) fn read_lease(&self) -> u64 {
+        if self.holding.is_enabled { self.configuration().lease } else { 0 }
+    }
+
+    fn stamp(&self) -> Stamp {
+        Stamp { start: self.read_nonce, at: self.now }
+    }
+
+    /// Whether a request is due. If so, it counts as made.
+    fn begin_request(&mut self) -> bool {
+        let (lease, holding) = (self.read_lease(), &self.holding);
+        let is_due = lease > 0
+            && holding.is_wanted
+            && self.now >= holding.valid_from
+            && holding.asked_at.is_none_or(|at| self.now.since(at) >= lease / RENEWAL_PART)
+            && self.is_voter();
+        if is_due {
+            self.holding.asked_at = Some(self.now);
+        }
+        is_due
+    }
+
+    /// Whether an append may need a receipt or a request.
+    pub(crate) fn minds_leases(&self) -> bool {
+        self.holding.asked_at.is_some() || self.read_lease() > 0
+    }
+
+    /// Answers an append after which this follower's log matches up to `agreed`.
+    #[inline(never)]
+    pub(crate) fn send_receipt(&mut self, leader: ReplicaId, agreed: Index, commit: Index) {
+        let lease = self.read_lease();
+        // The leader stops sending to a follower whose disk hangs.
+        let waiting_since = self.log.writes().waiting_since();
+        if lease == 0 || waiting_since.is_some_and(|at| self.now.since(at) > lease / RENEWAL_PART) {
+            if self.holding.asked_at.is_some() {
+                self.return_lease();
+            }
+            self.holding.valid_from = self.now + PAUSE_LEASES * lease + 1;
+        } else if self.begin_request() {
+            self.signal(leader, SignalKind::Request, agreed, self.stamp());
+        } else if self.holding.asked_at.is_some() && agreed > commit {
+            self.signal(leader, SignalKind::Receipt, agreed, self.stamp());
+        }
+    }
+
+    fn return_lease(&mut self) {
+        self.holding.end();
+        self.holding.valid_from = self.holding.valid_from.max(self.now + 1);
+        if let Some(leader) = self.leader().filter(|_| !self.is_leader()) {
+            self.signal(leader, SignalKind::Return, Index(0), self.stamp());
+        }
+    }
+
+    pub(crate) fn on_grant(&mut self, stamp: Stamp, index: Index) {
+        let has_entry = self.log.term_at(index) == Some(self.hard_state.term);
+        if self.holding.asked_at.is_none() {
+            self.return_lease();
+        } else if stamp.start == self.read_nonce && stamp.at >= self.holding.valid_from && has_entry
+        {
+            let lease = Some((stamp.at + self.read_lease(), index));
+            self.holding.lease = self.holding.lease.max(lease);
+        }
+    }
+
+    /// The voters that may hold a lease of an earlier term, when `votes` elect this replica.
+    pub(crate) fn inherited_holders(&self, votes: &[ReplicaId]) -> Holders {
+        // A leader appends a configuration only once the previous one is committed.
+        let from = self.configurations.current_index().previous().max(self.commit_index);
+        let mut all = Vec::new();
+        for known in self.configurations.since(from).filter(|it| it.lease > 0) {
+            let heartbeats_left = self.heartbeats_for(known.lease);
+            let unheard = known.all_voters().into_iter().filter(|id| !votes.contains(id));
+            let holder = |id| Holder { id, stamp: None, received: Index(0), heartbeats_left };
+            all.extend(unheard.filter(|_| self.holding.is_enabled).map(holder));
+        }
+        Holders { all, ends: [Index(0); 2] }
+    }
+
+    /// The next heartbeat may be due at once, and after a pause the second one too.
+    fn heartbeats_for(&self, lease: u64) -> u64 {
+        (MARGIN * lease).div_ceil(self.config.heartbeat_interval) + 2
+    }
+
+    /// Runs at a leader's heartbeat: ends the waits that are over, and renews the leader's lease.
+    pub(crate) fn review_leases(&mut self, effects: &mut Vec<Effect>) {
+        let (last, is_on) = (self.log.last_index(), self.read_lease() > 0);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let holders = &mut leader.holders;
+        if !is_on && holders.is_empty() {
+            return;
+        }
+        holders.ends = [holders.ends[1], last];
+        holders.all.retain_mut(|holder| {
+            holder.heartbeats_left -= 1;
+            holder.heartbeats_left > 0
+        });
+        if self.begin_request() {
+            self.await_round(self.config.id, self.stamp(), effects);
+        }
+        self.advance_commit(effects);
+    }
+
+    pub(crate) fn on_lease_request(
+        &mut self,
+        id: ReplicaId,
+        stamp: Stamp,
+        received: Index,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Role::Leader(leader) = &self.role else { return };
+        if received >= leader.holders.ends[0] {
+            match self.confirmed_by(id, self.hard_state.term) {
+                Some(_) => self.grant(id, stamp),
+                None => self.await_round(id, stamp, effects),
+            }
+        }
+        self.on_receipt(id, stamp, received, effects);
+    }
+
+    /// Grants a request that a quorum has confirmed.
+    pub(crate) fn grant(&mut self, id: ReplicaId, stamp: Stamp) {
+        let (lease, index) = (self.read_lease(), self.read_index());
+        if lease == 0 || !self.is_configuration_committed() || !self.configuration().is_voter(id) {
+            return;
+        }
+        if id == self.config.id {
+            return self.on_grant(stamp, index);
+        }
+        let heartbeats_left = self.heartbeats_for(lease);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let holders = &mut leader.holders.all;
+        let mut holder = Holder { id, stamp: Some(stamp), received: index, heartbeats_left };
+        for known in holders.extract_if(.., |it| it.asked_at(id, stamp).is_some()) {
+            holder.received = known.received;
+            holder.stamp = known.stamp.filter(|known| known.at > stamp.at).or(holder.stamp);
+        }
+        holders.push(holder);
+        self.signal(id, SignalKind::Grant, index, stamp);
+    }
+
+    pub(crate) fn on_receipt(
+        &mut self,
+        id: ReplicaId,
+        stamp: Stamp,
+        received: Index,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        for holder in leader.holders.all.iter_mut().filter(|it| it.asked_at(id, stamp).is_some()) {
+            holder.received = holder.received.max(received);
+        }
+        self.advance_commit(effects);
+    }
+
+    pub(crate) fn on_lease_returned(
+        &mut self,
+        id: ReplicaId,
+        stamp: Stamp,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.holders.all.retain(|it| it.asked_at(id, stamp).is_none_or(|at| at > stamp.at));
+        self.advance_commit(effects);
+    }
+
+    /// Runs when the commit index has risen from `before`. Holders should learn of that soon, since
+    /// they can't read what an unapplied entry changes.
+    #[inline(never)]
+    pub(crate) fn tell_holders(&mut self, before: Index) {
+        let (commit, changed_at) = (self.commit_index, self.configurations.current_index());
+        let Role::Leader(leader) = &mut self.role else { return };
+        if before < changed_at && changed_at <= commit {
+            // Each holder has the new configuration, which has ended its lease.
+            leader.holders.all.clear();
+        } else if commit == self.log.last_index() {
+            let holders: Vec<ReplicaId> = leader.holders.all.iter().map(|it| it.id).collect();
+            for id in holders {
+                self.signal(id, SignalKind::Commit, commit, Stamp::default());
+            }
+        }
+    }
+}
