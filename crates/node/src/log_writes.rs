@@ -1,7 +1,7 @@
 //! The pending writes to the log, until the driver reports them durable.
 //!
-//! Invariants: only short writes of Raft cores overlap; the Raft cores' writes keep their order; a changed
-//! node state is in the next write, and so is durable before or with all that depends on it.
+//! Invariants: only short writes of Raft cores overlap; the Raft cores' writes keep their order; a
+//! changed node state is in the next write, and so is durable no later than all that depends on it.
 
 use std::collections::VecDeque;
 

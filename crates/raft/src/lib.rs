@@ -113,8 +113,8 @@
 //! # Between distant replicas
 //!
 //! Three options save round trips: [`Raft::commit_early_at`] for writes at a follower,
-//! [`Raft::set_open_rounds_max`] for reads at the leader, and [`Raft::enable_read_leases`] for reads
-//! at every voter.
+//! [`Raft::set_open_rounds_max`] for reads at the leader, and [`Raft::enable_read_leases`] for
+//! reads at every voter.
 //!
 //! # Where to find the paper
 //!
@@ -122,8 +122,8 @@
 //! `configuration`, `quorum` and `membership` [Raft §6, Thesis §4], `snapshot` [Raft §7], `read`
 //! and `lease` [Raft §8, Thesis §6.4], `transfer` [Thesis §3.10], `repair` [PAR FAST'18]. `log`,
 //! `writes` and `progress` hold the state listed in Figure 2, extended for pipelining and
-//! asynchronous writes. `force`, `claim`, `deferred_replication`, [`host`] and [`chunks`] have no counterpart in
-//! the papers.
+//! asynchronous writes. `force`, `claim`, `deferred_replication`, [`host`] and [`chunks`] have no
+//! counterpart in the papers.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -3,8 +3,8 @@
 //! A round begins when the leader takes the next round number. The round's read index is the commit
 //! index at that moment. The round ends when a quorum has answered, in this term, an append that
 //! carried this number or a later one. A read is served by a round that began after the read was
-//! registered. By default one round of reads is open at a time, and reads that arrive meanwhile share the next
-//! round. Heartbeats repeat the newest number, so a lost reply only costs time.
+//! registered. By default one round of reads is open at a time, and reads that arrive meanwhile
+//! share the next round. Heartbeats repeat the newest number, so a lost reply only costs time.
 //!
 //! A follower asks its leader for a read index and serves the read itself. The follower has one
 //! request outstanding at a time. Each request carries a number and a nonce of the current run, so
