@@ -88,6 +88,11 @@ impl CacheSettings {
     pub fn evicts(&self) -> bool {
         self.policy.0.is_some() || !self.budgets.is_empty()
     }
+
+    /// Whether keys of this database may be evicted.
+    pub fn evicts_from(&self, database: u8) -> bool {
+        self.policy.0.is_some() || self.budgets.contains_key(&database)
+    }
 }
 
 /// Parses the number of a database.

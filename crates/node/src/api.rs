@@ -61,9 +61,9 @@ impl Node {
         self.cluster.begin_stop(&mut self.cx, &mut self.shards, now);
     }
 
-    /// Whether a stopping node still leads a shard that another node is about to take over.
+    /// Whether a stopping node has a shard that another node is about to take over.
     pub fn is_transferring(&self) -> bool {
-        self.cluster.is_transferring(&self.shards)
+        self.cluster.is_transferring(&self.shards, self.cx.last_now.time)
     }
 
     /// The reason why a stopping node should keep running for now, if any.

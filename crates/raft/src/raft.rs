@@ -451,6 +451,11 @@ impl Raft {
         self.commit_index
     }
 
+    /// Whether this replica knows that an entry of its current term is committed.
+    pub fn has_commit_of_term(&self) -> bool {
+        self.log.term_at(self.commit_index) == Some(self.hard_state.term)
+    }
+
     /// The current configuration: the last one in the log, committed or not.
     pub fn configuration(&self) -> &Configuration {
         self.configurations.current()

@@ -159,8 +159,7 @@ impl Raft {
         let by_lease = self.lease_until().is_some_and(|until| self.now < until);
         match &mut self.role {
             Role::Leader(leader) if by_lease && leader.reads.pending() == 0 => {
-                let index = self.commit_index;
-                effects.push(Effect::ReadReady { id, index, by_lease });
+                effects.push(Effect::ReadReady { id, index: self.read_index(), by_lease });
             }
             Role::Leader(leader) => {
                 leader.reads.waiting.push(Reader::Own(id));

@@ -13,12 +13,11 @@
 //! Invariants: frames are reported durable in sequence order; the lane writes a frame only while
 //! the writer threads have none; no frame overtakes a waiting frame.
 
-use flotilla_node::OPEN_WRITES_MAX;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Durations, WriteBatch};
+use flotilla_node::{Durations, OPEN_WRITES_MAX, WriteBatch};
 use flotilla_storage::{AlignedBuffer, DiskError, FrameWrite, Log};
 
 use crate::config::ServerError;

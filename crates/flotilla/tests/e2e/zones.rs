@@ -1,5 +1,8 @@
-//! Clusters in uneven zones.
+//! Clusters in zones: uneven ones, and reads by leases.
 
+use rustix::process::Signal;
+
+use crate::backup::{backup, restore, succeeded};
 use crate::support::{KEEP_LEADERS, Seeded, wait_for};
 
 #[test]
@@ -33,4 +36,43 @@ fn chosen_zone_leads_and_the_largest_zone_may_fail() {
     }
     let (code, said) = cluster.run(&["backup", "--to", &cluster.file("backup").to_string_lossy()]);
     assert_eq!(code, Some(0), "{said}");
+}
+
+#[test]
+fn every_node_reads_by_its_lease_and_a_paused_one_returns_no_stale_value() {
+    let mut cluster = Seeded::blank();
+    cluster.flags[0] = "--shards=1";
+    for (place, zone) in (1..).zip(["a", "b", "c"]) {
+        cluster.serve_with(place, &["--zone", zone, KEEP_LEADERS]);
+    }
+    cluster.wait_until_well();
+    let (code, said) = cluster.run(&["set", "reads", "fast"]);
+    assert!(code == Some(1) && said.contains("quorum or lease"), "{said}");
+    assert_eq!(cluster.run(&["set", "cache", "1", "1mb"]).0, Some(0));
+    assert_eq!(cluster.run(&["set", "reads", "lease"]).0, Some(0));
+    let is_leased = |cluster: &Seeded, place| {
+        let before = cluster.status(place).leased_reads;
+        cluster.wire(place).say("GET k");
+        cluster.status(place).leased_reads > before
+    };
+    for place in 1..=3 {
+        wait_for("the node reads by its lease", || is_leased(&cluster, place).then_some(()));
+        let (mut paused, other) = (cluster.wire(place), place % 3 + 1);
+        cluster.process(place).signal(Signal::STOP);
+        let write = format!("SET k {place}");
+        wait_for(&write, || (cluster.wire(other).say(&write) == "OK").then_some(()));
+        paused.send(b"GET k\r\n").expect("the kernel takes the command");
+        cluster.process(place).signal(Signal::CONT);
+        assert_eq!(paused.next_words(), place.to_string());
+    }
+
+    let (saved, target) = (cluster.file("backup"), Seeded::start_alone(&[]));
+    succeeded(backup(cluster.port(1), &saved, &[]));
+    succeeded(restore(target.port(1), &saved, &[]));
+    assert!(target.run(&["set"]).1.contains("reads: lease\n"));
+
+    assert_eq!(cluster.run(&["set", "reads", "quorum"]).0, Some(0));
+    wait_for("no node reads by a lease", || {
+        (1..=3).all(|it| !is_leased(&cluster, it)).then_some(())
+    });
 }

@@ -32,6 +32,8 @@ pub(crate) struct Stopping {
     transfer_at: Time,
     /// Whether the last attempt has begun a transfer.
     is_transferring: bool,
+    /// The node waits for its successors' first commits until this time at most.
+    successors_until: Time,
 }
 
 impl Cluster {
@@ -48,6 +50,7 @@ impl Cluster {
             seen_by: BTreeSet::new(),
             transfer_at: now.time,
             is_transferring: false,
+            successors_until: now.time,
         });
         cx.linked_nodes().into_iter().for_each(|node| self.send_stop_ticket(cx, node));
         shards.tune_replicas(cx, now);
@@ -85,12 +88,19 @@ impl Cluster {
         for shard in shards.shards_with_lead() {
             stopping.is_transferring |= shards.transfer_leadership(cx, shard, |_| true, now);
         }
+        if stopping.is_transferring {
+            stopping.successors_until = now.time + cx.options.election_timeout_ms * 1_000;
+        }
     }
 
-    /// Whether this node is stopping and still leads a shard that another node could lead.
-    pub(crate) fn is_transferring(&self, shards: &Shards) -> bool {
-        self.stopping.as_ref().is_some_and(|stopping| stopping.is_transferring)
-            && !shards.shards_with_lead().is_empty()
+    /// Whether this node is stopping and still leads a shard that another node could lead. With
+    /// read leases a successor must also hear this node, or else waits for its lease (P37).
+    pub(crate) fn is_transferring(&self, shards: &Shards, now: Time) -> bool {
+        let Some(stopping) = &self.stopping else { return false };
+        let is_unsettled =
+            |it: &Replica| it.raft.configuration().lease > 0 && !it.raft.has_commit_of_term();
+        (stopping.is_transferring && !shards.shards_with_lead().is_empty())
+            || (now < stopping.successors_until && shards.replicas.values().any(is_unsettled))
     }
 
     /// Returns the reason why this node may not exit yet.

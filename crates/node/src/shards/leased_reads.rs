@@ -1,9 +1,8 @@
 //! Reads by a lease (P37): a replica answers at once, unless an unapplied entry may change a key.
 
-use flotilla_kv::command::resolve;
 use std::cell::RefCell;
 
-use flotilla_kv::command::{Family, Role, Route, Spec};
+use flotilla_kv::command::{Family, Role, Route, Spec, resolve};
 use flotilla_kv::entry::EntryView;
 use flotilla_kv::{Args, ReadOutcome};
 use flotilla_raft::{Index, Term, Time};
@@ -103,7 +102,7 @@ impl Shards {
         let (end, machine) = (replica.raft.leased_index(now.time)?, replica.machine()?);
         let is_for_leader = end.0 > replica.applied.0 + UNAPPLIED_MAX
             || machine.lock_queue_end().is_some()
-            || self.cache.settings.evicts()
+            || self.cache.settings.evicts_from(args.database())
             || (now.time < replica.unapplied.waking_until && may_read_queue(spec))
             || spec.tips.contains(&"nondeterministic_output");
         let mut keys = keys_of(spec, args).filter(|_| !is_for_leader)?;

@@ -226,7 +226,6 @@ impl Shards {
         config.election_timeout = cx.options.election_timeout_ms * 1_000;
         config.heartbeat_interval = cx.options.heartbeat_ms * 1_000;
         config.stall_timeout = cx.options.beyond_election_micros(config.stall_timeout);
-
         config.max_message_bytes = cx.options.max_append_bytes;
         config.max_held_bytes = cx.held_bytes_per_shard();
         config.max_trailing_bytes = config.max_trailing_bytes.min(config.max_held_bytes / 8);

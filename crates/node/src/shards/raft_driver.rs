@@ -280,12 +280,8 @@ impl Shards {
         };
         let last = raft.last_index();
         lead.confirm_by_terms(last, |word| raft.confirmed_by(word.replica, word.term));
-        if lead.has_reads_to_confirm()
-            && !lead.has_open_rounds()
-            && let Some(index) = raft.leased_index(now.time)
-        {
-            let id = lead.begin_round(last);
-            lead.on_read_ready(id, index);
+        if let Some(index) = raft.leased_index(now.time) {
+            lead.confirm_by_lease(last, index);
         }
         if lead.has_reads_to_confirm() {
             let id = lead.begin_round(last);

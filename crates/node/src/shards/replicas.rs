@@ -137,7 +137,8 @@ impl Summary {
             in_flight: lead.in_flight.commands(),
             has_blocked_reads: lead.has_blocked_reads(),
             expires: machine.next_expiry_ms().is_some(),
-            has_wakeups: machine.has_pending_events() || lead.wakeups.has_unchecked(),
+            has_wakeups: machine.has_pending_events()
+                || lead.wakeups.has_unchecked(replica.applied),
             has_reservations: !lead.wakeups.reservations.is_empty(),
             wakeups_at: lead.wakeups.deadline(),
             leads: true,

@@ -20,6 +20,7 @@ impl Shards {
         for shard in self.replicas.shards_of(|_| true) {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
             replica.tune(cx);
+            replica.warn_holders(cx, now.time);
             if let Some(lease) = wanted.filter(|it| *it != replica.raft.configuration().lease)
                 && let Some(lead) = replica.lead.as_mut().filter(|_| shard != META)
             {
@@ -63,7 +64,6 @@ impl Replica {
         self.saves_round_trips = reserve == 0 && self.shard != META && cx.has(Gate::Signals);
         self.raft.set_reserve_period(reserve);
         self.raft.set_open_rounds_max(if self.saves_round_trips { OPEN_ROUNDS_MAX } else { 1 });
-
         self.raft.set_lease_wanted(!cx.is_stopping && !cx.is_sick(cx.me) && !self.is_halted());
         self.send_signals(cx);
         if let Some(machine) = self.machine_mut().filter(|_| has_leases) {

@@ -1,5 +1,6 @@
-//! Counts the round trips of writes and reads, and cuts off a lease holder (P36, P37).
+//! Three distant nodes, on which tests count round trips and cut off lease holders (P36, P37).
 
+use flotilla_node::Options;
 use flotilla_shard::ShardId;
 
 use super::conversation::Conversation;
@@ -12,13 +13,16 @@ use crate::world::World;
 
 /// The mean delay between any two machines, also those of clients.
 const ONE_WAY: Micros = 10 * MILLI;
-const SET: &[&str] = &["SET", "k", "v"];
-const GET: &[&str] = &["GET", "k"];
+const SHARD: ShardId = ShardId(1);
 
-/// Three distant nodes with quick disks, and the machine that leads.
-fn zones(config: &Config, reads: &str) -> Result<(World, usize), String> {
-    let node =
-        flotilla_node::Options { reserve_micros: 0, keeps_slow_leaders: true, ..<_>::default() };
+/// Founds nodes with quick disks. Returns their machines too, the leader's first.
+fn distant_world(
+    config: &Config,
+    reads: &str,
+    node: Options,
+) -> Result<(World, [usize; 3]), String> {
+    let node = Options { reserve_micros: 0, keeps_slow_leaders: true, ..node };
+    let settled = 5 * node.election_timeout_ms * MILLI;
     let mut world = quiet_world_of(1, config, 1, node)?;
     world.cluster.in_fault_phase = false;
     let config = &mut world.cluster.config;
@@ -27,74 +31,165 @@ fn zones(config: &Config, reads: &str) -> Result<(World, usize), String> {
     let meta = await_leader(&mut world, ShardId(0))?;
     Conversation::open(&mut world, meta)?
         .ask(&mut world, &[&["FLOTILLA", "SET", "reads", reads]])?;
-    world.run_for(2 * SECOND)?;
-    let leader = await_leader(&mut world, ShardId(1))?;
-    Ok((world, leader))
+    world.run_for(settled.min(3 * SECOND))?;
+    let leader = await_leader(&mut world, SHARD)?;
+    Ok((world, [0, 1, 2].map(|offset| (leader + offset) % 3)))
 }
 
+/// The mean time of a command that follows the same command of another client closely.
 fn time(world: &mut World, at: usize, command: &[&str], times: u64) -> Result<Micros, String> {
-    let client = Conversation::open(world, at)?;
-    let began = world.now();
-    (0..times).try_for_each(|_| client.ask(world, &[command]).map(drop))?;
-    Ok((world.now() - began) / times)
-}
-
-/// The round trips between nodes that a command needs at the leader and at each follower.
-fn round_trips(config: &Config, reads: &str, command: &[&str]) -> Result<[u64; 3], String> {
-    let ((mut world, leader), mut trips) = (zones(config, reads)?, [0; 3]);
-    for (offset, trips) in trips.iter_mut().enumerate() {
-        let at = (leader + offset) % 3;
-        let own_way = time(&mut world, at, &["PING"], 30)?;
-        *trips = (time(&mut world, at, command, 30)? + ONE_WAY - own_way) / (2 * ONE_WAY);
+    let (first, second) = (Conversation::open(world, at)?, Conversation::open(world, at)?);
+    let mut total = 0;
+    for _ in 0..times {
+        first.send(world, &[command]);
+        world.run_for(ONE_WAY / 2)?;
+        let began = world.now();
+        second.ask(world, &[command])?;
+        total += world.now() - began;
+        first.replies(world)?;
     }
-    Ok(trips)
+    Ok(total / times)
 }
 
-/// Cuts off the machine at `offset` from the leader, and returns the time of a write elsewhere.
-fn write_without(config: &Config, offset: usize, stops_clock: bool) -> Result<Micros, String> {
-    let (mut world, leader) = zones(config, "lease")?;
-    let [lost, one, other] = [0, 1, 2].map(|step| (leader + offset + step) % 3);
-    world.cluster.set_cut([(lost, one), (one, lost), (lost, other), (other, lost)]);
-    world.cluster.machines[lost].clocks.stopped_at = stops_clock.then(|| world.now());
-    let first = time(&mut world, one, SET, 1)?;
-    assert!(time(&mut world, one, SET, 1)? < 10 * ONE_WAY, "writes wait only once");
-    Ok(first)
+fn cut_off(world: &mut World, lost: usize) {
+    let others = world.cluster.all_but(lost);
+    world.cluster.set_cut(others.into_iter().flat_map(|other| [(lost, other), (other, lost)]));
 }
 
 mod tests {
+    use flotilla_resp::Value;
+
     use super::*;
     use crate::families::family_with;
     use crate::family::LOCKS;
 
-    fn config() -> Config {
-        family_with(LOCKS, 1, Features::NONE)
+    const SET: &[&str] = &["SET", "k", "v"];
+    const GET: &[&str] = &["GET", "k"];
+
+    fn zones(reads: &str) -> Result<(World, [usize; 3]), String> {
+        distant_world(&family_with(LOCKS, 1, Features::NONE), reads, Options::default())
+    }
+
+    /// The round trips between nodes that a command needs at the leader and at each follower.
+    fn round_trips(reads: &str, command: &[&str]) -> Result<Vec<u64>, String> {
+        let (mut world, machines) = zones(reads)?;
+        let trips = machines.into_iter().map(|at| {
+            let own_way = time(&mut world, at, &["PING"], 30)?;
+            Ok((time(&mut world, at, command, 30)? + ONE_WAY - own_way) / (2 * ONE_WAY))
+        });
+        trips.collect()
+    }
+
+    /// Cuts off the machine at `offset` from the leader, and returns the time of a write elsewhere.
+    fn write_without(offset: usize, stops_clock: bool) -> Result<Micros, String> {
+        let (mut world, machines) = zones("lease")?;
+        let (lost, other) = (machines[offset], machines[(offset + 1) % 3]);
+        cut_off(&mut world, lost);
+        world.cluster.machines[lost].clocks.stopped_at = stops_clock.then(|| world.now());
+        let first = time(&mut world, other, SET, 1)?;
+        assert!(time(&mut world, other, SET, 1)? < 10 * ONE_WAY, "writes wait only once");
+        Ok(first)
     }
 
     #[test]
     fn a_write_and_a_quorum_read_take_one_round_trip_at_any_node() {
-        assert_eq!(round_trips(&config(), "quorum", SET), Ok([1, 1, 1]));
-        assert_eq!(round_trips(&config(), "quorum", GET), Ok([1, 1, 1]));
+        assert_eq!(round_trips("quorum", SET), Ok(vec![1, 1, 1]));
+        assert_eq!(round_trips("quorum", GET), Ok(vec![1, 1, 1]));
     }
 
     #[test]
     fn with_leases_a_read_takes_no_round_trip_and_a_followers_write_two() {
-        assert_eq!(round_trips(&config(), "lease", GET), Ok([0, 0, 0]));
-        assert_eq!(round_trips(&config(), "lease", SET), Ok([1, 2, 2]));
+        assert_eq!(round_trips("lease", GET), Ok(vec![0, 0, 0]));
+        assert_eq!(round_trips("lease", SET), Ok(vec![1, 2, 2]));
+    }
+
+    /// Regression: a lease from before a restart proved that the restarted disk was not needed.
+    #[test]
+    fn read_that_proves_a_quorum_takes_a_round_trip_despite_leases() {
+        assert_eq!(round_trips("lease", &["DBSIZE"]), Ok(vec![1, 1, 1]));
     }
 
     #[test]
-    fn lost_holder_stops_writes_for_a_lease_and_leader_for_an_election_more() -> Result<(), String>
-    {
-        assert!((400 * MILLI..800 * MILLI).contains(&write_without(&config(), 1, false)?));
-        assert!((SECOND..1_700 * MILLI).contains(&write_without(&config(), 0, false)?));
+    fn lost_follower_stops_writes_for_a_lease_and_leader_for_longer() -> Result<(), String> {
+        assert!((400 * MILLI..800 * MILLI).contains(&write_without(1, false)?));
+        assert!((SECOND..1_700 * MILLI).contains(&write_without(0, false)?));
         Ok(())
     }
 
     #[test]
     fn the_checker_finds_the_stale_read_of_a_clock_that_stands_still() {
         for offset in 0..3 {
-            let finding = write_without(&config(), offset, true).expect_err("the lease never ends");
+            let finding = write_without(offset, true).expect_err("the lease never ends");
             assert!(finding.contains("could read a stale value"), "{finding}");
         }
+    }
+
+    /// Regression: the leader left before its successor had heard it, and writes waited a lease.
+    #[test]
+    fn writes_wait_for_no_lease_of_a_leader_that_stops_in_good_order() -> Result<(), String> {
+        let (mut world, [leader, follower, _]) = zones("lease")?;
+        let is_transferring = |world: &mut World| {
+            let now = world.cluster.machines[leader].clocks.read(world.now());
+            let node = &mut world.cluster.machines[leader].process.as_mut().expect("it runs").node;
+            node.begin_stop(now);
+            node.is_transferring()
+        };
+        while is_transferring(&mut world) {
+            world.cluster.schedule_turn(leader);
+            world.run_for(50)?;
+        }
+        cut_off(&mut world, leader);
+        assert!(time(&mut world, follower, SET, 1)? < 20 * ONE_WAY);
+        Ok(())
+    }
+
+    /// Regression: the client blocked for ever, since the leader had not applied the write yet.
+    #[test]
+    fn pop_fails_on_a_string_that_only_a_follower_has_committed() -> Result<(), String> {
+        let (mut world, [leader, one, other]) = zones("quorum")?;
+        let (writer, popper) =
+            (Conversation::open(&mut world, one)?, Conversation::open(&mut world, leader)?);
+        let last = |world: &World| Some(world.cluster.node_at(leader)?.core(SHARD)?.last_index());
+        let before = last(&world);
+        writer.send(&mut world, &[SET]);
+        while last(&world) == before {
+            world.run_for(50)?;
+        }
+        world.cluster.set_cut([(one, leader), (other, leader)]);
+        writer.replies(&mut world)?;
+        popper.send(&mut world, &[&["BLPOP", "k", "0"]]);
+        world.run_for(5 * ONE_WAY)?;
+        world.cluster.set_cut([]);
+        let replies = popper.replies(&mut world)?;
+        assert!(replies[0].as_error().is_some_and(|it| it.starts_with("WRONGTYPE")), "{replies:?}");
+        Ok(())
+    }
+
+    /// Regression: the warning expired while the push waited for a lost holder.
+    #[test]
+    fn holder_shows_no_element_of_a_blocked_client_after_a_slow_push() -> Result<(), String> {
+        let node = Options { election_timeout_ms: 2_000, ..Options::default() };
+        let (mut world, [leader, holder, lost]) =
+            distant_world(&family_with(LOCKS, 1, Features::NONE), "lease", node)?;
+        let popper = Conversation::open(&mut world, holder)?;
+        let (pusher, reader) =
+            (Conversation::open(&mut world, leader)?, Conversation::open(&mut world, holder)?);
+        popper.send(&mut world, &[&["BLPOP", "q", "0"]]);
+        world.run_for(10 * ONE_WAY)?;
+        cut_off(&mut world, lost);
+        let commit =
+            |world: &World| Some(world.cluster.node_at(holder)?.core(SHARD)?.commit_index());
+        let before = commit(&world);
+        pusher.send(&mut world, &[&["RPUSH", "q", "x"]]);
+        while commit(&world) == before {
+            world.run_for(50)?;
+        }
+        // The holder has the push, and the read arrives before the pop.
+        world.cluster.set_cut([(leader, holder), (leader, lost)]);
+        reader.send(&mut world, &[&["LLEN", "q"]]);
+        world.run_for(4 * ONE_WAY)?;
+        cut_off(&mut world, lost);
+        assert_eq!(reader.replies(&mut world)?, [Value::Integer(0)]);
+        Ok(())
     }
 }

@@ -69,5 +69,6 @@ fn has_choices(sharding: &Sharding) -> bool {
     !sharding.groups.is_empty()
         || !sharding.forbidden.is_empty()
         || sharding.leader_zone.is_some()
+        || sharding.has_read_leases
         || sharding.split_after_ms != Sharding::founded(sharding.map.clone()).split_after_ms
 }

@@ -13,14 +13,16 @@ use crate::sharding::{self, Request, request};
 /// The restore goes on if no move ends for this long.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Gives the cluster at `at` the saved groups, forbidden prefixes, `split-after` and `leader-zone`,
-/// but not the number of shards. These only affect speed, so a failure withholds no keys.
+/// Gives the cluster at `at` the saved groups, forbidden prefixes, `split-after`, `leader-zone` and
+/// `reads`, but not the number of shards. These only affect speed, so a failure withholds no keys.
 pub(super) fn restore(saved: &Sharding, at: &str, login: &Login, progress: &mut Progress) {
-    if let Some(zone) = &saved.leader_zone {
-        let outcome = change_setting(at, login.clone(), "leader-zone", zone);
+    let zone = saved.leader_zone.as_deref().map(|zone| ("leader-zone", zone));
+    for (name, value) in zone.into_iter().chain(saved.has_read_leases.then_some(("reads", "lease")))
+    {
+        let outcome = change_setting(at, login.clone(), name, value);
         progress.say(&super::settings::report(
-            "leader-zone",
-            zone,
+            name,
+            value,
             outcome.map_err(|it| format!("{it:#}")),
         ));
     }

@@ -61,6 +61,8 @@ enum Fault {
     Reshard,
     /// The operator's group is added, moved or removed, in turn.
     Regroup,
+    /// Read leases are turned on and off, in turn.
+    SwitchReads,
 }
 
 /// Strikes until a moment, but at least one whole round. The cluster is well afterwards.
@@ -93,7 +95,10 @@ fn round(random: &mut Random) -> Vec<Fault> {
     let others =
         [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Restart, Fault::Wipe, Fault::Backup];
     let moves = [Fault::Reshard; 2].into_iter().chain([Fault::Regroup; 3]);
-    let others = others.into_iter().chain([Fault::BackupFromData, Fault::Follow]);
+    let others = others
+        .into_iter()
+        .chain([Fault::BackupFromData, Fault::Follow])
+        .chain([Fault::SwitchReads; 3]);
     for fault in others.chain(moves).chain(AILMENTS.map(Fault::Sick)) {
         faults.insert(random.position(faults.len() + 1), fault);
     }
@@ -131,7 +136,8 @@ impl Operator<'_, '_> {
             | Fault::BackupFromData
             | Fault::Follow
             | Fault::Reshard
-            | Fault::Regroup => {
+            | Fault::Regroup
+            | Fault::SwitchReads => {
                 format!("{fault:?}")
             }
             _ => format!("{fault:?} {}", self.cluster.nodes.address(place)),
@@ -178,14 +184,15 @@ impl Operator<'_, '_> {
             }
             Fault::Reshard => self.reshard(),
             Fault::Regroup => self.regroup(),
+            Fault::SwitchReads => self.switch_reads(),
             Fault::Remove => self.remove(place),
             Fault::Follow => self.follow_and_cut_over(&running),
             Fault::Backup => self.back_up_and_restore(),
             Fault::BackupFromData => self.restore_from_disks(&running),
         }
         self.ledger.saw(&format!("{fault:?}"));
-        // The next fault may strike while keys move.
-        if !matches!(fault, Fault::Reshard | Fault::Regroup) {
+        // The next fault may strike while keys move, or leases begin and end.
+        if !matches!(fault, Fault::Reshard | Fault::Regroup | Fault::SwitchReads) {
             self.watch(500, 2_000);
         }
     }
@@ -204,6 +211,15 @@ impl Operator<'_, '_> {
             _ => "remove soak".to_owned(),
         };
         self.run(&format!("groups {change} --no-wait"));
+    }
+
+    fn switch_reads(&mut self) {
+        if self.ledger.times_seen("SwitchReads") % 2 == 1 {
+            return self.run("set reads quorum");
+        }
+        self.run("set reads lease");
+        let mut session = self.cluster.session(self.random.word());
+        session.insist("a node reads by its lease", super::workloads::reads_by_lease);
     }
 
     fn run(&mut self, line: &str) {

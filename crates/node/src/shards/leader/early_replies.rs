@@ -18,6 +18,8 @@ pub(super) struct Waking {
     last: Index,
     /// Lease holders need no further warning before this time.
     warned_until: Time,
+    /// The last entry that a follower may commit early.
+    pub(super) last_early: Index,
 }
 
 impl Replica {
@@ -35,26 +37,38 @@ impl Replica {
             let node = self.node_of(*id).filter(|node| *node != cx.me);
             node.is_some_and(|node| staged.iter().any(|it| it.origin.node == node.0))
         };
-        self.raft.configuration().voters.iter().copied().filter(waits).collect()
+        let early: SmallVec<_> =
+            self.raft.configuration().voters.iter().copied().filter(waits).collect();
+        if let Some(lead) = self.lead.as_mut().filter(|_| !early.is_empty()) {
+            lead.waking.last_early = self.raft.last_index().next();
+        }
+        early
     }
 
     fn note_waking(&mut self, cx: &mut Context, now: Time) {
         let (Some(lead), State::Serving(machine)) = (&mut self.lead, &self.state) else { return };
-        let mut commands = lead.staged.iter().flat_map(|it| Chunk::validated(&it.bytes).commands());
+        let commands = || lead.staged.iter().flat_map(|it| Chunk::validated(&it.bytes).commands());
         let wakes = lead.wakeups.has_clients()
             && (machine.lock_queue_end().is_some()
-                || commands.any(|command| {
+                || commands().any(|command| {
                     let database = command.args.database();
                     named_keys(command.args).is_none_or(|keys| {
                         let mut keys = keys.filter_map(|key| machine.awaited_key(database, key));
                         keys.any(|key| lead.wakeups.is_awaited(key))
                     })
                 }));
-        if !wakes {
-            return;
+        if wakes {
+            lead.waking.last = self.raft.last_index().next();
+            self.warn_holders(cx, now);
         }
-        lead.waking.last = self.raft.last_index().next();
-        if self.raft.configuration().lease > 0 && now >= lead.waking.warned_until {
+    }
+
+    /// Warns the lease holders while an entry that may wake clients, or their attempts, are open.
+    /// A warning expires, and a commit may take longer.
+    pub(in crate::shards) fn warn_holders(&mut self, cx: &mut Context, now: Time) {
+        let Some(lead) = &mut self.lead else { return };
+        let is_waking = lead.waking.last > self.applied || !lead.wakeups.reservations.is_empty();
+        if is_waking && self.raft.configuration().lease > 0 && now >= lead.waking.warned_until {
             lead.waking.warned_until = now + WAKING_MICROS / 4;
             self.unapplied.on_waking(now);
             for node in cx.linked_nodes() {

@@ -160,11 +160,6 @@ impl LeaderState {
         !self.staged.is_empty() && self.independent_prefix_len() < self.pending_reads.len()
     }
 
-    /// Whether reads wait for a quorum; later reads must not overtake them.
-    pub(crate) fn has_open_rounds(&self) -> bool {
-        !self.rounds.is_empty()
-    }
-
     /// Counts all keys as just used: the leader does not see the reads of lease holders.
     pub(crate) fn forget_access_times(&mut self) {
         self.access_times.on_any_use();
@@ -216,6 +211,22 @@ impl LeaderState {
             reads.extend(self.pending_reads.extract_if(..=at, is_confirmed));
             end = at + 1 - (reads.len() - had_rounds);
             self.ready.push_back(ReadGroup::new(reads, self.eviction.read_index(index), last));
+        }
+    }
+
+    /// Confirms the reads of all open rounds and the pending ones by the leader's read lease, whose
+    /// read index is `index`. A read of the whole shard may have to prove a living quorum (P4), so
+    /// no lease confirms that read or overtakes it.
+    pub(crate) fn confirm_by_lease(&mut self, last: Index, index: Index) {
+        let needs_quorum = |read: &LeaderRead| {
+            read.slot == WHOLE_SHARD && parse_request(read.args.as_args()).is_none()
+        };
+        let open = self.rounds.values().flat_map(|group| &group.reads);
+        if !open.chain(&self.pending_reads).any(needs_quorum) {
+            self.begin_round(last);
+            while let Some(&id) = self.rounds.keys().next() {
+                self.on_read_ready(id, index);
+            }
         }
     }
 

@@ -18,12 +18,12 @@
 //! Registrations are not replicated. They end with the leader's term or with the link to their
 //! node, which then registers again with the next leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flotilla_kv::command::{Role, awaits_idle_entries, found_nothing, resolve};
 use flotilla_kv::machine::Answers;
 use flotilla_kv::{Args, ArgsBuf, AwaitedKey, Machine, Readiness, awaited_keys};
-use flotilla_raft::Time;
+use flotilla_raft::{Index, Time};
 use flotilla_shard::{Gate, NodeId, ShardId};
 
 use super::reservations::{Claim, Reservations};
@@ -70,6 +70,8 @@ pub(crate) struct WakeupRegistry {
     /// The nodes that have left a wakeup unanswered, each with the keys for which its clients were
     /// passed over since. A stopped node so delays others once, however many clients it has.
     silent: SmallMap<NodeId, BTreeSet<AwaitedKey>>,
+    /// New clients, each with an unapplied entry that a follower may have acknowledged (P36).
+    behind_early: VecDeque<(Index, BlockedClient)>,
     /// The number of checks so far.
     checks: u64,
     pub(crate) reservations: Reservations,
@@ -88,6 +90,14 @@ struct Registration {
     state: Wait,
     /// Whether the woken client has got the time for a commit.
     is_extended: bool,
+}
+
+impl Registration {
+    /// Whether the first key with a value has a type that the command refuses.
+    fn meets_wrong_type(&self, machine: &Machine) -> bool {
+        let mut all = self.keys.iter().map(|(_, key)| machine.readiness(self.args.as_args(), key));
+        all.find(|readiness| *readiness != Readiness::Nothing) == Some(Readiness::WrongKind)
+    }
 }
 
 /// The state of a registered client.
@@ -125,10 +135,8 @@ impl WakeupRegistry {
         let here =
             named.filter_map(|key| Some((machine.awaited_key(database, key)?, key.to_vec())));
         let keys: Vec<(AwaitedKey, Vec<u8>)> = here.collect();
-        let supplies = || keys.iter().map(|(_, key)| machine.readiness(args.as_args(), key));
-        let first = supplies().find(|readiness| *readiness != Readiness::Nothing);
-        let is_error = is_first && first == Some(Readiness::WrongKind);
-        let has_data = supplies().any(|readiness| matches!(readiness, Readiness::For(_)));
+        let mut supplies = keys.iter().map(|(_, key)| machine.readiness(args.as_args(), key));
+        let has_data = supplies.any(|readiness| matches!(readiness, Readiness::For(_)));
         let waits_only_here = awaited_keys(spec, args.as_args()).count() == keys.len();
         let claim = (spec.is_write() && waits_only_here).then(|| {
             let all = spec.keys(args.as_args()).into_iter().flatten();
@@ -149,8 +157,18 @@ impl WakeupRegistry {
         let first_check = (is_first && has_data).then_some(self.checks + 1);
         let (state, is_extended) = (Wait::Blocked, false);
         let registration = Registration { args, keys, claim, first_check, state, is_extended };
+        let is_error = is_first && registration.meets_wrong_type(machine);
         self.all.insert(client, registration);
         is_error
+    }
+
+    /// Returns the new clients that an entry up to `applied` has given a key of a wrong type. That
+    /// entry may have been acknowledged before they came, so they are owed the error.
+    fn take_late_errors(&mut self, machine: &Machine, applied: Index) -> Vec<BlockedClient> {
+        let due = self.behind_early.partition_point(|(index, _)| *index <= applied);
+        let fails = |it: &Registration| it.state == Wait::Blocked && it.meets_wrong_type(machine);
+        let clients = self.behind_early.drain(..due).map(|(_, client)| client);
+        clients.filter(|client| self.all.get(client).is_some_and(fails)).collect()
     }
 
     /// Unregisters a client. `unawait` gets each key for which no client waits any more.
@@ -363,9 +381,9 @@ impl WakeupRegistry {
         std::mem::take(self).all.into_keys().collect()
     }
 
-    /// Whether a queue has changed since the last check.
-    pub(crate) fn has_unchecked(&self) -> bool {
-        !self.unchecked.is_empty()
+    /// Whether a queue has changed since the last check, or a new client is due for a second look.
+    pub(crate) fn has_unchecked(&self, applied: Index) -> bool {
+        !self.unchecked.is_empty() || self.behind_early.front().is_some_and(|it| it.0 <= applied)
     }
 
     /// The next timeout of a woken client, or the next check for idle entries.
@@ -415,7 +433,7 @@ impl Shards {
         }
         let client = (since, node);
         let replica = self.replicas.get_mut(shard).filter(|replica| replica.lead.is_some());
-        let Some(Replica { lead: Some(lead), state, .. }) = replica else { return };
+        let Some(Replica { lead: Some(lead), state, applied, .. }) = replica else { return };
         lead.wakeups.on_heard(node);
         let is_woken = match (news, state) {
             (WakeupMessage::Attempt { seq }, _) => {
@@ -424,6 +442,9 @@ impl Shards {
             }
             (WakeupMessage::Register { is_first, command }, State::Serving(machine)) => {
                 let Ok(args) = Args::parse(command) else { return };
+                if is_first && lead.waking.last_early > *applied {
+                    lead.wakeups.behind_early.push_back((lead.waking.last_early, client));
+                }
                 lead.wakeups.register(machine, client, (args.into(), is_first))
             }
             // Wake the client: its command waits until the table is there, then registers again.
@@ -447,9 +468,12 @@ impl Shards {
         }
         for shard in self.replicas.shards_of(|it| it.has_wakeups || it.wakeups_at <= now) {
             let Some(replica) = self.replicas.get_mut(shard) else { continue };
-            if let Replica { lead: Some(lead), state: State::Serving(machine), .. } = replica {
+            if let Replica { lead: Some(lead), state: State::Serving(machine), applied, .. } =
+                replica
+            {
                 let when = Now { time: now, ..cx.last_now };
                 send_wakeups(cx, shard, lead.wakeups.collect_wakeups(machine, (when, cx.level)));
+                send_wakeups(cx, shard, lead.wakeups.take_late_errors(machine, *applied));
                 cx.notifications.key_events.extend(machine.take_key_events());
             }
         }

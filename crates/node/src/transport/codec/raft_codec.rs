@@ -25,11 +25,11 @@
 //! index follows from its position. A received payload is a view into the packet, which therefore
 //! stays in memory as long as any of its entries.
 
-use flotilla_raft::{Signal, SignalKind, Stamp, Time};
 use std::sync::Arc;
 
 use flotilla_raft::{
-    AppendOutcome, Body, Entry, EntryKind, Index, Message, Payload, ReplicaId, Term,
+    AppendOutcome, Body, Entry, EntryKind, Index, Message, Payload, ReplicaId, Signal, SignalKind,
+    Stamp, Term, Time,
 };
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;

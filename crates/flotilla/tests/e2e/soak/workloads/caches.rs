@@ -1,4 +1,5 @@
-//! A database that is a cache, a cache in a client, and a client that asks the sentinels.
+//! Copies of data: a database that is a cache, a cache in a client, and replicas that read by their
+//! leases. Also a client that asks the sentinels.
 
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,7 @@ pub(super) fn workloads() -> Vec<Workload> {
     vec![
         Workload::new("evictions", 2, overflow),
         Workload::new("invalidations", 2, invalidate),
+        Workload::new("reads after another node's write", 1, read_elsewhere),
         Workload::new("writes by way of Sentinel", 3, ask_sentinel),
     ]
 }
@@ -49,6 +51,28 @@ fn overflow(session: &mut Session, _: &Ledger) -> Outcome {
         claim!(*found == Value::Null || text(found) == value, "the cache has {found:?}");
     }
     fits_budget(session)
+}
+
+/// Succeeds if some node answers a read by its lease.
+pub(in crate::soak) fn reads_by_lease(session: &mut Session) -> Outcome {
+    session.close();
+    let mut leased_reads = || {
+        session.run("HGET counts read")?;
+        let info = session.run("INFO stats")?;
+        Ok(text(&info).lines().find(|it| it.starts_with("leased_reads:")).map(str::to_owned))
+    };
+    if leased_reads()? == leased_reads()? { Err(Setback::Idle) } else { Ok(()) }
+}
+
+/// Changes the shared counts on one node, and reads them at once on another.
+fn read_elsewhere(session: &mut Session, ledger: &Ledger) -> Outcome {
+    let mut reader = session.another();
+    reader.connect()?;
+    ledger.count("read", || session.run("HINCRBY counts read 1"))?;
+    let (written, read) =
+        (ledger.counts()["read"].least, number(&reader.run("HGET counts read")?)?);
+    claim!(read >= written, "{} reads {read} after a write of {written}", reader.address);
+    Ok(())
 }
 
 /// Caches the shared counts on one node, changes them on another, and awaits the invalidation.

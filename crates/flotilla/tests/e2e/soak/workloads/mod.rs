@@ -10,7 +10,7 @@ use super::audit;
 use super::ledger::Ledger;
 use super::session::{Outcome, Session};
 
-pub(super) use self::caches::{fits_budget, sentinels_agree};
+pub(super) use self::caches::{fits_budget, reads_by_lease, sentinels_agree};
 pub(super) use self::cross_shard::PLAYERS;
 pub(super) use self::keys::{TOKENS, deliver_all};
 pub(super) use self::queues::drain;
