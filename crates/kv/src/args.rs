@@ -224,10 +224,17 @@ impl ArgsBuf {
         Self::default()
     }
 
+    /// An empty command with room for so many encoded bytes.
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        let mut buf = Self { bytes: Vec::with_capacity(bytes) };
+        buf.clear();
+        buf
+    }
+
     /// A command of these arguments, the name first.
     pub fn from_slices(args: &[&[u8]]) -> Self {
         let length = 4 + args.iter().map(|arg| 4 + arg.len()).sum::<usize>();
-        let mut buf = Self { bytes: Vec::with_capacity(length) };
+        let mut buf = Self::with_capacity(length);
         buf.set(args.iter().copied());
         buf
     }

@@ -122,8 +122,8 @@ pub(super) fn locks_of(
         keys.push((SENDERS, 1 << 63 | u64::from(watcher.node) << 40 ^ watcher.client));
     }
     for ChunkCommand { slot, args, .. } in group {
-        if let Some(script) = ScriptCall::of(*args) {
-            keys.extend(script.keys.iter().map(|key| keyspace.locked_key(slot_of(key).0, key)));
+        if let Some(declared) = ScriptCall::keys_of(*args) {
+            keys.extend(declared.map(|key| keyspace.locked_key(slot_of(key).0, key)));
             continue;
         }
         let Some(spec) = entry_of(*args) else { continue };

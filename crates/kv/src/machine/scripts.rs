@@ -126,7 +126,7 @@ impl Execution<'_> {
     ) -> Option<SmallVec<[usize; 4]>> {
         let is_known = |it: Named<'_>| it.text.is_some() || self.state.scripts.has(&it.sha1);
         let has_texts = |call| {
-            ScriptCall::of(call).is_none_or(|it| is_known(Named { sha1: it.sha1, text: it.text }))
+            ScriptCall::named_by(call).is_none_or(is_known)
                 && ScriptSetting::of(call).permissions.is_none_or(is_known)
         };
         // Check before any step that can't be undone.

@@ -11,9 +11,9 @@
 
 use flotilla_lua::sha1;
 
-use super::ScriptSetting;
+use super::{Named, ScriptSetting};
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Role, entry_of, find};
+use crate::command::{Role, entry_of};
 use crate::internal::Internal;
 use crate::parse::parse_i64;
 
@@ -73,6 +73,22 @@ impl<'a> ScriptCall<'a> {
 
     /// Parses a script call; `None` for another command or a malformed call.
     pub fn of(args: Args<'a>) -> Option<Self> {
+        let (head, count, mut words) = Self::head_of(args)?;
+        Some(Self { keys: words.by_ref().take(count).collect(), args: words.collect(), ..head })
+    }
+
+    /// The script of an encoded call.
+    pub(crate) fn named_by(args: Args<'a>) -> Option<Named<'a>> {
+        Self::head_of(args).map(|(Self { sha1, text, .. }, ..)| Named { sha1, text })
+    }
+
+    /// The declared keys of an encoded call.
+    pub(crate) fn keys_of(args: Args<'a>) -> Option<impl Iterator<Item = &'a [u8]>> {
+        Self::head_of(args).map(|(_, count, words)| words.take(count))
+    }
+
+    /// Parses a call up to its keys. Also returns their number, and the remaining words.
+    fn head_of(args: Args<'a>) -> Option<(Self, usize, impl Iterator<Item = &'a [u8]>)> {
         if !is_script(args) {
             return None;
         }
@@ -83,8 +99,7 @@ impl<'a> ScriptCall<'a> {
         let function = std::str::from_utf8(words.next()?).ok().filter(|name| !name.is_empty());
         let count = usize::try_from(parse_i64(words.next()?)?).ok()?;
         (args.len() - KEYS_AT).checked_sub(count)?;
-        let (keys, args) = (words.by_ref().take(count).collect(), words.collect());
-        Some(Self { sha1, text, function, is_read_only, keys, args })
+        Some((Self { sha1, text, function, is_read_only, ..Self::default() }, count, words))
     }
 }
 
@@ -95,17 +110,14 @@ pub fn declared_keys(args: Args<'_>) -> Vec<&[u8]> {
         let keys = entry_of(args).and_then(|spec| spec.keys(args).ok());
         keys.into_iter().flatten().map(|(_, key)| key).collect()
     };
-    ScriptCall::of(args).map_or_else(named, |script| script.keys)
+    ScriptCall::keys_of(args).map_or_else(named, Iterator::collect)
 }
 
 /// Whether a command is a call of a script.
 #[inline]
 pub(crate) fn is_script(args: Args<'_>) -> bool {
     let is_ours = args.name().is_some_and(|name| name.len() == 8);
-    is_ours && args.len() >= KEYS_AT && {
-        let spec = args.name().and_then(find).and_then(|spec| spec.subcommand(args.get(1)?));
-        spec.is_some_and(|spec| spec.role == Role::RunScript)
-    }
+    is_ours && args.len() >= KEYS_AT && entry_of(args).is_some_and(|it| it.role == Role::RunScript)
 }
 
 #[cfg(test)]

@@ -54,8 +54,8 @@ const TOO_MUCH_GROWTH: &str = "ERR script stopped: it added more than 2 GiB of d
 
 const TOO_MUCH_PUBLISHED: &str = "ERR script stopped: it published more than 64 MiB";
 
-/// The initial size of the buffer for replies to a script's commands.
-const REPLY_BYTES: usize = 512;
+/// The initial size of the buffers for a script's commands and for their replies.
+const BUFFER_BYTES: usize = 1_024;
 
 const UNEXPECTED_REPLY: &str = "ERR a command gave a reply of an unexpected form";
 
@@ -235,7 +235,7 @@ pub(super) struct Runner<'a, 'b> {
     pub(super) access: &'b mut dyn ScriptAccess,
     permissions: Option<Arc<Permissions>>,
     /// Reused buffers for a command's arguments and its reply.
-    args: ArgsBuf,
+    args: Option<ArgsBuf>,
     reply: Vec<u8>,
     /// The messages and notes so far.
     pub(super) run: ScriptRun,
@@ -266,8 +266,8 @@ impl<'a, 'b> Runner<'a, 'b> {
             host,
             setting,
             access,
-            args: ArgsBuf::new(),
-            reply: Vec::with_capacity(REPLY_BYTES),
+            args: Some(ArgsBuf::with_capacity(BUFFER_BYTES)),
+            reply: Vec::with_capacity(BUFFER_BYTES),
             run: ScriptRun::default(),
             published_bytes: 0,
             time_micros: None,
@@ -280,7 +280,7 @@ impl<'a, 'b> Runner<'a, 'b> {
 
     /// Executes a command of the script.
     fn call(&mut self, command: &Command<'_>, is_read_only: bool) -> Value {
-        let mut buffer = mem::take(&mut self.args);
+        let mut buffer = self.args.take().unwrap_or_default();
         buffer.set(command.args.iter().copied());
         buffer.set_database(self.host.database);
         let reply = self.execute(command, is_read_only || command.is_read_only, &mut buffer);
@@ -290,7 +290,7 @@ impl<'a, 'b> Runner<'a, 'b> {
             let work = if self.is_at_limit() { LONG_INSTRUCTIONS_MAX + 1 } else { copied };
             command.work.set(command.work.get() + work);
         }
-        self.args = buffer;
+        self.args = Some(buffer);
         reply.unwrap_or_else(|text| Value::Error(text.to_owned()))
     }
 
