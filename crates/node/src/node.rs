@@ -156,7 +156,7 @@ impl Node {
 
     /// Whether another pass has work to do now.
     pub(crate) fn has_work(&self) -> bool {
-        self.clients.has_work(&self.cx) || self.shards.has_local_work(&self.cx)
+        self.clients.has_work(&self.cx) || self.shards.has_local_work()
     }
 
     /// Sends the waiting requests in the request queues to the leaders of their shards.

@@ -185,11 +185,6 @@ impl Connection {
         matches!(&self.encryption, Encryption::Tls(session) if session.is_of_node())
     }
 
-    /// Whether a client has sent a request and received nothing since.
-    pub(crate) fn awaits_answer(&self) -> bool {
-        self.kind == Kind::Client && self.unanswered
-    }
-
     /// Whether the node still executes this client's requests.
     pub(crate) fn is_served(&self) -> bool {
         !self.overrun && matches!(self.phase, Phase::Open | Phase::HalfClosed)

@@ -26,7 +26,7 @@ use mio::{Token, Waker};
 
 use crate::connection::{Connection, HALF_CLOSED_TIMEOUT, Kind, Phase};
 use crate::tls::Tls;
-use readiness::{Readiness, ReadyEvents};
+use readiness::Readiness;
 use resolver::Resolver;
 pub(crate) use silence::{AckSample, HOST_SILENCE, Silence};
 pub(crate) use tcp_state::TcpCounters;
@@ -51,7 +51,7 @@ const FIRST_CONNECTION: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Network {
     readiness: Readiness,
-    seen: ReadyEvents,
+    seen: mio::Events,
     waker: Arc<Waker>,
     resolver: Resolver,
     listeners: Vec<Listener>,
@@ -108,7 +108,7 @@ impl Network {
         let (readiness, waker) = Readiness::new(WAKER)?;
         Ok(Self {
             readiness,
-            seen: ReadyEvents::with_capacity(EVENTS),
+            seen: mio::Events::with_capacity(EVENTS),
             resolver: Resolver::new(Arc::clone(&waker)),
             waker,
             listeners: Vec::new(),
@@ -206,9 +206,9 @@ impl Network {
 
     /// Polls the sockets, waiting up to `timeout` for one to become ready.
     pub(crate) fn poll(&mut self, timeout: Duration) -> io::Result<()> {
-        let mut seen = std::mem::replace(&mut self.seen, ReadyEvents::with_capacity(0));
+        let mut seen = std::mem::replace(&mut self.seen, mio::Events::with_capacity(0));
         self.readiness.wait(timeout, &mut seen)?;
-        for event in seen.events() {
+        for event in &seen {
             match event.token() {
                 WAKER => self.woken = true,
                 Token(token) if token < FIRST_CONNECTION => {
@@ -309,9 +309,6 @@ impl Network {
     fn remove(&mut self, at: usize) {
         let Some(connection) = self.connections[at].take() else { return };
         self.index_by_id.remove(&connection.id);
-        if connection.awaits_answer() {
-            self.readiness.on_reply(connection.id);
-        }
         if connection.id < ConnId::FIRST_DIALED {
             self.accepted_open -= 1;
         }
@@ -321,10 +318,7 @@ impl Network {
 
     fn insert(&mut self, mut connection: Connection) -> io::Result<usize> {
         let at = self.free.last().copied().unwrap_or(self.connections.len());
-        match connection.kind {
-            Kind::Peer => self.readiness.add_urgent(&mut connection.socket, token(at))?,
-            _ => self.readiness.add(&mut connection.socket, token(at))?,
-        }
+        self.readiness.add(&mut connection.socket, token(at))?;
         if at == self.connections.len() {
             self.connections.push(None);
         } else {

@@ -217,9 +217,9 @@ impl Shards {
     }
 
     /// Whether another pass of the turn has work to do.
-    pub(crate) fn has_local_work(&self, cx: &Context) -> bool {
+    pub(crate) fn has_local_work(&self) -> bool {
         let replicas = self.replicas.summary();
-        replicas.has_work || replicas.has_wakeups || self.next_entry_at(cx) <= cx.last_now.time
+        replicas.has_work || replicas.has_wakeups || replicas.has_staged
     }
 }
 

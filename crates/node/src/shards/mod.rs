@@ -40,7 +40,6 @@ use crate::shards::election_log::ElectionLog;
 use crate::shards::growth::Growth;
 use crate::shards::leader::clock::Clock;
 use crate::shards::leader::idle_entry::next_idle_check;
-use crate::shards::leader::pace::Pace;
 use crate::shards::leader::preferred::Handbacks;
 use crate::shards::leader_table::Leaders;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
@@ -81,10 +80,6 @@ pub(crate) struct Shards {
     pub(crate) handbacks: Handbacks,
     /// The time of the next check for idle shards.
     pub(crate) idle_check_at: Time,
-    /// The time of this node's last proposal.
-    pub(crate) proposed_at: Time,
-    /// Aligns the proposals with the entries of other leaders.
-    pub(crate) pace: Pace,
     /// The times from proposal to application of the local leaders' entries.
     pub(crate) commit_times: Durations,
     /// The number of times that a local replica became leader.
@@ -144,8 +139,6 @@ impl Shards {
             clock: Clock::default(),
             handbacks: Handbacks::default(),
             idle_check_at,
-            proposed_at: Time(0),
-            pace: Pace::default(),
             commit_times: Durations::default(),
             elections_won: 0,
             next_stall_notice_at: Time(0),

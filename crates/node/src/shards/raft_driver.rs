@@ -86,7 +86,6 @@ impl Shards {
                 }
             }
             Effect::Apply { entries } => {
-                replica.defer_costly_entries(cx, &entries, now.time);
                 let behind = replica.has_backlog();
                 replica.on_committed(entries);
                 // Entries beyond this turn's budget are applied first in the next turn.

@@ -131,9 +131,8 @@ pub(crate) struct Replica {
     pub(crate) cut: Option<SnapshotMeta>,
     /// Committed entries that are not applied yet.
     queue: VecDeque<Entry>,
-    /// Whether the last applied entry took much more work than its length shows, as scripts do.
-    was_costly: bool,
-    /// A follower applies no entry before this time; see [`Replica::defer_costly_entries`].
+    /// A follower applies no entry before this time, while its snapshot's old values fill their
+    /// share of the memory budget (P35).
     pub(crate) deferred_until: Option<Time>,
     /// The next entry, if it is too heavy for the event loop and waits for a job.
     pub(crate) heavy_entry: Option<Entry>,
@@ -187,7 +186,6 @@ impl Replica {
             lost_entries: Vec::new(),
             next_attempt: Backoff::default(),
             queue: VecDeque::new(),
-            was_costly: false,
             deferred_until: None,
             heavy_entry: None,
             answers: Answers::default(),

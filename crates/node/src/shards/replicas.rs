@@ -56,14 +56,8 @@ pub(crate) struct Summary {
     pub(crate) is_partial: bool,
     /// The leader has reads to confirm or serve, or a clock entry to propose.
     pub(crate) has_work: bool,
-    /// The number of commands that wait to be proposed; the sum of several.
-    pub(crate) staged: usize,
-    /// The number of shards with such commands.
-    pub(crate) staged_shards: u32,
-    /// The number of commands proposed and not yet applied; the sum of several.
-    pub(crate) in_flight: usize,
-    /// The leader has reads that wait for unproposed commands.
-    pub(crate) has_blocked_reads: bool,
+    /// The leader has commands that it can propose.
+    pub(crate) has_staged: bool,
     /// The leader has a key that expires.
     pub(crate) expires: bool,
     /// The replica has memory to free.
@@ -95,10 +89,7 @@ impl Summary {
         is_loading: false,
         is_partial: false,
         has_work: false,
-        staged: 0,
-        staged_shards: 0,
-        in_flight: 0,
-        has_blocked_reads: false,
+        has_staged: false,
         expires: false,
         has_garbage: false,
         lacks_snapshot: false,
@@ -132,10 +123,7 @@ impl Summary {
         let Some((lead, machine)) = open.zip(machine) else { return of_follower };
         Self {
             has_work: lead.has_work(replica.applied),
-            staged: lead.staged_commands(),
-            staged_shards: u32::from(lead.has_staged()),
-            in_flight: lead.in_flight.commands(),
-            has_blocked_reads: lead.has_blocked_reads(),
+            has_staged: lead.has_staged(),
             expires: machine.next_expiry_ms().is_some(),
             has_wakeups: machine.has_pending_events()
                 || lead.wakeups.has_unchecked(replica.applied),
@@ -157,10 +145,7 @@ impl Summary {
             is_loading: self.is_loading | other.is_loading,
             is_partial: self.is_partial | other.is_partial,
             has_work: self.has_work | other.has_work,
-            staged: self.staged + other.staged,
-            staged_shards: self.staged_shards + other.staged_shards,
-            in_flight: self.in_flight + other.in_flight,
-            has_blocked_reads: self.has_blocked_reads | other.has_blocked_reads,
+            has_staged: self.has_staged | other.has_staged,
             expires: self.expires | other.expires,
             has_garbage: self.has_garbage | other.has_garbage,
             lacks_snapshot: self.lacks_snapshot | other.lacks_snapshot,
@@ -338,7 +323,7 @@ mod tests {
             }
         }
         let replicas = &host.node.shards.replicas;
-        assert!(replicas.shards_of(|it| it.has_work || it.staged > 0).is_empty());
+        assert!(replicas.shards_of(|it| it.has_work || it.has_staged).is_empty());
         let grown = replicas.shards_of(|it| it.log_bytes > 0);
         let expected = replicas.values().filter(|replica| replica.raft.log_bytes() > 0);
         let expected: Vec<ShardId> = expected.map(|replica| replica.shard).collect();

@@ -33,7 +33,7 @@ pub struct Inspection {
     pub is_offloaded: bool,
     /// Whether the table is about to leave for a job.
     pub awaits_job: bool,
-    /// The time until which a follower collects costly entries before it applies them.
+    /// The time until which a follower applies nothing, so that its snapshot catches up.
     pub deferred_until: Option<Time>,
     /// Whether an entry could not be applied (P13).
     pub halted: bool,

@@ -9,7 +9,7 @@ use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
 use super::encryption::HANDSHAKES_PER_TURN;
-use super::{DEADLINE_CHECK, Network, READ_BUFFER_BYTES, token};
+use super::{DEADLINE_CHECK, Network, READ_BUFFER_BYTES};
 use crate::connection::{Connection, Encryption, FLUSH_TIMEOUT, Kind, Phase};
 use crate::console::{Level, log_line};
 
@@ -134,14 +134,7 @@ impl Network {
                     self.timed.remove(&at);
                 }
                 connection.enable_keepalive();
-                if self.readiness.make_urgent(&mut connection.socket, token(at)).is_err() {
-                    self.on_broken(at);
-                    return false;
-                }
             }
-        }
-        if !connection.awaits_answer() && connection.kind == Kind::Client {
-            self.readiness.on_request(connection.id);
         }
         connection.unanswered = connection.kind != Kind::Unknown;
         sink(Event::Received { conn: connection.id, bytes });

@@ -22,9 +22,6 @@ impl Network {
         let Some(&at) = self.index_by_id.get(&conn) else { return };
         let Some(connection) = self.connections[at].as_mut() else { return };
         connection.outbox.push(bytes, &mut self.spent);
-        if connection.awaits_answer() {
-            self.readiness.on_reply(conn);
-        }
         connection.unanswered = false;
         self.mark_dirty(at);
     }

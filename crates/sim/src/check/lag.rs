@@ -7,7 +7,7 @@ use flotilla_node::{Inspection, Node, Now};
 /// A turn applies more than this many bytes of entries.
 const ONE_TURN_BYTES: u64 = 256 << 10;
 
-/// A follower may defer costly entries for this long, microseconds.
+/// A follower may defer entries for its snapshot for this long, microseconds.
 const DEFERRED_MAX: u64 = 100_000;
 
 /// Checks a replica after a turn, given the commit index that was not applied after the previous

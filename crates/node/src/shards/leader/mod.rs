@@ -11,7 +11,6 @@ pub(crate) mod group_commit;
 pub(crate) mod hot_keys;
 pub(crate) mod idle_entry;
 pub(crate) mod locked_reads;
-pub(crate) mod pace;
 pub(crate) mod preferred;
 pub(crate) mod reads;
 pub(crate) mod reservations;
@@ -91,7 +90,7 @@ pub(crate) struct LeaderState {
     next_batch: u64,
     /// The proposal of the entry built last, and the number of `staged` batches in that entry.
     in_entry: Option<(RequestId, usize)>,
-    /// The recent proposals, for group commit.
+    /// The recent proposals, for the commit times.
     pub(crate) in_flight: InFlight,
     pending_reads: Vec<LeaderRead>,
     rounds: BTreeMap<RequestId, ReadGroup>,
@@ -244,12 +243,6 @@ impl LeaderState {
             || self.trials.holds_entries()
             || self.eviction.holds_writes
             || self.wakeups.reservations.holds_writes()
-    }
-
-    /// The number of staged commands that can be proposed now.
-    pub(crate) fn staged_commands(&self) -> usize {
-        let staged = if self.is_held() { &[][..] } else { &self.staged };
-        staged.iter().map(|staged| staged.commands).sum()
     }
 
     /// Allows proposals again, since the Raft core may have capacity.

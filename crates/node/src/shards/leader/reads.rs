@@ -155,11 +155,6 @@ impl LeaderState {
         }
     }
 
-    /// Whether reads wait for writes that are not proposed yet.
-    pub(crate) fn has_blocked_reads(&self) -> bool {
-        !self.staged.is_empty() && self.independent_prefix_len() < self.pending_reads.len()
-    }
-
     /// Counts all keys as just used: the leader does not see the reads of lease holders.
     pub(crate) fn forget_access_times(&mut self) {
         self.access_times.on_any_use();

@@ -90,7 +90,7 @@ fn another_proposal_removes_no_batch() {
     let _refused_as_busy = lead.entry(None, &machine, 0);
     let map = lead.next_id();
     lead.on_proposed(map, Index(3), Time(0));
-    assert_eq!(lead.staged_commands(), 1);
+    assert_eq!(lead.staged.iter().map(|it| it.commands).sum::<usize>(), 1);
 }
 
 /// The first of two pipelined reads waits for an earlier write. The second was sent after that

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flotilla_kv::entry::Origin;
 use flotilla_kv::machine::{Answers, Machine, Outcome};
-use flotilla_raft::{Entry, EntryKind, Index, Time};
+use flotilla_raft::{Entry, EntryKind, Index};
 use flotilla_shard::ShardId;
 
 use super::{Replica, State};
@@ -17,10 +17,6 @@ use crate::shards::replies::{Answer, Replies};
 const ENTRY_COST_BYTES: usize = 64;
 /// The number of entries prefetched together before they are applied.
 const LOOK_AHEAD: usize = 16;
-/// An entry is costly if its work beyond its payload is worth this many bytes.
-const COSTLY_BYTES: usize = 2_000;
-/// A follower defers costly entries for one to two times this long, microseconds.
-const DEFERRED_MICROS: u64 = 30_000;
 
 /// The reason why a replica halted.
 #[derive(Debug)]
@@ -47,18 +43,6 @@ pub(crate) struct Applied {
 }
 
 impl Replica {
-    /// Lets a follower collect costly entries for a moment. The follower then acknowledges new
-    /// entries without a delay, and runs many scripts in a row with warm caches. The moment is
-    /// random, so that the followers of a shard are seldom busy together.
-    /// A follower that is catching up defers nothing.
-    pub(crate) fn defer_costly_entries(&mut self, cx: &mut Context, entries: &[Entry], now: Time) {
-        let is_current =
-            || entries.last().is_some_and(|last| last.index == self.raft.commit_index());
-        if self.was_costly && self.lead.is_none() && self.queue.is_empty() && is_current() {
-            self.deferred_until = Some(now + DEFERRED_MICROS + cx.jitter(DEFERRED_MICROS));
-        }
-    }
-
     /// Applies committed entries within the budget `budget`, bytes of payload, so that a long log
     /// does not stall the turn. Stops at a heavy entry, which is left for a job. Returns the last
     /// applied index, to be reported to Raft.
@@ -137,7 +121,6 @@ impl Replica {
             self.transaction_at = self.applied;
         }
         self.applied = entry.index;
-        self.was_costly = applied.generated_bytes >= COSTLY_BYTES;
         if let Some(reason) = applied.failure {
             self.state = State::Halted;
             return Err(Halt { index: entry.index, reason });
