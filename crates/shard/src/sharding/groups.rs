@@ -31,6 +31,9 @@ pub struct Group {
     /// The pins and keys that the cluster has added to a group of the operator.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub found: BTreeSet<Vec<u8>>,
+    /// The operator's pins and keys under such a found pin. They return when that pin ends.
+    #[serde(default, skip_serializing_if = "Members::is_empty")]
+    pub covered: Members,
 }
 
 /// The keys of a group.
@@ -64,7 +67,15 @@ impl Group {
         let mut name =
             members.names().next().map(|it| it.escape_ascii().to_string()).unwrap_or_default();
         name.truncate(NAME_BYTES_MAX);
-        Self { name, members, shard: None, reason, used_on, found: BTreeSet::new() }
+        let (found, covered) = Default::default();
+        Self { name, members, shard: None, reason, used_on, found, covered }
+    }
+
+    /// The pins and keys that the operator has named, if this is a group of the operator.
+    fn chosen(&self) -> Members {
+        let mut chosen = self.members.without(&self.found);
+        chosen.extend(&self.covered);
+        chosen
     }
 }
 
@@ -87,6 +98,15 @@ impl Members {
     /// The pins, and then the keys.
     pub fn names(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.pins.iter().chain(&self.keys)
+    }
+
+    fn extend(&mut self, other: &Self) {
+        self.pins.extend(other.pins.iter().cloned());
+        self.keys.extend(other.keys.iter().cloned());
+    }
+
+    fn without(&self, names: &BTreeSet<Vec<u8>>) -> Self {
+        Self { pins: &self.pins - names, keys: &self.keys - names }
     }
 
     /// Drops the members that fall under a shorter pin.
@@ -149,24 +169,23 @@ impl Sharding {
         }
         let mut group = all().rfind(is_named).or(all().next()).unwrap_or(new).clone();
         for part in all() {
-            group.members.pins.extend(part.members.pins.iter().cloned());
-            group.members.keys.extend(part.members.keys.iter().cloned());
+            group.members.extend(&part.members);
             group.shard = group.shard.or(part.shard);
             group.reason = group.reason.max(part.reason);
             group.used_on = group.used_on.max(part.used_on);
         }
         group.members.normalize();
         if is_named(&&group) {
-            let is_chosen = |name: &&Vec<u8>| {
-                all()
-                    .filter(is_named)
-                    .any(|it| !it.found.contains(*name) && it.members.names().any(|it| it == *name))
-            };
-            group.found = group.members.names().filter(|name| !is_chosen(name)).cloned().collect();
+            let mut chosen = Members::default();
+            all().filter(is_named).for_each(|part| chosen.extend(&part.chosen()));
+            chosen.normalize();
+            let [names, chosen_names] =
+                [&group.members, &chosen].map(|it| it.names().cloned().collect::<BTreeSet<_>>());
+            (group.found, group.covered) = (&names - &chosen_names, chosen.without(&names));
         }
         let names: Vec<String> = joined.iter().map(|it| it.name.clone()).collect();
         let others = || self.groups.iter().filter(|it| !names.contains(&it.name));
-        let members = || others().chain([&group]).map(|it| &it.members);
+        let members = || others().chain([&group]).flat_map(|it| [&it.members, &it.covered]);
         let pins: usize = members().map(|it| it.pins.len()).sum();
         // A quarter of the places is kept for the operator and for calls that need a group.
         let is_needed = matches!(new.reason, GroupReason::Operator | GroupReason::LargeValues)
@@ -205,8 +224,23 @@ impl Sharding {
             members
                 .exclude(prefix, |name| *reason != GroupReason::Operator || found.contains(name));
         }
+        self.uncover();
         self.groups.retain(|group| !group.members.is_empty());
         Ok(())
+    }
+
+    /// Gives the operator's groups the members back whose found pin has ended.
+    pub(super) fn uncover(&mut self) {
+        let has_lost =
+            |it: &&Group| it.covered.names().any(|name| it.members.pin_of(name).is_none());
+        let lost = |it: &Group| Group {
+            name: it.name.clone(),
+            ..Group::new(it.covered.clone(), GroupReason::Operator, it.used_on)
+        };
+        for group in self.groups.iter().filter(has_lost).map(lost).collect::<Vec<_>>() {
+            // Covered members have passed all checks, and have kept their places.
+            _ = self.add_group(&group);
+        }
     }
 
     fn check_group(

@@ -150,6 +150,7 @@ impl Sharding {
                 !(*reason < GroupReason::UndeclaredKeys && is_counted && has_outgrown)
             });
         }
+        self.uncover();
         self.groups.retain(|Group { members, reason, used_on, .. }| {
             let is_over = sizes.idle_seconds(members) > IDLE_SECONDS_MAX
                 && members.pins.iter().all(|pin| sizes.of_pin(pin) == Some(0));

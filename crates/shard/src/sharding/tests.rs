@@ -197,6 +197,28 @@ fn found_members_end_with_their_keys_or_by_forbid() {
     assert_eq!(names(&sharding), b"own");
 }
 
+#[test]
+fn members_of_the_operator_outlast_a_found_pin_that_covers_them() {
+    let own = group(&["c1:"], &["c2"], GroupReason::Operator);
+    let oversized = Sizes { memory_bytes: 1 << 20, ..measured(&[("c".into(), 60, 0)], 0) };
+    for (is_found_first, is_forbidden) in [(false, false), (false, true), (true, true)] {
+        let mut sharding = with_shards(3);
+        let mut groups = [own.clone(), group(&["c"], &[], GroupReason::UndeclaredKeys)];
+        groups.rotate_left(is_found_first.into());
+        for group in groups {
+            sharding.apply(&Edit::Add(group)).expect("allowed");
+        }
+        assert_eq!(sharding.measured(), group(&["c"], &[], GroupReason::Operator).members);
+        if is_forbidden {
+            sharding.apply(&Edit::Forbid(b"c".into())).expect("allowed");
+        } else {
+            sharding.review_groups(&oversized, &[], 0);
+        }
+        let left: Vec<_> = sharding.groups.iter().map(|it| (&it.name, &it.members)).collect();
+        assert_eq!(left, [(&own.name, &own.members)]);
+    }
+}
+
 fn edits() -> impl Strategy<Value = Edit> {
     let prefix = || proptest::sample::select(&PREFIXES[..]);
     prop_oneof![
