@@ -1,12 +1,13 @@
 //! Runs commands on one node while their transaction locks all data shards (P16).
 //!
 //! The node's temporary keyspace gets each value when a command first names its key. A large value
-//! stays in its shard, which tries the commands on a copy (`shipping`). Commands on all keys
-//! merge the shards' replies with the call's own changes (`listings`). The result is a list of
-//! ordinary writes, which the transaction commits.
+//! stays in its shard, which tries the commands on a copy (`shipping`), also under a new name
+//! (`renaming`). Commands on all keys merge the shards' replies with the call's own changes
+//! (`listings`). The result is a list of ordinary writes, which the transaction commits.
 
 mod listings;
 pub(crate) mod reads;
+mod renaming;
 mod shipping;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -60,6 +61,8 @@ pub struct LockedKeys<'a> {
     is_quiet: bool,
     /// The size of the temporary keyspace when it last dropped values.
     kept_bytes: u64,
+    /// The size, the source and the target of the largest value that has changed its shard.
+    largest_sent: Option<(u64, [Key; 2])>,
     error: Option<Vec<u8>>,
 }
 
@@ -71,6 +74,7 @@ struct Database {
     local: BTreeMap<Vec<u8>, Local>,
     /// The number of those keys that exist in the shards.
     hidden: i64,
+    /// A key that is local too has a stand-in in the temporary keyspace.
     large: BTreeMap<Vec<u8>, Large>,
 }
 
@@ -78,6 +82,12 @@ struct Database {
 struct Local {
     is_in_shard: bool,
     may_drop: bool,
+}
+
+impl Local {
+    fn kept(is_in_shard: bool) -> Self {
+        Self { is_in_shard, may_drop: false }
+    }
 }
 
 impl Database {
@@ -122,6 +132,7 @@ impl<'a> LockedKeys<'a> {
             written_bytes: 0,
             is_quiet,
             kept_bytes: 0,
+            largest_sent: None,
             error: None,
         };
         let times = keys.read_all(&LockedRead::Time.encode((id, 0), 0, [])).unwrap_or_default();
@@ -212,16 +223,16 @@ impl<'a> LockedKeys<'a> {
                         *database == first.0 && !known.knows(key) && seen.insert(key.clone())
                     })
                     .collect();
-                self.fetch_page(state, &page, Limit::FetchedBytes.of(FETCHED_BYTES, 8))?;
+                self.fetch_page(state, &page)?;
             }
         }
         Some(())
     }
 
-    /// Fetches keys of one database, each with its value if that has at most `limit` bytes. Only
-    /// the first key is certain to arrive.
-    fn fetch_page(&mut self, state: &mut ShardState, keys: &[Key], limit: u64) -> Option<()> {
-        let database = keys[0].0;
+    /// Fetches keys of one database, each with its value if that is small. Only the first key is
+    /// certain to arrive.
+    fn fetch_page(&mut self, state: &mut ShardState, keys: &[Key]) -> Option<()> {
+        let (database, limit) = (keys[0].0, Limit::FetchedBytes.of(FETCHED_BYTES, 8));
         let (source, mut reads) = (self.databases[usize::from(database)].source?, BTreeMap::new());
         for (_, key) in keys {
             let begin = || {
@@ -237,17 +248,16 @@ impl<'a> LockedKeys<'a> {
             for value in LentValue::all(&parcel) {
                 let known = &mut self.databases[usize::from(database)];
                 if let Some(bytes) = value.withheld_bytes() {
-                    known.large.insert(value.key.to_vec(), Large::of(bytes));
+                    let origin = (source, value.key.to_vec());
+                    known.large.insert(value.key.to_vec(), Large::at(origin, bytes));
                 } else {
-                    known.add_local(
-                        value.key,
-                        Local { is_in_shard: value.exists(), may_drop: limit < u64::MAX },
-                    );
+                    let local = Local { is_in_shard: value.exists(), may_drop: true };
+                    known.add_local(value.key, local);
                     LentValue { database, ..value }.store(state, self.now_ms).then_some(())?;
                 }
             }
         }
-        (state.keyspace.bytes() <= 4 * MAX_REPLY_BYTES as u64).then_some(())
+        has_room(state).then_some(())
     }
 
     /// Bounds the memory of a call that reads many keys.
@@ -363,6 +373,11 @@ impl<'a> LockedKeys<'a> {
         let bodies: Result<_, _> = replies.into_iter().map(body).collect();
         bodies.map_err(|error| self.error = Some(error)).ok()
     }
+}
+
+/// Whether the temporary keyspace may keep the values that it has fetched.
+fn has_room(state: &ShardState) -> bool {
+    state.keyspace.bytes() <= 4 * MAX_REPLY_BYTES as u64
 }
 
 fn pause_expiry(state: &mut ShardState) {

@@ -68,9 +68,9 @@ pub const FORWARDED_REPLY_BYTES_MAX: usize = 608 << 20;
 
 /// Values that one command, transaction or script copies from several shards.
 ///
-/// The call waits until its declared keys have moved into one shard, or else fails. The values in
-/// the shard that runs the call don't count. The client's node holds the copies in memory while the
-/// keys are locked.
+/// The call waits until its keys have moved into one shard, or else fails. The values in the shard
+/// that runs the call don't count. The client's node holds the copies in memory while the keys are
+/// locked.
 pub(crate) const BORROWED_BYTES_MAX: usize = 64 << 20;
 
 /// Restarts of a script for replies of its node, such as `INFO`.

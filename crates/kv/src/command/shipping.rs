@@ -9,8 +9,8 @@ pub(crate) enum Shipping {
     Never,
     /// As it is. It depends on neither time nor chance, and its short reply can't be refused.
     Command,
-    /// As it is, if it has no options.
-    WithoutOptions,
+    /// As it is, if one shard has both keys. The command gives a value a new name or a copy.
+    Renaming,
     /// A pop of one element becomes this command, with this range behind the key.
     Trim(&'static [&'static [u8]; 3]),
     /// With the generated id, at the position that this function finds.

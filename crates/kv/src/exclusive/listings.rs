@@ -26,6 +26,9 @@ impl LockedKeys<'_> {
         out: &mut Vec<u8>,
     ) -> Option<bool> {
         let merge = spec.merge_of_shards();
+        if spec.route == Route::Scan && option(args, b"type").is_some() {
+            self.replace_stand_ins(state, args.database())?;
+        }
         let own = self.run(state, args);
         if own.starts_with(b"-") || (merge.is_none() && spec.route != Route::Scan) {
             return Some(false);

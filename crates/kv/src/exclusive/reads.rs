@@ -36,7 +36,8 @@ pub(super) enum LockedRead {
     Values,
     /// A command on all keys: its reply.
     Listing,
-    /// A key and commands for a copy of its value: whether the key is left, and the last reply.
+    /// A key, a name for a copy of its value, and commands on that name: whether the copy is left,
+    /// and the last reply.
     Trial,
 }
 
@@ -139,10 +140,11 @@ fn trial(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
     if is_paused(call) {
         pause_expiry(&mut state);
     }
-    let at = state.keyspace.table(slot_of(key), database);
-    state.keyspace.set_value(at, key, entry.value, entry.expires_at_ms);
+    let name = call.args.get(REST_AT + 1).ok_or(MALFORMED)?;
+    let at = state.keyspace.table(slot_of(name), database);
+    state.keyspace.set_value(at, name, entry.value, entry.expires_at_ms);
     let (elements, now_ms, mut body) = (lowered_limit(), call.scope.ttl_clock_ms, vec![0]);
-    for command in call.args.iter().skip(REST_AT + 1) {
+    for command in call.args.iter().skip(REST_AT + 2) {
         let command = command_of(call, command)?;
         body.truncate(1);
         if !state.write_within(
@@ -154,7 +156,7 @@ fn trial(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
             return Err(Failure::TooMuchWork);
         }
     }
-    body[0] = state.keyspace.find(at, key, now_ms).is_some().into();
+    body[0] = state.keyspace.find(at, name, now_ms).is_some().into();
     Ok(body)
 }
 

@@ -4,11 +4,13 @@
 //! key. Once the trials have cost as much as the value would, the node fetches it.
 
 use flotilla_resp::{Value, parse_value};
+use flotilla_shard::slot_of;
 
 use super::reads::LockedRead;
-use super::{Key, Local, LockedKeys};
+use super::{Key, Local, LockedKeys, has_room};
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Combine, PartReply, Shipping, Spec};
+use crate::command::{Combine, PartReply, Role, Shipping, Spec};
+use crate::execute::lending::LentValue;
 use crate::limits::MAX_REPLY_BYTES;
 use crate::rare::Limit;
 use crate::state::ShardState;
@@ -17,17 +19,25 @@ use crate::state::ShardState;
 const TRIP_BYTES: u64 = 4 << 10;
 
 /// A value that exists, and has stayed in its shard.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Large {
-    bytes: u64,
+    /// The database and the key under which the shard has the value until the commit.
+    origin: Key,
+    pub(super) bytes: u64,
     writes: Vec<ArgsBuf>,
     /// The cost of the trials so far, in bytes.
     spent: u64,
 }
 
 impl Large {
-    pub(super) fn of(bytes: u64) -> Self {
-        Self { bytes, writes: Vec::new(), spent: 0 }
+    pub(super) fn at(origin: Key, bytes: u64) -> Self {
+        Self { origin, bytes, writes: Vec::new(), spent: 0 }
+    }
+
+    /// The same value, with the writes so far addressed to another key.
+    pub(super) fn renamed(self, key: &[u8]) -> Self {
+        let writes = self.writes.iter().map(|it| with_word(it.as_args(), 1, key)).collect();
+        Self { writes, ..self }
     }
 }
 
@@ -44,7 +54,10 @@ impl LockedKeys<'_> {
         keys: &[Key],
         out: &mut Vec<u8>,
     ) -> Option<bool> {
-        let [(database, key)] = keys else {
+        if matches!(spec.shipping, Shipping::Renaming) && keys.len() > 1 {
+            return self.rename(state, (spec, args), keys, out);
+        }
+        let [named @ (database, key)] = keys else {
             let is_sum = spec.combine == Some(Combine::Sum);
             if is_sum {
                 self.sum_over_keys(state, args, out);
@@ -52,13 +65,17 @@ impl LockedKeys<'_> {
             return Some(is_sum);
         };
         let database = usize::from(*database);
-        let source = self.databases[database].source?;
-        let large = self.databases[database].large.get_mut(key)?;
         let is_shortest = args.len() == spec.arity.unsigned_abs() as usize;
+        if spec.role == Role::Set && is_shortest {
+            // The old value does not matter, and listings must show the new type.
+            self.add_stand_in(state, named);
+            self.databases[database].large.remove(key);
+            return Some(false);
+        }
+        let large = self.databases[database].large.get_mut(key)?;
         let may_ship = match spec.shipping {
-            Shipping::Never => !spec.is_write(),
+            Shipping::Never | Shipping::Renaming => !spec.is_write(),
             Shipping::Command => true,
-            Shipping::WithoutOptions => is_shortest,
             // A trim has other keyspace events than a pop.
             Shipping::Trim(_) => is_shortest && !self.is_quiet,
             Shipping::WithId(position) => position(args).is_some(),
@@ -71,8 +88,8 @@ impl LockedKeys<'_> {
         let commands = large.writes.iter().map(ArgsBuf::as_args).chain([args]).map(|it| it.bytes());
         let trial = LockedRead::Trial.encode(
             (self.id, self.now_ms),
-            source,
-            [&key[..]].into_iter().chain(commands),
+            large.origin.0,
+            [&large.origin.1[..], key].into_iter().chain(commands),
         );
         large.spent += TRIP_BYTES + trial.as_args().bytes().len() as u64;
         let body = self.read(vec![(self.map.owner_of(key)?, trial)])?.pop()?;
@@ -89,8 +106,7 @@ impl LockedKeys<'_> {
             self.add_write(write)?;
         }
         if *is_left == 0 {
-            self.databases[database].large.remove(key);
-            self.databases[database].add_local(key, Local { is_in_shard: true, may_drop: false });
+            self.take_large(state, named);
         }
         out.extend_from_slice(reply);
         Some(true)
@@ -99,11 +115,15 @@ impl LockedKeys<'_> {
     /// Makes the large values among these keys local.
     pub(super) fn fetch_large(&mut self, state: &mut ShardState, keys: &[Key]) -> Option<()> {
         for key in keys {
-            let Some(large) = self.databases[usize::from(key.0)].large.remove(&key.1) else {
-                continue;
-            };
+            let Some(large) = self.take_large(state, key) else { continue };
             (large.bytes <= MAX_REPLY_BYTES as u64).then_some(())?;
-            self.fetch_page(state, std::slice::from_ref(key), u64::MAX)?;
+            let ((source, name), limit) = (&large.origin, u64::MAX.to_string());
+            let words = [limit.as_bytes(), name];
+            let read = LockedRead::Values.encode((self.id, self.now_ms), *source, words);
+            let parcel = self.read(vec![(self.map.owner_of(name)?, read)])?.pop()?;
+            let value =
+                LentValue { database: key.0, key: &key.1, ..LentValue::all(&parcel).next()? };
+            (value.store(state, self.now_ms) && has_room(state)).then_some(())?;
             for mut write in large.writes {
                 write.set_database(key.0);
                 write.set_quiet();
@@ -111,6 +131,18 @@ impl LockedKeys<'_> {
             }
         }
         Some(())
+    }
+
+    /// Makes a large key local and absent.
+    fn take_large(&mut self, state: &mut ShardState, (database, key): &Key) -> Option<Large> {
+        let known = &mut self.databases[usize::from(*database)];
+        let large = known.large.remove(key)?;
+        if known.local.contains_key(key) {
+            state.keyspace.remove(state.keyspace.table(slot_of(key), *database), key, 0);
+        } else {
+            known.add_local(key, Local::kept(true));
+        }
+        Some(large)
     }
 
     /// Answers `DEL`, `EXISTS` and the like key by key.
@@ -136,7 +168,11 @@ fn with_id(args: Args<'_>, id_at: Option<usize>, reply: &[u8]) -> ArgsBuf {
     let (Some(at), Ok(Some((Value::Bulk(id), _)))) = (id_at, parse_value(reply)) else {
         return args.into();
     };
+    with_word(args, at, &id)
+}
+
+fn with_word(args: Args<'_>, at: usize, word: &[u8]) -> ArgsBuf {
     let mut words: Vec<&[u8]> = args.iter().collect();
-    words[at] = &id;
+    words[at] = word;
     ArgsBuf::from_slices(&words).with_context_of(args)
 }

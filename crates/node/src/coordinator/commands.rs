@@ -130,6 +130,17 @@ impl Commands {
         keys
     }
 
+    /// The keys that one shard should have, since their values are too large to travel. Undeclared
+    /// keys may be many and short-lived, so they count only once the declared ones have met.
+    pub(super) fn keys_to_gather(&self, cx: &Context) -> Vec<Vec<u8>> {
+        let mut keys = if self.is_exclusive { Keys::new() } else { self.declared_keys() };
+        let owner = |(_, key): &(u8, Vec<u8>)| cx.map.as_ref()?.owner_of(key);
+        if keys.iter().all(|key| owner(key) == owner(&keys[0])) {
+            keys.extend(self.scripts.extra_keys.iter().cloned());
+        }
+        keys.into_iter().map(|(_, key)| key).collect()
+    }
+
     /// Whether keys have moved since these commands or their riders were planned.
     pub(super) fn are_outdated(&self, cx: &Context) -> bool {
         self.all().any(|commands| commands.map_epoch != cx.map_epoch())

@@ -263,8 +263,8 @@ impl CoordinatorIo<'_> {
     fn fail(&mut self, commands: Commands, error: impl Into<Vec<u8>>) {
         let error = error.into();
         for commands in commands.into_all() {
-            if error == TOO_MUCH && !commands.is_exclusive {
-                let keys = commands.declared_keys().into_iter().map(|(_, key)| key).collect();
+            if error == TOO_MUCH {
+                let keys = commands.keys_to_gather(self.cx);
                 self.ended.extend(commands.sharing);
                 self.effects.push(Effect::TooLarge { client: commands.client, keys });
             } else {

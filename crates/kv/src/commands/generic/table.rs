@@ -44,6 +44,7 @@ const WRITE_PAIR: Spec = Spec {
     categories: &[Category::Keyspace, Category::Write, Category::Slow],
     syntax: "key newkey",
     level: 1,
+    shipping: Shipping::Renaming,
     ..WRITE_EXPIRY
 };
 
@@ -258,6 +259,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         level: 1,
         run: Run::Write(rename_copy::move_key),
         role: Role::Move,
+        shipping: Shipping::Renaming,
         events: Events::Each(Event::Removal("move_from")),
         padding: Some(copy_padding),
         ..WRITE_EXPIRY

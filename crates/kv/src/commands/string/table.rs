@@ -320,7 +320,6 @@ pub(crate) const COMMANDS: &[Spec] = &[
         role: Role::Set,
         events: Events::ByArguments(set_event),
         key_flags_by_options: Some(set_key_flags),
-        shipping: Shipping::WithoutOptions,
         ..GROW_SLOWLY
     },
     Spec {

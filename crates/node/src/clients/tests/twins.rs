@@ -17,7 +17,7 @@ const COMMANDS: &str = "SET @ #, SET @ #, GET @, APPEND @ #, INCR @, DEL @, DEL 
     RPUSH @ # # # # # #, LPOP @, LTRIM @ 1 -1, LMOVE @ @ LEFT RIGHT, LRANGE @ 0 -1, \
     SORT @ ALPHA GET k*, ZADD @ 1 # 2 #, ZUNIONSTORE @ 2 @ @, ZPOPMIN @, HINCRBY @ # 1, \
     XADD @ 1-* f #, XLEN @, EXPIREAT @ 9999999999, EXPIRETIME @, PERSIST @, DBSIZE, DBSIZE, \
-    KEYS @, SELECT 1, SELECT 0, SELECT 0, SWAPDB 0 1";
+    RENAMENX @ @, COPY @ @, KEYS @, SELECT 1, SELECT 0, SELECT 0, SWAPDB 0 1";
 const RARE: [&str; 2] = ["FLUSHDB", "FLUSHALL"];
 /// `x` is a hash of all replies so far, and selects the next keys.
 const PRELUDE: &str = "local x, all = tonumber(ARGV[1]), {} \
@@ -125,6 +125,69 @@ fn five_shards_answer_as_one() {
         }
         assert_eq!(hosts[1].status().epoch > 1, moves, "{}", hosts[1].take_answer_of(ConnId(2)));
     }
+}
+
+/// The commands on both sides of a renaming, in a script that locks all shards. `{t}a` and `{t}b`
+/// share a shard, and count as large.
+#[test]
+fn large_values_are_renamed_as_on_one_shard() {
+    const BEFORE: [&str; 5] = ["TYPE a", "RPUSH a 1", "DEL b", "SET b 1", "LMOVE a a LEFT RIGHT"];
+    const RENAMINGS: [&str; 8] = [
+        "RENAME a b",
+        "RENAME a a",
+        "RENAME c a",
+        "RENAMENX a b",
+        "RENAMENX a new",
+        "COPY a b REPLACE",
+        "COPY a b DB 1",
+        "MOVE a 1",
+    ];
+    const AFTER: [&str; 5] = [
+        "LPOP b, RPUSH a 2, LRANGE b 0 -1, LRANGE a 0 -1",
+        "RENAME b new, LINSERT new BEFORE first 3, DEL a b",
+        "SELECT 1, RPUSH b 4, LMOVE a b LEFT LEFT, SET c 5",
+        "SWAPDB 0 1, LTRIM a 1 0, LLEN b",
+        "SCAN 0 COUNT 99 TYPE list",
+    ];
+    let call = |line: &str| {
+        let word = |it: &str| match it {
+            "a" | "b" | "c" | "new" => format!("'{{t}}{it}'"),
+            _ => format!("'{it}'"),
+        };
+        let words: Vec<String> = line.split(' ').map(word).collect();
+        // The order of a scan depends on the hash seed.
+        let reply = format!("redis.pcall({})", words.join(", "));
+        if line.starts_with("SCAN") { format!("see(#{reply}[2])") } else { format!("see({reply})") }
+    };
+    let script = |lines: &str| {
+        let calls: Vec<String> = lines.split(", ").map(call).collect();
+        format!("{PRELUDE}{} see(list('*')) return all", calls.join(" "))
+    };
+    let fill = script("FLUSHALL, RPUSH a first second third, RPUSH b fourth fifth, SET c 0");
+    let show = "LRANGE a 0 -1, LRANGE b 0 -1, LRANGE new 0 -1, GET a, GET b, GET c";
+    let audit = script(&format!("{show}, SELECT 1, {show}"));
+    simulate(None, &[Limit::FetchedBytes, Limit::PackedCommands]);
+    let mut hosts = [1, 5].map(with_shards);
+    for (before, renaming) in BEFORE.iter().flat_map(|it| RENAMINGS.map(|other| (it, other))) {
+        for after in AFTER {
+            let lines = format!("DBSIZE, {before}, {renaming}, DBSIZE, {after}");
+            for text in [&fill, &script(&lines), &audit] {
+                let [one, five] = hosts.each_mut().map(|it| answer(it, &["EVAL", text, "0", "0"]));
+                assert!(!one.starts_with('-'), "{one}");
+                assert_eq!(one, five, "{lines}");
+            }
+        }
+    }
+}
+
+#[test]
+fn exclusive_call_renames_a_value_that_is_too_large_to_travel() {
+    let mut host = with_shards(5);
+    answer(&mut host, &["SETRANGE", "{t}a", "69999999", "x"]);
+    let text = "for _, key in ipairs(redis.call('KEYS', '*')) do \
+        redis.call('RENAME', key, key .. 'b') end return redis.call('KEYS', '*')[1]";
+    assert_eq!(answer(&mut host, &["EVAL", text, "0"]), "$5\r\n{t}ab\r\n");
+    assert_eq!(answer(&mut host, &["STRLEN", "{t}ab"]), ":70000000\r\n");
 }
 
 #[test]

@@ -104,7 +104,8 @@ pub(super) fn requests_of(writes: Vec<ArgsBuf>, map: &SlotMap, may_pack: bool) -
             });
             pack::add(&mut all[at].2, key, args);
         } else {
-            open.remove(&(shard, args.database()));
+            // The write may reach into another database.
+            open.retain(|(of, _), _| *of != shard);
             all.push((shard, slot_of(key).0, write));
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::exclusive::LockedKeys;
+use flotilla_kv::execute::home_call::Keys;
 use flotilla_kv::scripts::{
     Message, ScriptAccess, ScriptCall, ScriptHost, ScriptSetting, pattern_keys, run_script_with,
 };
@@ -43,6 +44,8 @@ pub(super) struct Computed {
     pub(super) replies: Vec<(usize, Vec<u8>)>,
     /// The error that has ended an exclusive computation.
     pub(super) error: Option<Vec<u8>>,
+    /// The keys that such a computation needs in one shard, if it was too large.
+    pub(super) to_gather: Keys,
     /// The input that scripts still lack. The run counts only if there is none.
     pub(super) missing: MissingInput,
     /// The messages of scripts.
@@ -95,6 +98,7 @@ pub(super) fn execute<'b>(
     let (mut writes, mut error) =
         (if keys.is_empty() { Vec::new() } else { executor.writes(keys) }, None);
     let Executor { mut state, access, to_publish, .. } = executor;
+    let to_gather = access.locked.iter().flat_map(|(keys, _)| keys.keys_to_gather()).collect();
     if let Some((locked, map)) = access.locked {
         match locked.into_writes(&mut state) {
             Ok(all) => writes = requests_of(all, map, !setting.records_events),
@@ -102,7 +106,7 @@ pub(super) fn execute<'b>(
         }
     }
     let events = if setting.records_events { state.keyspace.take_events() } else { Vec::new() };
-    Computed { writes, replies, error, missing: access.missing, to_publish, events }
+    Computed { writes, replies, error, to_gather, missing: access.missing, to_publish, events }
 }
 
 fn empty_state(setting: Setting) -> ShardState {

@@ -382,7 +382,7 @@ impl Coordinator {
                     io,
                     Commands { is_sequential: true, ..computation.commands },
                 ),
-                _ => io.fail(computation.commands, error),
+                _ => io.fail(computation.commands.with_extra_keys(computed.to_gather), error),
             };
         }
 
