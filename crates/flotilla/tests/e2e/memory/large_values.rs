@@ -54,6 +54,46 @@ fn largest_values_go_everywhere_at_full_size() {
 
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
+fn collections_and_listings_of_70_mb_are_read_at_full_size() {
+    let nodes = cluster(LIMIT_MIB);
+    let mut wire = nodes.wire(leader_and_follower(&nodes).1);
+    let mut elements: Vec<&[u8]> = (0..700).map(|at| value(at, 100_000)).collect();
+    elements.sort_unstable();
+    for element in &elements {
+        for words in [[b"RPUSH", &b"list"[..], element], [b"SADD", &b"set"[..], element]] {
+            assert_eq!(wire.ask(&words).expect("the node lives").as_error(), None);
+        }
+    }
+    assert_eq!(wire.say("SELECT 1"), "OK");
+    for element in &elements {
+        assert_eq!(wire.ask(&[b"SET", element, b""]).expect("the node lives").as_error(), None);
+    }
+    for shards in ["1", "3"] {
+        operate(&nodes, &["set", "shards", shards]);
+        let assert_lists_all = |wire: &mut Wire, line: &str| {
+            wire.send(format!("{line}\r\n").as_bytes()).expect("the node lives");
+            let reply = wire.reply().expect("the node lives");
+            let Value::Array(items) = &reply else { panic!("{line}: {:?}", reply.as_error()) };
+            let mut found: Vec<&[u8]> = items.iter().filter_map(Value::as_bytes).collect();
+            found.sort_unstable();
+            assert!(found == elements, "{line} on {shards} shards");
+        };
+        assert_eq!(wire.say("SELECT 1"), "OK");
+        assert_lists_all(&mut wire, "KEYS *");
+        assert_eq!(wire.say("SELECT 0"), "OK");
+        assert_lists_all(&mut wire, "LRANGE list 0 -1");
+        assert_lists_all(&mut wire, "SMEMBERS set");
+        let dump = wire.ask(&[b"DUMP", b"list"]).expect("the node lives");
+        assert_eq!(dump.as_error(), None);
+        let restore = [b"RESTORE", &b"copy"[..], b"0", dump.as_bytes().expect("a string")];
+        assert_eq!(wire.ask(&restore).expect("the node lives").as_error(), None);
+        assert_lists_all(&mut wire, "LRANGE copy 0 -1");
+        assert_eq!(wire.say("DEL copy"), "1");
+    }
+}
+
+#[test]
+#[ignore = "needs a release build in FLOTILLA"]
 fn large_value_needs_room_for_its_copies() {
     let mut nodes = cluster(224);
     let mut wire = nodes.wire(leader_and_follower(&nodes).1);

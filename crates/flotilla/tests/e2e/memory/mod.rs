@@ -1,6 +1,7 @@
 //! The resident size of real nodes (P35). Tests with `at_full_size` in their names take minutes,
 //! and run in `.ci/run memory`.
 
+mod figures;
 mod full;
 mod large_values;
 mod readers;
@@ -89,13 +90,13 @@ fn assert_peaks_within(nodes: &mut Seeded, most: u64, when: &str) {
     assert!(peaks.iter().all(|peak| *peak <= most >> 20), "{when}");
 }
 
-fn assert_limit_held(nodes: &mut Seeded, when: &str) {
+pub(crate) fn assert_limit_held(nodes: &mut Seeded, when: &str) {
     let limit = nodes.status(nodes.places()[0]).max_memory;
     assert_peaks_within(nodes, resident_max(limit), when);
 }
 
 /// Runs a verb that must succeed.
-fn operate(nodes: &Seeded, words: &[&str]) {
+pub(crate) fn operate(nodes: &Seeded, words: &[&str]) {
     let (code, printed) = nodes.run(words);
     assert_eq!(code, Some(0), "{words:?}: {printed}");
 }
