@@ -3,15 +3,19 @@
 mod answers;
 mod backups;
 mod groups;
+mod growth;
+mod limited;
 mod watches;
 
 use std::collections::BTreeSet;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use redis::Commands as _;
 use redis::cluster::ClusterClient;
 use serde_json::Value;
 
+use crate::memory::operate;
 use crate::support::{
     Counter, Nodes, PortRange, Process, SEGMENT_BYTES, Seeded, Wire, client, flotilla, status, url,
     wait_for,
@@ -95,6 +99,58 @@ fn shards_with_slots(port: u16) -> usize {
     status(port).map_or(0, |it| it.shards.iter().filter(|it| !it.ranges.is_empty()).count())
 }
 
+/// Polls for up to three minutes: the planner's steps take longer than [`wait_for`] allows.
+fn wait_long(what: &str, mut is_done: impl FnMut() -> bool) {
+    let until = Instant::now() + Duration::from_mins(3);
+    while !is_done() {
+        assert!(Instant::now() < until, "waited in vain: {what}");
+        thread::sleep(Duration::from_millis(250));
+    }
+}
+
+/// The pins of all groups.
+fn pins(port: u16) -> BTreeSet<String> {
+    let listing = json(port, "groups");
+    let groups = listing["groups"].as_array().expect("a list").iter();
+    let pins = groups.flat_map(|group| group["pins"].as_array().expect("a list"));
+    pins.map(|pin| pin.as_str().expect("a string").to_owned()).collect()
+}
+
+/// Nodes of `serve` with the default of one shard and `shards auto`.
+fn start_auto(nodes: usize, flags: &[&'static str]) -> Seeded {
+    let mut cluster = Seeded::blank();
+    cluster.flags.retain(|flag| !flag.starts_with("--shards"));
+    cluster.flags.extend(flags);
+    (1..=nodes).for_each(|place| cluster.serve(place, place));
+    wait_for("all have joined", || (cluster.status(1).nodes.len() == nodes).then_some(()));
+    cluster.wait_until_well();
+    cluster
+}
+
+/// Adds a fourth and a fifth node, and waits until `shards auto` has given each a shard.
+fn grow_to_five(cluster: &mut Seeded) {
+    (4..=5).for_each(|place| cluster.serve(place, place));
+    wait_for("both have joined", || (cluster.status(1).nodes.len() == 5).then_some(()));
+    let port = cluster.port(1);
+    verb(port, "set split-after 1s");
+    wait_long("five shards have their keys", || {
+        shards_with_slots(port) == 5 && json(port, "groups")["sharding"]["settled"] == true
+    });
+    cluster.wait_until_well();
+}
+
+/// Writes values of `bytes` under a prefix and the numbers from 1 to `count`.
+fn store(port: u16, prefix: &str, count: usize, bytes: usize) {
+    let (mut client, value) = (client(port), vec![b'x'; bytes]);
+    for numbers in (1..=count).collect::<Vec<_>>().chunks((200_000 / bytes).clamp(1, 1_000)) {
+        let mut pipeline = redis::pipe();
+        for number in numbers {
+            pipeline.set(format!("{prefix}{number}"), &value);
+        }
+        pipeline.exec(&mut client).expect("the keys are stored");
+    }
+}
+
 #[test]
 fn a_cluster_of_run_splits_and_merges_under_load_while_a_node_is_killed() {
     let mut nodes = Nodes::start(3);
@@ -123,10 +179,7 @@ fn a_cluster_of_run_splits_and_merges_under_load_while_a_node_is_killed() {
 
 #[test]
 fn a_fourth_node_gets_a_shard_and_a_cluster_client_follows() {
-    let mut cluster = Seeded::blank();
-    cluster.flags.retain(|flag| !flag.starts_with("--shards"));
-    (1..=3).for_each(|place| cluster.serve(place, place));
-    cluster.wait_until_well();
+    let mut cluster = start_auto(3, &[]);
     let port = cluster.port(1);
     let written = fill(port);
     let follower = ClusterClient::new([url(port + 1_000)]).expect("the address is right");
