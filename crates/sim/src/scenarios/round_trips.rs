@@ -23,14 +23,14 @@ fn distant_world(
 ) -> Result<(World, [usize; 3]), String> {
     let node = Options { reserve_micros: 0, keeps_slow_leaders: true, ..node };
     let settled = 5 * node.election_timeout_ms * MILLI;
-    let mut world = quiet_world_of(1, config, 1, node)?;
+    // A link that becomes slow later makes its nodes sick, and these decline their leases.
+    let config = Config { latency: ONE_WAY, disk_latency: 100, turn_delay: 10, ..config.clone() };
+    let mut world = quiet_world_of(1, &config, 1, node)?;
     world.cluster.in_fault_phase = false;
-    let config = &mut world.cluster.config;
-    (config.latency, config.disk_latency, config.turn_delay) = (ONE_WAY, 100, 10);
-    config.features = Features::NONE.with(Feature::Leases);
+    world.cluster.config.features = Features::NONE.with(Feature::Leases);
     let meta = await_leader(&mut world, ShardId(0))?;
     Conversation::open(&mut world, meta)?
-        .ask(&mut world, &[&["FLOTILLA", "SET", "reads", reads]])?;
+        .ask(&mut world, &[&["FLOTILLA", "CHANGE", "SET", "reads", reads]])?;
     world.run_for(settled.min(3 * SECOND))?;
     let leader = await_leader(&mut world, SHARD)?;
     Ok((world, [0, 1, 2].map(|offset| (leader + offset) % 3)))

@@ -128,7 +128,9 @@ fn a_store_of_the_same_value_breaks_a_watch() {
         let stored = "SADD a x\nWATCH a\nSUNIONSTORE a a b c d\nMULTI\nINCR n\nEXEC";
         assert!(answers(&mut host, stored).ends_with("+QUEUED *-1 "));
         let read = "WATCH a\nSUNIONSTORE e a b c d\nMULTI\nINCR n\nEXEC";
-        let answer = answers(&mut host, read);
+        let mut answer = answers(&mut host, read);
+        host.wait(1_000);
+        answer += &host.take_answer().replace("\r\n", " ");
         assert!(answer.ends_with("+QUEUED *1 :1 "), "{answer}");
     }
 }

@@ -167,7 +167,7 @@ mod tests {
         let mut last_after = |commands| {
             let bytes = &b"INCR k\r\n".repeat(commands);
             host.node.handle(host.now, Event::Received { conn: CLIENT, bytes });
-            host.node.end_turn(host.now, &mut Vec::new());
+            let _never_durable = host.node.end_turn(host.now, &mut Vec::new());
             host.node.core(ShardId(1)).expect("the replica exists").last_index().0
         };
         let first = last_after(9);

@@ -396,6 +396,7 @@ fn info_has_redis_sections() {
          instantaneous_ops_per_sec:2\r\ntotal_net_input_bytes:3000\r\n\
          total_net_output_bytes:4000\r\ninstantaneous_input_kbps:0.50\r\n\
          instantaneous_output_kbps:1.00\r\ntotal_error_replies:0\r\n\
+         leased_reads:0\r\n\
          keyspace_hits:14\r\nkeyspace_misses:4\r\nexpired_keys:6\r\nevicted_keys:0\r\n\
          latest_fork_usec:0\r\ntotal_forks:0\r\npubsub_channels:2\r\npubsub_patterns:1\r\n\
          pubsubshard_channels:0\r\ntracking_total_keys:0\r\ntracking_total_items:0\r\n\
