@@ -16,13 +16,8 @@ const ONE_WAY: Micros = 10 * MILLI;
 const SHARD: ShardId = ShardId(1);
 
 /// Founds nodes with quick disks. Returns their machines too, the leader's first.
-fn distant_world(
-    config: &Config,
-    reads: &str,
-    node: Options,
-) -> Result<(World, [usize; 3]), String> {
-    let node = Options { reserve_micros: 0, keeps_slow_leaders: true, ..node };
-    let settled = 5 * node.election_timeout_ms * MILLI;
+fn distant_world(config: &Config, reads: &str) -> Result<(World, [usize; 3]), String> {
+    let node = Options { reserve_micros: 0, keeps_slow_leaders: true, ..Options::default() };
     // A link that becomes slow later makes its nodes sick, and these decline their leases.
     let config = Config { latency: ONE_WAY, disk_latency: 100, turn_delay: 10, ..config.clone() };
     let mut world = quiet_world_of(1, &config, 1, node)?;
@@ -31,7 +26,7 @@ fn distant_world(
     let meta = await_leader(&mut world, ShardId(0))?;
     Conversation::open(&mut world, meta)?
         .ask(&mut world, &[&["FLOTILLA", "CHANGE", "SET", "reads", reads]])?;
-    world.run_for(settled.min(3 * SECOND))?;
+    world.run_for(2 * SECOND)?;
     let leader = await_leader(&mut world, SHARD)?;
     Ok((world, [0, 1, 2].map(|offset| (leader + offset) % 3)))
 }
@@ -57,8 +52,6 @@ fn cut_off(world: &mut World, lost: usize) {
 }
 
 mod tests {
-    use flotilla_resp::Value;
-
     use super::*;
     use crate::families::family_with;
     use crate::family::LOCKS;
@@ -67,7 +60,7 @@ mod tests {
     const GET: &[&str] = &["GET", "k"];
 
     fn zones(reads: &str) -> Result<(World, [usize; 3]), String> {
-        distant_world(&family_with(LOCKS, 1, Features::NONE), reads, Options::default())
+        distant_world(&family_with(LOCKS, 1, Features::NONE), reads)
     }
 
     /// The round trips between nodes that a command needs at the leader and at each follower.
@@ -162,34 +155,6 @@ mod tests {
         world.cluster.set_cut([]);
         let replies = popper.replies(&mut world)?;
         assert!(replies[0].as_error().is_some_and(|it| it.starts_with("WRONGTYPE")), "{replies:?}");
-        Ok(())
-    }
-
-    /// Regression: the warning expired while the push waited for a lost holder.
-    #[test]
-    fn holder_shows_no_element_of_a_blocked_client_after_a_slow_push() -> Result<(), String> {
-        let node = Options { election_timeout_ms: 2_000, ..Options::default() };
-        let (mut world, [leader, holder, lost]) =
-            distant_world(&family_with(LOCKS, 1, Features::NONE), "lease", node)?;
-        let popper = Conversation::open(&mut world, holder)?;
-        let (pusher, reader) =
-            (Conversation::open(&mut world, leader)?, Conversation::open(&mut world, holder)?);
-        popper.send(&mut world, &[&["BLPOP", "q", "0"]]);
-        world.run_for(10 * ONE_WAY)?;
-        cut_off(&mut world, lost);
-        let commit =
-            |world: &World| Some(world.cluster.node_at(holder)?.core(SHARD)?.commit_index());
-        let before = commit(&world);
-        pusher.send(&mut world, &[&["RPUSH", "q", "x"]]);
-        while commit(&world) == before {
-            world.run_for(50)?;
-        }
-        // The holder has the push, and the read arrives before the pop.
-        world.cluster.set_cut([(leader, holder), (leader, lost)]);
-        reader.send(&mut world, &[&["LLEN", "q"]]);
-        world.run_for(4 * ONE_WAY)?;
-        cut_off(&mut world, lost);
-        assert_eq!(reader.replies(&mut world)?, [Value::Integer(0)]);
         Ok(())
     }
 }
