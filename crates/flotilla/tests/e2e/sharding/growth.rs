@@ -153,7 +153,9 @@ fn merged_cluster_does_without_the_nodes_that_have_no_keys() {
     let has_keys = |place: &usize| cluster.status(*place).data_replicas().any(|it| it.shard == 1);
     let (kept, lost): (Vec<usize>, Vec<usize>) = (1..=5).partition(has_keys);
     assert_eq!(lost.len(), 2);
-    lost.iter().for_each(|place| cluster.kill(*place));
+    for place in &lost {
+        cluster.kill(*place);
+    }
     let port = cluster.port(kept[0]);
     assert_eq!(contents(port), written);
     let to = cluster.file("backup");
