@@ -132,6 +132,8 @@ points! {
         LongReplyBytes,
         /// Bytes of a value from which nodes expect long turns.
         LongValueBytes,
+        /// Bytes of a page of a move.
+        MovePageBytes,
     }
 }
 

@@ -161,6 +161,17 @@ impl Sessions {
         })
     }
 
+    /// Panics unless each session's records are sorted, unacked and counted.
+    pub(crate) fn check_invariants(&self) {
+        for session in self.nodes.values().flat_map(|node| node.lanes.values()) {
+            let positions = session.records.iter().map(|(seq, _)| *seq);
+            let is_sorted = [session.acked].into_iter().chain(positions).is_sorted_by(|a, b| a < b);
+            assert!(is_sorted, "records ascend from the acked position");
+            let bytes: usize = session.records.iter().map(|(_, it)| it.reply.len()).sum();
+            assert_eq!(session.reply_bytes, bytes, "the cached replies are counted");
+        }
+    }
+
     /// A hash of all sessions.
     pub(crate) fn digest(&self) -> u64 {
         self.nodes.iter().fold(0, |sum, (&id, node)| {

@@ -44,6 +44,14 @@ impl Machine {
         }
     }
 
+    /// Panics if the sessions or the lock queue break an invariant. All replicas would break it
+    /// alike, so the state hash can't show that.
+    #[doc(hidden)]
+    pub fn check_invariants(&self) {
+        self.sessions.check_invariants();
+        self.state.lock_queue().inspect(|lock_queue| lock_queue.check_invariants());
+    }
+
     /// The state hash for keys with this digest and count, ignoring the clock offset.
     pub(crate) fn state_hash_with(&self, keys_digest: u64, keys: u64) -> u64 {
         let owned = self.ownership.digest();

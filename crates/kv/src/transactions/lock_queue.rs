@@ -357,6 +357,16 @@ impl LockQueue {
         self.places.is_empty()
     }
 
+    /// Panics unless each waiting group has a lock conflict, or is deferred.
+    pub(crate) fn check_invariants(&self) {
+        for (number, place) in &self.places {
+            let has_reason = self.holds(*number)
+                || self.deferred.contains(number)
+                || self.has_lock_conflict(&place.locks, *number);
+            assert!(has_reason, "a group waits only for a lock or for the next entry");
+        }
+    }
+
     /// Encodes the queue for a snapshot.
     pub(crate) fn write_to(&self, out: &mut Vec<u8>) {
         put(out, &[self.places.len() as u64]);
@@ -431,4 +441,26 @@ fn put(out: &mut Vec<u8>, numbers: &[u64]) {
 fn waiter_of(group: &[u8]) -> (Origin, u64) {
     let chunk = Chunk::validated(group);
     (chunk.head().origin, chunk.commands().last().map_or(0, |command| command.seq))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entry::ChunkWriter;
+
+    #[test]
+    fn a_deferred_group_is_still_deferred_after_a_snapshot() {
+        let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+        let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: None };
+        let mut group = ChunkWriter::begin(&head);
+        let args = crate::ArgsBuf::from_slices(&[b"INCR", b"k"]);
+        group.push(1, flotilla_shard::slot_of(b"k").0, 0, false, args.as_args());
+        let (locks, state) = (LockSet::new(vec![(0, 7)], false), State::Waits(None));
+        let (mut lock_queue, mut bytes) = (LockQueue::default(), Vec::new());
+        lock_queue.defer(5, Place { locks, state, group: group.finish() });
+        lock_queue.write_to(&mut bytes);
+        let mut loaded = LockQueue::read(&mut Reader::new(&bytes)).expect("it was just written");
+        assert!(loaded.begin_entry());
+        assert_eq!(loaded.next_runnable(), Some(5));
+    }
 }

@@ -5,7 +5,7 @@
 //! ends with `end` in both shards, whose reply alone says whether the move has happened.
 
 use flotilla_kv::moves::{self, COPY_DIFFERS, Progress};
-use flotilla_kv::rare::Branch;
+use flotilla_kv::rare::{Branch, Limit};
 use flotilla_kv::{ArgsBuf, WHOLE_SHARD, WatchCheck};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
@@ -174,7 +174,7 @@ impl Transfer {
 
 /// A page is a part of a batch, so that clients' writes share its entry.
 fn page_bytes(io: &CoordinatorIo<'_>) -> usize {
-    io.cx.options.max_batch_bytes / 4
+    Limit::MovePageBytes.of(io.cx.options.max_batch_bytes / 4, 25)
 }
 
 fn spare_bytes(io: &CoordinatorIo<'_>) -> u64 {

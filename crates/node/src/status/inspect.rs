@@ -106,6 +106,21 @@ impl Node {
         self.cx.budget.bytes()
     }
 
+    /// The bytes of each buffer that draws from the budget, as of the last measurement.
+    pub fn buffers(&self) -> impl Iterator<Item = (String, u64)> {
+        self.cx.budget.used.named()
+    }
+
+    /// The reads that this node has answered by a lease.
+    pub fn leased_reads(&self) -> u64 {
+        self.clients.stats().leased_reads
+    }
+
+    /// Returns the table of this node's replica of a shard, if the table can be read.
+    pub fn table(&self, shard: ShardId) -> Option<&flotilla_kv::Machine> {
+        self.shards.replicas.get(shard)?.machine()
+    }
+
     /// Returns this node's number.
     pub fn id(&self) -> NodeId {
         self.cx.me
@@ -135,7 +150,7 @@ impl Node {
     /// if this node has no such replica. The hash costs some thousand cycles, so call this only
     /// when the applied index has changed.
     pub fn state_hash(&self, shard: ShardId) -> Option<u64> {
-        self.shards.replicas.get(shard)?.machine().map(flotilla_kv::Machine::state_hash)
+        self.table(shard).map(flotilla_kv::Machine::state_hash)
     }
 
     /// Whether every replica that this node had at the founding, or its replacement, is a member in
