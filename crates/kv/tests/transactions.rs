@@ -4,8 +4,11 @@ mod lines;
 
 use std::path::Path;
 
+use flotilla_kv::cache_settings::{CacheSettings, Policy};
 use flotilla_kv::command::{Spec, resolve};
+use flotilla_kv::eviction::{Choice, Evictor};
 use flotilla_kv::execute::home_call::HomeCall;
+use flotilla_kv::scripts::ScriptCall;
 use flotilla_kv::{
     Answers, ArgsBuf, Audit, ChunkHead, ChunkWriter, EntryWriter, KeySums, Machine, Origin,
     Restorer, TABLE_VERSION, TransactionId, WHOLE_SHARD, WatchCheck,
@@ -312,4 +315,64 @@ fn the_check_of_a_watch_waits_for_a_transaction_that_holds_the_key() {
         assert_eq!(shard.replies(2, &[check, "INCR b"]), [""; 0], "{check}");
         assert_eq!(shard.replies(1, &["FLOTILLA FINISH 1 1 9 COMMIT"])[1], "_ ", "{check}");
     }
+}
+
+#[test]
+fn an_eviction_spares_a_key_that_was_locked_or_rewritten_since_its_choice() {
+    let policy = Policy::parse(b"allkeys-random").expect("it is a policy");
+    let settings = CacheSettings { policy, ..CacheSettings::default() };
+    for (meanwhile, left) in [(&["GET a"][..], 0), (&[HOLD, "APPEND a 2"], 1), (&["SET a 2"], 1)] {
+        let mut shard = Shard::new();
+        shard.apply(1, &["SET a 1"]);
+        let excess = shard.machine.excess(&settings, 1).expect("the key has no room");
+        let mut evictor = Evictor::default();
+        let entry = (0..100).find_map(|_| match evictor.choose(&shard.machine, excess) {
+            Choice::Entry(entry) => Some(entry),
+            _ => None,
+        });
+        shard.apply(1, meanwhile);
+        let (entry, answers) = (entry.expect("the key is chosen"), &mut Answers::default());
+        shard.machine.apply(shard.index + 1, &entry, answers).expect("nobody diverges");
+        assert_eq!(shard.machine.key_count(), left, "{meanwhile:?}");
+    }
+}
+
+#[test]
+fn a_prepared_write_commits_on_the_value_that_it_has_seen_although_that_has_expired() {
+    let mut shard = Shard::new();
+    shard.apply(1, &["SET a 1 PX 10"]);
+    assert_eq!(shard.replies(1, &[HOLD, "APPEND a 2"]), ["+OK ", ":2 "]);
+    shard.now_ms += 20;
+    shard.apply(1, &[COMMIT]);
+    assert_eq!(shard.replies(2, &["EXISTS a"]), [":0 "]);
+}
+
+#[test]
+fn a_prepared_transaction_locks_all_its_watched_keys() {
+    for key in ["a", "b"] {
+        let mut shard = Shard::new();
+        shard.replies(1, &["FLOTILLA WATCH 1 1 5 a"]);
+        shard.replies(1, &["FLOTILLA WATCH 1 1 5 b"]);
+        assert_eq!(shard.replies(1, &["FLOTILLA HOLD 1 1 1 9 WAIT 5/2"]), ["+OK "]);
+        assert_eq!(shard.replies(2, &[&format!("SET {key} 1")]), [""; 0], "{key}");
+    }
+}
+
+#[test]
+fn a_prepared_transaction_locks_the_keys_of_its_later_rounds() {
+    let mut shard = Shard::new();
+    shard.apply(1, &[HOLD, "EXISTS a"]);
+    assert_eq!(shard.replies(1, &["FLOTILLA HOLD 1 1 1 9 MORE 0", "EXISTS b"]), ["+OK ", ":0 "]);
+    assert_eq!(shard.replies(2, &["SET b 1"]), [""; 0]);
+    assert_eq!(shard.replies(1, &[ABORT]), ["+OK "; 2]);
+}
+
+#[test]
+fn a_script_waits_behind_its_connections_write_to_a_locked_key() {
+    let mut shard = Shard::new();
+    shard.apply(1, &[HOLD, "SET a 1"]);
+    assert_eq!(shard.replies(2, &["INCR a"]), [""; 0]);
+    let script = ScriptCall { keys: vec![b"b"], ..ScriptCall::new(b"return 7") };
+    assert_eq!(shard.apply_args(2, &[script.to_args()]), []);
+    assert_eq!(shard.replies(1, &[COMMIT]), ["+OK ", ":2 ", ":7 "]);
 }

@@ -123,3 +123,48 @@ fn lease_counts_from_its_request_and_ends_with_the_term() {
     holder.hear(3, 2, append((1, 1), 1, Vec::new()));
     assert_eq!(held(&holder, LEASE - 1), None);
 }
+
+#[test]
+fn leader_of_five_voters_announces_nothing() {
+    let snapshot = SnapshotMeta { configuration: voters(5), ..SnapshotMeta::default() };
+    let recovered = Recovered { snapshot, ..Recovered::default() };
+    let mut leader = Alone::recovered(Config::new(id(1), 1), recovered);
+    leader.wake();
+    for granted in [Body::PreVoteReply { granted: true }, Body::VoteReply { granted: true }] {
+        leader.hear(2, 1, granted.clone());
+        leader.hear(3, 1, granted);
+        leader.written();
+    }
+    assert!(leader.raft.is_leader());
+    leader.step(propose(2));
+    leader.raft.commit_early_at(id(2));
+    leader.written();
+    assert_eq!(signals(&mut leader), []);
+}
+
+#[test]
+fn new_leader_waits_two_lease_times_for_a_silent_voter() {
+    let mut leader = replica(LEASE);
+    leader.raft.enable_read_leases();
+    let (term, elected_at) = (leader.lead(), leader.now);
+    leader.written();
+    while !leader.raft.has_commit_of_term() {
+        assert!(leader.now.since(elected_at) < 4 * LEASE, "the wait never ends");
+        leader.wake();
+        leader.hear(2, term, matched(1));
+    }
+    assert!(leader.now.since(elected_at) >= 2 * LEASE);
+}
+
+#[test]
+fn holder_stops_reading_when_it_returns_its_lease() {
+    let mut holder = replica(LEASE);
+    holder.raft.enable_read_leases();
+    holder.hear(2, 1, append((0, 0), 1, entries(1, &[1])));
+    let request = holder.raft.take_signals().next().expect("a voter asks for a lease");
+    signal(&mut holder, SignalKind::Grant, 1, request.stamp);
+    assert!(holder.raft.leased_index(holder.now).is_some());
+    holder.raft.set_lease_wanted(false);
+    assert_eq!(signals(&mut holder), [(SignalKind::Return, 0)]);
+    assert_eq!(holder.raft.leased_index(holder.now), None);
+}

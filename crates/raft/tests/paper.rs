@@ -691,6 +691,14 @@ fn a_snapshot_keeps_the_log_that_it_is_part_of() {
     assert_eq!((follower.raft.last_index(), follower.raft.commit_index()), (Index(2), Index(2)));
 }
 
+#[test]
+fn a_follower_takes_the_configuration_of_a_snapshot() {
+    let meta = SnapshotMeta { index: Index(9), term: Term(2), configuration: voters(5) };
+    let mut follower = Alone::new(&[1], 1);
+    follower.step(Input::SnapshotReceived { from: id(2), term: Term(2), meta: Box::new(meta) });
+    assert_eq!(*follower.raft.configuration(), voters(5));
+}
+
 /// "A leader steps down if an election timeout elapses without a successful round of heartbeats to
 /// a majority of its cluster" [Thesis §6.2].
 #[test]

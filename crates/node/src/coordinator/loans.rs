@@ -207,3 +207,17 @@ impl Loans {
         wanted.filter_map(|group| group.parcel.as_deref()).collect::<Vec<_>>().concat()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_covers_all_keys_of_its_shard() {
+        let (map, names) = (SlotMap::from_owners(1, |_| Some(ShardId(1))), [b"a", b"b", b"c"]);
+        let loans = Loans::without_home(&map, names.map(|key| (0, key.to_vec())).into());
+        let (_, group) = loans.lent().next().expect("the shard has keys");
+        let (.., mark) = group.mark(CoordinatorRequest::Mark(0));
+        assert_eq!(mark.as_args().iter().skip(2).collect::<Vec<_>>(), names);
+    }
+}

@@ -149,3 +149,23 @@ fn keys_of<'a>(spec: &'a Spec, args: Args<'a>) -> Option<impl Iterator<Item = &'
 fn bucket_of(key: &[u8]) -> usize {
     xxh3_64(key) as usize % BUCKETS
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_kv::{ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Origin, TABLE_VERSION};
+
+    use super::*;
+
+    #[test]
+    fn an_unapplied_command_without_keys_may_change_any_key() {
+        let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+        let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: None };
+        let (mut chunk, flush) = (ChunkWriter::begin(&head), ArgsBuf::from_slices(&[b"FLUSHDB"]));
+        chunk.push(1, flotilla_kv::WHOLE_SHARD, 0, false, flush.as_args());
+        let mut entry = EntryWriter::new(TABLE_VERSION, 1_000, None);
+        entry.push_chunk(&chunk.finish());
+        let mut changes = Changes::default();
+        changes.add(Index(5), EntryView::parse(&entry.finish()).expect("it was just written"));
+        assert_eq!(changes.any_key, Index(5));
+    }
+}

@@ -362,3 +362,15 @@ fn a_command_behind_a_write_over_several_shards_blocks() {
     host.ask("RPUSH queue x");
     assert_eq!(host.take_answer_of(OTHERS[0]), "*2\r\n$5\r\nqueue\r\n$1\r\nx\r\n");
 }
+
+#[test]
+fn an_attempt_on_a_node_without_a_lease_is_kept_for_later() {
+    let mut host = host(1);
+    host.ask("BLPOP k 0");
+    let crate::Node { cx, shards, clients, .. } = &mut host.node;
+    let crate::clients::Clients { blocked, requests, connections, .. } = clients;
+    let number = *blocked.all.keys().next().expect("the client is blocked");
+    let env = &mut Env { cx, shards, requests, connections, has_lease: false };
+    assert!(blocked.attempt(env, number).is_none());
+    assert_eq!(blocked.take_delayed(), [number].into());
+}

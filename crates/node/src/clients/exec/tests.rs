@@ -328,3 +328,19 @@ fn scripts_run_on_keys_of_any_shards() {
         assert!(host.node.clients.coordinator.is_idle());
     }
 }
+
+#[test]
+fn a_broken_watch_fails_among_transactions_that_wait_for_the_same_keys() {
+    let mut host = Host::with_shards(2, None, BTreeMap::new());
+    let clients = [2, 3, 4, 5].map(ConnId);
+    clients.into_iter().for_each(|conn| host.ask_as(conn, "PING"));
+    host.ask_as(clients[3], "WATCH a");
+    answers(&mut host, "SET a 0");
+    for conn in clients {
+        let bytes = b"MULTI\nINCR a\nINCR b\nINCR c\nINCR d\nEXEC\n";
+        host.node.handle(host.now, Event::Received { conn, bytes });
+    }
+    host.wait(100_000);
+    assert!(host.take_answer_of(clients[3]).ends_with("*-1\r\n"));
+    assert_eq!(answers(&mut host, "MGET a b"), "*2 $1 3 $1 3 ");
+}

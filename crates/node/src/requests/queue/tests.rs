@@ -254,6 +254,14 @@ fn a_broken_attempt_stays_uncertain_although_a_later_one_was_refused() {
 }
 
 #[test]
+fn an_unanswered_attempt_stays_uncertain_although_the_next_is_never_sent() {
+    let mut queue = started();
+    queue.restart_after_timeout(Time(RESEND_MICROS));
+    let uncertain: Vec<bool> = queue.expire(Time(TIMEOUT)).iter().map(|it| it.uncertain).collect();
+    assert_eq!(uncertain, [true, true]);
+}
+
+#[test]
 fn what_is_refused_for_loading_ends_unless_it_may_have_been_applied() {
     let mut queue = started();
     read(&mut queue, 0);
@@ -482,6 +490,36 @@ fn a_read_index_serves_only_the_reads_before_its_request() {
         queue.on_read_index(request, &reply);
         assert_eq!(served_and_sent(&host, &mut queue), (1, Vec::new()));
     }
+}
+
+#[test]
+fn a_follower_forwards_the_read_of_a_key_that_has_expired_by_the_leaders_clock() {
+    let (mut host, mut queue) = keeping_two_reads();
+    host.ask("SET k v EX 100");
+    host.wait(100_000);
+    let (index, mut reply) = (flotilla_raft::Index(1), Vec::new());
+    let clock_ms = host.now.wall_ms + 200_000;
+    ReadIndex { index, clock_ms, has_blocked_clients: false }.encode(&mut reply);
+    queue.on_read_index(2, &reply);
+    assert_eq!(served_and_sent(&host, &mut queue), (0, vec![1, 3]));
+}
+
+#[test]
+fn a_follower_serves_all_parts_of_a_read_or_none() {
+    let (mut host, mut queue) = keeping_two_reads();
+    host.ask("RPUSH list x");
+    host.wait(100_000);
+    let generation = queue.reads.get(1).expect("the read is kept").generation;
+    for (key, joined) in [(&b"k"[..], true), (b"list", false)] {
+        let (slot, args) = (flotilla_shard::slot_of(key).0, ArgsBuf::from_slices(&[b"GET", key]));
+        let (reply_to, deadline) = (to(99), Time(TIMEOUT));
+        queue.push_read(Read { slot, generation, joined, after_seq: 0, args, reply_to, deadline });
+    }
+    assert_eq!(served_and_sent(&host, &mut queue), (0, vec![7]));
+    let (index, mut reply) = (flotilla_raft::Index(1), Vec::new());
+    ReadIndex { index, clock_ms: 0, has_blocked_clients: false }.encode(&mut reply);
+    [2, 4, 7].into_iter().for_each(|request| queue.on_read_index(request, &reply));
+    assert_eq!(served_and_sent(&host, &mut queue), (2, vec![5, 6]));
 }
 
 #[test]

@@ -137,6 +137,32 @@ fn a_change_waits_for_the_grant_of_a_node_that_has_left() {
 }
 
 #[test]
+fn a_lease_counts_from_its_request_however_late_the_grant_is() {
+    let (voters, asked_at) = ([1, 2, 3].map(NodeId), Time(100 * TICK));
+    let [mut holder, mut grantor] = [(); 2].map(|()| Lease::new(TICK, Time(0)));
+    holder.on_loaded();
+    grantor.on_loaded();
+    let grant = grantor.on_message(voters[0], holder.message(Some(asked_at)), asked_at);
+    let now = asked_at + 4 * TICK;
+    holder.on_message(voters[1], grant.expect("the holder is up to date"), now);
+    holder.renew(voters[0], &voters, std::iter::empty(), now);
+    assert_eq!(holder.valid_until(), asked_at + LEASE_TICKS * TICK);
+}
+
+#[test]
+fn a_change_waits_until_a_majority_has_settled_it() {
+    let (voters, now) = ([1, 2, 3].map(NodeId), Time(100 * TICK));
+    let mut lease = Lease::new(TICK, Time(0));
+    lease.on_applied(1);
+    assert!(lease.settle(std::iter::empty(), now));
+    for settled in [0, 1] {
+        let report = LeaseMessage { version: 1, settled, asks_at: None, grants: None };
+        lease.on_message(voters[1], report, now);
+        assert_eq!(lease.acknowledged(voters[0], &voters), settled);
+    }
+}
+
+#[test]
 fn a_node_that_stops_applying_loses_its_lease_only_at_a_change() {
     let mut cluster = Cluster::new(3);
     (cluster.lagging[2], cluster.broken) = (true, vec![(0, 2)]);
