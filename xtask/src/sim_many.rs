@@ -354,6 +354,8 @@ fn report(sum: &Sum) {
     println!("{:>26} {:>14.2}", "cluster-hours", counters.micros as f64 / 3.6e9);
     println!("{:>26} {:>14.2}", "busy cluster-hours", counters.busy_micros as f64 / 3.6e9);
     println!("{:>26} {per_core:>14}", "cluster-s per core-second");
+    let runs = sum.seeds as f64 * 1e6 / sum.cpu_micros.max(1) as f64;
+    println!("{:>26} {runs:>14.1}", "runs per core-second");
     println!("{:>26} {per_second:>14}", "operations per cluster-s");
     for (name, value) in counters.named() {
         println!("{name:>26} {value:>14}");

@@ -3,7 +3,7 @@
 use flotilla_shard::Layout;
 
 use crate::clock::{MILLI, Micros};
-use crate::family::{CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PLANNING, SHORT};
+use crate::family::{CALM, COPIES, IDLE, LATE, LOST_SEED, ORDERLY, PLANNING, RACES, SHORT, STAGED};
 use crate::fault::{Fault, Planned};
 use crate::features::{Feature, Features};
 use crate::forcing::Forcing;
@@ -30,6 +30,8 @@ pub struct Config {
     pub driver: Driver,
     /// The usual latency between two nodes, microseconds.
     pub latency: Micros,
+    /// Directions between machines that take longer until the repair, and by how much.
+    pub detours: Vec<((usize, usize), Micros)>,
     /// The usual latency of a durable write, microseconds.
     pub disk_latency: Micros,
     /// The maximum time from an input to the node's turn, microseconds. A busy event loop finds
@@ -80,12 +82,17 @@ impl Config {
         matches!(self.family, "moving" | "elastic" | LATE | LOST_SEED | COPIES | PLANNING | ORDERLY)
     }
 
+    /// Whether this is a short run of sessions.
+    pub(crate) fn is_short(&self) -> bool {
+        matches!(self.family, SHORT | RACES)
+    }
+
     /// Whether nothing fails in this run: nodes only stop, join and leave as an operator asks.
     pub(crate) fn is_orderly(&self) -> bool {
         use Fault::{ChangeSetting, Join, Leave, MemoryFull, Stop};
         let is_planned =
             |it: &Planned| matches!(it.fault, Stop | Join | Leave | ChangeSetting | MemoryFull);
-        matches!(self.family, CALM | ORDERLY | SHORT)
+        (matches!(self.family, CALM | ORDERLY) || self.is_short())
             && self.old_percent == 0
             && self.plan.iter().all(is_planned)
     }
@@ -99,7 +106,7 @@ impl Config {
     pub(crate) fn has_scripts(&self) -> bool {
         self.workload.scripts_percent > 0
             || self.features.has(Feature::Commands)
-            || self.family == IDLE
+            || matches!(self.family, IDLE | STAGED)
     }
 
     /// Whether nodes must know every acknowledged change of users and functions. P19 promises that
@@ -185,6 +192,10 @@ pub struct Workload {
     pub pipeline_max: u64,
     /// A client's usual pause between requests, microseconds.
     pub rest: Micros,
+    /// The sessions that send calls on keys.
+    pub sessions: usize,
+    /// The chance that a session goes on without a pause, percent.
+    pub burst_percent: u64,
     /// A session's usual pause between pipelines, microseconds.
     pub session_rest: Micros,
     /// The share of the writes of sessions that another session reads back at once, percent.

@@ -175,8 +175,8 @@ counters! {
     cached_dropped,
     /// Keys that were evicted, as far as the last processes know.
     keys_evicted,
-/// Committed moves of keys between shards.
-moves_of_keys,
+    /// Committed moves of keys between shards.
+    moves_of_keys,
     /// Reads of entries that had left a leader's memory.
     entries_loaded,
     /// Events `+switch-master`.
@@ -195,8 +195,10 @@ moves_of_keys,
     watches_checked,
     /// Acknowledged changes of users, functions and loaded scripts.
     documents_changed,
-    /// Runs of the family `short`.
+    /// Short runs: those of the families `short`, `races`, `staged` and `parts`.
     short_runs,
+    /// Their reads by a lease.
+    short_leased_reads,
     /// Faults that fired in them.
     short_faults,
     /// Their committed moves of keys.
@@ -241,8 +243,25 @@ moves_of_keys,
     snapshots_checked,
     /// Logs that kept within the memory budget, and had older entries only on disk.
     budgets_checked,
+    /// Nodes at rest whose buffers were all compared with the budget.
+    buffers_checked,
     /// Keyspace events that were matched with their commands.
     key_events_checked,
+    /// Entries that a follower committed before its leader.
+    early_commits,
+    /// Writes to a log that began before the previous one was durable.
+    overlapping_writes,
+    /// Processes that ended with several writes in flight.
+    crashes_in_overlap,
+    /// Reads that a replica answered by its lease.
+    leased_reads,
+    /// The least of the early commits, overlapping writes and leased reads of a run with clocks
+    /// that drift by more than a tenth.
+    shortcuts_with_drift,
+    /// The same for a run with moves of keys.
+    shortcuts_with_moves,
+    /// The same for a run in which the voters of a shard change.
+    shortcuts_with_changes,
 }
 
 impl Counters {
@@ -255,6 +274,7 @@ impl Counters {
     pub(crate) fn of_short_run(&self) -> Self {
         Self {
             short_runs: 1,
+            short_leased_reads: self.leased_reads,
             short_faults: self.faults.iter().sum(),
             short_calls_checked: self.calls_checked,
             short_calls_undecided: self.calls_undecided,

@@ -1,7 +1,9 @@
 //! Evidence floors: a batch of seeds that injects nothing, or checks nothing, proves nothing.
 //!
-//! So a batch fails if the count of a class of faults, a checker's work, leader changes, answered
-//! operations or reads is below its floor, even if every run has passed.
+//! So a batch fails if the count of a class of faults, a named branch, a checker's work, leader
+//! changes, answered operations or reads is below its floor, even if every run has passed.
+
+use flotilla_kv::rare::Branch;
 
 use crate::counters::Counters;
 use crate::fault::Fault;
@@ -25,7 +27,16 @@ const STAGED: [(Fault, u64); 8] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 72] = [
+const FLOORS: [(&str, u64); 81] = [
+    ("early_commits", 40_000),
+    ("overlapping_writes", 60_000),
+    ("crashes_in_overlap", 50),
+    ("leased_reads", 20_000),
+    ("short_leased_reads", 7_000),
+    ("shortcuts_with_drift", 200),
+    ("shortcuts_with_moves", 250),
+    ("shortcuts_with_changes", 100),
+    ("buffers_checked", 1_100),
     ("short_moves", 2_000),
     ("snapshots_checked", 30_000),
     ("key_events_checked", 1_500),
@@ -39,7 +50,7 @@ const FLOORS: [(&str, u64); 72] = [
     ("leaders_lost", 1_000),
     ("torn_frames", 600),
     ("torn_files", 150),
-    ("lost_sectors", 4_500),
+    ("lost_sectors", 8_000),
     ("lost_names", 3_000),
     ("late_pieces", 60_000),
     ("shreds", 240_000),
@@ -100,6 +111,23 @@ const FLOORS: [(&str, u64); 72] = [
     ("effects_applied", 1_000),
 ];
 
+/// The floor of a named branch per thousand long runs, with the short runs between them.
+fn branch_floor(branch: Branch) -> u64 {
+    match branch {
+        Branch::MoveSwitchesEarly => 10,
+        Branch::MoveFails | Branch::RidersSeparate => 30,
+        Branch::LockRefused => 250,
+        Branch::DecisionRepeated | Branch::InvalidationsOverflow => 900,
+        Branch::CallIsExclusive | Branch::FeedCongested | Branch::FollowerRefuses => 1_100,
+        Branch::HomeLocked => 2_300,
+        Branch::LinkSaturated | Branch::RequestsResent | Branch::SnapshotDue => 3_800,
+        Branch::DecisionWaits | Branch::TurnEnds => 5_600,
+        Branch::ReadChanged | Branch::ReplyPostponed | Branch::SharedReadFails => 8_900,
+        Branch::OrphanRecovered => 28_000,
+        Branch::RequestsWait => 400_000,
+    }
+}
+
 /// Returns a line for each counter of a batch that is below its floor. Below a hundred long runs
 /// a tenth of the floor suffices, and below twenty any work at all.
 pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
@@ -126,6 +154,9 @@ pub fn lacking(sum: &Counters, seeds: u64) -> Vec<String> {
         let floor = staged.map_or(FAULTS_FLOOR, |(_, floor)| *floor);
         judge(fault.name(), sum.fault(fault), floor);
     }
+    for (branch, taken) in Branch::ALL.iter().zip(sum.branches) {
+        judge(&format!("{branch:?}"), taken, branch_floor(*branch));
+    }
     if sum.calls_undecided * UNDECIDED_ONE_OF > sum.calls_checked && seeds >= 100 {
         lines.push(format!(
             "calls_undecided: {}, the search gives up too often",
@@ -143,7 +174,7 @@ mod tests {
     fn a_run_that_does_nothing_lacks_everything() {
         let lines = lacking(&Counters::default(), 1_000);
         let off = crate::fault::NOT_SURVIVED_YET.len();
-        assert_eq!(lines.len(), FLOORS.len() + Fault::ALL.len() - off);
+        assert_eq!(lines.len(), FLOORS.len() + Fault::ALL.len() + Branch::ALL.len() - off);
         assert!(lacking(&Counters::default(), 64).len() > FLOORS.len() / 2);
         assert_eq!(lacking(&Counters::default(), 0).len(), 1, "no seed is no run");
     }

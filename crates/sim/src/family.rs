@@ -13,6 +13,12 @@ pub(crate) const SICKNESS: &str = "sickness";
 
 /// Less than a second of dense calls, with few features and at most a few faults.
 pub(crate) const SHORT: &str = "short";
+/// A short run whose sessions contend for a few keys in several shards.
+pub(crate) const RACES: &str = "races";
+/// A short run with a few scenarios of the family `idle`.
+pub(crate) const STAGED: &str = "staged";
+/// A short run of a few consensus groups and logs, without nodes.
+pub(crate) const PARTS: &str = "parts";
 /// Nothing fails, so every wakeup and every message is due in time.
 pub(crate) const CALM: &str = "calm";
 /// Nodes stop, join and leave as an operator asks, which must cost no client its reply.

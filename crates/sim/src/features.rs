@@ -89,7 +89,12 @@ features! {
     Kills "kills" 40,
     /// Read leases, which an operator turns on and off.
     Leases "leases" 45,
+    /// Nodes that count as distant: followers commit early, and rounds and writes overlap.
+    Zones "zones" 0,
 }
+
+/// Half of all runs have zones, whatever their other features.
+const ZONES: (Feature, u64) = (Feature::Zones, 50);
 
 /// A set of features. As text: `none`, `all`, or names between spaces or commas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,22 +104,51 @@ impl Features {
     /// No feature: clients use strings alone.
     pub const NONE: Self = Self(0);
 
-    /// Draws a seed's features. `plain_percent` of the seeds get none: such runs are the quickest,
-    /// and keep shards idle. A share of 0 asks for sessions and for many features.
+    /// Draws a seed's features. `plain_percent` of the seeds get none but those of consensus: such
+    /// runs are the quickest, and keep shards idle. A share of 0 asks for sessions and for many
+    /// features.
     pub(crate) fn draw(seed: u64, plain_percent: u64) -> Self {
         let is_rich = plain_percent == 0;
         // A generator apart from the family's and the cluster's.
         let mut random = Random::new(seed ^ 0xfea7_u64 << 40);
         if !is_rich && random.chance(plain_percent) {
-            return Self::NONE;
+            return Self::NONE.with_some(&[(Feature::Leases, 20), ZONES], &mut random);
         }
         let density = *random.pick(if is_rich { &[60, 80, 100] } else { &[30, 60, 90] });
         let drawn = FEATURES.iter().filter(|(.., percent)| random.chance(percent * density / 100));
         let features = drawn.fold(Self::NONE, |all, (feature, ..)| all.with(*feature));
+        let features = features.with_some(&[ZONES], &mut random);
         if is_rich { features.with(Feature::Commands) } else { features }
     }
 
+    /// Draws sessions, and features that change how calls over several shards run.
+    pub(crate) fn draw_for_races(seed: u64) -> Self {
+        let chances = [
+            (Feature::Transactions, 70),
+            (Feature::Scripts, 45),
+            (Feature::Expiry, 35),
+            (Feature::Collections, 30),
+            (Feature::Blocking, 50),
+            (Feature::Leases, 30),
+            (Feature::Moves, 15),
+            (Feature::Replication, 20),
+            (Feature::Tracking, 10),
+            (Feature::Flushes, 10),
+            (Feature::Jobs, 10),
+            ZONES,
+        ];
+        let random = &mut Random::new(seed ^ 0x4ace_u64 << 40);
+        Self::NONE.with(Feature::Commands).with_some(&chances, random)
+    }
+
+    /// Adds each of these features with its chance in percent.
+    fn with_some(self, chances: &[(Feature, u64)], random: &mut Random) -> Self {
+        let drawn = chances.iter().filter(|(_, percent)| random.chance(*percent));
+        drawn.fold(self, |all, (feature, _)| all.with(*feature))
+    }
+
     /// Draws sessions and up to five more features, of those that take effect within a second.
+    /// Leases and zones come on top.
     pub(crate) fn draw_few(seed: u64) -> Self {
         use Feature::{
             Appends, Blocking, Collections, Commands, Databases, Eviction, Kills, Memory, Queues,
@@ -139,7 +173,8 @@ impl Features {
         }
         let needs = [(Blocking, Collections), (Eviction, Databases), (Kills, Scripts)];
         let needed = needs.into_iter().filter(|(feature, _)| features.has(*feature));
-        needed.fold(features, |all, (_, feature)| all.with(feature))
+        let features = needed.fold(features, |all, (_, feature)| all.with(feature));
+        features.with_some(&[(Feature::Leases, 20), ZONES], &mut random)
     }
 
     /// Whether the set has this feature.
@@ -213,6 +248,9 @@ impl Features {
         node.recurrence_ms =
             if self.has(Feature::Moves) { *of_moves.pick(&[0, 20, 100]) } else { 0 };
         node.move_keys = *of_moves.pick(&[30, node.move_keys, node.move_keys]);
+        if self.has(Feature::Zones) {
+            node.reserve_micros = 0;
+        }
         if self.has(Feature::Kills) {
             node.max_script_instructions = SCRIPT_INSTRUCTIONS_MAX;
         }
@@ -248,7 +286,7 @@ impl Features {
             workload.appends_percent = workload.appends_percent.max(10);
         }
         workload.has_workers |= self.has(Feature::Queues);
-        if self != Self::NONE {
+        if self.without(Feature::Zones) != Self::NONE {
             let timeout_ms = &mut config.node.request_timeout_ms;
             *timeout_ms = COLLECTIONS_TIMEOUT_MS.max(*timeout_ms);
         }

@@ -66,6 +66,13 @@ impl Forcing {
         forcing
     }
 
+    /// Makes sure that some requests wait.
+    pub(crate) fn with_late_requests(mut self, random: &mut Random) -> Self {
+        self.branches.retain(|(branch, _)| *branch != Branch::RequestsWait);
+        self.branches.push((Branch::RequestsWait, *random.pick(&[30, 100, 300])));
+        self
+    }
+
     /// The points of a long run: half of them have a tiny memory budget.
     pub(crate) fn of_long_run(seed: u64) -> Self {
         let is_tight = Random::new(seed ^ 0xb0d6 << 40).chance(50);

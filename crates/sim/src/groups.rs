@@ -14,7 +14,7 @@ use cluster::runs;
 
 use crate::clock::Micros;
 use crate::counters::Counters;
-use crate::family::HURT_GROUPS;
+use crate::family::{HURT_GROUPS, PARTS};
 use crate::features::Features;
 use crate::run::{Failure, Report, panic_text};
 use crate::trace::mixed;
@@ -26,10 +26,11 @@ const BESIDE: u64 = 2;
 
 /// Runs the groups of a seed of one of these families.
 pub(crate) fn run(family: &'static str, seed: u64) -> Result<Report, Failure> {
+    let groups = if family == PARTS { GROUPS / 4 } else { GROUPS };
     let (mut counters, mut digest, mut micros) = (Counters::default(), 0, 0);
     // A family's seeds are regular, and a group's kind follows from its number: so hash the seed.
     let first = mixed(seed);
-    for number in first..first.saturating_add(GROUPS) {
+    for number in first..first.saturating_add(groups) {
         let group = if family == HURT_GROUPS { runs::hurt(number) } else { number };
         let run = run_group(group, &mut counters, &mut digest);
         micros += run.map_err(|reason| Failure {

@@ -11,7 +11,7 @@ mod world;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::counters::Counters;
-use crate::family;
+use crate::family::PARTS;
 use crate::features::Features;
 use crate::run::{Failure, Report, panic_text};
 use crate::trace::mixed;
@@ -21,17 +21,18 @@ use world::Seen;
 const LANES: u64 = 24;
 
 /// Runs the lanes of a seed.
-pub(crate) fn run(seed: u64) -> Result<Report, Failure> {
+pub(crate) fn run(family: &'static str, seed: u64) -> Result<Report, Failure> {
     let (mut seen, mut digest) = (Seen::default(), 0);
+    let lanes = if family == PARTS { LANES / 12 } else { LANES };
     let first = seed.wrapping_mul(LANES);
-    for lane in first..first.saturating_add(LANES) {
+    for lane in first..first.saturating_add(lanes) {
         let world = catch_unwind(AssertUnwindSafe(|| world::run(lane)));
         let world = world.map_err(|panic| {
             let text = panic_text(panic.as_ref());
             let again = format!("LANE_SEED={lane} cargo test -p flotilla-storage --test log twin");
             Failure {
                 seed,
-                family: family::LANES,
+                family,
                 features: Features::NONE,
                 micros: 0,
                 reason: format!("{text} ({again})"),
@@ -41,11 +42,11 @@ pub(crate) fn run(seed: u64) -> Result<Report, Failure> {
         seen.add(&world.seen);
     }
     let counters = Counters {
-        lanes: LANES,
+        lanes,
         lane_recoveries: seen.recoveries,
         lane_damages: seen.rotted,
         lane_holes: seen.holes,
         ..Counters::default()
     };
-    Ok(Report { seed, family: family::LANES, digest, counters })
+    Ok(Report { seed, family, digest, counters })
 }

@@ -239,6 +239,8 @@ pub(crate) struct Process {
     /// Snapshots being loaded, by shard.
     pub(crate) loading: BTreeSet<ShardId>,
     pub(crate) turns: u64,
+    /// The node's count of reads by a lease, after the last turn.
+    pub(crate) leased_reads: u64,
     /// A hash of all terms and roles, to detect a change.
     pub(crate) roles_hash: u64,
     /// The last traced write of each shard's core.
@@ -254,6 +256,11 @@ impl Process {
     /// or does not fit, waits for the next batch.
     pub(crate) fn has_given_all(&self) -> bool {
         self.node.unwritten().is_empty()
+    }
+
+    /// The node's writes that the disk has not completed.
+    pub(crate) fn open_writes(&self) -> usize {
+        self.frames.iter().filter(|frame| frame.batch.is_some()).count()
     }
 
     /// Whether a replica here waits for payloads or a state that its disk has lost.
@@ -292,6 +299,7 @@ impl Process {
             behind: BTreeMap::new(),
             loading: BTreeSet::new(),
             turns: 0,
+            leased_reads: 0,
             roles_hash: 0,
             traced_writes: BTreeMap::new(),
             traced_durable: BTreeMap::new(),

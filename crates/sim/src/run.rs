@@ -7,18 +7,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::clock::Micros;
 use crate::config::Config;
 use crate::counters::Counters;
-use crate::families::{config_of, family};
-use crate::family::{GROUPS, HURT_GROUPS, IDLE, LANES, PACKETS, SHORT};
+use crate::families::config_of;
+use crate::family::{GROUPS, HURT_GROUPS, LANES, PACKETS, PARTS, STAGED};
 use crate::features::Features;
 use crate::groups;
 use crate::lanes;
 use crate::packets;
 use crate::phases;
-use crate::trace::{Listener, mixed};
+use crate::trace::Listener;
 use crate::world::World;
-
-/// One in this many runs of whole nodes also runs the family `idle`. The number is a prime.
-const IDLE_EVERY: u64 = 17;
 
 /// The result of a run that has passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +69,12 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
     let (family, features) = (config.family, config.features);
     match family {
         GROUPS | HURT_GROUPS => return groups::run(family, seed),
-        LANES => return lanes::run(seed),
+        LANES => return lanes::run(family, seed),
+        PARTS => {
+            let digest = groups::run(family, seed)?.digest ^ lanes::run(family, seed)?.digest;
+            let counters = Counters::default().of_short_run();
+            return Ok(Report { seed, family, digest, counters });
+        }
         PACKETS => {
             // These small worlds have no disk to read entries from, and so no tight budget.
             crate::forcing::Forcing::default().begin(seed);
@@ -83,33 +85,24 @@ pub fn run(seed: u64, config: Config, listener: Option<Listener>) -> Result<Repo
     let mut place = None;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let world = place.insert(World::new(seed, config, listener));
-        if family == SHORT {
-            phases::run_short(world)?;
-            let counters = phases::check_histories(world)?.of_short_run();
-            return Ok(Report { seed, family, digest: world.digest(), counters });
+        let is_short = world.cluster.config.is_short() || family == STAGED;
+        match family {
+            STAGED => phases::run_staged(world)?,
+            _ if is_short => phases::run_short(world)?,
+            _ => phases::run_all(world)?,
         }
-        phases::run_all(world)?;
         let counters = phases::check_histories(world)?;
         let mut report = Report { seed, family, digest: world.digest(), counters };
-        groups::run_beside(&mut report)?;
-        run_idle_beside(&mut report)?;
+        if is_short {
+            report.counters = counters.of_short_run();
+        } else {
+            groups::run_beside(&mut report)?;
+        }
         Ok(report)
     }));
     let outcome = outcome.unwrap_or_else(|panic| Err(panic_text(panic.as_ref())));
     let micros = place.map_or(0, |world| world.now());
     outcome.map_err(|reason| Failure { seed, family, features, micros, reason })
-}
-
-/// Runs the family `idle` with the seed of another run, if that seed has its turn.
-fn run_idle_beside(report: &mut Report) -> Result<(), String> {
-    let seed = report.seed;
-    if seed % IDLE_EVERY != IDLE_EVERY - 1 || [IDLE, "speed"].contains(&report.family) {
-        return Ok(());
-    }
-    let idle = run(seed, family(IDLE, seed), None)
-        .map_err(|it| format!("{} (cargo xtask sim-one {seed} --family {IDLE})", it.reason))?;
-    report.digest = mixed(report.digest ^ idle.digest);
-    Ok(())
 }
 
 pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::fs;
 
 use anyhow::{Context as _, bail};
-use flotilla_sim::{Features, Script, trace_of};
+use flotilla_sim::{Feature, Features, Script, trace_of};
 
 use super::events::{Event, of_trace};
 use super::tlc::Tlc;
@@ -72,14 +72,16 @@ fn collect() -> anyhow::Result<(Vec<Vec<Event>>, Vec<String>)> {
     let (mut traces, mut origins): (Vec<Vec<Event>>, Vec<String>) = Default::default();
     for seed in 0..1_000 {
         let family = FAMILIES[seed as usize % FAMILIES.len()];
+        // With zones, followers commit early.
+        let features = [Features::NONE, Features::NONE.with(Feature::Zones)][seed as usize % 2];
         let (story, outcome) =
-            trace_of(&Script { features: Some(Features::NONE), ..Script::of(family, seed) });
+            trace_of(&Script { features: Some(features), ..Script::of(family, seed) });
         outcome.with_context(|| format!("seed {seed} of {family}"))?;
         for (shard, trace) in of_trace(&story, EVENTS_MAX) {
             if trace.len() > 50 {
                 traces.push(trace);
                 origins.push(format!(
-                    "shard {shard} of sim-one {seed} --family '{family}' --features none"
+                    "shard {shard} of sim-one {seed} --family '{family}' --features {features}"
                 ));
             }
         }

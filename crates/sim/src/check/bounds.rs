@@ -6,12 +6,12 @@
 //! | under load, every replica applies the committed entries | `check_caught_up` |
 //! | a log that cannot get another file keeps a reserve, or takes no writes (P15) | `check_reserve` |
 //! | the log above a snapshot stays within a multiple of the snapshot threshold | `check_logs` |
-//! | applied entries leave the memory, whatever a peer lacks (P35) | `check_budget` |
 
 use std::collections::BTreeMap;
 
-use flotilla_node::{Node, Now};
-use flotilla_shard::{META, ShardId};
+use flotilla_node::Now;
+use flotilla_raft::Index;
+use flotilla_shard::ShardId;
 
 use super::View;
 use crate::clock::Micros;
@@ -61,6 +61,21 @@ pub(crate) fn time_for_jobs(view: View<'_>) -> Micros {
     entries.unwrap_or(0) * view.config.latency * 3 / 2
 }
 
+/// The time that a node needs for the unapplied entries that are only on its disk. Under the tiny
+/// memory budget a read may bring a single entry, and all shards share one reading thread.
+pub(crate) fn time_for_reads(view: View<'_>) -> Micros {
+    let processes = view.machines.iter().filter_map(|machine| machine.process.as_ref());
+    let entries = processes.map(|Process { node, .. }| {
+        let on_disk = node.inspect().filter_map(|replica| {
+            let (core, unapplied) =
+                (node.core(replica.shard)?, replica.applied.0 + 1..=replica.commit.0);
+            Some(unapplied.filter(|index| core.is_only_on_disk(Index(*index))).count() as u64)
+        });
+        on_disk.sum::<u64>()
+    });
+    entries.max().unwrap_or(0) * (view.config.disk_latency * 3 / 2 + view.config.turn_delay)
+}
+
 /// Checks that no log exceeds its bound.
 pub(crate) fn check_logs(view: View<'_>) -> Result<(), String> {
     for (at, machine) in view.machines.iter().enumerate() {
@@ -98,23 +113,4 @@ pub(crate) fn check_reserve(process: &Process) -> Result<(), String> {
         ));
     }
     Ok(())
-}
-
-/// Checks that each log whose entries are all applied and durable keeps no more than the budget in
-/// memory. Returns the number of such logs with entries that are only on disk.
-pub(crate) fn check_budget(node: &Node) -> Result<u64, String> {
-    let (budget, mut longer) = (node.budget_bytes(), 0);
-    for replica in node.inspect().filter(|it| it.shard != META && it.applied == it.last) {
-        let Some(core) =
-            node.core(replica.shard).filter(|it| it.status().durable_index == replica.last)
-        else {
-            continue;
-        };
-        let (shard, kept) = (replica.shard, core.memory_bytes());
-        if kept > budget {
-            return Err(format!("shard {shard} keeps {kept} bytes of log; the budget is {budget}"));
-        }
-        longer += u64::from(core.is_only_on_disk(core.status().snapshot_index.next()));
-    }
-    Ok(longer)
 }

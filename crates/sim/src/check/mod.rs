@@ -33,6 +33,8 @@
 //! | a fault stalls only the work that depends on it | `steadiness.rs` |
 //! | a replica applies committed entries without delay | `lag.rs` |
 //! | no replica lags, and no log grows, for ever | `bounds.rs` |
+//! | every buffer keeps within the memory budget | `budget.rs` |
+//! | no lease holder could read a stale value | `leases.rs` |
 //! | a stored snapshot has the state of its index | `snapshots.rs` |
 //! | a received snapshot equals one sent file | `transfers.rs` |
 //! | a job is delivered once, and is not lost | `jobs.rs` |
@@ -46,6 +48,7 @@ mod append_only;
 pub mod atomicity;
 pub(crate) mod balance;
 pub(crate) mod bounds;
+pub(crate) mod budget;
 pub(crate) mod channels;
 pub(crate) mod convergence;
 pub(crate) mod documents;
@@ -75,7 +78,7 @@ pub(crate) mod shadow;
 pub(crate) mod shard_clock;
 mod slots;
 pub(crate) mod snapshots;
-mod state_machine;
+pub(crate) mod state_machine;
 pub(crate) mod steadiness;
 pub(crate) mod stops;
 pub(crate) mod transfers;
@@ -400,6 +403,7 @@ impl Checkers {
             let own = given.at(index).expect("it is within the log");
             counters.commits_checked += 1;
             if self.states.on_commit(shard, (index, own), replica.term.0)? {
+                counters.early_commits += u64::from(!replica.leads);
                 let check =
                     |voters: &Vec<usize>| durability::check(&self.logs, voters, shard, index, own);
                 let mut former = self.former_voters.get(&shard).into_iter().flatten();
@@ -414,6 +418,11 @@ impl Checkers {
     /// The machines of a shard's voters: the present set, and the sets just before it.
     pub(crate) fn recent_voters(&self, shard: ShardId) -> impl Iterator<Item = &Vec<usize>> {
         self.former_voters.get(&shard).into_iter().flatten().chain([&self.voters[&shard]])
+    }
+
+    /// Whether the voters of any shard have changed.
+    pub(crate) fn have_voters_changed(&self) -> bool {
+        self.former_voters.values().any(|former| !former.is_empty())
     }
 
     /// Records the machines of the voters in a leader's configuration.

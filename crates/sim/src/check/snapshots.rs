@@ -6,7 +6,9 @@ use std::error::Error;
 use flotilla_kv::Restorer;
 use flotilla_storage::{MemoryDisk, SnapshotFile, SnapshotReader};
 
-/// Loads a snapshot, and returns its state hash.
+use super::state_machine::fingerprint;
+
+/// Loads a snapshot, and returns the fingerprint of its state.
 pub(crate) fn state_of(
     disk: &mut MemoryDisk,
     file: &SnapshotFile,
@@ -16,5 +18,5 @@ pub(crate) fn state_of(
     for number in 0..reader.chunks() {
         restorer.chunk(&reader.read(disk, number)?.unwrap_or_default())?;
     }
-    Ok(restorer.finish()?.state_hash())
+    Ok(fingerprint(&restorer.finish()?))
 }

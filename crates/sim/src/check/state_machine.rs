@@ -7,9 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_shard::ShardId;
+use flotilla_kv::Machine;
+use flotilla_shard::{ShardId, Slot};
 
 use super::shadow::Identity;
+use crate::trace::mixed;
 
 /// The committed entries, and the state after each.
 #[derive(Debug, Default)]
@@ -78,6 +80,14 @@ impl StateMachineSafety {
             other + 1
         ))
     }
+}
+
+/// Checks a table's invariants, and returns its state hash together with the values that the table
+/// derives from its state. A replica that loads a snapshot must derive the same values.
+pub(crate) fn fingerprint(table: &Machine) -> u64 {
+    table.check_invariants();
+    let derived = [table.generation(Slot(0)).into(), table.expiring_count()];
+    derived.into_iter().fold(table.state_hash(), |sum, word| mixed(sum ^ word))
 }
 
 fn slot<T: Copy>(items: &mut Vec<Option<T>>, index: u64) -> &mut Option<T> {

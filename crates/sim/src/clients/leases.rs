@@ -34,5 +34,5 @@ pub(super) fn switch(cluster: &mut Cluster) {
         }
     }
     let pause = cluster.random.between(MILLI, pause_max);
-    cluster.after(cluster.rest(pause), ClientEvent::SetReads);
+    cluster.after(pause / cluster.config.tempo.haste, ClientEvent::SetReads);
 }

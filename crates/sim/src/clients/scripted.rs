@@ -45,6 +45,14 @@ impl ScriptedClients {
         cluster.send(id, 0, bytes);
     }
 
+    /// Closes a client's connection.
+    pub(crate) fn hang_up(&mut self, cluster: &mut Cluster, at: usize) {
+        if let Link::Up(id) = std::mem::replace(&mut self.0[at].link, Link::None) {
+            cluster.send_piece(id, 0, Piece::End);
+            cluster.network.leave(id, 0);
+        }
+    }
+
     /// Removes and returns a client's replies so far.
     pub(crate) fn take_replies(&mut self, at: usize) -> Vec<Value> {
         std::mem::take(&mut self.0[at].replies)
@@ -65,7 +73,8 @@ impl ScriptedClients {
         client.unread.extend(bytes);
         while let Some((reply, length)) = parse_value(&client.unread).expect("a node sends RESP") {
             client.unread.drain(..length);
-            if !matches!(reply, Value::Push(_)) {
+            let confirms = |kind: &Value| kind.as_bytes().is_some_and(|it| it.ends_with(b"scribe"));
+            if !matches!(&reply, Value::Push(parts) if !confirms(&parts[0])) {
                 client.missing = client.missing.checked_sub(1).expect("a reply has a command");
             }
             client.replies.push(reply);

@@ -21,7 +21,7 @@ use crate::clock::{MILLI, Micros, right_ms};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::event::ClientEvent;
-use crate::family::SHORT;
+use crate::family::RACES;
 use crate::features::Feature;
 use crate::mixed::call::Call;
 use crate::mixed::composer::{Composer, Role, timeout_ms};
@@ -36,8 +36,6 @@ const REDIAL: Micros = 60 * MILLI;
 const LONG_REST: Micros = 150 * MILLI;
 /// The chance that a session closes its connection soon after a pipeline, percent.
 const HANG_UP_PERCENT: u64 = 1;
-/// The chance that a session goes on without a rest, percent.
-const BURST_PERCENT: u64 = 45;
 
 #[derive(Debug)]
 struct Session {
@@ -104,8 +102,8 @@ pub(crate) struct Sessions {
 impl Sessions {
     pub(super) fn new(seed: u64, config: &Config) -> Self {
         let mut composer = Composer::new(seed, config.features, config.workload.filler);
-        if config.family == SHORT {
-            composer.shorten();
+        if config.is_short() {
+            composer.shorten(config.family == RACES);
         }
         composer.has_one_shard =
             config.layout.shard_ids().count() == 1 && !config.features.has(Feature::Moves);
@@ -172,7 +170,7 @@ impl Sessions {
         let has = |feature| usize::from(features.has(feature));
         let has_changes = has(Feature::Users) | has(Feature::Functions) | has(Feature::Password);
         let crew = [
-            (Role::Default, 4 - has(Feature::Users)),
+            (Role::Default, cluster.config.workload.sessions - has(Feature::Users)),
             (Role::Restricted, 2 * has(Feature::Users)),
             (Role::Administrator, has_changes + has(Feature::Users)),
             (Role::Subscriber, has(Feature::Channels)),
@@ -230,7 +228,7 @@ impl Sessions {
         let may_select =
             cluster.config.features.has(Feature::Databases) && cluster.level() > Some(0);
         let is_of_cache =
-            cluster.config.family == SHORT && cluster.config.features.has(Feature::Eviction);
+            cluster.config.is_short() && cluster.config.features.has(Feature::Eviction);
         let selects = may_select && cluster.random.chance(if is_of_cache { 85 } else { 30 });
         let database = audited.unwrap_or(selects.into());
         let is_resp3 = cluster.random.chance(40);
@@ -318,7 +316,7 @@ impl Sessions {
         let (clock_ms, replies) = (cluster.checkers.shard_clocks.bounds_ms().0, Vec::new());
         // A shard's clock stands still between entries, but reads go by the time of day.
         let clock_ms =
-            if cluster.config.family == SHORT { clock_ms.max(right_ms(sent)) } else { clock_ms };
+            if cluster.config.is_short() { clock_ms.max(right_ms(sent)) } else { clock_ms };
         let pending = Pending { call, number, generation, sent, clock_ms, level, replies };
         connection.waiting.push_back(pending);
     }
@@ -472,7 +470,7 @@ fn session_rest(cluster: &mut Cluster, role: Role) -> Micros {
     let is_busy = (cluster.is_in_fault_phase() || cluster.now >= cluster.calm_from)
         && role != Role::Administrator;
     let period = if is_busy { usual } else { usual * cluster.rest(LONG_REST).div_ceil(usual) };
-    let until_burst = if is_busy && cluster.random.chance(BURST_PERCENT) {
+    let until_burst = if is_busy && cluster.random.chance(cluster.config.workload.burst_percent) {
         0
     } else {
         period - cluster.now % period

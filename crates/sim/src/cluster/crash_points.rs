@@ -24,10 +24,15 @@ pub(crate) enum CrashPoint {
     EntriesReplaced,
     /// The first frame of a segment is in flight.
     SegmentBegun,
+    /// A write of the node has begun.
+    WriteBegun,
+    /// A write has begun before the previous one is durable.
+    WritesOverlap,
 }
 
 impl CrashPoint {
-    const ALL: [Self; 5] = [
+    /// The points that the fault `CrashAtMoment` arms.
+    const COMMON: [Self; 5] = [
         Self::FileGone,
         Self::SnapshotStored,
         Self::ChunkRead,
@@ -37,7 +42,7 @@ impl CrashPoint {
 }
 
 /// The armed crashes, by crash point.
-pub(crate) type ArmedCrashes = [Option<ArmedCrash>; CrashPoint::ALL.len()];
+pub(crate) type ArmedCrashes = [Option<ArmedCrash>; CrashPoint::COMMON.len() + 2];
 
 /// A crash that waits for its crash point.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +58,16 @@ pub(crate) struct ArmedCrash {
 impl Cluster {
     /// Arms a random crash point. Returns false: the fault counts only when the crash happens.
     pub(crate) fn arm_crash_point(&mut self, random: &mut Random) -> bool {
-        let point = *random.pick(&CrashPoint::ALL);
+        self.arm(*random.pick(&CrashPoint::COMMON), random);
+        false
+    }
+
+    /// Arms a crash during a write to the log, or between two overlapping writes.
+    pub(crate) fn arm_crash_in_write(&mut self, random: &mut Random) {
+        self.arm(*random.pick(&[CrashPoint::WriteBegun, CrashPoint::WritesOverlap]), random);
+    }
+
+    fn arm(&mut self, point: CrashPoint, random: &mut Random) {
         let skips = *random.pick(&[0, 0, 1, 4]);
         let soon = self.config.disk_latency;
         let delay = if random.chance(50) { 0 } else { random.below(soon.max(1)) };
@@ -63,7 +77,6 @@ impl Cluster {
             self.fault_duration_from(random)
         };
         self.armed_crashes[point as usize] = Some(ArmedCrash { skips, delay, downtime });
-        false
     }
 
     /// Schedules the crash of a machine that has reached an armed crash point.

@@ -28,6 +28,7 @@ impl Cluster {
         if !process.has_given_all() {
             self.counters.marks.reach(Mark::WriteLeft);
         }
+        let overlaps = process.open_writes() > 0;
         process.log.begin_anew(&batch.removed, &batch.renewed);
         let write = process.log.append(batch.node_state.as_deref(), &batch.writes);
         let early = self.config.mutant == Some(Mutant::ReportsBeforeSync);
@@ -48,6 +49,11 @@ impl Cluster {
         self.submit(at, Frame { write, batch, replaces, done: false, waits: false });
         if early {
             self.schedule_turn(at);
+        }
+        self.reach_crash_point(at, CrashPoint::WriteBegun);
+        if overlaps {
+            self.counters.overlapping_writes += 1;
+            self.reach_crash_point(at, CrashPoint::WritesOverlap);
         }
     }
 
@@ -254,6 +260,7 @@ impl Cluster {
     /// persist.
     pub(super) fn tear_disk(&mut self, at: usize, process: &mut Process, loss: Loss) {
         let all = self.config.driver == Driver::Asynchronous;
+        self.counters.crashes_in_overlap += u64::from(process.open_writes() > 1);
         let machine = &mut self.machines[at];
         let count = if all { process.frames.len() } else { process.frames.len().min(1) };
         // A frame without a file cannot be torn.

@@ -2,7 +2,7 @@
 
 use super::{BEGIN, Cluster};
 use crate::clock::{MILLI, Micros};
-use crate::family::{CALM, LOCKS, SHORT};
+use crate::family::{CALM, LOCKS};
 use crate::fault::Fault;
 use crate::features::Feature;
 use crate::layout::{META_VOTERS, position};
@@ -103,7 +103,8 @@ impl Cluster {
     /// Whether no node and no link changes from this moment on.
     pub(crate) fn is_calm_at(&self, moment: Micros) -> bool {
         moment >= self.calm_from
-            || (matches!(self.config.family, CALM | SHORT) && self.is_orderly_at(moment))
+            || ((self.config.family == CALM || self.config.is_short())
+                && self.is_orderly_at(moment))
     }
 
     /// Whether a call sent at this time has waited for about the request timeout.

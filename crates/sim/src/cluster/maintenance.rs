@@ -8,7 +8,6 @@ use super::crash_points::CrashPoint;
 use crate::check::{bounds, snapshots};
 use crate::clock::Micros;
 use crate::event::ClusterEvent;
-use crate::family::SHORT;
 use crate::fault::Fault;
 use crate::helper::{Done, Job};
 use crate::machine::Incoming;
@@ -193,8 +192,7 @@ impl Cluster {
                     arrived = self.checkers.transfers.check(at, shard, index);
                 }
                 // Only short runs never damage a disk.
-                if let Some(seed) = process.node.hash_seed().filter(|_| self.config.family == SHORT)
-                {
+                if let Some(seed) = process.node.hash_seed().filter(|_| self.config.is_short()) {
                     self.counters.snapshots_checked += 1;
                     let state = snapshots::state_of(&mut machine.disk, &stored.file, seed);
                     let same = state

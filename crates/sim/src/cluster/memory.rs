@@ -3,7 +3,7 @@
 use flotilla_node::MemoryUse;
 
 use super::Cluster;
-use crate::check::bounds::check_budget;
+use crate::check::budget;
 use crate::features::Feature;
 use crate::machine::Incoming;
 
@@ -15,7 +15,7 @@ impl Cluster {
     /// Tells a node that its limit is ample, or below its data while that fault lasts.
     pub(crate) fn report_memory(&mut self, at: usize) {
         let Some(process) = &self.machines[at].process else { return };
-        match check_budget(&process.node) {
+        match budget::check_logs(&process.node) {
             Ok(logs) => self.counters.budgets_checked += logs,
             Err(broken) => return self.fail(format!("node {}: {broken}", at + 1)),
         }

@@ -132,6 +132,7 @@ impl Cluster {
             config,
         };
         cluster.install_programs(seed);
+        cluster.network.delayed.extend(cluster.config.detours.iter().copied());
         for at in 0..nodes {
             let mut delay = cluster.random.below(cluster.config.tempo.powered_on_by);
             if at + 1 == nodes {

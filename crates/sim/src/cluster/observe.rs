@@ -6,6 +6,7 @@ use flotilla_shard::ShardId;
 use super::Cluster;
 use super::trace_lines::state_line;
 use crate::check::shard_clock::{self, Owners};
+use crate::check::state_machine::fingerprint;
 use crate::check::steadiness::OpenRequest;
 use crate::check::{Checkers, Observation, View, lag, leases, levels};
 use crate::counters::Counters;
@@ -49,6 +50,9 @@ impl Cluster {
             }
         }
         let Some(process) = self.machines[at].process.as_mut() else { return };
+        let counted = std::mem::replace(&mut process.leased_reads, process.node.leased_reads());
+        // `CONFIG RESETSTAT` clears the node's count.
+        self.counters.leased_reads += process.leased_reads.saturating_sub(counted);
         let mut roles_hash = 0;
         let mut broken = None;
         let all_given = process.has_given_all();
@@ -87,7 +91,7 @@ impl Cluster {
             if is_recording && process.traced_states.get(place) != Some(&replica) {
                 news.push(replica);
             }
-            let state_hash = || process.node.state_hash(replica.shard);
+            let state_hash = || process.node.table(replica.shard).map(fingerprint);
             let look = Observation { replica: &replica, state_hash, all_given };
             let seen = self.checkers.observe(at, look, &mut self.counters);
             broken = broken.or(seen.err());

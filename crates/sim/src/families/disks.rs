@@ -119,6 +119,8 @@ pub(super) fn sectors(config: &mut Config, mix: &mut FaultMix, _: &mut Random) {
         pace: PACE,
         keys: KEYS,
         rest: 25 * MILLI,
+        sessions: 0,
+        burst_percent: 0,
         session_rest: SESSION_REST,
         read_back_percent: 0,
         together: false,

@@ -15,7 +15,7 @@ mod transactions;
 use crate::config::Config;
 use crate::family::{
     CALM, COPIES, GROUPS, HURT_GROUPS, IDLE, LANES, LATE, LOCKS, LOST_SEED, ORDERLY, PACKETS,
-    PLANNING, RESTARTS, SHORT, SICKNESS,
+    PARTS, PLANNING, RACES, RESTARTS, SHORT, SICKNESS, STAGED,
 };
 use crate::fault::FaultMix;
 use crate::features::{Feature, Features};
@@ -23,8 +23,11 @@ use crate::forcing::Forcing;
 use crate::random::Random;
 use crate::scenario::Scenario;
 
-/// The multiples of this prime are the seeds of long runs. All others are of the family `short`.
+/// The multiples of this prime are the seeds of long runs. All other runs are short.
 pub const LONG_EVERY: u64 = 29;
+/// The seeds of short runs go to these families in turn.
+const SHORT_CYCLE: [&str; 10] =
+    [SHORT, RACES, STAGED, SHORT, RACES, PARTS, SHORT, RACES, STAGED, SHORT];
 /// Long runs go to the families in cycles of this length: a prime, so that the seeds of a family
 /// have all remainders.
 const CYCLE: u64 = 139;
@@ -33,7 +36,7 @@ const CYCLE: u64 = 139;
 const SCENARIO_EVERY: u64 = 5;
 
 /// All families. The order of the rows and their shares decide which family a seed gets.
-pub(crate) const FAMILIES: [Family; 50] = [
+pub(crate) const FAMILIES: [Family; 53] = [
     Family::new("founding", 1, consensus::founding),
     Family::new("leaders crash", 1, consensus::leaders_crash),
     Family::new("power loss", 2, consensus::power_loss),
@@ -84,7 +87,10 @@ pub(crate) const FAMILIES: [Family; 50] = [
     Family::new(SICKNESS, 3, sessions::sickness).limit(undisturbed).plain(60),
     Family::new("swarm", 25, swarm::swarm),
     Family::new(SHORT, 0, short::short),
-    Family::new(IDLE, 0, transactions::idle).limit(no_features),
+    Family::new(PARTS, 0, own_world).limit(no_features),
+    Family::new(RACES, 0, short::races),
+    Family::new(STAGED, 0, short::staged).limit(only_zones),
+    Family::new(IDLE, 0, transactions::idle).limit(only_zones),
     Family::new("speed", 0, swarm::speed),
     Family::new("sectors", 0, disks::sectors).limit(no_features),
 ];
@@ -148,7 +154,7 @@ impl Family {
 /// Returns the configuration that a seed stands for.
 pub fn config_of(seed: u64) -> Config {
     if !seed.is_multiple_of(LONG_EVERY) {
-        return family(SHORT, seed);
+        return family(SHORT_CYCLE[seed as usize % SHORT_CYCLE.len()], seed);
     }
     let long = seed / LONG_EVERY;
     if long.is_multiple_of(SCENARIO_EVERY) {
@@ -171,6 +177,7 @@ pub fn is_family(name: &str) -> bool {
 pub fn family(name: &str, seed: u64) -> Config {
     let features = match name {
         SHORT => Features::draw_few(seed),
+        RACES => Features::draw_for_races(seed),
         _ => Features::draw(seed, Family::named(name).plain_percent),
     };
     family_with(name, seed, features)
@@ -189,6 +196,11 @@ fn own_world(_: &mut Config, mix: &mut FaultMix, _: &mut Random) {
 
 fn no_features(_: Features) -> Features {
     Features::NONE
+}
+
+fn only_zones(features: Features) -> Features {
+    let zones = features.iter().filter(|it| *it == Feature::Zones);
+    zones.fold(Features::NONE, Features::with)
 }
 
 /// For families whose clients need the latest feature level.

@@ -1,10 +1,11 @@
-//! The family `short`: few features on a small cluster, for less than a second.
+//! The families of short runs: few features on a small cluster, for less than a second.
 //!
 //! A long run with many features spends most of its time on calls that a given bug does not need.
 //! Here two to six features share all calls, so that their rare orders arise [Groce et al., 2012].
 
 use super::sessions::calm;
-use crate::clock::MILLI;
+use super::transactions::idle;
+use crate::clock::{MILLI, Micros};
 use crate::config::{Config, Tempo};
 use crate::fault::{Fault, FaultMix};
 use crate::forcing::Forcing;
@@ -54,6 +55,7 @@ pub(super) fn short(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.node.snapshot_log_bytes = *random.pick(&[4 << 10, 1 << 20, 1 << 20, 1 << 20]);
     config.node.snapshot_write_bytes_per_second = *random.pick(&[48 << 20, 60_000, 15_000]);
     config.turn_delay = *random.pick(&[60, 300, 1_000]);
+    config.detours = if random.chance(40) { detours(nodes, random) } else { Vec::new() };
     config.workload.plain_clients = 0;
     config.split_percent = config.split_percent.min(2);
     config.workload.read_back_percent = *random.pick(&[0, 0, 30, 100]);
@@ -61,13 +63,64 @@ pub(super) fn short(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.workload.session_rest = span / BURSTS;
     config.faults_until = config.tempo.clients_from + span;
     if has_faults {
-        config.node.election_timeout_ms = 120;
-        config.node.heartbeat_ms = 40;
-        config.node.request_timeout_ms = 1_000;
-        config.fault_duration_max = if nodes == 1 { 20 } else { random.between(30, 300) } * MILLI;
-        mix.every = span / random.between(2, 6);
-        mix.from = config.tempo.clients_from + random.below(mix.every);
-        let faults: &[Fault] = if nodes == 1 { &RESTARTS } else { &FAULTS };
-        mix.add(&[(*random.pick(faults), 2), (*random.pick(faults), 2), (Fault::Reset, 1)]);
+        add_faults(config, mix, span, random);
     }
+}
+
+/// Six sessions send a few kinds of calls in long bursts, while the requests of one node to one
+/// shard are often late. So whole calls fit between two steps of another call.
+pub(super) fn races(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
+    calm(config, mix, random);
+    let has_faults = random.chance(25);
+    // A shard with one replica has all the races between nodes, at a third of the cost.
+    let (nodes, replicas) = *random.pick(if has_faults {
+        &[(1, 1), (3, 3), (3, 3)][..]
+    } else {
+        &[(1, 1), (2, 1), (2, 1), (3, 1), (3, 3), (3, 3)]
+    });
+    let shards = random.between(if replicas == 1 { 2 } else { 1 }, 3);
+    config.layout = local(nodes, shards as usize, replicas);
+    config.detours = detours(nodes, random);
+    config.tempo = Tempo::SHORT;
+    config.forcing = Forcing::draw(random).with_late_requests(random);
+    (config.skew_ms, config.split_percent) = (0, 0);
+    config.node.snapshot_log_bytes = 1 << 20;
+    config.node.heartbeat_ms = 40;
+    config.turn_delay = *random.pick(&[60, 60, 300]);
+    let span = random.between(200, 330) * MILLI;
+    let workload = &mut config.workload;
+    (workload.plain_clients, workload.sessions, workload.burst_percent) = (0, 6, 85);
+    workload.read_back_percent = *random.pick(&[0, 30, 100]);
+    workload.session_rest = span / 4;
+    config.faults_until = config.tempo.clients_from + span;
+    if has_faults {
+        add_faults(config, mix, span, random);
+    }
+}
+
+/// The cluster of the family `idle`, with a quick start.
+pub(super) fn staged(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
+    idle(config, mix, random);
+    config.tempo = Tempo::SHORT;
+}
+
+/// Makes a third of the directions between nodes so slow that a client's next call arrives before
+/// the news of its last one.
+fn detours(nodes: usize, random: &mut Random) -> Vec<((usize, usize), Micros)> {
+    let all = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+    let slow: Vec<_> = all.filter(|(from, to)| from != to && random.chance(33)).collect();
+    slow.into_iter().map(|link| (link, random.between(MILLI, 3 * MILLI))).collect()
+}
+
+/// Adds a few faults of two classes within `span`.
+fn add_faults(config: &mut Config, mix: &mut FaultMix, span: Micros, random: &mut Random) {
+    let nodes = config.layout.nodes.len();
+    config.node.election_timeout_ms = 120;
+    config.node.heartbeat_ms = 40;
+    config.node.request_timeout_ms = 1_000;
+    config.fault_duration_max = if nodes == 1 { 20 } else { random.between(30, 300) } * MILLI;
+    mix.every = span / random.between(2, 6);
+    mix.from = config.tempo.clients_from + random.below(mix.every);
+    let faults: &[Fault] = if nodes == 1 { &RESTARTS } else { &FAULTS };
+    mix.add(&[(*random.pick(faults), 2), (*random.pick(faults), 2), (Fault::Reset, 1)]);
 }

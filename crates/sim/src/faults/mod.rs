@@ -167,7 +167,7 @@ impl Faults {
                 let spoil = *random.pick(&[WireFault::Overtaken, WireFault::RequestsOvertaken]);
                 network::arm_wire_fault(cluster, any, spoil, random)
             }
-            Fault::Vanish => network::arm_wire_fault(cluster, any, WireFault::Lost, random),
+            Fault::Vanish => network::arm_loss(cluster, any),
             Fault::SlowDisk
             | Fault::DiskStall
             | Fault::DiskHang

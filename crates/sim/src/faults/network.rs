@@ -231,6 +231,13 @@ pub(super) fn arm_wire_fault(
     false
 }
 
+/// Arms the loss of the next snapshot message on each link from a node. Few links ever carry one.
+pub(super) fn arm_loss(cluster: &mut Cluster, at: usize) -> bool {
+    let links = cluster.all_but(at).into_iter().map(|other| ((at, other), WireFault::Lost));
+    cluster.network.wire_faults.extend(links);
+    false
+}
+
 /// Drops all bytes in flight from a node to others.
 pub(super) fn drop_from(cluster: &mut Cluster, at: usize) {
     let ways = cluster.network.links_of(at);

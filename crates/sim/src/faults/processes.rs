@@ -4,6 +4,7 @@ use crate::clock::Micros;
 use crate::cluster::{Cluster, DOWNTIME_MIN, Loss};
 use crate::event::{ClusterEvent, FaultEvent};
 use crate::fault::Fault;
+use crate::features::Feature;
 use crate::random::Random;
 
 pub(super) fn inject(cluster: &mut Cluster, fault: Fault, any: usize, random: &mut Random) -> bool {
@@ -57,9 +58,16 @@ pub(super) fn crash(cluster: &mut Cluster, at: usize, random: &mut Random) -> bo
     fired
 }
 
-/// Crashes a node during a write of its log, when the most is not durable yet.
+/// Crashes a node during a write of its log, when the most is not durable yet. If no node writes,
+/// a run with zones waits for a later write, and for a step on its files.
 fn crash_writer(cluster: &mut Cluster, random: &mut Random) -> bool {
-    let Some(at) = writer(cluster, random) else { return false };
+    let Some(at) = writer(cluster, random) else {
+        if cluster.config.features.has(Feature::Zones) {
+            cluster.arm_crash_in_write(random);
+            cluster.arm_crash_point(random);
+        }
+        return false;
+    };
     let fired = cluster.power_off(at);
     let downtime = random.between(DOWNTIME_MIN, 8 * DOWNTIME_MIN);
     cluster.after(downtime, ClusterEvent::PowerOn { at });

@@ -15,7 +15,7 @@ use flotilla_shard::Gate;
 use super::model::Model;
 use super::syntax::is_keyword;
 use super::vocabulary::{Entry, is_among, is_excluded_option};
-use super::{ALL_KEYS, Keys, PREFIX, Step, is_of_keyspace};
+use super::{ALL_KEYS, KEYS, KeySet, Keys, PREFIX, Step, is_of_keyspace};
 use crate::features::{Feature, Features, VALUE_BYTES_MAX};
 use crate::random::Random;
 
@@ -58,6 +58,8 @@ pub(super) struct Arguments {
     last_id: u64,
     /// Whether the run is short, so that keys must expire within a few calls.
     pub(super) is_short: bool,
+    /// Whether values are unique, and the keys of a command differ.
+    pub(super) is_racing: bool,
 }
 
 /// The keys and values that a command is drawn for.
@@ -102,6 +104,7 @@ impl Arguments {
             last_long_life: 0,
             last_id: 0,
             is_short: false,
+            is_racing: false,
         }
     }
 
@@ -111,6 +114,9 @@ impl Arguments {
         let Target { keys, preferred, group, level, has_large_values } = *target;
         let spec = entry.spec;
         let width = match spec.name {
+            _ if self.is_racing && spec.has_one_key() => 1,
+            _ if self.is_racing && spec.is_write() => self.random.between(2, 3),
+            _ if self.is_racing => preferred.len() as u64,
             "hset" | "rpush" | "sadd" | "zadd" if self.random.chance(3) => TREE_ELEMENTS,
             // `UNSUBSCRIBE` replies once per channel.
             _ if spec.group == "pubsub" => 1,
@@ -136,14 +142,24 @@ impl Arguments {
         let mut used = if is_of_keyspace(spec) || has_key_patterns { ALL_KEYS } else { 0 };
         if spec.has_keys() {
             for (at, _) in spec.keys(without_keys.as_args()).ok()? {
-                let any = self.random.position(keys.names.len());
-                let key = if self.random.chance(95) { *self.random.pick(preferred) } else { any };
+                let key = self.key(preferred, used);
                 filled[at].clone_from(&keys.names[key]);
                 used |= 1 << key;
             }
         }
         let is_valid = used != 0 || !spec.has_keys();
         is_valid.then(|| Step { spec, args: encode(&filled), keys: used, lives_ms: draft.lives_ms })
+    }
+
+    /// The position of a command's next key, behind the keys `used`.
+    fn key(&mut self, preferred: &[usize], used: KeySet) -> usize {
+        let any = self.random.position(KEYS);
+        let key = if self.random.chance(95) { *self.random.pick(preferred) } else { any };
+        let is_unused = |key: &usize| used >> key & 1 == 0;
+        if !self.is_racing || is_unused(&key) {
+            return key;
+        }
+        preferred.iter().copied().find(is_unused).unwrap_or(key)
     }
 
     fn argument(&mut self, draft: &mut Draft<'_>, at: usize) -> Vec<u8> {
@@ -209,7 +225,7 @@ impl Arguments {
 
     fn value(&mut self) -> String {
         let padding = match self.random.below(100) {
-            0..50 => return self.pick(&MEMBERS),
+            0..50 if !self.is_racing => return self.pick(&MEMBERS),
             50 if self.features.has(Feature::Limits) => VALUE_BYTES_MAX,
             51..60 => self.random.position(self.filler.max(100)),
             _ => 0,

@@ -10,7 +10,7 @@ use super::call::{Call, Closing, Ending, Item, Script, Source, library, loaded_t
 use super::focus::{Foci, Focus};
 use super::model::Model;
 use super::vocabulary::{DRAWN, Entry, TYPES, is_among, is_enabled};
-use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace};
+use super::{ALL_KEYS, KEYS, Keys, PREFIX, Step, is_of_keyspace, races};
 use crate::check::documents::{Document, Rights};
 use crate::features::{Feature, Features, PASSWORD};
 use crate::random::Random;
@@ -67,9 +67,25 @@ pub(crate) struct Theme {
     pub(crate) level: u8,
     /// Each key's usual type, as a group of the command table.
     types: [&'static str; KEYS],
+    /// Nearly all calls use only the first so many keys.
+    used_keys: usize,
     /// A command that stands here several times is drawn more often.
     commands: Vec<&'static Entry>,
     foci: Foci,
+}
+
+impl Theme {
+    /// A command with one argument that shows a change of this key. A replica serves no `DUMP` by
+    /// its lease.
+    pub(crate) fn plain_read(&self, key: usize) -> &'static str {
+        match self.types[key] {
+            "string" => "GET",
+            "hash" => "HGETALL",
+            "list" => "LLEN",
+            "set" => "SMEMBERS",
+            _ => "DUMP",
+        }
+    }
 }
 
 /// Draws calls.
@@ -92,9 +108,10 @@ impl Composer {
         Self { arguments, features, has_one_shard: true, user_versions: [0; 2], grants: 0 }
     }
 
-    /// Makes themes narrow and times to live brief, for a short run.
-    pub(crate) fn shorten(&mut self) {
-        self.arguments.is_short = true;
+    /// Makes themes narrow and times to live brief, for a short run. `is_racing` selects the themes
+    /// of the family `races`.
+    pub(crate) fn shorten(&mut self, is_racing: bool) {
+        (self.arguments.is_short, self.arguments.is_racing) = (true, is_racing);
     }
 
     pub(crate) fn random(&mut self) -> &mut Random {
@@ -114,9 +131,14 @@ impl Composer {
         let enabled = enabled.flat_map(|it| std::iter::repeat_n(it, weight(it.0)));
         // Level 0 has strings alone.
         let enabled: Vec<_> = enabled.filter(|it| level > 0 || it.0 == "string").collect();
-        let is_short = self.arguments.is_short;
+        let Arguments { is_short, is_racing, .. } = self.arguments;
         let random = self.random();
         let foci = if is_short { Foci::draw_dense } else { Foci::draw }(features, random);
+        if is_racing {
+            let (group, commands) = races::draw(features, random);
+            let used_keys = *random.pick(&[2, 3, 3, KEYS, KEYS]);
+            return Theme { keys, level, types: [group; KEYS], used_keys, commands, foci };
+        }
         let is_narrow = is_short && random.chance(NARROW_PERCENT);
         let enabled: Vec<_> =
             enabled.into_iter().filter(|it| !is_narrow || weight(it.0) > 1).collect();
@@ -163,7 +185,7 @@ impl Composer {
                     .extend(std::iter::repeat_n(entry, if is_rare { weight / 4 } else { weight }));
             }
         }
-        Theme { keys, level, types, commands, foci }
+        Theme { keys, level, types, used_keys: KEYS, commands, foci }
     }
 
     /// The calls that begin a connection.
@@ -209,13 +231,16 @@ impl Composer {
         if is_watching && self.random().chance(3) {
             return Call::Unchecked(step_of("UNWATCH"));
         }
-        let foci = theme.foci;
-        if self.uses(
-            Feature::Transactions,
-            if is_watching { 45 } else { foci.percent(Focus::Transactions, 12) },
-        ) {
-            let most = if foci.has(Focus::Watches) { 2 } else { 4 };
-            let count = self.random().between(u64::from(!is_watching), most);
+        let (foci, is_racing) = (theme.foci, self.arguments.is_racing);
+        let percent = match (is_watching, is_racing) {
+            (true, true) => 85,
+            (true, false) => 45,
+            (false, _) => foci.percent(Focus::Transactions, 12),
+        };
+        if self.uses(Feature::Transactions, percent) {
+            let most = if foci.has(Focus::Watches) || is_racing { 2 } else { 4 };
+            let least = u64::from(is_racing) + u64::from(!is_watching);
+            let count = self.random().between(least, most);
             let mut items: Vec<Item> = (0..count).map(|_| self.item(role, theme, true)).collect();
             // Level 1 must go on missing the watches that `SWAPDB` breaks beside a script.
             if !Gate::HomeCalls.is_open(theme.level)
@@ -223,7 +248,7 @@ impl Composer {
             {
                 items.retain(|it| it.steps().iter().all(|step| step.spec.name != "swapdb"));
             }
-            let closing = if self.random().chance(foci.percent(Focus::Failures, 5)) {
+            let closing = if !is_racing && self.random().chance(foci.percent(Focus::Failures, 5)) {
                 *self.random().pick(&[Closing::Discard, Closing::Spoiled])
             } else {
                 Closing::Exec
@@ -232,7 +257,9 @@ impl Composer {
         }
         let percent = if is_watching { 12 } else { foci.percent(Focus::Watches, 12) };
         if self.uses(Feature::Transactions, percent) {
-            let keys = 1 << self.random().below(4) | 1 << self.random().below(4);
+            let draws = if is_racing { 3 } else { 2 };
+            let keys =
+                (0..draws).fold(0, |all, _| all | 1 << self.random().position(theme.used_keys));
             let names = Script::names(&theme.keys, keys);
             let mut words: Vec<&[u8]> = vec![b"WATCH"];
             words.extend(names.iter().map(Vec::as_slice));
@@ -257,7 +284,7 @@ impl Composer {
         {
             return None;
         }
-        let key = self.random().position(KEYS);
+        let key = self.random().position(theme.used_keys);
         let count = self.random().between(20, 32);
         Some((0..count).map(|_| Call::Single(self.batched_script(theme, key))).collect())
     }
@@ -372,7 +399,7 @@ impl Composer {
             let is_typed = theme.types.contains(&entry.spec.group);
             let group = if is_typed { entry.spec.group } else { *self.random().pick(&theme.types) };
             let fits = |at: &usize| theme.types[*at] == group && key.is_none_or(|key| key == *at);
-            let preferred: &Vec<usize> = &(0..KEYS).filter(fits).collect();
+            let preferred: &Vec<usize> = &(0..theme.used_keys).filter(fits).collect();
             let target = Target { keys, preferred, group, level: *level, has_large_values };
             if is_allowed(entry.spec)
                 && !preferred.is_empty()

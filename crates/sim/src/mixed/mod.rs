@@ -7,6 +7,7 @@
 //! | `syntax.rs` | expands a command's syntax into keywords and placeholders |
 //! | `arguments.rs` | fills the placeholders |
 //! | `focus.rs` | makes a few kinds of calls frequent |
+//! | `races.rs` | the few commands of sessions that contend |
 //! | `composer.rs` | combines commands into calls |
 //! | `call.rs` | a call and its bytes |
 //! | `model.rs` | the sequential specification |
@@ -22,6 +23,7 @@ pub(crate) mod composer;
 
 mod focus;
 pub(crate) mod model;
+mod races;
 pub(crate) mod replies;
 mod syntax;
 pub(crate) mod vocabulary;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flotilla_node::{
-    Boot, ConnId, Durability, Event, Inspection, Node, Now, Options, Output, PortKind, Secrets,
-    WriteBatch,
+    Boot, ConnId, Durability, Event, Inspection, Node, Now, OPEN_WRITES_MAX, Options, Output,
+    PortKind, Secrets, WriteBatch,
 };
 use flotilla_raft::{Entry, EntryKind, Index, Time};
 use flotilla_resp::{Value, encode_command, parse_value};
@@ -33,8 +33,8 @@ struct Machine {
     /// The monotonic clock, microseconds.
     time: u64,
     accepted: u64,
-    /// The write that is not reported as durable yet.
-    open_write: Option<u64>,
+    /// The writes that are not reported as durable yet, oldest first.
+    open_writes: VecDeque<u64>,
     /// The log of the shard, as it was given to the disk.
     log: Vec<Entry>,
 }
@@ -118,7 +118,7 @@ impl World {
                 options: options.clone(),
             };
             let node = Node::new(boot, now(0)).expect("a blank disk fits every layout");
-            Machine { node, time: 0, accepted: 0, open_write: None, log: Vec::new() }
+            Machine { node, time: 0, accepted: 0, open_writes: VecDeque::new(), log: Vec::new() }
         };
         let machines = (0..NODES).map(machine).collect();
         let mut world = Self {
@@ -334,7 +334,7 @@ impl World {
     }
 
     fn report_write(&mut self, at: usize) -> bool {
-        let Some(sequence) = self.machines[at].open_write.take() else { return false };
+        let Some(sequence) = self.machines[at].open_writes.pop_front() else { return false };
         self.handle(at, Event::Written { sequence, durable_through: sequence });
         true
     }
@@ -376,8 +376,8 @@ impl World {
 
     fn write(&mut self, at: usize, batch: WriteBatch) {
         let machine = &mut self.machines[at];
-        assert!(machine.open_write.is_none(), "one write is open at a time");
-        machine.open_write = Some(batch.sequence);
+        machine.open_writes.push_back(batch.sequence);
+        assert!(machine.open_writes.len() <= OPEN_WRITES_MAX, "few writes are open at a time");
         for (_, write) in batch.writes.into_iter().filter(|(shard, _)| *shard == SHARD) {
             if let Some(first) = write.entries.first() {
                 machine.log.retain(|entry| entry.index < first.index);

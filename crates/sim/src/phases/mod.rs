@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use flotilla_shard::{Gate, ShardId};
 
-use crate::check::{bounds, histories, liveness, verdict};
+use crate::check::{bounds, budget, histories, liveness, verdict};
 use crate::clients::{eviction, moves};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
@@ -106,6 +106,14 @@ pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
     await_clients(world, |it| eviction::check_budget(&it.cluster).err())?;
     await_clients(world, |it| it.clients.cachers.describe_stale())?;
     await_clients(world, |it| it.clients.replicas.audit(&mut it.cluster))?;
+    await_agreement(world, world.now() + CONVERGED_WITHIN)
+}
+
+/// Runs the scenarios of a staged run, after which the replicas must agree.
+pub(crate) fn run_staged(world: &mut World) -> Result<(), String> {
+    run_scenario(world)?;
+    world.faults.repair_all(&mut world.cluster);
+    await_unlocked(world, world.now() + UNLOCKED_WITHIN)?;
     await_agreement(world, world.now() + CONVERGED_WITHIN)
 }
 
@@ -198,7 +206,31 @@ fn audit(world: &mut World) -> Result<(), String> {
     await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
     list_and_remove_keys(world, world.now() + ANSWERED_WITHIN)?;
     await_agreement(world, world.now() + CONVERGED_WITHIN)?;
-    await_repair(world, world.now() + REPAIRED_WITHIN)
+    await_repair(world, world.now() + REPAIRED_WITHIN)?;
+    await_buffers(world)
+}
+
+/// Waits until every node has measured its buffers, and has released what it no longer needs.
+fn await_buffers(world: &mut World) -> Result<(), String> {
+    let (machines, until) = (0..world.cluster.machines.len(), world.now() + ANSWERED_WITHIN);
+    let may_keep_feeds = world.cluster.config.features.has(Feature::Replication)
+        && !world.cluster.is_calm_at(world.now());
+    loop {
+        machines.clone().for_each(|at| world.cluster.report_memory(at));
+        world.run_for(SESSION_POLL)?;
+        let checked = machines.clone().try_fold(0, |count, at| {
+            let Some(process) = &world.cluster.machines[at].process else { return Ok(count) };
+            let checked = budget::check_at_rest(
+                &process.node,
+                process.connections.len() as u64,
+                may_keep_feeds,
+            );
+            checked.map(|()| count + 1).map_err(|wrong| format!("node {}: {wrong}", at + 1))
+        });
+        if checked.is_ok() || world.now() >= until {
+            return checked.map(|count| world.cluster.counters.buffers_checked += count);
+        }
+    }
 }
 
 /// Waits until all new replicas are members. A leader may first wait for an earlier successor whose
@@ -286,7 +318,8 @@ fn await_all(
 /// transfer, the replica waits for its leader's timeout.
 fn lag_max(world: &World) -> Micros {
     let timeout = world.cluster.config.node.election_timeout_ms * 1_000;
-    UNANSWERED_FOR * timeout + KEPT_UP_WITHIN + bounds::time_for_jobs(world.view())
+    let backlog = bounds::time_for_jobs(world.view()) + bounds::time_for_reads(world.view());
+    UNANSWERED_FOR * timeout + KEPT_UP_WITHIN + backlog
 }
 
 /// Waits until all nodes say that all is well, unless a machine is lost for good.

@@ -46,6 +46,11 @@ impl Conversation {
         Ok(world.clients.scripted.take_replies(self.0))
     }
 
+    /// Closes the connection, whatever it waits for. No time passes.
+    pub(super) fn hang_up(self, world: &mut World) {
+        world.clients.scripted.hang_up(&mut world.cluster, self.0);
+    }
+
     /// Whether the connection is open, and no reply is missing.
     pub(super) fn is_open(self, world: &World) -> bool {
         world.clients.scripted.is_ready(self.0)

@@ -1,10 +1,12 @@
-//! The family `idle`: short scenarios on three nodes without other clients.
+//! The families `idle` and `staged`: short scenarios on three nodes without other clients.
 //!
 //! Under load, the next request hides a lost wakeup, and the next snapshot hides a wrong one. Here
 //! nothing else happens, so each scenario knows its right outcome. The seed chooses commands and
 //! faults. A scenario must pass with any timing; its cuts only make a rare order of events likely.
 
 mod caches;
+mod channels;
+mod clocks;
 mod disks;
 mod long_work;
 mod moves;
@@ -28,8 +30,13 @@ const LOWER: ShardId = ShardId(1);
 
 type Scenario = fn(&mut World, &Stage) -> Result<(), String>;
 
-/// Every run has all scenarios.
-const SCENARIOS: [Scenario; 21] = [
+/// A run of the family `staged` has this many scenarios.
+const STAGED_SCENARIOS: usize = 2;
+
+const SCENARIOS: [Scenario; 25] = [
+    channels::come_and_go,
+    wakeups::pass_on_a_wakeup,
+    wakeups::wake_after_an_isolation,
     wakeups::wake_after_a_fault,
     wakeups::time_out_beside_data,
     wakeups::revoke_a_right,
@@ -51,13 +58,25 @@ const SCENARIOS: [Scenario; 21] = [
     moves::overtake_requests,
     long_work::outlast_the_timeout,
     long_work::end_a_trial,
+    clocks::carry_an_expiry,
 ];
 
+/// Runs all scenarios.
 pub(super) fn run_idle(world: &mut World) -> Result<(), String> {
-    for (number, scenario) in SCENARIOS.iter().enumerate() {
+    run_scenarios(world, 0..SCENARIOS.len())
+}
+
+/// Runs a few neighbouring scenarios.
+pub(super) fn run_staged(world: &mut World) -> Result<(), String> {
+    let first = world.cluster.random.position(SCENARIOS.len());
+    run_scenarios(world, (first..first + STAGED_SCENARIOS).map(|it| it % SCENARIOS.len()))
+}
+
+fn run_scenarios(world: &mut World, numbers: impl Iterator<Item = usize>) -> Result<(), String> {
+    for number in numbers {
         let stage = empty_stage(world)?;
         world.cluster.trace_line(|| format!("scenario {number} begins"));
-        scenario(world, &stage).map_err(|wrong| format!("scenario {number}: {wrong}"))?;
+        SCENARIOS[number](world, &stage).map_err(|wrong| format!("scenario {number}: {wrong}"))?;
     }
     empty_stage(world).map(drop)
 }

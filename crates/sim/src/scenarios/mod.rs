@@ -17,11 +17,11 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-use crate::family::{COPIES, IDLE, LATE, LOCKS, LOST_SEED, SICKNESS};
+use crate::family::{COPIES, IDLE, LATE, LOCKS, LOST_SEED, SICKNESS, STAGED};
 use crate::world::World;
 use addresses::{come_back_late, lose_the_seed};
 use copies::{copy_to_slow_disk, copy_to_stalled_disk};
-use idle::run_idle;
+use idle::{run_idle, run_staged};
 use locks::run_locks;
 use planning::run_planning;
 
@@ -33,6 +33,7 @@ pub(crate) fn run_scenario(world: &mut World) -> Result<(), String> {
         COPIES if world.cluster.config.node.catch_up_bytes < 1 << 20 => copy_to_slow_disk(world),
         COPIES => copy_to_stalled_disk(world),
         IDLE => run_idle(world),
+        STAGED => run_staged(world),
         SICKNESS => sickness::run_sickness(world),
         LOCKS => run_locks(world),
         _ => world.cluster.config.scenario.map_or(Ok(()), |scenario| run_planning(world, scenario)),

@@ -9,7 +9,7 @@ use crate::check::sequential::{self, Kind, Operation};
 use crate::clock::Micros;
 use crate::cluster::Cluster;
 use crate::counters::Counters;
-use crate::family::SHORT;
+use crate::family::RACES;
 use crate::fault::Fault;
 use crate::mixed::arguments::TREE_ELEMENTS;
 use crate::mixed::call::{Call, Item};
@@ -115,13 +115,11 @@ impl Sessions {
         let Self { generations, composer, .. } = self;
         if generations.last().is_none_or(|last| last.is_over() || last.theme.level < level) {
             // At level 0, a command over several shards is not atomic.
-            let is_tagged = level == 0 || composer.random().chance(TAGGED_PERCENT);
+            let percent = if cluster.config.family == RACES { 0 } else { TAGGED_PERCENT };
+            let is_tagged = level == 0 || composer.random().chance(percent);
             // A short run has few generations, whose keys would else always be in the same shards.
-            let first = if cluster.config.family == SHORT {
-                100 * composer.random().position(99)
-            } else {
-                0
-            };
+            let first =
+                if cluster.config.is_short() { 100 * composer.random().position(99) } else { 0 };
             let theme = composer.theme(Keys::new(first + generations.len(), is_tagged), level);
             let (operations, known_until) = (Vec::new(), Micros::MAX);
             generations.push(Generation {

@@ -9,7 +9,6 @@ use crate::check::documents::{Document, Rights};
 use crate::check::sequential::{Kind, Operation};
 use crate::clock::{MILLI, Micros, right_ms};
 use crate::cluster::Cluster;
-use crate::family::SHORT;
 use crate::fault::Fault;
 use crate::marks::Mark;
 use crate::mixed::call::{Call, Closing, Ending, Item, Source};
@@ -157,7 +156,7 @@ impl Sessions {
         let (machine, is_calm) =
             (self.all[at].connection.machine, cluster.is_calm_at(pending.sent));
         for (step, reply) in ran {
-            let is_owed = is_calm && cluster.config.family == SHORT;
+            let is_owed = is_calm && cluster.config.is_short();
             self.messages.events.record(step, reply.as_ref(), is_owed.then_some(pending.sent));
         }
         for step in pending.call.steps().filter(|step| is_publish(step.spec)) {

@@ -3,9 +3,10 @@
 
 use super::{Pending, Session, Sessions};
 use crate::cluster::Cluster;
+use crate::family::RACES;
 use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::Role;
-use crate::mixed::{Step, members};
+use crate::mixed::{KEYS, Step, members};
 use crate::network::Link;
 
 impl Sessions {
@@ -31,10 +32,14 @@ impl Sessions {
             ))
         });
         let Some((_, at, id)) = idle.max() else { return };
+        // A write to one key also proves that the transactions before it are complete elsewhere.
+        let is_wide = cluster.config.family == RACES && cluster.random.chance(50);
+        let keys = if is_wide { 1 << cluster.random.position(KEYS) } else { keys };
         let mut bytes = Vec::new();
         for key in members(keys) {
             let name = &self.generations[pending.generation].theme.keys.names[key];
-            let verb = cluster.random.pick(&["DUMP", "DUMP", "DUMP", "EXISTS", "PTTL"]);
+            let own = self.generations[pending.generation].theme.plain_read(key);
+            let verb = *cluster.random.pick(&[own, own, "DUMP", "EXISTS", "PTTL"]);
             let step = Step { keys: 1 << key, ..Step::new(&[verb.as_bytes(), name]) };
             let call = Call::Single(Item::Command(step));
             self.send_call(cluster, at, call, pending.generation, &mut bytes);

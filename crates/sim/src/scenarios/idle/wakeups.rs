@@ -38,6 +38,45 @@ pub(super) fn wake_after_a_fault(world: &mut World, stage: &Stage) -> Result<(),
     expect_element(world, worker)
 }
 
+/// A client leaves while its wakeup is on the way, so the next client gets the element.
+pub(super) fn pass_on_a_wakeup(world: &mut World, stage: &Stage) -> Result<(), String> {
+    let [pop, push] = world.cluster.random.pick(&BLOCKING).map(|it| words(it, stage, "0"));
+    let leaver = block(world, stage.third, &pop)?;
+    let worker = block(world, stage.higher.leader, &pop)?;
+    world.cluster.set_cut([(stage.lower.leader, stage.third)]);
+    let producer = Conversation::open(world, stage.lower.leader)?;
+    producer.send(world, &[&push]);
+    world.run_for(MOMENT)?;
+    leaver.hang_up(world);
+    // The end of the connection must arrive before the wakeup, or the element may get lost.
+    world.run_for(3 * MOMENT)?;
+    world.cluster.set_cut([]);
+    producer.replies(world)?;
+    expect_element(world, worker)
+}
+
+/// The element comes while the client's node is cut off for longer than its lease on the users.
+pub(super) fn wake_after_an_isolation(world: &mut World, stage: &Stage) -> Result<(), String> {
+    let [pop, push] = world.cluster.random.pick(&BLOCKING).map(|it| words(it, stage, "0"));
+    let Stage { lower, higher, third } = stage;
+    let worker = block(world, *third, &pop)?;
+    let until = world.now() + world.cluster.random.between(SECOND, 8 * SECOND / 5);
+    world.cluster.set_cut([(lower.leader, *third), (higher.leader, *third)]);
+    let producer = Conversation::open(world, lower.leader)?;
+    producer.send(world, &[&push]);
+    world.run_until(until)?;
+    world.cluster.set_cut([]);
+    producer.replies(world)?;
+    expect_element(world, worker)
+}
+
+/// Sends a blocking command on a new connection, and leaves time for its registration.
+fn block(world: &mut World, at: usize, pop: &[&str]) -> Result<Conversation, String> {
+    let worker = Conversation::open(world, at)?;
+    worker.send(world, &[pop]);
+    world.run_for(MOMENT).map(|()| worker)
+}
+
 /// A timeout ends before the leader can report the element that the key has had all the time.
 pub(super) fn time_out_beside_data(world: &mut World, stage: &Stage) -> Result<(), String> {
     let [pop, push] = world.cluster.random.pick(&BLOCKING).map(|it| words(it, stage, "0.005"));
@@ -97,6 +136,9 @@ pub(super) fn invalidate_behind_a_late_reply(
     ask(world, quick.leader, &["SET", &quick.key, "old"])?;
     // A node pipelines only the commands of a client whose replies it knows to be short.
     cacher.ask(world, &[&["GET", &slow.key][..]; 40])?;
+    if world.cluster.random.chance(50) {
+        cacher.ask(world, &[&["GET", &quick.key]])?;
+    }
     world.cluster.set_cut([(*third, slow.leader)]);
     cacher.send(world, &[&["GET", &slow.key], &["GET", &quick.key]]);
     world.run_for(MOMENT)?;

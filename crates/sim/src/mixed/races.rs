@@ -1,0 +1,37 @@
+//! The commands of the family `races`. Each write leaves a trace that later reads show, and most
+//! commands name several keys, so nearly every wrong order of two calls changes a reply.
+
+use super::vocabulary::{DRAWN, Entry, is_enabled};
+use crate::features::{Feature, Features};
+use crate::random::Random;
+
+/// For each type: the commands of every theme, and those of some themes. A name that stands here
+/// twice is drawn twice as often.
+const COMMANDS: [(&str, &str, &str); 3] = [
+    (
+        "string",
+        "append append append getset set get mget mget mget",
+        "mset mset mset msetnx getdel lcs lcs",
+    ),
+    ("list", "rpush rpush rpush lrange lrange lpop", "lmove lmove lmpop blpop blpop blmove"),
+    (
+        "set",
+        "sadd sadd srem smembers sunion sunion",
+        "smove smove sunionstore sdiffstore sinter sdiff",
+    ),
+];
+/// The commands that some themes of every type have.
+const GENERIC: &str = "del exists copy rename pexpire pttl dbsize flushdb";
+
+/// Draws the type of a theme's keys, and its commands.
+pub(super) fn draw(features: Features, random: &mut Random) -> (&'static str, Vec<&'static Entry>) {
+    let (group, always, sometimes) =
+        if features.has(Feature::Collections) { *random.pick(&COMMANDS[1..]) } else { COMMANDS[0] };
+    let mut names: Vec<&str> = always.split(' ').collect();
+    names.extend(sometimes.split(' ').filter(|_| random.chance(50)));
+    names.extend(GENERIC.split(' ').filter(|_| random.chance(25)));
+    names.extend(features.has(Feature::Expiry).then_some(["pexpire"; 3]).into_iter().flatten());
+    names.extend(features.has(Feature::Flushes).then_some("flushdb"));
+    let entry = |name| DRAWN.iter().find(|it| it.spec.name == name).expect("sessions draw it");
+    (group, names.into_iter().map(entry).filter(|it| is_enabled(it.spec, features)).collect())
+}
