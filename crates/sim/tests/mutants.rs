@@ -66,7 +66,8 @@ fn a_forgotten_entry_is_caught() {
 
 #[test]
 fn swapped_answers_are_caught() {
-    let words = ["not linearizable", "is not", "the token", "appended"];
+    // A request may also get the refusal of an earlier one, from before it was sent.
+    let words = ["not linearizable", "is not", "the token", "appended", "this node is cut off"];
     check(Mutant::SwapsReplies, &["partitions", "snapshots"], &words);
 }
 
@@ -109,7 +110,7 @@ fn a_lost_write_is_caught() {
 
 #[test]
 fn without_a_mutant_nothing_is_caught() {
-    for (seed, name) in [(0, "one node"), (1, "power loss"), (2, "partitions")] {
+    for (seed, name) in [(0, "one node"), (1, "power loss"), (0, "partitions"), (2, "partitions")] {
         run(seed, family_with(name, seed, Features::NONE), None).expect("all is well");
     }
 }
