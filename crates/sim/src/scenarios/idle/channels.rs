@@ -26,7 +26,9 @@ pub(super) fn come_and_go(world: &mut World, _: &Stage) -> Result<(), String> {
         change(world, &mut all[one])?;
         publish(world, &all)?;
     }
-    all.into_iter().for_each(|(client, _)| client.hang_up(world));
+    for (client, _) in all {
+        client.hang_up(world);
+    }
     Ok(())
 }
 
