@@ -125,3 +125,10 @@ groups:
         annotations:
           summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: Replace the files. The node reads them again by itself.
+      - alert: FlotillaArchiveBehind
+        expr: max by (job, reader) (flotilla_reader_lag_seconds > 30 or flotilla_reader_lost > 0)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archiver or reader '{{ $labels.reader }}' has stopped storing changes"
+          description: The newest writes can't be restored. Read its log, and check its store.

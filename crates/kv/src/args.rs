@@ -171,6 +171,22 @@ impl<'a> IntoIterator for &Args<'a> {
     }
 }
 
+/// Appends the encoding of a command.
+pub(crate) fn append_encoded<'a>(
+    database: u8,
+    words: impl Iterator<Item = &'a [u8]>,
+    out: &mut Vec<u8>,
+) {
+    let (start, mut first) = (out.len(), u32::from(database) << DATABASE_SHIFT);
+    out.extend_from_slice(&[0; 4]);
+    for word in words {
+        out.extend_from_slice(&(word.len() as u32).to_le_bytes());
+        out.extend_from_slice(word);
+        first += 1;
+    }
+    out[start..start + 4].copy_from_slice(&first.to_le_bytes());
+}
+
 /// The arguments of a command, in order.
 #[derive(Clone, Debug)]
 pub struct ArgsIter<'a> {

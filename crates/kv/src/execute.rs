@@ -43,6 +43,7 @@ pub use work::{reply_too_long, with_reply_limit};
 
 use crate::args::Args;
 use crate::command::{Family, Rejected, Role, Run, Spec, entry_of, find};
+use crate::feed::Tag;
 use crate::limits::SMALL_WORK_MAX;
 use crate::scope::Scope;
 use crate::state::{ShardState, ShardView};
@@ -86,7 +87,7 @@ impl ShardState {
     ) -> bool {
         let keyspace = &mut self.keyspace;
         if keyspace.records_commands() || self.documents.is_some() {
-            return self.write_observed(scope, args, out);
+            return self.write_recorded(scope, args, hash, out);
         }
         if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
             let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
@@ -109,8 +110,34 @@ impl ShardState {
         work::with_limit(elements, || self.write_hashed(scope, args, None, out))
     }
 
+    /// Like `write_observed`. A plain `SET` is its own effect, and needs no look at its key.
+    #[inline(never)]
+    fn write_recorded(
+        &mut self,
+        scope: &Scope<'_>,
+        args: Args<'_>,
+        hash: Option<u64>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let keyspace = &mut self.keyspace;
+        if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set())
+            && keyspace.records_only_backlog(slot, key)
+        {
+            let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
+            keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
+            keyspace.feeds_mut().into_iter().for_each(|it| it.push_args(Tag::Command, args));
+            encode::ok(out);
+            return true;
+        }
+        let functions = self.functions_version();
+        let is_within_limits = self.write_observed(scope, args, out);
+        if self.functions_version() != functions {
+            self.record_functions();
+        }
+        is_within_limits
+    }
+
     /// Executes a command with its effects and events, or while expiry is paused.
-    #[cold]
     fn write_observed(&mut self, scope: &Scope<'_>, args: Args<'_>, out: &mut Vec<u8>) -> bool {
         let Some(spec) = entry_of(args) else { return self.write_without_events(scope, args, out) };
         let (mut scope, start) = (Scope { ..*scope }, out.len());

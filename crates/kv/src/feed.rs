@@ -1,4 +1,5 @@
 //! The format of a *feed*: a copy of a shard's keys, and the effects of all later entries (P30).
+//! From feature level 3 on, the effects come from the shard's [backlog](crate::changes).
 //!
 //! Both are sequences of items. Integers are little-endian.
 //!
@@ -18,7 +19,7 @@
 //! | `feed_ack id limit table hash index` | write | frees all before both cursors; renews the lease |
 //! | `feed_close id` | write | ends the feed |
 
-use crate::args::{Args, ArgsBuf, Reader};
+use crate::args::{Args, ArgsBuf, Reader, append_encoded};
 use crate::internal::Internal;
 use crate::values::serialize::{Loss, Server};
 
@@ -28,7 +29,7 @@ pub const LEASE_MS: u64 = 30_000;
 /// The servers by their numbers in a request.
 pub(crate) const SERVERS: [Server; 3] = [Server::Redis7, Server::Redis8, Server::Valkey9];
 
-/// The kind of an item. The last four end a *unit*: effects that the shard applied atomically.
+/// The kind of an item. A *unit* is a sequence of effects that the shard applied atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tag {
     /// One word with the next bytes of an RDB file.
@@ -51,10 +52,23 @@ pub enum Tag {
     Committed,
     /// The end of a secondary's part of a transaction, with the id.
     Finished,
+    /// A unit of its own: the start of a reader, or the epoch of a move into the shard.
+    Mark,
+    /// A unit of its own in shard 0: a [`Tick`](crate::changes::Tick).
+    Tick,
+    /// Stands before the units of an entry, with two [numbers](crate::changes::numbers_item).
+    Entry,
+    /// A command on the producers of a stream, which only Flotilla's readers get.
+    Producers,
 }
 
 impl Tag {
-    const ALL: [Self; 10] = [
+    /// Whether the item is the last of a unit.
+    pub fn ends_unit(self) -> bool {
+        (Self::End as u8..=Self::Tick as u8).contains(&(self as u8))
+    }
+
+    const ALL: [Self; 14] = [
         Self::File,
         Self::Command,
         Self::FieldExpiry,
@@ -65,18 +79,34 @@ impl Tag {
         Self::Prepared,
         Self::Committed,
         Self::Finished,
+        Self::Mark,
+        Self::Tick,
+        Self::Entry,
+        Self::Producers,
     ];
 }
 
 /// Appends an item.
 pub fn push_item(tag: Tag, database: u8, words: &[&[u8]], out: &mut Vec<u8>) {
-    let mut args = ArgsBuf::from_slices(words);
-    args.set_database(database);
-    push_args(tag, args.as_args(), out);
+    push_words(tag, database, words.iter().copied(), out);
+}
+
+/// Like [`push_item`], for words that are in no slice.
+pub(crate) fn push_words<'a>(
+    tag: Tag,
+    database: u8,
+    words: impl Iterator<Item = &'a [u8]>,
+    out: &mut Vec<u8>,
+) {
+    out.extend_from_slice(&[tag as u8, 0, 0, 0, 0]);
+    let start = out.len();
+    append_encoded(database, words, out);
+    let length = (out.len() - start) as u32;
+    out[start - 4..start].copy_from_slice(&length.to_le_bytes());
 }
 
 /// Like [`push_item`], for words that are encoded already.
-pub(crate) fn push_args(tag: Tag, args: Args<'_>, out: &mut Vec<u8>) {
+pub fn push_args(tag: Tag, args: Args<'_>, out: &mut Vec<u8>) {
     out.push(tag as u8);
     out.extend_from_slice(&(args.bytes().len() as u32).to_le_bytes());
     out.extend_from_slice(args.bytes());
@@ -89,6 +119,20 @@ pub fn take_item<'a>(bytes: &mut &'a [u8]) -> Option<(Tag, Args<'a>)> {
     let item = (*Tag::ALL.get(usize::from(tag))?, Args::parse(words).ok()?);
     *bytes = rest;
     Some(item)
+}
+
+/// The length of the first unit in `bytes` with its last item, if that unit is whole. An
+/// [`Tag::Entry`] counts as a unit.
+pub fn first_unit(bytes: &[u8]) -> Option<(usize, Tag, Args<'_>)> {
+    let mut rest = bytes;
+    loop {
+        let (&[tag, length @ ..], words) = rest.split_first_chunk::<5>()?;
+        if Tag::ALL.get(usize::from(tag)).is_some_and(|it| it.ends_unit() || *it == Tag::Entry) {
+            let (tag, words) = take_item(&mut rest)?;
+            return Some((bytes.len() - rest.len(), tag, words));
+        }
+        rest = words.get(u32::from_le_bytes(length) as usize..)?;
+    }
 }
 
 /// A place in a feed, which is valid on every replica. The default is the start.
@@ -105,6 +149,16 @@ pub struct Cursor {
 impl Cursor {
     /// The place behind the copy.
     pub const END: Self = Self { part: u64::MAX, hash: 0, offset: 0 };
+
+    /// The place after the first `offset` bytes of the effects of an entry.
+    pub fn in_entry(index: u64, offset: u64) -> Self {
+        Self { part: index, hash: 0, offset }
+    }
+
+    /// Whether all effects of the entries up to `index` lie before this place.
+    pub fn is_behind_entry(self, index: u64) -> bool {
+        self.part > index
+    }
 }
 
 /// The bulk string that answers a read: the cursor in 24 bytes, and bytes of items. A page may end

@@ -95,6 +95,24 @@ commands! {
     FeedAck = b"feed_ack",
     /// Feed: ends the feed.
     FeedClose = b"feed_close",
+    /// Mark, limit, and for shard 0 a name and a reader: begins a reader of changes.
+    BacklogOpen = b"backlog_open",
+    /// Cursor, size: reads a page of the backlog.
+    BacklogPage = b"backlog_page",
+    /// Reports the entries that the backlog has.
+    BacklogSpan = b"backlog_span",
+    /// Poll: logs a tick.
+    BacklogTick = b"backlog_tick",
+    /// Index: frees the effects before that entry.
+    BacklogTrim = b"backlog_trim",
+    /// Index: ends the backlog, unless it was opened behind that entry.
+    BacklogStop = b"backlog_stop",
+    /// Name: reports a reader.
+    ReaderGet = b"reader_get",
+    /// Name, mark, position, stored tick: stores a reader's position.
+    ReaderAck = b"reader_ack",
+    /// Name, and perhaps mark and tick: removes a reader, or declares it lost.
+    ReaderDrop = b"reader_drop",
 }
 
 impl Internal {

@@ -55,7 +55,7 @@ pub use self::scan::{COUNT_MAX, ScanPosition, cursor_at, cursor_slot};
 pub use relocation::Relocation;
 
 pub(crate) use self::dry_run::{KeyBackup, LockedKey};
-pub(crate) use self::feeds::{CopyError, Feeds, Lease};
+pub(crate) use self::feeds::{Backlog, CopyError, Feeds, Lease};
 pub(crate) use self::item::Flat;
 pub(crate) use self::moving::{MovingKeys, MovingWatch};
 use self::observers::Observers;

@@ -50,6 +50,8 @@
 pub mod args;
 #[doc(hidden)]
 pub mod cache_settings;
+#[doc(hidden)]
+pub mod changes;
 pub mod cluster;
 pub mod command;
 pub mod documents;

@@ -189,7 +189,17 @@ const _: () =
 // Every pattern of an ACL rule compiles.
 const _: () = assert!(ACL_PATTERN_BYTES_MAX <= GLOB_BYTES_MAX);
 
-/// Redis servers that replicate a cluster, including `redis-cli --rdb`.
+/// Redis servers that copy a cluster at the same time, including `redis-cli --rdb`.
 ///
-/// A further one is disconnected. Every replica of a shard buffers the writes for each of them.
+/// A further one is disconnected, and tries again.
 pub(crate) const FEEDS_MAX: usize = 8;
+
+/// Readers of changes: Redis replicas, archivers and `flotilla changes`.
+///
+/// A further one replaces the unnamed reader that was silent longest, or else is refused.
+pub(crate) const READERS_MAX: usize = 64;
+
+/// The changes that one shard keeps for its slowest reader; less if memory is short.
+///
+/// The oldest changes go. Their reader gets an error, and begins again with a full copy.
+pub(crate) const BACKLOG_BYTES_MAX: usize = 256 << 20;

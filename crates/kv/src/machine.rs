@@ -159,7 +159,7 @@ impl Machine {
                 let sessions = &self.sessions;
                 self.state.transactions.forget_aborted(|id| sessions.is_completed(id));
             }
-            self.state.keyspace.set_writer(None);
+            self.state.keyspace.set_writer(None, false);
             // Each command may have set an expiring key: purge faster than such keys arrive.
             self.state.purge(view.stamp_ms, 2 * executed);
             // Each command may also have allocated a page of slots that another one removed.

@@ -124,7 +124,7 @@ points! {
         DeliveredBytes,
         /// Channels whose subscribers one turn reports.
         SharedNames,
-        /// Bytes of effects after which a node acknowledges them.
+        /// Bytes of effects after which a node acknowledges them, and a backlog ends a block.
         FeedAckBytes,
         /// The memory budget.
         Budget,

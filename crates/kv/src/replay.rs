@@ -8,14 +8,15 @@
 use std::io::{self, Write};
 
 use flotilla_rdb::Writer;
-use flotilla_shard::{FEATURE_LEVEL, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot, slot_of};
 
 use crate::args::Args;
 use crate::command::Spec;
 use crate::functions::library_codes;
 use crate::keyspace::DATABASES;
-use crate::machine::FREED_PER_ENTRY;
+use crate::machine::{FREED_PER_ENTRY, Machine};
 use crate::scope::{Scope, SlotSet};
+use crate::snapshot::PART_MAX;
 use crate::state::ShardState;
 use crate::values::serialize::{Serializer, Server};
 
@@ -55,6 +56,21 @@ impl Replay {
         self.state.write(&scope, args, &mut self.reply);
         self.state.keyspace.free(FREED_PER_ENTRY);
         self.reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
+    }
+
+    /// Passes on a snapshot of the keys, whether expired or not, in chunks for an
+    /// [`Audit`](crate::Audit).
+    pub fn into_snapshot(self, write: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let empty = Machine::new(self.state.keyspace.hash_seed(), &[(Slot(0), Slot(SLOTS - 1))]);
+        let mut machine = Machine { state: self.state, clock_ms: START_MS, ..empty };
+        machine.start_snapshot();
+        let (mut chunk, mut is_complete) = (Vec::new(), false);
+        while !is_complete {
+            is_complete = machine.walk_snapshot(PART_MAX, &mut chunk).complete;
+            write(&chunk)?;
+            chunk.clear();
+        }
+        Ok(())
     }
 
     /// Adds the functions and keys to a file for [`Replay::SERVER`], whether expired or not.

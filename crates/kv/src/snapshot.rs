@@ -4,7 +4,8 @@
 //! [`Machine::walk_snapshot`], called once per turn, writes a bounded part of that view; entries
 //! applied in between do not affect it. [`Restorer`] builds a machine from a snapshot, and
 //! [`Audit`] verifies a snapshot without building one. The bytes depend only on the state: replicas
-//! at the same index write the same bytes, whatever the history of their tables.
+//! at the same index write the same bytes, whatever the history of their tables, unless one has
+//! dropped a part of its backlog.
 //!
 //! A snapshot is a sequence of pieces, in this order, and each call writes whole pieces. All
 //! integers are little-endian.
@@ -32,6 +33,7 @@
 //! | 22 | 4 | the shard's script cache: its length; bodies follow |
 //! | 23 | 4 | first the shard's moves as JSON, then each page that it has received: the length; bodies follow |
 //! | 24 | as 16, + 1 + length | a watched key of feature level 2, with the part of its name that decides on its shard |
+//! | 25 | 4 | first the head of the shard's backlog as JSON, then each block of effects: the length; bodies follow |
 //!
 //! A tree entry consists of its score (8 bytes, sorted sets only), then each element: its code, the
 //! length if the text has a separate allocation (4 bytes), and the payload. Entries are written in
@@ -74,7 +76,7 @@ use smallvec::SmallVec;
 
 use crate::documents::Documents;
 use crate::hashing::hash_words;
-use crate::keyspace::{OldItem, WatchEntry, Written};
+use crate::keyspace::{Backlog, OldItem, WatchEntry, Written};
 use crate::machine::Machine;
 use crate::scope::SlotSet;
 use crate::session::Reply;
@@ -111,6 +113,7 @@ const DOCUMENT: u8 = 21;
 const SCRIPTS: u8 = 22;
 const MOVES: u8 = 23;
 const NAMED_WATCH: u8 = 24;
+const BACKLOG: u8 = 25;
 /// The table number that marks a broken watch.
 const NO_TABLE: u32 = u32::MAX;
 
@@ -288,6 +291,9 @@ impl Machine {
         }
         for body in self.moves.bodies() {
             add(MOVES, &[&length(body.len()).to_le_bytes()], Some(&Reply::Long(body)));
+        }
+        for body in self.state.keyspace.backlog().into_iter().flat_map(Backlog::bodies) {
+            add(BACKLOG, &[&length(body.len()).to_le_bytes()], Some(&Reply::Long(body)));
         }
         if let Some(databases) = self.state.keyspace.swapped_databases() {
             add(DATABASES, &[&databases], None);

@@ -33,7 +33,7 @@ pub(crate) enum Buffer {
     Log,
     /// Old values that unfinished snapshots need.
     Snapshots,
-    /// Copies and effects for Redis replicas.
+    /// Copies and effects for Redis replicas and archivers.
     Feeds,
     /// Keys on their way to another shard.
     Moves,
@@ -170,7 +170,7 @@ impl Budget {
         (self.room / 2 + self.headroom).max(BYTES_MIN) as usize
     }
 
-    /// The feeds of Redis replicas. A full cache still has room for a long value in one.
+    /// The feeds and backlogs. A full cache still has room for a long value in one.
     pub(crate) fn for_feeds(&self) -> u64 {
         self.for_readers + self.headroom.max(BYTES_MIN)
     }

@@ -105,6 +105,7 @@ pub use shards::max_memory::memory_bytes;
 pub use shards::snapshots::on_request::SnapshotAnswer;
 pub use status::figures::{Figures, SlowCommand};
 pub use status::inspect::Inspection;
+pub use status::readers::ReaderStatus;
 pub use status::{
     CacheDatabase, CacheStatus, MoveStatus, NodeStatus, Process, ReplicaStatus, SentinelStatus,
     ShardStatus, Status, TrackingStatus,

@@ -93,8 +93,8 @@ gates! {
     LargeValues = 3,
     /// A leader postpones a long reply while the link is full.
     PostponedReplies = 3,
-/// Replicas exchange signals: early commits and read leases.
-Signals = 3,
+    /// Replicas exchange signals: early commits and read leases.
+    Signals = 3,
     /// A call on unknown keys locks all shards, and a script stops soon after it has lacked a key.
     ExclusiveCalls = 3,
     /// A transaction that recovery has aborted waits for no lock.
@@ -103,6 +103,8 @@ Signals = 3,
     GroupLoads = 3,
     /// A move of keys goes on after `FLUSHDB`.
     FlushesInMoves = 3,
+    /// Shards keep a backlog of effects, and readers of changes resume at any node.
+    Backlogs = 3,
 }
 
 impl Gate {

@@ -183,6 +183,8 @@ counters! {
     masters_switched,
     /// Commands that a Redis replica has received.
     effects_applied,
+    /// Connections on which a Redis replica has continued without a copy.
+    streams_continued,
     /// Orders of one connection's writes that were checked.
     orders_checked,
     /// Transactions over several lists that were searched for cycles.

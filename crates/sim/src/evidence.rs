@@ -27,7 +27,7 @@ const STAGED: [(Fault, u64); 8] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 81] = [
+const FLOORS: [(&str, u64); 82] = [
     ("early_commits", 40_000),
     ("overlapping_writes", 60_000),
     ("crashes_in_overlap", 50),
@@ -109,6 +109,7 @@ const FLOORS: [(&str, u64); 81] = [
     ("entries_loaded", 100),
     ("masters_switched", 100),
     ("effects_applied", 1_000),
+    ("streams_continued", 100),
 ];
 
 /// The floor of a named branch per thousand long runs, with the short runs between them.

@@ -23,4 +23,8 @@ pub(crate) enum Effect {
     Ranks,
     /// The differences between the old and the new stream.
     Stream,
+    /// Like `Stream`. For a backlog, the command mostly records its entry itself, which is cheaper.
+    Append,
+    /// Like `Stream`. A backlog gets the command, which changes only the stream's producers.
+    Producers,
 }

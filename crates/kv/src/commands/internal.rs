@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use flotilla_resp::encode;
 
 use super::transactions::two_phase;
-use super::{NODE, documents, feeds};
+use super::{NODE, backlog, documents, feeds};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
 use crate::compat::{Names, with_released_fields};
 use crate::execute::{home_call, lending, pack, peek};
@@ -138,7 +138,21 @@ const READ_LOCKED: Spec = Spec {
     ..FEED_CLOSE
 };
 
-static HIDDEN: [Spec; 17] = [
+/// A row of the stream of changes. With the route of `FEED_OPEN`, a request waits for that lock.
+const fn of_backlog(name: &'static str, route: Route, run: Run) -> Spec {
+    with_released_fields(&Spec { name, arity: -2, level: 3, route, run, ..NODE }, &Names::NONE)
+}
+
+static HIDDEN: [Spec; 26] = [
+    of_backlog("flotilla|backlog_open", FEED_OPEN.route, Run::Write(backlog::open)),
+    of_backlog("flotilla|backlog_tick", FEED_OPEN.route, Run::Write(backlog::tick)),
+    of_backlog("flotilla|reader_get", FEED_OPEN.route, Run::Read(backlog::reader)),
+    of_backlog("flotilla|backlog_page", Route::Meta, Run::Read(backlog::page)),
+    of_backlog("flotilla|backlog_span", Route::Meta, Run::Read(backlog::span)),
+    of_backlog("flotilla|backlog_trim", Route::Meta, Run::Write(backlog::trim)),
+    of_backlog("flotilla|backlog_stop", Route::Meta, Run::Write(backlog::stop)),
+    of_backlog("flotilla|reader_ack", Route::Meta, Run::Write(backlog::acknowledge)),
+    of_backlog("flotilla|reader_drop", Route::Meta, Run::Write(backlog::drop_reader)),
     with_released_fields(&READ_LOCKED, &Names::NONE),
     with_released_fields(&PEEK, &Names::NONE),
     with_released_fields(&LEND, &Names::NONE),

@@ -17,6 +17,7 @@ pub(crate) mod string;
 pub(crate) mod transactions;
 
 mod acl;
+mod backlog;
 mod bitmap;
 mod cluster;
 mod connection;

@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -3,
         syntax: "replicationid offset",
         since: "2.8.0",
-        difference: "Like `SYNC`: every connection begins with a full copy.",
+        difference: "Like `SYNC`. A replica continues at any node, also after a split.",
         route: Route::Replica(ReplicaVerb::PartialSync),
         ..SYNC
     },

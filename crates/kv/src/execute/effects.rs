@@ -6,12 +6,16 @@
 use flotilla_rdb::append_footer;
 use flotilla_resp::{Value as Reply, parse_value};
 use flotilla_shard::slot_of;
+use smallvec::SmallVec;
 
 use crate::args::Args;
 use crate::command::{Effect, Event, Events, Role, Spec, stream_reads};
+use crate::documents::DocumentKind;
 use crate::feed::Tag;
+use crate::functions::library_codes;
 use crate::keyspace::{Entry, Feeds, Keyspace, TableId};
 use crate::scripts::key_in_other_database;
+use crate::state::ShardState;
 use crate::transactions::ReplayContext;
 use crate::values::hash::{each_expiry, expiries};
 use crate::values::list::rows_of;
@@ -28,9 +32,11 @@ pub(super) struct Recording<'a> {
     args: Args<'a>,
     now_ms: u64,
     /// The command's keys in this shard.
-    keys: Vec<NamedKey<'a>>,
+    keys: SmallVec<[NamedKey<'a>; 2]>,
     has_lent_key: bool,
-    /// The length of the running unit.
+    /// Whether the command records its effects itself.
+    is_direct: bool,
+    /// The length of the entry's items.
     start: usize,
 }
 
@@ -61,15 +67,19 @@ impl<'a> Recording<'a> {
         now_ms: u64,
     ) -> Option<Self> {
         let writes_keys = || spec.is_write() && !spec.is_own() && !spec.is_of_meta();
-        let start = keyspace.feeds().filter(|_| writes_keys())?.len();
-        let mut it = Self { spec, args, now_ms, keys: Vec::new(), has_lent_key: false, start };
+        let feeds = keyspace.feeds().filter(|_| writes_keys())?;
+        let (start, is_direct) = (feeds.len(), feeds.has_backlog() && is_plain_append(spec, args));
+        let keys = SmallVec::new();
+        let mut it = Self { spec, args, now_ms, keys, has_lent_key: false, is_direct, start };
         let other = key_in_other_database(args).map(|(database, key)| (2, database, key));
         let named = spec.keys(args).into_iter().flatten();
         let named = named.filter(|(at, _)| spec.role != Role::Copy || other.is_none() || *at == 1);
         for key in named.map(|(at, key)| (at, args.database(), key)).chain(other) {
             it.add_key(keyspace, key);
         }
-        keyspace.with_feeds(|_, feeds| feeds.touched.clear());
+        let feeds = keyspace.feeds_mut()?;
+        feeds.touched.clear();
+        feeds.awaits_entry = is_direct && !it.has_lent_key;
         Some(it)
     }
 
@@ -80,14 +90,15 @@ impl<'a> Recording<'a> {
             self.has_lent_key = true;
             return;
         }
-        let mut is_wanted = false;
-        keyspace.with_feeds(|_, feeds| is_wanted = feeds.has_readers() || feeds.follows(at, name));
-        if !is_wanted {
+        if !keyspace.feeds_mut().is_some_and(|it| it.has_readers() || it.follows(at, name)) {
             return;
         }
         let found = keyspace.find(at, name, self.now_ms);
-        let compares = matches!(self.spec.effect, Effect::Fields | Effect::Ranks | Effect::Stream);
-        let old = found.filter(|it| compares && it.value.kind().is_some());
+        let compares = matches!(
+            self.spec.effect,
+            Effect::Fields | Effect::Ranks | Effect::Stream | Effect::Append | Effect::Producers
+        );
+        let old = found.filter(|it| compares && !self.is_direct && it.value.kind().is_some());
         let old = old.map(|it| Owned::of(it.value));
         let old_len = found.map_or(0, |it| list_len(it.value));
         self.keys.push(NamedKey { arg_index, database, at, name, old, old_len });
@@ -108,6 +119,7 @@ impl<'a> Recording<'a> {
         context: Option<ReplayContext>,
     ) {
         feeds.touched.sort_unstable();
+        feeds.awaits_entry = false;
         if matches!(self.spec.events, Events::Transfer(_)) {
             // A list that is source and destination must never be empty, or its expiry is lost.
             self.keys.reverse();
@@ -161,6 +173,15 @@ impl<'a> Recording<'a> {
         if feeds.touched.is_empty() {
             return feeds.truncate(self.start);
         }
+        if self.is_direct {
+            return;
+        }
+        if feeds.has_backlog() && self.spec.effect == Effect::Producers {
+            if !has_failed && !self.has_lent_key {
+                feeds.push_args(Tag::Producers, self.args);
+            }
+            return;
+        }
         if self.spec.effect == Effect::Command && !self.has_lent_key {
             // A failed command has at most purged what had expired.
             if !has_failed {
@@ -192,7 +213,9 @@ impl<'a> Recording<'a> {
             (Effect::Expiry, _) => effects.expiry(new),
             (Effect::Fields, Some(old)) => effects.fields([old, new.value], self.args),
             (Effect::Ranks, Some(old)) => effects.ranks([old, new.value]),
-            (Effect::Stream, Some(old)) => effects.stream([old, new.value]),
+            (Effect::Stream | Effect::Append | Effect::Producers, Some(old)) => {
+                effects.stream([old, new.value])
+            }
             (Effect::ListEnds, _) => self.list_ends(effects, list_len(new.value), reply),
             (Effect::MovedMember, _) => {
                 let name = if key.arg_index == 1 { b"SREM" } else { b"SADD" };
@@ -221,6 +244,22 @@ impl<'a> Recording<'a> {
     }
 }
 
+impl ShardState {
+    pub(super) fn functions_version(&self) -> u64 {
+        self.documents.as_ref().map_or(0, |it| it.version(DocumentKind::Functions))
+    }
+
+    /// Records all function libraries, which replace the reader's.
+    #[cold]
+    pub(super) fn record_functions(&mut self) {
+        let Some(feeds) = self.keyspace.feeds_mut() else { return };
+        feeds.push(Tag::Command, 0, &[b"FUNCTION", b"FLUSH"]);
+        for code in self.documents.as_deref().into_iter().flat_map(library_codes) {
+            feeds.push(Tag::Command, 0, &[b"FUNCTION", b"LOAD", code]);
+        }
+    }
+}
+
 impl NamedKey<'_> {
     fn is_touched(&self, keyspace: &Keyspace, feeds: &Feeds) -> bool {
         feeds.touched.binary_search(&(self.at, keyspace.hasher().hash(self.name))).is_ok()
@@ -230,7 +269,8 @@ impl NamedKey<'_> {
 impl KeyEffects<'_> {
     /// Adds a command whose first argument is the key.
     fn push(&mut self, name: &[u8], rest: &[&[u8]]) {
-        self.feeds.push(Tag::Command, self.key.database, &[&[name, self.key.name], rest].concat());
+        let words = [name, self.key.name].into_iter().chain(rest.iter().copied());
+        self.feeds.push_words(Tag::Command, self.key.database, words);
     }
 
     /// Adds commands whose arguments are the texts of a reply.
@@ -357,4 +397,10 @@ impl KeyEffects<'_> {
 
 fn list_len(value: Value<'_>) -> usize {
     rows_of(value).map_or(0, Rows::len)
+}
+
+/// Whether a command is an `XADD` whose trimming certainly ignores the stream's groups.
+fn is_plain_append(spec: &Spec, args: Args<'_>) -> bool {
+    let has = |option: &[u8]| args.iter().any(|word| word.eq_ignore_ascii_case(option));
+    spec.effect == Effect::Append && !has(b"delref") && !has(b"acked")
 }

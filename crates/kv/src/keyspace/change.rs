@@ -44,7 +44,8 @@ impl Change<'_> {
     /// Saves a key for the copies of feeds, before a change that calls `touch` only afterwards.
     #[inline]
     fn save_for_copies(&mut self, hash: u64, key: &[u8]) {
-        if let Some(feeds) = self.observers.as_mut().and_then(|it| it.feeds.as_mut()) {
+        let feeds = self.observers.as_mut().and_then(|it| it.feeds.as_mut());
+        if let Some(feeds) = feeds.filter(|feeds| feeds.saves_keys()) {
             feeds.before_change((self.at, hash), key, self.table.find(hash, key));
         }
     }

@@ -88,11 +88,15 @@ impl Keyspace {
         changed.unwrap_or_default()
     }
 
-    /// Attributes the following changes to this command.
+    /// Attributes the following changes to this command or group.
     #[inline]
-    pub(crate) fn set_writer(&mut self, writer: Option<Writer>) {
-        if let Some(changed) = self.changed_keys() {
+    pub(crate) fn set_writer(&mut self, writer: Option<Writer>, is_joined_to_next: bool) {
+        let Some(observers) = &mut self.observers else { return };
+        if let Some(changed) = &mut observers.changed_keys {
             changed.writer = writer;
+        }
+        if let Some(feeds) = &mut observers.feeds {
+            feeds.before_command(is_joined_to_next);
         }
     }
 

@@ -1,8 +1,10 @@
-//! The open [feeds](crate::feed) of a replica (P30).
+//! Collects a replica's effects for its open [feeds](crate::feed) (P30) and its backlog (P38).
 //!
 //! Every replica records the same bytes, so a feed outlives its leader. Feeds are not replicated
-//! state, though: no snapshot has them, and no logged reply depends on them.
+//! state, though: no snapshot has them, and no logged reply depends on them. Only a feed of feature
+//! level 2 keeps effects of its own.
 
+mod backlog;
 mod frozen;
 mod outgoing;
 
@@ -15,15 +17,20 @@ use super::item::ItemView;
 use super::watches::Watched;
 use super::{Keyspace, TableId};
 use crate::args::{Args, ArgsBuf};
-use crate::feed::{Cursor, LEASE_MS, Page, Tag, push_args, push_item};
-use crate::limits::FEEDS_MAX;
+use crate::feed::{Cursor, LEASE_MS, Page, Tag, push_args, push_words};
+use crate::limits::{BACKLOG_BYTES_MAX, FEEDS_MAX};
 use crate::scope::SlotSet;
 use crate::values::hash::each_expiry;
 
+pub(crate) use self::backlog::Backlog;
 pub(crate) use self::frozen::CopyError;
 
 /// A node that dies leaves its feeds open. After this silence, they make room for a new feed.
 const SILENCE_MS: u64 = 3_000;
+/// A [`Tag::End`] with its one empty word.
+const END: [u8; 13] = [Tag::End as u8, 8, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0];
+/// The most memory for items that stays between entries.
+const KEPT_BYTES: usize = 256 << 10;
 
 /// The feeds, and the effects that they have yet to get.
 #[derive(Debug, Default)]
@@ -33,9 +40,16 @@ pub(crate) struct Feeds {
     outgoing: Option<Mutex<Outgoing>>,
     /// The shard's slots. The keys that other shards have lent have no effects here.
     owned: SlotSet,
-    /// The items of the running unit, and the item that ends the unit of a transaction.
-    unit: Vec<u8>,
+    backlog: Option<Backlog>,
+    /// The items of the running entry, and the start of its running unit.
+    items: Vec<u8>,
+    unit_start: usize,
+    /// The item that ends the unit of a transaction.
     ending: Option<(Tag, ArgsBuf)>,
+    /// Whether the next command belongs to the running unit.
+    is_joined: bool,
+    /// Whether the running `XADD` must record its own effects.
+    pub(crate) awaits_entry: bool,
     /// The keys that the running command has changed.
     pub(crate) touched: Vec<Watched>,
 }
@@ -48,6 +62,8 @@ struct Feed {
     effects: VecDeque<(u64, Vec<u8>)>,
     bytes: u64,
     first: u64,
+    /// The bytes that the running entry had recorded before the feed began.
+    skipped: usize,
     bytes_max: u64,
     ends_at_ms: u64,
 }
@@ -64,21 +80,73 @@ pub(crate) struct Lease<'a> {
 impl Feeds {
     /// Adds an item to the running unit.
     pub(crate) fn push(&mut self, tag: Tag, database: u8, words: &[&[u8]]) {
+        self.push_words(tag, database, words.iter().copied());
+    }
+
+    /// Like `push`, for words that are in no slice.
+    pub(crate) fn push_words<'a>(
+        &mut self,
+        tag: Tag,
+        database: u8,
+        words: impl Iterator<Item = &'a [u8]>,
+    ) {
         if self.has_room() {
-            push_item(tag, database, words, &mut self.unit);
+            push_words(tag, database, words, &mut self.items);
         }
     }
 
     /// Like `push`, for an encoded command.
     pub(crate) fn push_args(&mut self, tag: Tag, args: Args<'_>) {
         if self.has_room() {
-            push_args(tag, args, &mut self.unit);
+            push_args(tag, args, &mut self.items);
         }
     }
 
-    /// Forgets all items of the running unit but the first `len` bytes.
+    /// Forgets the items behind an earlier [`Feeds::len`] within the running unit.
     pub(crate) fn truncate(&mut self, len: usize) {
-        self.unit.truncate(len);
+        self.items.truncate(len);
+    }
+
+    /// Gives each command a unit of its own, with those joined to it, if there is a backlog.
+    pub(super) fn before_command(&mut self, is_joined_to_next: bool) {
+        if !std::mem::replace(&mut self.is_joined, is_joined_to_next) && self.backlog.is_some() {
+            self.end_unit();
+        }
+    }
+
+    fn end_unit(&mut self) {
+        if self.outgoing.is_some() {
+            let unit = self.items.split_off(self.unit_start);
+            let others = self.outgoing_mut().map(|outgoing| outgoing.take_replays(&unit));
+            self.items.extend(others.unwrap_or_default());
+        }
+        self.touched.clear();
+        match self.ending.take() {
+            Some((tag, words)) => push_args(tag, words.as_args(), &mut self.items),
+            None if self.items.len() == self.unit_start => {}
+            None => self.items.extend_from_slice(&END),
+        }
+        self.unit_start = self.items.len();
+    }
+
+    fn end_entry(&mut self, index: u64) {
+        self.end_unit();
+        self.open.values_mut().for_each(|feed| feed.append(index, &self.items));
+        self.backlog.iter_mut().for_each(|backlog| backlog.append(index, &self.items));
+        self.items.clear();
+        self.items.shrink_to(KEPT_BYTES);
+        self.unit_start = 0;
+    }
+
+    /// Whether a copy or a move needs to know of a change beforehand.
+    #[inline]
+    pub(super) fn saves_keys(&self) -> bool {
+        !self.open.is_empty() || self.outgoing.is_some()
+    }
+
+    #[inline]
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.backlog.is_some()
     }
 
     /// Saves a key for the copies that still need it. Only the first call for a key counts.
@@ -92,9 +160,9 @@ impl Feeds {
         }
     }
 
-    /// The bytes of the running unit.
+    /// The bytes of the running entry's items.
     pub(crate) fn len(&self) -> usize {
-        self.unit.len()
+        self.items.len()
     }
 
     /// Whether a key belongs to this shard.
@@ -102,24 +170,26 @@ impl Feeds {
         self.owned.has_key(at.slot(), key)
     }
 
-    /// Whether a feed is open, and not only a move under way.
+    /// Whether there is a backlog or a feed, and not only a move under way.
     pub(crate) fn has_readers(&self) -> bool {
-        !self.open.is_empty()
+        self.backlog.is_some() || !self.open.is_empty()
     }
 
-    /// A unit above the limits of all feeds will end them.
+    /// An entry above all limits will end the feeds, and empty the backlog.
     fn has_room(&self) -> bool {
-        self.outgoing.is_some()
-            || self.open.values().any(|feed| self.unit.len() as u64 <= feed.bytes_max)
+        let len = self.items.len();
+        self.backlog.as_ref().is_some_and(|it| len <= BACKLOG_BYTES_MAX + it.skipped)
+            || self.outgoing.is_some()
+            || self.open.values().any(|it| len.saturating_sub(it.skipped) as u64 <= it.bytes_max)
     }
 }
 
 impl Feed {
-    fn append(&mut self, index: u64, unit: &[u8]) {
-        self.bytes += unit.len() as u64;
-        match self.effects.back_mut() {
-            Some((last, effects)) if *last == index => effects.extend_from_slice(unit),
-            _ => self.effects.push_back((index, unit.to_vec())),
+    fn append(&mut self, index: u64, units: &[u8]) {
+        let units = &units[std::mem::take(&mut self.skipped)..];
+        if self.first <= index && !units.is_empty() {
+            self.bytes += units.len() as u64;
+            self.effects.push_back((index, units.to_vec()));
         }
     }
 
@@ -146,8 +216,15 @@ impl Keyspace {
         }
     }
 
+    /// Begins a feed that has only the copy.
+    pub(crate) fn open_copy(&mut self, lease: Lease<'_>, clock_ms: u64) {
+        self.open_feed(lease, clock_ms);
+        self.acknowledge_feed(lease, Cursor::default(), u64::MAX);
+    }
+
     pub(crate) fn feed_bytes(&self) -> u64 {
-        self.feeds().map_or(0, |feeds| feeds.open.values().map(Feed::memory).sum())
+        let of_feeds = self.feeds().map_or(0, |feeds| feeds.open.values().map(Feed::memory).sum());
+        of_feeds + self.backlog().map_or(0, Backlog::bytes) as u64
     }
 
     pub(crate) fn outgoing_bytes(&self) -> u64 {
@@ -155,9 +232,13 @@ impl Keyspace {
         outgoing.map_or(0, |outgoing| outgoing.backlog as u64)
     }
 
-    pub(crate) fn drop_longest_feed(&mut self) {
+    /// Drops about so many bytes of the backlog, or else the feed that takes more than the backlog.
+    pub(crate) fn drop_longest_feed(&mut self, bytes: usize) {
         let most = self.feeds().and_then(|feeds| feeds.open.values().map(Feed::memory).max());
-        self.close_feeds(|_, feed| Some(feed.memory()) == most);
+        match self.backlog_mut().filter(|it| Some(it.bytes() as u64) > most) {
+            Some(backlog) => backlog.shrink_to(backlog.bytes().saturating_sub(bytes)),
+            None => self.close_feeds(|_, feed| Some(feed.memory()) == most),
+        }
     }
 
     /// Frees the copy before a cursor, and the effects before an entry. A replica that has loaded a
@@ -183,27 +264,23 @@ impl Keyspace {
     /// Passes the last effects of an entry to the feeds, and ends the feeds that have lapsed.
     #[inline]
     pub(crate) fn end_entry(&mut self, now_ms: u64) {
-        if self.feeds().is_some() {
-            self.end_unit();
+        let index = self.index;
+        if let Some(feeds) = self.feeds_mut() {
+            feeds.end_entry(index);
             self.close_feeds(|_, feed| feed.ends_at_ms <= now_ms || feed.is_above_limit());
         }
     }
 
     /// Ends the running unit, and begins the next one.
     pub(crate) fn end_unit(&mut self) {
-        let index = self.index;
-        let Some(feeds) = self.feeds_mut() else { return };
-        let mut unit = std::mem::take(&mut feeds.unit);
-        if let Some(outgoing) = feeds.outgoing_mut() {
-            unit = outgoing.take_replays(&unit);
-        }
-        feeds.touched.clear();
-        match feeds.ending.take() {
-            Some((tag, words)) => push_args(tag, words.as_args(), &mut unit),
-            None if unit.is_empty() => return,
-            None => push_item(Tag::End, 0, &[b""], &mut unit),
-        }
-        feeds.open.values_mut().for_each(|feed| feed.append(index, &unit));
+        self.feeds_mut().into_iter().for_each(Feeds::end_unit);
+    }
+
+    /// Ends the running unit, and adds a unit of one item.
+    pub(crate) fn add_unit(&mut self, tag: Tag, words: ArgsBuf) {
+        self.end_unit();
+        self.mark_unit(tag, || words);
+        self.end_unit();
     }
 
     /// Makes the running unit a step of a transaction.
@@ -282,7 +359,8 @@ impl Keyspace {
         feeds
     }
 
-    fn feeds_mut(&mut self) -> Option<&mut Feeds> {
+    #[inline]
+    pub(crate) fn feeds_mut(&mut self) -> Option<&mut Feeds> {
         self.observers.as_mut()?.feeds.as_deref_mut()
     }
 
@@ -292,8 +370,8 @@ impl Keyspace {
         if feeds.open.len() >= FEEDS_MAX && !feeds.open.contains_key(id) {
             return None;
         }
-        let effects = VecDeque::new();
-        let new = Feed { copy: None, effects, bytes: 0, first, bytes_max, ends_at_ms: 0 };
+        let (effects, skipped) = (VecDeque::new(), feeds.unit_start);
+        let new = Feed { copy: None, effects, bytes: 0, first, skipped, bytes_max, ends_at_ms: 0 };
         let feed = feeds.open.entry(id.to_vec()).or_insert(new);
         feed.ends_at_ms = now_ms + LEASE_MS;
         Some(feed)
@@ -309,7 +387,7 @@ impl Keyspace {
             }
             !is_over
         });
-        observers.feeds.take_if(|feeds| feeds.open.is_empty() && feeds.outgoing.is_none());
+        observers.feeds.take_if(|feeds| !feeds.has_readers() && feeds.outgoing.is_none());
         self.drop_idle_observers();
     }
 }

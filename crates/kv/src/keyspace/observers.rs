@@ -146,6 +146,14 @@ impl super::Keyspace {
         self.observers.as_ref().is_some_and(|it| it.events.is_some() || it.feeds.is_some())
     }
 
+    /// Whether a plain `SET` of this key needs no more than an item for the backlog.
+    #[inline]
+    pub(crate) fn records_only_backlog(&self, slot: Slot, key: &[u8]) -> bool {
+        let is_enough =
+            |it: &Feeds| it.has_backlog() && !it.saves_keys() && it.owns(self.table(slot, 0), key);
+        !self.has_listeners() && self.feeds().is_some_and(is_enough)
+    }
+
     /// Starts or stops recording keyspace events.
     pub(crate) fn set_listeners(&mut self, any: bool) {
         if any != self.has_listeners() {

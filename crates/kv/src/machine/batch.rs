@@ -67,7 +67,7 @@ impl Machine {
                             break;
                         }
                         let hash = hashes.as_ref().map(|hashes| hashes[number]);
-                        at.set_writer(&command, &sink);
+                        at.set_writer(&command, command.joined, &sink);
                         let outcome = at.execute(&command, hash, &mut sink.answers.bytes);
                         sink.report(command.seq, outcome);
                     }
@@ -91,11 +91,16 @@ pub(super) struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    /// Attributes the following changes of keys to this command.
+    /// Attributes the following changes of keys to this command, or to the group that it begins.
     #[inline]
-    pub(super) fn set_writer(&mut self, command: &ChunkCommand<'_>, sink: &AnswerSink<'_>) {
+    pub(super) fn set_writer(
+        &mut self,
+        command: &ChunkCommand<'_>,
+        is_joined_to_next: bool,
+        sink: &AnswerSink<'_>,
+    ) {
         let writer = Writer { nonce: sink.head.origin.nonce, seq: command.seq };
-        self.state.keyspace.set_writer(Some(writer));
+        self.state.keyspace.set_writer(Some(writer), is_joined_to_next);
     }
 
     /// Records and writes `reply` without executing the command; a retry gets the same reply.

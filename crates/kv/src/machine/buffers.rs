@@ -1,18 +1,25 @@
 //! A replica's memory besides its keys. None of these calls changes the replicated state.
 
 use super::Machine;
+use crate::changes::Readers;
 use crate::keyspace::Relocation;
 
 #[doc(hidden)]
 impl Machine {
-    /// The copies and effects that wait for Redis replicas, bytes.
+    /// The copies and effects that wait for readers, bytes.
     pub fn feed_bytes(&self) -> u64 {
         self.state.keyspace.feed_bytes()
     }
 
-    /// Ends the feed that lags most, on this replica.
-    pub fn drop_longest_feed(&mut self) {
-        self.state.keyspace.drop_longest_feed();
+    /// Drops about so many bytes of this replica's oldest effects, or else ends its largest feed.
+    pub fn drop_longest_feed(&mut self, bytes: usize) {
+        self.state.keyspace.drop_longest_feed(bytes);
+    }
+
+    /// The readers of changes, if this is shard 0 and there are any.
+    #[inline]
+    pub fn readers(&self) -> Option<&Readers> {
+        self.state.keyspace.readers()
     }
 
     /// The copy that a move has brought, or the changes that it must still send, bytes.

@@ -53,7 +53,7 @@ impl Execution<'_> {
 
     /// Executes a group, or queues it if it has to wait for locks.
     fn execute_group(&mut self, group: &Group<'_>, sender: u8, sink: &mut AnswerSink<'_>) {
-        self.set_writer(&group[0], sink);
+        self.set_writer(&group[0], false, sink);
         let last = group.last().map_or(0, |last| last.seq);
         if !matches!(self.session.position(last), Position::New(_)) {
             return self.execute_all(group, sink);
@@ -228,7 +228,7 @@ impl Machine {
                     drop(group);
                     self.state.transactions.lock_queue_mut().defer(number, place);
                 } else {
-                    at.set_writer(&group[0], &sink);
+                    at.set_writer(&group[0], false, &sink);
                     at.run_group(
                         &group,
                         LockRequest { place: number, locks: place.locks },

@@ -152,12 +152,22 @@ impl Execution<'_> {
             (b"piece", _) if is_current => self.add_piece(args),
             (b"hold", Some(hold)) if is_current => return self.hold(group, hold, request, sink),
             (b"adopt", _) if is_current && is_verified && is_open => {
+                self.pass_on_backlog();
                 self.execute_all(group, sink);
                 return self.commit_move();
             }
             _ => None,
         };
         self.refuse(group, |out| out.extend_from_slice(reply.unwrap_or(OVER)), sink);
+    }
+
+    /// Begins the readers of the sender's changes in the receiver, before the switch.
+    fn pass_on_backlog(&mut self) {
+        if let Moves { current: Some(keys), incoming: Some(incoming), .. } = &self.moves
+            && incoming.has_readers
+        {
+            self.state.keyspace.open_backlog(&self.ownership.owned, b"", keys.planned.next.epoch());
+        }
     }
 
     /// Adopts the copy or releases the keys, and raises the generation.

@@ -2,6 +2,8 @@
 
 use thiserror::Error;
 
+use flotilla_shard::sharding::to_json;
+
 use super::Machine;
 use crate::documents::Documents;
 use crate::hashing::{chain, hash_bytes, hash_words};
@@ -70,6 +72,7 @@ impl Machine {
             [documents, scripts] => hash_words(data, documents, scripts),
         };
         let data = self.moves.chain(data);
+        let data = self.readers().map_or(data, |readers| chain(data, &to_json(readers)));
         self.cluster_map().map_or(data, |map| chain(data, &map.encode()))
     }
 

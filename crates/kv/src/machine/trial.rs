@@ -221,9 +221,9 @@ impl Execution<'_> {
             Verdict::Run { seed, instructions } => {
                 self.state.set_random_seed(seed);
                 self.state.context.budget = Budget::of(instructions, None);
-                self.set_writer(&group[0], sink);
+                self.set_writer(&group[0], false, sink);
                 self.run_group(group, request, None, sink);
-                self.state.keyspace.set_writer(None);
+                self.state.keyspace.set_writer(None, false);
                 // A group that was refused has not used its budget.
                 self.state.context.budget = Budget::default();
             }

@@ -5,9 +5,9 @@ use flotilla_shard::{SLOTS, Slot, slot_of};
 
 use super::trees::OpenTree;
 use super::{
-    BODY, CHECKPOINT, DATABASE, DATABASES, DOCUMENT, DOCUMENTS, END, FORMAT, HEAD, KEY, MAP, MOVES,
-    NAMED_WATCH, NO_TABLE, NODE, OWNED, PACKED_KEY, RECORD, SCRIPTS, SESSION, TRANSACTIONS,
-    TREE_KEY, WATCH,
+    BACKLOG, BODY, CHECKPOINT, DATABASE, DATABASES, DOCUMENT, DOCUMENTS, END, FORMAT, HEAD, KEY,
+    MAP, MOVES, NAMED_WATCH, NO_TABLE, NODE, OWNED, PACKED_KEY, RECORD, SCRIPTS, SESSION,
+    TRANSACTIONS, TREE_KEY, WATCH,
 };
 use crate::args::{Malformed, Reader};
 use crate::entry::WHOLE_SHARD;
@@ -28,6 +28,7 @@ pub(super) enum Piece<'a> {
         last: Slot,
     },
     Moves(&'a [u8]),
+    Backlog(&'a [u8]),
     Checkpoint {
         index: u64,
         hash: u64,
@@ -108,6 +109,7 @@ struct OpenBody {
 #[derive(Clone, Copy, Debug)]
 enum BodyKind {
     Moves,
+    Backlog,
     Map,
     Transactions,
     Scripts,
@@ -162,6 +164,10 @@ impl Decoder {
                 MOVES => {
                     let len = reader.u32("length of the moves")?;
                     self.open(BodyKind::Moves, len.into(), take)?;
+                }
+                BACKLOG => {
+                    let len = reader.u32("length of a part of the backlog")?;
+                    self.open(BodyKind::Backlog, len.into(), take)?;
                 }
                 SCRIPTS => {
                     let len = reader.u32("length of the scripts")?;
@@ -352,6 +358,7 @@ fn plain(kind: u8, reader: &mut Reader<'_>) -> Result<Piece<'static>, Malformed>
 fn whole<'a>(of: BodyKind, body: &'a [u8], database: &mut u8) -> Result<Piece<'a>, Malformed> {
     match of {
         BodyKind::Moves => Ok(Piece::Moves(body)),
+        BodyKind::Backlog => Ok(Piece::Backlog(body)),
         BodyKind::Map => Ok(Piece::Map(body)),
         BodyKind::Transactions => Ok(Piece::Transactions(body)),
         BodyKind::Scripts => Ok(Piece::Scripts(body)),

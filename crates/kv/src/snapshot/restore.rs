@@ -7,7 +7,7 @@ use flotilla_shard::{ClusterMap, Slot};
 use super::PART_MAX;
 use super::pieces::{Decoder, Piece, SnapshotKey};
 use crate::args::Malformed;
-use crate::keyspace::{Keyspace, TableId, Watches};
+use crate::keyspace::{Backlog, Keyspace, TableId, Watches};
 use crate::machine::Machine;
 use crate::scripts::ScriptCache;
 use crate::session::{NodeSession, Session};
@@ -139,8 +139,9 @@ pub(super) struct StateBuilder {
     /// The node and the lane whose sessions are being restored.
     node: Option<u32>,
     lane: Option<u16>,
-    /// Installed after all keys are restored, since restoring a key would break its watches.
+    /// Installed after all keys are restored, since both would take a restored key for a change.
     watches: Watches,
+    backlog: Option<Backlog>,
     /// The number of keys and the hash from the end piece.
     end: Option<(u64, u64)>,
 }
@@ -148,7 +149,7 @@ pub(super) struct StateBuilder {
 impl StateBuilder {
     pub(super) fn new(hash_seed: u64) -> Self {
         let (machine, watches) = (Machine::new(hash_seed, &[]), Watches::default());
-        Self { machine, watches, node: None, lane: None, end: None }
+        Self { machine, watches, backlog: None, node: None, lane: None, end: None }
     }
 
     /// Restores a piece that is not a key.
@@ -167,6 +168,10 @@ impl StateBuilder {
                 slots.for_each(|slot| self.machine.ownership.owned.insert(slot));
             }
             Piece::Moves(body) => self.machine.restore_moves(body)?,
+            Piece::Backlog(body) => {
+                let restored = Backlog::restore(&mut self.backlog, body);
+                restored.ok_or(Malformed::new("snapshot: backlog"))?;
+            }
             Piece::Databases(databases) => {
                 let order = self.machine.state.keyspace.restore_databases(databases);
                 order.ok_or(Malformed::new("snapshot: databases"))?;
@@ -219,6 +224,10 @@ impl StateBuilder {
             }
             Piece::End { keys, hash } => {
                 self.machine.state.keyspace.restore_watches(std::mem::take(&mut self.watches));
+                if let Some(backlog) = self.backlog.take() {
+                    let Machine { state, ownership, .. } = &mut self.machine;
+                    state.keyspace.restore_backlog(&ownership.owned, backlog);
+                }
                 self.end = Some((keys, hash));
             }
         }

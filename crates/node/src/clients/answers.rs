@@ -335,8 +335,13 @@ impl Clients {
             ReplyTo::Users { number } => {
                 self.on_users_reply(cx, number, ShardReply::parse(shard, reply));
             }
-            ReplyTo::Feed { replica } => {
-                self.redis_replicas.on_page(replica, ShardReply::parse(shard, reply));
+            ReplyTo::Feed { replica, request } => {
+                let reply = ShardReply::parse(shard, reply);
+                self.redis_replicas.on_reply(&mut self.connections, (replica, request), reply);
+            }
+            ReplyTo::Ticker => {
+                let reply = ShardReply::parse(shard, reply);
+                self.redis_replicas.ticker.on_reply(cx, &mut self.requests, reply);
             }
             ReplyTo::QuorumCheck => {
                 cx.quorum_checks.on_reply(shard, is_error(reply) && reply != KEYS_MOVED);

@@ -226,7 +226,7 @@ impl Clients {
                 let reply = self.pubsub.unsubscribe(caller, kind);
                 self.reply_locally(conn, &reply)
             }
-            Route::Replica(verb) => self.start_for_replica(cx, conn, verb),
+            Route::Replica(verb) => self.start_for_replica(cx, shards, conn, verb),
             Route::Local(Local::Script(verb))
                 if verb != ScriptVerb::Exists && cx.has(Gate::KillableScripts) =>
             {

@@ -23,45 +23,56 @@ impl Clients {
     pub(super) fn start_for_replica(
         &mut self,
         cx: &mut Context,
+        shards: &Shards,
         conn: ConnId,
         verb: ReplicaVerb,
     ) -> Start {
         let Some(Caller { client, .. }) = self.connections.get_mut(conn) else {
             return Start::Done;
         };
-        if verb == ReplicaVerb::Configure {
-            self.redis_replicas.configure(conn, client);
-            return Start::Done;
+        let requests = if verb == ReplicaVerb::Configure {
+            self.redis_replicas.configure(cx, conn, client)
         } else if client.pending() > 0 {
             return Start::Wait(Wait::Replies);
-        }
-        let bytes_max = self.settings.replica_bytes_max();
-        match self.redis_replicas.begin(cx, conn, verb == ReplicaVerb::PartialSync, bytes_max) {
-            Ok(requests) => {
-                let (place, merge) = (client.defer_with_command(), Merge::Combine(Combine::AllOk));
-                let gather = Gather::new(place, true, merge, positions_of(&requests));
-                let waiting = client.wait_for(conn, vec![place], true);
-                client.become_replica();
-                cx.log(audit::from_client(client, "a Redis replica copies all data"));
-                self.begin_cross_shard(cx, Commands::new(cx, waiting, requests, gather));
+        } else {
+            let terms = (verb == ReplicaVerb::PartialSync, self.settings.replica_bytes_max());
+            match self.redis_replicas.begin(cx, client, terms, shards.readers()) {
+                Ok(requests) => requests,
+                Err(text) => {
+                    client.reply_error(text);
+                    return Start::Done;
+                }
             }
-            Err(text) => client.reply_error(text),
+        };
+        let commands = (!requests.is_empty()).then(|| {
+            let (place, merge) = (client.defer_with_command(), Merge::Combine(Combine::AllOk));
+            let gather = Gather::new(place, true, merge, positions_of(&requests));
+            Commands::new(cx, client.wait_for(conn, vec![place], true), requests, gather)
+        });
+        if verb != ReplicaVerb::Configure {
+            client.become_replica();
+            cx.log(audit::from_client(client, "a Redis replica or an archiver reads all data"));
+        }
+        if let Some(commands) = commands {
+            self.begin_cross_shard(cx, commands);
         }
         Start::Done
     }
 
-    /// Continues the transfers, if one is due.
+    /// Continues the ticks and the transfers, if one is due.
     pub(super) fn serve_redis_replicas(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
         now: Time,
     ) {
+        self.redis_replicas.ticker.advance(cx, shards, &mut self.requests);
         if self.redis_replicas.deadline() <= now {
             let Self { requests, connections, .. } = self;
             let none = flotilla_kv::Documents::default();
             let current = self.documents.is_current().then(|| documents(shards).unwrap_or(&none));
-            let failed = self.redis_replicas.advance(cx, requests, connections, current);
+            let of_meta = (current, shards.readers());
+            let failed = self.redis_replicas.advance(cx, requests, connections, of_meta);
             self.close_all(cx, shards, failed, Closing::Abort("its replication has ended"));
         }
     }

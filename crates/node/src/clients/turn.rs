@@ -122,6 +122,7 @@ impl Clients {
             .min(self.documents.deadline())
             .min(self.tracking.deadline())
             .min(self.redis_replicas.deadline())
+            .min(self.redis_replicas.ticker.deadline(shards))
             .min(self.sharding.deadline())
             .min(self.coordinator.transfer_due_at())
     }

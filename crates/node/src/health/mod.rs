@@ -162,6 +162,8 @@ pub enum Cause {
     ShortOfRoom,
     /// The node leads a shard that stays far above its share of the data.
     Unbalanced,
+    /// The node leads shard 0, and an archiver or another named reader of changes has stopped.
+    ArchiveBehind,
     /// The node is silent, and the observer can't see why.
     #[serde(other)]
     Unknown,
@@ -190,6 +192,7 @@ impl Cause {
             Self::Behind => ("behind", "is behind"),
             Self::ShortOfRoom => ("short_of_room", "is short of room"),
             Self::Unbalanced => ("unbalanced", "has too large a share"),
+            Self::ArchiveBehind => ("archive_behind", "sees an archive that is behind"),
             Self::Unknown => ("unknown", "is out of reach"),
         }
     }

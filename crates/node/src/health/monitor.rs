@@ -263,6 +263,10 @@ impl Overview<'_> {
             links: heard.map(|(node, peer)| (*node, peer.meter.vitals())).collect(),
             ..Vitals::default()
         };
+        if shards.replicas.get(flotilla_shard::META).is_some_and(|meta| meta.lead.is_some()) {
+            let readers = crate::ReaderStatus::all(shards);
+            vitals.stopped_readers.extend(readers.iter().filter_map(crate::ReaderStatus::trouble));
+        }
         cx.health.progress.describe(*self, &mut vitals);
         vitals
     }

@@ -91,6 +91,10 @@ impl Observations<'_> {
                     why,
                 ));
             }
+            if !vitals.stopped_readers.is_empty() {
+                let evidence = vitals.stopped_readers.join("; ");
+                findings.push(Finding::new(node, Cause::ArchiveBehind, evidence));
+            }
             if !vitals.shortages.is_empty() {
                 findings.push(Finding::new(node, Cause::ShortOfRoom, vitals.shortages.join("; ")));
             }

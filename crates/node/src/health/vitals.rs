@@ -28,6 +28,9 @@ pub(crate) struct Vitals {
     pub(super) shortages: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) heavy_shard: Option<(ShardId, String)>,
+    /// At the leader of shard 0: the named readers of changes that have stopped, as text.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) stopped_readers: Vec<String>,
     /// Whether the node has handed over for slowness, and wants no leadership yet.
     pub(super) is_resting: bool,
     /// The peers that the node hears.

@@ -33,7 +33,7 @@ pub(crate) use forward::Due;
 pub(crate) use open_requests::{OpenByShard, OpenRequests, RequestKind};
 use queue::{RequestQueue, Submission};
 use queues::RequestQueues;
-pub(crate) use reply_to::{BlockedRequest, CoordinatorRequest, ReplyTo, VersionRead};
+pub(crate) use reply_to::{BlockedRequest, CoordinatorRequest, FeedRequest, ReplyTo, VersionRead};
 pub(crate) use request::{Request, RequestList, positions_of};
 pub(crate) use shard_reply::{ReplyKind, ShardReply};
 use window::{LONG_BYTES, Window};
@@ -152,13 +152,17 @@ impl Requests {
         }
     }
 
+    /// Sends a write whose failure does no harm: a later one makes up for it, or a lease ends.
+    pub(crate) fn tell(&mut self, cx: &Context, shard: ShardId, args: ArgsBuf) {
+        let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
+        let write = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
+        self.submit_own(shard, RequestKind::Write, write);
+    }
+
     /// Cancels a watch in its shards.
     pub(crate) fn unwatch(&mut self, cx: &Context, watch: &WatchChecks) {
-        let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
         for (shard, check) in watch.iter() {
-            let args = commands::unwatch(cx.transaction_id(check.number));
-            let write = Submission::single(WHOLE_SHARD, args, reply_to, cx.request_deadline());
-            self.submit_own(*shard, RequestKind::Write, write);
+            self.tell(cx, *shard, commands::unwatch(cx.transaction_id(check.number)));
         }
     }
 

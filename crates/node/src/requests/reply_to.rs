@@ -19,8 +19,10 @@ pub(crate) enum ReplyTo {
     Documents { number: u64, purpose: VersionRead },
     /// The change of users with this number.
     Users { number: u64 },
-    /// The transfer to the Redis replica with this connection.
-    Feed { replica: ConnId },
+    /// The transfer to the reader of changes with this connection.
+    Feed { replica: ConnId, request: FeedRequest },
+    /// The round that makes the next tick of the stream of changes.
+    Ticker,
     /// A read of the slot map, after a shard has refused a request.
     Map,
     /// The request with this number of the planner of keys.
@@ -74,6 +76,17 @@ pub(crate) enum CoordinatorRequest {
     Ignored,
 }
 
+/// A request for a reader of changes (P38).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FeedRequest {
+    /// A read of the stored position.
+    Reader,
+    /// A read of a copy or of effects.
+    Page,
+    /// A write of the position.
+    Position,
+}
+
 /// A request for a blocked client (P17).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BlockedRequest {
@@ -113,7 +126,11 @@ impl ReplyTo {
             | Self::Blocked { number, .. }
             | Self::Documents { number, .. }
             | Self::Users { number } => number,
-            Self::Feed { .. } | Self::Map | Self::Planner { .. } | Self::QuorumCheck => 0,
+            Self::Feed { .. }
+            | Self::Ticker
+            | Self::Map
+            | Self::Planner { .. }
+            | Self::QuorumCheck => 0,
         };
         number as u8 & 0x7f
     }

@@ -1,6 +1,7 @@
 //! The shards' side of the [budget](crate::budget): logs, snapshots, feeds and moves.
 
 use flotilla_kv::Machine;
+use flotilla_kv::changes::Readers;
 use flotilla_raft::Time;
 use flotilla_shard::META;
 
@@ -8,7 +9,6 @@ use super::Shards;
 use super::replica::Replica;
 use crate::budget::{Buffer, Buffers};
 use crate::context::Context;
-use crate::event::Notice;
 
 /// Shares of the logs' budget are multiples of one in this many, so that they seldom change.
 const STEPS: u64 = 64;
@@ -55,16 +55,18 @@ impl Shards {
 
     pub(crate) fn spend_budget(&mut self, cx: &mut Context) {
         self.share_among_logs(cx);
-        if cx.budget.used[Buffer::Feeds] > cx.budget.for_feeds() {
+        let excess = cx.budget.used[Buffer::Feeds].saturating_sub(cx.budget.for_feeds());
+        if excess > 0 {
+            // The reader learns of its loss when it reads on, and the node then logs a warning.
             let machines = self.replicas.values_mut().filter_map(Replica::machine_mut);
-            machines
-                .max_by_key(|it| it.feed_bytes())
-                .into_iter()
-                .for_each(Machine::drop_longest_feed);
-            let text = "a Redis replica lags by more than this node has memory for, and may need \
-                a new copy";
-            cx.notice(Notice::Warning(text.to_owned()));
+            let largest = machines.max_by_key(|it| it.feed_bytes());
+            largest.into_iter().for_each(|it| it.drop_longest_feed(excess as usize));
         }
+    }
+
+    /// The readers of changes, as far as the local replica of shard 0 knows them.
+    pub(crate) fn readers(&self) -> Option<&Readers> {
+        self.replicas.get(META)?.machine()?.readers()
     }
 
     fn share_among_logs(&mut self, cx: &Context) {

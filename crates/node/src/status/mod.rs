@@ -2,6 +2,7 @@
 
 pub(crate) mod figures;
 pub(crate) mod inspect;
+pub(crate) mod readers;
 pub(crate) mod report;
 pub(crate) mod turn_times;
 
@@ -97,6 +98,9 @@ pub struct Status {
     /// The counts of this node's Sentinel.
     #[serde(default)]
     pub sentinel: SentinelStatus,
+    /// The named readers of changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readers: Vec<readers::ReaderStatus>,
     /// The resources of this node that are low or exhausted, as text.
     #[serde(default)]
     pub shortages: Vec<String>,

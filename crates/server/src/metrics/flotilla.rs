@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use flotilla_node::CacheDatabase;
+use flotilla_node::{CacheDatabase, ReaderStatus};
 
 use super::{Families, Labels, label, seconds};
 use crate::watch::Report;
@@ -12,6 +12,7 @@ pub(super) fn write(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     replicas(report, to)?;
     capacity(report, to)?;
     caches(report, to)?;
+    readers(report, to)?;
     sentinel(report, to)?;
     if let Some(at) = report.certificate_expires_at {
         let help = "When the node's TLS certificate expires, seconds since 1970";
@@ -107,6 +108,16 @@ fn caches(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     to.counter("flotilla_tracking_invalidations", help, status.tracking.invalidations)?;
     let help = "How often all client-side caches were dropped, for a new leader or a lost link";
     to.counter("flotilla_tracking_losses", help, status.tracking.losses)
+}
+
+fn readers(report: &Report, to: &mut Families<'_>) -> fmt::Result {
+    let each = |value: fn(&ReaderStatus) -> u64| {
+        report.status.readers.iter().map(move |it| (label("reader", &it.name), value(it)))
+    };
+    let help = "Age of the oldest change that an archiver or another named reader has not stored";
+    to.gauges("flotilla_reader_lag_seconds", help, each(|it| it.lag_ms / 1_000))?;
+    let help = "Whether the cluster has dropped changes that such a reader lacks";
+    to.gauges("flotilla_reader_lost", help, each(|it| it.lost.into()))
 }
 
 fn sentinel(report: &Report, to: &mut Families<'_>) -> fmt::Result {

@@ -37,6 +37,7 @@ fn report() -> Report {
         nodes: vec![NodeStatus::default()],
         shards: vec![shard(1, Some(1)), shard(2, None)],
         replicas: vec![replica, follower],
+        readers: vec![flotilla_node::ReaderStatus::default()],
         ..Status::default()
     };
     let mut report = Report { status, certificate_expires_at: Some(5), ..Report::default() };

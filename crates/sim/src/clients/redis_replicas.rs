@@ -1,6 +1,7 @@
 //! A Redis that replicates the cluster (P30), with a second keyspace in place of the server.
 //!
 //! - Every copy is a valid RDB file, and no effect fails.
+//! - The replica continues at any node. A node that is asked for bytes again sends the same ones.
 //! - After the faults, the replica equals a second one that has just made a new copy.
 
 use std::collections::BTreeMap;
@@ -40,6 +41,13 @@ struct Replica {
     /// The keys, once the copy is complete.
     keys: Option<Replay>,
     database: u8,
+    /// The replication id, and all commands since the copy.
+    id: String,
+    stream: Vec<u8>,
+    acknowledged: usize,
+    /// The offset of the connection's next byte, once its request is answered.
+    offset: Option<usize>,
+    asked: usize,
 }
 
 impl RedisReplicas {
@@ -49,7 +57,7 @@ impl RedisReplicas {
     }
 
     pub(super) fn poll(&mut self, cluster: &mut Cluster, at: usize) {
-        let Some(Replica { poller, keys, .. }) = self.0.get_mut(at) else { return };
+        let Some(Replica { poller, offset, acknowledged, .. }) = self.0.get_mut(at) else { return };
         poller.wake_after(cluster, PACE);
         let is_lost = cluster.lost_machines().contains(&poller.machine);
         if is_lost || (cluster.is_in_fault_phase() && cluster.random.chance(3)) {
@@ -57,15 +65,28 @@ impl RedisReplicas {
         }
         let machine = cluster.random.position(cluster.machines.len());
         poller.connect(cluster, machine, PortKind::Plain);
-        poller.tell(cluster, if keys.is_some() { b"REPLCONF ACK 0\r\n" } else { b"\n" });
+        // Late acknowledgements let the next node start further back.
+        if let Some(offset) = offset.filter(|_| cluster.random.chance(30)) {
+            *acknowledged = offset.max(*acknowledged);
+        }
+        let ack = offset.map(|_| format!("REPLCONF ACK {acknowledged}\r"));
+        poller.tell(cluster, (ack.unwrap_or_default() + "\n").as_bytes());
     }
 
     pub(super) fn on_dialed(&mut self, cluster: &mut Cluster, at: usize, id: Option<u64>) {
         let Some(replica) = self.0.get_mut(at) else { return };
-        (replica.is_copying, replica.keys) = (false, None);
+        (replica.is_copying, replica.offset) = (false, None);
         replica.poller.on_dialed(id);
-        let greeting = ["REPLCONF capa eof capa rdb-channel-repl", "PSYNC ? -1"];
-        replica.poller.send(cluster, greeting.map(|command| (command.to_owned(), ())));
+        let (first, last) = (replica.acknowledged as u64, replica.stream.len() as u64);
+        replica.asked = cluster.random.between(first, last) as usize;
+        let sync = match replica.keys {
+            Some(_) if !cluster.random.chance(10) => {
+                format!("PSYNC {} {}", replica.id, replica.asked + 1)
+            }
+            _ => "PSYNC ? -1".to_owned(),
+        };
+        let greeting = ["REPLCONF capa eof capa rdb-channel-repl".to_owned(), sync];
+        replica.poller.send(cluster, greeting.map(|command| (command, ())));
     }
 
     pub(super) fn receive(&mut self, cluster: &mut Cluster, at: usize, id: u64, piece: Piece) {
@@ -101,13 +122,24 @@ impl Replica {
     fn start(cluster: &mut Cluster, at: usize) -> Self {
         let poller = Poller::new(Party::RedisReplica { at });
         poller.wake_after(cluster, PACE);
-        Self { poller, is_copying: false, keys: None, database: 0 }
+        let (id, stream) = (String::new(), Vec::new());
+        Self {
+            poller,
+            is_copying: false,
+            keys: None,
+            database: 0,
+            id,
+            stream,
+            acknowledged: 0,
+            offset: None,
+            asked: 0,
+        }
     }
 
     fn read(&mut self, cluster: &mut Cluster) -> Result<(), String> {
-        while !self.is_copying && self.keys.is_none() {
+        while !self.is_copying && self.offset.is_none() {
             match self.poller.take() {
-                Some(Received::Reply((), Value::Simple(text))) => self.is_copying = text != "OK",
+                Some(Received::Reply((), Value::Simple(text))) => self.on_answer(cluster, &text),
                 Some(_) => self.poller.hang_up(cluster),
                 None => return Ok(()),
             }
@@ -117,13 +149,20 @@ impl Replica {
             let Some((head, rest)) = unread.split_at_checked(HEAD_BYTES) else { return Ok(()) };
             let Some(file) = rest.strip_suffix(&head[5..HEAD_BYTES - 2]) else { return Ok(()) };
             self.keys = Some(load(file).map_err(|error| error.to_string())?);
-            self.is_copying = false;
+            (self.is_copying, self.offset) = (false, Some(0));
             unread.clear();
         }
-        let (mut start, Some(keys)) = (0, &mut self.keys) else { return Ok(()) };
+        let (Some(offset), Some(keys)) = (&mut self.offset, &mut self.keys) else { return Ok(()) };
+        let known = &self.stream[*offset..];
+        let mut start = known.len().min(unread.len());
+        if known[..start] != unread[..start] {
+            let [known, sent] = [known, &unread[..]].map(|bytes| bytes[..start].escape_ascii());
+            return Err(format!("behind the offset {offset} it had {known}, and now gets {sent}"));
+        }
         while let Some((command, len)) =
             parse_value(&unread[start..]).map_err(|it| it.to_string())?
         {
+            self.stream.extend_from_slice(&unread[start..start + len]);
             start += len;
             let Value::Array(words) = command else { return Err(format!("{command:?} is sent")) };
             match &words.iter().filter_map(Value::as_bytes).collect::<Vec<_>>()[..] {
@@ -138,7 +177,22 @@ impl Replica {
             }
         }
         unread.drain(..start);
+        *offset += start;
         Ok(())
+    }
+
+    fn on_answer(&mut self, cluster: &mut Cluster, text: &str) {
+        match text.split(' ').collect::<Vec<_>>()[..] {
+            ["FULLRESYNC", id, _] => {
+                (self.is_copying, self.keys, self.acknowledged) = (true, None, 0);
+                (self.id, self.stream) = (id.to_owned(), Vec::new());
+            }
+            ["CONTINUE", _] => {
+                cluster.counters.streams_continued += 1;
+                self.offset = Some(self.asked);
+            }
+            _ => {}
+        }
     }
 }
 

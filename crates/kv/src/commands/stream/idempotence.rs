@@ -71,6 +71,11 @@ fn hash_of((name, value): (&[u8], &[u8])) -> u128 {
     hasher.digest128()
 }
 
+/// The time at which an entry is added. The clock of a replay is far ahead of all ids.
+pub(super) fn clock_for(call: &WriteCall<'_>, id: StreamId) -> u64 {
+    if call.state.context.is_replay { id.ms } else { call.scope.now_ms }
+}
+
 /// Records and counts the message that has added an entry.
 pub(super) fn record(stream: &mut StreamEdit, message: Message<'_>, id: StreamId, now_ms: u64) {
     stream.change_idempotence(|it| {
@@ -128,7 +133,10 @@ pub(crate) fn xidmprecord(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result
     let stream = call.stream(key)?.ok_or(NO_SUCH_KEY)?;
     stream.entries().get(id).ok_or(Failure::Text(b"ERR No such message in stream"))?;
     match stream.idempotence().and_then(|it| it.find(message, now_ms)) {
-        None => call.edit(key, |stream: &mut StreamEdit| record(stream, message, id, now_ms))?,
+        None => {
+            let now_ms = clock_for(call, id);
+            call.edit(key, |stream: &mut StreamEdit| record(stream, message, id, now_ms))?;
+        }
         Some(known) if known == id => {}
         Some(_) => {
             return Err(Failure::Text(

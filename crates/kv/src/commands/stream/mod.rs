@@ -17,8 +17,9 @@ mod trimming;
 use crate::args::Args;
 use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work};
+use crate::feed::Tag;
 use crate::parse::until_nul;
-use crate::values::stream::{Head, StreamId};
+use crate::values::stream::{Head, Message, StreamId};
 use crate::values::{StreamEdit, StreamTree};
 use flotilla_resp::encode;
 use flotilla_shard::{FEATURE_LEVEL, Gate};
@@ -57,7 +58,7 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         return Ok(());
     }
     let (now_ms, mut digest) = (call.scope.now_ms, [0; 16]);
-    let pairs = fields.clone().step_by(2).zip(fields.skip(1).step_by(2));
+    let pairs = fields.clone().step_by(2).zip(fields.clone().skip(1).step_by(2));
     let message = trimming.producer.map(|producer| producer.message(pairs.clone(), &mut digest));
     if let Some(id) = message.and_then(|message| stream?.idempotence()?.find(message, now_ms)) {
         call.edit(key, |stream: &mut StreamEdit| {
@@ -71,9 +72,11 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         return Err(NO_MORE_IDS);
     }
     let id = new_id.after(last_id, now_ms).ok_or(LOW_ID)?;
+    let old_len = stream.map_or(0, |stream| stream.entries().len());
     if let Some(stream) = stream {
         check_work(trimming.work(stream))?;
     }
+    let now_ms = idempotence::clock_for(call, id);
     let trimmed = call.edit(key, |stream: &mut StreamEdit| {
         stream.append(id, pairs);
         if let Some(message) = message {
@@ -85,7 +88,19 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     if trimmed > 0 {
         call.report("xtrim");
     }
-    encode::bulk(out, id.to_string());
+    let id = id.to_string();
+    if let Some(feeds) = call.state.keyspace.feeds_mut().filter(|feeds| feeds.awaits_entry) {
+        let (database, len) = (call.args.database(), old_len + 1 - trimmed);
+        let kept = (trimmed > 0).then(|| len.to_string());
+        let trim = kept.iter().flat_map(|len| [b"MAXLEN", len.as_bytes()]);
+        let head = [b"XADD", key].into_iter().chain(trim).chain([id.as_bytes()]);
+        feeds.push_words(Tag::Command, database, head.chain(fields));
+        if let Some(Message { producer, name }) = message.filter(|_| len > 0) {
+            let words = [b"XIDMPRECORD", key, producer, name, id.as_bytes()];
+            feeds.push(Tag::Producers, database, &words);
+        }
+    }
+    encode::bulk(out, id);
     Ok(())
 }
 

@@ -228,6 +228,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
                      duplicate of a message that a Redis has recorded. A duplicate counts as a \
                      change for `WATCH`. Later idempotent messages free the memory of expired IDs.",
         run: Run::Write(stream::xadd),
+        effect: Effect::Append,
         role: Role::StreamTrim,
         events: Events::Reported,
         work_by_options: Some(|args, value| Some(stream::xadd_work(args, stream_of(value)?))),
@@ -255,6 +256,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         since: "8.6.0",
         level: 2,
         run: Run::Write(idempotence::xcfgset),
+        effect: Effect::Producers,
         ..CHANGE
     },
     Spec {
@@ -305,6 +307,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         level: 2,
         complexity: "O(log N)",
         run: Run::Write(idempotence::xidmprecord),
+        effect: Effect::Producers,
         ..CHANGE
     },
     Spec {

@@ -249,9 +249,9 @@ impl Feeds {
         context: [u64; 4],
         record: impl FnOnce(&mut Self),
     ) {
-        let start = self.unit.len();
+        let start = self.items.len();
         record(self);
-        let mut effects = &self.unit.split_off(start)[..];
+        let mut effects = &self.items.split_off(start)[..];
         while let Some((_, command)) = take_item(&mut effects) {
             self.replay(key, context, command.bytes());
         }

@@ -32,6 +32,8 @@ pub(super) struct Incoming {
     /// The sender's clock and its offset, while the copy has the sums of the locked sender.
     verified_at: Option<(u64, u64)>,
     watches: Vec<MovingWatch>,
+    /// Whether the locked sender has a backlog, so that the receiver needs one too.
+    pub(super) has_readers: bool,
 }
 
 impl Incoming {
@@ -50,6 +52,7 @@ impl Incoming {
             loader,
             verified_at: None,
             watches: Vec::new(),
+            has_readers: false,
         }
     }
 
@@ -153,6 +156,7 @@ impl Incoming {
             }
             _ => {
                 let [count, digest, now_ms, ahead_ms] = from_word(first)?;
+                self.has_readers = words.len() > 2;
                 self.watches = words.get(1).and_then(from_json).unwrap_or_default();
                 self.watches
                     .retain(|(_, slot, database, ..)| slot.0 < SLOTS && *database < DATABASES);

@@ -52,12 +52,9 @@ impl Machine {
                 if page[0] == Progress::CaughtUp as u8 && is_switching(&self.state) {
                     let (count, digest) = keyspace.sums_of(keys);
                     let sums = to_word([count, digest, self.clock_ms, keyspace.ahead_ms]);
-                    push_item(
-                        Tag::End,
-                        0,
-                        &[&sums, &to_json(&keyspace.watches_of(keys))],
-                        &mut page,
-                    );
+                    let words = [&sums, &to_json(&keyspace.watches_of(keys)), &b"backlog"[..]];
+                    let count = 2 + usize::from(keyspace.backlog().is_some());
+                    push_item(Tag::End, 0, &words[..count], &mut page);
                 }
                 Some(page)
             }

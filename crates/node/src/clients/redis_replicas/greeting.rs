@@ -1,11 +1,16 @@
-//! The options of `REPLCONF`.
+//! The options of `REPLCONF`, and the arguments of `PSYNC`.
 
+use flotilla_kv::changes::Reader;
 use flotilla_kv::{Args, Server};
 
+use super::stream::progress_of;
+
+const NAME_BYTES_MAX: usize = 32;
+const WRONG_NAME: &str = "ERR a reader's name has 1 to 32 letters, digits, '.', '_' or '-'";
 const NO_NUMBER: &str = "ERR value is not an integer or out of range";
 
 /// The facts that a replica has told about itself.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Greeting {
     pub(super) port: u16,
     /// The newest format that the replica is known to read.
@@ -15,6 +20,45 @@ pub(super) struct Greeting {
     pub(super) extent: Extent,
     /// Whether the replica has sent `PSYNC`, and so acknowledges its offset every second.
     pub(super) counts_offsets: bool,
+    /// Whether the reader is one of Flotilla's tools, and its name if it wants to come back.
+    pub(super) is_native: bool,
+    pub(super) name: Option<String>,
+}
+
+/// The point behind which a reader asks to continue.
+#[derive(Debug)]
+pub(super) struct Resume {
+    /// A Redis replica's mark. For Flotilla's readers, the id at which the stream began, or `*`.
+    pub(super) id: String,
+    /// The last offset or tick that the reader has; `None` for the stored position.
+    progress: Option<u64>,
+}
+
+impl Resume {
+    /// Parses `PSYNC id next`; `None` if the reader asks for a new start.
+    pub(super) fn of(args: Args<'_>) -> Option<Self> {
+        let [id, next] = [1, 2].map(|at| args.get(at).filter(|it| it.len() <= 64));
+        let id = String::from_utf8(id?.to_vec()).ok().filter(|id| id != "?")?;
+        let next = str::from_utf8(next?).ok()?.parse::<u64>().ok();
+        Some(Self { id, progress: next.and_then(|next| next.checked_sub(1)) })
+    }
+
+    /// The progress behind which the stream continues, or the error for the reader.
+    pub(super) fn after(
+        &self,
+        greeting: &Greeting,
+        reader: Option<&Reader>,
+    ) -> Result<u64, &'static str> {
+        let reader = reader.filter(|it| it.server == greeting.server_number());
+        let reader = reader.ok_or("NOREADER the cluster has no such reader of changes")?;
+        let stored = progress_of(greeting.redis(), &reader.position);
+        let after = self.progress.unwrap_or(stored);
+        let is_same = !greeting.is_native || self.id == "*" || self.id == reader.began.to_string();
+        if reader.is_lost || !is_same || after < stored {
+            return Err("LOST the cluster no longer has the changes that follow");
+        }
+        Ok(after)
+    }
 }
 
 /// The data that a replica wants; each kind includes those before it.
@@ -28,18 +72,39 @@ pub(super) enum Extent {
 /// The meaning of a `REPLCONF`.
 pub(super) enum Configured {
     Options,
-    /// The replica has applied the stream up to this offset, and expects no reply.
-    Ack(u64),
+    /// The reader has the stream up to this offset or tick, and expects no reply. Flotilla's
+    /// readers also name the last tick that they have stored.
+    Ack(u64, Option<u64>),
+    /// The reader with this name is to be removed.
+    Drop(String),
 }
 
 impl Default for Greeting {
     fn default() -> Self {
         let (server, extent) = (Server::Redis7, Extent::Stream);
-        Self { port: 0, server, takes_marker: false, extent, counts_offsets: false }
+        Self {
+            port: 0,
+            server,
+            takes_marker: false,
+            extent,
+            counts_offsets: false,
+            is_native: false,
+            name: None,
+        }
     }
 }
 
 impl Greeting {
+    /// The format of a Redis replica.
+    pub(super) fn redis(&self) -> Option<Server> {
+        (!self.is_native).then_some(self.server)
+    }
+
+    /// That format as shard 0 stores it.
+    pub(super) fn server_number(&self) -> Option<u8> {
+        self.redis().map(|server| server as u8)
+    }
+
     /// Applies the options of a `REPLCONF`.
     pub(super) fn configure(&mut self, args: Args<'_>) -> Result<Configured, String> {
         let text = |word: &[u8]| word[..word.len().min(64)].escape_ascii().to_string();
@@ -47,7 +112,15 @@ impl Greeting {
         let (pairs, []) = words.as_chunks() else { return Err("ERR syntax error".to_owned()) };
         for [option, value] in pairs {
             match (&option[..], &value[..]) {
-                ("ack", _) => return Ok(Configured::Ack(value.parse().unwrap_or(0))),
+                ("ack", _) => {
+                    let stored = pairs.iter().find(|[option, _]| option == "stored");
+                    let stored = stored.and_then(|[_, tick]| tick.parse().ok());
+                    return Ok(Configured::Ack(value.parse().unwrap_or(0), stored));
+                }
+                ("drop", _) => return Ok(Configured::Drop(value.clone())),
+                ("capa", "flotilla-changes") => self.is_native = true,
+                ("reader", _) if !is_name(value) => return Err(WRONG_NAME.to_owned()),
+                ("reader", _) => (self.is_native, self.name) = (true, Some(value.clone())),
                 ("listening-port", _) => self.port = value.parse().map_err(|_| NO_NUMBER)?,
                 ("capa", "eof") => self.takes_marker = true,
                 // Redis names no version, but only Redis 8 has this ability.
@@ -65,4 +138,10 @@ impl Greeting {
 
 fn major_version(version: &str) -> u32 {
     version.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0)
+}
+
+/// A name is shorter than a mark, which names the other readers.
+fn is_name(text: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

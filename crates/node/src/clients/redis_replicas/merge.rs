@@ -1,18 +1,22 @@
-//! Merges the effects of all shards into one stream, with each transaction in one `MULTI`.
+//! Merges the effects of all shards into one stream, with each transaction in one unit.
 //!
 //! A transaction takes the place of its commit in the primary. A secondary applies its part later,
 //! but has its keys locked since it prepared. So that part can move forward to any place behind the
 //! prepare. Every shard prepares before the commit and finishes after it, so no cycle of shards
 //! waits for each other.
+//!
+//! The result depends only on the units that were admitted before each drain.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use flotilla_kv::Args;
-use flotilla_kv::feed::Tag;
-use flotilla_resp::encode_command;
+use flotilla_kv::changes::{Indexes, Place, Tick, numbers_in};
+use flotilla_kv::feed::{Tag, first_unit};
+use flotilla_shard::sharding::from_json;
 use flotilla_shard::{META, ShardId};
 
-use crate::small_map::SmallMap;
+use super::output::Output;
 
 /// The encoded id of a transaction.
 type Id = Vec<u8>;
@@ -20,149 +24,181 @@ type Id = Vec<u8>;
 /// The units that have arrived and are not in the stream yet.
 #[derive(Debug, Default)]
 pub(super) struct Merge {
-    shards: SmallMap<ShardId, Queue>,
-    bytes: usize,
+    shards: BTreeMap<ShardId, Queue>,
+    /// The reader's mark, and the epoch of the slot map there.
+    start: (String, u64),
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    units: VecDeque<(Unit, Role)>,
-    /// The unit whose end has not arrived.
-    open: Unit,
-    /// The number of each transaction's prepares among `units`.
+    bytes: Vec<u8>,
+    /// The units that may go into the stream; `place` is that of the first.
+    admitted: Range<usize>,
+    place: Place,
+    /// The number of each transaction's prepares among these units, before its finish.
     prepares: BTreeMap<Id, usize>,
     /// This shard's parts of transactions that other shards have committed.
-    finished: BTreeMap<Id, Unit>,
-}
-
-#[derive(Debug)]
-enum Role {
-    Plain,
-    Prepared(Id),
-    Committed(Id, Vec<ShardId>),
-    /// The place of a unit in [`Queue::finished`], which later units must not overtake.
-    Finished(Id),
-}
-
-/// The commands of a unit, in the Redis protocol.
-#[derive(Debug, Default)]
-struct Unit {
-    /// Commands on keys and one command on whole databases, in turn. Each begins with `SELECT`.
-    sections: Vec<Vec<u8>>,
-    database: Option<u8>,
-    commands: usize,
-    bytes: usize,
+    finished: BTreeMap<Id, Range<usize>>,
 }
 
 impl Merge {
-    /// Adds a shard's next item.
-    pub(super) fn push(&mut self, shard: ShardId, tag: Tag, words: Args<'_>) {
-        let queue = self.shards.get_or_default(shard);
-        self.bytes += words.bytes().len();
-        queue.open.bytes += words.bytes().len();
-        let id = || words.get(0).unwrap_or_default().to_vec();
-        let role = match tag {
-            Tag::End => Role::Plain,
-            Tag::Prepared => {
-                *queue.prepares.entry(id()).or_default() += 1;
-                Role::Prepared(id())
-            }
-            Tag::Committed => {
-                let numbers = words.get(1).unwrap_or_default().as_chunks().0.iter();
-                let others = numbers.map(|number| ShardId(u32::from_le_bytes(*number)));
-                Role::Committed(id(), others.filter(|other| *other != META).collect())
-            }
-            Tag::Finished => {
-                queue.finished.insert(id(), std::mem::take(&mut queue.open));
-                Role::Finished(id())
-            }
-            _ => return queue.open.push(words, tag == Tag::Databases),
-        };
-        queue.units.push_back((std::mem::take(&mut queue.open), role));
+    pub(super) fn new(
+        start: (String, u64),
+        places: impl Iterator<Item = (ShardId, Place)>,
+    ) -> Self {
+        let queue = |(shard, place)| (shard, Queue { place, ..Queue::default() });
+        Self { shards: places.map(queue).collect(), start }
     }
 
-    /// Appends all units that wait for no other shard. Returns whether the others have advanced,
-    /// or there are no others.
-    pub(super) fn drain(&mut self, out: &mut Vec<u8>) -> bool {
-        let mut is_stuck: SmallMap<_, _> =
-            self.shards.iter().map(|(shard, it)| (*shard, !it.units.is_empty())).collect();
-        while let Some(shard) = { self.shards.keys().copied().find(|it| self.is_ready(*it)) } {
-            let parts = self.pop(shard);
-            self.bytes -= parts.iter().map(|part| part.bytes).sum::<usize>();
-            write_atomically(&parts, out);
-            is_stuck.remove(&shard);
+    /// Adds a shard's next bytes.
+    pub(super) fn push(&mut self, shard: ShardId, bytes: &[u8]) {
+        let queue = self.shards.entry(shard).or_default();
+        queue.free_passed();
+        queue.bytes.extend_from_slice(bytes);
+    }
+
+    /// Admits a shard's whole units up to the entry `end`, or else through the next tick.
+    pub(super) fn admit(&mut self, shard: ShardId, end: u64) -> Option<Tick> {
+        let queue = self.shards.get_mut(&shard)?;
+        while let Some((len, tag, words)) = first_unit(&queue.bytes[queue.admitted.end..]) {
+            if tag == Tag::Entry && numbers_in(words)?[0] > end {
+                break;
+            }
+            let (unit, id) = (queue.admitted.end..queue.admitted.end + len, words.name()?);
+            queue.admitted.end = unit.end;
+            if !queue.place.has_begun {
+                queue.place.has_begun = tag == Tag::Mark && is_start(words, &self.start);
+                pass(&mut queue.place, len, tag, words);
+                queue.admitted.start = unit.end;
+                continue;
+            }
+            match tag {
+                Tag::Tick => return from_json(id),
+                // A copy of a prepare may follow the finish.
+                Tag::Prepared | Tag::Finished
+                    if shard == META
+                        || queue.finished.contains_key(id)
+                        || queue.place.early.contains(id) => {}
+                Tag::Prepared => *queue.prepares.entry(id.to_vec()).or_default() += 1,
+                Tag::Finished => _ = queue.finished.insert(id.to_vec(), unit),
+                _ => {}
+            }
         }
-        !is_stuck.values().copied().any(|it| it)
+        None
+    }
+
+    /// Writes all admitted units that wait for no other shard. Returns whether each shard with such
+    /// units has advanced.
+    pub(super) fn drain(&mut self, out: &mut Output) -> bool {
+        let waiting = self.shards.iter().filter(|(_, queue)| !queue.admitted.is_empty());
+        let starts: Vec<_> = waiting.map(|(shard, it)| (*shard, it.admitted.start)).collect();
+        let mut has_committed = true;
+        while std::mem::take(&mut has_committed) {
+            for (shard, _) in &starts {
+                self.shards.entry(*shard).or_default().pass_own(*shard, out);
+            }
+            for (shard, _) in &starts {
+                has_committed |= self.pass_transaction(*shard, out).is_some();
+            }
+        }
+        starts.iter().all(|(shard, start)| self.shards[shard].admitted.start > *start)
+    }
+
+    /// The places after a drain with these ends.
+    pub(super) fn places(&self, ends: &Indexes) -> BTreeMap<u32, Place> {
+        let place = |(shard, queue): (&ShardId, &Queue)| {
+            let next = ends.get(&shard.0).map(|end| end + 1).filter(|_| queue.admitted.is_empty());
+            let place = queue.place.clone();
+            let next = next.filter(|index| *index > place.index);
+            (shard.0, next.map_or(place.clone(), |index| Place { index, offset: 0, ..place }))
+        };
+        self.shards.iter().map(place).collect()
     }
 
     /// The size of the waiting items.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.shards.values().map(|queue| queue.bytes.len() - queue.admitted.start).sum()
     }
 
-    fn is_ready(&self, shard: ShardId) -> bool {
+    /// Writes a shard's first unit with the other parts of its transaction, if all are ready.
+    fn pass_transaction(&mut self, shard: ShardId, out: &mut Output) -> Option<()> {
         let queue = &self.shards[&shard];
-        queue.units.front().is_some_and(|(_, role)| match role {
-            Role::Plain | Role::Prepared(_) => true,
-            Role::Finished(id) => !queue.finished.contains_key(id),
-            Role::Committed(id, others) => others.iter().all(|other| {
-                let other = self.shards.get(other);
-                other
-                    .is_some_and(|it| it.finished.contains_key(id) && !it.prepares.contains_key(id))
-            }),
-        })
-    }
-
-    /// Takes a shard's first unit, and the other parts of its transaction.
-    fn pop(&mut self, shard: ShardId) -> Vec<Unit> {
-        let queue = self.shards.get_or_default(shard);
-        let Some((unit, role)) = queue.units.pop_front() else { return Vec::new() };
-        let mut parts = vec![unit];
-        match role {
-            Role::Plain | Role::Finished(_) => {}
-            Role::Prepared(id) => {
-                let rest = queue.prepares.remove(&id).filter(|count| *count > 1);
-                queue.prepares.extend(rest.map(|count| (id, count - 1)));
-            }
-            Role::Committed(id, others) => {
-                let take = |other| self.shards.get_mut(other)?.finished.remove(&id);
-                parts.extend(others.iter().filter_map(take));
-            }
+        let bytes = &queue.bytes[queue.admitted.clone()];
+        let (len, _, words) = first_unit(bytes).filter(|(_, tag, _)| *tag == Tag::Committed)?;
+        let (id, others) = (words.name()?.to_vec(), others_in(words));
+        let mut parts = vec![&bytes[..len]];
+        for other in &others {
+            let it = self.shards.get(other)?;
+            let part = it.finished.get(&id).filter(|_| !it.prepares.contains_key(&id))?;
+            parts.push(&it.bytes[part.clone()]);
         }
-        parts
+        out.unit((shard, queue.place.index), &parts);
+        for other in others {
+            let it = self.shards.get_mut(&other)?;
+            it.finished.remove(&id);
+            it.place.early.insert(id.clone());
+        }
+        let queue = self.shards.get_mut(&shard)?;
+        queue.admitted.start += len;
+        queue.place.offset += len as u64;
+        Some(())
     }
 }
 
-impl Unit {
-    fn push(&mut self, command: Args<'_>, is_of_databases: bool) {
-        let begun = self.sections.len();
-        let section = if is_of_databases { begun | 1 } else { begun & !1 };
-        if section >= begun {
-            self.sections.resize(section + 1, Vec::new());
-            self.database = None;
+impl Queue {
+    /// Writes the first units, up to one that depends on another shard.
+    fn pass_own(&mut self, shard: ShardId, out: &mut Output) {
+        while let Some((len, tag, words)) = first_unit(&self.bytes[self.admitted.clone()]) {
+            let id = || words.name().unwrap_or_default();
+            let is_written = match tag {
+                Tag::Entry | Tag::Mark | Tag::Tick => true,
+                _ if shard == META => false,
+                Tag::Committed => return,
+                Tag::Finished if self.finished.contains_key(id()) => return,
+                Tag::Finished => self.place.early.remove(id()),
+                Tag::Prepared => {
+                    let rest = self.prepares.remove_entry(id()).filter(|(_, count)| *count > 1);
+                    self.prepares.extend(rest.map(|(id, count)| (id, count - 1)));
+                    false
+                }
+                _ => false,
+            };
+            if !is_written {
+                out.unit((shard, self.place.index), &[&self.bytes[self.admitted.start..][..len]]);
+            }
+            pass(&mut self.place, len, tag, words);
+            self.admitted.start += len;
         }
-        let (out, database) = (&mut self.sections[section], command.database());
-        if self.database.replace(database) != Some(database) {
-            encode_command(&[b"SELECT", database.to_string().as_bytes()], out);
+    }
+
+    fn free_passed(&mut self) {
+        let passed = self.admitted.start;
+        if 2 * passed >= self.bytes.len() {
+            self.bytes = self.bytes[passed..].to_vec();
+            for range in self.finished.values_mut().chain([&mut self.admitted]) {
+                *range = range.start - passed..range.end - passed;
+            }
         }
-        encode_command(&command.iter().collect::<Vec<_>>(), out);
-        self.commands += 1;
     }
 }
 
-/// Writes the parts of a transaction. Each part has every flush, which must run only once.
-fn write_atomically(parts: &[Unit], out: &mut Vec<u8>) {
-    let needs_multi = parts.iter().map(|part| part.commands).sum::<usize>() > 1;
-    if needs_multi {
-        encode_command(&[b"MULTI"], out);
+/// Moves a place over a unit.
+fn pass(place: &mut Place, len: usize, tag: Tag, words: Args<'_>) {
+    if tag == Tag::Entry
+        && let Some([index, _]) = numbers_in(words)
+    {
+        (place.index, place.offset) = (index, 0);
     }
-    for section in 0..parts.iter().map(|part| part.sections.len()).max().unwrap_or(0) {
-        let of_parts = parts.iter().filter_map(|part| part.sections.get(section));
-        for bytes in of_parts.take(if section % 2 == 1 { 1 } else { parts.len() }) {
-            out.extend_from_slice(bytes);
-        }
-    }
-    if needs_multi {
-        encode_command(&[b"EXEC"], out);
-    }
+    place.offset += len as u64;
+}
+
+/// Whether a mark is the reader's own, or that of a later move into a shard that had no keys.
+fn is_start(words: Args<'_>, (mark, epoch): &(String, u64)) -> bool {
+    words.name() == Some(mark.as_bytes()) || words.get(1).and_then(from_json) > Some(*epoch)
+}
+
+/// The secondaries in the last item of a commit. The parts of shard 0 stand alone.
+fn others_in(words: Args<'_>) -> Vec<ShardId> {
+    let numbers = words.get(1).unwrap_or_default().as_chunks().0.iter();
+    numbers.map(|number| ShardId(u32::from_le_bytes(*number))).filter(|it| *it != META).collect()
 }

@@ -1,38 +1,55 @@
-//! Serves the Redis servers that replicate the cluster through this node (P30).
+//! Serves the readers of changes that are connected to this node: Redis replicas (P30), and
+//! Flotilla's archiver and `flotilla changes` (P38).
 //!
-//! | step | messages |
-//! |---|---|
-//! | greeting | `REPLCONF` with the replica's abilities, which select the format |
-//! | request | `PSYNC`, answered by `+FULLRESYNC id 0`; or `SYNC`, without an answer |
-//! | copy | `$EOF:` and the id, an RDB file, and the id again |
-//! | stream | after the first `REPLCONF ACK`: the effects of all shards, and a `PING` now and then |
+//! | step | Redis replica | Flotilla's reader |
+//! |---|---|---|
+//! | greeting | `REPLCONF` with its abilities | `REPLCONF capa flotilla-changes [reader NAME]` |
+//! | new start | `PSYNC ? -1` or `SYNC`: `+FULLRESYNC id 0` | `PSYNC ? -1`: `+CONTINUE began tick` |
+//! | copy | `$EOF:` and the id, an RDB file, and the id again | none |
+//! | later start | `PSYNC id offset`: `+CONTINUE id` | `PSYNC began tick`: as above, or an error |
+//! | stream | commands, after the first `REPLCONF ACK` | [items](flotilla_kv::feed) |
+//! | progress | `REPLCONF ACK offset` | `REPLCONF ACK tick STORED tick` |
 //!
-//! The node opens a [feed](flotilla_kv::feed) in each shard. [`transfer`] reads the feeds, and
-//! [`merge`] puts their effects into one order.
+//! A [`transfer`] sends the [`copy`] and the [`stream`]. The [`ticker`] and the [`merge`] put the
+//! shards' effects into one order.
 
+mod compat;
+mod copy;
 mod greeting;
 mod losses;
 mod merge;
+mod output;
+mod pager;
+mod stream;
 #[cfg(test)]
 mod tests;
+mod ticker;
 mod transfer;
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::Documents;
+use flotilla_kv::changes::{self, Readers};
 use flotilla_kv::feed::FeedRequests;
+use flotilla_kv::{ArgsBuf, Documents, WHOLE_SHARD};
 use flotilla_raft::Time;
+use flotilla_shard::{Gate, META, ShardId};
 
-use self::greeting::{Configured, Greeting};
-use self::transfer::{Transfer, TransferIo};
+use self::greeting::{Configured, Greeting, Resume};
+use self::ticker::Ticker;
+use self::transfer::Transfer;
 use crate::clients::connection::{Client, Connections};
 use crate::context::Context;
 use crate::event::{ConnId, Notice};
 use crate::id_map::IdMap;
-use crate::requests::{RequestList, Requests, ShardReply};
+use crate::requests::queue::Submission;
+use crate::requests::{
+    FeedRequest, ReplyTo, Request, RequestKind, RequestList, Requests, ShardReply,
+};
 
 const NEEDS_MARKER: &str = "ERR the size of the file is not known beforehand: send REPLCONF capa \
                             eof first, as Redis and redis-cli do";
+const NEEDS_LEVEL: &str =
+    "ERR the stream of changes needs feature level 3: run `flotilla upgrade --finish`";
 /// The least size of a page, which is otherwise half of a batch.
 const PAGE_BYTES_MIN: usize = 1 << 10;
 
@@ -42,6 +59,33 @@ pub(crate) struct RedisReplicas {
     greetings: IdMap<ConnId, Greeting>,
     transfers: BTreeMap<ConnId, Transfer>,
     due_at: Time,
+    pub(crate) ticker: Ticker,
+}
+
+/// The parts of the node that a transfer uses.
+struct TransferIo<'a> {
+    cx: &'a mut Context,
+    requests: &'a mut Requests,
+    client: &'a mut Client,
+}
+
+impl TransferIo<'_> {
+    fn now(&self) -> Time {
+        self.cx.last_now.time
+    }
+
+    /// Sends a request whose reply comes to the transfer. Returns false for an unknown shard.
+    fn ask(
+        &mut self,
+        shard: ShardId,
+        kind: RequestKind,
+        args: ArgsBuf,
+        request: FeedRequest,
+    ) -> bool {
+        let to = ReplyTo::Feed { replica: ConnId(self.client.id()), request };
+        let submission = Submission::single(WHOLE_SHARD, args, to, self.cx.request_deadline());
+        self.requests.submit_own(shard, kind, submission)
+    }
 }
 
 /// A replica as `INFO` and `ROLE` show it.
@@ -60,44 +104,64 @@ pub(crate) struct RedisReplicaStatus {
 
 impl RedisReplicas {
     pub(crate) fn new() -> Self {
-        Self { greetings: IdMap::default(), transfers: BTreeMap::new(), due_at: Time::NEVER }
+        let (greetings, ticker) = (IdMap::default(), Ticker::default());
+        Self { greetings, transfers: BTreeMap::new(), due_at: Time::NEVER, ticker }
     }
 
-    /// Executes `REPLCONF`.
-    pub(crate) fn configure(&mut self, conn: ConnId, client: &mut Client) {
-        match self.greetings.get_or_default(conn).configure(client.args()) {
-            Ok(Configured::Options) => client.reply(flotilla_resp::encode::OK),
-            Ok(Configured::Ack(offset)) => {
-                if let Some(transfer) = self.transfers.get_mut(&conn) {
-                    transfer.on_ack(offset);
-                }
-            }
-            Err(text) => client.reply_error(&text),
-        }
-    }
-
-    /// Begins a transfer, and returns the writes that open its feeds. The caller runs them as one
-    /// command of the client, and passes the reply to [`RedisReplicas::on_opened`].
-    pub(crate) fn begin(
+    /// Executes `REPLCONF`. Returns the writes whose reply is the client's, if there are any.
+    pub(crate) fn configure(
         &mut self,
         cx: &Context,
         conn: ConnId,
-        counts_offsets: bool,
-        bytes_max: u64,
+        client: &mut Client,
+    ) -> RequestList {
+        match self.greetings.get_or_default(conn).configure(client.args()) {
+            Ok(Configured::Options) => client.reply(flotilla_resp::encode::OK),
+            Ok(Configured::Ack(progress, stored)) => {
+                if let Some(transfer) = self.transfers.get_mut(&conn) {
+                    transfer.on_ack(progress, stored);
+                }
+            }
+            Ok(Configured::Drop(_)) if !cx.has(Gate::Backlogs) => client.reply_error(NEEDS_LEVEL),
+            Ok(Configured::Drop(name)) => {
+                return [Request::whole(META, WHOLE_SHARD, changes::remove(&name))].into();
+            }
+            Err(text) => client.reply_error(&text),
+        }
+        RequestList::new()
+    }
+
+    /// Begins a transfer, and returns the writes that open the shards, if any. The caller runs them
+    /// as one command of the client, and passes the reply to [`RedisReplicas::on_opened`].
+    pub(crate) fn begin(
+        &mut self,
+        cx: &Context,
+        client: &Client,
+        (counts_offsets, bytes_max): (bool, u64),
+        readers: Option<&Readers>,
     ) -> Result<RequestList, &'static str> {
-        let greeting =
-            self.greetings.get(&conn).filter(|it| it.takes_marker).ok_or(NEEDS_MARKER)?;
+        let conn = ConnId(client.id());
+        let greeting = self.greetings.get(&conn).filter(|it| it.takes_marker || it.is_native);
+        let greeting = Greeting { counts_offsets, ..greeting.ok_or(NEEDS_MARKER)?.clone() };
         if self.transfers.contains_key(&conn) {
             return Err("ERR the connection is a replica already");
+        } else if greeting.is_native && !cx.has(Gate::Backlogs) {
+            return Err(NEEDS_LEVEL);
         }
+        // A Redis replica gets a copy unless it can probably continue. Other readers get an error.
+        let is_known = |it: &Resume| it.after(&greeting, readers?.all.get(&it.id)).ok();
+        let resume =
+            Resume::of(client.args()).filter(|it| greeting.is_native || is_known(it).is_some());
         // The id also ends the file, so clients must not be able to guess it.
         let hash =
             flotilla_lua::sha1([cx.origin.nonce, conn.0].map(u64::to_le_bytes).as_flattened());
         let id = hash.map(|byte| format!("{byte:02x}")).concat();
         let page_bytes = (cx.options.max_batch_bytes / 2).max(PAGE_BYTES_MIN) as u64;
+        let bytes_max = if greeting.is_native { u64::MAX } else { bytes_max };
         let feed = FeedRequests { id, bytes_max, page_bytes, server: greeting.server };
-        let transfer = Transfer::new(cx, feed, Greeting { counts_offsets, ..*greeting });
-        Ok(self.transfers.entry(conn).or_insert(transfer).open_requests())
+        let transfer = Transfer::new(cx, feed, greeting, resume);
+        self.due_at = Time(0);
+        Ok(self.transfers.entry(conn).or_insert(transfer).open_requests(cx))
     }
 
     /// If a client waits for its feeds, returns the reply that replaces that of the shards.
@@ -106,10 +170,17 @@ impl RedisReplicas {
         self.transfers.get_mut(&ConnId(client.id()))?.on_opened(client, reply)
     }
 
-    /// Handles a shard's reply to a read of a feed.
-    pub(crate) fn on_page(&mut self, conn: ConnId, reply: ShardReply<'_>) {
-        if let Some(transfer) = self.transfers.get_mut(&conn) {
-            transfer.on_page(reply);
+    /// Handles a shard's reply to a request of a transfer.
+    pub(crate) fn on_reply(
+        &mut self,
+        connections: &mut Connections,
+        (conn, request): (ConnId, FeedRequest),
+        reply: ShardReply<'_>,
+    ) {
+        if let Some((transfer, caller)) =
+            self.transfers.get_mut(&conn).zip(connections.get_mut(conn))
+        {
+            transfer.on_reply(&mut caller.client, request, reply);
             self.due_at = Time(0);
         }
     }
@@ -120,19 +191,19 @@ impl RedisReplicas {
         cx: &mut Context,
         requests: &mut Requests,
         connections: &mut Connections,
-        documents: Option<&Documents>,
+        (documents, readers): (Option<&Documents>, Option<&Readers>),
     ) -> Vec<ConnId> {
         let mut failed = Vec::new();
         self.due_at = Time::NEVER;
         for (conn, transfer) in &mut self.transfers {
             let Some(caller) = connections.get_mut(*conn) else { continue };
             let client = &mut caller.client;
-            match transfer.advance(&mut TransferIo { cx, requests, client }, documents) {
+            match transfer.advance(&mut TransferIo { cx, requests, client }, documents, readers) {
                 Ok(due_at) => self.due_at = self.due_at.min(due_at),
                 Err(why) => {
                     let remote = client.remote();
                     cx.notice(Notice::Warning(format!(
-                        "disconnecting the Redis replica {remote}, which needs a new copy: {why}"
+                        "disconnecting the Redis replica or reader of changes {remote}: {why}"
                     )));
                     failed.push(*conn);
                 }
@@ -159,7 +230,7 @@ impl RedisReplicas {
     /// The replicas, oldest first.
     pub(crate) fn statuses(&self, connections: &Connections, now: Time) -> Vec<RedisReplicaStatus> {
         let status = |(conn, transfer): (&ConnId, &Transfer)| {
-            Some(transfer.status(&connections.get(*conn)?.client, now))
+            transfer.status(&connections.get(*conn)?.client, now)
         };
         self.transfers.iter().filter_map(status).collect()
     }

@@ -1,130 +1,130 @@
-//! The transfer to one Redis replica: the copies of the shards in turn, then all their effects.
+//! The transfer to one reader: its start, for a Redis replica a copy, and then the stream.
 //!
-//! The node reads only as fast as the replica's socket takes bytes. The rest waits in the shards.
+//! The node reads only as fast as the reader's socket takes bytes. The rest waits in the shards.
 
+use flotilla_kv::changes::{self, Reader, Readers};
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, take_item};
-use flotilla_kv::functions::library_codes;
-use flotilla_kv::rare::{Branch, Limit};
-use flotilla_kv::{Args, ArgsBuf, DocumentKind, Documents, Loss, Server};
+use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, push_item};
+use flotilla_kv::rare::Branch;
+use flotilla_kv::{DocumentKind, Documents};
 use flotilla_raft::Time;
-use flotilla_rdb::Writer;
-use flotilla_resp::encode_command;
-use flotilla_shard::ShardId;
+use flotilla_shard::sharding::from_json;
+use flotilla_shard::{Gate, META};
 
-use super::RedisReplicaStatus;
-use super::greeting::{Extent, Greeting};
+use super::compat::FeedStream;
+use super::copy::Copy;
+use super::greeting::{Extent, Greeting, Resume};
 use super::losses::Losses;
-use super::merge::Merge;
+use super::output::Output;
+use super::pager::{PAUSE_MAX, PAUSE_MIN};
+use super::stream::Stream;
+use super::{RedisReplicaStatus, TransferIo};
 use crate::clients::connection::Client;
 use crate::context::Context;
-use crate::event::ConnId;
 use crate::requests::shard_reply::{ReplyKind, ShardReply, bulk_in, is_error, split_code};
-use crate::requests::{CoordinatorRequest, ReplyTo, Request, RequestKind, RequestList, Requests};
+use crate::requests::{FeedRequest, Request, RequestKind, RequestList, Requests};
 
-/// The pause after a short page, microseconds. Each empty page doubles the pause.
-const PAUSE_MIN: u64 = 2_000;
-const PAUSE_MAX: u64 = 64_000;
-/// A feed is acknowledged this often, and after this many bytes.
-const ACK_EVERY: u64 = 1_000_000;
-const ACK_BYTES: u64 = 4 << 20;
-const PING_EVERY: u64 = 10_000_000;
-/// The time limit for a silent replica, and for a shard that others wait for: `repl-timeout`.
+/// The time limit for a silent reader, and for a shard that others wait for: `repl-timeout`.
 const PATIENCE: u64 = 60_000_000;
+/// Flotilla's readers hear from the node this often, so that they soon leave one that hangs.
+const HEARTBEAT_EVERY: u64 = 500_000;
 /// The node reads no page while this many bytes wait for the socket.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
-const IN_MEMORY: &str = "a vector takes all bytes";
+const ABOVE_LIMIT: &str = "the writes of one step exceed client-output-buffer-limit";
+const TOO_MANY: &str = "ERR the cluster has too many readers of changes: drop one of them";
 
-/// The parts of the node that a transfer uses.
-pub(super) struct TransferIo<'a> {
-    pub(super) cx: &'a mut Context,
-    pub(super) requests: &'a mut Requests,
-    pub(super) client: &'a mut Client,
-}
-
-/// The state of one replica.
+/// The state of one reader.
 #[derive(Debug)]
 pub(super) struct Transfer {
     feed: FeedRequests,
     greeting: Greeting,
+    /// The reader's name in shard 0, and the point behind which it asks to continue.
+    name: String,
+    resume: Option<Resume>,
     phase: Phase,
-    readers: Vec<FeedReader>,
-    /// The epoch of the slot map by which the readers were chosen.
-    map_epoch: u64,
-    merge: Merge,
+    copy: Option<Copy>,
+    effects: Effects,
     losses: Losses,
-    /// The version of the functions that the replica has.
-    functions: u64,
-    /// The bytes of the stream that were sent, and that the replica has acknowledged.
-    offset: u64,
     acknowledged: u64,
-    /// When the copy or the merge last advanced.
+    /// When the copy or the stream last advanced.
     advanced_at: Time,
-    ping_at: Time,
+    heartbeat_at: Time,
 }
 
 #[derive(Debug)]
 enum Phase {
+    /// The transaction that opens the shards is under way.
     Opening,
+    /// The reader's position must be read, or is being read.
     Opened,
-    Copying(Box<Writer<Vec<u8>>>),
+    Finding,
+    Copying,
     /// The replica loads the file.
     Loading,
     Streaming,
-    Failed(String),
+    /// The reader can't continue, here or elsewhere.
+    Lost(String),
 }
 
-/// The progress in one shard's feed.
+/// The source of the writes behind the copy.
 #[derive(Debug)]
-struct FeedReader {
-    shard: ShardId,
-    copy: Cursor,
-    effects: Cursor,
-    /// The bytes of the items that are not handled yet.
-    unread: Vec<u8>,
-    /// When the last read was sent, and the pause from then on; `None` until its reply.
-    read_at: Time,
-    pause: Option<u64>,
-    next_pause: u64,
-    ack_at: Time,
-    unacknowledged: u64,
+enum Effects {
+    Unwanted,
+    /// `None` until the position is read.
+    Backlogs(Option<Box<Stream>>),
+    Feeds(Box<FeedStream>),
 }
 
 impl Transfer {
-    pub(super) fn new(cx: &Context, feed: FeedRequests, greeting: Greeting) -> Self {
-        let now = cx.last_now.time;
-        let reader = |shard: &ShardId| FeedReader {
-            shard: *shard,
-            copy: if greeting.extent == Extent::Functions {
-                Cursor::END
-            } else {
-                Cursor::default()
-            },
-            effects: Cursor::default(),
-            unread: Vec::new(),
-            read_at: now,
-            pause: Some(0),
-            next_pause: PAUSE_MIN,
-            ack_at: now + ACK_EVERY,
-            unacknowledged: 0,
+    pub(super) fn new(
+        cx: &Context,
+        feed: FeedRequests,
+        greeting: Greeting,
+        resume: Option<Resume>,
+    ) -> Self {
+        let effects = match greeting.extent {
+            Extent::Stream if cx.has(Gate::Backlogs) => Effects::Backlogs(None),
+            Extent::Stream => Effects::Feeds(Box::new(FeedStream::new(cx))),
+            _ => Effects::Unwanted,
         };
+        let from =
+            if greeting.extent == Extent::Functions { Cursor::END } else { Cursor::default() };
+        let unnamed = resume.as_ref().map_or(&feed.id, |it| &it.id);
         Self {
+            name: greeting.name.as_ref().unwrap_or(unnamed).clone(),
+            phase: if resume.is_some() { Phase::Opened } else { Phase::Opening },
+            copy: (resume.is_none() && !greeting.is_native).then(|| Copy::new(cx, from)),
             feed,
             greeting,
-            phase: Phase::Opening,
-            readers: cx.data_shards.iter().map(reader).collect(),
-            map_epoch: cx.map_epoch(),
-            merge: Merge::default(),
+            resume,
+            effects,
             losses: Losses::default(),
-            functions: 0,
-            offset: 0,
             acknowledged: 0,
-            advanced_at: now,
-            ping_at: now + PING_EVERY,
+            advanced_at: cx.last_now.time,
+            heartbeat_at: cx.last_now.time,
         }
     }
 
-    /// Takes the shards' reply to the opening, and returns the answer for the replica.
+    /// The writes that open the shards; none for a reader that continues.
+    pub(super) fn open_requests(&self, cx: &Context) -> RequestList {
+        let (mark, mut requests) = (&self.feed.id, RequestList::new());
+        let open = match self.effects {
+            _ if self.resume.is_some() => return requests,
+            Effects::Backlogs(_) => {
+                let (epoch, server) = (cx.map_epoch(), self.greeting.server_number());
+                let reader = Reader { mark: mark.clone(), epoch, server, ..Reader::default() };
+                let register = changes::register(&self.name, &reader);
+                requests.push(Request::whole(META, WHOLE_SHARD, register));
+                changes::open(mark, self.copy.as_ref().map_or(0, |_| self.feed.bytes_max))
+            }
+            _ => self.feed.open(),
+        };
+        let shards = cx.data_shards.iter();
+        requests.extend(shards.map(|shard| Request::whole(*shard, WHOLE_SHARD, open.clone())));
+        requests
+    }
+
+    /// Takes the shards' reply to the opening, and returns the answer for the reader.
     pub(super) fn on_opened(&mut self, client: &mut Client, reply: &[u8]) -> Option<Vec<u8>> {
         if !matches!(self.phase, Phase::Opening) {
             return None;
@@ -134,99 +134,168 @@ impl Transfer {
             // After this code, Redis tries again.
             return Some([b"-NOMASTERLINK ", &reply[1..]].concat());
         }
-        self.phase = Phase::Opened;
-        let answer = || format!("+FULLRESYNC {} 0\r\n", self.feed.id).into_bytes();
-        Some(self.greeting.counts_offsets.then(answer).unwrap_or_default())
+        let has_position = matches!(self.effects, Effects::Backlogs(_));
+        self.phase = if has_position { Phase::Opened } else { Phase::Copying };
+        Some(if has_position { Vec::new() } else { self.announce_copy().into_bytes() })
     }
 
-    pub(super) fn on_ack(&mut self, offset: u64) {
-        self.acknowledged = offset;
+    pub(super) fn on_ack(&mut self, progress: u64, stored: Option<u64>) {
+        self.acknowledged = progress;
         if matches!(self.phase, Phase::Loading) {
             self.phase = Phase::Streaming;
         }
+        if let Effects::Backlogs(Some(stream)) = &mut self.effects {
+            stream.on_ack(progress, stored);
+        }
     }
 
-    pub(super) fn on_page(&mut self, reply: ShardReply<'_>) {
-        let Some(reader) = self.readers.iter_mut().find(|it| it.shard == reply.shard) else {
-            return;
-        };
-        reader.pause = Some(PAUSE_MAX);
-        if let Some(page) = bulk_in(reply.bytes).and_then(Page::parse) {
-            reader.add(page, self.feed.page_bytes);
-        } else if !matches!(reply.kind, ReplyKind::Refused | ReplyKind::Uncertain) {
-            let text = String::from_utf8_lossy(split_code(reply.bytes).1.trim_ascii());
-            self.phase = Phase::Failed(format!("shard {}: {text}", reply.shard));
+    pub(super) fn on_reply(&mut self, client: &mut Client, to: FeedRequest, reply: ShardReply<'_>) {
+        let bulk = bulk_in(reply.bytes);
+        let is_passing = matches!(reply.kind, ReplyKind::Refused | ReplyKind::Uncertain);
+        match to {
+            _ if matches!(self.phase, Phase::Lost(_)) => {}
+            _ if reply.is_error() && !is_passing => {
+                let text = String::from_utf8_lossy(split_code(reply.bytes).1.trim_ascii());
+                self.phase = Phase::Lost(format!("shard {}: {text}", reply.shard));
+            }
+            FeedRequest::Reader => match bulk.and_then(from_json) {
+                Some(reader) => self.on_found(client, reader),
+                None => self.phase = Phase::Opened,
+            },
+            FeedRequest::Page => self.on_page(reply, bulk.and_then(Page::parse)),
+            FeedRequest::Position => {}
         }
     }
 
     /// Does all that is due, and returns the time to go on. Without current `documents`, the
-    /// replica may have lost its rights, and gets nothing.
+    /// reader may have lost its rights, and gets nothing.
     pub(super) fn advance(
         &mut self,
         io: &mut TransferIo<'_>,
         documents: Option<&Documents>,
+        readers: Option<&Readers>,
     ) -> Result<Time, String> {
-        let now = io.cx.last_now.time;
         if matches!(self.phase, Phase::Opening) || io.client.is_closing() {
             return Ok(Time::NEVER);
         }
-        let is_new = |shard| {
-            u64::from(io.cx.generation_of(shard)) > self.map_epoch
-                && self.readers.iter().all(|it| it.shard != shard)
-        };
-        if io.cx.all_shards().any(is_new) {
-            return Err("keys have moved to a new shard".to_owned());
-        }
         self.acknowledge(io);
-        let mut due_at = now + PAUSE_MAX;
-        if let Some(documents) = documents {
-            self.take_items(io);
-            self.send(io.client, documents, now);
+        let mut due_at = io.now() + PAUSE_MAX;
+        // The file's functions must not be older than the mark.
+        let has_mark = !matches!(self.effects, Effects::Backlogs(_))
+            || !matches!(self.phase, Phase::Copying)
+            || readers.is_some_and(|it| it.all.contains_key(&self.name));
+        if let Some(documents) = documents.filter(|_| has_mark) {
+            self.send(io, documents);
             due_at = due_at.min(self.read_on(io));
         }
         self.check(io).map(|()| due_at)
     }
 
-    /// Ends the feeds.
+    /// Ends the feeds, and gives up a reader that can't continue.
     pub(super) fn close(self, cx: &Context, requests: &mut Requests) {
-        for reader in &self.readers {
-            reader.write(cx, requests, self.feed.close());
+        let has_no_file = self.copy.is_some();
+        self.copy.into_iter().for_each(|copy| copy.close(cx, requests, &self.feed));
+        let is_nameless = self.greeting.is_native && self.greeting.name.is_none();
+        match self.effects {
+            Effects::Backlogs(_) if has_no_file || is_nameless || !self.greeting.counts_offsets => {
+                requests.tell(cx, META, changes::remove(&self.name));
+            }
+            Effects::Backlogs(Some(stream)) if matches!(self.phase, Phase::Lost(_)) => {
+                requests.tell(cx, META, stream.loss());
+            }
+            _ => {}
         }
     }
 
-    /// The writes that open the feeds.
-    pub(super) fn open_requests(&self) -> RequestList {
-        self.readers
-            .iter()
-            .map(|it| Request::whole(it.shard, WHOLE_SHARD, self.feed.open()))
-            .collect()
-    }
-
-    pub(super) fn status(&self, client: &Client, now: Time) -> RedisReplicaStatus {
+    /// `None` for Flotilla's readers.
+    pub(super) fn status(&self, client: &Client, now: Time) -> Option<RedisReplicaStatus> {
         let ip = client.remote().rsplit_once(':').map_or("", |(ip, _)| ip);
-        RedisReplicaStatus {
+        let offset = match &self.effects {
+            Effects::Backlogs(Some(stream)) => stream.offset(),
+            Effects::Feeds(stream) => stream.offset,
+            _ => 0,
+        };
+        (!self.greeting.is_native).then(|| RedisReplicaStatus {
             ip: ip.trim_matches(['[', ']']).to_owned(),
             port: self.greeting.port,
             is_online: matches!(self.phase, Phase::Streaming),
-            offset: self.offset,
-            behind: self.offset.saturating_sub(self.acknowledged),
+            offset,
+            behind: offset.saturating_sub(self.acknowledged),
             silent_seconds: now.since(client.last_input_at()) / 1_000_000,
             losses: self.losses.count,
+        })
+    }
+
+    fn announce_copy(&self) -> String {
+        let answer = || format!("+FULLRESYNC {} 0\r\n", self.feed.id);
+        self.greeting.counts_offsets.then(answer).unwrap_or_default()
+    }
+
+    /// Begins the stream at the stored position, and answers the reader's request.
+    fn on_found(&mut self, client: &mut Client, reader: Option<Reader>) {
+        let found = match &self.resume {
+            Some(resume) => resume.after(&self.greeting, reader.as_ref()),
+            None => {
+                let own = reader.as_ref().filter(|it| it.mark == self.feed.id);
+                own.map(|it| it.began * u64::from(self.greeting.is_native)).ok_or(TOO_MANY)
+            }
+        };
+        let (after, reader) = match (found, reader) {
+            (Ok(after), Some(reader)) => (after, reader),
+            (refused, _) => {
+                // A Redis tries again, and then gets a copy.
+                let code = if self.greeting.is_native { "" } else { "NOMASTERLINK " };
+                let text = refused.err().unwrap_or_default();
+                client.push_lines(format!("-{code}{text}\r\n").as_bytes());
+                return client.close();
+            }
+        };
+        let answer = match (self.greeting.is_native, &self.copy) {
+            (true, _) => format!("+CONTINUE {} {after}\r\n", reader.began),
+            (false, None) => format!("+CONTINUE {}\r\n", self.name),
+            (false, Some(_)) => self.announce_copy(),
+        };
+        client.push_lines(answer.as_bytes());
+        let stream = Stream::new(&self.name, reader, self.greeting.redis(), after);
+        self.effects = Effects::Backlogs(Some(Box::new(stream)));
+        self.phase = if self.copy.is_some() { Phase::Copying } else { Phase::Streaming };
+    }
+
+    fn on_page(&mut self, reply: ShardReply<'_>, page: Option<Page<'_>>) {
+        let (shard, page_bytes) = (reply.shard, self.feed.page_bytes);
+        if let Some(copy) = &mut self.copy {
+            copy.unacknowledged += page.map_or(0, |it| it.bytes.len() as u64);
+            if matches!(self.phase, Phase::Copying) {
+                return copy.on_page(shard, page);
+            }
+        }
+        match &mut self.effects {
+            Effects::Backlogs(Some(stream)) => stream.on_page(shard, page, page_bytes),
+            Effects::Feeds(stream) => stream.on_page(shard, page, page_bytes),
+            _ => {}
         }
     }
 
-    fn check(&self, io: &TransferIo<'_>) -> Result<(), String> {
-        let is_overdue = |since: Time| io.cx.last_now.time.since(since) > PATIENCE;
+    fn check(&mut self, io: &TransferIo<'_>) -> Result<(), String> {
+        let is_overdue = |since: Time| io.now().since(since) > PATIENCE;
         let (is_silent, is_stuck) =
             (is_overdue(io.client.last_input_at()), is_overdue(self.advanced_at));
-        Err(match &self.phase {
-            Phase::Failed(why) => why,
-            _ if io.cx.is_draining => "this node leaves the cluster",
-            _ if self.merge.bytes() as u64 > self.feed.bytes_max => {
-                "the writes that wait for another shard exceed client-output-buffer-limit"
+        let waiting = match &self.effects {
+            Effects::Feeds(stream) if stream.lacks_shard(io.cx) => {
+                return Err("keys have moved to a new shard".to_owned());
             }
+            Effects::Feeds(stream) => stream.merge.bytes(),
+            Effects::Backlogs(Some(stream)) => stream.bytes(),
+            _ => 0,
+        };
+        if waiting as u64 > self.feed.bytes_max {
+            self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
+        }
+        Err(match &self.phase {
+            Phase::Lost(why) => why,
+            _ if io.cx.is_draining => "this node leaves the cluster",
             Phase::Streaming if is_silent && self.greeting.counts_offsets => {
-                "the replica has been silent for a minute"
+                "the reader has been silent for a minute"
             }
             Phase::Loading if !is_silent => return Ok(()),
             _ if is_stuck => "the transfer has not advanced for a minute",
@@ -236,145 +305,102 @@ impl Transfer {
     }
 
     fn acknowledge(&mut self, io: &mut TransferIo<'_>) {
-        let (now, bytes_max) = (
-            io.cx.last_now.time,
-            Limit::FeedAckBytes.of(ACK_BYTES, 1).min(self.feed.bytes_max / 4),
-        );
-        let is_due = |it: &&mut FeedReader| it.ack_at <= now || it.unacknowledged > bytes_max;
-        for reader in self.readers.iter_mut().filter(is_due) {
-            (reader.ack_at, reader.unacknowledged) = (now + ACK_EVERY, 0);
-            let wants_effects = self.greeting.extent == Extent::Stream;
-            let effects = if wants_effects { reader.effects } else { Cursor::END };
-            reader.write(io.cx, io.requests, self.feed.ack(reader.copy, effects));
+        if let Some(copy) = &mut self.copy {
+            copy.acknowledge(io, &self.feed, |shard| match &self.effects {
+                Effects::Feeds(stream) => stream.pagers[shard].cursor,
+                _ => Cursor::END,
+            });
+        }
+        if let Effects::Backlogs(Some(stream)) = &mut self.effects {
+            if !self.greeting.counts_offsets {
+                stream.on_ack(u64::MAX, None);
+            }
+            stream.store(io);
         }
     }
 
-    /// Handles the whole items that have arrived.
-    fn take_items(&mut self, io: &mut TransferIo<'_>) {
-        for at in 0..self.readers.len() {
-            let mut unread = std::mem::take(&mut self.readers[at].unread);
-            let mut rest = &unread[..];
-            while let Some((tag, words)) = take_item(&mut rest) {
-                self.take_item(io, self.readers[at].shard, tag, words);
+    /// Continues the file or the stream.
+    fn send(&mut self, io: &mut TransferIo<'_>, documents: &Documents) {
+        if matches!(self.phase, Phase::Copying) {
+            return self.send_copy(io, documents);
+        }
+        while matches!(self.phase, Phase::Streaming) && io.client.unsent() < UNSENT_BYTES_MAX {
+            let step = match &mut self.effects {
+                Effects::Backlogs(Some(stream)) => stream.step(),
+                Effects::Feeds(stream) => Some(stream.step(self.feed.server, documents, io.now())),
+                _ => None,
+            };
+            let Some((out, has_advanced)) = step else { break };
+            if out.bytes.len() as u64 > self.feed.bytes_max {
+                self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
+                return;
             }
-            unread.drain(..unread.len() - rest.len());
-            if !unread.is_empty() {
-                self.readers[at].unread = unread;
+            self.push(io, out, has_advanced);
+            if matches!(self.effects, Effects::Feeds(_)) {
+                break;
             }
+        }
+        let is_listening = self.greeting.is_native && matches!(self.phase, Phase::Streaming);
+        if is_listening && self.heartbeat_at <= io.now() && io.client.unsent() == 0 {
+            let mut out = Output::default();
+            push_item(Tag::Mark, 0, &[b""], &mut out.bytes);
+            self.push(io, out, false);
         }
     }
 
-    fn take_item(&mut self, io: &mut TransferIo<'_>, shard: ShardId, tag: Tag, words: Args<'_>) {
-        let word = |at| words.get(at).unwrap_or_default();
-        let (key, loss) = match (tag, &mut self.phase) {
-            (Tag::File, Phase::Copying(file)) => {
-                self.advanced_at = io.cx.last_now.time;
-                let bytes = file.encoded(word(0)).expect(IN_MEMORY);
-                return io.client.push_lines(bytes.drain(..).as_slice());
-            }
-            (Tag::Loss, _) => (word(0), word(1)),
-            (Tag::FieldExpiry, _) if self.feed.server == Server::Redis7 => {
-                (word(1), Loss::FieldExpiry.description().as_bytes())
-            }
-            _ => return self.merge.push(shard, tag, words),
-        };
-        self.losses.warn(io.cx, io.client.remote(), (words.database(), key), loss);
-    }
-
-    /// Begins or ends the file, or continues the stream.
-    fn send(&mut self, client: &mut Client, documents: &Documents, now: Time) {
-        let is_copied = self.readers.iter().all(|reader| reader.copy == Cursor::END);
-        self.phase = match std::mem::replace(&mut self.phase, Phase::Opening) {
-            Phase::Opened => {
-                let mut file = Writer::new(Vec::new(), self.feed.server.version());
-                library_codes(documents).for_each(|code| file.functions(code));
-                self.functions = documents.version(DocumentKind::Functions);
-                client.push_lines(format!("$EOF:{}\r\n", self.feed.id).as_bytes());
-                Phase::Copying(Box::new(file))
-            }
-            Phase::Copying(file) if is_copied => {
-                client.push_lines(&file.finish().expect(IN_MEMORY));
-                client.push_lines(self.feed.id.as_bytes());
-                if self.greeting.extent < Extent::Stream {
-                    client.close();
+    fn send_copy(&mut self, io: &mut TransferIo<'_>, documents: &Documents) {
+        let Some(copy) = &mut self.copy else { return };
+        let (out, is_complete) = copy.step(&self.feed, documents);
+        if let Effects::Feeds(stream) = &mut self.effects
+            && out.bytes.starts_with(format!("$EOF:{}", self.feed.id).as_bytes())
+        {
+            stream.functions = documents.version(DocumentKind::Functions);
+        }
+        let has_advanced = !out.bytes.is_empty();
+        self.push(io, out, has_advanced);
+        if is_complete {
+            self.phase = Phase::Loading;
+            match self.effects {
+                Effects::Unwanted => io.client.close(),
+                Effects::Backlogs(_) => {
+                    self.copy
+                        .take()
+                        .into_iter()
+                        .for_each(|it| it.close(io.cx, io.requests, &self.feed));
                 }
-                Phase::Loading
+                Effects::Feeds(_) => {}
             }
-            Phase::Streaming => {
-                let bytes = self.stream(documents, now);
-                self.offset += bytes.len() as u64;
-                client.push_lines(&bytes);
-                Phase::Streaming
-            }
-            other => other,
-        };
+        }
     }
 
-    /// The next bytes of the stream.
-    fn stream(&mut self, documents: &Documents, now: Time) -> Vec<u8> {
-        let (mut out, functions) = (Vec::new(), documents.version(DocumentKind::Functions));
-        if std::mem::replace(&mut self.functions, functions) != functions {
-            encode_command(&[b"MULTI"], &mut out);
-            encode_command(&[b"FUNCTION", b"FLUSH"], &mut out);
-            for code in library_codes(documents) {
-                encode_command(&[b"FUNCTION", b"LOAD", code], &mut out);
-            }
-            encode_command(&[b"EXEC"], &mut out);
+    fn push(&mut self, io: &mut TransferIo<'_>, out: Output, has_advanced: bool) {
+        for (database, key, loss) in &out.losses {
+            self.losses.warn(io.cx, io.client.remote(), (*database, key), loss);
         }
-        if self.merge.drain(&mut out) {
-            self.advanced_at = now;
+        io.client.push_lines(&out.bytes);
+        self.heartbeat_at = io.now() + HEARTBEAT_EVERY;
+        if has_advanced {
+            self.advanced_at = io.now();
         }
-        if self.ping_at <= now {
-            self.ping_at = now + PING_EVERY;
-            encode_command(&[b"PING"], &mut out);
-        }
-        out
     }
 
     /// Sends the reads that are due, and returns the time of the next one.
     fn read_on(&mut self, io: &mut TransferIo<'_>) -> Time {
-        let (now, mut due_at) = (io.cx.last_now.time, Time::NEVER);
         if Branch::FeedCongested.or(io.client.unsent() >= UNSENT_BYTES_MAX) {
-            return now + PAUSE_MIN;
+            return io.now() + PAUSE_MIN;
         }
-        let copying = self.readers.iter().position(|reader| reader.copy != Cursor::END);
-        let readers = match (&self.phase, copying) {
-            (Phase::Copying(_), Some(at)) => &mut self.readers[at..=at],
-            (Phase::Streaming, _) => &mut self.readers[..],
-            _ => &mut [],
-        };
-        for reader in readers {
-            match reader.pause.map_or(Time::NEVER, |pause| reader.read_at + pause) {
-                at if at <= now => reader.read(io, &self.feed),
-                at => due_at = due_at.min(at),
+        match (&self.phase, &mut self.copy, &mut self.effects) {
+            (Phase::Opened, ..) => {
+                io.ask(META, RequestKind::Read, changes::reader(&self.name), FeedRequest::Reader);
+                self.phase = Phase::Finding;
+                Time::NEVER
             }
+            (Phase::Copying, Some(copy), _) => copy.read_on(io, &self.feed),
+            (Phase::Streaming, _, Effects::Backlogs(Some(it))) => {
+                it.read_on(io, self.feed.page_bytes)
+            }
+            (Phase::Streaming, _, Effects::Feeds(it)) => it.read_on(io, &self.feed),
+            _ => Time::NEVER,
         }
-        due_at
-    }
-}
-
-impl FeedReader {
-    fn read(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) {
-        (self.read_at, self.pause) = (io.cx.last_now.time, None);
-        let is_copied = self.copy == Cursor::END;
-        let args = if is_copied { feed.effects(self.effects) } else { feed.copy(self.copy) };
-        let read = (WHOLE_SHARD, args, ReplyTo::Feed { replica: ConnId(io.client.id()) });
-        io.requests.submit_joined(self.shard, RequestKind::Read, [read], io.cx.request_deadline());
-    }
-
-    fn add(&mut self, page: Page<'_>, page_bytes: u64) {
-        let (is_copied, bytes) = (self.copy == Cursor::END, page.bytes.len() as u64);
-        *(if is_copied { &mut self.effects } else { &mut self.copy }) = page.next;
-        self.unread.extend_from_slice(page.bytes);
-        self.unacknowledged += bytes;
-        self.next_pause = if bytes > 0 { PAUSE_MIN } else { PAUSE_MAX.min(2 * self.next_pause) };
-        self.pause = Some(if is_copied && bytes < page_bytes { self.next_pause } else { 0 });
-    }
-
-    /// Sends a write whose failure does no harm: the next one makes up for it, or the lease ends.
-    fn write(&self, cx: &Context, requests: &mut Requests, args: ArgsBuf) {
-        let reply_to = ReplyTo::Coordinator { number: 0, request: CoordinatorRequest::Ignored };
-        let write = (WHOLE_SHARD, args, reply_to);
-        requests.submit_joined(self.shard, RequestKind::Write, [write], cx.request_deadline());
     }
 }

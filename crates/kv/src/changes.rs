@@ -1,0 +1,353 @@
+//! The stream of changes (P38): its ticks, its readers, and the requests that control it.
+//!
+//! While there are readers, each shard keeps its [effects](crate::feed) in a *backlog*. The backlog
+//! of shard 0 also has the *ticks*, which fix the order of all effects. Shard 0 stores each
+//! reader's position. Structures travel as JSON.
+//!
+//! | request | to | kind | meaning |
+//! |---|---|---|---|
+//! | `backlog_open mark limit [name reader]` | all shards | transaction | begins a reader |
+//! | `backlog_page index offset bytes` | any shard | read | a [`Page`](crate::feed::Page) |
+//! | `backlog_span` | data shard | read | a [`Span`], or null without a backlog |
+//! | `backlog_tick poll` | shard 0 | write | logs a tick, and replies with [`Needs`] |
+//! | `backlog_trim index` | data shard | write | frees the effects before an entry |
+//! | `backlog_stop index` | data shard | write | ends a backlog that was not opened since |
+//! | `reader_get name` | shard 0 | read | a [`Reader`], or null |
+//! | `reader_ack name mark position stored` | shard 0 | write | stores a later position |
+//! | `reader_drop name [mark tick]` | shard 0 | write | removes a reader, or declares it lost |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_shard::META;
+use flotilla_shard::sharding::to_json;
+use serde::{Deserialize, Serialize};
+
+use crate::args::{Args, ArgsBuf};
+use crate::feed::{Cursor, Tag, push_item};
+use crate::internal::Internal;
+use crate::limits::READERS_MAX;
+
+/// A reader without a name is forgotten after this silence.
+const FORGOTTEN_AFTER_MS: u64 = 3_600_000;
+/// A reader that was heard within this time may have read further than its stored position.
+const HEARD_WITHIN_MS: u64 = 15_000;
+
+/// An index for each shard.
+pub type Indexes = BTreeMap<u32, u64>;
+
+/// The first entry that some reader needs, by shard; `None` if no reader is left.
+pub type Needs = Option<Indexes>;
+
+/// A step of the stream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tick {
+    /// The time of day in milliseconds, unless that would not exceed the previous id.
+    pub id: u64,
+    /// The last entry with effects of each data shard.
+    pub ends: Indexes,
+    /// Every write that was acknowledged before this time lies within `ends`; 0 if unknown.
+    pub complete_ms: u64,
+    /// Until this time, the same was true of the previous tick.
+    pub quiet_ms: u64,
+}
+
+/// The entries whose effects a backlog has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Span {
+    /// No effect is missing from this entry on.
+    pub first: u64,
+    /// The last entry with effects.
+    pub last: u64,
+}
+
+/// The answers of the data shards, from which shard 0 makes a tick.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Poll {
+    /// The shards that have a backlog.
+    pub spans: BTreeMap<u32, Span>,
+    /// As in [`Tick`].
+    pub complete_ms: u64,
+    /// As in [`Tick`].
+    pub quiet_ms: u64,
+}
+
+/// A reader's first unit in a shard that is not in its stream yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    /// The unit's entry.
+    pub index: u64,
+    /// The bytes of that entry's effects before the unit.
+    pub offset: u64,
+    /// Whether the reader has passed its mark. It skips all before.
+    pub has_begun: bool,
+    /// The transactions whose later parts in this shard are in the stream already.
+    pub early: BTreeSet<Vec<u8>>,
+}
+
+/// All that a node needs in order to continue a reader's stream after a tick.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The tick's id.
+    pub tick: u64,
+    /// The bytes that a Redis replica has got by then.
+    pub offset: u64,
+    /// A shard without a place is read from its start.
+    pub places: BTreeMap<u32, Place>,
+}
+
+/// A reader as shard 0 stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reader {
+    /// The word of its [`Tag::Mark`], which no other reader has had. It is also the name of an
+    /// unnamed reader.
+    pub mark: String,
+    /// The epoch of the slot map at the mark. A later move begins the reader in its receiver.
+    pub epoch: u64,
+    /// The number of a Redis replica's [`Server`](crate::Server); `None` for Flotilla's readers.
+    pub server: Option<u8>,
+    /// The id before its first tick.
+    pub began: u64,
+    /// The position that it has acknowledged.
+    pub position: Position,
+    /// The last tick that it has passed on for good, as to an object store.
+    pub stored: u64,
+    /// When it has last acknowledged, by the clock of shard 0.
+    pub heard_ms: u64,
+    /// Whether a shard has dropped effects that it needs. It then holds nothing back.
+    pub is_lost: bool,
+}
+
+/// The replicated state of the stream in shard 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readers {
+    /// By name.
+    pub all: BTreeMap<String, Reader>,
+    /// The last tick.
+    pub last: Tick,
+    /// The number of the last polls in a row that have found no backlog.
+    empty_polls: u64,
+}
+
+impl Readers {
+    /// Adds or replaces a reader, whose mark lies in the entry `index` of shard 0.
+    pub(crate) fn add(&mut self, name: &str, reader: Reader, index: u64, times: Times) {
+        if self.all.len() >= READERS_MAX && !self.all.contains_key(name) {
+            let unnamed = self.all.iter().filter(|(name, it)| **name == it.mark);
+            let oldest = unnamed.min_by_key(|(_, it)| it.heard_ms).map(|(name, _)| name.clone());
+            let Some(oldest) = oldest else { return };
+            self.all.remove(&oldest);
+        }
+        let starts = self.last.ends.iter().map(|(shard, end)| (*shard, end + 1));
+        let place = |(shard, index)| (shard, Place { index, ..Place::default() });
+        let places = starts.chain([(META.0, index)]).map(place).collect();
+        let began = self.next_id(times);
+        let position = Position { tick: began, offset: 0, places };
+        let reader = Reader { began, position, stored: began, heard_ms: times.clock_ms, ..reader };
+        self.all.insert(name.to_owned(), reader);
+        self.empty_polls = 0;
+    }
+
+    /// Makes the next tick, and gives up the readers that are gone.
+    pub(crate) fn tick(&mut self, poll: &Poll, times: Times) -> &Tick {
+        for (shard, span) in &poll.spans {
+            let end = self.last.ends.entry(*shard).or_default();
+            *end = span.last.max(*end);
+        }
+        let id = self.next_id(times);
+        self.last.complete_ms = poll.complete_ms.min(id);
+        self.last.quiet_ms = poll.quiet_ms.min(id);
+        let is_empty = poll.complete_ms > 0 && poll.spans.is_empty();
+        self.empty_polls = if is_empty { self.empty_polls + 1 } else { 0 };
+        self.all.retain(|name, reader| {
+            let silent_ms = times.clock_ms.saturating_sub(reader.heard_ms);
+            let lacks = |(shard, span): (&u32, &Span)| reader.needs(*shard) < span.first;
+            reader.is_lost |= silent_ms > HEARD_WITHIN_MS && poll.spans.iter().any(lacks);
+            *name != reader.mark || (!reader.is_lost && silent_ms < FORGOTTEN_AFTER_MS)
+        });
+        &self.last
+    }
+
+    /// Stores a position. Returns false if the reader is lost, dropped or replaced.
+    pub(crate) fn acknowledge(
+        &mut self,
+        [name, mark]: [&str; 2],
+        (position, stored): (Position, u64),
+        times: Times,
+    ) -> bool {
+        let reader = self.all.get_mut(name).filter(|it| it.mark == mark && !it.is_lost);
+        let Some(reader) = reader else { return false };
+        if position.tick > reader.position.tick {
+            reader.position = position;
+        }
+        (reader.stored, reader.heard_ms) = (reader.stored.max(stored), times.clock_ms);
+        true
+    }
+
+    /// Declares a reader lost, unless its stored position lies behind `tick`.
+    pub(crate) fn lose(&mut self, [name, mark]: [&str; 2], tick: u64) {
+        let is_meant = |it: &&mut Reader| it.mark == mark && it.position.tick <= tick;
+        if let Some(reader) = self.all.get_mut(name).filter(is_meant) {
+            reader.is_lost = true;
+            self.all.remove(mark);
+        }
+    }
+
+    /// The first entry of each shard that some reader needs.
+    pub(crate) fn needs(&self) -> Needs {
+        let shards = self.last.ends.keys().chain([&META.0]);
+        let live = || self.all.values().filter(|it| !it.is_lost);
+        shards.map(|shard| Some((*shard, live().map(|it| it.needs(*shard)).min()?))).collect()
+    }
+
+    /// Whether ticks are needed: for a reader, or in order to end the backlogs.
+    pub fn need_ticks(&self) -> bool {
+        !self.have_no_backlogs() || self.all.is_empty()
+    }
+
+    /// Whether all data shards have stopped. One poll may miss a backlog that a move passes on.
+    pub(crate) fn have_no_backlogs(&self) -> bool {
+        self.empty_polls >= 2 && self.all.values().all(|it| it.is_lost)
+    }
+
+    fn next_id(&mut self, times: Times) -> u64 {
+        self.last.id = times.wall_ms.max(self.last.id + 1);
+        self.last.id
+    }
+}
+
+impl Reader {
+    fn needs(&self, shard: u32) -> u64 {
+        self.position.places.get(&shard).map_or(0, |place| place.index)
+    }
+}
+
+/// The time of an entry in shard 0.
+#[derive(Clone, Copy)]
+pub(crate) struct Times {
+    pub(crate) clock_ms: u64,
+    pub(crate) wall_ms: u64,
+}
+
+/// The length of an item of [`numbers_item`].
+pub const NUMBERS_ITEM_BYTES: usize = 29;
+
+/// Appends a [`Tag::Entry`]. In a backlog, its numbers are the entry's index and the length of its
+/// units. In a reader's stream, they are the index and the shard.
+pub fn numbers_item(numbers: [u64; 2], out: &mut Vec<u8>) {
+    push_item(Tag::Entry, 0, &[numbers.map(u64::to_le_bytes).as_flattened()], out);
+}
+
+/// The numbers of a [`Tag::Entry`].
+pub fn numbers_in(words: Args<'_>) -> Option<[u64; 2]> {
+    let (&[one, other], []) = words.name()?.as_chunks() else { return None };
+    Some([one, other].map(u64::from_le_bytes))
+}
+
+/// A shard's part of the transaction that begins a reader. With a `copy_bytes_max` above 0, the
+/// shard also freezes a [copy](crate::feed) whose id is the mark.
+pub fn open(mark: &str, copy_bytes_max: u64) -> ArgsBuf {
+    Internal::BacklogOpen.encode_with_numbers(&[mark.as_bytes()], &[copy_bytes_max])
+}
+
+/// The part of that transaction for shard 0.
+pub fn register(name: &str, reader: &Reader) -> ArgsBuf {
+    Internal::BacklogOpen.encode([reader.mark.as_bytes(), b"0", name.as_bytes(), &to_json(reader)])
+}
+
+/// A read of a backlog.
+pub fn page(from: Cursor, bytes: u64) -> ArgsBuf {
+    Internal::BacklogPage.encode_with_numbers(&[], &[from.part, from.offset, bytes])
+}
+
+/// A read of a backlog's [`Span`].
+pub fn span() -> ArgsBuf {
+    Internal::BacklogSpan.encode([])
+}
+
+/// The write of a tick.
+pub fn tick(poll: &Poll) -> ArgsBuf {
+    Internal::BacklogTick.encode([&to_json(poll)[..]])
+}
+
+/// The write that frees the effects before an entry.
+pub fn trim(index: u64) -> ArgsBuf {
+    Internal::BacklogTrim.encode_with_numbers(&[], &[index])
+}
+
+/// The write that ends a backlog, unless a reader has begun behind the entry `index`.
+pub fn stop(index: u64) -> ArgsBuf {
+    Internal::BacklogStop.encode_with_numbers(&[], &[index])
+}
+
+/// A read of a reader.
+pub fn reader(name: &str) -> ArgsBuf {
+    Internal::ReaderGet.encode([name.as_bytes()])
+}
+
+/// The write that stores a reader's position.
+pub fn acknowledge([name, mark]: [&str; 2], position: &Position, stored: u64) -> ArgsBuf {
+    let words = [name.as_bytes(), mark.as_bytes(), &to_json(position)];
+    Internal::ReaderAck.encode_with_numbers(&words, &[stored])
+}
+
+/// The write that declares a reader lost, if its stored position is not behind this tick.
+pub fn lose([name, mark]: [&str; 2], tick: u64) -> ArgsBuf {
+    Internal::ReaderDrop.encode_with_numbers(&[name.as_bytes(), mark.as_bytes()], &[tick])
+}
+
+/// The write that removes a reader.
+pub fn remove(name: &str) -> ArgsBuf {
+    Internal::ReaderDrop.encode([name.as_bytes()])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Times {
+        Times { clock_ms: ms, wall_ms: ms }
+    }
+
+    fn poll(first: u64, last: u64) -> Poll {
+        Poll { spans: [(1, Span { first, last })].into(), complete_ms: 1, quiet_ms: 0 }
+    }
+
+    fn with(names: &[(&str, &str)]) -> Readers {
+        let mut readers = Readers::default();
+        readers.tick(&poll(0, 9), at(1));
+        for (name, mark) in names {
+            readers.add(name, Reader { mark: (*mark).into(), ..Reader::default() }, 5, at(2));
+        }
+        readers
+    }
+
+    #[test]
+    fn ids_and_ends_of_ticks_never_fall() {
+        let readers = &mut with(&[]);
+        readers.tick(&poll(0, 20), at(500));
+        let tick = readers.tick(&poll(0, 15), at(100));
+        assert_eq!((tick.id, tick.ends[&1]), (501, 20));
+    }
+
+    #[test]
+    fn an_overflow_loses_only_silent_readers_and_keeps_their_names() {
+        let readers = &mut with(&[("archive", "a"), ("b", "b"), ("c", "c")]);
+        assert!(readers.acknowledge(["c", "c"], (Position::default(), 0), at(19_000)));
+        readers.tick(&poll(11, 30), at(20_000));
+        let states: Vec<_> = readers.all.iter().map(|(name, it)| (&name[..], it.is_lost)).collect();
+        assert_eq!(states, [("archive", true), ("c", false)]);
+        assert_eq!(readers.needs(), Some([(0, 5), (1, 10)].into()));
+        assert!(!readers.acknowledge(["archive", "a"], (Position::default(), 0), at(20_001)));
+        readers.lose(["c", "c"], u64::MAX);
+        assert_eq!(readers.needs(), None);
+    }
+
+    #[test]
+    fn a_failed_read_before_the_stored_position_loses_nothing() {
+        let readers = &mut with(&[("archive", "a")]);
+        let position = Position { tick: 70, ..Position::default() };
+        assert!(readers.acknowledge(["archive", "a"], (position, 70), at(80)));
+        readers.lose(["archive", "a"], 69);
+        assert!(!readers.all["archive"].is_lost);
+    }
+}

@@ -1,0 +1,129 @@
+//! The commands with which nodes control and read the [stream of changes](crate::changes).
+
+use flotilla_resp::encode;
+use flotilla_shard::sharding::{from_json, to_json};
+
+use crate::args::{Args, ArgsBuf};
+use crate::changes::{Poll, Readers, Times};
+use crate::execute::{Failure, ReadCall, WriteCall};
+use crate::feed::{Cursor, Tag};
+use crate::keyspace::{Backlog, Lease};
+use crate::transactions::number;
+
+const LOST: Failure =
+    Failure::Text(b"ERR the shard has dropped changes that were not read in time");
+const NO_READER: Failure = Failure::Text(b"ERR there is no such reader of changes");
+
+/// `FLOTILLA backlog_open mark limit [name reader]`
+pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (mark, bytes_max, times) = (call.arg(2), number_at(call.args, 3)?, times_of(call));
+    let reader = call.args.get(5).map(|it| from_json(it).ok_or(Failure::Syntax)).transpose()?;
+    let (now_ms, owned) = (call.scope.now_ms, call.scope.owned);
+    if bytes_max > 0 {
+        let lease = Lease { id: mark, bytes_max, now_ms, owned };
+        call.state.keyspace.open_copy(lease, call.state.expiry_clock(now_ms));
+    }
+    let index = call.state.keyspace.index();
+    let backlog = call.state.keyspace.open_backlog(owned, mark, 0);
+    if let Some(reader) = reader {
+        backlog.readers.get_or_insert_default().add(text_at(call.args, 4)?, reader, index, times);
+    }
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA backlog_tick poll`
+pub(super) fn tick(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (poll, times): (Poll, _) = (from_json(call.arg(2)).ok_or(Failure::Syntax)?, times_of(call));
+    let readers = readers_of(call)?;
+    let tick = ArgsBuf::from_slices(&[&to_json(readers.tick(&poll, times))]);
+    let (needs, is_over) = (readers.needs(), readers.all.is_empty() && readers.have_no_backlogs());
+    let keyspace = &mut call.state.keyspace;
+    keyspace.add_unit(Tag::Tick, tick);
+    let first = needs.as_ref().and_then(|it| it.first_key_value()).map(|(_, index)| *index);
+    keyspace.trim_backlog(first.unwrap_or(keyspace.index()));
+    if is_over {
+        keyspace.stop_backlog(u64::MAX);
+    }
+    encode::bulk(out, to_json(&needs));
+    Ok(())
+}
+
+/// `FLOTILLA backlog_trim index`
+pub(super) fn trim(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    call.state.keyspace.trim_backlog(number_at(call.args, 2)?);
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA backlog_stop index`
+pub(super) fn stop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    call.state.keyspace.stop_backlog(number_at(call.args, 2)?);
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA backlog_page index offset bytes`
+pub(super) fn page(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let from = Cursor::in_entry(number_at(call.args, 2)?, number_at(call.args, 3)?);
+    let size = number_at(call.args, 4)? as usize;
+    encode::bulk(out, backlog_of(call)?.and_then(|it| it.page(from, size)).ok_or(LOST)?);
+    Ok(())
+}
+
+/// `FLOTILLA backlog_span`
+pub(super) fn span(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    encode::bulk(out, to_json(&backlog_of(call)?.map(Backlog::span)));
+    Ok(())
+}
+
+/// `FLOTILLA reader_get name`
+pub(super) fn reader(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let name = text_at(call.args, 2)?;
+    let reader = call.keyspace.readers().and_then(|readers| readers.all.get(name));
+    encode::bulk(out, to_json(&reader));
+    Ok(())
+}
+
+/// `FLOTILLA reader_ack name mark position stored`
+pub(super) fn acknowledge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (names, times) = ([text_at(call.args, 2)?, text_at(call.args, 3)?], times_of(call));
+    let position = (from_json(call.arg(4)).ok_or(Failure::Syntax)?, number_at(call.args, 5)?);
+    readers_of(call)?.acknowledge(names, position, times).then_some(()).ok_or(NO_READER)?;
+    encode::ok(out);
+    Ok(())
+}
+
+/// `FLOTILLA reader_drop name [mark tick]`
+pub(super) fn drop_reader(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+    let (args, name) = (call.args, text_at(call.args, 2)?);
+    let readers = readers_of(call)?;
+    match number(args, 4) {
+        Some(tick) => readers.lose([name, text_at(args, 3)?], tick),
+        None => _ = readers.all.remove(name).ok_or(NO_READER)?,
+    }
+    encode::ok(out);
+    Ok(())
+}
+
+/// Replicas may have dropped different effects, so no read in the log may look at them.
+fn backlog_of<'a>(call: &ReadCall<'a>) -> Result<Option<&'a Backlog>, Failure> {
+    if call.is_logged { Err(Failure::NotExecutableHere) } else { Ok(call.keyspace.backlog()) }
+}
+
+fn readers_of<'a>(call: &'a mut WriteCall<'_>) -> Result<&'a mut Readers, Failure> {
+    call.state.keyspace.backlog_mut().and_then(|it| it.readers.as_mut()).ok_or(NO_READER)
+}
+
+fn times_of(call: &WriteCall<'_>) -> Times {
+    let clock_ms = call.scope.now_ms;
+    Times { clock_ms, wall_ms: clock_ms.saturating_sub(call.state.keyspace.ahead_ms) }
+}
+
+fn number_at(args: Args<'_>, at: usize) -> Result<u64, Failure> {
+    number(args, at).ok_or(Failure::Syntax)
+}
+
+fn text_at(args: Args<'_>, at: usize) -> Result<&str, Failure> {
+    args.get(at).and_then(|word| str::from_utf8(word).ok()).ok_or(Failure::Syntax)
+}

@@ -1,0 +1,231 @@
+//! A shard's backlog: the effects that some reader of [changes](crate::changes) has yet to get.
+//!
+//! Snapshots have the backlog. The state hash has only its readers, since a replica that is short
+//! of memory drops old effects on its own.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use flotilla_shard::sharding::{from_json, to_json};
+
+use crate::args::ArgsBuf;
+use crate::changes::{NUMBERS_ITEM_BYTES, Readers, Span, numbers_in, numbers_item};
+use crate::feed::{Cursor, Page, Tag, take_item};
+use crate::keyspace::Keyspace;
+use crate::limits::BACKLOG_BYTES_MAX;
+use crate::rare::Limit;
+use crate::scope::SlotSet;
+
+/// A block ends after the entry that brings it to this size.
+const BLOCK_BYTES: usize = 64 << 10;
+
+/// The effects of entries, each behind its [`Tag::Entry`].
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    /// Blocks of whole entries, each with the index of its last one, and their size.
+    blocks: VecDeque<(u64, Arc<[u8]>)>,
+    block_bytes: usize,
+    /// The block that is not full yet.
+    tail: Vec<u8>,
+    first: u64,
+    last: u64,
+    /// The entry of the last mark.
+    opened: u64,
+    /// The bytes that the running entry had recorded before the backlog began.
+    pub(super) skipped: usize,
+    /// Only in shard 0.
+    pub(crate) readers: Option<Readers>,
+}
+
+impl Backlog {
+    pub(super) fn append(&mut self, index: u64, units: &[u8]) {
+        let units = &units[std::mem::take(&mut self.skipped)..];
+        if units.is_empty() {
+            return;
+        }
+        self.last = index;
+        if units.len() > BACKLOG_BYTES_MAX {
+            return self.trim(index + 1);
+        }
+        numbers_item([index, units.len() as u64], &mut self.tail);
+        self.tail.extend_from_slice(units);
+        if self.tail.len() >= Limit::FeedAckBytes.of(BLOCK_BYTES, 1) {
+            self.block_bytes += self.tail.len();
+            self.blocks.push_back((index, self.tail[..].into()));
+            self.tail.clear();
+            self.tail.shrink_to(2 * BLOCK_BYTES);
+            self.shrink_to(BACKLOG_BYTES_MAX);
+        }
+    }
+
+    /// Drops the oldest blocks above this size.
+    pub(super) fn shrink_to(&mut self, bytes: usize) {
+        while self.block_bytes > bytes {
+            self.trim(self.blocks[0].0 + 1);
+        }
+    }
+
+    fn trim(&mut self, first: u64) {
+        self.first = self.first.max(first);
+        while let Some((_, block)) = self.blocks.pop_front_if(|(last, _)| *last < first) {
+            self.block_bytes -= block.len();
+        }
+        if self.last < first {
+            self.tail = Vec::new();
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.block_bytes + self.tail.len()
+    }
+
+    pub(crate) fn span(&self) -> Span {
+        Span { first: self.first, last: self.last }
+    }
+
+    /// An encoded page of up to `size` bytes; `None` if some of its effects were dropped.
+    pub(crate) fn page(&self, from: Cursor, size: usize) -> Option<Vec<u8>> {
+        if from.part < self.first {
+            return None;
+        }
+        let start = self.blocks.partition_point(|(last, _)| *last < from.part);
+        let blocks = self.blocks.range(start..).map(|(_, block)| &block[..]);
+        let entries = blocks.chain([&self.tail[..]]).flat_map(entries_in);
+        let (mut bytes, mut next) = (Vec::new(), from.max(Cursor::in_entry(self.last + 1, 0)));
+        for (index, entry) in entries.filter(|(index, _)| *index >= from.part) {
+            let offset = if index == from.part { from.offset as usize } else { 0 };
+            let end = entry.len().min(offset + size - bytes.len());
+            bytes.extend_from_slice(entry.get(offset..end)?);
+            if end < entry.len() {
+                next = Cursor::in_entry(index, end as u64);
+                break;
+            }
+        }
+        Some(Page { next, bytes: &bytes }.to_bytes())
+    }
+
+    /// The state as the bodies of a snapshot: a head, and the blocks.
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = Arc<[u8]>> {
+        let head = to_json(&(self.first, self.last, self.opened, &self.readers));
+        let blocks = self.blocks.iter().map(|(_, block)| Arc::clone(block));
+        let tail = Some(&self.tail[..]).filter(|tail| !tail.is_empty());
+        [head.into()].into_iter().chain(blocks).chain(tail.map(Arc::from))
+    }
+
+    /// Restores the next of [`Backlog::bodies`].
+    pub(crate) fn restore(backlog: &mut Option<Self>, body: &[u8]) -> Option<()> {
+        let Some(Self { blocks, block_bytes, tail, .. }) = backlog else {
+            let (first, last, opened, readers) = from_json(body)?;
+            *backlog = Some(Self { first, last, opened, readers, ..Self::default() });
+            return Some(());
+        };
+        let (last, _) = entries_in(body).last()?;
+        if body.len() < Limit::FeedAckBytes.of(BLOCK_BYTES, 1) {
+            tail.extend_from_slice(body);
+        } else {
+            *block_bytes += body.len();
+            blocks.push_back((last, body.into()));
+        }
+        Some(())
+    }
+}
+
+/// The entries of a block by their indexes.
+fn entries_in(mut block: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    std::iter::from_fn(move || {
+        let [index, length] = numbers_in(take_item(&mut { block })?.1)?;
+        Some((index, block.split_off(..NUMBERS_ITEM_BYTES.checked_add(length as usize)?)?))
+    })
+}
+
+impl Keyspace {
+    /// Begins the backlog unless it exists, and adds a reader's mark or the epoch of a move.
+    pub(crate) fn open_backlog(
+        &mut self,
+        owned: &SlotSet,
+        mark: &[u8],
+        epoch: u64,
+    ) -> &mut Backlog {
+        self.end_unit();
+        let (index, feeds) = (self.index, self.feeds_of(owned));
+        let skipped = feeds.items.len();
+        feeds.backlog.get_or_insert(Backlog { skipped, ..Backlog::default() }).opened = index;
+        self.add_unit(Tag::Mark, ArgsBuf::from_slices(&[mark, epoch.to_string().as_bytes()]));
+        self.backlog_mut().expect("the backlog was just opened")
+    }
+
+    /// Takes over the backlog of a snapshot.
+    pub(crate) fn restore_backlog(&mut self, owned: &SlotSet, backlog: Backlog) {
+        self.feeds_of(owned).backlog = Some(backlog);
+    }
+
+    /// Frees the effects before an entry.
+    pub(crate) fn trim_backlog(&mut self, first: u64) {
+        self.backlog_mut().into_iter().for_each(|backlog| backlog.trim(first));
+    }
+
+    /// Ends the backlog, unless its last mark lies behind the entry `index`.
+    pub(crate) fn stop_backlog(&mut self, index: u64) {
+        if let Some(feeds) = self.feeds_mut() {
+            feeds.backlog.take_if(|backlog| backlog.opened <= index);
+        }
+        self.close_feeds(|_, _| false);
+    }
+
+    pub(crate) fn backlog_mut(&mut self) -> Option<&mut Backlog> {
+        self.feeds_mut()?.backlog.as_mut()
+    }
+
+    #[inline]
+    pub(crate) fn backlog(&self) -> Option<&Backlog> {
+        self.feeds()?.backlog.as_ref()
+    }
+
+    #[inline]
+    pub(crate) fn readers(&self) -> Option<&Readers> {
+        self.backlog()?.readers.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Entries 2, 4, … 400, of which a block holds about 65.
+    fn filled() -> Backlog {
+        let mut backlog = Backlog::default();
+        (1..=200).for_each(|number| backlog.append(2 * number, &[number as u8; 1_000]));
+        backlog
+    }
+
+    /// The indexes of the entries from one on, read in pages.
+    fn read(backlog: &Backlog, index: u64, size: usize) -> Option<Vec<u64>> {
+        let (mut from, mut bytes) = (Cursor::in_entry(index, 0), Vec::new());
+        while !from.is_behind_entry(backlog.last) {
+            let page = backlog.page(from, size)?;
+            let page = Page::parse(&page)?;
+            bytes.extend_from_slice(page.bytes);
+            from = page.next;
+        }
+        Some(entries_in(&bytes).map(|(index, _)| index).collect())
+    }
+
+    #[test]
+    fn pages_of_any_size_give_each_entry_once() {
+        for size in [700, 1_029, 1 << 20] {
+            assert_eq!(read(&filled(), 3, size), Some((4..=400).step_by(2).collect()));
+        }
+    }
+
+    #[test]
+    fn a_read_of_dropped_effects_fails_also_after_a_snapshot() {
+        let (mut backlog, mut restored) = (filled(), None);
+        backlog.shrink_to(100_000);
+        backlog.bodies().for_each(|body| Backlog::restore(&mut restored, &body).expect("valid"));
+        let (restored, first) = (restored.expect("there is a head"), backlog.first);
+        assert!(first > 100 && backlog.bytes() < 100_000);
+        assert_eq!(read(&restored, first - 1, 5_000), None);
+        assert_eq!(read(&restored, first, 5_000), Some((first + 1..=400).step_by(2).collect()));
+        assert!(restored.bodies().eq(backlog.bodies()));
+    }
+}

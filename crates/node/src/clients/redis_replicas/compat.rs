@@ -1,0 +1,94 @@
+//! The stream below feature level 3: each feed has effects of its own, and there are no ticks. The
+//! order depends on the arrival of pages, so a replica can't continue such a stream.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::changes::Place;
+use flotilla_kv::feed::{Cursor, FeedRequests, Page};
+use flotilla_kv::functions::library_codes;
+use flotilla_kv::{DocumentKind, Documents, Server};
+use flotilla_raft::Time;
+use flotilla_resp::encode_command;
+use flotilla_shard::ShardId;
+
+use super::TransferIo;
+use super::merge::Merge;
+use super::output::Output;
+use super::pager::Pager;
+use crate::context::Context;
+
+const PING_EVERY: u64 = 10_000_000;
+
+/// The state of such a stream.
+#[derive(Debug)]
+pub(super) struct FeedStream {
+    pub(super) merge: Merge,
+    pub(super) pagers: BTreeMap<ShardId, Pager>,
+    /// The epoch of the slot map by which the feeds were opened.
+    map_epoch: u64,
+    /// The version of the functions that the replica has.
+    pub(super) functions: u64,
+    pub(super) offset: u64,
+    ping_at: Time,
+}
+
+impl FeedStream {
+    pub(super) fn new(cx: &Context) -> Self {
+        let shards = cx.data_shards.iter().copied();
+        let place = |shard| (shard, Place { has_begun: true, ..Place::default() });
+        Self {
+            merge: Merge::new(Default::default(), shards.clone().map(place)),
+            pagers: shards.map(|shard| (shard, Pager::new(Cursor::default()))).collect(),
+            map_epoch: cx.map_epoch(),
+            functions: 0,
+            offset: 0,
+            ping_at: cx.last_now.time + PING_EVERY,
+        }
+    }
+
+    /// Whether keys have moved to a shard without a feed.
+    pub(super) fn lacks_shard(&self, cx: &Context) -> bool {
+        let has_moved = |shard: &ShardId| u64::from(cx.generation_of(*shard)) > self.map_epoch;
+        cx.all_shards().filter(has_moved).any(|shard| !self.pagers.contains_key(&shard))
+    }
+
+    pub(super) fn on_page(&mut self, shard: ShardId, page: Option<Page<'_>>, page_bytes: u64) {
+        if let Some(pager) = self.pagers.get_mut(&shard) {
+            pager.on_reply(page, page_bytes);
+            page.inspect(|page| self.merge.push(shard, page.bytes));
+            self.merge.admit(shard, u64::MAX);
+        }
+    }
+
+    /// Returns all that has arrived, and whether no shard is stuck.
+    pub(super) fn step(
+        &mut self,
+        server: Server,
+        documents: &Documents,
+        now: Time,
+    ) -> (Output, bool) {
+        let mut out = Output::new(Some(server));
+        let functions = documents.version(DocumentKind::Functions);
+        if std::mem::replace(&mut self.functions, functions) != functions {
+            encode_command(&[b"MULTI"], &mut out.bytes);
+            encode_command(&[b"FUNCTION", b"FLUSH"], &mut out.bytes);
+            for code in library_codes(documents) {
+                encode_command(&[b"FUNCTION", b"LOAD", code], &mut out.bytes);
+            }
+            encode_command(&[b"EXEC"], &mut out.bytes);
+        }
+        let has_advanced = self.merge.drain(&mut out);
+        if self.ping_at <= now {
+            self.ping_at = now + PING_EVERY;
+            encode_command(&[b"PING"], &mut out.bytes);
+        }
+        self.offset += out.bytes.len() as u64;
+        (out, has_advanced)
+    }
+
+    /// Sends the reads that are due, and returns the time of the next one.
+    pub(super) fn read_on(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) -> Time {
+        let read = |(shard, it): (&ShardId, &mut Pager)| it.read(io, *shard, |at| feed.effects(at));
+        self.pagers.iter_mut().map(read).min().unwrap_or(Time::NEVER)
+    }
+}

@@ -1,0 +1,102 @@
+//! Encodes the merged units: as commands for a Redis replica, or as items for Flotilla's readers.
+
+use flotilla_kv::changes::numbers_item;
+use flotilla_kv::feed::{Tag, push_args, push_item, take_item};
+use flotilla_kv::{Args, Loss, Server};
+use flotilla_resp::{encode, encode_command};
+use flotilla_shard::ShardId;
+use smallvec::SmallVec;
+
+/// A key with its database, and the description of something that it loses.
+pub(super) type KeyLoss = (u8, Vec<u8>, Vec<u8>);
+
+/// The bytes of one step of a stream. They depend on no earlier step.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    /// `None` for Flotilla's readers.
+    server: Option<Server>,
+    pub(super) bytes: Vec<u8>,
+    pub(super) losses: Vec<KeyLoss>,
+    database: Option<u8>,
+    /// The shard and the entry of the last unit.
+    origin: Option<(ShardId, u64)>,
+}
+
+impl Output {
+    pub(super) fn new(server: Option<Server>) -> Self {
+        Self { server, ..Self::default() }
+    }
+
+    /// Writes a unit, given as its part in each shard.
+    pub(super) fn unit(&mut self, origin: (ShardId, u64), parts: &[&[u8]]) {
+        if self.server.is_some() {
+            return self.commands(parts);
+        }
+        if self.origin.replace(origin) != Some(origin) {
+            numbers_item([origin.1, origin.0.0.into()], &mut self.bytes);
+        }
+        if let [only] = parts {
+            return self.bytes.extend_from_slice(only);
+        }
+        each_item(parts, |tag, words| push_args(tag, words, &mut self.bytes));
+        push_item(Tag::End, 0, &[b""], &mut self.bytes);
+    }
+
+    fn commands(&mut self, parts: &[&[u8]]) {
+        let (start, mut count) = (self.bytes.len(), 0);
+        each_item(parts, |tag, words| {
+            if !self.is_loss(tag, words) {
+                count += 1;
+                self.command(words);
+            }
+        });
+        if count > 1 {
+            self.bytes.splice(start..start, *b"*1\r\n$5\r\nMULTI\r\n");
+            encode_command(&[b"EXEC"], &mut self.bytes);
+        }
+    }
+
+    fn command(&mut self, words: Args<'_>) {
+        let (out, database) = (&mut self.bytes, words.database());
+        if self.database.replace(database) != Some(database) {
+            encode_command(&[b"SELECT", database.to_string().as_bytes()], out);
+        }
+        encode::array_header(out, words.len());
+        words.iter().for_each(|word| encode::bulk(out, word));
+    }
+
+    /// Notes an item that the replica can't apply.
+    pub(super) fn is_loss(&mut self, tag: Tag, words: Args<'_>) -> bool {
+        let word = |at| words.get(at).unwrap_or_default();
+        let (key, loss) = match tag {
+            Tag::Loss => (word(0), word(1)),
+            Tag::Producers => (word(1), Loss::Producers.description().as_bytes()),
+            Tag::FieldExpiry if self.server == Some(Server::Redis7) => {
+                (word(1), Loss::FieldExpiry.description().as_bytes())
+            }
+            _ => return false,
+        };
+        self.losses.push((words.database(), key.to_vec(), loss.to_vec()));
+        true
+    }
+}
+
+/// Visits the effects of a transaction's parts. Each part has every flush, which must run only
+/// once.
+fn each_item<'a>(parts: &[&'a [u8]], mut visit: impl FnMut(Tag, Args<'a>)) {
+    let mut rests: SmallVec<[&[u8]; 4]> = parts.into();
+    loop {
+        let mut flush = None;
+        for rest in &mut rests {
+            while let Some((tag, words)) = take_item(rest).filter(|(tag, _)| !tag.ends_unit()) {
+                if tag == Tag::Databases {
+                    flush = Some(words);
+                    break;
+                }
+                visit(tag, words);
+            }
+        }
+        let Some(flush) = flush else { return };
+        visit(Tag::Databases, flush);
+    }
+}

@@ -1,0 +1,171 @@
+//! One reader's stream: a function of its position, the ticks and the backlogs (P38).
+//!
+//! A step takes the next tick from shard 0, admits each shard's units up to the tick's end, and
+//! drains the [merge](super::merge). So any node that starts from the same position sends the same
+//! bytes. Flotilla's readers get the tick behind its units, with the entries that are passed whole.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use flotilla_kv::Server;
+use flotilla_kv::changes::{self, Indexes, Position, Reader, Tick};
+use flotilla_kv::feed::{Cursor, Page, Tag, push_item};
+use flotilla_raft::Time;
+use flotilla_resp::encode_command;
+use flotilla_shard::sharding::to_json;
+use flotilla_shard::{META, ShardId};
+
+use super::TransferIo;
+use super::merge::Merge;
+use super::output::Output;
+use super::pager::Pager;
+use crate::requests::{FeedRequest, RequestKind};
+
+/// A Redis replica gets a `PING` with the first tick of each such period.
+const PING_EVERY_MS: u64 = 10_000;
+/// The least and the most time between two writes of the position, microseconds.
+const STORE_PAUSE_MIN: u64 = 500_000;
+const STORE_PAUSE_MAX: u64 = 5_000_000;
+/// The most positions that wait for the reader's acknowledgement.
+const POSITIONS_MAX: usize = 1_024;
+
+/// The state of a stream.
+#[derive(Debug)]
+pub(super) struct Stream {
+    name: String,
+    mark: String,
+    server: Option<Server>,
+    merge: Merge,
+    pagers: BTreeMap<ShardId, Pager>,
+    /// The tick whose units are being read.
+    next: Option<Tick>,
+    /// The last tick, and the bytes up to it.
+    tick: u64,
+    offset: u64,
+    /// The reader has all up to this point of its progress: an offset, or else a tick.
+    skipped: u64,
+    unacknowledged: VecDeque<Position>,
+    /// The acknowledged position with the stored tick, and whether shard 0 lacks them.
+    acknowledged: (Position, u64),
+    has_news: bool,
+    stored_at: Time,
+}
+
+impl Stream {
+    /// Continues at a reader's position, and sends only what follows `after`.
+    pub(super) fn new(name: &str, reader: Reader, server: Option<Server>, after: u64) -> Self {
+        let Reader { mark, epoch, position, stored, .. } = reader;
+        let places = position.places.iter().map(|(shard, it)| (ShardId(*shard), it.clone()));
+        let pager = |it: changes::Place| Pager::new(Cursor::in_entry(it.index, it.offset));
+        Self {
+            name: name.to_owned(),
+            merge: Merge::new((mark.clone(), epoch), places.clone()),
+            pagers: places.map(|(shard, place)| (shard, pager(place))).collect(),
+            mark,
+            server,
+            next: None,
+            tick: position.tick,
+            offset: position.offset,
+            skipped: after,
+            unacknowledged: VecDeque::new(),
+            acknowledged: (position, stored),
+            has_news: true,
+            stored_at: Time(0),
+        }
+    }
+
+    pub(super) fn on_page(&mut self, shard: ShardId, page: Option<Page<'_>>, page_bytes: u64) {
+        if let Some(pager) = self.pagers.get_mut(&shard) {
+            // The tick says how far a data shard has effects.
+            pager.on_reply(page, if shard == META { page_bytes } else { 0 });
+            page.inspect(|page| self.merge.push(shard, page.bytes));
+        }
+    }
+
+    /// Takes the reader's progress, and the last tick that it has stored if it names one.
+    pub(super) fn on_ack(&mut self, progress: u64, stored: Option<u64>) {
+        let is_passed = |it: &mut Position| progress_of(self.server, it) <= progress;
+        while let Some(position) = self.unacknowledged.pop_front_if(is_passed) {
+            (self.acknowledged.0, self.has_news) = (position, true);
+        }
+        let stored = stored.unwrap_or(self.acknowledged.0.tick);
+        self.has_news |= std::mem::replace(&mut self.acknowledged.1, stored) != stored;
+    }
+
+    /// Takes the next step, if its units have arrived. Also returns whether no shard is stuck.
+    pub(super) fn step(&mut self) -> Option<(Output, bool)> {
+        if self.next.is_none() {
+            self.next = self.merge.admit(META, u64::MAX);
+        }
+        let has_read = |(shard, end): (&u32, &u64)| {
+            self.pagers.get(&ShardId(*shard)).is_some_and(|it| it.cursor.is_behind_entry(*end))
+        };
+        let tick = self.next.take_if(|tick| tick.ends.iter().all(has_read))?;
+        for (shard, end) in &tick.ends {
+            self.merge.admit(ShardId(*shard), *end);
+        }
+        let mut out = Output::new(self.server);
+        let has_advanced = self.merge.drain(&mut out);
+        let places = self.merge.places(&tick.ends);
+        if self.server.is_none() {
+            let passed: Indexes = places.iter().map(|(shard, it)| (*shard, it.index)).collect();
+            push_item(Tag::Tick, 0, &[&to_json(&tick), &to_json(&passed)], &mut out.bytes);
+        } else if tick.id / PING_EVERY_MS > self.tick / PING_EVERY_MS {
+            encode_command(&[b"PING"], &mut out.bytes);
+        }
+        let len = out.bytes.len() as u64;
+        let known = match self.server {
+            Some(_) => self.skipped.saturating_sub(self.offset).min(len),
+            None => len * u64::from(tick.id <= self.skipped),
+        };
+        out.bytes.drain(..known as usize);
+        (self.tick, self.offset) = (tick.id, self.offset + len);
+        self.unacknowledged.truncate(POSITIONS_MAX - 1);
+        self.unacknowledged.push_back(Position { tick: tick.id, offset: self.offset, places });
+        Some((out, has_advanced))
+    }
+
+    /// Sends the reads that the next step needs, and returns the time of the next one.
+    pub(super) fn read_on(&mut self, io: &mut TransferIo<'_>, page_bytes: u64) -> Time {
+        let meta = Indexes::from([(META.0, u64::MAX)]);
+        let mut due_at = Time::NEVER;
+        for (shard, end) in self.next.as_ref().map_or(&meta, |tick| &tick.ends) {
+            let shard = ShardId(*shard);
+            let pager = self.pagers.entry(shard).or_insert(Pager::new(Cursor::default()));
+            if !pager.cursor.is_behind_entry(*end) {
+                due_at = due_at.min(pager.read(io, shard, |at| changes::page(at, page_bytes)));
+            }
+        }
+        due_at
+    }
+
+    /// Writes the acknowledged position to shard 0, if that is due.
+    pub(super) fn store(&mut self, io: &mut TransferIo<'_>) {
+        let pause = if self.has_news { STORE_PAUSE_MIN } else { STORE_PAUSE_MAX };
+        if self.stored_at == Time(0) || self.stored_at + pause <= io.now() {
+            (self.stored_at, self.has_news) = (io.now(), false);
+            let (position, stored) = &self.acknowledged;
+            let ack = changes::acknowledge([&self.name, &self.mark], position, *stored);
+            io.ask(META, RequestKind::Write, ack, FeedRequest::Position);
+        }
+    }
+
+    /// The write that gives the reader up, unless another node has taken it further.
+    pub(super) fn loss(&self) -> flotilla_kv::ArgsBuf {
+        changes::lose([&self.name, &self.mark], self.tick)
+    }
+
+    /// The bytes up to the last tick.
+    pub(super) fn offset(&self) -> u64 {
+        self.offset.max(self.skipped)
+    }
+
+    /// The size of the effects that wait in this node.
+    pub(super) fn bytes(&self) -> usize {
+        self.merge.bytes()
+    }
+}
+
+/// The number by which a reader acknowledges a position, and continues behind it.
+pub(super) fn progress_of(server: Option<Server>, position: &Position) -> u64 {
+    if server.is_some() { position.offset } else { position.tick }
+}
