@@ -56,10 +56,12 @@ pub(crate) enum Verb {
     Plan(Plan),
     /// Show the hash slot, shard, nodes and group of each given key
     Where(Where),
-    /// Back up a running cluster or the data of stopped nodes, or verify a backup
+    /// Back up a cluster once or continuously, or the data of stopped nodes; verify a backup
     Backup(Backup),
-    /// Restore a backup into a new, empty cluster
+    /// Restore a backup, or any moment of an archive: into a new cluster, or some keys into any
     Restore(Restore),
+    /// Print the changes of keys, as they happen or from an archive
+    Changes(flotilla_tools::archive::changes::Changes),
     /// Copy the data of Redis or Valkey into a cluster, from files or from a running server
     Import(Import),
     /// Write a cluster's data to an RDB file that Redis and Valkey load

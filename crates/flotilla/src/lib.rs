@@ -44,6 +44,7 @@ pub fn run() -> ExitCode {
         Verb::Upgrade(upgrade) => upgrade::run(&upgrade),
         Verb::Backup(backup) => backup::run(&backup),
         Verb::Restore(restore) => restore::run(&restore),
+        Verb::Changes(changes) => flotilla_tools::archive::changes::run(&changes),
         Verb::Import(import) => migrate::import::run(&import),
         Verb::Export(export) => migrate::export::run(&export),
         Verb::Compare(compare) => migrate::compare::run(&compare),

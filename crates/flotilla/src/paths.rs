@@ -1,5 +1,5 @@
 //! Refuses a path that was meant for another machine, or for a shell to expand. Otherwise a backup
-//! to `s3://bucket` would succeed into a local directory `s3:`.
+//! to `gs://bucket` would succeed into a local directory `gs:`.
 
 use std::any::TypeId;
 use std::path::PathBuf;
@@ -14,14 +14,15 @@ const SOURCES: &str = "sources";
 pub(crate) fn checked(verb: Command) -> Command {
     verb.mut_args(|arg| {
         if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() && arg.get_id() != SOURCES {
-            arg.value_parser(PathBufValueParser::new().try_map(local))
+            let takes_buckets = arg.get_value_names().is_some_and(|names| names[0] == "URL");
+            arg.value_parser(PathBufValueParser::new().try_map(move |it| local(it, takes_buckets)))
         } else {
             arg
         }
     })
 }
 
-fn local(path: PathBuf) -> Result<PathBuf, String> {
+fn local(path: PathBuf, takes_buckets: bool) -> Result<PathBuf, String> {
     let text = path.to_string_lossy();
     let first = text.split('/').next().unwrap_or_default();
     // A colon before a digit is usually part of a time or of an address with its port.
@@ -31,6 +32,8 @@ fn local(path: PathBuf) -> Result<PathBuf, String> {
     let problem = match first {
         // A node must find the data that it has already written to such a path.
         _ if path.exists() && !text.contains("://") => return Ok(path),
+        _ if takes_buckets && text.starts_with("s3://") => return Ok(path),
+        _ if takes_buckets && is_remote => "give a local directory, or s3://BUCKET/PATH",
         _ if is_remote => {
             "URLs and other machines are not supported: give a local path, and copy the files with \
              another tool"
@@ -62,13 +65,16 @@ mod tests {
             "manuals",
             "status --password-file",
         ] {
-            for path in ["s3://b/x", "file:///x", "me@host:1", "host:/x", "s3:b", "~/x", "-"] {
+            for path in ["gs://b/x", "file:///x", "me@host:1", "host:/x", "s3:b", "~/x", "-"] {
                 assert!(error(line, path).is_some_and(|it| it.contains("'./'")), "{line} {path}");
             }
             for path in ["./s3:", "/a/b:c", "at-12:30", "x~"] {
                 assert_eq!(error(line, path), None);
             }
         }
+        assert!(
+            error("backup --to", "s3://b/x").is_none() && error("export", "s3://b/x").is_some()
+        );
         assert_eq!(error("import", "redis://host"), None);
     }
 }

@@ -29,6 +29,7 @@ use crate::sync::{Mutex, thread};
 use crate::worker::spawn;
 
 pub(crate) use certificates::Certificates;
+pub use certificates::install_tls_provider;
 pub(crate) use client::server_name;
 pub use client::{TlsClient, TlsStream};
 pub(crate) use session::{Session, Stage};

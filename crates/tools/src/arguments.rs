@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use flotilla_cli::login::NodeLogin;
+use flotilla_kv::keyspace::DATABASES;
 
-use crate::units;
+use crate::{archive, units};
 
 /// The addresses of the first three nodes of `flotilla up`, since any one node may be down.
 pub(crate) const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
@@ -142,10 +143,33 @@ pub struct Backup {
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// Directory to write the backup to. Must be new or empty, or hold an unfinished backup, which
-    /// is then overwritten
-    #[arg(long, value_name = "DIR", required_unless_present = "verify")]
+    /// Directory or s3://BUCKET/PATH to write the backup to. Must be new or empty, or hold an
+    /// unfinished backup, which is then overwritten. The variables AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL say how to reach a bucket
+    #[arg(long, value_name = "URL", required_unless_present_any = ["verify", "list"])]
     pub(crate) to: Option<PathBuf>,
+    /// Keep running, and archive every change, so that any second can be restored. Continues the
+    /// archive that --to holds
+    #[arg(long, requires = "to", conflicts_with_all = ["from_data", "json"])]
+    pub(crate) follow: bool,
+    /// With --follow: how far back the archive reaches; older files are deleted
+    #[arg(long, default_value = "7d", value_name = "DURATION", requires = "follow")]
+    #[arg(value_parser = units::seconds)]
+    pub(crate) keep: u32,
+    /// With --follow: the archiver's name in the cluster. Each archive needs its own
+    #[arg(long, default_value = "archive", value_parser = archive::name, requires = "follow")]
+    pub(crate) name: String,
+    /// With --follow: the directory in which files wait for the store. Needs room for one backup,
+    /// and for the changes while the store is down
+    #[arg(long, default_value = "flotilla-spool", value_name = "DIR", requires = "follow")]
+    pub(crate) spool: PathBuf,
+    /// With --follow: the most changes that wait in the spool
+    #[arg(long, default_value = "16gb", value_name = "SIZE", requires = "follow")]
+    #[arg(value_parser = units::bytes)]
+    pub(crate) spool_size: u64,
+    /// List the times that the archive at URL can restore; needs no cluster
+    #[arg(long, value_name = "URL", conflicts_with_all = ["at", "to", "verify", "from_data"])]
+    pub(crate) list: Option<PathBuf>,
     /// Read these data directories of stopped nodes instead of asking a cluster, for example after
     /// a majority is lost. The directories stay unchanged
     #[arg(long, value_name = "DIR", num_args = 1..)]
@@ -155,8 +179,8 @@ pub struct Backup {
     /// partial
     #[arg(long, requires = "from_data")]
     pub(crate) keep_all_writes: bool,
-    /// Verify the backup in DIR instead of taking one; needs no cluster
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["at", "to", "mib_per_second"])]
+    /// Verify the backup or archive at URL instead of taking a backup; needs no cluster
+    #[arg(long, value_name = "URL", conflicts_with_all = ["at", "to", "mib_per_second"])]
     pub(crate) verify: Option<PathBuf>,
     /// Maximum rate at which a node sends its data, in MiB per second
     #[arg(long, default_value_t = 64, value_name = "N")]
@@ -170,10 +194,34 @@ pub struct Backup {
 /// `flotilla restore`
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// Directory that holds the backup
-    #[arg(long, value_name = "DIR")]
+    /// Directory or s3://BUCKET/PATH that holds the backup or the archive
+    #[arg(long, value_name = "URL")]
     pub(crate) from: PathBuf,
-    /// Nodes of the new cluster; the first reachable one is used to discover the rest
+    /// Restore this moment of an archive, such as 2026-03-01T14:05:00Z or '10m ago'
+    /// [default: its end]
+    #[arg(long, value_parser = archive::time, group = "moment")]
+    pub(crate) time: Option<u64>,
+    /// Restore the moment before the change with this id; `flotilla changes` prints ids
+    #[arg(long, value_name = "ID", group = "moment")]
+    pub(crate) before: Option<archive::ChangeId>,
+    /// Restore the moment before the archive's last FLUSHALL or FLUSHDB
+    #[arg(long, group = "moment")]
+    pub(crate) before_flush: bool,
+    /// Restore only the keys that match this pattern, into a cluster that may be in use. May be
+    /// repeated; '*' takes all keys
+    #[arg(long = "match", value_name = "PATTERN", conflicts_with = "again")]
+    pub(crate) patterns: Vec<String>,
+    /// Restore only the keys of this database, into a cluster that may be in use
+    #[arg(long, value_name = "N", conflicts_with = "again")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    pub(crate) db: Option<u8>,
+    /// Restore into a cluster in use, and overwrite the keys that exist there; otherwise they stay
+    #[arg(long, conflicts_with = "again")]
+    pub(crate) replace: bool,
+    /// List the keys that a restore into a cluster in use would write, without changing anything
+    #[arg(long, conflicts_with = "again")]
+    pub(crate) dry_run: bool,
+    /// Nodes of the cluster; the first reachable one is used to discover the rest
     #[arg(long, default_value = "127.0.0.1:7001", value_name = "HOST:PORT,…")]
     pub(crate) at: String,
     #[command(flatten)]

@@ -2,6 +2,7 @@
 //! the verbs that show or change a cluster. The crate `flotilla` calls them from its command line.
 
 pub mod address;
+pub mod archive;
 pub mod arguments;
 pub mod backup;
 pub mod groups;
@@ -19,5 +20,6 @@ pub mod upgrade;
 mod cache;
 mod confirm;
 mod room;
+mod selection;
 mod sharding;
 mod view;

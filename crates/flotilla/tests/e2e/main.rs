@@ -2,6 +2,7 @@
 
 mod accounts;
 mod addresses;
+mod archive;
 mod arguments;
 mod backup;
 mod bench;

@@ -157,6 +157,12 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
+/// Makes libraries that speak TLS, such as the client of an object store, use the same provider.
+pub fn install_tls_provider() {
+    // Fails only if it was done before.
+    _ = Arc::unwrap_or_clone(provider()).install_default();
+}
+
 /// Reads a file, without the byte order mark that some editors put first.
 fn read_pem(file: &Path, what: &str) -> Result<Vec<u8>, String> {
     let bytes = std::fs::read(file)

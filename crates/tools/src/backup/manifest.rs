@@ -209,7 +209,8 @@ impl Manifest {
         Self::parse(&text).with_context(|| format!("{} is damaged", path.display()))
     }
 
-    fn parse(text: &str) -> anyhow::Result<Self> {
+    /// Decodes and checks the text of the file.
+    pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let value: serde_json::Value = serde_json::from_str(text)?;
         let format = value.get("format").and_then(serde_json::Value::as_u64);
         if let Some(format) = format.filter(|format| !(1..=FORMAT).contains(format)) {

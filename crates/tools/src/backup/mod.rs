@@ -25,7 +25,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_cli::login::{self, Login};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::Audited;
@@ -37,6 +37,7 @@ use flotilla_storage::SnapshotFile;
 use self::consistent::{Cut, Indexes};
 use self::fetch::{Refused, SnapshotRequest, fetch};
 use self::folder::{Folder, settle};
+use crate::archive::{self, store::Store, store::is_url};
 use crate::arguments::Backup;
 use crate::restore::Pipe;
 use crate::sharding;
@@ -44,7 +45,7 @@ use crate::status::{IF_MAJORITY_IS_LOST, look_at_founded, table};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
 pub(crate) use self::check::{check, read_through};
-pub(crate) use self::manifest::{Manifest, ShardCopy};
+pub(crate) use self::manifest::{FILE as MANIFEST, Manifest, ShardCopy};
 pub(crate) use self::users::{Documents, User, read_documents};
 
 /// The backup fails if no replica of a shard supplies a snapshot within this time.
@@ -71,45 +72,77 @@ pub(crate) const RESTORE_MARK: &[u8] = b"{flotilla.restore}:";
 /// Runs the subcommand.
 pub fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
-    if let Some(directory) = &backup.verify {
-        let manifest = check(directory, &mut progress)?;
-        print(&manifest, directory, backup.json)?;
-        return Ok(ExitCode::SUCCESS);
+    if let Some(place) = &backup.list {
+        return archive::report(&Store::open(place)?, false, backup.json);
+    } else if let Some(place) = &backup.verify {
+        let store = Store::open(place)?;
+        if archive::is_archive(&store)? {
+            return archive::report(&store, true, backup.json);
+        }
+        let manifest = check(&store.fetch_backup("", &mut progress)?.directory, &mut progress)?;
+        return print(&manifest, place, backup.json).map(|()| ExitCode::SUCCESS);
     }
     let to = backup.to.as_deref().context("--to is missing")?;
-    if !backup.from_data.is_empty() {
-        let (folder, manifest) = from_data::copy(backup, to, &mut progress)?;
-        return finish(folder, manifest, backup.json, &mut progress);
+    if backup.follow {
+        let Err(error) = archive::follow(backup, to);
+        return Err(error);
     }
-    let login = backup.login.read()?;
-    let view = look_at_founded(&backup.at, &login).map_err(with_advice)?;
-    check_function_rights(&view, &login)?;
+    let manifest = if is_url(to) {
+        let store = Store::open(to)?;
+        let is_used = archive::is_archive(&store)? || store.get(MANIFEST)?.is_some();
+        ensure!(!is_used, "{} holds a backup or an archive: choose another path", store.shown);
+        let copy = tempfile::tempdir().with_context(crate::migrate::temporary_trouble)?;
+        let manifest = write(backup, copy.path(), &mut progress)?;
+        progress.begin("uploading");
+        store.put_backup(copy.path(), "")?;
+        manifest
+    } else {
+        write(backup, to, &mut progress)?
+    };
+    let state = if manifest.warnings.is_empty() { "complete" } else { "written, with warnings" };
+    progress.say(&format!("the backup in {} is {state}", to.display()));
+    print(&manifest, to, backup.json).map(|()| ExitCode::SUCCESS)
+}
+
+/// Writes a backup of a cluster, or of data directories, into a directory.
+fn write(backup: &Backup, to: &Path, progress: &mut Progress) -> anyhow::Result<Manifest> {
+    if backup.from_data.is_empty() {
+        return take((&backup.at, backup.login.read()?), to, backup.mib_per_second, progress);
+    }
+    let (folder, manifest) = from_data::copy(backup, to, progress)?;
+    finish(folder, manifest)
+}
+
+/// Writes a backup of a running cluster into a directory.
+pub(crate) fn take(
+    (at, login): (&str, Login),
+    to: &Path,
+    mib_per_second: u64,
+    progress: &mut Progress,
+) -> anyhow::Result<Manifest> {
+    let view = check_rights(at, &login)?;
     let folder = Folder::begin(to)?;
-    let task = Task::new(&view, &backup.at, login, &folder, backup.mib_per_second);
-    let mut manifest = task.copy_consistently(&view, &mut progress)?;
+    let task = Task::new(&view, at, login, &folder, mib_per_second);
+    let mut manifest = task.copy_consistently(&view, progress)?;
     task.copy_functions(&mut manifest)?;
     if Gate::Documents.is_open(view.level) {
-        let (meta, _) = task.copy(META.0, &Cut::default(), &mut progress)?;
+        let (meta, _) = task.copy(META.0, &Cut::default(), progress)?;
         users::keep_if_any(&folder, meta, &mut manifest)?;
         manifest.settings = Some(view.settings);
     }
-    finish(folder, manifest, backup.json, &mut progress)
+    finish(folder, manifest)
 }
 
-/// Writes the manifest, and prints a summary.
-fn finish(
-    folder: Folder,
-    manifest: Manifest,
-    as_json: bool,
-    progress: &mut Progress,
-) -> anyhow::Result<ExitCode> {
-    // Finish the backup before printing, since the reader of the output may have gone.
-    let (manifest, to) = (manifest.sealed()?, folder.path().to_owned());
-    folder.finish(&manifest.text()?)?;
-    let state = if manifest.warnings.is_empty() { "complete" } else { "written, with warnings" };
-    progress.say(&format!("the backup in {} is {state}", to.display()));
-    print(&manifest, &to, as_json)?;
-    Ok(ExitCode::SUCCESS)
+/// Looks at a cluster, and fails if the user evidently may not copy it.
+pub(crate) fn check_rights(at: &str, login: &Login) -> anyhow::Result<ClusterView> {
+    let view = look_at_founded(at, login).map_err(with_advice)?;
+    check_function_rights(&view, login).map(|()| view)
+}
+
+/// Writes the manifest.
+fn finish(folder: Folder, manifest: Manifest) -> anyhow::Result<Manifest> {
+    let manifest = manifest.sealed()?;
+    folder.finish(&manifest.text()?).map(|()| manifest)
 }
 
 /// Copies the keys and functions of a running cluster into a directory, as a backup does.
@@ -120,8 +153,7 @@ pub(crate) fn copy_data(
     mib_per_second: u64,
     progress: &mut Progress,
 ) -> anyhow::Result<Manifest> {
-    let view = look_at_founded(at, login).map_err(with_advice)?;
-    check_function_rights(&view, login)?;
+    let view = check_rights(at, login)?;
     let folder = Folder::begin(to)?;
     let task = Task::new(&view, at, login.clone(), &folder, mib_per_second);
     let mut manifest = task.copy_consistently(&view, progress)?;

@@ -15,58 +15,69 @@ const BUCKET_BYTES: u64 = 8 << 20;
 const BUCKETS_MAX: u64 = 512;
 
 /// Files of records. A record is a list of words, stored after its length in 4 bytes.
-pub(super) struct Buckets {
+pub(crate) struct Buckets {
     files: Vec<Bucket>,
 }
 
 /// The records of one bucket, in the order in which they were added.
-pub(super) struct Bucket(BufWriter<SpooledTempFile>);
+pub(crate) struct Bucket(BufWriter<SpooledTempFile>);
 
 impl Buckets {
     /// Creates enough buckets for an input of this many bytes.
-    pub(super) fn for_bytes(bytes: u64) -> Self {
+    pub(crate) fn for_bytes(bytes: u64) -> Self {
         let count = BUCKETS_MAX.min(1 + bytes / BUCKET_BYTES);
         Self { files: (0..count).map(|_| Bucket::new(0)).collect() }
     }
 
-    pub(super) fn push(&mut self, bucket: usize, record: Args<'_>) -> anyhow::Result<()> {
+    pub(crate) fn push(&mut self, bucket: usize, record: Args<'_>) -> anyhow::Result<()> {
         self.files[bucket].push(record)
     }
 
-    pub(super) fn into_buckets(self) -> impl Iterator<Item = Bucket> {
+    pub(crate) fn into_buckets(self) -> impl Iterator<Item = Bucket> {
         self.files.into_iter()
     }
 
     /// The bucket to which a key hashes.
-    pub(super) fn of(&self, key: &[u8]) -> usize {
+    pub(crate) fn of(&self, key: &[u8]) -> usize {
         (hash_of(key) >> 32) as usize % self.count()
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.files.len()
     }
 }
 
 impl Bucket {
     /// Creates a bucket that stays in memory up to this many bytes.
-    pub(super) fn new(memory_bytes: usize) -> Self {
+    pub(crate) fn new(memory_bytes: usize) -> Self {
         Self(BufWriter::new(SpooledTempFile::new(memory_bytes)))
     }
 
-    pub(super) fn push(&mut self, record: Args<'_>) -> anyhow::Result<()> {
+    pub(crate) fn push(&mut self, record: Args<'_>) -> anyhow::Result<()> {
         let written = self.0.write_all(&(record.bytes().len() as u32).to_le_bytes());
         written.and_then(|()| self.0.write_all(record.bytes())).with_context(temporary_trouble)
     }
 
     /// Passes each record to `visit`, and deletes the file.
-    pub(super) fn read(mut self, mut visit: impl FnMut(Args<'_>)) -> anyhow::Result<()> {
+    pub(crate) fn read(self, mut visit: impl FnMut(Args<'_>)) -> anyhow::Result<()> {
+        self.try_read(|record| {
+            visit(record);
+            Ok(())
+        })
+    }
+
+    /// Like `read`, up to the first error of `visit`.
+    pub(crate) fn try_read(
+        mut self,
+        mut visit: impl FnMut(Args<'_>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         self.0.rewind().with_context(temporary_trouble)?;
         let (mut file, mut len, mut record) = (BufReader::new(self.0.get_mut()), [0; 4], vec![]);
         while !file.fill_buf()?.is_empty() {
             file.read_exact(&mut len)?;
             record.resize(u32::from_le_bytes(len) as usize, 0);
             file.read_exact(&mut record)?;
-            visit(Args::parse(&record)?);
+            visit(Args::parse(&record)?)?;
         }
         Ok(())
     }

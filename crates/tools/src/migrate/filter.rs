@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 /// A Bloom filter with one hash function: it may also contain keys that were not inserted.
 #[derive(Debug)]
-pub(super) struct KeyFilter {
+pub(crate) struct KeyFilter {
     words: Vec<u64>,
 }
 
@@ -27,7 +27,7 @@ impl KeyFilter {
         self.words = vec![u64::MAX];
     }
 
-    pub(super) fn contains(&self, key: impl Hash) -> bool {
+    pub(crate) fn contains(&self, key: impl Hash) -> bool {
         let (word, bit) = self.place(key);
         self.words[word] & bit != 0
     }

@@ -16,14 +16,14 @@ pub mod import;
 pub(crate) mod load;
 pub(crate) mod serialized;
 
-mod buckets;
+pub(crate) mod buckets;
 mod dataset;
 mod evictions;
-mod filter;
+pub(crate) mod filter;
 mod findings;
 mod follow;
 mod live;
-mod replay;
+pub(crate) mod replay;
 mod scan;
 mod source;
 
@@ -32,12 +32,12 @@ use std::fs::File;
 use anyhow::Context as _;
 
 /// Creates a file that the system deletes when the process ends.
-fn temporary_file() -> anyhow::Result<File> {
+pub(crate) fn temporary_file() -> anyhow::Result<File> {
     tempfile::tempfile().with_context(temporary_trouble)
 }
 
 /// The context of an error in writing a temporary file.
-fn temporary_trouble() -> String {
+pub(crate) fn temporary_trouble() -> String {
     let directory = std::env::temp_dir();
     format!(
         "can't write a temporary file in {} (set TMPDIR to use another directory)",

@@ -12,7 +12,7 @@ use flotilla_kv::command::{Route, resolve};
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_kv::{Args, ArgsBuf, Replay};
 use flotilla_rdb::aof::Commands;
-use flotilla_rdb::{Reader, Record, Writer, shown};
+use flotilla_rdb::{Key, Reader, Record, Writer, shown};
 use flotilla_server::wall_ms;
 
 use super::buckets::Buckets;
@@ -26,19 +26,19 @@ use super::{temporary_file, temporary_trouble};
 const FILTER_BYTES: usize = 4 << 20;
 
 /// A summary of a source's commands.
-pub(super) struct Log {
+pub(crate) struct Log {
     /// The number of commands in all files, and in each. An unfinished transaction does not count.
     pub(super) commands: u64,
     counts: Vec<u64>,
     /// The size of all files.
     bytes: u64,
     /// The keys that a command names, and those that depend on another key, in any database.
-    touched: KeyFilter,
+    pub(crate) touched: KeyFilter,
     linked: KeyFilter,
 }
 
 /// The role of a command in a replay.
-pub(super) enum Step<'a> {
+pub(crate) enum Step<'a> {
     Select(u64),
     Begin,
     Commit,
@@ -103,14 +103,49 @@ pub(super) fn database_of(args: Args<'_>, selected: u64) -> u64 {
     if is_among(args, &[b"flushall", b"swapdb", b"function"]) { 0 } else { selected }
 }
 
-pub(super) fn is_among(args: Args<'_>, names: &[&[u8]]) -> bool {
+pub(crate) fn is_among(args: Args<'_>, names: &[&[u8]]) -> bool {
     names.iter().any(|name| args.get(0).unwrap_or_default().eq_ignore_ascii_case(name))
 }
 
 impl Log {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let [touched, linked] = [FILTER_BYTES; 2].map(KeyFilter::new);
         Self { commands: 0, counts: Vec::new(), bytes: 0, touched, linked }
+    }
+
+    /// Notes the keys of a command.
+    pub(crate) fn note<'a>(&mut self, args: Args<'a>) -> Step<'a> {
+        let step = Step::of(args);
+        match &step {
+            Step::Begin | Step::Commit | Step::Select(_) | Step::Nothing | Step::Functions => {}
+            Step::AllKeys => self.touched.fill(),
+            Step::Patterns => {
+                self.touched.fill();
+                self.linked.fill();
+            }
+            Step::EachKey(width) => {
+                args.iter().skip(1).step_by(*width).for_each(|key| _ = self.touched.insert(key));
+            }
+            Step::Keys(keys) => {
+                for &key in keys {
+                    self.touched.insert(key);
+                    if keys.len() > 1 {
+                        self.linked.insert(key);
+                    }
+                }
+            }
+        }
+        step
+    }
+
+    /// Counts input, by which the number of partitions is chosen.
+    pub(crate) fn add_bytes(&mut self, bytes: u64) {
+        self.bytes += bytes;
+    }
+
+    /// Whether a command may have named a key.
+    pub(crate) fn touches(&self, key: &[u8]) -> bool {
+        self.touched.contains(key)
     }
 
     /// Notes the keys of the next file's commands. Returns whether the file has a torn end.
@@ -122,27 +157,10 @@ impl Log {
         let (mut read, mut whole, mut is_in_transaction) = (0, 0, false);
         while let Some(command) = commands.next_with(ArgsBuf::from_slices)? {
             progress.show(|| format!("verifying commands: {}", mib(commands.offset())));
-            let args = command.as_args();
-            match Step::of(args) {
+            match self.note(command.as_args()) {
                 Step::Begin => is_in_transaction = true,
                 Step::Commit => is_in_transaction = false,
-                Step::Select(_) | Step::Nothing | Step::Functions => {}
-                Step::AllKeys => self.touched.fill(),
-                Step::Patterns => {
-                    self.touched.fill();
-                    self.linked.fill();
-                }
-                Step::EachKey(width) => {
-                    args.iter().skip(1).step_by(width).for_each(|key| _ = self.touched.insert(key));
-                }
-                Step::Keys(keys) => {
-                    for &key in &keys {
-                        self.touched.insert(key);
-                        if keys.len() > 1 {
-                            self.linked.insert(key);
-                        }
-                    }
-                }
+                _ => {}
             }
             read += 1;
             if !is_in_transaction {
@@ -162,12 +180,11 @@ impl Log {
         unsupported: &mut Unsupported,
         progress: &mut Progress,
     ) -> anyhow::Result<(SourceFile, KeyFilter)> {
-        let mut sorter =
-            Sorter { log: &self, buckets: Buckets::for_bytes(self.bytes), unsupported };
+        let mut sorter = Sorter { partition: Partition::new(&self), unsupported };
         for (file, &count) in source.iter().zip(&self.counts) {
             sorter.add_file(file, count, progress)?;
         }
-        let (buckets, now_ms) = (sorter.buckets, wall_ms());
+        let (buckets, now_ms) = (sorter.partition.buckets, wall_ms());
         let mut writer = Writer::new(temporary_file()?, Replay::SERVER.version());
         let count = buckets.count();
         for (number, bucket) in buckets.into_buckets().enumerate() {
@@ -223,8 +240,7 @@ pub(super) fn reject(args: Args<'_>, database: u64, reason: &str, unsupported: &
 
 /// Partitions a source into buckets.
 struct Sorter<'a> {
-    log: &'a Log,
-    buckets: Buckets,
+    partition: Partition<'a>,
     unsupported: &'a mut Unsupported,
 }
 
@@ -254,18 +270,14 @@ impl Sorter<'_> {
     fn add_record(&mut self, record: Record, reader: &mut Reader<'_>) -> anyhow::Result<()> {
         match record {
             Record::Functions(code) if !self.unsupported.has_library(&code) => {
-                self.buckets.push(0, ArgsBuf::from_slices(&[b"FUNCTION", b"LOAD", &code]).as_args())
+                let load = ArgsBuf::from_slices(&[b"FUNCTION", b"LOAD", &code]);
+                self.partition.add_command(load.as_args())
             }
             Record::Key(key)
-                if self.log.touched.contains(&key.name[..])
+                if self.partition.log.touches(&key.name)
                     && !self.unsupported.has_key((key.database, &key.name)) =>
             {
-                let bucket = self.bucket_of(&key.name);
-                Serialized::File(reader).commands(&key, &mut |words| {
-                    let mut command = ArgsBuf::from_slices(words);
-                    command.set_database(key.database as u8);
-                    self.buckets.push(bucket, command.as_args())
-                })
+                self.partition.add_key(&key, Serialized::File(reader))
             }
             _ => Ok(()),
         }
@@ -279,29 +291,61 @@ impl Sorter<'_> {
         match Step::of(args) {
             Step::Select(number) => *selected = number,
             Step::Begin | Step::Commit | Step::Nothing => {}
-            Step::Functions => self.buckets.push(0, args)?,
             _ if !exists => {
                 let reason =
                     format!("a cluster has {DATABASES} databases, and a command uses more");
                 reject(args, database, &reason, self.unsupported);
             }
-            Step::Patterns => self.buckets.push(0, args)?,
+            step => self.partition.add_step(args, step)?,
+        }
+        Ok(())
+    }
+}
+
+/// The keys and the commands of a [`Log`], in buckets that can be replayed one by one.
+pub(crate) struct Partition<'a> {
+    log: &'a Log,
+    pub(crate) buckets: Buckets,
+}
+
+impl<'a> Partition<'a> {
+    pub(crate) fn new(log: &'a Log) -> Self {
+        Self { log, buckets: Buckets::for_bytes(log.bytes) }
+    }
+
+    /// Adds a key as it is before the commands.
+    pub(crate) fn add_key(&mut self, key: &Key, value: Serialized<'_, '_>) -> anyhow::Result<()> {
+        let bucket = self.bucket_of(&key.name);
+        value.commands(key, &mut |words| {
+            let mut command = ArgsBuf::from_slices(words);
+            command.set_database(key.database as u8);
+            self.buckets.push(bucket, command.as_args())
+        })
+    }
+
+    /// Adds a command that names its database.
+    pub(crate) fn add_command(&mut self, args: Args<'_>) -> anyhow::Result<()> {
+        self.add_step(args, Step::of(args))
+    }
+
+    fn add_step(&mut self, args: Args<'_>, step: Step<'_>) -> anyhow::Result<()> {
+        match step {
+            Step::Select(_) | Step::Begin | Step::Commit | Step::Nothing => Ok(()),
+            Step::Functions | Step::Patterns => self.buckets.push(0, args),
             Step::AllKeys => {
-                (0..self.buckets.count()).try_for_each(|at| self.buckets.push(at, args))?;
+                (0..self.buckets.count()).try_for_each(|at| self.buckets.push(at, args))
             }
             Step::Keys(keys) => {
-                self.buckets.push(keys.first().map_or(0, |key| self.bucket_of(key)), args)?;
+                self.buckets.push(keys.first().map_or(0, |key| self.bucket_of(key)), args)
             }
             Step::EachKey(width) => {
                 let words: Vec<_> = args.iter().collect();
-                for part in words[1..].chunks(width) {
+                words[1..].chunks(width).try_for_each(|part| {
                     let one = ArgsBuf::from_slices(&[&words[..1], part].concat());
-                    self.buckets
-                        .push(self.bucket_of(part[0]), one.with_context_of(args).as_args())?;
-                }
+                    self.buckets.push(self.bucket_of(part[0]), one.with_context_of(args).as_args())
+                })
             }
         }
-        Ok(())
     }
 
     fn bucket_of(&self, key: &[u8]) -> usize {

@@ -10,7 +10,7 @@ use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
 
 use super::pipe::Pipe;
-use crate::backup::{Manifest, RESTORE_MARK};
+use crate::backup::RESTORE_MARK;
 
 /// This process's marker key and value.
 #[derive(Debug)]
@@ -24,8 +24,8 @@ impl Mark {
     ///
     /// # Errors
     /// The cluster has keys, or a restore of this backup was already started and `again` is false.
-    pub(crate) fn set(pipe: &mut Pipe, manifest: &Manifest, again: bool) -> anyhow::Result<Self> {
-        let key = [RESTORE_MARK, manifest.id.as_bytes()].concat();
+    pub(crate) fn set(pipe: &mut Pipe, id: &str, again: bool) -> anyhow::Result<Self> {
+        let key = [RESTORE_MARK, id.as_bytes()].concat();
         let process = std::process::id();
         let value = format!("begun {} by process {process}", utc(wall_ms())).into_bytes();
         let mark = Self { key, value };
@@ -41,7 +41,10 @@ impl Mark {
                 return Ok(mark);
             }
             None if keys > 0 => {
-                bail!("the cluster holds {keys} keys: restore needs a new, empty cluster")
+                bail!(
+                    "the cluster holds {keys} keys: restore needs a new, empty cluster. To add \
+                     only the keys that it lacks, pass --match '*'"
+                )
             }
             None => {}
         }

@@ -3,10 +3,13 @@
 //! The loader of imports sends the keys as ordinary commands, so the new cluster may have any
 //! number of nodes and shards. The restore verifies the backup, sets a marker key in the cluster,
 //! writes the keys, reads every key back for comparison, and only then deletes the marker. The
-//! settings and groups come before the keys, and eviction and the users after them.
+//! settings and groups come before the keys, and eviction and the users after them. Some keys can
+//! also go into a cluster that is in use (`live`).
 
 mod batch;
+mod contents;
 mod groups;
+mod live;
 mod mark;
 mod pipe;
 mod settings;
@@ -15,7 +18,6 @@ mod users;
 mod verify;
 
 use std::io::Write as _;
-use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -26,20 +28,21 @@ use anyhow::{Context as _, anyhow, bail};
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
 use flotilla_kv::{KeySums, SnapshotItem};
-use flotilla_resp::Value;
 use flotilla_server::wall_ms;
 use serde_json::json;
 
 use self::batch::Batch;
+use self::contents::Contents;
 use self::mark::Mark;
 pub(crate) use self::mark::key_count;
 pub(crate) use self::pipe::{Pipe, Requests};
 use self::users::Users;
 use self::verify::{CLOCK_SKEW_MS, Tally, compare};
 use crate::arguments::Restore;
-use crate::backup::{Documents, Manifest, check, read_documents, read_through, warnings};
+use crate::backup::{Documents, read_documents};
 use crate::migrate::load::Loader;
 use crate::migrate::serialized::Serialized;
+use crate::selection::Selection;
 use crate::status::look_at_founded;
 
 /// The least memory that a key takes besides its name and value.
@@ -48,13 +51,19 @@ const KEY_BYTES: u64 = 12;
 /// Runs the subcommand.
 pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
-    let manifest = check(&restore.from, &mut progress)?;
-    let totals = manifest.totals()?;
+    let selection = Selection::new(&restore.patterns, restore.db)?;
+    let contents = Contents::read(restore, &mut progress)?;
+    if !restore.patterns.is_empty() || restore.db.is_some() || restore.replace || restore.dry_run {
+        return live::run(restore, (&contents, &selection), &mut progress)
+            .map(|()| ExitCode::SUCCESS);
+    }
+    let (manifest, totals) = (&contents.manifest, contents.totals()?);
     progress.say(&format!("the backup is intact: {} keys", totals.keys));
     let login = restore.login.read()?;
     let addresses = addresses(&restore.at, &login)?;
     let mut pipe = Pipe::new(addresses.clone(), login.clone(), 0);
-    let Documents { users, cache, sharding } = read_documents(&restore.from, &manifest)?;
+    let Documents { users, cache, sharding } =
+        read_documents(&contents.backup.directory, manifest)?;
     let users = if restore.without_users { Vec::new() } else { users };
     let users = Users::check(users, &login, &mut pipe)?;
     if manifest.settings.as_ref().is_some_and(|saved| !settings::has_no_planner(saved)) {
@@ -68,7 +77,7 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         (totals.bytes + totals.keys * KEY_BYTES, shards),
         &mut progress,
     )?;
-    let mark = Mark::set(&mut pipe, &manifest, restore.again)?;
+    let mark = Mark::set(&mut pipe, &contents.id(), restore.again)?;
     if let Some(saved) = &manifest.settings {
         settings::restore(saved, &addresses.join(","), &login, &mut progress)?;
     }
@@ -76,8 +85,8 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         groups::restore(saved, &addresses.join(","), &login, &mut progress);
     }
     let task = Task {
-        manifest: &manifest,
-        directory: &restore.from,
+        contents: &contents,
+        keys: totals.keys,
         addresses: &addresses,
         login: &login,
         connections: restore.connections.into(),
@@ -87,12 +96,7 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     if found.there.with(found.expired).with(found.superseded) != totals {
         bail!("verification failed: the restored data does not match the backup's digest");
     }
-    if let Some(functions) = manifest.functions()? {
-        let restored = pipe.ask(&[b"FUNCTION", b"RESTORE", &functions, b"REPLACE"])?;
-        if restored != Value::Simple("OK".to_owned()) {
-            bail!("the functions can't be restored: {restored:?}");
-        }
-    }
+    contents.restore_functions(&mut pipe)?;
     mark.check(&mut pipe)?;
     check_count(&mut pipe, found)?;
     crate::cache::restore(&cache, &mut pipe, &mut progress);
@@ -106,7 +110,8 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
             "bytes": found.there.bytes,
             "expired_keys": found.expired.keys,
             "users": users.count(),
-            "warnings": manifest.warnings,
+            "reached": contents.reached(),
+            "warnings": contents.warnings(),
         });
         writeln!(out, "{}", serde_json::to_string_pretty(&done)?)?;
         return Ok(ExitCode::SUCCESS);
@@ -117,7 +122,7 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
          since",
         manifest.id, manifest.cluster, found.there.keys, found.expired.keys
     )?;
-    write!(out, "{}", warnings(&manifest))?;
+    write!(out, "{}", contents.remarks())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -150,8 +155,8 @@ fn check_count(pipe: &mut Pipe, found: Tally) -> anyhow::Result<()> {
 
 /// A restore into a cluster that was claimed.
 struct Task<'a> {
-    manifest: &'a Manifest,
-    directory: &'a Path,
+    contents: &'a Contents,
+    keys: u64,
     addresses: &'a [String],
     login: &'a Login,
     connections: usize,
@@ -162,9 +167,9 @@ impl Task<'_> {
     fn write(&self, is_empty: bool, progress: &mut Progress) -> anyhow::Result<()> {
         let view = look_at_founded(&self.addresses.join(","), self.login)?;
         let mut loader = Loader::new(&view, self.login, Some(self.connections), is_empty, 0);
-        let (mut written, all) = (0, self.manifest.totals()?.keys);
+        let (mut written, all) = (0, self.keys);
         let certain_ms = wall_ms().saturating_sub(CLOCK_SKEW_MS);
-        self.each_key(&mut |item| {
+        self.contents.each_key(&mut |item| {
             let live = Some(item).filter(|it| it.expires_at_ms().is_none_or(|at| at > certain_ms));
             let Some((key, dump)) = live.and_then(SnapshotItem::dump) else { return Ok(()) };
             written += 1;
@@ -182,7 +187,7 @@ impl Task<'_> {
         let (batches, to_do) = sync_channel(self.connections);
         let to_do = Mutex::new(to_do);
         let (sum, failed) = (Mutex::new(Tally::default()), AtomicBool::new(false));
-        let all = self.manifest.totals()?.keys;
+        let all = self.keys;
         let superseded = thread::scope(|scope| {
             let workers: Vec<_> = (0..self.connections)
                 .map(|first| {
@@ -230,29 +235,10 @@ impl Task<'_> {
     /// Hands out the keys in batches. Returns the sums of superseded keys.
     fn feed(&self, send: &mut dyn FnMut(Batch) -> anyhow::Result<()>) -> anyhow::Result<KeySums> {
         let mut batch = Batch::default();
-        let superseded = self.each_key(&mut |item| {
+        let superseded = self.contents.each_key(&mut |item| {
             if batch.push(item)? { send(std::mem::take(&mut batch)) } else { Ok(()) }
         })?;
         send(batch).map(|()| superseded)
-    }
-
-    /// Reads the keys of all shards. Returns the sums of the superseded keys, which it leaves out.
-    fn each_key(
-        &self,
-        visit: &mut dyn FnMut(&SnapshotItem<'_>) -> anyhow::Result<()>,
-    ) -> anyhow::Result<KeySums> {
-        let mut superseded = KeySums::default();
-        let owners = self.manifest.owners.as_ref();
-        for shard in &self.manifest.shards {
-            read_through(self.directory, &shard.file, &mut |_, _| (), &mut |item| {
-                if owners.is_some_and(|it| it.is_superseded(shard.shard, item.key())) {
-                    superseded.add_item(item);
-                    return Ok(());
-                }
-                visit(item)
-            })?;
-        }
-        Ok(superseded)
     }
 }
 

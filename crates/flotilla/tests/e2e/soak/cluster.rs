@@ -7,6 +7,7 @@ use flotilla_cli::login::Login;
 use serde_json::Value;
 
 use super::session::Session;
+use crate::archive;
 use crate::memory::resident_max;
 use crate::support::{PATIENCE, Process, Resident, Seeded, is_running, wait_for};
 
@@ -33,6 +34,7 @@ pub(super) struct Cluster {
     pub(super) shards: u64,
     tls: Login,
     pub(super) password: &'static str,
+    archiver: Option<Process>,
 }
 
 impl Cluster {
@@ -51,7 +53,8 @@ impl Cluster {
         nodes.flags.push("--founding-delay-ms=100");
         (1..=seeds).for_each(|place| nodes.serve(place, place));
         nodes.flags.pop();
-        let mut cluster = Self { nodes, leaving: None, shards, tls, password: Seeded::PASSWORD };
+        let password = Seeded::PASSWORD;
+        let mut cluster = Self { nodes, leaving: None, shards, tls, password, archiver: None };
         cluster.wait_until_well();
         cluster
     }
@@ -72,6 +75,23 @@ impl Cluster {
     pub(super) fn use_later_password(&mut self) {
         self.password = LATER_PASSWORD;
         std::fs::write(self.nodes.file("client-password"), LATER_PASSWORD).expect("there is room");
+    }
+
+    /// Starts the archiver. An earlier one must have left no hole, and is killed.
+    pub(super) fn start_archiver(&mut self) {
+        let printed = self.archiver.take().map(|earlier| earlier.printed());
+        assert!(
+            !printed.as_ref().is_some_and(|it| it.contains("can't be restored")),
+            "{printed:?}"
+        );
+        let mut backup = self.nodes.verb(&["backup"]);
+        backup.arg("--to").arg(self.nodes.file("archive"));
+        let archiver = self.archiver.insert(archive::archiver(backup, &self.nodes.file("")));
+        assert!(!archiver.printed().contains("can't be restored"), "{}", archiver.printed());
+        if printed.is_none() {
+            // A node serves one backup at a time.
+            archive::wait_until_printed(archiver, "stored a base");
+        }
     }
 
     /// A session of the user `default` with any node that runs or will run.

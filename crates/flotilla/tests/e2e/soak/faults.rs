@@ -11,6 +11,7 @@ use super::cluster::{Cluster, PLACES};
 use super::ledger::{Counts, Ledger};
 use super::session::text;
 use super::{audit, strangers};
+use crate::archive::wait_until_archived;
 use crate::backup::{from_data, succeeded};
 use crate::support::{Ailment, Process, wait_for};
 
@@ -53,6 +54,8 @@ enum Fault {
     Remove,
     /// A backup is restored into a second cluster, and audited there.
     Backup,
+    /// The archiver is killed and started, and the end of its archive is restored and audited.
+    Archive,
     /// All nodes are killed, and a backup from one disk is restored and audited.
     BackupFromData,
     /// A second cluster imports and follows this one, and is audited.
@@ -97,7 +100,7 @@ fn round(random: &mut Random) -> Vec<Fault> {
     let moves = [Fault::Reshard; 2].into_iter().chain([Fault::Regroup; 3]);
     let others = others
         .into_iter()
-        .chain([Fault::BackupFromData, Fault::Follow])
+        .chain([Fault::Archive, Fault::BackupFromData, Fault::Follow])
         .chain([Fault::SwitchReads; 3]);
     for fault in others.chain(moves).chain(AILMENTS.map(Fault::Sick)) {
         faults.insert(random.position(faults.len() + 1), fault);
@@ -132,6 +135,7 @@ impl Operator<'_, '_> {
         };
         self.ledger.say(&match fault {
             Fault::KillAll
+            | Fault::Archive
             | Fault::Backup
             | Fault::BackupFromData
             | Fault::Follow
@@ -187,6 +191,7 @@ impl Operator<'_, '_> {
             Fault::SwitchReads => self.switch_reads(),
             Fault::Remove => self.remove(place),
             Fault::Follow => self.follow_and_cut_over(&running),
+            Fault::Archive => self.restore_archive(),
             Fault::Backup => self.back_up_and_restore(),
             Fault::BackupFromData => self.restore_from_disks(&running),
         }
@@ -267,6 +272,14 @@ impl Operator<'_, '_> {
         let before = self.ledger.counts();
         self.cluster.operate(self.cluster.nodes.verb(&["backup", "--to", path]));
         self.restore_and_audit(directory.path(), &before);
+    }
+
+    fn restore_archive(&mut self) {
+        self.cluster.start_archiver();
+        let (before, archive) = (self.ledger.counts(), self.cluster.nodes.file("archive"));
+        let path = archive.to_str().expect("a plain path");
+        wait_until_archived(|| self.cluster.nodes.verb(&["restore", "--from", path]));
+        self.restore_and_audit(&archive, &before);
     }
 
     /// A second cluster follows this one as it would follow a Redis, while a node restarts.

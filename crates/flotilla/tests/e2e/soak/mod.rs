@@ -2,7 +2,8 @@
 //! keys move.
 //!
 //! [`workloads`] share keys and count what they do in a [`ledger`]; [`strangers`] knock; [`faults`]
-//! strike; an [`audit`] compares the data with the ledger, also in restored backups.
+//! strike; an [`audit`] compares the data with the ledger, also in restored backups, and in an
+//! archive that must have no hole.
 //!
 //! The soak fails if a node ends by itself, panics or outgrows its memory limit, a stranger gets an
 //! answer, a reply or a count is wrong, a sick node is not named, the cluster is not well 30 s
@@ -67,6 +68,8 @@ fn soak(shards: u64) {
         cluster.operate(cluster.nodes.verb(&["groups", "forbid", prefix]));
     }
 
+    cluster.start_archiver();
+
     let mut workloads = workloads::all();
     workloads.extend(strangers::all());
     let names: Vec<&str> = workloads.iter().map(|workload| workload.name).collect();
@@ -94,6 +97,7 @@ fn soak(shards: u64) {
     }
     session.insist("the cache fits its budget", workloads::fits_budget);
     session.insist("the last audit", |session| audit::check(session, ledger, &ledger.counts()));
+    cluster.start_archiver();
     cluster.wait_until_well();
     eprintln!("{}", ledger.summary());
     for name in rare() {

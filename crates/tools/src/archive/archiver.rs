@@ -1,0 +1,202 @@
+//! `flotilla backup --follow`: keeps an archive up to date.
+//!
+//! One thread reads the stream into the spool, one uploads the spool, and one takes bases. Each
+//! tries again after a failure. The process may be killed at any time.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use flotilla_cli::progress::{Progress, mib};
+use flotilla_server::{utc, wall_ms};
+
+use super::bases::Bases;
+use super::catalog;
+use super::link::{Final, Gone, Link, Source, Start, is_final};
+use super::segment::{Cutter, Segment};
+use super::spool::Spool;
+use super::store::{Store, is_url};
+use crate::arguments::Backup;
+
+const RETRY_EVERY: Duration = Duration::from_millis(300);
+const WARN_EVERY: Duration = Duration::from_mins(1);
+/// The pause after a failed base, which may have cost much.
+const BASE_RETRY_EVERY: Duration = Duration::from_secs(5);
+/// A second archiver has stored its segments within this time.
+const OTHERS_STORED_WITHIN: Duration = Duration::from_secs(2);
+
+/// The state that the threads share.
+pub(super) struct Shared {
+    pub(super) spool: Spool,
+    head: Mutex<Option<Head>>,
+}
+
+/// The end of the chain that is being written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Head {
+    pub(super) chain: u64,
+    /// The last tick in a segment.
+    pub(super) end: u64,
+    /// The uncompressed bytes since this process began the chain, or continued it.
+    pub(super) bytes: u64,
+    /// Whether the store has a base of the chain, without which nothing can be restored.
+    pub(super) has_base: bool,
+}
+
+/// The time of the last warning about a task that is failing.
+#[derive(Default)]
+pub(super) struct Failures(Option<Instant>);
+
+/// Runs the archiver until it is killed, or an error is final.
+pub(crate) fn follow(backup: &Backup, to: &Path) -> anyhow::Result<Infallible> {
+    let mut source = Source::find(&backup.at, backup.login.read()?, Some(backup.name.clone()))?;
+    crate::backup::check_rights(&backup.at, &source.login)?;
+    if !is_url(to) {
+        std::fs::create_dir_all(to).with_context(|| format!("can't create {}", to.display()))?;
+    }
+    let spool = Spool::open(&backup.spool.join(format!("{}-{}", source.cluster, backup.name)))?;
+    let (store, shared) = (Store::open(to)?, Arc::new(Shared { spool, head: Mutex::new(None) }));
+    // After a restart within an outage, the stream must not wait for the store.
+    let mut last = shared.spool.last();
+    if last.is_none() {
+        catalog::claim(&store, &source.cluster)??;
+        last = catalog::last_segment(&store)?;
+    }
+    start_threads(backup, to, &source, &shared)?;
+    shared.set_end(last);
+    let mut failures = Failures::default();
+    loop {
+        let from = shared.head().map(|it| Start::After { chain: Some(it.chain), tick: it.end });
+        let Err(error) = source.link(from.unwrap_or(Start::New)).and_then(|link| {
+            failures.end("the cluster sends its changes again");
+            shared.record(link, backup.spool_size)
+        });
+        if is_final(&error) {
+            return Err(error);
+        } else if error.is::<Gone>() {
+            shared.give_up_chain(&store, &error);
+        } else {
+            failures.note(&error);
+            sleep(RETRY_EVERY);
+        }
+    }
+}
+
+fn start_threads(
+    backup: &Backup,
+    to: &Path,
+    source: &Source,
+    shared: &Arc<Shared>,
+) -> anyhow::Result<()> {
+    let (store, cluster, own) = (Store::open(to)?, source.cluster.clone(), Arc::clone(shared));
+    thread::spawn(move || {
+        let (mut failures, mut is_claimed) = (Failures::default(), false);
+        loop {
+            let mut upload = || {
+                if !is_claimed {
+                    catalog::claim(&store, &cluster)??;
+                    is_claimed = true;
+                }
+                own.spool.upload_next(&store)
+            };
+            failures.after(upload(), "the store takes files again", RETRY_EVERY);
+        }
+    });
+    let (mut bases, own) = (Bases::new(backup, Store::open(to)?, source), Arc::clone(shared));
+    thread::spawn(move || {
+        let mut failures = Failures::default();
+        loop {
+            let kept = bases.keep_up(&own).context("the base has failed");
+            failures.after(kept, "bases work again", BASE_RETRY_EVERY);
+            sleep(RETRY_EVERY);
+        }
+    });
+    Ok(())
+}
+
+impl Shared {
+    pub(super) fn head(&self) -> MutexGuard<'_, Option<Head>> {
+        self.head.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_end(&self, last: Option<Segment>) {
+        *self.head() =
+            last.map(|it| Head { chain: it.chain, end: it.end, bytes: 0, has_base: false });
+    }
+
+    /// Writes a link's ticks to the spool, until something fails.
+    fn record(&self, mut link: Link, spool_bytes: u64) -> anyhow::Result<Infallible> {
+        let (chain, after) = (link.chain, link.after);
+        if self.head().is_none() {
+            self.set_end(Some(Segment { chain, after, end: after }));
+        }
+        say(&format!("archiving the changes after {}", utc(after)));
+        let mut cutter = Cutter::new(chain, after);
+        loop {
+            let marks = self.spool.marks();
+            let end_of =
+                |it: Option<Segment>| it.filter(|it| it.chain == chain).map_or(0, |it| it.end);
+            let has_base = self.head().is_some_and(|head| head.has_base);
+            link.acknowledge(end_of(marks.safe), end_of(marks.stored.filter(|_| has_base)))?;
+            ensure!(
+                marks.waiting_bytes < spool_bytes,
+                "the spool has reached its {}; the cluster keeps further changes while it has room",
+                mib(spool_bytes)
+            );
+            if let Some((segment, ticks)) = link.next_tick()?.and_then(|tick| cutter.push(&tick)) {
+                let is_short = u32::try_from(ticks.len()).is_ok();
+                ensure!(is_short, Final("one second has more than 4 GiB of changes".to_owned()));
+                self.spool.add(segment, &segment.encode(&ticks))?;
+                if let Some(head) = &mut *self.head() {
+                    (head.end, head.bytes) = (segment.end, head.bytes + ticks.len() as u64);
+                }
+            }
+        }
+    }
+
+    /// Continues behind the files of another archiver, or else lets a new chain begin.
+    fn give_up_chain(&self, store: &Store, why: &anyhow::Error) {
+        sleep(OTHERS_STORED_WITHIN);
+        let own = self.head().map(|head| (head.chain, head.end));
+        let last = catalog::last_segment(store).ok().flatten();
+        let later = last.filter(|it| Some((it.chain, it.end)) > own);
+        if let (None, Some((_, end))) = (later, own) {
+            say(&format!(
+                "warning: {why}. The time from {} to the next base can't be restored",
+                utc(end)
+            ));
+        }
+        self.set_end(later);
+    }
+}
+
+impl Failures {
+    pub(super) fn note(&mut self, error: &anyhow::Error) {
+        if self.0.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
+            self.0 = Some(Instant::now());
+            say(&format!("warning: {error:#}; trying again"));
+        }
+    }
+
+    pub(super) fn end(&mut self, text: &str) {
+        self.0.take().inspect(|_| say(text));
+    }
+
+    fn after(&mut self, outcome: anyhow::Result<()>, recovery: &str, pause: Duration) {
+        match outcome {
+            Ok(()) => self.end(recovery),
+            Err(error) => {
+                self.note(&error);
+                sleep(pause);
+            }
+        }
+    }
+}
+
+/// Prints a line of the archiver's log.
+pub(super) fn say(line: &str) {
+    Progress::new().say(&format!("{} {line}", utc(wall_ms())));
+}

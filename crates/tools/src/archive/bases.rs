@@ -1,0 +1,142 @@
+//! Takes an archive's bases, and deletes the files that are older than `--keep`.
+
+use std::io::ErrorKind;
+
+use anyhow::ensure;
+use flotilla_cli::login::Login;
+use flotilla_cli::progress::{Progress, mib};
+use flotilla_server::{utc, wall_ms};
+
+use super::archiver::{Head, Shared, say};
+use super::catalog::{Base, Catalog, base_file};
+use super::link::Source;
+use super::segment::Segment;
+use super::store::Store;
+use crate::arguments::Backup;
+use crate::backup::{self, MANIFEST};
+
+const DAY_MS: u64 = 86_400_000;
+/// A base is due once the changes since the last one exceed both its size and this.
+const CHANGED_BYTES_MIN: u64 = 1 << 30;
+/// The bases from before the kept time that stay. A restore may be reading the older one.
+const OLD_BASES_KEPT: usize = 2;
+
+/// The state of the thread that takes bases.
+pub(super) struct Bases {
+    store: Store,
+    at: String,
+    login: Login,
+    cluster: String,
+    keep_ms: u64,
+    mib_per_second: u64,
+    /// The chain's last base, and the value of [`Head::bytes`] at which the next one is due.
+    last: Option<(Base, u64)>,
+}
+
+impl Bases {
+    pub(super) fn new(backup: &Backup, store: Store, source: &Source) -> Self {
+        Self {
+            store,
+            at: source.addresses.join(","),
+            login: source.login.clone(),
+            cluster: source.cluster.clone(),
+            keep_ms: 1_000 * u64::from(backup.keep),
+            mib_per_second: backup.mib_per_second,
+            last: None,
+        }
+    }
+
+    /// Takes a base if one is due.
+    pub(super) fn keep_up(&mut self, shared: &Shared) -> anyhow::Result<()> {
+        let Some(head) = *shared.head() else { return Ok(()) };
+        if self.last.as_ref().is_none_or(|(base, _)| base.chain != head.chain) {
+            self.last = self.find_last(head)?;
+        }
+        let is_due = self.last.as_ref().is_none_or(|(base, due_bytes)| {
+            head.bytes > *due_bytes || head.end >= base.after + self.keep_ms.min(DAY_MS)
+        });
+        if is_due {
+            let base = self.take(shared, head)?;
+            let due_bytes = head.bytes + base.bytes.max(CHANGED_BYTES_MIN);
+            self.last = Some((base, due_bytes));
+        }
+        if let Some(present) = shared.head().as_mut().filter(|it| it.chain == head.chain) {
+            present.has_base = true;
+        }
+        if is_due { self.delete_old() } else { Ok(()) }
+    }
+
+    /// The last base of a chain, unless a gap has followed it.
+    fn find_last(&self, head: Head) -> anyhow::Result<Option<(Base, u64)>> {
+        let catalog = Catalog::read(&self.store)?;
+        let Some(base) = catalog.bases.iter().rfind(|base| base.chain == head.chain) else {
+            return Ok(None);
+        };
+        let later = || {
+            catalog
+                .segments
+                .iter()
+                .filter(|(it, _)| it.chain == base.chain && it.after >= base.after)
+        };
+        let is_whole = catalog.segments_after(base.chain, base.after).count() == later().count();
+        let changed: u64 = later().map(|(_, bytes)| bytes).sum();
+        Ok(is_whole
+            .then(|| (base.clone(), base.bytes.max(CHANGED_BYTES_MIN).saturating_sub(changed))))
+    }
+
+    /// Every change up to the head was committed before the backup begins, so the backup has it.
+    fn take(&mut self, shared: &Shared, head: Head) -> anyhow::Result<Base> {
+        let directory = shared.spool.base_directory();
+        let clear = || match std::fs::remove_dir_all(&directory) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        };
+        clear()?;
+        self.at = crate::restore::addresses(&self.at, &self.login)?.join(",");
+        let cluster = (&self.at[..], self.login.clone());
+        let manifest =
+            backup::take(cluster, &directory, self.mib_per_second, &mut Progress::new())?;
+        ensure!(manifest.cluster == self.cluster, "{} belongs to another cluster", self.at);
+        let base = Base::of(head.chain, head.end, &manifest);
+        self.store.put_backup(&directory, &base.folder())?;
+        clear()?;
+        let (size, time) = (mib(base.bytes), utc(base.time_ms));
+        say(&format!("stored a base of {size}: every moment from {time} on can be restored"));
+        Ok(base)
+    }
+
+    /// Deletes the manifests first, so that no base is ever listed without its files.
+    fn delete_old(&self) -> anyhow::Result<()> {
+        let catalog = Catalog::read(&self.store)?;
+        let Some(kept) = oldest_kept(&catalog.bases, wall_ms().saturating_sub(self.keep_ms)) else {
+            return Ok(());
+        };
+        let start_of = |name: &str| {
+            let of_base = base_file(name).map(|(chain, after, _)| (chain, after));
+            of_base.or(Segment::of_name(name).map(|it| (it.chain, it.after)))
+        };
+        let names = self.store.files("")?.into_iter().map(|(name, _)| name);
+        let old =
+            names.filter(|name| start_of(name).is_some_and(|it| it < (kept.chain, kept.after)));
+        let (manifests, others) = old.partition(|name| name.ends_with(MANIFEST));
+        self.store.delete(manifests).and_then(|()| self.store.delete(others))
+    }
+}
+
+/// The base before which all files may go, if the time from `first_ms` on must stay restorable.
+fn oldest_kept(bases: &[Base], first_ms: u64) -> Option<&Base> {
+    let old = bases.iter().take_while(|base| base.time_ms <= first_ms).count();
+    bases.get(old.checked_sub(OLD_BASES_KEPT)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_bases_from_before_the_kept_time_stay() {
+        let bases = [10, 20, 30, 40].map(|ms| Base { chain: 1, after: ms, time_ms: ms, bytes: 0 });
+        let kept = |first_ms| oldest_kept(&bases, first_ms).map(|base| base.after);
+        assert_eq!([5, 15, 25, 39, 99].map(kept), [None, None, Some(10), Some(20), Some(30)]);
+    }
+}

@@ -1,0 +1,210 @@
+//! `flotilla changes`: prints what has happened when, from a cluster or from an archive.
+
+use std::collections::VecDeque;
+use std::io::{BufWriter, Write};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use flotilla_cli::login::NodeLogin;
+use flotilla_cli::progress::Progress;
+use flotilla_kv::command::resolve;
+use flotilla_kv::keyspace::DATABASES;
+use flotilla_server::utc;
+use serde_json::{Value, json};
+
+use super::archiver::Failures;
+use super::catalog::Catalog;
+use super::link::{Gone, Link, Source, Start, is_final};
+use super::store::Store;
+use super::tick::{ChangeId, Tick};
+use crate::arguments::NODES_OF_UP;
+use crate::restore::Pipe;
+use crate::selection::Selection;
+
+/// The cluster keeps printed changes this long, since they may still lie in a pipe.
+const KEPT_FOR: Duration = Duration::from_secs(10);
+const RETRY_EVERY: Duration = Duration::from_millis(300);
+
+/// `flotilla changes`
+#[derive(Debug, Args)]
+pub struct Changes {
+    /// Nodes to contact; the first reachable one is used to discover the rest
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
+    at: String,
+    #[command(flatten)]
+    login: NodeLogin,
+    /// Print the changes in this archive, a directory or s3://BUCKET/PATH, and exit. Otherwise the
+    /// cluster's changes are printed as they happen
+    #[arg(long, value_name = "URL", conflicts_with_all = ["name", "drop"], group = "past")]
+    from: Option<PathBuf>,
+    /// Let the cluster keep the changes for this reader while it is away, and continue there
+    #[arg(long, value_parser = super::name, group = "past")]
+    name: Option<String>,
+    /// Begin behind the change with this id; needs --from or --name
+    #[arg(long, value_name = "ID", requires = "past")]
+    after: Option<ChangeId>,
+    /// With --from: begin at this time, such as 2026-03-01T14:05:00Z or '10m ago'
+    #[arg(long, value_name = "TIME", value_parser = super::time)]
+    #[arg(requires = "from", conflicts_with = "after")]
+    since: Option<u64>,
+    /// Print only commands on keys that match this pattern, and those without keys. May be repeated
+    #[arg(long = "match", value_name = "PATTERN")]
+    patterns: Vec<String>,
+    /// Print only commands in this database
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    db: Option<u8>,
+    /// Make the cluster forget this reader or archiver, and stop keeping changes for it
+    #[arg(long, value_name = "NAME", value_parser = super::name, conflicts_with = "name")]
+    drop: Option<String>,
+}
+
+/// Writes the wanted changes as lines of JSON.
+struct Printer {
+    selection: Selection,
+    after: Option<ChangeId>,
+    out: BufWriter<std::io::StdoutLock<'static>>,
+}
+
+/// Runs the subcommand.
+pub fn run(changes: &Changes) -> anyhow::Result<ExitCode> {
+    let since = changes.since.map(|ms| ChangeId { tick: ms.saturating_sub(1), number: u64::MAX });
+    let mut printer = Printer {
+        selection: Selection::new(&changes.patterns, changes.db)?,
+        after: changes.after.or(since),
+        out: BufWriter::new(std::io::stdout().lock()),
+    };
+    if let Some(from) = &changes.from {
+        printer.print_archive(from, changes.after.is_some())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let source = Source::find(&changes.at, changes.login.read()?, changes.name.clone())?;
+    if let Some(name) = &changes.drop {
+        let reply = Pipe::new(source.addresses, source.login, 0).ask(&[
+            b"REPLCONF",
+            b"DROP",
+            name.as_bytes(),
+        ])?;
+        ensure!(
+            reply.as_error().is_none(),
+            "can't drop '{name}': {}",
+            crate::print::for_people(&reply)
+        );
+        writeln!(printer.out, "the cluster keeps no more changes for '{name}'")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    Err(printer.follow(source, changes.name.as_deref()))
+}
+
+impl Printer {
+    /// Stops at a hole. With `is_exact`, also the changes right behind `after` must be there.
+    fn print_archive(&mut self, from: &Path, is_exact: bool) -> anyhow::Result<()> {
+        let store = Store::open(from)?;
+        let mut catalog = Catalog::read(&store)?;
+        let tick = self.after.map_or(0, |id| id.tick);
+        let all: Vec<_> = catalog.segments.keys().filter(|it| it.end >= tick).copied().collect();
+        let Some(first) = all.first().filter(|first| !is_exact || first.after < tick) else {
+            ensure!(!is_exact, "the archive lacks that change; {}", catalog.describe(&store));
+            return Ok(());
+        };
+        let whole: Vec<_> = catalog.segments_after(first.chain, first.after).collect();
+        let print = &mut |tick: &Tick<'_>| self.print(tick).map(ControlFlow::Continue);
+        catalog.visit((&store, &mut Progress::new()), &whole, print)?;
+        if let (Some(last), Some(next)) = (whole.last(), all.get(whole.len())) {
+            let (from, to) = (utc(last.end), utc(next.after));
+            bail!(
+                "the archive has no changes from {from} to {to}; go on with --since {}",
+                utc(next.after + 1)
+            );
+        }
+        Ok(())
+    }
+
+    /// Prints the cluster's changes until something fails for good.
+    fn follow(&mut self, mut source: Source, name: Option<&str>) -> anyhow::Error {
+        let mut start = match (self.after, name) {
+            (Some(id), _) => Start::After { chain: None, tick: id.tick - 1 },
+            (None, Some(_)) => Start::Stored,
+            (None, None) => Start::New,
+        };
+        let mut failures = Failures::default();
+        loop {
+            let Err(error) = source.link(start).and_then(|link| {
+                failures.end("the cluster sends its changes again");
+                self.print_link(link, &mut start)
+            });
+            match (error.downcast_ref(), start, name) {
+                (Some(Gone::Unknown), Start::Stored, _) => start = Start::New,
+                (Some(_), _, Some(name)) => {
+                    return error
+                        .context(format!("read an archive, or begin anew after --drop {name}"));
+                }
+                (_, Start::After { .. }, None) => {
+                    return error.context("a reader without --name can't continue");
+                }
+                _ if is_final(&error) || is_of_output(&error) => return error,
+                _ => {
+                    failures.note(&error);
+                    std::thread::sleep(RETRY_EVERY);
+                }
+            }
+        }
+    }
+
+    fn print_link(
+        &mut self,
+        mut link: Link,
+        start: &mut Start,
+    ) -> anyhow::Result<std::convert::Infallible> {
+        let (mut printed, mut safe, mut last) = (VecDeque::new(), 0, link.after);
+        loop {
+            *start = Start::After { chain: Some(link.chain), tick: last };
+            while let Some((_, tick)) =
+                printed.pop_front_if(|(at, _): &mut (Instant, u64)| at.elapsed() >= KEPT_FOR)
+            {
+                safe = tick;
+            }
+            link.acknowledge(safe, last)?;
+            if let Some(tick) = link.next_tick()? {
+                self.print(&tick)?;
+                last = tick.head.id;
+                printed.push_back((Instant::now(), last));
+            }
+        }
+    }
+
+    fn print(&mut self, tick: &Tick<'_>) -> anyhow::Result<()> {
+        for change in tick.changes().filter(|change| Some(change.id) > self.after) {
+            let commands =
+                change.commands().filter(|command| is_selected(&self.selection, *command));
+            let commands: Vec<Value> = commands.map(to_json).collect();
+            if !commands.is_empty() {
+                let (id, time, commands) = (change.id, utc(change.id.tick), Value::from(commands));
+                writeln!(self.out, r#"{{"id":"{id}","time":"{time}","commands":{commands}}}"#)?;
+            }
+        }
+        Ok(self.out.flush()?)
+    }
+}
+
+fn is_selected(selection: &Selection, command: flotilla_kv::Args<'_>) -> bool {
+    let keys = resolve(command).ok().and_then(|spec| spec.keys(command).ok());
+    let mut keys = keys.into_iter().flatten().peekable();
+    keys.peek().is_none() || keys.any(|(_, key)| selection.has(command.database(), key))
+}
+
+/// A word is a string, or in hex if it is no UTF-8.
+fn to_json(command: flotilla_kv::Args<'_>) -> Value {
+    let in_hex = |word| json!({ "hex": hex::encode(word) });
+    let text = |word| str::from_utf8(word).map_or_else(|_| in_hex(word), Value::from);
+    json!({ "db": command.database(), "args": command.iter().map(text).collect::<Vec<_>>() })
+}
+
+/// Whether printing has failed. An error of the network always has a context.
+fn is_of_output(error: &anyhow::Error) -> bool {
+    error.chain().count() == 1 && error.is::<std::io::Error>()
+}

@@ -1,0 +1,70 @@
+//! Continuous backup (P38): an *archive* is backups plus the stream of changes, in files.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `archive.json` | the format, and the cluster's id |
+//! | `CHAIN/base/AFTER/…` | a *base*: a backup that has all changes up to the tick `AFTER` |
+//! | `CHAIN/log/HOUR/AFTER-END` | a *segment*: the changes behind the tick `AFTER`, up to `END` |
+//!
+//! A *chain* is one unbroken stream, named by the id at which it began. Files never change, and a
+//! name always means the same bytes. So a repeated write does no harm, and no lock is needed.
+//!
+//! | step | module |
+//! |---|---|
+//! | the cluster sends ticks with their changes | `link`, `tick` |
+//! | the archiver cuts them into segments, and uploads these | `archiver`, `segment`, `spool` |
+//! | it takes bases, and deletes old files | `bases` |
+//! | the names say which times can be restored | `catalog` |
+//! | a restore replays the changes up to a moment on a base | `moment` |
+
+pub mod changes;
+pub(crate) mod moment;
+pub(crate) mod store;
+
+mod archiver;
+mod bases;
+mod catalog;
+mod link;
+mod report;
+mod segment;
+mod spool;
+mod tick;
+
+pub(crate) use self::archiver::follow;
+pub(crate) use self::catalog::is_archive;
+pub(crate) use self::report::report;
+pub(crate) use self::tick::ChangeId;
+
+use flotilla_server::wall_ms;
+
+/// Parses a time into milliseconds since 1970: RFC 3339, or a duration and the word `ago`.
+pub(crate) fn time(text: &str) -> Result<u64, String> {
+    let text = text.trim();
+    if let Some(duration) = text.strip_suffix("ago") {
+        return Ok(wall_ms().saturating_sub(1_000 * u64::from(crate::units::seconds(duration)?)));
+    }
+    let parsed = chrono::DateTime::parse_from_rfc3339(text).ok();
+    let advice =
+        "give a time with its zone, such as 2026-03-01T14:05:00Z, or one such as '10m ago'";
+    Ok(parsed.and_then(|time| time.timestamp_millis().try_into().ok()).ok_or(advice)?)
+}
+
+/// Checks the name of a reader of changes.
+pub(crate) fn name(text: &str) -> Result<String, &'static str> {
+    let is_plain = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit() || b"._-".contains(&it);
+    let is_name = (1..=32).contains(&text.len()) && text.bytes().all(is_plain);
+    is_name.then(|| text.to_owned()).ok_or("give 1 to 32 small letters, digits, '.', '_' or '-'")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_needs_its_zone() {
+        let times = ["2023-11-14T22:13:20.123Z", "2023-11-14 23:13:20.123+01:00"];
+        assert_eq!(times.map(time), [Ok(1_700_000_000_123), Ok(1_700_000_000_123)]);
+        assert!(time("2023-11-14 22:13:20").is_err_and(|text| text.contains("zone")));
+        assert!(time("2m ago").is_ok_and(|ms| ms.abs_diff(wall_ms() - 120_000) < 60_000));
+    }
+}

@@ -1,0 +1,113 @@
+//! A tick with its changes, as a node sends it and as segments store it.
+//!
+//! The bytes are [items](flotilla_kv::feed): the units, each behind the `Entry` of its shard and
+//! index unless the previous unit has the same, and last the `Tick`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use flotilla_kv::Args;
+use flotilla_kv::changes::{self, Indexes, numbers_in};
+use flotilla_kv::feed::{Tag, first_unit, take_item};
+use flotilla_shard::sharding::from_json;
+
+/// The id of a change: its tick, and its number in that tick.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ChangeId {
+    pub(crate) tick: u64,
+    pub(crate) number: u64,
+}
+
+impl fmt::Display for ChangeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.tick, self.number)
+    }
+}
+
+impl FromStr for ChangeId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parsed = text.split_once('-').and_then(|(tick, number)| {
+            Some(Self {
+                tick: tick.parse().ok().filter(|it| *it > 0)?,
+                number: number.parse().ok()?,
+            })
+        });
+        parsed.ok_or("give an id that `flotilla changes` has printed, such as 1772373900123-0")
+    }
+}
+
+/// A tick with its changes.
+#[derive(Debug)]
+pub(super) struct Tick<'a> {
+    pub(super) head: changes::Tick,
+    /// The first entry of each shard that is not wholly in the stream after this tick.
+    pub(super) passed: Indexes,
+    pub(super) bytes: &'a [u8],
+}
+
+/// The effects of one command, script or transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Change<'a> {
+    pub(super) id: ChangeId,
+    /// The shard and the entry that have committed the change.
+    pub(super) shard: u32,
+    pub(super) index: u64,
+    items: &'a [u8],
+}
+
+impl<'a> Tick<'a> {
+    /// Takes the first tick off `bytes`, if that tick is whole.
+    pub(super) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
+        let mut end = 0;
+        loop {
+            let (len, tag, words) = first_unit(&bytes[end..])?;
+            end += len;
+            if tag == Tag::Tick {
+                let (head, passed) = (from_json(words.get(0)?)?, from_json(words.get(1)?)?);
+                return Some(Self { head, passed, bytes: bytes.split_off(..end)? });
+            }
+        }
+    }
+
+    /// The changes, in their order.
+    pub(super) fn changes(&self) -> impl Iterator<Item = Change<'a>> + use<'a> {
+        let (mut rest, mut origin) = (self.bytes, [0; 2]);
+        let mut next = ChangeId { tick: self.head.id, number: 0 };
+        std::iter::from_fn(move || {
+            loop {
+                let (len, tag, words) = first_unit(rest)?;
+                let items = rest.split_off(..len)?;
+                if tag == Tag::Entry {
+                    origin = numbers_in(words)?;
+                } else if items[0] != tag as u8 {
+                    let (id, [index, shard]) = (next, origin);
+                    next.number += 1;
+                    return Some(Change { id, shard: shard as u32, index, items });
+                }
+            }
+        })
+    }
+}
+
+impl<'a> Change<'a> {
+    /// The commands, and the losses that they imply.
+    pub(super) fn items(self) -> impl Iterator<Item = (Tag, Args<'a>)> {
+        let mut rest = self.items;
+        std::iter::from_fn(move || take_item(&mut rest)).filter(|(tag, _)| !tag.ends_unit())
+    }
+
+    pub(super) fn commands(self) -> impl Iterator<Item = Args<'a>> {
+        self.items().filter(|(tag, _)| *tag != Tag::Loss).map(|(_, command)| command)
+    }
+
+    /// The change's `FLUSHALL`, or its `FLUSHDB` of this database or of any.
+    pub(super) fn flush(self, database: Option<u8>) -> Option<Args<'a>> {
+        self.commands().find(|command| {
+            let is = |name: &[u8]| command.name().is_some_and(|it| it.eq_ignore_ascii_case(name));
+            is(b"flushall")
+                || (is(b"flushdb") && database.is_none_or(|it| it == command.database()))
+        })
+    }
+}

@@ -1,0 +1,220 @@
+//! Restores some keys into a cluster that is in use.
+//!
+//! A key is written under a temporary name in its slot, read back, and then renamed. So each key
+//! appears at once and whole, and `RENAMENX` decides against a client that writes it meanwhile.
+
+use std::io::Write as _;
+
+use anyhow::{bail, ensure};
+use flotilla_cli::progress::Progress;
+use flotilla_kv::SnapshotItem;
+use flotilla_rdb::{Key, shown};
+use flotilla_resp::Value;
+use flotilla_server::wall_ms;
+use flotilla_shard::slot_of;
+use serde_json::json;
+
+use super::batch::Batch;
+use super::contents::Contents;
+use super::pipe::{Pipe, Requests};
+use super::verify::{CLOCK_SKEW_MS, compare};
+use crate::arguments::Restore;
+use crate::backup::RESTORE_MARK;
+use crate::migrate::load::Loader;
+use crate::migrate::serialized::Serialized;
+use crate::selection::Selection;
+use crate::status::look_at_founded;
+
+/// The end of a temporary name. A repeated restore overwrites what an interrupted one has left.
+const SUFFIX: &[u8] = b":flotilla.restore";
+/// The keys and the bytes that are restored together, unless one key is larger.
+const ROUND_KEYS: usize = 4_096;
+const ROUND_BYTES: usize = 8 << 20;
+
+/// The keys of a round: each with its dump, and how it is verified under its temporary name.
+#[derive(Default)]
+struct Round {
+    keys: Vec<(Key, Vec<u8>)>,
+    checks: Batch,
+    bytes: usize,
+}
+
+struct Task<'a> {
+    restore: &'a Restore,
+    pipe: Pipe,
+    loader: Loader,
+    restored: u64,
+    kept: u64,
+    expired: u64,
+}
+
+/// Restores or lists the selected keys, and prints the totals.
+pub(super) fn run(
+    restore: &Restore,
+    (contents, selection): (&Contents, &Selection),
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    let login = restore.login.read()?;
+    let view = look_at_founded(&restore.at, &login)?;
+    let loader = Loader::new(&view, &login, Some(restore.connections.into()), false, 0);
+    let pipe = Pipe::new(super::addresses(&restore.at, &login)?, login, 0);
+    let (mut task, mut round) =
+        (Task { restore, pipe, loader, restored: 0, kept: 0, expired: 0 }, Round::default());
+    contents.each_key(&mut |item| {
+        if !selection.has(item.database(), item.key()) || item.key().starts_with(RESTORE_MARK) {
+            return Ok(());
+        }
+        task.expired += u64::from(!round.push(item)?);
+        if round.keys.len() >= ROUND_KEYS || round.bytes >= ROUND_BYTES {
+            task.restore_round(std::mem::take(&mut round))?;
+            progress.show(|| format!("restored: {} keys", task.restored));
+        }
+        Ok(())
+    })?;
+    task.restore_round(round)?;
+    progress.clear();
+    task.print(contents)
+}
+
+impl Round {
+    /// Returns false for a key that has expired.
+    fn push(&mut self, item: &SnapshotItem<'_>) -> anyhow::Result<bool> {
+        let live = Some(item).filter(|it| it.expires_at_ms().is_none_or(|at| at > wall_ms()));
+        let Some((key, dump)) = live.and_then(SnapshotItem::dump) else { return Ok(false) };
+        self.checks.push(item)?;
+        self.checks.items.last_mut().into_iter().for_each(|it| it.key = temporary_name(&key.name));
+        self.bytes += dump.len();
+        self.keys.push((key, dump));
+        Ok(true)
+    }
+}
+
+impl Task<'_> {
+    fn restore_round(&mut self, Round { keys, checks, .. }: Round) -> anyhow::Result<()> {
+        let named = |at: usize| (keys[at].0.database, vec![&b"EXISTS"[..], &keys[at].0.name]);
+        let exists = ask_each(&mut self.pipe, keys.len(), named)?;
+        let (mut names, mut batch) = (Vec::new(), Batch::default());
+        for (((key, dump), check), exists) in keys.into_iter().zip(checks.items).zip(exists) {
+            let exists = exists == Value::Integer(1);
+            let is_kept = exists && !self.restore.replace;
+            if self.restore.dry_run {
+                self.list(
+                    &key,
+                    if is_kept {
+                        "keep"
+                    } else if exists {
+                        "replace"
+                    } else {
+                        "restore"
+                    },
+                )?;
+                self.restored += u64::from(!is_kept);
+            } else if !is_kept {
+                self.loader
+                    .key(&Key { name: check.key.clone(), ..key }, Serialized::Dump(&dump))?;
+                names.push(key.name);
+                batch.items.push(check);
+            }
+            self.kept += u64::from(is_kept);
+        }
+        let written = self.loader.finish().and_then(|()| compare(&mut self.pipe, &batch));
+        let renamed = written.and_then(|_| self.rename(&batch, &names));
+        let delete = |at: usize| {
+            (batch.items[at].database.into(), vec![&b"UNLINK"[..], &batch.items[at].key])
+        };
+        renamed.and(ask_each(&mut self.pipe, names.len(), delete).map(drop))
+    }
+
+    fn rename(&mut self, batch: &Batch, names: &[Vec<u8>]) -> anyhow::Result<()> {
+        let verb: &[u8] = if self.restore.replace { b"RENAME" } else { b"RENAMENX" };
+        let (items, mut gone) = (&batch.items, Vec::new());
+        let rename =
+            |at: usize| (items[at].database.into(), vec![verb, &items[at].key, &names[at]]);
+        for (at, reply) in ask_each(&mut self.pipe, names.len(), rename)?.into_iter().enumerate() {
+            match reply {
+                Value::Integer(0) => self.kept += 1,
+                Value::Error(_) => gone.push(at),
+                _ => self.restored += 1,
+            }
+        }
+        // The temporary key has expired, or a first attempt whose reply was lost has renamed it.
+        let exists =
+            |at: usize| (items[gone[at]].database.into(), vec![&b"EXISTS"[..], &names[gone[at]]]);
+        for (at, reply) in gone.iter().zip(ask_each(&mut self.pipe, gone.len(), exists)?) {
+            let is_there = reply == Value::Integer(1);
+            let may_expire = items[*at].may_have_expired(wall_ms() + CLOCK_SKEW_MS);
+            ensure!(
+                is_there || may_expire,
+                "the key {} was removed during the restore",
+                shown(&names[*at])
+            );
+            *(if is_there { &mut self.restored } else { &mut self.expired }) += 1;
+        }
+        Ok(())
+    }
+
+    fn list(&self, key: &Key, action: &str) -> anyhow::Result<()> {
+        if !self.restore.json {
+            let (name, kind) = (shown(&key.name), key.kind.name());
+            writeln!(
+                std::io::stdout().lock(),
+                "{action:<7} db {:<2} {kind:<6} {name}",
+                key.database
+            )?;
+        }
+        Ok(())
+    }
+
+    fn print(&self, contents: &Contents) -> anyhow::Result<()> {
+        let (Self { restored, kept, expired, .. }, mut out) = (self, std::io::stdout().lock());
+        if self.restore.json {
+            let done = json!({
+                "reached": contents.reached(),
+                "keys": restored,
+                "kept_keys": kept,
+                "expired_keys": expired,
+                "dry_run": self.restore.dry_run,
+                "warnings": contents.warnings(),
+            });
+            return Ok(writeln!(out, "{}", serde_json::to_string_pretty(&done)?)?);
+        }
+        let verb = if self.restore.dry_run { "would restore" } else { "restored" };
+        let advice = if *kept > 0 { " (--replace overwrites them)" } else { "" };
+        writeln!(
+            out,
+            "{verb} {restored} keys; {kept} exist and stay{advice}; {expired} have expired since"
+        )?;
+        Ok(write!(out, "{}", contents.remarks())?)
+    }
+}
+
+/// Sends commands, each in its database. Fails at an error other than that of a missing key.
+fn ask_each<'a>(
+    pipe: &mut Pipe,
+    count: usize,
+    command: impl Fn(usize) -> (u64, Vec<&'a [u8]>),
+) -> anyhow::Result<Vec<Value>> {
+    let mut all = vec![Value::Null; count];
+    let build = &mut |at, requests: &mut Requests| {
+        let (database, words) = command(at);
+        requests.push(&[b"SELECT", database.to_string().as_bytes()]);
+        requests.push(&words);
+        requests.push(&[b"SELECT", b"0"]);
+    };
+    pipe.settle(count, build, &mut |at, replies| {
+        if let Some(error) =
+            replies.iter().find_map(Value::as_error).filter(|it| *it != "ERR no such key")
+        {
+            bail!("the cluster rejected {}: {error}", shown(&command(at).1[..2].join(&b' ')));
+        }
+        all[at] = replies[1].clone();
+        Ok(())
+    })?;
+    Ok(all)
+}
+
+/// A name in the key's slot, if there is one, so that the rename stays within a shard.
+fn temporary_name(key: &[u8]) -> Vec<u8> {
+    let (suffixed, tagged) = ([key, SUFFIX].concat(), [key, SUFFIX, b"{", key, b"}"].concat());
+    if slot_of(&suffixed) == slot_of(key) { suffixed } else { tagged }
+}
