@@ -41,6 +41,9 @@ pub enum RuleError {
     /// The pattern is so long that matching would be slow.
     #[error("A pattern has at most {ACL_PATTERN_BYTES_MAX} bytes")]
     LongPattern,
+    /// The rule limits a user to some databases, as in Valkey 9.
+    #[error("A user can't be limited to some databases: use key patterns")]
+    Databases,
 }
 
 /// The reason why a request's rules were rejected. None of the rules takes effect.
@@ -62,10 +65,19 @@ pub enum RulesError {
     TooLong(usize),
 }
 
+/// The text in the place of a possible password.
+pub(crate) const REDACTED: &str = "(redacted)";
 /// The prefix characters of password rules.
 const SECRET_SIGNS: &[u8] = b"><#!";
 /// The prefix characters of command, key and channel rules, and the end of a selector.
 const OPEN_SIGNS: &[u8] = b"+-~%&)";
+
+/// Whether a rule is Valkey's `resetdbs`, or its `db=` with a list of numbers.
+pub(crate) fn limits_databases(rule: &[u8]) -> bool {
+    let is_list = |list: &[u8]| list.iter().all(|byte| byte.is_ascii_digit() || *byte == b',');
+    let rule = rule.to_ascii_lowercase();
+    rule == b"resetdbs" || rule.strip_prefix(b"db=").is_some_and(is_list)
+}
 
 /// Formats a rule for an error message, with possible passwords redacted. A word without a prefix
 /// character may be a password whose `>` was forgotten.
@@ -78,11 +90,13 @@ pub(crate) fn without_passwords(rule: &[u8]) -> String {
         let open_bytes = if word.get(start).is_some_and(is_sign) {
             let secret = word.iter().position(|byte| SECRET_SIGNS.contains(byte));
             secret.map_or(word.len(), |at| at + 1)
+        } else if limits_databases(word[start..].strip_suffix(b")").unwrap_or(&word[start..])) {
+            word.len()
         } else {
             start
         };
         let (open, hidden) = word.split_at(open_bytes);
-        let hidden = if hidden.is_empty() { "" } else { "(redacted)" };
+        let hidden = if hidden.is_empty() { "" } else { REDACTED };
         String::from_utf8_lossy(open).into_owned() + hidden
     });
     words.collect::<Vec<_>>().join(" ")
@@ -102,6 +116,9 @@ mod tests {
             ("(>secret)", "(>(redacted)"),
             ("+x\0>secret", "+x"),
             ("secret", "(redacted)"),
+            ("db=0,1", "db=0,1"),
+            ("(+get resetdbs)", "(+get resetdbs)"),
+            ("db=secret", "(redacted)"),
             ("sec>ret", "(redacted)"),
             ("<a -long secret", "<(redacted)"),
             ("(secret +get secret)", "((redacted) +get (redacted)"),

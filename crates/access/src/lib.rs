@@ -39,6 +39,7 @@
 //! - Command rules are reported as given, in their original order. Redis 7.0 computes a different
 //!   but equivalent list.
 //! - A rule for a Redis command that Flotilla lacks is kept, and has no effect.
+//! - Valkey's `alldbs` is accepted. Its rules that limit a user to some databases are refused.
 //! - `%~pattern`, which allows nothing, is a syntax error.
 //! - A user has at most 64 KiB of rules, and a pattern 1 KiB.
 

@@ -6,7 +6,7 @@
 use flotilla_kv::permissions::Grant;
 
 use crate::commands::{Commands, Unknown};
-use crate::error::RuleError;
+use crate::error::{RuleError, limits_databases};
 use crate::pattern::{describe_keys, key_pattern, pattern};
 
 /// Commands, keys and channels.
@@ -41,6 +41,9 @@ impl Selector {
             }
             b"allcommands" => self.commands = Commands::every(),
             b"nocommands" => self.commands = Commands::none(),
+            // Valkey writes this rule into every line. All users may use all databases.
+            b"alldbs" => {}
+            _ if limits_databases(rule) => return Err(RuleError::Databases),
             _ => match rule {
                 [b'~' | b'%', ..] => self.add_keys(rule)?,
                 [b'&', name @ ..] => self.add_channels(name)?,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flotilla_kv::command::until_nul;
 use thiserror::Error;
 
-use crate::error::RulesError;
+use crate::error::{REDACTED, RulesError};
 use crate::password::PasswordHash;
 use crate::pattern::has_spaces;
 use crate::user::User;
@@ -115,8 +115,7 @@ impl Users {
             if name.is_empty() || !is_name(name) {
                 return Err(error(LineError::BadName));
             }
-            let user =
-                User::from_rules(name, rules).map_err(|wrong| error(LineError::Rules(wrong)))?;
+            let user = User::from_rules(name, rules).map_err(|it| error(located(it, rules)))?;
             if by_name.insert(name.to_vec(), Arc::new(user)).is_some() {
                 return Err(error(LineError::Twice(
                     String::from_utf8_lossy(until_nul(name)).into(),
@@ -125,6 +124,20 @@ impl Users {
         }
         self.by_name = by_name;
         Ok(())
+    }
+}
+
+/// Names a wrong rule of a line by its position, if the error hides the whole rule.
+fn located(error: RulesError, rules: &[u8]) -> LineError {
+    let is_hidden = |error: &RulesError| match error {
+        RulesError::Rule { rule, .. } => rule == REDACTED,
+        _ => false,
+    };
+    let is_cause = |word: &[u8]| User::from_rules(DEFAULT, word).is_err_and(|it| is_hidden(&it));
+    let mut words = rules.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
+    match words.position(is_cause).filter(|_| is_hidden(&error)) {
+        Some(before) => LineError::UnknownRule(before + 1),
+        None => LineError::Rules(error),
     }
 }
 
@@ -160,7 +173,30 @@ pub enum LineError {
     /// An earlier line defines the same user.
     #[error("Duplicate user '{0}' found")]
     Twice(String),
+    /// The word with this number after the name is no rule.
+    #[error("word {0} after the user's name is no rule; a password needs '>' in front")]
+    UnknownRule(usize),
     /// A rule is invalid.
     #[error(transparent)]
     Rules(RulesError),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_valkey_loads_unless_it_limits_databases() {
+        let read = |text: &str| {
+            let mut users = Users::default();
+            users.read_text(text.as_bytes()).map_err(|error| error.to_string())?;
+            Ok::<_, String>(String::from_utf8_lossy(&users.to_text()).into_owned())
+        };
+        let loaded = read("user ann on nopass ~* &* alldbs +@all\r\n");
+        assert_eq!(loaded.as_deref(), Ok("user ann on nopass ~* &* +@all\n"));
+        let limited = read("user ann on db=0,1 +@all").expect_err("the rule restricts access");
+        assert!(limited.contains("'db=0,1': A user can't be limited"), "{limited}");
+        let unknown = read("\nuser ann on hush +@all").expect_err("there is no such rule");
+        assert!(unknown.starts_with("line 2: word 2 after") && !unknown.contains("hush"));
+    }
 }
