@@ -36,6 +36,8 @@ pub struct Options {
     /// Size of a segment in bytes, rounded up to blocks. A segment is made larger if its first
     /// frame would not fit.
     pub segment_bytes: u64,
+    /// A smaller size for the segments of a short log, bytes. The size doubles as the log grows.
+    pub first_segment_bytes: Option<u64>,
     /// The number of blank segments to keep ready.
     pub spare_segments: usize,
     /// Above this number of segments, the log relocates the live entries of the oldest segment,
@@ -52,6 +54,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             segment_bytes: SEGMENT_BYTES,
+            first_segment_bytes: None,
             spare_segments: 2,
             max_segments: 8,
             relocation_frame_bytes: 1 << 20,
@@ -337,6 +340,7 @@ impl Log {
     /// Returns the chores that a helper thread should run now. Each chore is returned once.
     pub fn housekeeping(&mut self) -> Vec<Chore> {
         let mut chores = Vec::new();
+        self.segments.grow_for(self.live.bytes());
         while let Some((name, bytes)) = self.segments.next_to_prepare() {
             chores.push(Chore::Prepare { name, bytes });
         }

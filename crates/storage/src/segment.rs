@@ -46,6 +46,8 @@ pub(crate) struct Segments {
     /// The number of the next segment.
     pub(crate) next_number: u64,
     standard_bytes: u64,
+    /// The size to which `standard_bytes` may grow.
+    standard_bytes_max: u64,
     spares: usize,
     /// While the total number of files is below this limit, freed files are kept for reuse.
     kept: usize,
@@ -81,7 +83,10 @@ impl Segments {
     /// `last_number`.
     pub(crate) fn new(options: &Options, log: u64, last_file: u64, last_number: u64) -> Self {
         let least = SEGMENT_HEAD as usize + 2 * BLOCK;
-        let standard_bytes = whole_blocks((options.segment_bytes as usize).max(least)) as u64;
+        let rounded = |bytes: u64| whole_blocks((bytes as usize).max(least)) as u64;
+        let standard_bytes_max = rounded(options.segment_bytes);
+        let standard_bytes =
+            options.first_segment_bytes.map_or(u64::MAX, rounded).min(standard_bytes_max);
         let next_number = last_number + 1;
         Self {
             log,
@@ -93,10 +98,19 @@ impl Segments {
             last_file,
             next_number,
             standard_bytes,
+            standard_bytes_max,
             spares: options.spare_segments,
             kept: options.max_segments,
             allowance: u64::MAX,
             at_rest: (0, 0),
+        }
+    }
+
+    /// Doubles the size of new files while the live entries would fill more than two of them.
+    pub(crate) fn grow_for(&mut self, live_bytes: u64) {
+        while self.standard_bytes < self.standard_bytes_max && live_bytes > 2 * self.standard_bytes
+        {
+            self.standard_bytes = (2 * self.standard_bytes).min(self.standard_bytes_max);
         }
     }
 
@@ -261,5 +275,21 @@ impl Segments {
     fn new_name(&mut self) -> String {
         self.last_file += 1;
         file_name(self.last_file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_segments_grow_with_the_log_and_do_not_shrink() {
+        let options = Options { first_segment_bytes: Some(1 << 20), ..Options::default() };
+        let mut segments = Segments::new(&options, 1, 0, 0);
+        let sizes = [0, 2, 3, 9, 1_000, 0].map(|live_mib| {
+            segments.grow_for(live_mib << 20);
+            segments.take_file(0).0.bytes >> 20
+        });
+        assert_eq!(sizes, [1, 1, 2, 8, 16, 16]);
     }
 }

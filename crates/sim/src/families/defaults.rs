@@ -41,6 +41,7 @@ pub(super) fn usual(random: &mut Random) -> (Config, FaultMix) {
     node.max_write_bytes = *forked.pick(&[usual, usual, usual, 300]);
     let storage = flotilla_storage::Options {
         segment_bytes: random.between(64, 256) << 10,
+        first_segment_bytes: None,
         spare_segments: random.between(1, 2) as usize,
         max_segments: random.between(4, 8) as usize,
         relocation_frame_bytes: 8 << 10,

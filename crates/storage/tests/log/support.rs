@@ -180,6 +180,7 @@ pub(crate) fn write(shard: u32, term: u64, first: u64, last: u64) -> (ShardId, W
 pub(crate) fn small() -> Options {
     Options {
         segment_bytes: 32 << 10,
+        first_segment_bytes: None,
         spare_segments: 1,
         max_segments: 3,
         relocation_frame_bytes: 600,
