@@ -24,13 +24,33 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct Children {
     running: Vec<Running>,
+    /// The processes that have exited.
+    ended: Vec<Launch>,
+}
+
+/// The way to start a process.
+#[derive(Debug)]
+struct Launch {
+    /// The process's nodes, as shown in messages.
+    name: String,
+    command: Command,
+    /// The text in front of each line of its log.
+    prefix: String,
+}
+
+impl Launch {
+    fn start(mut self) -> anyhow::Result<Running> {
+        let child = self.command.spawn();
+        let mut child = child.with_context(|| format!("can't start {}", self.name))?;
+        let lines = child.stderr.take().map(|lines| prefix_lines(self.prefix.clone(), lines));
+        Ok(Running { launch: self, child, lines })
+    }
 }
 
 /// A process.
 #[derive(Debug)]
 struct Running {
-    /// The process's nodes, as shown in messages.
-    name: String,
+    launch: Launch,
     child: Child,
     /// The thread that forwards the process's standard error until its end.
     lines: Option<JoinHandle<()>>,
@@ -46,7 +66,7 @@ impl Children {
     ) -> anyhow::Result<Self> {
         let Up { data: directory, limits, sizes, password, operation, .. } = up;
         let program = std::env::current_exe().context("can't find the flotilla executable")?;
-        let mut children = Self { running: Vec::new() };
+        let mut children = Self { running: Vec::new(), ended: Vec::new() };
         let processes: Vec<_> = file.numbers.nodes_by_process().collect();
         let memory = limits.max_memory.map(|bytes| bytes / processes.len().max(1) as u64);
         for nodes in processes {
@@ -80,27 +100,34 @@ impl Children {
             // With its own process group, a child doesn't get Ctrl-C; this process stops the nodes.
             command.process_group(0);
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-            let mut child = command.spawn().with_context(|| format!("can't start {name}"))?;
             let is_json = operation.log_format == LogFormat::Json;
             let prefix = if is_json { String::new() } else { format!("{name} | ") };
-            let lines = child.stderr.take().map(|lines| prefix_lines(prefix, lines));
-            children.running.push(Running { name, child, lines });
+            children.running.push(Launch { name, command, prefix }.start()?);
         }
         Ok(children)
+    }
+
+    /// Starts the processes that have exited again. Must be called on the main thread.
+    pub(crate) fn restart_ended(&mut self) -> anyhow::Result<()> {
+        for launch in std::mem::take(&mut self.ended) {
+            self.running.push(launch.start()?);
+        }
+        Ok(())
     }
 
     /// Returns the names and exit statuses of the processes that have exited since the last call.
     /// Their output has been forwarded completely.
     pub(crate) fn take_ended(&mut self) -> Vec<(String, ExitStatus)> {
         let mut ended = Vec::new();
-        self.running.retain_mut(|it| match it.child.try_wait() {
-            Ok(Some(status)) => {
-                let _ = it.lines.take().map(JoinHandle::join);
-                ended.push((std::mem::take(&mut it.name), status));
-                false
+        for mut process in std::mem::take(&mut self.running) {
+            if let Ok(Some(status)) = process.child.try_wait() {
+                let _ = process.lines.map(JoinHandle::join);
+                ended.push((process.launch.name.clone(), status));
+                self.ended.push(process.launch);
+            } else {
+                self.running.push(process);
             }
-            _ => true,
-        });
+        }
         ended
     }
 

@@ -1,7 +1,8 @@
 //! `flotilla up`: a local cluster, ready to use.
 //!
 //! The nodes are child processes of this binary, and exit when this process ends for any reason. If
-//! a node exits on its own, `up` reports the exit and the cluster continues without that node.
+//! a node exits on its own, `up` reports the exit and the cluster continues without that node,
+//! until `SIGCONT` asks for its restart.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -19,6 +20,7 @@ use flotilla_server::Status;
 use flotilla_shard::NodeId;
 use flotilla_tools::status::ask;
 use rustix::fs::{FlockOperation, flock};
+use signal_hook::consts::SIGCONT;
 use signal_hook::iterator::Signals;
 
 use crate::arguments::Up;
@@ -225,9 +227,17 @@ fn wait_until_ready(
 }
 
 fn watch(mut children: Children, stop: &Receiver<()>) -> anyhow::Result<ExitCode> {
+    let mut restarts = Signals::new([SIGCONT]).context("can't install signal handlers")?;
     while !is_asked_to_stop(stop) {
+        if restarts.pending().count() > 0 {
+            children.restart_ended()?;
+        }
         for (name, status) in children.take_ended() {
-            let text = format!("{name} | the process exited unexpectedly ({status})\n");
+            let text = format!(
+                "{name} | the process exited unexpectedly ({status}); `kill -CONT {}` starts it \
+                 again\n",
+                std::process::id()
+            );
             let _ = std::io::stderr().lock().write_all(text.as_bytes());
         }
         if children.is_empty() {

@@ -37,7 +37,7 @@ fn up_killed_ends_its_nodes() {
 }
 
 #[test]
-fn up_goes_on_without_a_node_that_ends() {
+fn up_goes_on_without_a_node_that_ends_and_restarts_it_on_request() {
     let up = Up::start(3);
     let () = client(up.port(1)).set("a", 1).expect("it is stored");
     up.process.kill_child(2);
@@ -46,6 +46,9 @@ fn up_goes_on_without_a_node_that_ends() {
     });
     let two: i64 = client(up.port(1)).incr("a", 1).expect("two of three are enough");
     assert_eq!(two, 2);
+    assert!(up.process.printed().contains(&format!("`kill -CONT {}`", up.process.id())));
+    up.process.signal(rustix::process::Signal::CONT);
+    wait_for("the node is back", || crate::support::status(up.port(3))?.ready.then_some(()));
 }
 
 #[test]
