@@ -131,6 +131,15 @@ fn a_script_of_level_1_knows_no_later_command_or_option() {
     }
 }
 
+#[test]
+fn a_script_of_level_2_knows_no_later_command_or_subcommand() {
+    let mut shard = Shard { version: table_version(2), ..Shard::whole() };
+    for call in ["'SHUTDOWN'", "'CONFIG', 'REWRITE'", "'CONFIG', 'REWRITE', 'x'", "'CONFIG', 'x'"] {
+        let reply = text(&shard.run(&format!("return redis.pcall({call}).err"), &["k"], &[])[0]);
+        assert!(reply.contains("ERR Unknown Redis command"), "{call}: {reply}");
+    }
+}
+
 /// Keys by whether they are in the lower half of all slots.
 const LOWER: &str = "b";
 const UPPER: &str = "a";

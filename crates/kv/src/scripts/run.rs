@@ -342,6 +342,12 @@ impl<'a, 'b> Runner<'a, 'b> {
                 Err(Rejected::UnknownSubcommand { .. }) if Gate::ScriptSettings.is_open(level) => {
                     UNKNOWN
                 }
+                // A replica of the former version does not know a later subcommand.
+                Ok(spec) | Err(Rejected::WrongArity(spec))
+                    if spec.level > level && Gate::ScriptSettings.is_open(level) =>
+                {
+                    UNKNOWN
+                }
                 _ if is_known => "ERR Wrong number of args calling Redis command from script",
                 _ => UNKNOWN,
             });
