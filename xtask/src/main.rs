@@ -157,10 +157,11 @@ fn threads() -> anyhow::Result<()> {
 fn update() -> anyhow::Result<()> {
     for arguments in [
         "test --package flotilla-raft --package flotilla-kv --tests",
-        "test --package flotilla --test limits",
+        "test --package flotilla --lib --test limits",
     ] {
         let mut tests = cargo(arguments);
-        tests.envs([("UPDATE_SCRIPTS", "1"), ("UPDATE_COMPAT", "1"), ("UPDATE_LIMITS", "1")]);
+        let kinds = ["SCRIPTS", "COMPAT", "LIMITS", "SETTINGS"];
+        tests.envs(kinds.map(|kind| (format!("UPDATE_{kind}"), "1")));
         succeed(tests)?;
     }
     Ok(())

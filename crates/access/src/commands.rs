@@ -168,7 +168,7 @@ mod tests {
                      +replicaof|no +debug|jmap";
         assert_eq!(described(rules), format!("-@all {rules}"));
         let mut commands = Commands::none();
-        commands.apply(true, b"config|rewrite", Unknown::Refused).expect("Redis has it");
+        commands.apply(true, b"module|load", Unknown::Refused).expect("Redis has it");
         assert_eq!(commands.allowed, Commands::none().allowed);
         for rule in ["+shutdwn", "+module|nosuch", "-replicaof|no", "+role|", "+config|rewrite|x"] {
             let (sign, name) = rule.as_bytes().split_at(1);

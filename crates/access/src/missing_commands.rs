@@ -1,6 +1,6 @@
 //! The commands of Redis 7.4 that Flotilla lacks.
 //!
-//! Rules copied from Redis often name them, as in `-shutdown`. Such a rule is accepted and has no
+//! Rules copied from Redis often name them, as in `-migrate`. Such a rule is accepted and has no
 //! effect, while a misspelled name remains an error.
 
 /// The full names of the missing commands and subcommands.
@@ -22,7 +22,6 @@ const MISSING: &[&str] = &[
     "cluster|set-config-epoch",
     "cluster|setslot",
     "cluster|slaves",
-    "config|rewrite",
     "failover",
     "migrate",
     "module|load",
@@ -33,7 +32,6 @@ const MISSING: &[&str] = &[
     "replicaof",
     "restore-asking",
     "script|debug",
-    "shutdown",
     "slaveof",
 ];
 

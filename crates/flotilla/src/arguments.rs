@@ -10,6 +10,7 @@ use flotilla_bench::Bench;
 use flotilla_cli::login::{FirstPassword, NodeLogin};
 use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::{Rejected, resolve};
+use flotilla_server::Startup;
 use flotilla_tools::arguments::{Backup, Leave, Nodes, Plan, Restore, Set, Status, Upgrade, Where};
 use flotilla_tools::groups::Groups;
 use flotilla_tools::migrate::{compare::Compare, export::Export, import::Import};
@@ -38,6 +39,9 @@ pub(crate) enum Verb {
     Serve(Serve),
     /// Start one node of a cluster that is defined by a fixed list of partitions
     Run(Run),
+    /// Start one durable node from the configuration file and the flags of redis-server
+    #[command(disable_help_flag = true, disable_version_flag = true)]
+    RedisServer(RedisServer),
     /// Run one Redis command, or open an interactive shell if no command is given
     Shell(Shell),
     /// Show nodes, shards, leaders and lag
@@ -173,6 +177,15 @@ fn zone(text: &str) -> Result<String, &'static str> {
     name.map(str::to_owned).ok_or("must be one line of text, such as eu-west-1a")
 }
 
+/// `flotilla redis-server`
+#[derive(Debug, Args)]
+pub(crate) struct RedisServer {
+    /// A configuration file of Redis or Valkey, then directives such as --port 6379 or
+    /// --requirepass PASSWORD. The flags of `serve` work too; --help lists the directives
+    #[arg(value_name = "ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true)]
+    pub(crate) words: Vec<OsString>,
+}
+
 /// `flotilla run`
 #[derive(Debug, Args)]
 pub(crate) struct Run {
@@ -244,6 +257,9 @@ pub(crate) struct NodeFlags {
     pub(crate) operation: Operation,
     #[command(flatten)]
     pub(crate) sizes: Sizes,
+    /// The values of all flags by name, including those from the table of settings.
+    #[arg(skip)]
+    pub(crate) startup: Startup,
 }
 
 /// `flotilla node-of-up`: a process of `up`

@@ -10,6 +10,7 @@ mod manuals;
 mod node;
 mod node_flags;
 mod paths;
+mod redis_server;
 mod serve;
 mod settings;
 mod shell;
@@ -25,16 +26,19 @@ use crate::arguments::Verb;
 
 /// Runs the verb on the command line.
 pub fn run() -> ExitCode {
-    let arguments = settings::arguments(std::env::args_os(), |name| std::env::var_os(name))
+    let words = redis_server::with_verb(std::env::args_os().collect());
+    let arguments = settings::arguments(words, |name| std::env::var_os(name))
         .unwrap_or_else(|error| arguments::explained(error).exit());
-    let log = arguments.verb.operation().map(|it| (it.log_level, it.log_format));
-    let (log_level, log_format) = log.unwrap_or_default();
-    flotilla_server::start_log(log_level, log_format);
-    prepare_process(&arguments.verb);
+    let log_format = arguments.verb.operation().map(|it| it.log_format).unwrap_or_default();
+    // That verb prepares the process when it has read its configuration.
+    if !matches!(arguments.verb, Verb::RedisServer(_)) {
+        prepare_process(&arguments.verb);
+    }
     let outcome = match arguments.verb {
         Verb::Up(up) => up::run(&up),
         Verb::Run(run) => node::run_listed(&run),
         Verb::Serve(serve) => serve::run(&serve),
+        Verb::RedisServer(server) => redis_server::run(&server.words),
         Verb::Leave(leave) => members::leave(&leave),
         Verb::Stay(nodes) => members::stay(&nodes),
         Verb::Set(set) => members::set(&set),
@@ -70,8 +74,11 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Protects the files and nodes of this process, and warns of variables without effect.
+/// Starts the log, protects this process's files and nodes, and warns of variables without effect.
 fn prepare_process(verb: &Verb) {
+    let log = verb.operation().map(|it| (it.log_level, it.log_format));
+    let (log_level, log_format) = log.unwrap_or_default();
+    flotilla_server::start_log(log_level, log_format);
     // Only manuals and measurements hold neither keys nor password hashes.
     if !matches!(verb, Verb::Manuals { .. } | Verb::Bench(_)) {
         flotilla_server::create_private_files();

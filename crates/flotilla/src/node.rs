@@ -2,16 +2,20 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use flotilla_server::{Config, LinkSecrets, NodeOptions, PortSetting, StorageOptions};
+use flotilla_server::{
+    Config, ConfigFiles, LinkSecrets, Listening, NodeOptions, PortSetting, StorageOptions,
+};
 use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, NodeId, Site, partitions};
 use flotilla_tools::address::host_and_port;
 
 use crate::arguments::{NodeFlags, NodeOfUp, Run, Sizes};
 use crate::cluster_file::ClusterFile;
+use crate::settings::rewrite::TomlFile;
 use crate::tls::Trial;
 
 /// Runs one node of a list of partitions, or several, until the process is told to stop.
@@ -70,7 +74,12 @@ impl NodeFlags {
         let ((host, port), data) = (host_and_port(address), self.data.as_deref().unwrap_or(data));
         let zone = self.zone.clone().unwrap_or_default();
         let secrets = self.secret_file.as_deref().map(read_secrets).transpose()?;
+        let mut startup = self.startup.clone();
+        let max_memory = self.limits.max_memory;
+        startup.settings.extend(max_memory.map(|it| ("maxmemory".to_owned(), it.to_string())));
+        let file = |path: &String| Arc::new(TomlFile(path.into())) as Arc<dyn ConfigFiles>;
         Ok(Config {
+            files: startup.config_file.as_ref().map(file),
             layout: layout.clone(),
             me,
             bind: self.bind,
@@ -84,11 +93,14 @@ impl NodeFlags {
                 link_secrets: secrets.unwrap_or_default(),
                 accepts_remote_joins: self.authenticates_links() || self.insecure,
                 site: Site { zone, ..site_of(&format!("{host}:{}", port - lane)) },
+                startup,
                 ..sized(self.operation.options(&self.password)?, self.sizes)
             },
             storage: storage_options(self.sizes),
-            max_memory: self.limits.max_memory,
+            max_memory,
             parent: None,
+            listening: Listening::default(),
+            started: None,
         })
     }
 }
@@ -142,6 +154,9 @@ pub(crate) fn run_of_up(run: &NodeOfUp) -> anyhow::Result<ExitCode> {
         storage: storage_options(run.sizes),
         max_memory: run.limits.max_memory,
         parent: Some(run.parent),
+        listening: Listening::default(),
+        files: None,
+        started: None,
     });
     start(nodes.collect())
 }

@@ -12,7 +12,7 @@ use flotilla_shard::sharding::ShardCount;
 use flotilla_shard::{Layout, partitions};
 use flotilla_tools::address::host_and_port;
 
-use crate::arguments::Serve;
+use crate::arguments::{NodeFlags, Serve};
 use crate::node::{port_of_lane, start};
 use crate::settings::items;
 
@@ -27,12 +27,23 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Runs the subcommand until the process is told to stop.
 pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
-    let flags = &serve.node;
+    check_links(&serve.node)?;
+    start(configs(serve)?)
+}
+
+/// Fails unless the flags say how nodes trust each other.
+pub(crate) fn check_links(flags: &NodeFlags) -> anyhow::Result<()> {
     ensure!(
         flags.authenticates_links() || flags.insecure,
         "nodes must authenticate each other: give all nodes the same --secret-file, or \
          certificates with --tls-ca; on a trusted network, --insecure skips authentication"
     );
+    Ok(())
+}
+
+/// Configures the nodes of this process.
+pub(crate) fn configs(serve: &Serve) -> anyhow::Result<Vec<Config>> {
+    let flags = &serve.node;
     let seeds = seeds_in(&serve.seeds)?;
     let own = match &serve.advertise {
         Some(address) => address_of(address, "--advertise")?,
@@ -68,7 +79,7 @@ pub(crate) fn run(serve: &Serve) -> anyhow::Result<ExitCode> {
         }
         Ok(config)
     };
-    start((0..flags.lanes).map(node).collect::<anyhow::Result<_>>()?)
+    (0..flags.lanes).map(node).collect()
 }
 
 /// Parses the addresses of `--seeds`.

@@ -6,10 +6,16 @@
 //! the argument's default. New flags therefore get a key automatically, and all values are
 //! validated in the same way.
 //!
+//! The node's table of settings adds further flags ([`table_flags`]).
+//!
 //! Client subcommands read their address and login from the same sources, including a node's
 //! settings ([`client`]).
 
 mod client;
+#[cfg(test)]
+mod manual;
+pub(crate) mod rewrite;
+mod table_flags;
 pub(crate) mod variables;
 
 use std::collections::BTreeMap;
@@ -22,7 +28,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
 use toml::de::{DeTable, DeValue};
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, Run, Serve, Verb};
 use crate::command_line::{asks_nodes, normalized};
 
 /// The subcommands that start nodes, and have a setting for each argument.
@@ -36,9 +42,9 @@ const ALIKE: f64 = 0.7;
 
 /// A value and its source.
 #[derive(Debug)]
-struct Setting {
-    value: OsString,
-    place: String,
+pub(crate) struct Setting {
+    pub(crate) value: OsString,
+    pub(crate) place: String,
 }
 
 /// The settings, by the ids of their arguments.
@@ -54,12 +60,13 @@ pub(crate) fn arguments(
     let mut command = command();
     let words = normalized(&command, words.into_iter().collect())?;
     let verb = words.get(1).and_then(|word| command.find_subcommand(word)).cloned();
+    let mut file = None;
     // Errors in the arguments are reported below, by the unmodified parser.
     if let Some(verb) = verb.filter(|verb| VERBS.contains(&verb.get_name()) || asks_nodes(verb))
         && let Ok(given) = all_optional(verb.clone()).try_get_matches_from(&words[1..])
     {
-        let file = given.get_one::<PathBuf>(CONFIG).cloned();
-        let file = file.or_else(|| variable(&variable_of(CONFIG)).map(PathBuf::from));
+        file = given.get_one::<PathBuf>(CONFIG).cloned();
+        file = file.or_else(|| variable(&variable_of(CONFIG)).map(PathBuf::from));
         let known = if asks_nodes(&verb) { client::known_keys(&command) } else { verb.clone() };
         let in_file = file.as_deref().map(|file| of_file(&known, file)).transpose()?;
         let layers = [in_file.unwrap_or_default(), of_environment(&known, variable)];
@@ -78,14 +85,74 @@ pub(crate) fn arguments(
             command = command.mut_subcommand(name, |it| with_defaults(all_optional(it), &settings));
         }
     }
-    let mut matches = command.try_get_matches_from(words)?;
-    Arguments::from_arg_matches_mut(&mut matches)
+    let mut matches = command.try_get_matches_from_mut(words)?;
+    let of_node = matches.subcommand().filter(|(name, _)| VERBS.contains(name));
+    let values = of_node
+        .and_then(|(name, given)| Some(table_flags::values(command.find_subcommand(name)?, given)));
+    let mut arguments = Arguments::from_arg_matches_mut(&mut matches)?;
+    if let Verb::Serve(Serve { node, .. }) | Verb::Run(Run { node, .. }) = &mut arguments.verb {
+        node.startup.settings = values.unwrap_or_default();
+        node.startup.config_file = file.map(|file| absolute(&file).display().to_string());
+    }
+    Ok(arguments)
+}
+
+/// The flags of `serve`, for a source of settings with a syntax of its own.
+#[derive(Debug)]
+pub(crate) struct ServeFlags(Command);
+
+impl ServeFlags {
+    pub(crate) fn new() -> Self {
+        Self(all_optional(command().find_subcommand("serve").expect("it is a verb").clone()))
+    }
+
+    /// The keys of all flags.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = String> {
+        keyed(&self.0).map(|(key, _)| key)
+    }
+
+    /// Whether the flag with this key takes a value; `None` if there is no such flag.
+    pub(crate) fn takes_value(&self, key: &str) -> Option<bool> {
+        let (_, arg) = keyed(&self.0).find(|(known, _)| known == key)?;
+        Some(arg.get_action().takes_values())
+    }
+
+    /// Parses settings by their keys, which override the environment.
+    pub(crate) fn parse(
+        &self,
+        mut by_key: BTreeMap<String, Setting>,
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Serve, Error> {
+        let mut settings = of_environment(&self.0, variable);
+        for (key, arg) in keyed(&self.0) {
+            settings.extend(by_key.remove(&key).map(|it| (arg.get_id().to_string(), it)));
+        }
+        let given = with_defaults(self.0.clone(), &settings).try_get_matches_from(["serve"]);
+        let given = given.map_err(|error| check(&self.0, &settings).err().unwrap_or(error))?;
+        let mut serve = Serve::from_arg_matches(&given)?;
+        serve.node.startup.settings = table_flags::values(&self.0, &given);
+        Ok(serve)
+    }
+}
+
+/// A path from the root, if the current directory is known.
+pub(crate) fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Finds the known name that is most similar to an unknown one.
+pub(crate) fn most_alike(known: impl Iterator<Item = String>, wrong: &str) -> Option<String> {
+    let wrong = wrong.to_lowercase().replace('_', "-");
+    let rated = known.map(|key| (strsim::jaro_winkler(&key, &wrong), key));
+    let best = rated.max_by(|one, other| one.0.total_cmp(&other.0));
+    best.filter(|(alike, _)| *alike > ALIKE).map(|(_, key)| key)
 }
 
 /// The definition of all subcommands and flags.
 pub(crate) fn command() -> Command {
     Arguments::command()
         .mut_subcommands(client::with_config_flag)
+        .mut_subcommands(table_flags::added)
         .mut_subcommands(crate::paths::checked)
 }
 
@@ -168,11 +235,8 @@ fn of_file(run: &Command, path: &Path) -> Result<Settings, Error> {
 
 /// Finds the documented key that is most similar to an unknown one.
 fn nearest(run: &Command, wrong: &str) -> Option<String> {
-    let wrong = wrong.to_lowercase().replace('_', "-");
     let shown = keyed(run).filter(|(_, arg)| !arg.is_hide_set());
-    let rated = shown.map(|(key, _)| (strsim::jaro_winkler(&key, &wrong), key));
-    let best = rated.max_by(|one, other| one.0.total_cmp(&other.0));
-    best.filter(|(alike, _)| *alike > ALIKE).map(|(_, key)| key)
+    most_alike(shown.map(|(key, _)| key), wrong)
 }
 
 /// Formats a TOML value as a flag's value. Strings inside lists are quoted.
@@ -216,7 +280,6 @@ fn wrong(text: impl Display) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::arguments::{Run, Verb};
 
     const FILE: &str = "\
 # On all machines alike.
@@ -318,6 +381,26 @@ max-memory = '2gb'
             assert!(is_known(&told), "{told}");
             assert!(arg.get_long().is_none_or(|flag| flag == key));
         }
+    }
+
+    #[test]
+    fn rows_of_the_table_are_keys_variables_and_flags() {
+        let text = format!("{FILE}timeout = 5\nprotected-mode = true\nhz = 20\n");
+        let variables = [("FLOTILLA_MAXMEMORY_CLIENTS", "1kb")];
+        let flags = ["--slowlog-log-slower-than", "-1", "--timeout", "7"];
+        let startup = run(&text, &variables, &flags).expect("all is there").node.startup;
+        for (name, value) in [
+            ("timeout", "7"),
+            ("protected-mode", "yes"),
+            ("hz", "20"),
+            ("maxmemory-clients", "1024"),
+            ("slowlog-log-slower-than", "-1"),
+            ("data", "/data/file"),
+        ] {
+            assert_eq!(startup.setting(name), Some(value), "{name}");
+        }
+        let told = run("timeout = -1", &[], &[]).expect_err("it is negative");
+        assert!(told.contains("FILE, line 1: invalid value '-1'"), "{told}");
     }
 
     /// `FLOTILLA_PORT=tcp://10.96.0.10:7001` is not the port of this node.

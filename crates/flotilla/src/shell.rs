@@ -200,7 +200,7 @@ fn ask(
 }
 
 /// Splits a line into arguments with the quoting rules of inline commands.
-fn split(line: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
+pub(crate) fn split(line: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
     // The leading space prevents a line that begins with `*` from being parsed as an array.
     let bytes = [b" ", line.trim_ascii(), b"\n"].concat();

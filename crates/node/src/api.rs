@@ -27,6 +27,26 @@ impl Node {
         Overview::of(self, now).is_ready()
     }
 
+    /// Whether the node serves clients, with the settings and users of its start in force.
+    pub fn has_started(&self, now: Now) -> bool {
+        self.clients.is_configured() && Overview::of(self, now).is_serving()
+    }
+
+    /// Whether the node is a member of a founded cluster.
+    pub fn is_founded(&self) -> bool {
+        self.cx.record.is_some()
+    }
+
+    /// Whether protected mode refuses the clients of other machines now.
+    pub fn is_protected(&self) -> bool {
+        self.clients.is_protected()
+    }
+
+    /// Takes the outcome of the oldest [`Notice::WriteFile`](crate::Notice::WriteFile).
+    pub fn finish_file_task(&mut self, outcome: Result<(), String>) {
+        self.clients.finish_file_task(&mut self.cx, outcome);
+    }
+
     /// The users and their permissions.
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(self.clients.users())

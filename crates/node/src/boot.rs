@@ -130,7 +130,8 @@ impl Node {
         }
         let start = Start::of(&boot.options, &address);
         let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
-        let access = Acl::new(boot.options.password, boot.secrets.clone());
+        let access = Acl::new(boot.options.password, boot.secrets.clone())
+            .with_first_users(boot.options.startup.users.clone());
         let cx = Context::new(&boot, (layout, me, address), origin, log_writes, now);
         let mut node = Self {
             cluster: Cluster::new(founding, &boot, has_moved, now.time),
@@ -138,6 +139,8 @@ impl Node {
             clients: Clients::new(&cx, access),
             cx,
         };
+        let Self { cx, shards, clients, .. } = &mut node;
+        clients.apply_first_settings(cx, shards, now).map_err(BootError::Refused)?;
         if let Some(record) = node.cluster.founding.record().cloned() {
             node.join(record, now);
         }

@@ -4,6 +4,9 @@
 //! passes every available event to [`crate::Node::handle`], then calls [`crate::Node::end_turn`]
 //! and executes the outputs in order.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
 use flotilla_raft::{Entry, Index, SnapshotMeta, Time, Write};
 use flotilla_shard::{NodeId, ShardId, Slot};
 
@@ -410,7 +413,28 @@ pub struct WriteBatch {
     pub writes: Vec<(ShardId, Write)>,
 }
 
-/// A message for the operator.
+/// A file that a client asks a node to write. Users are lines of an ACL file.
+#[derive(Clone, PartialEq, Eq)]
+pub enum FileTask {
+    /// `CONFIG REWRITE`.
+    Settings {
+        /// The values that the start or a client has set, by name.
+        settings: BTreeMap<&'static str, String>,
+        /// The users that shard 0 stores.
+        users: Vec<u8>,
+    },
+    /// `ACL SAVE`, with all users.
+    Users(Vec<u8>),
+}
+
+impl fmt::Debug for FileTask {
+    /// The hashes of passwords are secret.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("FileTask")
+    }
+}
+
+/// A message for the operator, or a request that concerns the node's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// Not founded yet: these nodes have not answered.
@@ -466,6 +490,13 @@ pub enum Notice {
     /// The node must not run (P4, a lost disk, another cluster's data): the driver prints this and
     /// exits with an error.
     Fatal(String),
+    /// A client has sent `SHUTDOWN`: the driver stops the process as after a signal.
+    Stop {
+        /// Whether the node stops without waiting for other nodes.
+        is_forced: bool,
+    },
+    /// The driver writes a file, and then calls [`crate::Node::finish_file_task`].
+    WriteFile(Box<FileTask>),
     /// The link to a node came up or broke.
     Link {
         /// The peer.

@@ -1,6 +1,9 @@
 //! The limits and timeouts of a node, with their defaults.
 
-use flotilla_access::{LinkSecrets, PasswordHash};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_access::{LinkSecrets, PasswordHash, Users};
 use flotilla_kv::limits::{LARGE_VALUE_BYTES_MAX, LARGE_WRITE_BYTES_MAX};
 use flotilla_resp::limits::{REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use flotilla_shard::sharding::ShardCount;
@@ -122,7 +125,39 @@ pub struct Options {
     pub recurrence_ms: u64,
     /// The approximate number of keys in one move between shards.
     pub move_keys: usize,
+    /// The operator's configuration.
+    pub startup: Startup,
 }
+
+/// The configuration that an operator has given a node at its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Startup {
+    /// Values by name. The node applies those that `CONFIG SET` could change, which must have the
+    /// form of [`Setting::read`](crate::Setting::read), and shows the others in `CONFIG GET`.
+    pub settings: BTreeMap<String, String>,
+    /// The users that replace the cluster's stored ones.
+    pub users: Option<FirstUsers>,
+    /// The path of the file that `CONFIG REWRITE` writes.
+    pub config_file: Option<String>,
+}
+
+impl Startup {
+    /// The value of a setting, if one was given.
+    pub fn setting(&self, name: &str) -> Option<&str> {
+        self.settings.get(name).map(String::as_str)
+    }
+}
+
+/// The part of a cluster's users that a start replaces.
+#[derive(Clone, Debug, PartialEq)]
+pub enum FirstUsers {
+    /// The cluster gets exactly these users.
+    All(Arc<Users>),
+    /// The user `default` gets this password, unless that user accepts and needs it already.
+    Password(PasswordHash),
+}
+
+impl Eq for FirstUsers {}
 
 /// The settings with which a node finds, founds or joins its cluster through seeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -207,6 +242,7 @@ impl Default for Options {
             first_shards: None,
             recurrence_ms: 1_000,
             move_keys: 40_000,
+            startup: Startup::default(),
         }
     }
 }

@@ -95,6 +95,7 @@ async fn serve(
         .route("/backup/cut/{shards}", post(cut))
         .with_state((Arc::clone(&shared), Arc::new(backups)));
     let routes = health.clone().merge(status).merge(figures).merge(copies);
+    let protected = health.clone().fallback(needs_password);
     let health = health.fallback(needs_certificate);
     let permits = Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
     loop {
@@ -103,7 +104,9 @@ async fn serve(
             tokio::time::sleep(ACCEPT_RETRY).await;
             continue;
         };
-        let routes = http_log::logged(&routes, &shared, client);
+        let is_refused = shared.is_protected() && !client.ip().to_canonical().is_loopback();
+        let routes = if is_refused { &protected } else { &routes };
+        let routes = http_log::logged(routes, &shared, client);
         let (health, tls) = (health.clone(), tls.clone());
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT).half_close(true);
@@ -156,6 +159,11 @@ async fn handshake(socket: TcpStream, tls: Option<&Tls>) -> Option<Accepted> {
 /// Rejects a client that lacks a required certificate. Only health checks are open to such clients.
 async fn needs_certificate() -> impl IntoResponse {
     (StatusCode::FORBIDDEN, "a client certificate is required\n")
+}
+
+/// Rejects a client that protected mode refuses. Only health checks are open to such clients.
+async fn needs_password() -> impl IntoResponse {
+    (StatusCode::FORBIDDEN, "protected mode serves only this machine: set a password\n")
 }
 
 /// Responds with 200 while the lane runs turns.

@@ -1,9 +1,13 @@
 //! The configuration of a node, and the errors of this driver.
 
+use std::fmt::Debug;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
+use flotilla_node::FileTask;
 use flotilla_shard::{Layout, NodeId};
 
 use crate::tls::TlsConfig;
@@ -49,6 +53,34 @@ pub struct Config {
     pub max_memory: Option<u64>,
     /// The process that this one must not outlive.
     pub parent: Option<u32>,
+    /// The ways in for clients, beyond the ports above.
+    pub listening: Listening,
+    /// The writer of the node's configuration files, if it has any.
+    pub files: Option<Arc<dyn ConfigFiles>>,
+    /// Gets a message when the node serves clients for the first time.
+    pub started: Option<Sender<()>>,
+}
+
+/// The choices of Redis's configuration about listening.
+#[derive(Clone, Debug, Default)]
+pub struct Listening {
+    /// Further addresses for the plain port and the TLS port, each with whether it may be missing.
+    pub more_ips: Vec<(IpAddr, bool)>,
+    /// The path and the permissions of a Unix socket.
+    pub unix_socket: Option<(PathBuf, u32)>,
+    /// Whether the plain port stays closed.
+    pub has_no_plain_port: bool,
+    /// A lower limit of clients than the file descriptors set.
+    pub clients_max: Option<usize>,
+    /// Whether the first clients wait briefly for the node's start, and get no `LOADING`. Only for
+    /// a node without peers, since those would wait too.
+    pub holds_first_clients: bool,
+}
+
+/// Writes the files of `CONFIG REWRITE` and `ACL SAVE`, in their syntax.
+pub trait ConfigFiles: Debug + Send + Sync {
+    /// Writes a file durably. An error is the text for the client.
+    fn write(&self, task: &FileTask) -> Result<(), String>;
 }
 
 /// Why a node did not start, or had to stop.
@@ -74,6 +106,14 @@ pub enum ServerError {
         port: u32,
         /// The system's error.
         reason: String,
+    },
+    /// The Unix socket can't be opened.
+    #[error("can't listen on the Unix socket {}: {source}", .path.display())]
+    UnixSocket {
+        /// The socket's path.
+        path: PathBuf,
+        /// The system's error.
+        source: std::io::Error,
     },
     /// Certificates or keys can't be used.
     #[error("TLS: {0}")]

@@ -1,4 +1,4 @@
-//! The node's log: a backend of the crate `log` that writes to standard error and never blocks.
+//! The node's log: a backend of the crate `log` that never blocks.
 //!
 //! A record passes the level of its thread's node and the [rate limit](rate_limit) of its kind, and
 //! becomes one line of text or JSON ([`mod@format`]).
@@ -8,7 +8,10 @@ mod rate_limit;
 
 use std::cell::RefCell;
 use std::fmt;
-use std::io::{StderrLock, Write as _};
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -79,7 +82,32 @@ impl Log for Logger {
     }
 }
 
+/// The place to which the log goes.
+#[derive(Clone, Debug)]
+pub enum LogTarget {
+    /// Standard error.
+    Errors,
+    /// Standard output.
+    Output,
+    /// A file, which is opened for each line, so that log rotation needs no signal.
+    File(PathBuf),
+}
+
+impl LogTarget {
+    /// Writes text, unless that would block.
+    fn write(&self, text: &str) -> io::Result<()> {
+        match self {
+            Self::Errors => write_at_once(io::stderr().lock(), text),
+            Self::Output => write_at_once(io::stdout().lock(), text),
+            Self::File(path) => {
+                write_at_once(OpenOptions::new().create(true).append(true).open(path)?, text)
+            }
+        }
+    }
+}
+
 struct Writer {
+    target: LogTarget,
     format: LogFormat,
     rate_limit: RateLimit,
     /// The number of lines dropped because standard error would have blocked.
@@ -98,18 +126,29 @@ impl Writer {
     }
 
     fn try_write(&self, line: &Line) -> bool {
-        let mut console = std::io::stderr().lock();
-        is_writable(&console)
-            && console.write_all(line.text(self.format, wall_ms()).as_bytes()).is_ok()
+        self.target.write(&line.text(self.format, wall_ms())).is_ok()
     }
 }
 
 /// Starts the log of this process. Only the first call counts.
 pub fn start_log(level: Level, format: LogFormat) {
-    let writer = Mutex::new(Writer { format, rate_limit: RateLimit::default(), dropped: 0 });
+    let target = LogTarget::Errors;
+    let writer =
+        Mutex::new(Writer { target, format, rate_limit: RateLimit::default(), dropped: 0 });
     if log::set_logger(LOGGER.get_or_init(|| Logger { level: severity(level), writer })).is_ok() {
         log::set_max_level(LevelFilter::Debug);
     }
+}
+
+/// Sends the later lines of a started log to another place. Fails if a file can't be opened.
+pub fn log_to(target: LogTarget) -> io::Result<()> {
+    if matches!(target, LogTarget::File(_)) {
+        target.write("")?;
+    }
+    if let Some(logger) = LOGGER.get() {
+        logger.writer().target = target;
+    }
+    Ok(())
 }
 
 /// Whether the log is in JSON.
@@ -165,13 +204,15 @@ fn severity(level: Level) -> log::Level {
     }
 }
 
-/// Whether standard error accepts a line without blocking. A pipe that nobody reads would block the
-/// lane, and with the lane all clients.
-fn is_writable(console: &StderrLock<'_>) -> bool {
-    let mut console = [PollFd::new(console, PollFlags::OUT)];
+/// Writes text if that does not block. A pipe that nobody reads would block the lane, and with the
+/// lane all clients.
+fn write_at_once(mut console: impl Write + AsFd, text: &str) -> io::Result<()> {
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     // If the poll fails, write anyway, as to a closed console.
-    !matches!(poll(&mut console, Some(&at_once)), Ok(0))
+    if matches!(poll(&mut [PollFd::new(&console, PollFlags::OUT)], Some(&at_once)), Ok(0)) {
+        return Err(io::ErrorKind::WouldBlock.into());
+    }
+    console.write_all(text.as_bytes())
 }
 
 /// Prints a warning in the format of the node's log.
@@ -180,19 +221,29 @@ pub fn warn(text: impl fmt::Display) {
 }
 
 /// Logs a node's notices.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Console {
+    /// Whether the node's cluster was founded before this start.
+    resumes: bool,
     waiting: Option<(Vec<String>, Instant)>,
 }
 
 impl Console {
+    /// Creates the console of a node that resumes a founded cluster, or has none yet.
+    pub(crate) fn new(resumes: bool) -> Self {
+        Self { resumes, waiting: None }
+    }
+
     /// Prints one notice.
     pub(crate) fn notice(&mut self, notice: &Notice) {
         match notice {
             Notice::WaitingFor { addresses } => self.waiting_for(addresses),
             Notice::Founded { cluster } => {
-                log_line(Level::Info, format_args!("founded cluster={cluster}"));
+                let verb = if self.resumes { "resumed" } else { "founded" };
+                log_line(Level::Info, format_args!("{verb} cluster={cluster}"));
             }
+            // The lane carries these out, and the audit log names their clients.
+            Notice::Stop { .. } | Notice::WriteFile(_) => {}
             Notice::Level { level } => {
                 log_line(
                     Level::Info,

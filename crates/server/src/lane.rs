@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_node::{Event, Freshness, Node, Notice, Now, Output, Unchanged, Users};
+use flotilla_node::{Event, FileTask, Freshness, Node, Notice, Now, Output, Unchanged, Users};
 use flotilla_raft::{Index, SnapshotMeta, Time};
 use flotilla_shard::ShardId;
 use flotilla_storage::{BuildOn, Chore, Damage};
@@ -25,6 +25,7 @@ use crate::frames::Frames;
 use crate::helper::{Answer, Helper, Job};
 use crate::memory::Memory;
 use crate::network::Network;
+use crate::opening::Opening;
 use crate::space::Space;
 use crate::usage;
 use crate::watch::{PublishedUsers, Report, SharedState};
@@ -58,6 +59,8 @@ const LEADERLESS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The thread that runs the node's jobs.
 type Executor = Worker<flotilla_node::Job, flotilla_node::Job>;
+/// The thread that writes configuration files.
+type FileWriter = Worker<Box<FileTask>, Result<(), String>>;
 
 /// The event loop of one node, with everything that the loop drives.
 #[derive(Debug)]
@@ -102,6 +105,8 @@ pub(crate) struct Lane {
     /// The earliest time of the next release of unused memory.
     release_at: Instant,
     compaction: Compaction,
+    file_writer: Option<FileWriter>,
+    opening: Option<Opening>,
 }
 
 /// The components of a lane.
@@ -139,6 +144,10 @@ pub(crate) struct Parts {
     pub(crate) publishes: bool,
     /// Half an election timeout, microseconds.
     pub(crate) late_micros: u64,
+    /// The thread for `CONFIG REWRITE` and `ACL SAVE`.
+    pub(crate) file_writer: Option<FileWriter>,
+    /// The work that waits for the node's start.
+    pub(crate) opening: Option<Opening>,
 }
 
 impl Lane {
@@ -161,8 +170,11 @@ impl Lane {
             memory,
             publishes,
             late_micros,
+            file_writer,
+            opening,
         } = parts;
         Self {
+            console: Console::new(node.is_founded()),
             node,
             clock,
             network,
@@ -175,7 +187,6 @@ impl Lane {
             script_executor,
             backups,
             shared,
-            console: Console::default(),
             outputs: Vec::new(),
             publishes,
             published: None,
@@ -194,6 +205,8 @@ impl Lane {
             late_turns: 0,
             release_at: Instant::now(),
             compaction: Compaction::default(),
+            file_writer,
+            opening,
         }
     }
 
@@ -203,6 +216,11 @@ impl Lane {
         self.measure(Instant::now());
         self.finish_turn(self.clock.now())?;
         while !self.shared.is_stopping() {
+            if let Some(opening) = &self.opening
+                && opening.advance(self.node.has_started(self.clock.now()), &mut self.network)
+            {
+                self.opening = None;
+            }
             self.turn()?;
         }
         log_line(Level::Info, "stopping");
@@ -396,6 +414,15 @@ impl Lane {
                     return Err(ServerError::Restart);
                 }
             }
+            Output::Notice(Notice::Stop { is_forced }) => {
+                if is_forced {
+                    self.shared.force_stop();
+                }
+                self.shared.stop(&*self.network.waker());
+            }
+            Output::Notice(Notice::WriteFile(task)) => {
+                self.file_writer.as_ref().expect("a node with files has a writer").enqueue(task)?;
+            }
             Output::Notice(Notice::Fatal(reason)) => return Err(ServerError::Node(reason)),
             Output::Notice(notice) => {
                 self.console.notice(&notice);
@@ -453,6 +480,9 @@ impl Lane {
         self.frames.collect()?;
         if self.disk_probe.take()?.is_some() {
             self.node.finish_disk_probe(now);
+        }
+        while let Some(outcome) = self.file_writer.as_ref().map_or(Ok(None), Worker::take)? {
+            self.node.finish_file_task(outcome);
         }
         self.notify_written(now);
         while let Some(answer) = self.next_answer()? {
@@ -643,6 +673,7 @@ impl Lane {
         self.node.note_process(usage::process());
         log::logger().flush();
         if self.publishes {
+            self.shared.set_protected(self.node.is_protected());
             let status = self.node.status(self.clock.now());
             self.is_published_unready = !status.ready;
             let report = Report {

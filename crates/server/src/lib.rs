@@ -17,6 +17,7 @@
 //! | helper | snapshot files, and other slow work that no client waits for |
 //! | job | commands on many elements, for which only their own shard waits |
 //! | script | scripts that may run until a client kills them |
+//! | settings writer | the files of `CONFIG REWRITE` and `ACL SAVE`, if the node has such files |
 //! | admin | health checks, status, metrics and the page; copies of shards for backups |
 //! | disk probe | a sync now and then while the log is idle, which shows a slow or hung disk |
 //! | resolver | one lookup of a host name per thread |
@@ -47,6 +48,7 @@ mod limits;
 mod memory;
 mod metrics;
 mod network;
+mod opening;
 mod outbox;
 mod own_address;
 mod page;
@@ -61,6 +63,7 @@ mod start;
 mod sync;
 mod timestamp;
 mod tls;
+mod unix_socket;
 mod usage;
 mod watch;
 mod worker;
@@ -71,13 +74,14 @@ mod tests;
 mod threads;
 
 pub use clock::wall_ms;
-pub use config::{Config, PortSetting, ServerError};
-pub use console::{LogFormat, log_line, start_log, warn};
+pub use config::{Config, ConfigFiles, Listening, PortSetting, ServerError};
+pub use console::{LogFormat, LogTarget, log_line, log_to, start_log, warn};
 pub use disk::create_durably;
 pub use flotilla_node::{
-    Cause, Health, HealthState, LinkSecrets, LogLevel, MoveStatus, NodeStatus,
-    Options as NodeOptions, PasswordHash, ReplicaStatus, SENTINEL_MASTER_NAME, Serve, ShardStatus,
-    Status, Timeouts, Tolerance, Voter, memory_bytes, setting,
+    Cause, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel, MoveStatus,
+    NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, ReplicaStatus,
+    SENTINEL_MASTER_NAME, SETTINGS, Serve, Setting, SettingScope, ShardStatus, Startup, Status,
+    Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit, setting,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use own_address::{is_local, resolve};

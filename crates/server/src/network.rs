@@ -26,6 +26,7 @@ use mio::{Token, Waker};
 
 use crate::connection::{Connection, HALF_CLOSED_TIMEOUT, Kind, Phase};
 use crate::tls::Tls;
+use crate::unix_socket::UnixSocket;
 use readiness::Readiness;
 use resolver::Resolver;
 pub(crate) use silence::{AckSample, HOST_SILENCE, Silence};
@@ -45,7 +46,8 @@ const EVENTS: usize = 1_024;
 
 const WAKER: Token = Token(0);
 const FIRST_LISTENER: usize = 1;
-const FIRST_CONNECTION: usize = 16;
+/// Redis takes 16 addresses, and each may have a plain port and a TLS port.
+const FIRST_CONNECTION: usize = 64;
 
 /// All sockets of a lane.
 #[derive(Debug)]
@@ -80,6 +82,8 @@ pub(crate) struct Network {
     accepted: u64,
     accepted_open: usize,
     accepted_max: usize,
+    /// Whether connections are accepted; otherwise they wait in the listeners' backlogs.
+    is_accepting: bool,
     /// Whether another thread has woken the lane.
     woken: bool,
     /// Whether reading from clients has stopped.
@@ -93,8 +97,14 @@ pub(crate) struct Network {
 }
 
 #[derive(Debug)]
+enum ListeningSocket {
+    Tcp(TcpListener),
+    Unix(UnixSocket),
+}
+
+#[derive(Debug)]
 struct Listener {
-    socket: TcpListener,
+    socket: ListeningSocket,
     port_kind: PortKind,
     /// Whether the port accepts only TLS.
     only_tls: bool,
@@ -130,6 +140,7 @@ impl Network {
             accepted: 0,
             accepted_open: 0,
             accepted_max,
+            is_accepting: true,
             woken: false,
             stopping: false,
             links_checked_at: Instant::now(),
@@ -168,24 +179,36 @@ impl Network {
         port_kind: PortKind,
     ) -> io::Result<()> {
         let only_tls = self.tls.as_ref().is_some_and(|tls| tls.is_required());
-        self.listen_as(socket, port_kind, only_tls)
+        self.listen_as(ListeningSocket::Tcp(TcpListener::from_std(socket)), port_kind, only_tls)
     }
 
     /// Accepts only TLS connections on a port.
     pub(crate) fn listen_for_tls(&mut self, socket: std::net::TcpListener) -> io::Result<()> {
-        self.listen_as(socket, PortKind::Plain, true)
+        self.listen_as(ListeningSocket::Tcp(TcpListener::from_std(socket)), PortKind::Plain, true)
+    }
+
+    /// Accepts connections on a Unix socket, which needs no TLS.
+    pub(crate) fn listen_at_path(&mut self, socket: UnixSocket) -> io::Result<()> {
+        self.listen_as(ListeningSocket::Unix(socket), PortKind::Plain, false)
+    }
+
+    /// Lets new connections in, or makes them wait.
+    pub(crate) fn set_accepting(&mut self, is_accepting: bool) {
+        self.is_accepting = is_accepting;
     }
 
     fn listen_as(
         &mut self,
-        socket: std::net::TcpListener,
+        mut socket: ListeningSocket,
         port_kind: PortKind,
         only_tls: bool,
     ) -> io::Result<()> {
-        let mut socket = TcpListener::from_std(socket);
         let token = Token(FIRST_LISTENER + self.listeners.len());
         assert!(token.0 < FIRST_CONNECTION, "a lane has few listeners");
-        self.readiness.add(&mut socket, token)?;
+        match &mut socket {
+            ListeningSocket::Tcp(socket) => self.readiness.add(socket, token)?,
+            ListeningSocket::Unix(socket) => self.readiness.add(&mut socket.listener, token)?,
+        }
         self.listeners.push(Listener { socket, port_kind, only_tls, ready: true, retry_at: None });
         Ok(())
     }
@@ -200,7 +223,9 @@ impl Network {
     /// Whether any client waits for a reply or has unsent bytes.
     pub(crate) fn has_pending_requests(&self) -> bool {
         self.connections.iter().flatten().any(|connection| {
-            connection.kind == Kind::Client && (connection.unanswered || connection.has_unsent())
+            // The node owes no reply to a client that it has closed, as after `SHUTDOWN`.
+            let waits = connection.unanswered && connection.phase != Phase::Lingering;
+            connection.kind == Kind::Client && (waits || connection.has_unsent())
         })
     }
 
@@ -229,7 +254,7 @@ impl Network {
             || !self.ready_peers.is_empty()
             || !self.ready_clients.is_empty()
             || !self.pending_events.is_empty()
-            || self.listeners.iter().any(|listener| listener.ready)
+            || (self.is_accepting && self.listeners.iter().any(|listener| listener.ready))
     }
 
     /// Whether a peer socket has bytes to read.

@@ -45,6 +45,10 @@ pub(crate) struct Ports {
     pub(crate) tls: Option<TcpListener>,
     /// The port of the health checks.
     pub(crate) http: Option<TcpListener>,
+    /// The plain port at further addresses.
+    pub(crate) more_plain: Vec<TcpListener>,
+    /// The TLS port at further addresses.
+    pub(crate) more_tls: Vec<TcpListener>,
     /// Warnings about ports that were not opened.
     pub(crate) warnings: Vec<String>,
 }
@@ -79,7 +83,17 @@ impl Ports {
         let tls = tls.map(|port| listen(address.ip(), port)).transpose()?;
         // This port is the last, since its default may be the number that was given for another.
         let sentinel = open(sentinel, SENTINEL_PORT_DISTANCE, "Sentinel")?;
-        Ok(Self { plain, cluster, sentinel, tls, http, warnings })
+        let (more_plain, more_tls) = (Vec::new(), Vec::new());
+        Ok(Self { plain, cluster, sentinel, tls, http, more_plain, more_tls, warnings })
+    }
+
+    /// Opens the plain port and the TLS port at further addresses.
+    pub(crate) fn also_at(mut self, ips: &[(IpAddr, bool)]) -> Result<Self, ServerError> {
+        self.more_plain = listen_also(ips, Self::number(Some(&self.plain)))?;
+        if self.tls.is_some() {
+            self.more_tls = listen_also(ips, Self::number(self.tls.as_ref()))?;
+        }
+        Ok(self)
     }
 
     /// Returns the number of an optional port, or 0 if the port is off.
@@ -185,10 +199,31 @@ fn connecting_socket(address: SocketAddr) -> io::Result<Socket> {
 
 /// Listens on a port. `SO_REUSEADDR` does not let two programs listen.
 fn listen_once(ip: IpAddr, port: u16) -> Result<TcpListener, ServerError> {
-    let address = SocketAddr::new(ip, port);
+    listen_at(SocketAddr::new(ip, port), false)
+}
+
+/// Listens on a port at further addresses. An address that may be missing is skipped if this
+/// machine lacks it.
+fn listen_also(ips: &[(IpAddr, bool)], port: u16) -> Result<Vec<TcpListener>, ServerError> {
+    let open = |&(ip, may_be_missing): &(IpAddr, bool)| match listen_at(
+        SocketAddr::new(ip, port),
+        ip.is_ipv6(),
+    ) {
+        Err(ServerError::Port { .. }) if may_be_missing => None,
+        opened => Some(opened),
+    };
+    ips.iter().filter_map(open).collect()
+}
+
+/// With `is_only_v6`, a listener on `::` leaves the IPv4 addresses to other listeners.
+fn listen_at(address: SocketAddr, is_only_v6: bool) -> Result<TcpListener, ServerError> {
+    let (ip, port) = (address.ip(), address.port());
     let open = || {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         socket.set_reuse_address(true)?;
+        if is_only_v6 {
+            socket.set_only_v6(true)?;
+        }
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
         socket.listen(BACKLOG)?;

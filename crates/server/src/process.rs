@@ -54,6 +54,7 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
     let memory = nodes.first().map(|node| Memory::of(node, nodes.len()));
     let (mut ready, mut lanes) = (Vec::new(), Lanes::default());
     for node in nodes {
+        let clients_max = node.listening.clients_max.map_or(clients_max, |it| it.min(clients_max));
         let mut network =
             Network::new(clients_max).map_err(ServerError::system("can't watch sockets"))?;
         network.fit_timeouts(&node.options);

@@ -6,19 +6,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_node::{
-    Boot, BootError, FORMER_DISK_IS_LOST, Job, Node, Options as NodeOptions, PortKind, Secrets,
+    Boot, BootError, FORMER_DISK_IS_LOST, FileTask, FirstUsers, Job, Node, Options as NodeOptions,
+    PortKind, Secrets,
 };
 use flotilla_storage::{Options as StorageOptions, RecoverError, RecoveredLane, Recovery};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::clock::Clock;
-use crate::config::{Config, ServerError};
+use crate::config::{Config, ConfigFiles, ServerError};
 use crate::console::{Level, log_line};
 use crate::disk::{FileDisk, lock_directory, overwrite_in_place};
 use crate::frames::Frames;
 use crate::lane::{Lane, Parts};
 use crate::memory::Memory;
 use crate::network::Network;
+use crate::opening::Opening;
 use crate::own_address::listening_ip;
 use crate::ports::Ports;
 use crate::probe::{Probe, WriteMode};
@@ -26,6 +28,7 @@ use crate::process_setup::make_private;
 use crate::recovering::ObservedDisk;
 use crate::space::{Space, total_bytes};
 use crate::tls::{Tls, TlsConfig};
+use crate::unix_socket::UnixSocket;
 use crate::watch::{SharedState, start_watchdog};
 use crate::worker::Worker;
 use crate::{admin, backup, helper};
@@ -52,7 +55,13 @@ pub(crate) fn run_node(
     let keep_waiting = || !shared.is_stopping();
     let optional = [config.cluster_port, config.sentinel_port, config.http_port];
     let tls_port = config.tls.as_ref().and_then(|tls| tls.port);
+    // Test harnesses wait for the TCP port, and then connect to the Unix socket.
+    if let Some((path, mode)) = &config.listening.unix_socket {
+        let listening = network.listen_at_path(UnixSocket::open(path, *mode)?);
+        listening.map_err(ServerError::system("can't accept connections"))?;
+    }
     let ports = match Ports::open(address, optional, tls_port, &config.layout.nodes, &keep_waiting)
+        .and_then(|ports| ports.also_at(&config.listening.more_ips))
     {
         Err(_) if shared.is_stopping() => return Ok(()),
         ports => ports?,
@@ -116,22 +125,15 @@ pub(crate) fn run_node(
     let disk_probe = crate::probe::start_thread(&config.data, network.waker())?;
     let frames = Frames::new(log, disk.another(), probe.sync_micros, network.waker())?;
 
-    let Ports { plain, cluster, sentinel, tls: tls_port, .. } = ports;
-    let optional = [(cluster, PortKind::Cluster), (sentinel, PortKind::Sentinel)];
-    for (port, port_kind) in [(Some(plain), PortKind::Plain)].into_iter().chain(optional) {
-        if let Some(port) = port {
-            if opened.elapsed() > BACKLOG_AGE_MAX {
-                close_backlog(&port);
-            }
-            network
-                .listen(port, port_kind)
-                .map_err(ServerError::system("can't accept connections"))?;
-        }
-    }
-    if let Some(port) = tls_port {
-        let listening = network.listen_for_tls(port);
-        listening.map_err(ServerError::system("can't accept connections"))?;
-    }
+    let is_stale = opened.elapsed() > BACKLOG_AGE_MAX;
+    accept_clients(config, ports, is_stale, &mut network)
+        .map_err(ServerError::system("can't accept connections"))?;
+    let write_files = |files: Arc<dyn ConfigFiles>| {
+        let write = move |task: Box<FileTask>| Some(files.write(&task));
+        Worker::start("settings writer", network.waker(), write)
+    };
+    let file_writer = config.files.clone().map(write_files).transpose()?;
+    let opening = Opening::begin(config, &mut network);
     if let Some(tls) = &tls {
         tls.watch()?;
     }
@@ -155,8 +157,32 @@ pub(crate) fn run_node(
         memory,
         publishes,
         late_micros,
+        file_writer,
+        opening,
     };
     Lane::new(parts).run(config.stop_wait)
+}
+
+/// Hands the client ports to the network. With `is_stale`, first closes the waiting connections.
+fn accept_clients(
+    config: &Config,
+    ports: Ports,
+    is_stale: bool,
+    network: &mut Network,
+) -> std::io::Result<()> {
+    let Ports { plain, cluster, sentinel, tls, more_plain, more_tls, .. } = ports;
+    let plain = [plain].into_iter().chain(more_plain).map(|port| (Some(port), PortKind::Plain));
+    let plain = plain.filter(|_| !config.listening.has_no_plain_port);
+    let optional = [(cluster, PortKind::Cluster), (sentinel, PortKind::Sentinel)];
+    for (port, port_kind) in plain.chain(optional) {
+        let Some(port) = port else { continue };
+        // A node without peers has no clients that could have retried elsewhere.
+        if is_stale && !config.listening.holds_first_clients {
+            close_backlog(&port);
+        }
+        network.listen(port, port_kind)?;
+    }
+    tls.into_iter().chain(more_tls).try_for_each(|port| network.listen_for_tls(port))
 }
 
 /// Shrinks segments on a small disk: some always exist, and space for several is kept free.
@@ -181,6 +207,8 @@ fn own_address(config: &Config) -> Result<SocketAddr, ServerError> {
     let wrong = || ServerError::Address(format!("'{address}' is not an address: use host:port"));
     let others = config.options.serve.as_ref().map_or(&config.layout.nodes, |serve| &serve.seeds);
     let ip = config.bind.unwrap_or_else(|| listening_ip(address, others));
+    // Any free port stands in for a closed one, until the node accepts clients.
+    let port = if config.listening.has_no_plain_port { Some(0) } else { port };
     Ok(SocketAddr::new(ip, port.ok_or_else(wrong)?))
 }
 
@@ -355,13 +383,22 @@ fn log_startup(config: &Config, address: SocketAddr, ports: &Ports, probe: &Prob
             ),
         );
     }
-    if !address.ip().is_loopback() && config.options.password.is_none() {
+    let NodeOptions { password, startup, .. } = &config.options;
+    let is_guarded = match &startup.users {
+        Some(FirstUsers::All(users)) => {
+            !users.default_user().is_on() || !users.default_user().needs_no_password()
+        }
+        _ => password.is_some(),
+    } || startup.setting("protected-mode") == Some("yes");
+    let more_ips = config.listening.more_ips.iter().map(|(ip, _)| *ip);
+    let public = [address.ip()].into_iter().chain(more_ips).find(|ip| !ip.is_loopback());
+    if let Some(ip) = public.filter(|_| !is_guarded) {
         log_line(
             Level::Warning,
             format_args!(
-                "{} is not a loopback address and no password is given: unless users have been set \
-                 up, anyone reaching port {} can read and change everything; see --password-file",
-                address.ip(),
+                "{ip} is not a loopback address and no password is given: unless users have been \
+                 set up, anyone reaching port {} can read and change everything, since protected \
+                 mode is off; see --password-file",
                 address.port()
             ),
         );

@@ -54,6 +54,7 @@ pub(crate) struct SharedState {
     stopping: AtomicBool,
     stop_forced: AtomicBool,
     ended: AtomicBool,
+    protected: AtomicBool,
     /// The progress of log recovery at startup, percent.
     recovered: AtomicU8,
     report: Mutex<Option<Report>>,
@@ -101,6 +102,16 @@ impl SharedState {
     /// Records that the lane has ended, so that the watchdog ends too.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Relaxed);
+    }
+
+    /// Publishes whether protected mode refuses the clients of other machines.
+    pub(crate) fn set_protected(&self, is_protected: bool) {
+        self.protected.store(is_protected, Ordering::Relaxed);
+    }
+
+    /// Whether protected mode refuses the clients of other machines.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.protected.load(Ordering::Relaxed)
     }
 
     /// Sets the progress of log recovery, percent.

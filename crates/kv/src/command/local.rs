@@ -24,6 +24,7 @@ pub enum Local {
     Save,
     Select,
     Sentinel,
+    Shutdown,
     Time,
     Unwatch,
     Wait,
@@ -117,6 +118,7 @@ pub enum CommandVerb {
 pub enum ConfigVerb {
     Get,
     ResetStat,
+    Rewrite,
     Set,
 }
 

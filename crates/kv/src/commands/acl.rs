@@ -98,7 +98,8 @@ const ACL_COMMANDS: &[Spec] = &[
     Spec {
         name: "acl|load",
         summary: "Loads users from an ACL file.",
-        difference: "Always returns an error, because Flotilla has no ACL file.",
+        difference: "Always returns an error: only the start of \
+                     [`redis-server`](redis-server.md#users) loads an ACL file.",
         route: Route::Local(Local::Acl(AclVerb::Load)),
         ..ACL_ADMIN
     },
@@ -116,7 +117,8 @@ const ACL_COMMANDS: &[Spec] = &[
     Spec {
         name: "acl|save",
         summary: "Saves users to an ACL file.",
-        difference: "Always returns an error, because Flotilla has no ACL file.",
+        difference: "Needs the `aclfile` of [`redis-server`](redis-server.md#users). Not allowed \
+                     inside `MULTI`.",
         route: Route::Local(Local::Acl(AclVerb::Save)),
         ..ACL_ADMIN
     },
@@ -130,7 +132,7 @@ const ACL_COMMANDS: &[Spec] = &[
                      `off` closes the user's connections. Not allowed inside `MULTI`. A user's \
                      rules are limited to 64 KiB, and each pattern to 1 KiB. Error replies never \
                      include passwords. A rule for a command that only Redis has, such as \
-                     `-shutdown`, is stored but has no effect.",
+                     `-migrate`, is stored but has no effect.",
         level: 1,
         route: Route::Local(Local::Acl(AclVerb::SetUser)),
         passwords: Passwords::All,

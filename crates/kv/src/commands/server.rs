@@ -191,6 +191,19 @@ pub(crate) const COMMANDS: &[Spec] = &[
         ..COMMAND
     },
     Spec {
+        name: "shutdown",
+        arity: -1,
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+        summary: "Stops this node's process.",
+        syntax: "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
+        difference: "Acts like `SIGTERM`; `NOW` and `FORCE` skip the wait for other nodes. The \
+                     data stays, also with `NOSAVE`, and `SAVE` writes no `dump.rdb`. `ABORT` \
+                     always fails.",
+        level: 3,
+        route: Route::Local(Local::Shutdown),
+        ..ADMIN
+    },
+    Spec {
         name: "time",
         flag_list: &[Flag::Loading, Flag::Stale, Flag::Fast],
         categories: &[Category::Fast],
@@ -286,7 +299,7 @@ const CONFIG_COMMANDS: &[Spec] = &[
         syntax: "parameter [parameter ...]",
         since: "2.0.0",
         complexity: "O(N) in the number of parameters",
-        difference: "Supports the settings that client libraries and benchmarks ask for.",
+        difference: "Knows the names in [Settings](settings.md).",
         route: Route::Local(Local::Config(ConfigVerb::Get)),
         ..CONFIG
     },
@@ -307,26 +320,27 @@ const CONFIG_COMMANDS: &[Spec] = &[
         ..CONFIG
     },
     Spec {
+        name: "config|rewrite",
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
+        summary: "Writes this node's settings to its configuration file.",
+        since: "2.8.0",
+        difference: "Also rewrites the TOML file of `--config`. Not allowed inside `MULTI`.",
+        level: 3,
+        route: Route::Local(Local::Config(ConfigVerb::Rewrite)),
+        ..CONFIG
+    },
+    Spec {
         name: "config|set",
         arity: -4,
         flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
         categories: &[Category::Admin, Category::Slow, Category::Dangerous],
-        summary: "Changes settings until the node restarts.",
+        summary: "Changes settings of a running node.",
         syntax: "parameter value [parameter value ...]",
         since: "2.0.0",
         complexity: "O(N) in the number of parameters",
-        difference: "These settings change on the connected node only: `maxmemory` (0 restores the \
-                     startup value), `maxmemory-clients`, `client-output-buffer-limit`, `timeout`, \
-                     `loglevel`, `stream-node-max-entries`, and the slow log and latency monitor \
-                     settings. A script that runs longer than `busy-reply-threshold` \
-                     (`lua-time-limit`) is logged, and the node answers `BUSY` to commands for the \
-                     script's shard. Below feature level 3 these commands wait, and a threshold \
-                     below 5000 lowers the instruction limit of `EVAL` to 2 million per \
-                     millisecond of the threshold, but not below 20 million. `requirepass` \
-                     changes the `default` user like `ACL SETUSER`, and cannot be read back. \
-                     Settings that only tune Redis's memory layout, memory housekeeping and dumps \
-                     are stored but have no effect. Other settings accept only their current \
-                     value.",
+        difference: "[Settings](settings.md) says which settings change, on which nodes, and for \
+                     how long.",
         route: Route::Local(Local::Config(ConfigVerb::Set)),
         ..CONFIG
     },

@@ -404,10 +404,13 @@ fn runs_alone(spec: &Spec) -> bool {
         // A message must not overtake the reply to `SUBSCRIBE`, nor the earlier writes of its
         // publisher.
         Route::Publish(_) | Route::Subscribe(_) | Route::Unsubscribe(_) => true,
-        // These commands reply only when the whole cluster knows the change.
+        // These commands reply only when the whole cluster knows the change, or they must see the
+        // outcome of the earlier commands.
         Route::Local(command) => matches!(
             command,
-            Local::Acl(AclVerb::SetUser | AclVerb::DelUser) | Local::Config(ConfigVerb::Set)
+            Local::Acl(AclVerb::SetUser | AclVerb::DelUser | AclVerb::Save)
+                | Local::Config(ConfigVerb::Set | ConfigVerb::Rewrite)
+                | Local::Shutdown
         ),
         _ => false,
     }

@@ -12,8 +12,13 @@ use crate::event::{ConnId, Notice, Now, Output, PortKind};
 use crate::log_line::{LogLine, LogTopic};
 use crate::shards::Shards;
 
+/// The reply to a client that protected mode refuses. Client libraries know its first words.
+const PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode: the user 'default' has no \
+    password, so only clients on this machine are served. Set a password with requirepass or, on a \
+    trusted network, set protected-mode to no\r\n";
+
 impl Clients {
-    /// Registers a new client connection.
+    /// Registers a new client connection, unless protected mode refuses the client.
     pub(crate) fn connect(
         &mut self,
         cx: &mut Context,
@@ -21,6 +26,13 @@ impl Clients {
         connected: Connected,
         now: Now,
     ) {
+        let remote = connected.remote.parse::<core::net::SocketAddr>();
+        // The address of a Unix socket is a path.
+        if remote.is_ok_and(|remote| !remote.ip().is_loopback()) && self.is_protected() {
+            cx.outputs.push(Output::Send { conn, bytes: PROTECTED.to_vec() });
+            cx.outputs.push(Output::Close { conn });
+            return;
+        }
         self.stats.accepted += 1;
         if connected.port_kind == PortKind::Sentinel {
             self.sentinel.on_connected(conn, &connected.remote);

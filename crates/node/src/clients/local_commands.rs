@@ -12,11 +12,12 @@ use crate::buffer_pool::BufferPool;
 use crate::clients::Clients;
 use crate::clients::connection::{ClientChange, Closing, Queued, Start};
 use crate::clients::local::{self, Change, NodeAction, Reconfigured};
+use crate::clients::settings::table::MAX_MEMORY;
 use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
 use crate::context::Context;
-use crate::event::{ConnId, Now};
+use crate::event::{ConnId, Notice, Now};
 use crate::requests::errors::NOT_FOUNDED;
 use crate::shards::Shards;
 use crate::status::report::Overview;
@@ -40,6 +41,14 @@ impl Clients {
         }
         if let Some(users) = change.users {
             self.change_users(cx, conn, users);
+            return Start::Done;
+        }
+        if let Some(task) = change.file {
+            self.start_file_task(cx, conn, spec, task);
+            return Start::Done;
+        }
+        if reply.is_empty() && spec.route == Route::Local(Local::Shutdown) {
+            self.disconnect(cx, shards, conn);
             return Start::Done;
         }
         self.complete_local(conn, change.client, &reply);
@@ -156,6 +165,7 @@ impl Clients {
             NodeAction::DescribeChannels(verb) => *reply = self.pubsub.introspect(verb, args),
             NodeAction::RequestNextLevel => cluster.request_next_level(cx, now),
             NodeAction::Reconfigure(changes) => self.reconfigure(cx, shards, changes, now),
+            NodeAction::Stop { is_forced } => cx.notice(Notice::Stop { is_forced }),
             NodeAction::Unblock { id, is_error } => self.unblock(cx, shards, ConnId(id), is_error),
             NodeAction::Close(conns) => self.close_all(cx, shards, conns, Closing::Orderly),
             NodeAction::Pause { until, paused } => self.connections.begin_pause(until, paused),
@@ -187,7 +197,7 @@ impl Clients {
     }
 
     /// Applies `CONFIG SET`.
-    fn reconfigure(
+    pub(super) fn reconfigure(
         &mut self,
         cx: &mut Context,
         shards: &mut Shards,
@@ -205,6 +215,7 @@ impl Clients {
             cx.options.log_level = self.settings.log_level();
         }
         if let Some(max_bytes) = max_memory {
+            self.settings.change(vec![(MAX_MEMORY, max_bytes.to_string())]);
             shards.change_max_memory(cx, max_bytes, now);
         }
     }

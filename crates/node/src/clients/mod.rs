@@ -12,6 +12,7 @@ mod answers;
 pub(crate) mod batch;
 mod blocking;
 mod buffers;
+mod configuration;
 mod dispatch;
 pub(crate) mod documents;
 mod eval;
@@ -42,6 +43,7 @@ mod turn;
 pub(crate) mod users;
 mod wakeups;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use flotilla_access::Users;
@@ -50,6 +52,7 @@ use flotilla_shard::NodeId;
 
 use crate::Process;
 use crate::clients::blocking::BlockedClients;
+use crate::clients::configuration::FirstSettings;
 use crate::clients::connection::Connections;
 use crate::clients::documents::DocumentState;
 use crate::clients::pubsub::PubSub;
@@ -62,7 +65,7 @@ use crate::clients::tracking::Tracking;
 use crate::clients::users::Acl;
 use crate::context::Context;
 use crate::coordinator::gather::Gathers;
-use crate::coordinator::{ComputationJob, Coordinator};
+use crate::coordinator::{ComputationJob, Coordinator, WaitingClient};
 use crate::requests::Requests;
 use crate::requests::busy::BusyMeter;
 use crate::sharding::ShardingState;
@@ -90,6 +93,9 @@ pub(crate) struct Clients {
     documents: DocumentState,
     /// The settings that clients have changed and that only the client side uses.
     settings: Settings,
+    first_settings: FirstSettings,
+    /// The clients that wait for the driver to write a file, in the order of their tasks.
+    file_writers: VecDeque<WaitingClient>,
     stats: Stats,
 }
 
@@ -114,6 +120,8 @@ impl Clients {
             acl,
             documents: DocumentState::new(cx),
             settings: Settings::new(cx.options.log_level),
+            first_settings: FirstSettings::DueAt(Time(0)),
+            file_writers: VecDeque::new(),
             stats: Stats::new(&Settings::default()),
         }
     }

@@ -252,6 +252,9 @@ impl Clients {
         if change.policy.is_some() {
             return b"-ERR the policy was not changed: that is not allowed inside MULTI\r\n".into();
         }
+        if change.file.is_some() {
+            return b"-ERR the file was not written: that is not allowed inside MULTI\r\n".into();
+        }
         if let Some(caller) = self.connections.get_mut(conn) {
             caller.client.apply_change(change.client, &reply);
         }

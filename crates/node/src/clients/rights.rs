@@ -43,6 +43,8 @@ impl Clients {
     /// Handles the reply of shard 0 to a change of users.
     pub(super) fn on_users_reply(&mut self, cx: &mut Context, number: u64, reply: ShardReply<'_>) {
         self.acl.on_reset_reply(cx, number, reply);
+        self.acl.on_first_users_reply(cx, number, reply);
+        self.on_first_policy_reply(cx, number, reply);
         let finished = self.acl.on_reply(number, reply);
         self.answer_user_changes(cx, finished);
         self.documents.request_update();
@@ -94,8 +96,15 @@ impl Clients {
         // The source of an import decides which keys go.
         let evicts_until = if cx.importer > 0 { Time(0) } else { self.documents.current_until() };
         shards.set_cache_settings(cx, settings, evicts_until);
+        if self.acl.confirm_first_users() {
+            self.apply_users(cx, shards, cluster);
+        }
         if self.documents.is_current() {
+            if let Some(documents) = documents(shards) {
+                self.acl.store_first_users(cx, &mut self.requests, documents);
+            }
             self.acl.apply_first_password(cx, &mut self.requests);
+            self.share_first_settings(cx, shards);
         }
         let finished = self.acl.retry_changes(cx, &mut self.requests, &mut self.connections);
         self.answer_user_changes(cx, finished);
@@ -124,7 +133,7 @@ impl Clients {
     }
 
     /// Starts no more commands of a client, and closes the client after its outstanding replies.
-    fn disconnect(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
+    pub(super) fn disconnect(&mut self, cx: &mut Context, shards: &mut Shards, conn: ConnId) {
         if self.close_if_blocked(cx, shards, conn) {
             return;
         }

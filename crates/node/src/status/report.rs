@@ -135,6 +135,11 @@ impl<'a> Overview<'a> {
         self.unready(self.now.time).is_empty() && self.alerts().is_empty()
     }
 
+    /// Whether the node serves clients, perhaps with alerts such as full memory.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.unready(self.now.time).is_empty()
+    }
+
     /// Returns the reasons why this node is not ready, a line each; empty if the node is ready.
     fn unready(&self, now: Time) -> Vec<String> {
         if self.cx.map.is_none() {

@@ -9,7 +9,7 @@ use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
 use super::encryption::HANDSHAKES_PER_TURN;
-use super::{DEADLINE_CHECK, Network, READ_BUFFER_BYTES};
+use super::{DEADLINE_CHECK, ListeningSocket, Network, READ_BUFFER_BYTES};
 use crate::connection::{Connection, Encryption, FLUSH_TIMEOUT, Kind, Phase};
 use crate::console::{Level, log_line};
 
@@ -38,7 +38,9 @@ impl Network {
         self.deliver_pending(sink);
         let ready = std::mem::take(&mut self.ready_peers);
         self.read_all(ready, sink);
-        self.accept_all(sink);
+        if self.is_accepting {
+            self.accept_all(sink);
+        }
         let ready = std::mem::take(&mut self.ready_clients);
         self.read_all(ready, sink);
         self.deliver_pending(sink);
@@ -229,7 +231,13 @@ impl Network {
 
     fn accept(&mut self, listener: usize, sink: &mut impl FnMut(Event<'_>)) {
         loop {
-            match self.listeners[listener].socket.accept() {
+            let accepted = match &self.listeners[listener].socket {
+                ListeningSocket::Tcp(socket) => {
+                    socket.accept().map(|(socket, remote)| (socket, canonical_address(remote)))
+                }
+                ListeningSocket::Unix(socket) => socket.accept().map(|it| (it, socket.address())),
+            };
+            match accepted {
                 Ok((socket, remote)) => self.on_accepted(listener, socket, remote, sink),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error)
@@ -250,7 +258,7 @@ impl Network {
         &mut self,
         listener: usize,
         mut socket: TcpStream,
-        remote: SocketAddr,
+        remote: String,
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let port_kind = self.listeners[listener].port_kind;
@@ -260,7 +268,11 @@ impl Network {
             let _ = io::Write::write(&mut socket, TOO_MANY_CLIENTS);
             return;
         }
-        let Ok(local) = socket.local_addr() else { return };
+        let local = match self.listeners[listener].socket {
+            ListeningSocket::Tcp(_) => socket.local_addr().map(canonical_address),
+            ListeningSocket::Unix(_) => Ok(remote.clone()),
+        };
+        let Ok(local) = local else { return };
         let _ = socket.set_nodelay(true);
         // Without keepalive, the connection of a dead host would stay open forever.
         let probes = TcpKeepalive::new().with_time(CLIENT_KEEPALIVE);
@@ -278,7 +290,6 @@ impl Network {
             self.set_deadline(at, Instant::now() + IDENTIFY_TIMEOUT);
         }
         self.accepted_open += 1;
-        let (remote, local) = (canonical_address(remote), canonical_address(local));
         sink(Event::Accepted { conn, port_kind, remote, local });
         // Bytes have often arrived already, but only the next poll would report them.
         if let Some(connection) = self.connections[at].as_mut() {

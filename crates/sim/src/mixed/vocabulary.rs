@@ -14,7 +14,8 @@ const STAGED: &str = "auth hello select multi exec discard watch unwatch eval ev
     psubscribe ssubscribe monitor";
 
 /// Commands that sessions never send, with the reason.
-const EXCLUDED: [(&str, &str); 8] = [
+const EXCLUDED: [(&str, &str); 9] = [
+    ("config|rewrite shutdown", "they need the files and the process of a real driver"),
     (
         "client|tracking flotilla|cache sentinel psync replconf sync",
         "clients of other kinds send and check these",

@@ -136,7 +136,8 @@ impl Transaction {
             }
             Route::Local(Local::Multi) => encode::error(out, b"ERR MULTI calls can not be nested"),
             Route::Watch => encode::error(out, b"ERR WATCH inside MULTI is not allowed"),
-            Route::Local(Local::Acl(AclVerb::SetUser | AclVerb::DelUser)) | Route::Replica(_) => {
+            Route::Local(Local::Acl(AclVerb::SetUser | AclVerb::DelUser) | Local::Shutdown)
+            | Route::Replica(_) => {
                 let name = spec.name.replace('|', " ").to_ascii_uppercase();
                 encode::error(out, format!("ERR {name} inside MULTI is not allowed"));
             }

@@ -11,6 +11,7 @@ use crate::clients::users::UserChange;
 
 use super::{Change, NodeAction, View, done, error_about, integer, ok};
 use crate::clients::connection::Client;
+use crate::event::FileTask;
 
 /// The most bits in a password from `ACL GENPASS`.
 const PASSWORD_BITS_MAX: i64 = 4_096;
@@ -22,6 +23,8 @@ const NO_FILE: &[u8] =
     b"ERR This Redis instance is not configured to use an ACL file. You may want \
     to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you \
     have a Redis configuration file set) in order to store users in the Redis configuration.";
+const NO_RELOAD: &[u8] =
+    b"ERR Flotilla reads the ACL file only at its start: restart the node, or use ACL SETUSER";
 /// The default number of entries for `ACL LOG`.
 const LOG_COUNT_DEFAULT: i64 = 10;
 
@@ -52,7 +55,13 @@ pub(super) fn reply(client: &Client, verb: AclVerb, view: &dyn View, out: &mut V
             return done(NodeAction::ResetAclLog, out);
         }
         (AclVerb::Log, [] | [_]) => reply_log(words.first().copied(), view, out),
-        (AclVerb::Load | AclVerb::Save, []) => encode::error(out, NO_FILE),
+        (AclVerb::Load | AclVerb::Save, []) if !has_file(view) => encode::error(out, NO_FILE),
+        (AclVerb::Load, []) => encode::error(out, NO_RELOAD),
+        (AclVerb::Save, []) => {
+            let lines = users.iter().flat_map(|user| [line(user), b"\n".to_vec()]);
+            let task = FileTask::Users(lines.flatten().collect());
+            return Change { file: Some(Box::new(task)), ..Change::default() };
+        }
         _ => {
             let before = "ERR unknown subcommand or wrong number of arguments for '";
             let verb = client.args().get(1).unwrap_or_default();
@@ -60,6 +69,10 @@ pub(super) fn reply(client: &Client, verb: AclVerb, view: &dyn View, out: &mut V
         }
     }
     Change::default()
+}
+
+fn has_file(view: &dyn View) -> bool {
+    view.options().startup.setting("aclfile").is_some_and(|path| !path.is_empty())
 }
 
 fn strings(all: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {

@@ -8,6 +8,7 @@ use super::Reconfigured;
 use crate::ConnId;
 use crate::clients::connection::{ClientChange, Paused, Session, TrackingMode};
 use crate::clients::users::UserChange;
+use crate::event::FileTask;
 
 /// The side effects of a node-local command.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub(crate) struct Change {
     pub(crate) users: Option<UserChange>,
     /// A new eviction policy. The reply comes when that change completes.
     pub(crate) policy: Option<Policy>,
+    /// A file for the driver to write. The reply comes when the file is written.
+    pub(crate) file: Option<Box<FileTask>>,
 }
 
 impl Change {
@@ -93,6 +96,11 @@ pub(crate) enum NodeAction {
     },
     /// `CONFIG SET`.
     Reconfigure(Reconfigured),
+    /// `SHUTDOWN`.
+    Stop {
+        /// Whether the node stops without waiting for other nodes.
+        is_forced: bool,
+    },
     /// `FLOTILLA UPGRADE`.
     RequestNextLevel,
     /// `FLOTILLA CHANGE`. The cluster's planner produces the reply.
@@ -113,6 +121,7 @@ impl NodeAction {
             Self::ChangeCluster
                 | Self::RequestNextLevel
                 | Self::Reconfigure(_)
+                | Self::Stop { .. }
                 | Self::Close(_)
                 | Self::Pause { .. }
                 | Self::EndPause

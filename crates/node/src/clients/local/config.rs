@@ -1,5 +1,4 @@
-//! `CONFIG`: fixed values, this node's limits, and settings that only Redis needs, under the names
-//! that clients and tools expect.
+//! `CONFIG`: reads, changes and saves the values of the table of settings.
 
 use flotilla_access::DEFAULT;
 use flotilla_kv::cache_settings::Policy;
@@ -11,7 +10,9 @@ use super::{Change, NodeAction, View, error_about, ok};
 use crate::PortKind;
 use crate::clients::connection::Client;
 use crate::clients::settings::Changed;
+use crate::clients::settings::table::{MAX_MEMORY, PASSWORD, POLICY};
 use crate::clients::users::UserChange;
+use crate::event::FileTask;
 use crate::limits::CONFIG_PATTERNS_MAX;
 use crate::requests::errors::needs_level;
 use crate::shards::cache::tiny_sizes::refusal_of_limit;
@@ -75,12 +76,12 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
         let again = pairs[..place].iter().any(|[other, _]| other.eq_ignore_ascii_case(name));
         let outcome = if again {
             Err("duplicate parameter".to_owned())
-        } else if *known == "maxmemory" {
+        } else if *known == MAX_MEMORY {
             size_bytes(&String::from_utf8_lossy(value))
                 .map(|bytes| changes.max_memory = Some(bytes))
-        } else if *known == "maxmemory-policy" {
+        } else if *known == POLICY {
             new_policy(value, present, view).map(|new| policy = new)
-        } else if *known == "requirepass" {
+        } else if *known == PASSWORD {
             let rule = if value.is_empty() { b"nopass".to_vec() } else { [b">", *value].concat() };
             let (name, rules) = (DEFAULT.to_vec(), vec![b"resetpass".to_vec(), rule]);
             users = Some(UserChange::Set { name, rules });
@@ -119,6 +120,22 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
     Change { users, policy, ..NodeAction::Reconfigure(changes).into() }
 }
 
+/// `CONFIG REWRITE`. The reply comes when the driver has written the file.
+pub(super) fn rewrite(view: &dyn View, out: &mut Vec<u8>) -> Change {
+    if view.options().startup.config_file.is_none() {
+        encode::error(out, "ERR The server is running without a config file");
+        return Change::default();
+    }
+    let mut settings = view.settings().to_keep(view.options());
+    // Shard 0 stores the policy, but a value in the file would replace it at the next start.
+    let policy = view.status().cache.policy().to_owned();
+    if settings.contains_key(POLICY) || policy != Policy::default().name() {
+        settings.insert(POLICY, policy);
+    }
+    let task = FileTask::Settings { settings, users: view.users().to_text() };
+    Change { file: Some(Box::new(task)), ..Change::default() }
+}
+
 /// Whether keys may be evicted now, or under a new policy.
 fn evicts(view: &dyn View, new_policy: Option<Policy>) -> bool {
     let cache = view.status().cache;
@@ -139,50 +156,21 @@ fn new_policy(value: &[u8], present: &str, view: &dyn View) -> Result<Option<Pol
 }
 
 /// Every parameter and its value, by name.
-fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&'static str, String)> {
-    let (options, status) = (view.options(), view.status());
+fn parameters(port_kind: PortKind, view: &dyn View) -> Vec<(&str, String)> {
+    let (mut table, status) = (view.settings().all(view.options()), view.status());
     let me = status.nodes.iter().find(|node| node.id == status.me);
     let port =
         me.map_or(0, |me| if port_kind == PortKind::Cluster { me.cluster_port } else { me.port });
-    let (cluster, databases) =
-        if port_kind == PortKind::Cluster { ("yes", "1") } else { ("no", "16") };
+    if port_kind == PortKind::Cluster {
+        table.extend([("cluster-enabled", "yes".to_owned()), ("databases", "1".to_owned())]);
+    }
+    if table.get("port").is_none_or(|given| given != "0") {
+        table.insert("port", port.to_string());
+    }
     // The node keeps only a hash of the password.
     let needs_none = view.users().default_user().needs_no_password();
-    let password = if needs_none { "" } else { "(redacted)" };
-    let fixed = [
-        ("acl-pubsub-default", "resetchannels"),
-        ("aclfile", ""),
-        ("acllog-max-len", "128"),
-        ("appendfsync", "always"),
-        ("appendonly", "yes"),
-        ("cluster-enabled", cluster),
-        ("cluster-require-full-coverage", "no"),
-        ("daemonize", "no"),
-        ("databases", databases),
-        ("maxmemory-policy", status.cache.policy()),
-        ("replicaof", ""),
-        ("requirepass", password),
-        ("slaveof", ""),
-    ];
-    let limits = [
-        ("client-query-buffer-limit", options.max_unread_bytes as u64),
-        ("cluster-node-timeout", options.election_timeout_ms),
-        ("election-timeout-ms", options.election_timeout_ms),
-        ("heartbeat-ms", options.heartbeat_ms),
-        ("hold-ms", options.request_timeout_ms),
-        ("max-client-pipeline", options.max_client_pipeline as u64),
-        ("max-request-bytes", options.max_request_bytes as u64),
-        ("max-unsettled-bytes", options.max_pending_bytes as u64),
-        ("max-unsettled-commands", options.max_pending_commands as u64),
-        ("maxmemory", status.max_memory),
-        ("max-value-bytes", options.max_value_bytes as u64),
-        ("port", port.into()),
-        ("proto-max-bulk-len", options.max_value_bytes as u64),
-        ("snapshot-log-bytes", options.snapshot_log_bytes),
-    ];
-    let fixed = fixed.into_iter().map(|(name, value)| (name, value.to_owned()));
-    let limits = limits.into_iter().map(|(name, value)| (name, value.to_string()));
-    let mut table: Vec<_> = fixed.chain(limits).chain(view.settings().all()).collect();
-    table.sort_unstable();
-    table
+    table.insert(PASSWORD, if needs_none { "" } else { "(redacted)" }.to_owned());
+    table.insert(POLICY, status.cache.policy().to_owned());
+    table.insert(MAX_MEMORY, status.max_memory.to_string());
+    table.into_iter().collect()
 }

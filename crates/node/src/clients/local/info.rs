@@ -120,6 +120,9 @@ fn server(inputs: &Inputs<'_>, lines: &mut Lines) {
     if status.process != 0 {
         lines.field("process_id", status.process);
     }
+    if let Some(file) = &inputs.view.options().startup.config_file {
+        lines.field("config_file", file);
+    }
     lines.field("arch_bits", usize::BITS);
     lines.field("os", std::env::consts::OS);
     if let Some(node) = status.nodes.iter().find(|node| node.id == status.me) {

@@ -17,6 +17,7 @@ mod memory;
 mod saving;
 mod sentinel;
 mod session;
+mod shutdown;
 mod slow_log;
 #[cfg(test)]
 mod tests;
@@ -75,6 +76,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Role if client.port_kind() == PortKind::Sentinel => sentinel::role(out),
         Local::Role => info::role(client, view, out),
         Local::Save => return saving::refuse(out),
+        Local::Shutdown => return shutdown::reply(client, out),
         Local::LastSave => encode::integer(out, saving::LAST_SAVE_TIME),
         Local::ModuleList => encode::array_header(out, 0),
         Local::Acl(verb) => return acl::reply(client, verb, view, out),
@@ -83,6 +85,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Command(_) => command::command_reply(client.args(), out),
         Local::Config(ConfigVerb::Get) => config::get(client, view, out),
         Local::Config(ConfigVerb::Set) => return config::set(client, view, out),
+        Local::Config(ConfigVerb::Rewrite) => return config::rewrite(view, out),
         Local::Config(ConfigVerb::ResetStat) => return done(NodeAction::ResetStats, out),
         Local::Debug(verb) => debug::reply(client, verb, out),
         Local::Flotilla(FlotillaVerb::Status) => status_json(client, view, out),

@@ -13,13 +13,13 @@ use super::delivery::Audience;
 use super::peers::send_to_peers;
 use super::subscribers::Subscribers;
 use crate::clients::connection::Connections;
-use crate::clients::settings::Settings;
+use crate::clients::settings::{Settings, table};
 use crate::context::Context;
 use crate::shards::Shards;
 use crate::transport::codec::{ChannelItem, ChannelUpdate, Topic};
 
 /// The name of the setting.
-const SETTING: &str = "notify-keyspace-events";
+const SETTING: &str = table::EVENTS;
 /// The prefix of the events' channels.
 const PREFIX: &[u8] = b"__key";
 /// With more waiting events than this, a turn publishes them whatever its budget.

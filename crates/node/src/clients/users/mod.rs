@@ -6,6 +6,7 @@
 
 pub(crate) mod audit;
 mod changes;
+mod first_users;
 mod reset;
 mod revocations;
 #[cfg(test)]
@@ -19,8 +20,10 @@ use flotilla_access::{AccessLog, Denied, PasswordHash, Place, Secrets, Users};
 use crate::clients::connection::Listed;
 use crate::clients::connection::{Client, reason_of};
 use crate::context::Context;
+use crate::options::FirstUsers;
 use changes::PendingChange;
 pub(crate) use changes::{FinishedChange, UserChange};
+use first_users::Unstored;
 use reset::FirstPassword;
 pub(crate) use revocations::Revocation;
 
@@ -33,6 +36,7 @@ pub(crate) struct Acl {
     /// This node's changes in flight, by request number.
     changes: BTreeMap<u64, PendingChange>,
     first_password: FirstPassword,
+    unstored: Option<Unstored>,
     log: AccessLog,
     secrets: Secrets,
 }
@@ -46,9 +50,18 @@ impl Acl {
             version: 0,
             changes: BTreeMap::new(),
             first_password: FirstPassword::Unchecked,
+            unstored: None,
             log,
             secrets,
         }
+    }
+
+    /// Adds the users of the start, which replace the stored ones.
+    pub(crate) fn with_first_users(mut self, first: Option<FirstUsers>) -> Self {
+        if let Some(FirstUsers::All(users)) = &first {
+            self.users = Arc::clone(users);
+        }
+        Self { unstored: first.map(Unstored::new), ..self }
     }
 
     /// Moves a client's denials to the ACL log and the node's log.

@@ -19,7 +19,7 @@ const HAS_NO_EFFECT: &str = "the password given at the start has no effect, sinc
     'default' was changed in the cluster; --reset-default-user puts that password in force";
 
 /// The pause after a failed attempt, microseconds.
-const RETRY_MICROS: u64 = 500_000;
+pub(super) const RETRY_MICROS: u64 = 500_000;
 
 /// The state of the password that the node was started with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,8 @@ impl Acl {
         if !cx.options.resets_default_user {
             self.first_password = FirstPassword::Done;
             let user = self.users.default_user();
-            if user.needs_no_password() || !user.accepts(&password) {
+            let is_replaced = user.needs_no_password() || !user.accepts(&password);
+            if is_replaced && cx.options.startup.users.is_none() {
                 cx.log(LogLine::warning(LogTopic::Access, HAS_NO_EFFECT));
             }
             return;

@@ -37,13 +37,17 @@ impl Acl {
             return revocations;
         }
         self.version = version;
-        let (before, users) = (Arc::clone(&self.users), users_in(documents));
+        let (before, mut users) = (Arc::clone(&self.users), users_in(documents));
+        if let Some(first) = &self.unstored {
+            first.impose(&mut users);
+        }
         let names = before.iter().map(|user| user.name());
-        for name in names.filter(|name| *name != DEFAULT && !users.contains_key(name)) {
+        for name in names.filter(|name| *name != DEFAULT && !users.contains_key(*name)) {
             Arc::make_mut(&mut self.users).remove(name);
             revocations.extend(clients_of(connections, name).map(Revocation::Disconnect));
         }
         for (name, user) in users {
+            let name = name.as_slice();
             if before.find(name).is_none_or(|old| **old != user) {
                 Arc::make_mut(&mut self.users).set(user);
                 let conns = clients_of(connections, name);
@@ -108,7 +112,10 @@ fn clients_of(connections: &Connections, user: &[u8]) -> impl Iterator<Item = Co
 }
 
 /// Parses the cluster's users. A user whose rules this version cannot parse gets no permissions.
-fn users_in(documents: &Documents) -> BTreeMap<&[u8], User> {
+pub(super) fn users_in(documents: &Documents) -> BTreeMap<Vec<u8>, User> {
     let parse = |name, rules| User::from_rules(name, rules).unwrap_or_else(|_| User::new(name));
-    documents.iter(DocumentKind::Users).map(|(name, rules)| (name, parse(name, rules))).collect()
+    documents
+        .iter(DocumentKind::Users)
+        .map(|(name, rules)| (name.to_vec(), parse(name, rules)))
+        .collect()
 }

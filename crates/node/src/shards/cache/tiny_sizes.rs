@@ -42,7 +42,7 @@ pub(crate) fn refusal_of_change(
 
 /// The reason to refuse a memory limit while keys may be evicted. Without eviction any limit is
 /// harmless, and test suites provoke `OOM` with 1.
-pub(crate) fn refusal_of_limit(max_bytes: u64) -> Option<String> {
+pub fn refusal_of_limit(max_bytes: u64) -> Option<String> {
     (1..EVICTING_LIMIT_MIN).contains(&max_bytes).then(|| {
         format!("a maxmemory of {max_bytes} bytes would evict all keys: set a size such as 500mb")
     })

@@ -46,7 +46,9 @@ fn every_command_of_the_node_is_answered_once() {
             let name = spec.name.replace('|', " ");
             let given = name.split(' ').count();
             let more = (spec.arity.unsigned_abs() as usize).saturating_sub(given);
-            let request = format!("{name}{}", " 1".repeat(more));
+            // A `SHUTDOWN` that succeeds has no reply.
+            let option = if spec.name == "shutdown" { " ABORT" } else { "" };
+            let request = format!("{name}{}{option}", " 1".repeat(more));
             let [_, reply] = [&format!("HELLO {protocol}"), &request].map(|line| {
                 host.tell(Event::Received { conn, bytes: format!("{line}\r\n").as_bytes() });
                 host.wait(2_000);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::event::Event;
+use crate::event::{ConnId, Event, PortKind};
 use crate::testing::{CLIENT, Host};
 
 /// Sends lines as one pipeline and returns the replies.
@@ -167,4 +167,52 @@ fn a_subscriber_goes_before_a_publisher_of_the_same_turn() {
     host.ask_as(conn, "SUBSCRIBE c");
     host.node.handle(host.now, Event::Received { conn, bytes: b"UNSUBSCRIBE\r\n" });
     assert_eq!(answers(&mut host, "PUBLISH c m"), ":0 ");
+}
+
+#[test]
+fn protected_mode_refuses_other_machines_until_there_is_a_password() {
+    let mut host = host();
+    let mut conns = (10..).map(ConnId);
+    let mut ping_from = |host: &mut Host, remote: &str| {
+        let (conn, local) = (conns.next().expect("the ids do not end"), "10.0.0.1:7001".to_owned());
+        // The host keeps the answers of a connection from the first call on.
+        host.take_answer_of(conn);
+        host.tell(Event::Accepted {
+            conn,
+            port_kind: PortKind::Plain,
+            remote: remote.into(),
+            local,
+        });
+        host.tell(Event::Received { conn, bytes: b"PING\r\n" });
+        let answer = host.take_answer_of(conn);
+        (
+            answer.split([' ', '\r']).next().unwrap_or_default().to_owned(),
+            host.closed.contains(&conn),
+        )
+    };
+    assert_eq!(ping_from(&mut host, "10.9.9.9:1"), ("+PONG".to_owned(), false));
+    assert_eq!(answers(&mut host, "CONFIG SET protected-mode yes"), "+OK ");
+    assert_eq!(ping_from(&mut host, "10.9.9.9:1"), ("-DENIED".to_owned(), true));
+    for remote in ["127.0.0.1:1", "[::1]:1", "/run/redis.sock:0"] {
+        assert_eq!(ping_from(&mut host, remote), ("+PONG".to_owned(), false));
+    }
+    assert_eq!(answers(&mut host, "CONFIG SET requirepass secret"), "+OK ");
+    assert_eq!(ping_from(&mut host, "10.9.9.9:1"), ("-NOAUTH".to_owned(), false));
+}
+
+#[test]
+fn shutdown_follows_the_earlier_replies_and_has_none_itself() {
+    let mut host = host();
+    for (lines, expected) in [
+        ("SHUTDOWN SAVE NOSAVE", "-ERR syntax error "),
+        ("SHUTDOWN soon", "-ERR syntax error "),
+        ("SHUTDOWN ABORT", "-ERR No shutdown in progress. "),
+        ("MULTI\nSHUTDOWN\nEXEC", "+OK -ERR SHUTDOWN inside MULTI is not allowed *0 "),
+        ("CONFIG REWRITE", "-ERR The server is running without a config file "),
+        ("SET k v\nSHUTDOWN nosave\nPING", "+OK "),
+    ] {
+        assert!(host.closed.is_empty());
+        assert_eq!(answers(&mut host, lines), expected);
+    }
+    assert_eq!(host.closed, [CLIENT]);
 }

@@ -1,0 +1,153 @@
+//! Imports the files that Redis has left, when the node's data directory is new.
+//!
+//! The node first runs on a private port with a random password, and `flotilla import` fills it. So
+//! no client sees half of the data, and the users' rules don't hinder the import. A marker file
+//! outlives a crash, and makes the next start begin anew.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use clap::Parser as _;
+use flotilla_cli::login::Login;
+use flotilla_server::{
+    Config, LinkSecrets, Listening, LogLevel, PasswordHash, PortSetting, Serve, Startup, log_line,
+};
+use rustix::fs::{FlockOperation, flock};
+
+use super::plan::{Plan, evicts};
+use super::random_secret;
+use crate::arguments::{Arguments, Verb};
+
+const MARKER: &str = "import-is-incomplete";
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Imports Redis's files, if there are any and the node has no data yet.
+pub(super) fn run(plan: &Plan, config: &Config) -> anyhow::Result<()> {
+    let (data, marker) = (&config.data, config.data.join(MARKER));
+    let source = source(plan)?;
+    let is_due = marker.exists() || (source.is_some() && own_files(data).is_empty());
+    if !is_due {
+        return Ok(());
+    }
+    let seeds = config.options.serve.as_ref().map(|serve| serve.seeds.as_slice());
+    let is_sole_seed = config.layout.nodes.len() == 1 && seeds == Some(&config.layout.nodes);
+    let shown = |path: &Path| path.display().to_string();
+    if let Some(source) = source.as_deref().filter(|_| !is_sole_seed) {
+        let text = "is not imported, since this node has other seeds: run `flotilla import`";
+        flotilla_server::warn(format_args!("{} {text}", shown(source)));
+    }
+    let _lock =
+        mark(data, &marker).with_context(|| format!("the data directory {}", shown(data)))?;
+    let clear = || own_files(data).iter().try_for_each(fs::remove_file);
+    clear()?;
+    let outcome = source.filter(|_| is_sole_seed).map_or(Ok(()), |source| {
+        log_line(LogLevel::Info, format_args!("importing {} into {}", shown(&source), shown(data)));
+        import(&source, config).with_context(|| {
+            format!(
+                "can't import {}. To start without it, move it away; `flotilla import` can then \
+                 copy it, with the flags named here",
+                shown(&source)
+            )
+        })
+    });
+    if outcome.is_err() {
+        clear()?;
+        File::open(data)?.sync_all()?;
+    }
+    fs::remove_file(&marker)?;
+    File::open(data)?.sync_all()?;
+    outcome
+}
+
+/// The file that Redis would load. The other kind counts if that one is missing.
+fn source(plan: &Plan) -> anyhow::Result<Option<PathBuf>> {
+    let name = plan.text("appendfilename").unwrap_or_else(|| "appendonly.aof".to_owned());
+    let parts = plan.path("appenddirname").unwrap_or_else(|| plan.directory.join("appendonlydir"));
+    let mut files =
+        [plan.rdb_file(), parts.join(format!("{name}.manifest")), plan.directory.join(name)];
+    if plan.is_on("appendonly")? {
+        files.rotate_left(1);
+    }
+    // A file that can't be examined must fail the import, and not count as missing.
+    Ok(files.into_iter().find(|file| file.try_exists().unwrap_or(true)))
+}
+
+/// The segments and snapshots in a directory.
+fn own_files(data: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(data).into_iter().flatten().flatten();
+    let own =
+        entries.filter(|it| it.file_name().to_str().is_some_and(flotilla_storage::is_own_file));
+    own.map(|entry| entry.path()).collect()
+}
+
+/// Creates the marker durably, and locks it against another start.
+fn mark(data: &Path, marker: &Path) -> anyhow::Result<File> {
+    flotilla_server::create_durably(data)?;
+    let file = File::create(marker)?;
+    let is_locked = flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
+    ensure!(is_locked, "another process is importing into it: stop that process");
+    File::open(data)?.sync_all()?;
+    Ok(file)
+}
+
+/// Runs the node privately until the import has ended.
+fn import(source: &Path, config: &Config) -> anyhow::Result<()> {
+    let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.to_string();
+    let password = random_secret()?;
+    let ((started, has_started), (ended, outcome)) = (channel(), channel());
+    let node = Config { started: Some(started), ..private(config, &address, &password)? };
+    let flags = ["--no-auth-warning", "--at", &address, "--pass", &password];
+    let words = ["flotilla", "import"].into_iter().chain(flags).map(OsString::from);
+    let words: Vec<OsString> = words.chain([source.into()]).collect();
+    let login = Login::of_server("", &password, None)?;
+    thread::spawn(move || {
+        if has_started.recv().is_ok() {
+            let _ = ended.send(run_verb(words));
+            let client = login.connect(&address, STOP_TIMEOUT);
+            let _ = client.and_then(|mut client| client.command(&[b"SHUTDOWN"]));
+        }
+    });
+    flotilla_server::run(vec![node])?;
+    outcome.try_recv().unwrap_or_else(|_| Err(anyhow!("the node was stopped")))
+}
+
+fn run_verb(words: Vec<OsString>) -> anyhow::Result<()> {
+    let Verb::Import(import) = Arguments::try_parse_from(words)?.verb else {
+        unreachable!("the words name that verb");
+    };
+    let code = flotilla_tools::migrate::import::run(&import)?;
+    ensure!(code == std::process::ExitCode::SUCCESS, "not all data has arrived");
+    Ok(())
+}
+
+/// The same node, which only this process can reach.
+fn private(config: &Config, address: &str, password: &str) -> anyhow::Result<Config> {
+    let mut node = Config {
+        bind: None,
+        cluster_port: PortSetting::Off,
+        sentinel_port: PortSetting::Off,
+        http_port: PortSetting::Off,
+        tls: None,
+        listening: Listening::default(),
+        files: None,
+        // A cache loads all its keys, and evicts some afterwards.
+        max_memory: config.max_memory.filter(|_| !evicts(config)),
+        ..config.clone()
+    };
+    node.layout.nodes = vec![address.to_owned()];
+    let options = &mut node.options;
+    let alone = |serve| Serve { seeds: vec![address.to_owned()], founding_delay_ms: 0, ..serve };
+    options.serve = options.serve.take().map(alone);
+    options.startup = Startup::default();
+    (options.password, options.resets_default_user) =
+        (Some(PasswordHash::of(password.as_bytes())), false);
+    options.link_secrets = LinkSecrets::new([random_secret()?.as_bytes()]);
+    options.log_level = LogLevel::Warning;
+    Ok(node)
+}

@@ -1,0 +1,68 @@
+//! The directives of Redis and Valkey that the table of settings lacks or fixes.
+//!
+//! Sources: `CONFIG GET *` and the configuration files of Redis 7.0 and 8.8, and of Valkey 9.1.
+
+/// Families of directives that tune mechanisms which a node lacks, or those of Redis's modules.
+const PREFIXES: &str = "active-defrag- aof- array- bf- cf- cluster- commandlog- crash- hash-max- \
+    io-threads lazyfree- list-max- max-new- oom-score- rdb- repl- replica- search- shutdown- \
+    slave- slowlog-entry- slot-migration- stream-idmp- syslog- tls-session- ts- vset-";
+
+/// Single directives of that kind.
+const NAMES: &str = "always-show-logo aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist \
+    bind-source-addr bio-cpulist bio_cpulist disable-thp dual-channel-replication-enabled \
+    enable-debug-assert enable-debug-command enable-module-command enable-protected-configs \
+    events-per-io-thread extended-redis-compatibility hash-seed hide-user-data-from-log \
+    ignore-warnings import-mode jemalloc-bg-thread key-memory-histograms latency-tracking \
+    latency-tracking-info-percentiles lazyexpire-nested-arbitrary-keys loadmodule locale-collate \
+    log-timestamp-format lookahead masterauth masteruser min-replicas-max-lag \
+    min-replicas-to-write min-slaves-max-lag min-slaves-to-write mptcp no-appendfsync-on-rewrite \
+    prefetch-batch-max-size primaryauth primaryuser proc-title-template \
+    propagation-error-behavior rdbchecksum rdma-bind rdma-completion-vector rdma-port rdma-rx-size \
+    rename-command server-cpulist server_cpulist set-proc-title socket-mark-id tcp-backlog \
+    tcp-keepalive tls-auth-clients-user tls-auto-reload-interval tls-ca-cert-dir tls-ciphers \
+    tls-ciphersuites tls-client-cert-file tls-client-key-file tls-client-key-file-pass tls-cluster \
+    tls-dh-params-file tls-key-file-pass tls-prefer-server-ciphers tls-protocols tls-replication \
+    unixsocketgroup";
+
+/// Whether Redis or Valkey knows a directive. A name with a dot belongs to a module.
+pub(super) fn is_known(name: &str) -> bool {
+    name.contains('.')
+        || NAMES.split(' ').any(|known| known == name)
+        || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
+}
+
+/// The reason to refuse a directive: without its effect, clients could do more than the operator
+/// allows, or the node would have another role. `value` is in lower case.
+pub(super) fn refusal(name: &str, value: &str) -> Option<&'static str> {
+    Some(match (name, value) {
+        ("rename-command", _) => {
+            "commands can't be renamed or removed: forbid them in a line such as \
+             'user default on >PASSWORD ~* &* +@all -flushall'"
+        }
+        (_, "")
+        | ("replicaof" | "slaveof", "no one")
+        | ("min-replicas-to-write" | "min-slaves-to-write", "0")
+        | ("tls-auth-clients-user", "off") => return None,
+        ("replicaof" | "slaveof", _) => {
+            "a node is never a read-only replica: `flotilla import --follow` follows a server"
+        }
+        ("min-replicas-to-write" | "min-slaves-to-write", _) => {
+            "a node does not wait for Redis replicas: remove the line, and add nodes instead"
+        }
+        ("cluster-enabled", "yes") => {
+            "nodes form a cluster by --seeds, and serve cluster clients on --cluster-port"
+        }
+        ("tls-protocols", _) if !(value.contains("tlsv1.2") && value.contains("tlsv1.3")) => {
+            "a node always accepts TLS 1.2 and 1.3: list both, or remove the line"
+        }
+        ("tls-ciphers" | "tls-ciphersuites", _) => "the ciphers can't be chosen: remove the line",
+        ("tls-ca-cert-dir", _) => "put the certificates into the one file of tls-ca-cert-file",
+        ("tls-key-file-pass", _) => "encrypted keys are not supported: decrypt the key file",
+        ("tls-auth-clients-user", _) => "certificates don't select users: use passwords",
+        ("unixsocketgroup", _) => {
+            "the socket has the group of the process: run the node in that group, and remove the \
+             line"
+        }
+        _ => return None,
+    })
+}

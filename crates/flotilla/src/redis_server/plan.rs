@@ -1,0 +1,407 @@
+//! Translates the directives of Redis into the configuration of a node of `serve`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use flotilla_server::{
+    Config, FirstUsers, LinkSecrets, Listening, PasswordHash, SETTINGS, Setting, SettingScope,
+    Users, is_local, refusal_of_limit, resolve,
+};
+
+use super::rewrite::RedisFiles;
+use super::syntax::{Configuration, Directive, read_text};
+use super::{foreign, random_secret};
+use crate::arguments::Serve;
+use crate::settings::{self, ServeFlags, absolute, items, most_alike};
+
+const DEFAULT_PORT: u16 = 6379;
+const DEFAULT_BIND: &str = "* -::*";
+const BIND_ADDRESSES_MAX: usize = 16;
+/// With segments of this size, a short log and its spare files take 11 MiB at most.
+const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
+
+/// The variables of `serve` that have another default here. Redis opens one port.
+const DEFAULTS: [(&str, &str); 5] = [
+    ("FLOTILLA_CLUSTER_PORT", "0"),
+    ("FLOTILLA_HTTP_PORT", "0"),
+    ("FLOTILLA_PROTECTED_MODE", "yes"),
+    ("FLOTILLA_SEEDS", ","),
+    ("FLOTILLA_SENTINEL_PORT", "0"),
+];
+
+/// The directives of a configuration, sorted by their meaning.
+pub(super) struct Plan {
+    file: Option<PathBuf>,
+    /// The directory of the data, and of relative paths.
+    pub(super) directory: PathBuf,
+    /// The directives from the command line.
+    of_flags: Vec<Directive>,
+    /// The last directive of each name.
+    last: BTreeMap<String, Directive>,
+    /// The values of the settings that `CONFIG SET` changes.
+    changeable: BTreeMap<&'static str, String>,
+    /// The lines of an ACL file that `user` directives make, by the user's name.
+    users: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The names of the directives without effect.
+    pub(super) ignored: BTreeSet<String>,
+    flags: ServeFlags,
+}
+
+impl Plan {
+    /// Checks each directive.
+    pub(super) fn new(configuration: Configuration) -> anyhow::Result<Self> {
+        let mut plan = Self {
+            directory: configuration.directory(),
+            file: configuration.file,
+            of_flags: Vec::new(),
+            last: BTreeMap::new(),
+            changeable: BTreeMap::new(),
+            users: BTreeMap::new(),
+            ignored: BTreeSet::new(),
+            flags: ServeFlags::new(),
+        };
+        for directive in configuration.directives {
+            plan.add(&directive).with_context(|| directive.place())?;
+            plan.of_flags.extend(directive.line.is_none().then(|| directive.clone()));
+            plan.last.insert(directive.name.clone(), directive);
+        }
+        for directive in plan.last.values() {
+            let value = directive.value().unwrap_or_default().to_ascii_lowercase();
+            if let Some(reason) = foreign::refusal(&directive.name, &value) {
+                bail!("{}: {reason}", directive.place());
+            }
+        }
+        let shown = plan.directory.display();
+        ensure!(plan.directory.is_dir(), "dir: {shown} is no directory: create it");
+        Ok(plan)
+    }
+
+    fn add(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        let name = directive.name.as_str();
+        match Setting::find(name) {
+            _ if name == "user" => return self.add_user(directive),
+            _ if name == "requirepass" => drop(directive.word()?),
+            Some(setting) if setting.is_changeable() => return self.change(setting, directive),
+            Some(_) if name == "bind" => drop(directive.value()?),
+            Some(Setting { scope: SettingScope::Start, .. }) => drop(directive.word()?),
+            _ if self.is_flag(directive) => {}
+            Some(setting) if setting.default == Some(&directive.value()?) => {}
+            None if !foreign::is_known(name) && name != "log-format" => {
+                let known = SETTINGS.iter().map(|it| it.name.to_owned()).chain(self.flags.keys());
+                let nearest = most_alike(known, name).map(|it| format!(", but there is '{it}'"));
+                bail!("there is no such directive{}", nearest.unwrap_or_default());
+            }
+            _ => drop(self.ignored.insert(name.to_owned())),
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, setting: &'static Setting, directive: &Directive) -> anyhow::Result<()> {
+        let mut value = directive.value()?;
+        ensure!(!directive.words.is_empty() || setting.name == "save", "the value is missing");
+        // These two may take several lines.
+        if let Some(earlier) = self.changeable.get(setting.name)
+            && ["save", "client-output-buffer-limit"].contains(&setting.name)
+            && !value.is_empty()
+            && !earlier.is_empty()
+        {
+            value = format!("{earlier} {value}");
+        }
+        self.changeable.insert(setting.name, setting.read(&value).map_err(anyhow::Error::msg)?);
+        if setting.scope == SettingScope::Stored {
+            self.ignored.insert(directive.name.clone());
+        }
+        Ok(())
+    }
+
+    fn add_user(&mut self, directive: &Directive) -> anyhow::Result<()> {
+        // On a command line, the name and the rules may be one word.
+        let words: Vec<&[u8]> = match &directive.words[..] {
+            [all] => all.split(|byte| *byte == b' ').collect(),
+            words => words.iter().map(Vec::as_slice).collect(),
+        };
+        // A line of an ACL file has no quotes for a password with spaces.
+        let hashed = |word: &&[u8]| match word {
+            [b'>', password @ ..] => format!("#{}", PasswordHash::of(password).hex()).into_bytes(),
+            _ => word.to_vec(),
+        };
+        let name = words.first().context("the user's name is missing")?;
+        let rules: Vec<_> = words[1..].iter().map(hashed).collect();
+        let line = [b"user ", *name, b" ", &rules.join(&b' ')].concat();
+        Users::default().read_text(&line).map_err(|error| error.what)?;
+        self.users.insert(name.to_vec(), line);
+        Ok(())
+    }
+
+    /// Whether a directive is a flag of `serve`. Valkey has a `log-format` with other values.
+    fn is_flag(&self, directive: &Directive) -> bool {
+        let is_of_valkey = directive.name == "log-format"
+            && directive.value().is_ok_and(|it| ["legacy", "logfmt"].contains(&it.as_str()));
+        let is_own =
+            Setting::find(&directive.name).is_some_and(|it| it.scope != SettingScope::Fixed);
+        !is_of_valkey && !is_own && self.flags.takes_value(&directive.name).is_some()
+    }
+
+    /// The value of a directive, unless it is missing or empty.
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        let bytes = self.last.get(name)?.words.join(&b' ');
+        Some(String::from_utf8_lossy(&bytes).into_owned()).filter(|text| !text.is_empty())
+    }
+
+    /// The value of a directive as a path.
+    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
+        self.text(name).map(|path| self.directory.join(path))
+    }
+
+    /// Parses the value of a directive, if there is one.
+    fn parsed<T>(
+        &self,
+        name: &str,
+        expected: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> anyhow::Result<Option<T>> {
+        let wrong = |text| anyhow!("{}: '{text}' is not {expected}", self.last[name].place());
+        self.text(name).map(|text| parse(&text).ok_or_else(|| wrong(text))).transpose()
+    }
+
+    /// Whether a directive has the value `yes`.
+    pub(super) fn is_on(&self, name: &str) -> anyhow::Result<bool> {
+        Ok(self.parsed(name, "yes or no", switch)? == Some(true))
+    }
+
+    /// The name of the RDB file.
+    pub(super) fn rdb_file(&self) -> PathBuf {
+        self.path("dbfilename").unwrap_or_else(|| self.directory.join("dump.rdb"))
+    }
+
+    fn port(&self, name: &str) -> anyhow::Result<Option<u16>> {
+        self.parsed(name, "a port", |text| text.parse().ok())
+    }
+
+    /// The flags of `serve`. `variable` reads the environment, which the directives override.
+    pub(super) fn serve(
+        &self,
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> anyhow::Result<Serve> {
+        let mut given = BTreeMap::new();
+        let mut set = |key: &str, name: &str, value: OsString| {
+            let place = self.last.get(name).map(Directive::place).unwrap_or_default();
+            given.insert(key.to_owned(), settings::Setting { value, place });
+        };
+        for (name, directive) in self.last.iter().filter(|(_, it)| self.is_flag(it)) {
+            let value = match self.flags.takes_value(name) {
+                Some(false) => (directive.words.is_empty() || self.is_on(name)?).to_string(),
+                _ => directive.value().with_context(|| directive.place())?,
+            };
+            set(name, name, value.into());
+        }
+        for name in ["loglevel", "availability-zone"] {
+            let key = Setting::find(name).expect("the table has this row").key();
+            self.text(name).into_iter().for_each(|value| set(key, name, value.into()));
+        }
+        let port = self.port("port")?;
+        if let Some(tls_port) = self.port("tls-port")?.filter(|port| *port != 0) {
+            for (name, path) in self.tls_files()? {
+                set(Setting::find(name).expect("the table has this row").key(), name, path.into());
+            }
+            if port == Some(0) {
+                set("tls-only", "tls-port", "true".into());
+            }
+            set(
+                if port == Some(0) { "port" } else { "tls-port" },
+                "tls-port",
+                tls_port.to_string().into(),
+            );
+        }
+        if let Some(port) = port.filter(|port| *port != 0) {
+            set("port", "port", port.to_string().into());
+        }
+        // A `dir` on another volume must not leave the data in the image's default place.
+        let is_elsewhere = |data: &OsString| {
+            self.last.contains_key("dir") && !absolute(data.as_ref()).starts_with(&self.directory)
+        };
+        let variable = |name: &str| {
+            let is_used =
+                |it: &OsString| !(it.is_empty() || name == "FLOTILLA_DATA" && is_elsewhere(it));
+            let default = DEFAULTS.iter().find(|(known, _)| *known == name);
+            variable(name).filter(is_used).or(default.map(|(_, value)| value.into()))
+        };
+        let serve = self.flags.parse(given, variable);
+        serve.map_err(|error| anyhow!("{}", error.to_string().trim_start_matches("error: ").trim()))
+    }
+
+    /// The directives for TLS that count, with their files.
+    fn tls_files(&self) -> anyhow::Result<Vec<(&'static str, PathBuf)>> {
+        let parse = |text: &str| if text == "optional" { Some(false) } else { switch(text) };
+        let asks = self.parsed("tls-auth-clients", "yes, no or optional", parse)?.unwrap_or(true);
+        let names =
+            ["tls-cert-file", "tls-key-file"].into_iter().chain(asks.then_some("tls-ca-cert-file"));
+        let file = |name| {
+            let other = if name == "tls-ca-cert-file" { ", or 'tls-auth-clients no'" } else { "" };
+            Ok((name, self.path(name).with_context(|| format!("tls-port needs {name}{other}"))?))
+        };
+        names.map(file).collect()
+    }
+
+    /// Configures the node.
+    pub(super) fn config(&self, mut serve: Serve) -> anyhow::Result<Config> {
+        ensure!(serve.node.lanes == 1, "lanes: several nodes in a process need `flotilla serve`");
+        let bind = self.text("bind").or(serve.node.bind.map(|ip| ip.to_string()));
+        let bind = bind.unwrap_or_else(|| DEFAULT_BIND.to_owned());
+        let (ip, mut listening) = self.listening(&bind)?;
+        let has_peers = serve.node.authenticates_links() || serve.node.insecure;
+        let port = *serve.port.get_or_insert(DEFAULT_PORT);
+        if items(&serve.seeds).next().is_some() {
+            crate::serve::check_links(&serve.node)?;
+        } else {
+            ensure!(
+                !has_peers || serve.advertise.is_some() || !ip.is_unspecified(),
+                "other nodes need this node's address: add --seeds or --advertise HOST:PORT"
+            );
+            let own = serve.advertise.get_or_insert_with(|| SocketAddr::new(ip, port).to_string());
+            serve.seeds.clone_from(own);
+        }
+        ensure!(!has_peers || !listening.has_no_plain_port, "port: other nodes need a port");
+        serve.node.bind = Some(ip);
+        serve.node.data.get_or_insert_with(|| self.rdb_file().with_extension("flotilla"));
+        if !has_peers {
+            // No earlier cluster can call a node that accepts no links.
+            serve.founding_delay_ms = Some(0);
+            listening.holds_first_clients = true;
+        }
+        let mut config = crate::serve::configs(&serve)?.remove(0);
+        if !has_peers {
+            // Without a secret, any client could pose as a node, and so get around the password.
+            config.options.link_secrets = LinkSecrets::new([random_secret()?.as_bytes()]);
+        }
+        config.listening = listening;
+        config.storage.first_segment_bytes = Some(FIRST_SEGMENT_BYTES);
+        self.add_settings(&mut config, bind)?;
+        self.add_users(&mut config)?;
+        Ok(config)
+    }
+
+    /// The first address to listen on, and the other ways in.
+    fn listening(&self, bind: &str) -> anyhow::Result<(IpAddr, Listening)> {
+        let mode = |text: &str| u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+        let mode = self.parsed("unixsocketperm", "an octal mode such as 770", mode)?;
+        let mode = mode.filter(|mode| *mode != 0).unwrap_or(0o700);
+        let count = |text: &str| text.parse().ok().filter(|count| *count > 0);
+        let mut listening = Listening {
+            unix_socket: self.path("unixsocket").map(|path| (path, mode)),
+            clients_max: self.parsed("maxclients", "a positive number", count)?,
+            has_no_plain_port: self.port("port")? == Some(0)
+                && self.port("tls-port")?.unwrap_or(0) == 0,
+            ..Listening::default()
+        };
+        if listening.has_no_plain_port {
+            ensure!(listening.unix_socket.is_some(), "port 0 needs a unixsocket or a tls-port");
+            return Ok((Ipv4Addr::LOCALHOST.into(), listening));
+        }
+        listening.more_ips = addresses(bind).context("bind")?;
+        Ok((listening.more_ips.remove(0).0, listening))
+    }
+
+    fn add_settings(&self, config: &mut Config, bind: String) -> anyhow::Result<()> {
+        let seeds = config.options.serve.as_ref().map(|serve| serve.seeds.join(","));
+        let startup = &mut config.options.startup;
+        let of_start = SETTINGS.iter().filter(|it| it.scope == SettingScope::Start);
+        let of_start = of_start.filter_map(|it| Some((it.name, self.text(it.name)?)));
+        let rdb_file = self.text("dbfilename").unwrap_or_else(|| "dump.rdb".to_owned());
+        let derived = [
+            ("bind", bind),
+            ("data", config.data.display().to_string()),
+            ("dbfilename", rdb_file),
+            ("seeds", seeds.unwrap_or_default()),
+            ("dir", self.directory.display().to_string()),
+        ];
+        let values = of_start.chain(derived).chain(self.changeable.clone());
+        startup.settings.extend(values.map(|(name, value)| (name.to_owned(), value)));
+        let limit = startup.setting("maxmemory").and_then(|bytes| bytes.parse().ok());
+        config.max_memory = limit.filter(|bytes| *bytes > 0);
+        if let Some(reason) =
+            config.max_memory.filter(|_| evicts(config)).and_then(refusal_of_limit)
+        {
+            bail!(reason);
+        }
+        config.options.startup.config_file = self.file.as_ref().map(|it| it.display().to_string());
+        let files = RedisFiles::new(
+            self.file.clone(),
+            self.path("aclfile"),
+            &self.of_flags,
+            &self.directory,
+        );
+        config.files = Some(Arc::new(files));
+        Ok(())
+    }
+
+    fn add_users(&self, config: &mut Config) -> anyhow::Result<()> {
+        let options = &mut config.options;
+        let password = self.last.get("requirepass").and_then(|it| it.word().ok());
+        if let Some(password) = password.filter(|it| !it.is_empty()).map(PasswordHash::of) {
+            options.password = Some(password);
+            options.startup.users = Some(FirstUsers::Password(password));
+        }
+        let mut users = Users::new(options.password);
+        if let Some(path) = self.path("aclfile") {
+            ensure!(
+                self.users.is_empty(),
+                "there are both user lines and an aclfile: keep one kind"
+            );
+            let text = read_text(&path)?;
+            let lines = text.split(|byte| *byte == b'\n');
+            let lines = lines.map(|it| if it.trim_ascii().starts_with(b"#") { &[] } else { it });
+            let read = users.read_text(&lines.collect::<Vec<_>>().join(&b'\n'));
+            read.map_err(|error| anyhow!("{}, {error}", path.display()))?;
+        } else if self.users.is_empty() {
+            return Ok(());
+        } else {
+            users.read_text(&self.users.values().cloned().collect::<Vec<_>>().join(&b'\n'))?;
+        }
+        options.startup.users = Some(FirstUsers::All(Arc::new(users)));
+        Ok(())
+    }
+}
+
+/// Whether a node starts with a policy that evicts keys.
+pub(super) fn evicts(config: &Config) -> bool {
+    config.options.startup.setting("maxmemory-policy").is_some_and(|it| it != "noeviction")
+}
+
+fn switch(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "yes" | "true" => Some(true),
+        "no" | "false" => Some(false),
+        _ => None,
+    }
+}
+
+/// The addresses of `bind`, each with whether it may be missing. The first one exists.
+fn addresses(bind: &str) -> anyhow::Result<Vec<(IpAddr, bool)>> {
+    let mut all: Vec<(IpAddr, bool)> = Vec::new();
+    for word in bind.split_whitespace() {
+        let (host, may_be_missing) = word.strip_prefix('-').map_or((word, false), |it| (it, true));
+        let ip = match host {
+            "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
+            "::*" => Some(Ipv6Addr::UNSPECIFIED.into()),
+            _ => host
+                .parse()
+                .ok()
+                .or_else(|| resolve(&format!("{host}:0")).iter().map(SocketAddr::ip).min()),
+        };
+        match ip.filter(|ip| is_local(*ip)) {
+            Some(ip) if all.iter().any(|(known, _)| *known == ip) => {}
+            Some(ip) => all.push((ip, may_be_missing)),
+            None => ensure!(may_be_missing, "'{host}' is no address of this machine"),
+        }
+    }
+    ensure!(!all.is_empty(), "this machine has none of the addresses");
+    ensure!(all.len() <= BIND_ADDRESSES_MAX, "there are over {BIND_ADDRESSES_MAX} addresses");
+    // The first socket on `::` would take the IPv4 addresses too.
+    all.sort_by_key(|(ip, _)| ip.is_ipv6());
+    Ok(all)
+}

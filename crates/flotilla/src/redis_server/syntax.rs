@@ -1,0 +1,209 @@
+//! The syntax of `redis.conf` and of the command line of `redis-server`.
+//!
+//! A file may be in UTF-8 or UTF-16, with a byte order mark and with either line end.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use flotilla_kv::execute::Glob;
+
+use crate::settings::absolute;
+use crate::shell::split;
+
+/// A deeper chain of `include` is a cycle.
+const INCLUDE_DEPTH_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 255;
+
+/// A line of a file, or a flag with its values. The words may be a password.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Directive {
+    /// The name in lower case.
+    pub(super) name: String,
+    pub(super) words: Vec<Vec<u8>>,
+    /// The file and the line, for messages; `None` on the command line.
+    pub(super) line: Option<String>,
+}
+
+impl Directive {
+    fn new(words: Vec<Vec<u8>>, line: Option<String>) -> Option<Self> {
+        let mut words = words.into_iter();
+        let name = String::from_utf8_lossy(&words.next()?).to_ascii_lowercase();
+        Some(Self { name, words: words.collect(), line })
+    }
+
+    /// The place and the name, for messages.
+    pub(super) fn place(&self) -> String {
+        match &self.line {
+            Some(line) => format!("{line}: {}", self.name),
+            None => format!("--{}", self.name),
+        }
+    }
+
+    /// The words with spaces between them.
+    pub(super) fn value(&self) -> anyhow::Result<String> {
+        let bytes = self.words.join(&b' ');
+        String::from_utf8(bytes).map_err(|_| anyhow!("the value is not in UTF-8: convert the file"))
+    }
+
+    /// The only word.
+    pub(super) fn word(&self) -> anyhow::Result<&[u8]> {
+        match &self.words[..] {
+            [word] => Ok(word),
+            [] => bail!("the value is missing"),
+            _ => bail!("there are several values: put a value with spaces in quotes"),
+        }
+    }
+}
+
+/// A configuration, in the order in which its directives count.
+#[derive(Default)]
+pub(super) struct Configuration {
+    /// The file that the command line names.
+    pub(super) file: Option<PathBuf>,
+    pub(super) directives: Vec<Directive>,
+}
+
+impl Configuration {
+    /// Reads the file that the first word may name, then the flags.
+    pub(super) fn read(words: &[OsString]) -> anyhow::Result<Self> {
+        let mut all = Self::default();
+        let mut flags = words;
+        if let Some((file, rest)) = words.split_first().filter(|(first, _)| !is_flag(first)) {
+            ensure!(file != "-", "standard input is not supported: name a configuration file");
+            let file = absolute(Path::new(file));
+            all.add_file(&file, 0)?;
+            (all.file, flags) = (Some(file), rest);
+        }
+        of_flags(flags)?.into_iter().try_for_each(|directive| all.add(directive, 0))?;
+        Ok(all)
+    }
+
+    /// The directory after the directives so far. As in Redis, each `dir` starts from the last.
+    pub(super) fn directory(&self) -> PathBuf {
+        let steps = self.directives.iter().filter(|it| it.name == "dir");
+        absolute(
+            &steps
+                .filter_map(|it| it.value().ok())
+                .fold(".".into(), |it: PathBuf, step| it.join(step)),
+        )
+    }
+
+    fn add_file(&mut self, path: &Path, depth: usize) -> anyhow::Result<()> {
+        for (at, line) in read_text(path)?.split(|byte| *byte == b'\n').enumerate() {
+            let place = format!("{}, line {}", path.display(), at + 1);
+            let words = words_of(line).with_context(|| place.clone())?;
+            if let Some(directive) = Directive::new(words, Some(place)) {
+                self.add(directive, depth)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, directive: Directive, depth: usize) -> anyhow::Result<()> {
+        if directive.name != "include" {
+            self.directives.push(directive);
+            return Ok(());
+        }
+        let place = directive.place();
+        ensure!(depth < INCLUDE_DEPTH_MAX, "{place}: the files include each other");
+        let pattern = self.directory().join(directive.value().with_context(|| place.clone())?);
+        let files = matching(&pattern).context(place)?;
+        files.iter().try_for_each(|file| self.add_file(file, depth + 1))
+    }
+}
+
+/// Reads a text file as UTF-8 without a byte order mark. Comments may be in any code page.
+pub(super) fn read_text(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let bytes = fs::read(path).with_context(|| format!("can't read {}", path.display()))?;
+    Ok(decoded(&bytes))
+}
+
+/// Converts UTF-16, and removes a byte order mark.
+pub(super) fn decoded(bytes: &[u8]) -> Vec<u8> {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units).into_bytes()
+    };
+    match bytes {
+        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => rest.to_vec(),
+    }
+}
+
+/// The words of a line; none for a comment.
+pub(super) fn words_of(line: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
+    // With such line ends, a leading comment would hide the whole file.
+    ensure!(
+        !line.trim_ascii().contains(&b'\r'),
+        "lines must end with LF or CRLF: convert the file"
+    );
+    if line.trim_ascii().starts_with(b"#") {
+        return Ok(Vec::new());
+    }
+    split(line).map_err(|_| anyhow!("the quotes are unbalanced, or the line is too long"))
+}
+
+/// Formats a line, with quotes around the words that need them.
+pub(super) fn line_of<'a>(name: &str, words: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut line = name.as_bytes().to_vec();
+    for word in words {
+        let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'".contains(byte);
+        if !word.is_empty() && word.iter().all(is_plain) {
+            line.extend([b" ", word].concat());
+        } else {
+            line.extend(format!(" \"{}\"", word.escape_ascii()).bytes());
+        }
+    }
+    line
+}
+
+fn is_flag(word: &OsString) -> bool {
+    word.as_bytes().starts_with(b"--")
+}
+
+/// Reads `--name value …`, `--name=value`, and `'--name value'` in one word.
+fn of_flags(words: &[OsString]) -> anyhow::Result<Vec<Directive>> {
+    let mut directives: Vec<Directive> = Vec::new();
+    for word in words {
+        let last = directives.last_mut();
+        let is_password =
+            last.as_ref().is_some_and(|it| it.name == "requirepass" && it.words.is_empty());
+        let Some(flag) = word.as_bytes().strip_prefix(b"--").filter(|_| !is_password) else {
+            let last =
+                last.context("only the first argument may be a file; flags begin with --")?;
+            last.words.push(word.as_bytes().to_vec());
+            continue;
+        };
+        let words = match flag.iter().position(|byte| b"= ".contains(byte)) {
+            Some(at) if flag[at] == b'=' => vec![flag[..at].to_vec(), flag[at + 1..].to_vec()],
+            _ => words_of(flag).context("a flag is malformed")?,
+        };
+        directives.push(Directive::new(words, None).context("a flag has no name")?);
+    }
+    Ok(directives)
+}
+
+/// The files whose names match the last part of a path, in order. A plain name matches itself.
+fn matching(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let name = pattern.file_name().unwrap_or_default().as_bytes();
+    let is_pattern = name.iter().any(|byte| b"*?[".contains(byte));
+    let (Some(glob), Some(directory), true) =
+        (Glob::new(name, NAME_BYTES_MAX), pattern.parent(), is_pattern)
+    else {
+        return Ok(vec![pattern.to_owned()]);
+    };
+    let mut files = Vec::new();
+    let entries = fs::read_dir(directory);
+    for entry in entries.with_context(|| format!("can't read {}", directory.display()))? {
+        let name = entry?.file_name();
+        if glob.matches(name.as_bytes()) && !name.as_bytes().starts_with(b".") {
+            files.push(directory.join(name));
+        }
+    }
+    files.sort();
+    Ok(files)
+}

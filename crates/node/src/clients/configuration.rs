@@ -1,0 +1,127 @@
+//! Puts the settings of a node's start in force, and has the driver save the present ones.
+
+use flotilla_kv::Internal;
+use flotilla_kv::command::Spec;
+use flotilla_raft::Time;
+use flotilla_resp::encode;
+use flotilla_shard::Gate;
+
+use crate::clients::Clients;
+use crate::clients::local::Reconfigured;
+use crate::clients::settings::table::{EVENTS, POLICY};
+use crate::clients::users::audit;
+use crate::context::Context;
+use crate::event::{ConnId, FileTask, Notice, Now};
+use crate::log_line::{LogLine, LogTopic};
+use crate::requests::shard_reply::is_error;
+use crate::requests::{ReplyTo, RequestKind, ShardReply};
+use crate::shards::Shards;
+
+/// The pause after a failed attempt, microseconds.
+const RETRY_MICROS: u64 = 500_000;
+
+/// The progress of the settings of this start that count for the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FirstSettings {
+    DueAt(Time),
+    /// The request with this number stores the eviction policy.
+    Storing(u64),
+    Done,
+}
+
+impl Clients {
+    /// Applies the settings of the start to this node. Fails if a value is invalid.
+    pub(crate) fn apply_first_settings(
+        &mut self,
+        cx: &mut Context,
+        shards: &mut Shards,
+        now: Now,
+    ) -> Result<(), String> {
+        let read = cx.options.startup.settings.iter().filter_map(|(name, value)| {
+            Some(self.settings.read(name, value.as_bytes())?.map_err(|it| format!("{name}: {it}")))
+        });
+        let settings = read.collect::<Result<_, _>>()?;
+        // The driver knows the memory limit of the start.
+        self.reconfigure(cx, shards, Reconfigured { max_memory: None, settings }, now);
+        Ok(())
+    }
+
+    /// Gives the cluster those settings of the start that all nodes share. The documents must be
+    /// current.
+    pub(super) fn share_first_settings(&mut self, cx: &mut Context, shards: &Shards) {
+        if !matches!(self.first_settings, FirstSettings::DueAt(at) if at <= cx.last_now.time) {
+            return;
+        }
+        self.first_settings = FirstSettings::Done;
+        if let Some(letters) = cx.options.startup.setting(EVENTS) {
+            // A peer may have sent the cluster's former value by now.
+            self.settings.change(vec![(EVENTS, letters.to_owned())]);
+            self.pubsub.share_event_classes(cx, &self.settings);
+        }
+        let stored = shards.cache.settings.policy.name();
+        let Some(policy) = cx.options.startup.setting(POLICY).filter(|it| *it != stored) else {
+            return;
+        };
+        if !cx.has(Gate::Eviction) {
+            let text = "maxmemory-policy has no effect: run `flotilla upgrade --finish` first";
+            return cx.log(LogLine::warning(LogTopic::Node, text));
+        }
+        let args = Internal::Cache.encode([b"POLICY", policy.as_bytes()]);
+        let number = self.requests.next_number();
+        self.requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
+        self.first_settings = FirstSettings::Storing(number);
+    }
+
+    /// Handles the reply of shard 0, if it answers the request that stores the policy.
+    pub(super) fn on_first_policy_reply(
+        &mut self,
+        cx: &Context,
+        number: u64,
+        reply: ShardReply<'_>,
+    ) {
+        if self.first_settings == FirstSettings::Storing(number) {
+            self.first_settings = if is_error(reply.bytes) {
+                FirstSettings::DueAt(cx.last_now.time + RETRY_MICROS)
+            } else {
+                FirstSettings::Done
+            };
+        }
+    }
+
+    /// Whether the cluster has the settings and the users of this start.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.first_settings == FirstSettings::Done && self.acl.has_stored_first_users()
+    }
+
+    /// Whether protected mode refuses the clients of other machines now.
+    pub(crate) fn is_protected(&self) -> bool {
+        self.acl.users().default_user().needs_no_password()
+            && self.settings.text("protected-mode") == "yes"
+    }
+
+    /// Passes a file of `CONFIG REWRITE` or `ACL SAVE` to the driver. The client waits.
+    pub(super) fn start_file_task(
+        &mut self,
+        cx: &mut Context,
+        conn: ConnId,
+        spec: &Spec,
+        task: Box<FileTask>,
+    ) {
+        let Some(caller) = self.connections.get_mut(conn) else { return };
+        cx.log(audit::local(&caller.client, spec, None));
+        let place = caller.client.defer_with_command();
+        self.file_writers.push_back(caller.client.wait_for(conn, vec![place], false));
+        cx.notice(Notice::WriteFile(task));
+    }
+
+    /// Answers the client of the oldest file task.
+    pub(crate) fn finish_file_task(&mut self, cx: &mut Context, outcome: Result<(), String>) {
+        let Some(client) = self.file_writers.pop_front() else { return };
+        let mut reply = Vec::new();
+        match outcome {
+            Ok(()) => encode::ok(&mut reply),
+            Err(reason) => encode::error(&mut reply, format!("ERR {reason}")),
+        }
+        self.answer_waiting(cx, &client, &[reply]);
+    }
+}

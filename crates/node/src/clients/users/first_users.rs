@@ -1,0 +1,130 @@
+//! The users of a node's start, from `redis.conf` or an ACL file, which replace the stored ones.
+//!
+//! Until shard 0 has them, the node puts them in force over the stored users. So no client can use
+//! a password or a right that the operator has just removed from the file.
+
+use std::collections::BTreeMap;
+
+use flotilla_access::{DEFAULT, User};
+use flotilla_kv::{DocumentChange, DocumentKind, Documents, change_documents};
+use flotilla_raft::Time;
+use flotilla_shard::Gate;
+
+use super::Acl;
+use super::reset::RETRY_MICROS;
+use super::revocations::users_in;
+use crate::context::Context;
+use crate::options::FirstUsers;
+use crate::requests::{ReplyKind, ReplyTo, RequestKind, Requests, ShardReply};
+
+/// The users of the start, while shard 0 may still have others.
+#[derive(Debug)]
+pub(super) struct Unstored {
+    users: FirstUsers,
+    progress: Progress,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Progress {
+    DueAt(Time),
+    /// The request with this number changes the version `base`.
+    Storing {
+        number: u64,
+        base: u64,
+    },
+    /// Every version after `base` includes the change.
+    Stored {
+        base: u64,
+    },
+}
+
+impl Unstored {
+    pub(super) fn new(users: FirstUsers) -> Self {
+        Self { users, progress: Progress::DueAt(Time(0)) }
+    }
+
+    /// Changes stored users into those that the start asks for.
+    pub(super) fn impose(&self, stored: &mut BTreeMap<Vec<u8>, User>) {
+        match &self.users {
+            FirstUsers::All(users) => {
+                *stored = users.iter().map(|it| (it.name().to_vec(), User::clone(it))).collect();
+            }
+            FirstUsers::Password(password) => {
+                let Some(user) = stored.get_mut(DEFAULT) else { return };
+                if user.needs_no_password() || !user.accepts(password) {
+                    let rule = format!("#{}", password.hex());
+                    // Only a user whose rules have the maximum size has no room for a password.
+                    let changed = user.with_rules([b"resetpass", rule.as_bytes()]);
+                    *user = changed.unwrap_or_else(|_| User::new(DEFAULT));
+                }
+            }
+        }
+    }
+}
+
+impl Acl {
+    /// Writes the users of the start to shard 0, unless it has them. The documents must be current.
+    pub(crate) fn store_first_users(
+        &mut self,
+        cx: &Context,
+        requests: &mut Requests,
+        documents: &Documents,
+    ) {
+        let Some(first) = self.unstored.as_mut().filter(|_| cx.has(Gate::Documents)) else {
+            return;
+        };
+        if !matches!(first.progress, Progress::DueAt(at) if at <= cx.last_now.time) {
+            return;
+        }
+        let stored = users_in(documents);
+        let mut wanted = stored.clone();
+        first.impose(&mut wanted);
+        wanted.retain(|name, user| stored.get(name).is_none_or(|it| it.rules() != user.rules()));
+        let rules: Vec<_> = wanted.iter().map(|(name, user)| (name, user.rules())).collect();
+        let is_gone = |name: &&Vec<u8>| match &first.users {
+            FirstUsers::All(users) => users.find(name).is_none(),
+            FirstUsers::Password(_) => false,
+        };
+        let deleted = stored.keys().filter(is_gone).map(|name| DocumentChange::Delete(name));
+        let set = rules.iter().map(|(name, rules)| DocumentChange::Set(name, rules));
+        let changes: Vec<_> = set.chain(deleted).collect();
+        if changes.is_empty() {
+            self.unstored = None;
+            return;
+        }
+        let (number, base) = (requests.next_number(), documents.version(DocumentKind::Users));
+        let args = change_documents(DocumentKind::Users, Some(base), &changes);
+        requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
+        first.progress = Progress::Storing { number, base };
+    }
+
+    /// Handles the reply of shard 0, if it answers that change.
+    pub(crate) fn on_first_users_reply(&mut self, cx: &Context, to: u64, reply: ShardReply<'_>) {
+        if let Some(first) = &mut self.unstored
+            && let Progress::Storing { number, base } = first.progress
+            && number == to
+        {
+            first.progress = match reply.kind {
+                ReplyKind::Integer(_) => Progress::Stored { base },
+                _ => Progress::DueAt(cx.last_now.time + RETRY_MICROS),
+            };
+        }
+    }
+
+    /// Ends the precedence of the start's users once the local replica has them. Returns whether
+    /// the stored users must be applied again: they may include later changes.
+    pub(crate) fn confirm_first_users(&mut self) -> bool {
+        match self.unstored.as_ref().map(|first| first.progress) {
+            Some(Progress::Stored { base }) if self.version > base => {
+                (self.unstored, self.version) = (None, base);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether shard 0 has the users of the start, if there are any.
+    pub(crate) fn has_stored_first_users(&self) -> bool {
+        self.unstored.is_none()
+    }
+}
