@@ -13,3 +13,4 @@ WORKDIR /data
 VOLUME /data
 ENV FLOTILLA_DATA=/data/node
 ENTRYPOINT ["flotilla"]
+CMD ["redis-server", "--protected-mode", "no"]

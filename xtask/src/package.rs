@@ -128,6 +128,7 @@ fn image(work: &Path, file: &str) -> anyhow::Result<()> {
     buildah(&format!("config --user {USER} --workingdir /data --volume /data --port 7000 new"))?;
     buildah("config --env PATH=/usr/bin --env FLOTILLA_DATA=/data/node new")?;
     buildah(r#"config --entrypoint ["flotilla"] new"#)?;
+    buildah(r#"config --cmd ["redis-server","--protected-mode","no"] new"#)?;
     buildah(&format!("commit --quiet --rm new oci-archive:{file}:localhost/flotilla:{VERSION}"))
         .map(drop)
 }
