@@ -237,8 +237,9 @@ impl<'a> Elements<'a> {
     }
 }
 
-/// Whether servers disagree on how to write this length behind an element of a listpack: Redis 7.0
-/// puts a zero byte first, and Redis 8.8 and Valkey 9.1 do not.
+/// Whether servers disagree on how to write this length behind an element of a listpack: Redis up
+/// to 8.6 and Valkey up to 9.0 put a zero byte first, and later versions do not (redis#15151,
+/// valkey#3601). No format version tells the forms apart, and a server crashes at the other form.
 pub(crate) fn is_ambiguous(len: usize) -> bool {
     len == (1 << 14) - 1 || len == (1 << 21) - 1
 }

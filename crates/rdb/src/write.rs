@@ -102,9 +102,10 @@ impl<'a> StreamNode<'a> {
     const BYTES: usize = 4 << 10;
 
     /// Begins a node with the id and the field names of its first entry. Servers disagree on how to
-    /// store a text of 16,378 or 2,097,146 bytes; `is_for_redis_7` chooses the older form.
-    pub fn new(first: StreamId, names: Vec<Element<'a>>, is_for_redis_7: bool) -> Self {
-        let entries = ListpackWriter { pads: is_for_redis_7, ..ListpackWriter::default() };
+    /// store a text of 16,378 or 2,097,146 bytes; `pads` chooses the form that servers before
+    /// Redis 8.8 and Valkey 9.1 read.
+    pub fn new(first: StreamId, names: Vec<Element<'a>>, pads: bool) -> Self {
+        let entries = ListpackWriter { pads, ..ListpackWriter::default() };
         Self { first, names, count: 0, entries }
     }
 
@@ -155,7 +156,7 @@ impl<'a> StreamNode<'a> {
 struct ListpackWriter {
     bytes: Vec<u8>,
     count: usize,
-    /// Whether to write an ambiguous length as Redis 7.0 does, and whether there was one.
+    /// Whether to write an ambiguous length in the older form, and whether there was one.
     pads: bool,
     is_ambiguous: bool,
 }

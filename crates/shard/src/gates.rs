@@ -105,6 +105,8 @@ gates! {
     FlushesInMoves = 3,
     /// Shards keep a backlog of effects, and readers of changes resume at any node.
     Backlogs = 3,
+    /// `DUMP` marks a stream that servers before Redis 8.8 would misread, so that they refuse it.
+    GuardedDumps = 3,
 }
 
 impl Gate {

@@ -73,26 +73,27 @@ impl<'a> SnapshotItem<'a> {
     /// hold. Returns `None` for a hash whose fields have all expired.
     #[doc(hidden)]
     pub fn serialize(&self, server: Server, out: &mut Vec<u8>) -> Option<Vec<Loss>> {
-        self.write(server, out).map(|(_, losses)| losses)
+        self.write(server, true, out).map(|(_, losses)| losses)
     }
 
     /// The key as a file of Redis has it, and its whole value as a payload for `RESTORE`. Returns
     /// `None` for a hash whose fields have all expired.
     pub fn dump(&self) -> Option<(Key, Vec<u8>)> {
         let mut payload = Vec::with_capacity(self.value.bytes() as usize + 32);
-        let (version, _) = self.write(Server::Redis8, &mut payload)?;
+        let (version, _) = self.write(Server::Redis8, false, &mut payload)?;
         append_footer(&mut payload, version);
         let (database, name, kind) =
             (self.database.into(), self.key().into(), self.value.redis_kind());
         Some((Key { database, name, kind, expires_at_ms: self.expires_at_ms() }, payload))
     }
 
-    fn write(&self, server: Server, out: &mut Vec<u8>) -> Option<(u16, Vec<Loss>)> {
+    fn write(&self, server: Server, guards: bool, out: &mut Vec<u8>) -> Option<(u16, Vec<Loss>)> {
         if Hash::of(self.hasher, self.value, self.now_ms).is_some_and(|hash| hash.len() == 0) {
             return None;
         }
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
         let mut serializer = Serializer::unlimited(server, self.hasher, self.now_ms, &wall_ms);
+        serializer.guards_lengths = guards;
         let version = serializer.write(self.value, out).expect("there is no limit");
         Some((version, serializer.losses))
     }

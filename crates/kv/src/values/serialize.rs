@@ -13,14 +13,22 @@ use crate::hashing::KeyHasher;
 const VERSION: u16 = 9;
 
 /// The oldest server that must read a serialized value.
+///
+/// Redis 8.8 and Valkey 9.1 store a stream's text of 16,378 or 2,097,146 bytes in another form than
+/// their predecessors. No server reads both forms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
-    /// Redis 7.0. Later versions of Redis and of Valkey read the value too.
+    /// Redis 7.0, and later versions of Redis and of Valkey; such texts have the older form.
     Redis7,
-    /// Redis 7.4 and 8. A stream that has used a later feature needs the version with that feature.
+    /// Redis 7.4 and 8. A stream that has used a later feature needs the version with that feature,
+    /// and such a text needs 8.8.
     Redis8,
-    /// Valkey 9.
+    /// Valkey 9; such a text needs 9.1.
     Valkey9,
+    /// Redis 7.4 and 8; such texts have the older form.
+    Redis74,
+    /// Valkey 9; such texts have the older form.
+    Valkey90,
 }
 
 impl Server {
@@ -28,9 +36,13 @@ impl Server {
     pub fn version(self) -> u16 {
         match self {
             Self::Redis7 => 10,
-            Self::Redis8 => 12,
-            Self::Valkey9 => VALKEY_VERSION,
+            Self::Redis74 | Self::Redis8 => 12,
+            Self::Valkey90 | Self::Valkey9 => VALKEY_VERSION,
         }
+    }
+
+    fn pads_lengths(self) -> bool {
+        matches!(self, Self::Redis7 | Self::Redis74 | Self::Valkey90)
     }
 }
 
@@ -41,7 +53,7 @@ pub enum Loss {
     FieldExpiry,
     /// The times at which the consumers of a stream last received entries.
     ActiveTimes,
-    /// The stream has a text that later servers store differently than Redis 7.0.
+    /// The stream has a text at which some versions of the server crash.
     Portability,
     /// The records, limits and counters of `XADD IDMP`.
     Producers,
@@ -61,6 +73,9 @@ pub(crate) struct Serializer<'a> {
     pub(crate) server: Server,
     /// Whether a stream may have a type of Redis 8.6 or 8.8.
     pub(crate) has_latest_streams: bool,
+    /// Whether a text in the newer form gives its stream the type of Redis 8.8, which older servers
+    /// refuse. Where that type is not allowed, the text counts as a [`Loss::Portability`].
+    pub(crate) guards_lengths: bool,
     pub(crate) hasher: &'a KeyHasher,
     /// The shard's clock, which decides which fields have expired.
     pub(crate) now_ms: u64,
@@ -84,6 +99,7 @@ impl<'a> Serializer<'a> {
         Self {
             server,
             has_latest_streams,
+            guards_lengths: false,
             hasher,
             now_ms,
             wall_ms,
@@ -146,7 +162,7 @@ impl<'a> Serializer<'a> {
                 self.each(hash.len(), hash.entries(), out, pair)?;
                 return Ok(VERSION);
             }
-            (Some(first_ms), Server::Redis8) => {
+            (Some(first_ms), Server::Redis74 | Server::Redis8) => {
                 out.push(Type::ExpiringHash as u8);
                 out.extend_from_slice(&(self.wall_ms)(first_ms).to_le_bytes());
                 self.each(hash.len(), hash.entries(), out, |entry, out| {
@@ -154,7 +170,7 @@ impl<'a> Serializer<'a> {
                     pair(entry, out);
                 })?;
             }
-            (Some(_), Server::Valkey9) => {
+            (Some(_), Server::Valkey90 | Server::Valkey9) => {
                 out.push(Type::ValkeyExpiringHash as u8);
                 self.each(hash.len(), hash.entries(), out, |entry, out| {
                     pair(entry, out);

@@ -10,14 +10,14 @@ use std::process::ExitCode;
 
 use clap::Args;
 use flotilla_cli::progress::Progress;
-use flotilla_kv::{ArgsBuf, Server};
+use flotilla_kv::ArgsBuf;
 use flotilla_rdb::{Key, Kind, Piece, Reader, Record, shown};
 use flotilla_server::wall_ms;
 use serde_json::json;
 
 use super::buckets::Buckets;
 use super::dataset::Dataset;
-use super::export::Cluster;
+use super::export::{Cluster, Format};
 use super::filter::hash_of;
 use super::findings::Findings;
 use super::source::{SourceFile, Sources};
@@ -66,7 +66,7 @@ pub fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
     look_at_founded(&compare.cluster.at, &login)?;
     let sources = compare.from.open(&mut progress)?;
     let (file, directory) = (temporary_file()?, std::env::temp_dir());
-    compare.cluster.write(&login, Server::Redis8, (&file, &directory), &mut progress)?;
+    compare.cluster.write(&login, Format::Redis88, (&file, &directory), &mut progress)?;
     let (now_ms, bytes) = (wall_ms(), file.metadata()?.len());
     let dataset = Dataset::verify(&sources, Findings::new(None), &mut progress)?;
     // The fingerprints of small keys take several times the keys' size.

@@ -51,17 +51,71 @@ pub(crate) struct Cluster {
     mib_per_second: u64,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Format {
+/// The servers that must load a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Format {
     /// Redis 7.0 and later, and Valkey; hash fields lose their expiry
     #[value(name = "redis-7")]
     Redis7,
-    /// Redis 7.4 and 8
+    /// Redis 7.4 to 8.6; streams lose the state of XADD IDMP and XNACK
+    #[value(name = "redis-7.4")]
+    Redis74,
+    /// Redis 7.4 and 8; loses nothing, and names the streams that need a later version than 7.4
     #[value(name = "redis-8")]
     Redis8,
-    /// Valkey 9
+    /// Redis 8.8 and later
+    #[value(name = "redis-8.8")]
+    Redis88,
+    /// Valkey 9.0
+    #[value(name = "valkey-9.0")]
+    Valkey90,
+    /// Valkey 9; names the streams that need 9.1
     #[value(name = "valkey-9")]
     Valkey9,
+}
+
+impl Format {
+    fn server(self) -> Server {
+        match self {
+            Self::Redis7 => Server::Redis7,
+            Self::Redis74 => Server::Redis74,
+            Self::Redis8 | Self::Redis88 => Server::Redis8,
+            Self::Valkey90 => Server::Valkey90,
+            Self::Valkey9 => Server::Valkey9,
+        }
+    }
+
+    /// The warning for a loss, with its cure.
+    fn reason(self, loss: Loss) -> String {
+        let cure = match loss {
+            Loss::Portability => {
+                let (servers, cure) = match self {
+                    Self::Valkey9 => ("Valkey 9.0 crashes", "valkey-9.0"),
+                    _ => ("Redis 8.8, Valkey 9.1 and later crash", "redis-8.8 or valkey-9"),
+                };
+                return format!(
+                    "{servers} at the length of one of the stream's texts; for such a server, \
+                     pass --for {cure}"
+                );
+            }
+            Loss::Producers | Loss::Releases => "redis-8.8",
+            Loss::FieldExpiry | Loss::ActiveTimes => "redis-8 or valkey-9",
+        };
+        format!("{}; to avoid this, pass --for {cure}", loss.description())
+    }
+
+    /// The warning for a serialized value that only some of the format's servers load.
+    fn refusal(self, body: &[u8]) -> Option<String> {
+        let version = match (self, body.first()?) {
+            (Self::Redis8, 26) => "8.6",
+            (Self::Redis8, 27) => "8.8",
+            _ => return None,
+        };
+        Some(format!(
+            "servers before Redis {version} refuse the file because of this stream; for such a \
+             server, pass --for redis-7.4"
+        ))
+    }
 }
 
 /// The contents of a file that was written.
@@ -76,18 +130,13 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
     let shown = export.file.display();
     let is_other = export.file.symlink_metadata().is_ok_and(|found| !found.is_file());
     ensure!(!is_other && export.file != Path::new("-"), "{shown} is not a regular file");
-    let server = match export.format {
-        Format::Redis7 => Server::Redis7,
-        Format::Redis8 => Server::Redis8,
-        Format::Valkey9 => Server::Valkey9,
-    };
     let (login, path) = (export.cluster.login.read()?, std::path::absolute(&export.file)?);
     let directory = path.parent().unwrap_or(&path);
     let unwritable = || format!("can't write {shown}");
     let part = Builder::new().prefix(PREFIX).tempfile_in(directory).with_context(unwritable)?;
     let mut progress = Progress::new();
     let Written { keys, libraries, warnings } =
-        export.cluster.write(&login, server, (part.as_file(), directory), &mut progress)?;
+        export.cluster.write(&login, export.format, (part.as_file(), directory), &mut progress)?;
     part.as_file().sync_all().with_context(unwritable)?;
     let bytes = part.persist(&path).with_context(unwritable)?.metadata()?.len();
     File::open(directory)?.sync_all().with_context(unwritable)?;
@@ -115,7 +164,7 @@ impl Cluster {
     pub(super) fn write(
         &self,
         login: &Login,
-        server: Server,
+        format: Format,
         (file, directory): (&File, &Path),
         progress: &mut Progress,
     ) -> anyhow::Result<Written> {
@@ -127,6 +176,7 @@ impl Cluster {
             Some(dump) => Payload::open(&dump).context("a damaged dump")?.functions(usize::MAX)?,
             None => Vec::new(),
         };
+        let server = format.server();
         let mut writer = Writer::new(file, server.version());
         for code in &codes {
             writer.functions(code);
@@ -140,8 +190,9 @@ impl Cluster {
                 body.clear();
                 let Some(losses) = item.serialize(server, &mut body) else { return Ok(()) };
                 let (database, key) = (item.database().into(), item.key());
-                for loss in losses {
-                    warnings.add(Some((database, key)), &reason(loss));
+                let reasons = losses.into_iter().map(|loss| format.reason(loss));
+                for reason in reasons.chain(format.refusal(&body)) {
+                    warnings.add(Some((database, key)), &reason);
                 }
                 keys += 1;
                 progress.show(|| format!("written: {keys} keys"));
@@ -151,10 +202,4 @@ impl Cluster {
         writer.finish().with_context(unwritable)?;
         Ok(Written { keys, libraries: codes.len(), warnings })
     }
-}
-
-fn reason(loss: Loss) -> String {
-    let only_redis_has_it = matches!(loss, Loss::Producers | Loss::Releases);
-    let other = if only_redis_has_it { "" } else { " or valkey-9" };
-    format!("{}; to avoid this, pass --for redis-8{other}", loss.description())
 }

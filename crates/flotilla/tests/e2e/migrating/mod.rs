@@ -135,7 +135,8 @@ fn a_file_comes_in_whole_or_not_at_all_and_goes_out_again() {
 
     scene.run("export old.rdb", true, &["'h2' in database 0: fields lose their expiry"]);
     scene.run("compare old.rdb", false, &["'h2' in database 0: the fields' expiry times differ"]);
-    scene.run("export new.rdb --for redis-8", true, &["exported 12 keys and 1", "0 warnings"]);
+    scene.run("export new.rdb --for redis-8", true, &["servers before Redis 8.6 refuse the file"]);
+    scene.run("export new.rdb --for redis-8.8", true, &["exported 12 keys and 1", " 0 warnings"]);
     scene.run("compare new.rdb", true, &["12 keys are equal"]);
     for change in ["LSET l 0 y", "PERSIST z", "DEL n", "SET s 1", "XACK x g 1-1", "FUNCTION FLUSH"]
     {

@@ -93,6 +93,31 @@ fn round_trip(program: &str, format: &str) {
     );
 }
 
+#[test]
+#[ignore = "needs redis-server"]
+fn old_server_reads_or_refuses_a_text_of_the_disputed_length() {
+    let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
+    scene.ask(0, &format!("XADD s 1 f {}", "x".repeat(16_378)));
+    scene.ask(0, "XADD s 2 f later");
+    for (format, warning) in [
+        ("redis-8", "servers before Redis 8.8 refuse"),
+        ("valkey-9", "Valkey 9.0 crashes"),
+        ("valkey-9.0", "Valkey 9.1 and later crash"),
+        ("redis-7.4", "Valkey 9.1 and later crash"),
+        ("redis-7", "Valkey 9.1 and later crash"),
+    ] {
+        scene.run(&format!("export dump.rdb --for {format}"), true, &["key 's'", warning]);
+        let file = std::fs::read(scene.directory.path().join("dump.rdb")).expect("it was written");
+        let is_padded = file.windows(4).any(|bytes| bytes == b"x\0\xFF\xFF");
+        assert_eq!(is_padded, warning.contains("later"), "{format}");
+    }
+    let mut old = RedisServer::start("redis-server", ports.first(), scene.directory.path(), "");
+    let dump = scene.wire().ask(&[b"DUMP", b"s"]).expect("the node answers");
+    let restore = [b"RESTORE", &b"s"[..], b"0", dump.as_bytes().expect("a dump"), b"REPLACE"];
+    assert!(old.wire.ask(&restore).expect("the server answers").as_error().is_some());
+    assert!(ask(&mut old.wire, "XRANGE s - +").ends_with("2-0 f later"));
+}
+
 pub(super) fn named(variable: &str) -> String {
     std::env::var(variable).unwrap_or_else(|_| panic!("{variable} must name a server's program"))
 }

@@ -49,6 +49,7 @@ pub(crate) fn payload_of(call: &ReadCall<'_>, value: Value<'_>) -> Result<Vec<u8
     let mut serializer = Serializer {
         server: Server::Redis8,
         has_latest_streams: true,
+        guards_lengths: Gate::GuardedDumps.is_open(call.level()),
         hasher: call.keyspace.hasher(),
         now_ms: call.scope.now_ms,
         wall_ms: &|at_ms| call.wall_ms(at_ms),
@@ -146,6 +147,26 @@ pub(crate) fn is_readable(bytes: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{ArgsBuf, Scope, ShardState, SlotSet};
+
+    #[test]
+    fn dump_of_a_disputed_length_needs_redis_8_8_from_level_3() {
+        let version = |level, len| {
+            let (mut state, mut out) = (ShardState::new(7), Vec::new());
+            state.set_level(level);
+            let (slot, owned) = (Some(flotilla_shard::slot_of(b"s")), SlotSet::all());
+            let scope = Scope { slot, now_ms: 0, ttl_clock_ms: 0, owned };
+            let value = vec![b'x'; len];
+            for words in [&[&b"XADD"[..], b"s", b"1", b"f", &value][..], &[b"DUMP", b"s"]] {
+                out.clear();
+                state.write(&scope, ArgsBuf::from_slices(words).as_args(), &mut out);
+            }
+            // The version, the checksum and a line break end the reply.
+            out[out.len() - 12]
+        };
+        assert_eq!([version(3, 16_378), version(3, 2_097_146)], [14, 14]);
+        assert_eq!([version(2, 16_378), version(3, 16_377)], [9, 9]);
+    }
 
     /// Entries of older levels must replay as they did.
     #[test]

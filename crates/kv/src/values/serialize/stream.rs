@@ -2,7 +2,7 @@
 
 use flotilla_rdb::write::{self, StreamNode};
 
-use super::{Excess, Loss, Serializer, Server};
+use super::{Excess, Loss, Serializer};
 use crate::values::Element;
 use crate::values::stream::{
     Consumer, Group, Head, Idempotence, OWNER_OF_RELEASED, ReadCounter, StreamId, StreamTree,
@@ -29,9 +29,16 @@ impl Serializer<'_> {
         } else if has_released || has_producers {
             number = 3 + usize::from(has_released);
         }
+        out.push(0);
+        if self.nodes(stream, out)? {
+            if self.guards_lengths && self.has_latest_streams {
+                number = TYPES.len() - 1;
+            } else if self.guards_lengths || self.server.pads_lengths() {
+                self.losses.push(Loss::Portability);
+            }
+        }
         let (kind, version) = TYPES[number];
-        out.push(kind);
-        self.nodes(stream, out)?;
+        out[start] = kind;
         write::length(entries.len() as u64, out);
         let Head { last_id, max_deleted_id, entries_added } = entries.head();
         write_pair(last_id, out);
@@ -118,12 +125,13 @@ impl Serializer<'_> {
         Ok(())
     }
 
-    fn nodes(&mut self, stream: &StreamTree, out: &mut Vec<u8>) -> Result<(), Excess> {
+    /// Writes the entries, and returns whether servers disagree on the form of one of them.
+    fn nodes(&self, stream: &StreamTree, out: &mut Vec<u8>) -> Result<bool, Excess> {
         let entries = stream.entries();
         if entries.len() > self.elements_max {
             return Err(Excess::Elements);
         }
-        let is_for_redis_7 = self.server == Server::Redis7;
+        let pads = self.server.pads_lengths();
         let (mut nodes, mut bytes, mut is_ambiguous) = (Vec::new(), 0, false);
         let mut end = |node: StreamNode<'_>| {
             let (first, listpack, is_disputed) = node.finish();
@@ -139,20 +147,17 @@ impl Serializer<'_> {
             }
             let fields = fields.map(|(name, value)| [name, value].map(element));
             let names = || fields.clone().map(|[name, _]| name).collect();
-            node.get_or_insert_with(|| StreamNode::new(id.into(), names(), is_for_redis_7))
+            node.get_or_insert_with(|| StreamNode::new(id.into(), names(), pads))
                 .push(id.into(), fields);
         }
         node.map_or(Ok(()), end)?;
-        if is_ambiguous && is_for_redis_7 {
-            self.losses.push(Loss::Portability);
-        }
         write::length(nodes.len() as u64, out);
         for (first, listpack) in nodes {
             write::length(16, out);
             write::id(first, out);
             write::text(&listpack, out);
         }
-        Ok(())
+        Ok(is_ambiguous)
     }
 }
 
