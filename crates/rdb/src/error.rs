@@ -41,7 +41,7 @@ pub enum Problem {
     #[error("the file is damaged (its checksum is wrong); copy or save it again")]
     Checksum,
     /// A type or opcode is unknown, so the length of its record is unknown too.
-    #[error("type {0} is unknown: the file is damaged, or is from a newer or another server")]
+    #[error("{}", unknown_type(*.0))]
     Type(u8),
     /// A key, a command or a whole payload exceeds its limit.
     #[error("a key or command is too long")]
@@ -52,6 +52,18 @@ pub enum Problem {
     /// The source of the bytes failed.
     #[error("{0}")]
     Io(#[from] io::Error),
+}
+
+/// Describes a type or opcode without a reader. Hash templates have the types 29 to 32 and the
+/// opcode 242 (redis#15364).
+fn unknown_type(code: u8) -> String {
+    if matches!(code, 29..=32 | 242) {
+        return format!(
+            "type {code} belongs to the hash templates of Redis 8.10, which are not supported: \
+             copy such hashes with HGETALL and HSET, and delete them from the source"
+        );
+    }
+    format!("type {code} is unknown: the file is damaged, or is from a newer or another server")
 }
 
 /// Quotes a key for a message, and truncates a long key.

@@ -19,6 +19,8 @@ use crate::address::Url;
 
 /// The first bytes of a gzip file.
 const GZIP: [u8; 2] = [0x1F, 0x8B];
+/// The first bytes of a file that Valkey 9.2 has compressed as a whole (valkey#3531).
+const VALKEY_COMPRESSED: &[u8] = b"VCS";
 /// A manifest has a short line per file.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
@@ -118,6 +120,12 @@ impl SourceFile {
         let mut read = || {
             let (mut bytes, mut start) = (self.bytes()?, Vec::new());
             bytes.by_ref().take(6).read_to_end(&mut start)?;
+            ensure!(
+                !start.starts_with(VALKEY_COMPRESSED),
+                "{} has the LZ4 or other stream compression of Valkey 9.2, which is not supported: \
+                 set rdbcompression to yes, and save the file again",
+                self.name
+            );
             let has_snapshot = is_snapshot(&start);
             let bytes = Box::new(io::Cursor::new(start).chain(bytes));
             if !has_snapshot {

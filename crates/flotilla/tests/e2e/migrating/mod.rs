@@ -224,6 +224,21 @@ fn flush_in_a_high_database_counts_and_duplicate_message_does_not() {
 }
 
 #[test]
+fn formats_without_a_reader_are_refused_by_name() {
+    let directory = tempfile::tempdir().expect("a directory for the test");
+    for (bytes, name) in [
+        (&b"REDIS0015\xF2\x01"[..], "hash templates of Redis 8.10"),
+        (b"REDIS0015\x1E\x01k\x00", "in the key 'k': type 30 belongs to the hash templates"),
+        (b"VCS\x01\x01\x00\x01", "LZ4"),
+    ] {
+        std::fs::write(directory.path().join("dump.rdb"), bytes).expect("there is room");
+        let mut import = flotilla();
+        import.args(["import", "--check", "dump.rdb"]).current_dir(&directory);
+        check(import.output().expect("it starts"), false, &[name]);
+    }
+}
+
+#[test]
 fn sentinel_is_no_source() {
     let scene = Scene::new(1, 1);
     let import = format!("import redis://127.0.0.1:{}", scene.nodes.port(1) + 2_000);
