@@ -134,6 +134,15 @@ fn checked_in(path: &Path, generated: &str, update: &str) -> String {
 }
 
 #[test]
+fn blocks_of_a_stream_end_by_size_from_level_3() {
+    for (level, len) in [(2, 30), (3, 10)] {
+        let add = format!("> XADD s MAXLEN ~ 10 * f {}\n", "x".repeat(5_000));
+        let given = replayed(&format!("level {level}\n{}> XLEN s", add.repeat(30)));
+        assert_eq!(given.lines().last(), Some(&*format!(":{len}")));
+    }
+}
+
+#[test]
 fn scripts_are_answered_exactly() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/commands");
     let mut count = 0;

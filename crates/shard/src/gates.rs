@@ -107,6 +107,8 @@ gates! {
     Backlogs = 3,
     /// `DUMP` marks a stream that servers before Redis 8.8 would misread, so that they refuse it.
     GuardedDumps = 3,
+    /// The blocks of `MAXLEN ~` and `MINID ~` end at 4 KiB.
+    BlocksBySize = 3,
 }
 
 impl Gate {

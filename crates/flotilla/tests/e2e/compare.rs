@@ -170,6 +170,21 @@ fn random_commands_are_answered_as_by_redis_8() {
     compare(Both::with_redis_8(), &themes, 12_000);
 }
 
+#[test]
+#[ignore = "needs redis-server"]
+fn approximate_trims_keep_as_many_long_entries_as_redis() {
+    let Both { mut reference, mut ours, _nodes, _redis, .. } = Both::installed();
+    for (len, count) in [(5_000, 30), (1_000, 30), (200, 70), (5, 130)] {
+        let adds = (1..=count).map(|id| format!("XADD {len} MAXLEN ~ 10 {id} f {:x<len$}", ""));
+        let lines: String = adds.map(|add| add + &format!("\r\nXLEN {len}\r\n")).collect();
+        let [expected, found] = [&mut reference, &mut ours].map(|server| {
+            server.send(lines.as_bytes()).expect("it lives");
+            (0..2 * count).map(|_| server.next_words()).collect::<Vec<_>>()
+        });
+        assert_eq!(found, expected, "values of {len} bytes");
+    }
+}
+
 /// Compares rounds of commands.
 fn compare(both: Both, themes: &[&str], count: usize) {
     let count = std::env::var("FLOTILLA_COMPARED").map_or(Ok(count), |count| count.parse());

@@ -104,9 +104,11 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     Ok(())
 }
 
-/// The number of entries that an `XADD` visits to trim this stream.
+/// About the number of entries that an `XADD` visits to trim this stream. Scripts count this work,
+/// so the estimate is the same at every level.
 fn xadd_work(args: Args<'_>, stream: &StreamTree) -> usize {
-    Trimming::of_xadd(args, FEATURE_LEVEL, false).map_or(0, |(trimming, _)| trimming.work(stream))
+    Trimming::of_xadd(args, Gate::ApproximateTrims.level(), false)
+        .map_or(0, |(trimming, _)| trimming.work(stream))
 }
 
 /// The feature level that the options of an `XADD` require.

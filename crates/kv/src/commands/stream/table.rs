@@ -419,8 +419,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
         options_level: Some(stream::level_of_xtrim),
         complexity: "O(N) in the entries removed, or in those left if they are fewer",
-        difference: "With `~`, entries are trimmed in blocks of `stream-node-max-entries`, \
-                     whatever their size in bytes. In scripts, a block is 100 entries. \
+        difference: "With `~`, entries are trimmed in blocks of `stream-node-max-entries` \
+                     (100 in scripts) and, from feature level 3 on, of about 4 KiB. A block may \
+                     end at another entry than in Redis. \
                      `ACKED` may remove more than Redis, which can stop at the end of a block.",
         cost: Cost::Values,
         run: Run::Write(stream::xtrim),

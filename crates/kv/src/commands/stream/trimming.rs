@@ -4,6 +4,9 @@
 //! module emulates that, with a block boundary after every 100 entries ever added. From level 2 on,
 //! a node whose `stream-node-max-entries` is another number appends that number to the `~`. With
 //! `DELREF` or `ACKED`, as in Redis, the blocks round only the limit.
+//!
+//! From level 3 on, blocks end at 4 KiB if the first or the last entry is longer. A stream does not
+//! store their boundaries, so a trim measures the entries from the first one on.
 
 use flotilla_shard::Gate;
 
@@ -15,11 +18,19 @@ use crate::args::{Args, ArgsBuf, ArgsIter};
 use crate::execute::Failure;
 use crate::execute::number::integer;
 use crate::parse::parse_i64;
-use crate::values::stream::{Entries, StreamId};
-use crate::values::{StreamEdit, StreamTree};
+use crate::values::stream::{Entries, Fields, StreamId};
+use crate::values::{Element, StreamEdit, StreamTree};
 
 /// Number of entries in a block.
 pub(super) const BLOCK: usize = 100;
+
+/// The default of Redis's `stream-node-max-bytes`.
+const BLOCK_BYTES: usize = 4 << 10;
+/// About the bytes that Redis adds to the texts of a block, and to those of an entry.
+const BLOCK_HEAD_BYTES: usize = 15;
+const ENTRY_HEAD_BYTES: usize = 8;
+/// A trim measures at most this many entries.
+const MEASURED_MAX: usize = 1_000;
 
 /// By default, approximate trimming removes at most this many blocks, and this many entries.
 const LIMIT_BLOCKS: usize = 100;
@@ -184,7 +195,16 @@ impl<'a> Trimming<'a> {
             let first = block - gone % block;
             most.checked_sub(first).map_or(0, |rest| first + rest / block * block)
         };
+        let is_long = |at| {
+            entries.from(at).next().is_some_and(|(_, it)| Sizes::of(it).entry > BLOCK_BYTES / block)
+        };
+        let ends_by_size = || {
+            Gate::BlocksBySize.is_open(self.level)
+                && (1..len).contains(&all.min(limit))
+                && (is_long(0) || is_long(len - 1))
+        };
         match self.references.unwrap_or_default() {
+            References::Keep if ends_by_size() => start_of_block(entries, all.min(limit), block),
             References::Keep => whole_blocks(all.min(limit)),
             References::Delete | References::Respect => all.min(whole_blocks(limit)),
         }
@@ -238,6 +258,45 @@ impl<'a> Trimming<'a> {
                 cutting + visited.saturating_mul(stream.groups().len())
             }
         }
+    }
+}
+
+/// The position at which the block of the entry at `position` begins, if blocks end after `block`
+/// entries or before an entry that does not fit.
+fn start_of_block(entries: &Entries, position: usize, block: usize) -> usize {
+    let (mut start, mut bytes) = (position.saturating_sub(MEASURED_MAX), 0);
+    for (at, (_, fields)) in (start..=position).zip(entries.from(start)) {
+        let sizes = Sizes::of(fields);
+        if at == start || at - start == block || bytes + sizes.texts >= BLOCK_BYTES {
+            (start, bytes) = (at, sizes.head);
+        }
+        bytes += sizes.entry;
+    }
+    start
+}
+
+/// About the bytes that an entry has in Redis. They depend only on the entry's texts, so that a
+/// copy of a stream is trimmed like its original.
+struct Sizes {
+    /// The names and values alone.
+    texts: usize,
+    /// The start of a block that begins with the entry, which stores the names once.
+    head: usize,
+    /// The entry within a block.
+    entry: usize,
+}
+
+impl Sizes {
+    fn of(fields: Fields<'_>) -> Self {
+        let len = |element: Element<'_>| element.text(&mut [0; 20]).len();
+        let stored = |len: usize| len + 2 + usize::from(len >= 64) + usize::from(len >= 126);
+        let mut sizes = Self { texts: 0, head: BLOCK_HEAD_BYTES, entry: ENTRY_HEAD_BYTES };
+        for (name, value) in fields.map(|(name, value)| (len(name), len(value))) {
+            sizes.texts += name + value;
+            sizes.head += stored(name);
+            sizes.entry += stored(value);
+        }
+        sizes
     }
 }
 
