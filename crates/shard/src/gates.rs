@@ -109,6 +109,8 @@ gates! {
     GuardedDumps = 3,
     /// The blocks of `MAXLEN ~` and `MINID ~` end at 4 KiB.
     BlocksBySize = 3,
+    /// A group's `entries-read` and `lag` allow for trimmed entries, as in Redis 8.
+    LagAfterTrims = 3,
 }
 
 impl Gate {

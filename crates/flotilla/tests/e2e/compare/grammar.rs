@@ -173,7 +173,7 @@ pub(super) const COMMANDS: &[&str] = &[
     "XCLAIM key group consumer 0 id [IDLE 5] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
     "XAUTOCLAIM key group consumer 0 border [COUNT count] [JUSTID]",
     "XINFO STREAM key",
-    "7.2 XINFO GROUPS key",
+    "8.8 XINFO GROUPS key",
     "8.2 XDELEX key [KEEPREF|DELREF|ACKED] IDS 2 id id",
     "8.2 XDELEX key IDS count id [DELREF|ACKED|IDS] [ACKED]",
     "8.2 XACKDEL key group [KEEPREF|DELREF|ACKED] IDS 2 id id",
@@ -223,10 +223,9 @@ pub(super) const COMMANDS: &[&str] = &[
     "SINTERCARD|ZUNION|ZDIFF|LMPOP|ZMPOP number key",
 ];
 
-/// Parts of the lines that only Redis 7 is asked. Redis 8 derives a group's `entries-read` and
-/// `lag` differently. With `MINID ~`, deleted entries keep a block of Redis alive, and the rounds
-/// of streams delete many.
-pub(super) const UNLIKE_REDIS_8: [&str; 2] = ["XINFO GROUPS", "MINID ~"];
+/// Parts of the lines that only Redis 7 is asked. With `MINID ~`, deleted entries keep a block of
+/// Redis alive, and the rounds of streams delete many.
+pub(super) const UNLIKE_REDIS_8: [&str; 1] = ["MINID ~"];
 
 /// Begins a round of streams. The ids that `*` makes in this stream don't depend on the time.
 pub(super) const FAR_STREAM: [&str; 2] =

@@ -42,7 +42,7 @@ pub(crate) fn stream(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     encode::array_header(out, given);
     write_entries(entries.from(0).take(given), out)?;
     encode::bulk(out, "groups");
-    let reads = ReadCounter::of(entries);
+    let reads = ReadCounter::of(entries, call.level());
     list(stream.groups(), out, |(name, group), out| {
         let released = group.released_len();
         encode::map_header(out, 7 + usize::from(released > 0));
@@ -164,7 +164,7 @@ fn write_consumer(
 /// `XINFO GROUPS key`
 pub(crate) fn groups(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let stream = call.stream(call.arg(2))?.ok_or(NO_SUCH_KEY)?;
-    let reads = ReadCounter::of(stream.entries());
+    let reads = ReadCounter::of(stream.entries(), call.level());
     list(stream.groups(), out, |(name, group), out| {
         encode::map_header(out, 6);
         encode::bulk(out, "name");

@@ -422,7 +422,7 @@ impl Reader<'_> {
         if (position == self.entries.len() && claimed.is_empty()) || reply.is_full() {
             return;
         }
-        let reads = ReadCounter::of(self.entries);
+        let reads = ReadCounter::of(self.entries, self.level);
         reply.stream(key, |list| {
             for &(id, Delivery { count, .. }, idle_ms) in &claimed {
                 let fields = self.entries.get(id).expect("a claimable entry is in the stream");

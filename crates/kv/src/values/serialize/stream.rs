@@ -169,7 +169,8 @@ fn write_pair(id: StreamId, out: &mut Vec<u8>) {
 /// The position of the type among the first three [`TYPES`].
 fn type_of(stream: &StreamTree) -> usize {
     let entries = stream.entries();
-    let (head, reads) = (entries.head(), ReadCounter::of(entries));
+    // All levels count alike for a stream without deleted entries.
+    let (head, reads) = (entries.head(), ReadCounter::of(entries, 0));
     let is_active_when_seen = |it: Consumer<'_>| it.active_ms == Some(it.seen_ms);
     if !stream.groups().all(|(_, group)| group.consumers().all(is_active_when_seen)) {
         return 2;

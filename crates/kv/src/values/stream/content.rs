@@ -90,7 +90,8 @@ impl StreamContent {
         let StreamHead { last_id, max_deleted_id, entries_added, has_counters } = self.head;
         let (last_id, max_deleted_id) = (last_id.into(), max_deleted_id.into());
         stream.set_head(Head { last_id, max_deleted_id, entries_added });
-        let reads = ReadCounter::of(stream.view().entries());
+        // A type without counters has no deleted ids either, and then all levels count alike.
+        let reads = ReadCounter::of(stream.view().entries(), 0);
         for content in &self.groups {
             let found = if has_counters { None } else { reads.up_to(content.last_id) };
             let entries_read = content.entries_read.or(found);

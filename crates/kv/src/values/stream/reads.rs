@@ -3,6 +3,8 @@
 //! Both numbers include entries that were trimmed since. So they are unknown if single entries were
 //! deleted after the last entry that the group has read.
 
+use flotilla_shard::Gate;
+
 use super::{Entries, Group, Head, StreamId};
 
 /// The inputs for computing the number of entries that were added up to a given id.
@@ -12,13 +14,16 @@ pub(crate) struct ReadCounter {
     len: u64,
     /// The id of the first existing entry, or zero.
     first_id: StreamId,
+    /// Whether the rules are those of Redis 8, and not those of Redis 7.0.
+    notices_trims: bool,
 }
 
 impl ReadCounter {
-    /// Collects the inputs from a stream's entries.
-    pub(crate) fn of(entries: &Entries) -> Self {
+    /// Collects the inputs from a stream's entries, for the rules of a feature level.
+    pub(crate) fn of(entries: &Entries, level: u8) -> Self {
+        let notices_trims = Gate::LagAfterTrims.is_open(level);
         let first_id = entries.first_id().unwrap_or(StreamId::ZERO);
-        Self { head: entries.head(), len: entries.len() as u64, first_id }
+        Self { head: entries.head(), len: entries.len() as u64, first_id, notices_trims }
     }
 
     /// Whether an entry at this id or later was deleted from among the existing entries.
@@ -37,7 +42,8 @@ impl ReadCounter {
             return Some(entries_added);
         }
         let has_no_gap = max_deleted_id == StreamId::ZERO || max_deleted_id < self.first_id;
-        if id > last_id || !has_no_gap || id > self.first_id {
+        let is_before_gap = self.notices_trims && id != StreamId::ZERO && id < max_deleted_id;
+        if id > last_id || !has_no_gap || id > self.first_id || is_before_gap {
             return None;
         }
         Some(entries_added.wrapping_sub(self.len) + u64::from(id == self.first_id))
@@ -45,8 +51,13 @@ impl ReadCounter {
 
     /// Advances a group past a newly delivered entry.
     pub(crate) fn advance(&self, group: &mut Group, id: StreamId) {
+        let is_next = if self.notices_trims {
+            group.last_id >= self.first_id && !self.has_gap_from(group.last_id)
+        } else {
+            !self.has_gap_from(id)
+        };
         group.entries_read = match group.entries_read {
-            Some(read) if !self.has_gap_from(id) => Some(read.saturating_add(1)),
+            Some(read) if is_next => Some(read.saturating_add(1)),
             _ if self.head.entries_added > 0 => self.up_to(id),
             unknown => unknown,
         };
@@ -58,6 +69,10 @@ impl ReadCounter {
         let added = self.head.entries_added;
         if added == 0 {
             return Some(0);
+        }
+        let is_all_unread = group.last_id.max(self.head.max_deleted_id) < self.first_id;
+        if self.notices_trims && (self.len == 0 || is_all_unread) {
+            return Some(self.len as i64);
         }
         let read = group.entries_read.filter(|_| !self.has_gap_from(group.last_id));
         read.or_else(|| self.up_to(group.last_id)).map(|read| added.wrapping_sub(read) as i64)

@@ -148,7 +148,7 @@ fn a_group_has_read_no_more_entries_than_were_added() {
     for command in ["CREATE s h 0", "SETID s g 0"] {
         let lines = format!("XADD s 1 f v\nXGROUP CREATE s g 0\nXGROUP {command} ENTRIESREAD 7");
         let answer = answers(&mut host(), &format!("{lines}\nXINFO GROUPS s"));
-        assert!(answer.ends_with(" entries-read :1 $3 lag :0 "), "{answer}");
+        assert!(answer.ends_with(" entries-read :1 $3 lag :1 "), "{answer}");
     }
 }
 
