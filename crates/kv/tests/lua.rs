@@ -140,6 +140,20 @@ fn a_script_of_level_2_knows_no_later_command_or_subcommand() {
     }
 }
 
+#[test]
+fn a_script_of_level_2_meets_the_same_errors_as_before_level_3() {
+    let mut shard = Shard { version: table_version(2), ..Shard::whole() };
+    for (call, error) in [
+        ("'ZUNION', 1, 'k', 'AGGREGATE', 'COUNT'", "WRONGTYPE"),
+        ("'FLOTILLA', 'RELAY', 'a:1'", "ERR This Redis command is not allowed"),
+    ] {
+        let script = format!("redis.call('SET', 'k', 1) return redis.pcall({call}).err");
+        let [reply, unknown] = [script.clone(), script.replace("COUNT", "X").replace("RELAY", "X")]
+            .map(|script| text(&shard.run(&script, &["k"], &[])[0]));
+        assert!(reply == unknown && reply.contains(error), "{call}: {reply}, {unknown}");
+    }
+}
+
 /// Keys by whether they are in the lower half of all slots.
 const LOWER: &str = "b";
 const UPPER: &str = "a";

@@ -111,6 +111,8 @@ gates! {
     BlocksBySize = 3,
     /// A group's `entries-read` and `lag` allow for trimmed entries, as in Redis 8.
     LagAfterTrims = 3,
+    /// `AGGREGATE COUNT`.
+    AggregateCount = 3,
 }
 
 impl Gate {

@@ -434,8 +434,10 @@ impl<'a, 'b> Runner<'a, 'b> {
         if let Some(text) = growth_error.filter(refuses) {
             return Some(text.to_owned());
         }
-        if spec.argument_error.is_some() && spec.level_of(args) > self.host.level {
-            // The check of the arguments knows no levels, and would accept a later option.
+        let checked_levels = self.host.level + 1..Gate::Redis8Options.level() + 1;
+        if spec.argument_error.is_some() && checked_levels.contains(&spec.level_of(args)) {
+            // The check of the arguments knows no levels, and would accept an option of level 2.
+            // Later options must reach their commands, as they did in the entries of that level.
             return Some("ERR syntax error".to_owned());
         }
         spec.argument_error(args).map(|text| String::from_utf8_lossy(&text).into_owned())

@@ -188,6 +188,7 @@ pub(super) const COMMANDS: &[&str] = &[
     "8.6 XCFGSET far [IDMP-DURATION 100|IDMP-DURATION 200] [IDMP-MAXSIZE count]",
     "8.6 XIDMPRECORD far group member 9999999999999-1|9999999999999-2|id",
     "8.6 XINFO STREAM far",
+    "8.8 ZUNION|ZINTER 2 key key [WEIGHTS 2 score] AGGREGATE COUNT WITHSCORES",
     "8.8 XNACK key group SILENT|FAIL|FATAL IDS 2 id id [RETRYCOUNT count] [FORCE]",
     "8.8 XNACK key group SILENT|FAIL|x [FORCE] IDS count id [RETRYCOUNT]",
     "DEL|UNLINK key + key",

@@ -14,6 +14,7 @@ use crate::keyspace::Entry;
 use crate::parse::double::parse_double;
 use crate::values::{Element, ScoredMember, Set, SortedSet, SortedSetEdit, sort_by_score};
 use flotilla_resp::encode;
+use flotilla_shard::Gate;
 
 /// The operation on the sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,13 +33,20 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sources that have the member.
+    Count,
 }
 
 impl Aggregate {
+    /// The contribution of a member's score in a source with this weight.
+    fn weighted(self, score: f64, weight: f64) -> f64 {
+        if matches!(self, Self::Count) { weight } else { score * weight }
+    }
+
     /// Infinities of opposite signs add up to 0. A NaN score never becomes the minimum or maximum.
     fn of(self, sum: f64, score: f64) -> f64 {
         match self {
-            Self::Sum => number_or_zero(sum + score),
+            Self::Sum | Self::Count => number_or_zero(sum + score),
             Self::Min => {
                 if score < sum {
                     score
@@ -182,8 +190,8 @@ impl Options {
     fn parse(
         mut words: ArgsIter<'_>,
         sources: usize,
-        operation: Operation,
-        stores: bool,
+        (operation, stores): (Operation, bool),
+        level: u8,
     ) -> Result<Self, Failure> {
         let (weights, aggregate) = (vec![1.0; sources], Aggregate::default());
         let mut options = Self { weights, aggregate, has_scores: false, limit: usize::MAX };
@@ -200,6 +208,7 @@ impl Options {
                         Some(b"sum") => Aggregate::Sum,
                         Some(b"min") => Aggregate::Min,
                         Some(b"max") => Aggregate::Max,
+                        Some(b"count") if Gate::AggregateCount.is_open(level) => Aggregate::Count,
                         _ => return Err(Failure::Syntax),
                     };
             } else if operation != Operation::Count
@@ -240,6 +249,18 @@ pub(crate) fn numkeys_error(args: Args<'_>) -> Option<Vec<u8>> {
     sources(args, 1).err().map(Failure::into_text)
 }
 
+/// The feature level that the options of a union or intersection require. The number of sources is
+/// the argument `AT`.
+pub(crate) fn level_of<const AT: usize>(args: Args<'_>) -> u8 {
+    let (Ok(count), level) = (sources(args, AT), Gate::AggregateCount.level()) else { return 0 };
+    let mut words = args.iter();
+    words.nth(AT + count);
+    match Options::parse(words, count, (Operation::Union, AT > 1), level) {
+        Ok(Options { aggregate: Aggregate::Count, .. }) => level,
+        _ => 0,
+    }
+}
+
 /// The result of combining the sources, whose number is the argument `at`.
 struct Combined<'a> {
     /// The result's members, not sorted by score.
@@ -259,7 +280,7 @@ impl<'a> Combined<'a> {
         let found: Vec<_> = keys.map(|key| Source::find(call, key)).collect::<Result<_, _>>()?;
         let mut words = args.iter();
         words.nth(rest);
-        let options = Options::parse(words, count, operation, at > 1)?;
+        let options = Options::parse(words, count, (operation, at > 1), call.context().level)?;
         let mut sources: Vec<_> = found.into_iter().zip(options.weights.iter().copied()).collect();
         if operation != Operation::Difference {
             // Scores are added up from the smallest source on.
@@ -287,7 +308,7 @@ fn union<'a>(
     let mut all = Vec::with_capacity(len);
     for &(source, weight) in sources {
         source.visit(hasher, |it| {
-            all.push(Scored { score: number_or_zero(it.score * weight), ..it });
+            all.push(Scored { score: number_or_zero(aggregate.weighted(it.score, weight)), ..it });
             true
         });
     }
@@ -312,11 +333,13 @@ fn intersection<'a>(
     let Some((&(first, weight), others)) = sources.split_first() else { return Ok(Vec::new()) };
     let (mut found, mut examined) = (Vec::new(), 0);
     first.visit(hasher, |it| {
-        let mut score = Some(number_or_zero(it.score * weight));
+        let mut score = Some(number_or_zero(aggregate.weighted(it.score, weight)));
         for &(other, weight) in others {
             examined += 1;
             let further = other.score(it.member.text());
-            score = score.zip(further).map(|(sum, it)| aggregate.of(sum, it * weight));
+            score = score
+                .zip(further)
+                .map(|(sum, it)| aggregate.of(sum, aggregate.weighted(it, weight)));
             if score.is_none() {
                 break;
             }
@@ -350,12 +373,12 @@ fn difference<'a>(
     Ok(found)
 }
 
-/// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]`
+/// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE function] [WITHSCORES]`
 pub(crate) fn zunion(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, Operation::Union, out)
 }
 
-/// `ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]`
+/// `ZINTER numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE function] [WITHSCORES]`
 pub(crate) fn zinter(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     list(call, Operation::Intersection, out)
 }
@@ -379,12 +402,12 @@ pub(crate) fn zintercard(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), F
     Ok(())
 }
 
-/// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS ...] [AGGREGATE <SUM | MIN | MAX>]`
+/// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS ...] [AGGREGATE function]`
 pub(crate) fn zunionstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     store(call, Operation::Union, out)
 }
 
-/// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS ...] [AGGREGATE <SUM | MIN | MAX>]`
+/// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS ...] [AGGREGATE function]`
 pub(crate) fn zinterstore(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     store(call, Operation::Intersection, out)
 }

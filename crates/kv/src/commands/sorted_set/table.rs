@@ -212,7 +212,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -3,
         summary: "Returns the intersection of sorted sets.",
         syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | \
-                 MAX>] [WITHSCORES]",
+                 MAX | COUNT>] [WITHSCORES]",
+        options_level: Some(combine::level_of::<1>),
         since: "6.2.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
         replies_by_protocol: true,
@@ -236,7 +237,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -4,
         summary: "Stores the intersection of sorted sets.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
-                 | MIN | MAX>]",
+                 | MIN | MAX | COUNT>]",
+        options_level: Some(combine::level_of::<2>),
         since: "2.0.0",
         complexity: "O(N * K) in the members of the smallest set and the number of sets",
         cost: Cost::Values,
@@ -513,7 +515,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -3,
         summary: "Returns the union of sorted sets.",
         syntax: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | \
-                 MAX>] [WITHSCORES]",
+                 MAX | COUNT>] [WITHSCORES]",
+        options_level: Some(combine::level_of::<1>),
         since: "6.2.0",
         complexity: "O(N * log N) in the number of members",
         replies_by_protocol: true,
@@ -526,7 +529,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
         arity: -4,
         summary: "Stores the union of sorted sets.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
-                 | MIN | MAX>]",
+                 | MIN | MAX | COUNT>]",
+        options_level: Some(combine::level_of::<2>),
         since: "2.0.0",
         complexity: "O(N * log N) in the number of members",
         cost: Cost::Values,
