@@ -66,6 +66,10 @@ const DIFFERENCES: &[(&str, &str)] = &[
          clocks. An expired key is never read or listed again, but `DBSIZE` may briefly count it.",
     ),
     (
+        "Errors of scripts",
+        "In an error or a status reply of a script, bytes that are not UTF-8 become U+FFFD.",
+    ),
+    (
         "Floating-point numbers",
         "Scores and other doubles are printed with the fewest digits that parse back to the same \
          number. For about one number in 500, Redis prints different digits that parse to the same \
@@ -101,6 +105,21 @@ const MISSING: &str = "Not implemented: `BGREWRITEAOF`, `CLUSTER ADDSLOTS`, \
 /// The text after the list of missing commands.
 const MISSING_NOTES: &str = "These commands return an error, but ACL rules may still name them. \
     `DEBUG` has only the subcommands listed under [Server](#server). Modules are not supported.";
+
+/// The features of later servers that Flotilla lacks.
+const MISSING_OF_LATER_SERVERS: &str = "\
+| Redis 8 and Valkey 9 also have | missing here |
+|---|---|
+| arrays | `ARSET` and the other `AR…` commands |
+| vector sets | `VADD` and the other `V…` commands |
+| statistics | `HOTKEYS`, `CLUSTER SLOT-STATS`, `COMMANDLOG` |
+| migration of slots | `TRIMSLOTS`, and the `CLUSTER` subcommands `MIGRATION`, `SYNCSLOTS`, \
+`MIGRATESLOTS`, `GETSLOTMIGRATIONS`, `CANCELSLOTMIGRATIONS` and `FLUSHSLOT` |
+| other commands | `CLIENT CAPA`, `CLIENT IMPORT-SOURCE`, `CLUSTERSCAN`, `SCRIPT SHOW` |
+| options | `BYPOLYGON` of `GEOSEARCH` |
+| classes of `notify-keyspace-events` | `S`, `T`, `I`, `V`, `a`, `c`, `o` |
+| eviction policies | `allkeys-lrm`, `volatile-lrm` |
+";
 
 /// The headings of the families.
 const HEADINGS: &[(Family, &str)] = &[
@@ -138,6 +157,7 @@ pub fn compat_markdown() -> String {
     }
     line(&mut page, format_args!("\n{PORTS}\n{LIMITS}"));
     line(&mut page, format_args!("## Missing commands\n\n{MISSING}\n\n{MISSING_NOTES}\n"));
+    line(&mut page, format_args!("{MISSING_OF_LATER_SERVERS}"));
     for (family, heading) in HEADINGS {
         let listed = all().filter(|spec| spec.family == *family).flat_map(listed);
         let (own, listed): (Vec<&Spec>, Vec<&Spec>) = listed.partition(|spec| spec.is_own());

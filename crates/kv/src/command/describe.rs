@@ -91,15 +91,22 @@ fn info(spec: &Spec, out: &mut Vec<u8>) {
     encode::bulk(out, spec.name);
     encode::integer(out, i64::from(spec.arity));
     set_of_names(spec.flag_list, Flag::name, out);
-    encode::integer(out, i64::from(spec.first_key));
-    encode::integer(out, i64::from(spec.last_key));
-    encode::integer(out, i64::from(spec.key_step));
+    let last_channel = last_shard_channel(spec);
+    let keys = [spec.first_key, spec.last_key, spec.key_step];
+    for number in last_channel.map_or(keys, |last| [1, last, 1]) {
+        encode::integer(out, number.into());
+    }
     set_of_names(spec.categories, Category::tag, out);
     encode::set_header(out, spec.tips.len());
     for tip in spec.tips {
         encode::bulk(out, tip);
     }
-    key_specifications(spec, out);
+    if let Some(last) = last_channel {
+        encode::set_header(out, 1);
+        fixed_keys(&[KeyFlag::NotKey], 1, last, 1, out);
+    } else {
+        key_specifications(spec, out);
+    }
     if spec.subcommands.is_empty() {
         // Redis returns an empty set if there are no subcommands, and an array otherwise.
         return encode::set_header(out, 0);
@@ -107,6 +114,16 @@ fn info(spec: &Spec, out: &mut Vec<u8>) {
     encode::array_header(out, spec.subcommands.len());
     for sub in spec.subcommands {
         info(sub, out);
+    }
+}
+
+/// The position of the last argument that is a shard channel, counted as [`Spec::last_key`] is.
+fn last_shard_channel(spec: &Spec) -> Option<i32> {
+    use super::SubscriptionKind::ShardChannel;
+    match spec.route {
+        Route::Publish(ShardChannel) => Some(1),
+        Route::Subscribe(ShardChannel) | Route::Unsubscribe(ShardChannel) => Some(-1),
+        _ => None,
     }
 }
 

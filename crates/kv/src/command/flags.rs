@@ -82,6 +82,8 @@ pub(crate) enum KeyFlag {
     Delete,
     /// The arguments decide which of the other flags apply.
     Variable,
+    /// The argument is a shard channel, which cluster clients route like a key.
+    NotKey,
 }
 
 impl KeyFlag {
@@ -97,6 +99,7 @@ impl KeyFlag {
             Self::Insert => "insert",
             Self::Delete => "delete",
             Self::Variable => "variable_flags",
+            Self::NotKey => "not_key",
         }
     }
 }
