@@ -79,6 +79,8 @@ pub(crate) struct Context {
     pub(crate) level: u8,
     /// The setting `leader-zone`, which shard 0 stores with the placement of keys.
     pub(crate) leader_zone: Option<String>,
+    /// The setting `sentinel-name`, which shard 0 stores likewise.
+    pub(crate) sentinel_name: String,
     /// Whether the setting `reads` is `lease`; `None` until shard 0 is loaded.
     pub(crate) has_read_leases: Option<bool>,
     /// At the leader of shard 0: a shard that stays far above its share, with the cause.
@@ -175,6 +177,7 @@ impl Context {
             members: Membership::default(),
             level: 0,
             leader_zone: None,
+            sentinel_name: crate::options::SENTINEL_MASTER_NAME.to_owned(),
             has_read_leases: None,
             heavy_shard: None,
             links: Links::default(),

@@ -85,7 +85,6 @@ pub mod laws {
 pub use boot::{Boot, BootError, Durability};
 pub use clients::connection as client;
 pub use clients::documents::Freshness;
-pub use clients::sentinel::SENTINEL_MASTER_NAME;
 pub use clients::settings::table::{SETTINGS, Setting, SettingScope};
 pub use clients::stats::activity::Traffic;
 pub use clients::stats::command_counts::CommandCount;
@@ -101,7 +100,7 @@ pub use log_line::{LogLevel, LogLine, LogTopic};
 pub use log_writes::OPEN_WRITES_MAX;
 pub use node::Node;
 pub use offload::Job;
-pub use options::{FORMER_DISK_IS_LOST, FirstUsers, Options, Serve, Startup};
+pub use options::{FORMER_DISK_IS_LOST, FirstUsers, Options, SENTINEL_MASTER_NAME, Serve, Startup};
 pub use sharding::{ShardingReport, sharding_edit};
 pub use shards::cache::tiny_sizes::refusal_of_limit;
 pub use shards::max_memory::memory_bytes;

@@ -11,6 +11,9 @@ use flotilla_shard::{Gate, META, ShardId, Site};
 
 use crate::log_line::LogLevel;
 
+/// The default name under which clients ask Sentinel for the cluster: the name in Redis's examples.
+pub const SENTINEL_MASTER_NAME: &str = "mymaster";
+
 /// The file in a data directory with which an operator sets [`Options::former_disk_is_lost`].
 pub const FORMER_DISK_IS_LOST: &str = "former-disk-is-lost";
 

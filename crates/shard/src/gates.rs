@@ -113,6 +113,8 @@ gates! {
     LagAfterTrims = 3,
     /// `AGGREGATE COUNT`.
     AggregateCount = 3,
+    /// The setting `sentinel-name`.
+    SentinelName = 3,
 }
 
 impl Gate {

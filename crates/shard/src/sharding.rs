@@ -42,6 +42,9 @@ pub struct Sharding {
     /// Whether replicas read by leases; only from feature level 3 on.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub has_read_leases: bool,
+    /// The name by which clients ask Sentinel, if set; only from feature level 3 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sentinel_name: Option<String>,
     /// The groups, oldest first.
     pub groups: Vec<Group>,
     /// The prefixes under which the cluster forms no group by itself.
@@ -76,6 +79,8 @@ pub enum Edit {
     LeaderZone(Option<String>),
     /// Sets [`Sharding::has_read_leases`].
     ReadLeases(bool),
+    /// Sets [`Sharding::sentinel_name`].
+    SentinelName(Option<String>),
     /// Adds a group, and joins it with the groups that have its name or one of its keys.
     Add(Group),
     /// Fixes the shard of the group with this name.
@@ -99,6 +104,7 @@ impl Sharding {
             split_after_ms: SPLIT_AFTER_MS,
             leader_zone: None,
             has_read_leases: false,
+            sentinel_name: None,
             groups: Vec::new(),
             forbidden: BTreeSet::new(),
             oversized: BTreeSet::new(),
@@ -121,6 +127,7 @@ impl Sharding {
             Edit::SplitAfter(millis) => self.split_after_ms = *millis,
             Edit::ReadLeases(is_on) => self.has_read_leases = *is_on,
             Edit::LeaderZone(zone) => self.leader_zone.clone_from(zone),
+            Edit::SentinelName(name) => self.sentinel_name.clone_from(name),
             Edit::Add(group) => self.add_group(group)?,
             Edit::Move(name, shard) => self.move_group(name, *shard)?,
             Edit::Remove(name) => self.groups.retain(|group| group.name != *name),

@@ -60,8 +60,8 @@ pub struct Leave {
 pub struct Set {
     /// Setting to change: shards (a number or auto), split-after (such as 10m), replicas (1, 3 or
     /// 5), replace-after (such as 5m), copy-rate (such as 64mb), moves (on or off), leaders (spread
-    /// or as-founded), leader-zone (a zone or off), reads (quorum or lease), or cache (a database
-    /// and a size). Omit to list the settings
+    /// or as-founded), leader-zone (a zone or off), reads (quorum or lease), sentinel-name (such as
+    /// mymaster), or cache (a database and a size). Omit to list the settings
     #[arg(requires = "value")]
     pub(crate) name: Option<String>,
     /// New value of the setting; for cache, the number of a database

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::login::Login;
+use flotilla_server::SENTINEL_MASTER_NAME;
 use flotilla_shard::Settings;
 
 use crate::address::host_and_port;
@@ -161,6 +162,8 @@ fn list_settings(set: &Set) -> anyhow::Result<ExitCode> {
             )?;
             let reads = if report.sharding.has_read_leases { "lease" } else { "quorum" };
             writeln!(out, "reads: {reads}")?;
+            let name = report.sharding.sentinel_name.as_deref();
+            writeln!(out, "sentinel-name: {}", name.unwrap_or(SENTINEL_MASTER_NAME))?;
         }
         Err(error) => writeln!(out, "shards, split-after: {error:#}")?,
     }
@@ -194,7 +197,7 @@ pub(crate) fn change_setting(
     name: &str,
     value: &str,
 ) -> anyhow::Result<String> {
-    if matches!(name, "split-after" | "leader-zone" | "reads") {
+    if matches!(name, "split-after" | "leader-zone" | "reads" | "sentinel-name") {
         let request = sharding::request(&["SET", name, value]);
         return sharding::store(&mut Cluster::new(at, login)?, vec![request])
             .map(|()| String::new());
@@ -210,7 +213,7 @@ fn plain_value(name: &str, value: &str) -> Result<String, String> {
     Ok(match name {
         "replace-after" | "split-after" => units::seconds(value)?.to_string(),
         "copy-rate" => units::bytes(value.strip_suffix("/s").unwrap_or(value))?.to_string(),
-        "leader-zone" => value.to_owned(),
+        "leader-zone" | "sentinel-name" => value.to_owned(),
         _ => value.to_lowercase(),
     })
 }

@@ -3,7 +3,7 @@
 use redis::Commands as _;
 use rustix::process::Signal;
 
-use crate::support::{Nodes, Wire, client, wait_for};
+use crate::support::{Nodes, Wire, client, output_of, wait_for};
 
 fn sentinel(nodes: &Nodes, node: usize) -> Wire {
     Wire::connect(nodes.port(node) + 2_000).expect("the port is open")
@@ -54,6 +54,22 @@ fn subscribers_hear_of_a_killed_master_and_a_lone_node_names_none() {
     let mut lone = sentinel(&nodes, witness);
     wait_for("no master", || lone.say("SENTINEL MASTERS").is_empty().then_some(()));
     assert!(lone.say("SENTINEL MASTER mymaster").contains("cut off"));
+    assert!(lone.say("SENTINEL CKQUORUM mymaster").contains("NOQUORUM 1 usable"));
+}
+
+#[test]
+fn all_sentinels_answer_to_the_name_that_was_set() {
+    let (mut nodes, old) = settled();
+    let at = format!("127.0.0.1:{}", nodes.port(1));
+    assert!(output_of(&["set", "sentinel-name", "Shop", "--at", &at]).contains("Shop"));
+    let mut witness = sentinel(&nodes, old % 3 + 1);
+    let has_quorum = |reply: String| reply.starts_with("OK 3 usable Sentinels").then_some(());
+    wait_for("the name", || has_quorum(witness.say("SENTINEL CKQUORUM Shop")));
+    assert_eq!(witness.say("SENTINEL GET-MASTER-ADDR-BY-NAME Shop"), address(&nodes, old));
+    assert!(witness.say("SENTINEL MASTER mymaster").contains("use Shop"));
+    witness.say("SUBSCRIBE +switch-master");
+    nodes.kill(old);
+    assert!(witness.next_words().starts_with("message +switch-master Shop "));
 }
 
 #[test]

@@ -184,8 +184,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
         syntax: "subcommand [name]",
         since: "2.8.4",
         difference: "Only on the [Sentinel port](clients.md#failover-with-sentinel). Has the \
-                     queries of clients: `GET-MASTER-ADDR-BY-NAME`, `MASTER`, `MASTERS`, `MYID`, \
-                     `REPLICAS`, `SENTINELS`, `SLAVES`. Is in `@connection`, not in `@admin`.",
+                     queries of clients: `CKQUORUM`, `GET-MASTER-ADDR-BY-NAME`, `MASTER`, \
+                     `MASTERS`, `MYID`, `REPLICAS`, `SENTINELS`, `SLAVES`. Is in `@connection`, \
+                     not in `@admin`.",
         level: 2,
         route: Route::Local(Local::Sentinel),
         ..COMMAND

@@ -57,6 +57,10 @@ impl View for Overview<'_> {
         self.clients.sentinel.master_of(self.cx, client).map(|node| node.0)
     }
 
+    fn sentinel_name(&self) -> &str {
+        &self.cx.sentinel_name
+    }
+
     fn redis_replicas(&self) -> Vec<RedisReplicaStatus> {
         self.clients.redis_replicas.statuses(&self.clients.connections, self.now.time)
     }

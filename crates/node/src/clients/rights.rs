@@ -72,6 +72,9 @@ impl Clients {
         }
         self.follow_sharding(cx, shards);
         cx.leader_zone = self.sharding.leader_zone();
+        if cx.sentinel_name != self.sharding.sentinel_name() {
+            self.sharding.sentinel_name().clone_into(&mut cx.sentinel_name);
+        }
         let has_leases = self.sharding.has_read_leases();
         if std::mem::replace(&mut cx.has_read_leases, has_leases) != has_leases {
             shards.tune_replicas(cx, cx.last_now);

@@ -47,7 +47,7 @@ pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
         _ => {
             return Err(
                 "ERR unknown setting: use one of replicas, replace-after, copy-rate, moves, \
-                 leaders, leader-zone, reads, shards, split-after and cache"
+                 leaders, leader-zone, reads, sentinel-name, shards, split-after and cache"
                     .to_owned(),
             );
         }

@@ -5,6 +5,7 @@
 //! | `SET shards auto\|number`, `SET split-after time` | the number of shards |
 //! | `SET leader-zone zone\|off` | the zone that should lead |
 //! | `SET reads lease\|quorum` | whether replicas read by leases |
+//! | `SET sentinel-name name` | the name by which clients ask Sentinel |
 //! | `GROUP ADD name [PREFIX prefix] [KEY key] [SHARD number] [REASON reason]` | adds or extends a group; prefixes and keys may repeat |
 //! | `GROUP MOVE name shard`, `GROUP REMOVE name` | places or ends a group |
 //! | `GROUP FORBID prefix`, `GROUP ALLOW prefix` | limits the groups that the cluster finds |
@@ -18,6 +19,7 @@ use flotilla_shard::{Gate, ShardId, hashed_part};
 use super::{ShardingState, leads_meta, today};
 use crate::cluster::requests::{NOT_META_LEADER, millis};
 use crate::context::Context;
+use crate::options::SENTINEL_MASTER_NAME;
 use crate::requests::errors::needs_level;
 use crate::shards::Shards;
 
@@ -62,6 +64,9 @@ impl ShardingState {
         if edit == Edit::ReadLeases(true) && !cx.has(Gate::Signals) {
             return Err(needs_level("reads lease", Gate::Signals.level(), cx.level));
         }
+        if matches!(edit, Edit::SentinelName(Some(_))) && !cx.has(Gate::SentinelName) {
+            return Err(needs_level("sentinel-name", Gate::SentinelName.level(), cx.level));
+        }
         let mut next = stored.sharding.clone();
         next.apply(&edit).map_err(|why| format!("ERR {why}"))?;
         let is_in_force = next == stored.sharding && stored.is_written && !self.planner.has_edits();
@@ -97,6 +102,13 @@ pub fn sharding_edit(words: &[&[u8]], today: u32) -> Option<Result<Edit, String>
             let is_on = first.eq_ignore_ascii_case(b"lease");
             let is_known = is_on || first.eq_ignore_ascii_case(b"quorum");
             (is_known.then_some(Edit::ReadLeases(is_on)), "ERR reads is quorum or lease")
+        }
+        (b"set", b"sentinel-name", []) => {
+            // Sentinel's events separate their words by spaces.
+            let is_valid = matches!(first.len(), 1..=128) && first.iter().all(u8::is_ascii_graphic);
+            let name = Some(text(first)).filter(|name| name != SENTINEL_MASTER_NAME);
+            let error = "ERR sentinel-name has 1 to 128 ASCII characters, and no spaces";
+            (is_valid.then_some(Edit::SentinelName(name)), error)
         }
         (b"group", b"add", _) => (group(text(first), rest, today).map(Edit::Add), USAGE),
         (b"group", b"move", [shard]) => {

@@ -195,6 +195,12 @@ impl ShardingState {
         self.stored.as_ref()?.sharding.leader_zone.clone()
     }
 
+    /// The setting `sentinel-name`.
+    pub(crate) fn sentinel_name(&self) -> &str {
+        let name = self.stored.as_ref().and_then(|it| it.sharding.sentinel_name.as_deref());
+        name.unwrap_or(crate::options::SENTINEL_MASTER_NAME)
+    }
+
     pub(crate) fn refused_epoch(&self) -> u64 {
         self.refused_epoch
     }

@@ -73,7 +73,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Monitor => return done(NodeAction::Monitor, out),
         Local::Info => info::reply(client, view, out),
         Local::Sentinel => sentinel::reply(client, view, out),
-        Local::Role if client.port_kind() == PortKind::Sentinel => sentinel::role(out),
+        Local::Role if client.port_kind() == PortKind::Sentinel => sentinel::role(view, out),
         Local::Role => info::role(client, view, out),
         Local::Save => return saving::refuse(out),
         Local::Shutdown => return shutdown::reply(client, out),

@@ -5,7 +5,6 @@ use flotilla_shard::MemberState;
 
 use super::{View, error_about};
 use crate::clients::connection::Client;
-use crate::clients::sentinel::SENTINEL_MASTER_NAME;
 use crate::{NodeStatus, PortKind, Status};
 
 const WRONG_PORT: &str = "ERR SENTINEL works only on the node's Sentinel port";
@@ -19,12 +18,13 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     }
     let (args, status) = (client.args(), view.status());
     let (word, master) = (args.get(1).unwrap_or_default(), master_of(client, view, &status));
-    let is_known = args.get(2) == Some(SENTINEL_MASTER_NAME.as_bytes());
+    let name = view.sentinel_name();
+    let is_known = args.get(2) == Some(name.as_bytes());
     match (word.to_ascii_lowercase().as_slice(), args.len()) {
         (b"myid", 2) => encode::bulk(out, own_node(&status).map_or("", |node| &node.name)),
         (b"masters", 2) => {
             encode::array_header(out, master.iter().len());
-            master.inspect(|master| describe_master(client, &status, master, out));
+            master.inspect(|master| describe_master(client, &status, (name, master), out));
         }
         (b"get-master-addr-by-name", 3) => match master.filter(|_| is_known) {
             Some(master) => {
@@ -36,32 +36,44 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             None if is_known => encode::error(out, NO_MASTER),
             None => encode::null(out),
         },
-        (b"master" | b"sentinels" | b"replicas" | b"slaves", 3) if !is_known => {
-            let text = format!("ERR No such master with that name: use {SENTINEL_MASTER_NAME}");
+        (b"master" | b"sentinels" | b"replicas" | b"slaves" | b"ckquorum", 3) if !is_known => {
+            let text = format!("ERR No such master with that name: use {name}");
             encode::error(out, text);
         }
         (b"master", 3) => match master {
-            Some(master) => describe_master(client, &status, master, out),
+            Some(master) => describe_master(client, &status, (name, master), out),
             None => encode::error(out, NO_MASTER),
         },
+        (b"ckquorum", 3) => check_quorum(&status, master.is_some(), out),
         (b"sentinels", 3) => list_sentinels(client, &status, out),
         // Every node has the role of a master, which clients reject in a replica.
         (b"replicas" | b"slaves", 3) => encode::array_header(out, 0),
         _ => {
             let before = "ERR unknown subcommand or wrong number of arguments for '";
             let after = "'. Try MASTERS, MYID, or one of these with a name: \
-                         GET-MASTER-ADDR-BY-NAME, MASTER, REPLICAS, SENTINELS.";
+                         CKQUORUM, GET-MASTER-ADDR-BY-NAME, MASTER, REPLICAS, SENTINELS.";
             encode::error(out, error_about(before, &word[..word.len().min(128)], after));
         }
     }
 }
 
+/// `SENTINEL CKQUORUM`, in Redis's words. A node names a master exactly while it has a quorum.
+fn check_quorum(status: &Status, has_master: bool, out: &mut Vec<u8>) {
+    let usable = format!("{} usable Sentinels", 1 + others(status).filter(|it| it.linked).count());
+    if has_master {
+        let verdict = "Quorum and failover authorization can be reached";
+        return encode::simple(out, format!("OK {usable}. {verdict}"));
+    }
+    let verdict = "Not enough available Sentinels to reach the majority and authorize a failover";
+    encode::error(out, format!("NOQUORUM {usable}. {verdict}"));
+}
+
 /// `ROLE` on the Sentinel port.
-pub(super) fn role(out: &mut Vec<u8>) {
+pub(super) fn role(view: &dyn View, out: &mut Vec<u8>) {
     encode::array_header(out, 2);
     encode::bulk(out, "sentinel");
     encode::array_header(out, 1);
-    encode::bulk(out, SENTINEL_MASTER_NAME);
+    encode::bulk(out, view.sentinel_name());
 }
 
 /// The master's line in `INFO sentinel`; `None` if the node names no master.
@@ -69,14 +81,20 @@ pub(super) fn summary(client: &Client, view: &dyn View, status: &Status) -> Opti
     let master = master_of(client, view, status)?;
     let (ip, sentinels) = (client.reachable_ip(&master.ip), others(status).count() + 1);
     Some(format!(
-        "name={SENTINEL_MASTER_NAME},status=ok,address={ip}:{},slaves=0,sentinels={sentinels}",
+        "name={},status=ok,address={ip}:{},slaves=0,sentinels={sentinels}",
+        view.sentinel_name(),
         master.port
     ))
 }
 
-fn describe_master(client: &Client, status: &Status, master: &NodeStatus, out: &mut Vec<u8>) {
+fn describe_master(
+    client: &Client,
+    status: &Status,
+    (name, master): (&str, &NodeStatus),
+    out: &mut Vec<u8>,
+) {
     let fields = [
-        ("name", SENTINEL_MASTER_NAME),
+        ("name", name),
         ("ip", client.reachable_ip(&master.ip)),
         ("port", &master.port.to_string()),
         ("runid", &master.name),

@@ -45,6 +45,9 @@ pub(crate) trait View {
     /// The number of the node that Sentinel names as a client's master.
     fn sentinel_master(&self, client: &Client) -> Option<u32>;
 
+    /// The name by which clients ask Sentinel for the cluster.
+    fn sentinel_name(&self) -> &str;
+
     /// The Redis servers that replicate the cluster through this node.
     fn redis_replicas(&self) -> Vec<RedisReplicaStatus>;
 

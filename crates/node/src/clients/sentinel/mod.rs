@@ -22,9 +22,6 @@ use crate::status::{NodeStatus, SentinelStatus};
 use crate::transport::codec::{Assignment, Control, SentinelMessage, Topic};
 use masters::{Masters, group_of};
 
-/// The name under which clients ask for the cluster: the name in Redis's examples.
-pub const SENTINEL_MASTER_NAME: &str = "mymaster";
-
 type Nodes = SmallVec<[NodeId; 16]>;
 
 /// The Sentinel of a node.
@@ -163,7 +160,7 @@ impl Sentinel {
             }
             if let Some((old, caller)) = last.replace(new.clone()).zip(connections.get_mut(*conn)) {
                 self.switches += 1;
-                for event in events(&caller.client, &old, new) {
+                for event in events(&caller.client, &cx.sentinel_name, &old, new) {
                     deliver(caller, &event);
                 }
                 connections.schedule_flush(*conn);
@@ -218,7 +215,7 @@ fn is_fit(cx: &Context, node: NodeId) -> bool {
 }
 
 /// The events that tell a client of a new master.
-fn events(client: &Client, old: &NodeStatus, new: &NodeStatus) -> [Message; 2] {
+fn events(client: &Client, name: &str, old: &NodeStatus, new: &NodeStatus) -> [Message; 2] {
     let [from, to] = [old, new].map(|it| format!("{} {}", client.reachable_ip(&it.ip), it.port));
     let event = |channel: &str, text: String| Message {
         is_sharded: false,
@@ -227,8 +224,8 @@ fn events(client: &Client, old: &NodeStatus, new: &NodeStatus) -> [Message; 2] {
     };
     // node-redis does not subscribe to `+switch-master`, but asks again after `+sdown`.
     [
-        event("+sdown", format!("master {SENTINEL_MASTER_NAME} {from}")),
-        event("+switch-master", format!("{SENTINEL_MASTER_NAME} {from} {to}")),
+        event("+sdown", format!("master {name} {from}")),
+        event("+switch-master", format!("{name} {from} {to}")),
     ]
 }
 

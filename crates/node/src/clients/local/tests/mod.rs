@@ -52,6 +52,10 @@ impl View for World {
         Some(self.status.me)
     }
 
+    fn sentinel_name(&self) -> &str {
+        crate::SENTINEL_MASTER_NAME
+    }
+
     fn level(&self) -> u8 {
         self.level
     }
