@@ -21,8 +21,8 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// A connection. The driver numbers accepted ones upwards from 1; the node numbers those it dials
-/// from [`ConnId::FIRST_DIALED`].
+/// A connection. The driver numbers accepted ones upwards, from 1 or more; the node numbers those
+/// it dials from [`ConnId::FIRST_DIALED`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub u64);
 

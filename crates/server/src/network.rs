@@ -79,6 +79,7 @@ pub(crate) struct Network {
     plaintext: Vec<u8>,
     /// The number of handshake steps still allowed in this turn.
     handshakes_left: usize,
+    /// The id of the last accepted connection.
     accepted: u64,
     accepted_open: usize,
     accepted_max: usize,
@@ -155,6 +156,13 @@ impl Network {
         self.host_silence = Duration::from_micros(silence);
         let request_timeout = Duration::from_millis(options.request_timeout_ms);
         self.half_closed_timeout = HALF_CLOSED_TIMEOUT.max(request_timeout * 4 / 3);
+    }
+
+    /// Numbers the clients from a random start on, so that no other node and no later start has
+    /// their ids: a client may name an id at any node. The ids stay exact in a double.
+    pub(crate) fn number_clients_from(&mut self, random: u64) {
+        const LEAST: u64 = 1_000_000_000_000;
+        self.accepted = LEAST + random % (8 * LEAST);
     }
 
     /// Returns the limit of accepted connections.

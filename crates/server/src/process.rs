@@ -58,6 +58,7 @@ fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
         let mut network =
             Network::new(clients_max).map_err(ServerError::system("can't watch sockets"))?;
         network.fit_timeouts(&node.options);
+        network.number_clients_from(crate::start::random()?);
         let shared = Arc::new(SharedState::default());
         lanes.all.push((Arc::clone(&shared), network.waker()));
         ready.push((node, network, shared));

@@ -322,7 +322,7 @@ fn report_recovery(lane: &RecoveredLane) {
 }
 
 /// Returns a cryptographically secure random number from the system.
-fn random() -> Result<u64, ServerError> {
+pub(crate) fn random() -> Result<u64, ServerError> {
     let mut bytes = [0; 8];
     getrandom(&mut bytes, GetRandomFlags::empty())
         .map_err(|error| ServerError::system("can't get random numbers")(error.into()))?;

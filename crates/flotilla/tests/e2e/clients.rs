@@ -146,3 +146,13 @@ fn redis_py() {
         .expect("python3 is there");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
+
+#[test]
+fn id_of_a_client_names_no_client_of_another_node() {
+    let nodes = Nodes::start(2);
+    let mut wires = [1, 2].map(|node| Wire::connect(nodes.port(node)).expect("it listens"));
+    let ids = wires.each_mut().map(|it| it.say("CLIENT ID").parse::<u64>().expect("a number"));
+    assert!(ids[0].abs_diff(ids[1]) > 100_000, "{ids:?}");
+    let reply = wires[1].say(&format!("CLIENT TRACKING ON REDIRECT {}", ids[0]));
+    assert!(reply.contains("does not exist"), "{reply}");
+}

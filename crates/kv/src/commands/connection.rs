@@ -151,7 +151,8 @@ const CLIENT_COMMANDS: &[Spec] = &[
         name: "client|id",
         summary: "Returns the connection's ID.",
         since: "5.0.0",
-        difference: "IDs are unique and increasing within one node, but not across the cluster.",
+        difference: "IDs increase within one node. Each start of a node begins at a random number \
+                     of 13 digits, so an ID names no client of another node.",
         route: Route::Local(Local::Client(ClientVerb::Id)),
         ..CLIENT
     },
