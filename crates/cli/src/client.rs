@@ -26,6 +26,14 @@ impl Stream {
         self.socket().set_read_timeout(Some(timeout))
     }
 
+    /// Drops the TLS session, if any, without telling the other side.
+    pub(crate) fn into_socket(self) -> TcpStream {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => stream.sock,
+        }
+    }
+
     /// The underlying TCP socket.
     pub fn socket(&self) -> &TcpStream {
         match self {

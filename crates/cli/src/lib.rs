@@ -4,4 +4,5 @@
 pub mod client;
 pub mod login;
 pub mod progress;
+pub mod routes;
 pub mod signals;

@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::io::Write as _;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use flotilla_resp::Value;
 use flotilla_server::{PasswordHash, TlsClient};
 
 use crate::client::{Client, Stream, connect, first_success};
+use crate::routes::{Route, Routes};
 
 /// The environment variable that holds the password if no file is given.
 const VARIABLE: &str = "FLOTILLA_PASSWORD";
@@ -125,7 +127,7 @@ impl LoginFlags {
             Some(password) => Some(password.clone()),
             None => read(self.password_file.as_deref())?,
         };
-        Ok(Login { user: self.user.clone(), password, tls: None })
+        Ok(Login { user: self.user.clone(), password, ..Login::default() })
     }
 }
 
@@ -184,6 +186,11 @@ impl Refused {
     }
 }
 
+/// This user may not ask for a relay.
+#[derive(Debug, thiserror::Error)]
+#[error("to reach the other nodes through this one, the user '{0}' needs +flotilla|relay")]
+pub struct NoRelay(String);
+
 /// A client's credentials and TLS settings, all optional.
 #[derive(Clone, Debug, Default)]
 pub struct Login {
@@ -191,6 +198,8 @@ pub struct Login {
     password: Option<Password>,
     /// If set, connections use TLS.
     pub tls: Option<TlsClient>,
+    /// The ways to the nodes.
+    pub routes: Routes,
 }
 
 impl Login {
@@ -202,7 +211,7 @@ impl Login {
             None => (!password.is_empty()).then(|| password.into()),
         };
         let user = (!user.is_empty()).then(|| user.to_owned());
-        Ok(Self { user, password, tls: None }.or_of_redis())
+        Ok(Self { user, password, ..Self::default() }.or_of_redis())
     }
 
     /// Falls back to the password variable of `redis-cli`, for use with any Redis server.
@@ -224,7 +233,36 @@ impl Login {
 
     /// Connects to any port of a node, without logging in.
     pub fn reach(&self, address: &str, timeout: Duration) -> anyhow::Result<Stream> {
-        let socket = connect(address, timeout)?;
+        let direct = || connect(address, timeout);
+        let socket = match self.routes.to(address) {
+            None => direct(),
+            Some((route, entries)) => {
+                let relayed = || self.relay(&entries, address, timeout);
+                match route {
+                    Route::Direct => direct().or_else(|error| relayed().or(Err(error))),
+                    Route::Relayed => relayed().or_else(|error| direct().or(Err(error))),
+                }
+            }
+        };
+        self.cover(socket?, address)
+    }
+
+    /// Returns a socket that the first reachable node of `entries` has connected to `address`.
+    fn relay(&self, entries: &str, address: &str, timeout: Duration) -> anyhow::Result<TcpStream> {
+        let through = |entry: &str| {
+            let mut client = Client::over(self.cover(connect(entry, timeout)?, entry)?);
+            self.tell(&mut client, entry)?;
+            match client.command(&[b"FLOTILLA", b"RELAY", address.as_bytes()])?.as_error() {
+                Some(text) if text.starts_with("NOPERM") => bail!(NoRelay(self.user().to_owned())),
+                Some(text) => bail!("{entry} does not relay to {address}: {text}"),
+                None => Ok(client.into_stream().into_socket()),
+            }
+        };
+        first_success(entries.split(',').map(str::trim).map(through)).context("no address")?
+    }
+
+    /// Runs the TLS handshake with the node at `address`, if connections use TLS.
+    fn cover(&self, socket: TcpStream, address: &str) -> anyhow::Result<Stream> {
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket)) };
         let covered = tls.handshake(socket, address);
         let covered = covered.with_context(|| format!("TLS handshake with {address} failed"))?;

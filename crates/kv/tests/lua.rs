@@ -145,7 +145,8 @@ fn a_script_of_level_2_meets_the_same_errors_as_before_level_3() {
     let mut shard = Shard { version: table_version(2), ..Shard::whole() };
     for (call, error) in [
         ("'ZUNION', 1, 'k', 'AGGREGATE', 'COUNT'", "WRONGTYPE"),
-        ("'FLOTILLA', 'RELAY', 'a:1'", "ERR This Redis command is not allowed"),
+        ("'FLOTILLA', 'RELAY', 'a:1'", "ERR Unknown Redis command"),
+        ("'FLOTILLA', 'RELAY'", "ERR Unknown Redis command"),
     ] {
         let script = format!("redis.call('SET', 'k', 1) return redis.pcall({call}).err");
         let [reply, unknown] = [script.clone(), script.replace("COUNT", "X").replace("RELAY", "X")]

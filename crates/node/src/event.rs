@@ -309,6 +309,14 @@ pub enum Output {
         /// The connection.
         conn: ConnId,
     },
+    /// At the next [`Output::Close`] of this client, connect its socket to an address instead, and
+    /// copy the bytes in both directions. The client's TLS session ends without an alert.
+    Relay {
+        /// The client's connection.
+        conn: ConnId,
+        /// `host:port` of a node.
+        address: String,
+    },
     /// Stop reading from a connection: its queues are full.
     Pause {
         /// The connection.

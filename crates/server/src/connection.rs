@@ -70,6 +70,8 @@ pub(crate) struct Connection {
     pub(crate) id: ConnId,
     /// The `host:port` that was dialled, if the host is a name.
     pub(crate) name: Option<Box<str>>,
+    /// The `host:port` to which the socket is relayed once the node has closed the connection.
+    pub(crate) relay_to: Option<Box<str>>,
     /// The socket.
     pub(crate) socket: TcpStream,
     /// The encryption between the socket and the node.
@@ -128,6 +130,7 @@ impl Connection {
         Self {
             id,
             name: None,
+            relay_to: None,
             socket,
             encryption: Encryption::None,
             kind,

@@ -388,6 +388,7 @@ impl Lane {
             Output::Send { conn, bytes } => self.network.send(conn, bytes),
             Output::Close { conn } => self.network.close(conn),
             Output::Abort { conn } => self.network.abort(conn),
+            Output::Relay { conn, address } => self.network.relay_at_close(conn, &address),
             Output::Pause { conn } => self.network.set_paused(conn, true),
             Output::Resume { conn } => self.network.set_paused(conn, false),
             Output::Dial { conn, address } => self.network.dial(conn, &address),

@@ -21,5 +21,10 @@ pub(crate) const CLIENT_UNSENT_BYTES_MAX: usize = 640 << 20;
 /// Further connections wait. Each takes a file descriptor, which the log may need.
 pub(crate) const HTTP_CONNECTIONS_MAX: usize = 32;
 
+/// Connections that a node relays at once, for tools that reach only this node.
+///
+/// The node closes further ones. Each takes two threads, and counts as two clients.
+pub(crate) const RELAYS_MAX: usize = 256;
+
 // One long reply closes no connection.
 const _: () = assert!(FORWARDED_REPLY_BYTES_MAX < CLIENT_UNSENT_BYTES_MAX);

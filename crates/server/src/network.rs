@@ -10,6 +10,7 @@ mod encryption;
 mod inputs;
 mod outputs;
 mod readiness;
+mod relay;
 mod resolver;
 mod silence;
 mod tcp_state;
@@ -85,6 +86,8 @@ pub(crate) struct Network {
     accepted_max: usize,
     /// Whether connections are accepted; otherwise they wait in the listeners' backlogs.
     is_accepting: bool,
+    /// Each running relay holds a clone.
+    relays: Arc<()>,
     /// Whether another thread has woken the lane.
     woken: bool,
     /// Whether reading from clients has stopped.
@@ -142,6 +145,7 @@ impl Network {
             accepted_open: 0,
             accepted_max,
             is_accepting: true,
+            relays: Arc::default(),
             woken: false,
             stopping: false,
             links_checked_at: Instant::now(),
@@ -340,13 +344,19 @@ impl Network {
 
     /// Removes a connection from the table, and closes its socket.
     fn remove(&mut self, at: usize) {
-        let Some(connection) = self.connections[at].take() else { return };
+        drop(self.take(at));
+    }
+
+    /// Removes a connection from the table.
+    fn take(&mut self, at: usize) -> Option<Connection> {
+        let connection = self.connections[at].take()?;
         self.index_by_id.remove(&connection.id);
         if connection.id < ConnId::FIRST_DIALED {
             self.accepted_open -= 1;
         }
         self.timed.remove(&at);
         self.free.push(at);
+        Some(connection)
     }
 
     fn insert(&mut self, mut connection: Connection) -> io::Result<usize> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
+use std::sync::Once;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,8 +12,10 @@ use anyhow::{Context as _, anyhow, bail};
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use flotilla_cli::client::{address, first_success, is_late};
-use flotilla_cli::login::{Login, Refused};
-use flotilla_server::{Health, MoveStatus, Status as NodeSays};
+use flotilla_cli::login::{Login, NoRelay, Refused};
+use flotilla_cli::progress::Progress;
+use flotilla_cli::routes::Route;
+use flotilla_server::{Health, MoveStatus, NodeStatus, Status as NodeSays};
 use flotilla_shard::MemberState;
 
 use crate::arguments::Status;
@@ -161,21 +164,22 @@ fn look_until_caught_up(
 
 /// Asks the node at `first`, or the first of several that answers, and then all others at once.
 fn look(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
-    let status = first_success(first.split(',').map(|it| ask(it, login)))
+    login.routes.enter_at(first);
+    let (at, status) = first_success(first.split(',').map(|it| anyhow::Ok((it, ask(it, login)?))))
         .context("no address was given")??;
-    let others: Vec<_> = status
-        .nodes
-        .iter()
-        .filter(|node| node.id != status.me)
-        .map(|node| (node.id, address(node)))
-        .collect();
-    let asked: Vec<_> = others
-        .into_iter()
-        .map(|(id, address)| {
-            let login = login.clone();
-            (id, thread::spawn(move || ask(&address, &login)))
-        })
-        .collect();
+    let mut asked = Vec::new();
+    for node in &status.nodes {
+        let is_first = node.id == status.me;
+        let is_heard = is_first || node.linked;
+        if is_heard {
+            login.routes.add(&http_address(node), Route::Direct);
+        }
+        // The first node may have answered at another address than its own.
+        if !is_first || address(node) != at {
+            let (login, node, cluster) = (login.clone(), node.clone(), status.cluster.clone());
+            asked.push((node.id, thread::spawn(move || find(&node, &cluster, is_heard, &login))));
+        }
+    }
     let cluster = &status.cluster.clone();
     let mut said = BTreeMap::from([(status.me, status)]);
     let mut silent = BTreeMap::new();
@@ -200,11 +204,56 @@ fn look(first: &str, login: &Login) -> anyhow::Result<ClusterView> {
         }
     }
     let mut view = ClusterView::merge(&said);
-    for node in &mut view.nodes {
+    for node in view.nodes.iter_mut().filter(|node| !node.up) {
         node.silence = silent.remove(&node.id).unwrap_or_default();
     }
     Ok(view)
 }
+
+/// Asks a node at its own address. If the node is not there for this machine, but the first node
+/// hears it, the first node relays the question and all later connections of this login.
+fn find(
+    node: &NodeStatus,
+    cluster: &str,
+    is_heard: bool,
+    login: &Login,
+) -> anyhow::Result<NodeSays> {
+    static WARNING: Once = Once::new();
+    let is_right = |answer: &NodeSays| answer.me == node.id && is_same(&answer.cluster, cluster);
+    let (address, mut trial) = (address(node), login.clone());
+    let direct = ask(&address, login);
+    let is_final =
+        |error: &anyhow::Error| error.is::<Refused>() || error.is::<Hung>() || is_late(error);
+    if !is_heard || direct.as_ref().map_or_else(is_final, is_right) {
+        return direct;
+    }
+    trial.routes = login.routes.trying(&address);
+    match ask(&address, &trial) {
+        Ok(answer) if is_right(&answer) => {
+            login.routes.add(&address, Route::Relayed);
+            login.routes.add(&http_address(node), Route::Relayed);
+            return Ok(answer);
+        }
+        Err(error) if error.is::<NoRelay>() => WARNING.call_once(|| {
+            Progress::new().say(&format!("warning: {address} can't be reached; {error}"));
+        }),
+        _ => {}
+    }
+    direct
+}
+
+/// `ip:port` of a node's HTTP port.
+fn http_address(node: &NodeStatus) -> String {
+    address(&NodeStatus { port: node.http_port, ..node.clone() })
+}
+
+/// The node at this address has not replied.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0} accepted the connection but did not reply within a second: its process is hung, \
+     suspended, or has just started loading its log"
+)]
+struct Hung(String);
 
 /// Explains why a node did not answer; empty if the connection was simply refused.
 fn why(error: &anyhow::Error) -> String {
@@ -236,10 +285,7 @@ pub fn ask(address: &str, login: &Login) -> anyhow::Result<NodeSays> {
         if !is_late(&error) {
             return error.context(format!("no reply from {address}"));
         }
-        anyhow!(
-            "{address} accepted the connection but did not reply within a second: its process is \
-             hung, suspended, or has just started loading its log"
-        )
+        anyhow!(Hung(address.to_owned()))
     })?;
     let Some(json) = reply.as_bytes() else {
         let text = reply.as_error().unwrap_or("an unexpected reply type");
@@ -405,7 +451,7 @@ fn known(up: bool, number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_server::{NodeStatus, ReplicaStatus, ShardStatus};
+    use flotilla_server::{ReplicaStatus, ShardStatus};
 
     use super::*;
 

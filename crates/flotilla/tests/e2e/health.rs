@@ -91,6 +91,7 @@ fn five_replicas_survive_two_losses_and_are_unready_after_three() {
 #[test]
 fn status_advises_no_recovery_for_nodes_that_only_it_cannot_reach() {
     let cluster = frail();
+    assert_eq!(cluster.wire(1).say("ACL SETUSER default -flotilla|relay"), "OK");
     let mut status = flotilla();
     status.args(["status", "--at", &cluster.address(1)]).env("LD_PRELOAD", cluster.file("shim.so"));
     // No node runs at this place.

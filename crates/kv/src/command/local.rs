@@ -134,6 +134,7 @@ pub enum DebugVerb {
 pub enum FlotillaVerb {
     Change,
     Importer,
+    Relay,
     Sharding,
     Status,
     Upgrade,

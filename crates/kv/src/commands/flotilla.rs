@@ -223,6 +223,21 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         ..READ
     },
     Spec {
+        name: "flotilla|relay",
+        arity: 3,
+        flag_list: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
+        categories: &[Category::Admin, Category::Slow, Category::Dangerous],
+        family: Family::Server,
+        summary: "Turns the connection into a new one to the plain port or the HTTP port of a \
+                  node, for tools that reach only one address.",
+        syntax: "host:port",
+        // Scripts of lower levels know no such command. A node takes it from clients at any level.
+        level: 3,
+        difference: "Not in Redis.",
+        route: Route::Local(Local::Flotilla(FlotillaVerb::Relay)),
+        ..NODE
+    },
+    Spec {
         name: "flotilla|reserve",
         arity: 3,
         summary: "Reserves all writes for the importer with this token; 0 ends the reservation.",

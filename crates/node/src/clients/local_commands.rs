@@ -17,7 +17,7 @@ use crate::clients::users::audit;
 use crate::cluster::Cluster;
 use crate::cluster::requests::change_request;
 use crate::context::Context;
-use crate::event::{ConnId, Notice, Now};
+use crate::event::{ConnId, Notice, Now, Output};
 use crate::requests::errors::NOT_FOUNDED;
 use crate::shards::Shards;
 use crate::status::report::Overview;
@@ -163,6 +163,7 @@ impl Clients {
             },
             NodeAction::DescribeScripts(verb) => *reply = self.scripts.answer(shards, verb, args),
             NodeAction::DescribeChannels(verb) => *reply = self.pubsub.introspect(verb, args),
+            NodeAction::Relay(address) => cx.outputs.push(Output::Relay { conn, address }),
             NodeAction::RequestNextLevel => cluster.request_next_level(cx, now),
             NodeAction::Reconfigure(changes) => self.reconfigure(cx, shards, changes, now),
             NodeAction::Stop { is_forced } => cx.notice(Notice::Stop { is_forced }),

@@ -264,7 +264,8 @@ impl Network {
         let port_kind = self.listeners[listener].port_kind;
         // Nodes dial the plain port.
         let nodes_max = if port_kind == PortKind::Plain { NODES_MAX } else { 0 };
-        if self.accepted_open >= self.accepted_max + nodes_max {
+        let open = self.accepted_open + self.relayed_sockets();
+        if open >= self.accepted_max + nodes_max {
             let _ = io::Write::write(&mut socket, TOO_MANY_CLIENTS);
             return;
         }
@@ -282,7 +283,7 @@ impl Network {
         let Ok(at) = self.insert(Connection::accepted(conn, socket, kind)) else { return };
         self.accepted += 1;
         self.expect_tls(at, self.listeners[listener].only_tls);
-        if self.accepted_open >= self.accepted_max {
+        if open >= self.accepted_max {
             // The connection may be from a node, and nodes are exempt from the client limit.
             if let Some(connection) = self.connections[at].as_mut() {
                 connection.over_limit = true;

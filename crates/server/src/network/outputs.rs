@@ -86,7 +86,10 @@ impl Network {
         if result.is_err() || (client && unsent > 2 * CLIENT_UNSENT_BYTES_MAX) {
             self.on_broken(at);
         } else if !connection.has_unsent() && connection.phase == Phase::Flushing {
-            connection.shut_down();
+            match connection.relay_to.take() {
+                Some(address) => self.start_relay(at, address.into()),
+                None => connection.shut_down(),
+            }
         } else {
             if unsent > 0 || connection.reported_unsent > 0 {
                 self.notify_unsent(at, matches!(result, Ok(true)));

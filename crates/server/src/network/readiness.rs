@@ -29,6 +29,11 @@ impl Readiness {
         self.0.registry().register(socket, token, Interest::READABLE | Interest::WRITABLE)
     }
 
+    /// Stops watching a socket that stays open.
+    pub(super) fn remove(&self, socket: &mut impl Source) -> io::Result<()> {
+        self.0.registry().deregister(socket)
+    }
+
     /// Polls the sockets, waiting up to `timeout` for one to become ready.
     pub(super) fn wait(&mut self, mut timeout: Duration, seen: &mut Events) -> io::Result<()> {
         seen.clear();

@@ -167,6 +167,7 @@ impl Cluster {
                 }
             }
             Output::Close { conn } | Output::Abort { conn } => self.close_of_node(at, boot, conn),
+            Output::Relay { .. } => unreachable!("no simulated client asks for a relay"),
             Output::Pause { conn } => {
                 self.counters.marks.reach(Mark::ReaderPaused);
                 self.pause(at, boot, conn, true);

@@ -21,7 +21,10 @@ const EXCLUDED: [(&str, &str); 9] = [
         "clients of other kinds send and check these",
     ),
     ("flotilla|expiry flotilla|importer flotilla|reserve", "they stop all other writers"),
-    ("quit reset", "they end the session's login; sessions close their connections instead"),
+    (
+        "quit reset flotilla|relay",
+        "they end the session's login; sessions close their connections instead",
+    ),
     ("client|reply", "a session matches replies to commands by counting them"),
     ("client|kill client|pause", "they disturb other clients, whose checkers would fail"),
     ("client|unblock", "it makes a blocking command return null although its key has data"),

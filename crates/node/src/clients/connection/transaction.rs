@@ -1,7 +1,7 @@
 //! Queues the commands between `MULTI` and `EXEC`, after checking them.
 
 use flotilla_access::Place;
-use flotilla_kv::command::{AclVerb, Local, Route, Spec};
+use flotilla_kv::command::{AclVerb, FlotillaVerb, Local, Route, Spec};
 use flotilla_kv::{Args, ArgsBuf};
 use flotilla_resp::{encode, parse_i64};
 
@@ -136,7 +136,10 @@ impl Transaction {
             }
             Route::Local(Local::Multi) => encode::error(out, b"ERR MULTI calls can not be nested"),
             Route::Watch => encode::error(out, b"ERR WATCH inside MULTI is not allowed"),
-            Route::Local(Local::Acl(AclVerb::SetUser | AclVerb::DelUser) | Local::Shutdown)
+            Route::Local(
+                Local::Acl(AclVerb::SetUser | AclVerb::DelUser)
+                | Local::Shutdown | Local::Flotilla(FlotillaVerb::Relay),
+            )
             | Route::Replica(_) => {
                 let name = spec.name.replace('|', " ").to_ascii_uppercase();
                 encode::error(out, format!("ERR {name} inside MULTI is not allowed"));

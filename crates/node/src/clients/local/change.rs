@@ -101,6 +101,8 @@ pub(crate) enum NodeAction {
         /// Whether the node stops without waiting for other nodes.
         is_forced: bool,
     },
+    /// `FLOTILLA RELAY` to this address.
+    Relay(String),
     /// `FLOTILLA UPGRADE`.
     RequestNextLevel,
     /// `FLOTILLA CHANGE`. The cluster's planner produces the reply.

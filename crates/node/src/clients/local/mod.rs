@@ -29,6 +29,7 @@ use flotilla_kv::command::{
     self, ClientVerb, ConfigVerb, FlotillaVerb, Local, Route, Spec, until_nul,
 };
 use flotilla_resp::{encode, parse_i64 as integer};
+use flotilla_shard::partitions::join;
 
 use crate::PortKind;
 use crate::clients::connection::{Client, ClientChange};
@@ -92,6 +93,7 @@ pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Ve
         Local::Flotilla(FlotillaVerb::Sharding) => return NodeAction::DescribeSharding.into(),
         Local::Flotilla(FlotillaVerb::Change) => return NodeAction::ChangeCluster.into(),
         Local::Flotilla(FlotillaVerb::Importer) => return session::set_importer(client, out),
+        Local::Flotilla(FlotillaVerb::Relay) => return relay(client, view, out),
         Local::Flotilla(FlotillaVerb::Upgrade) => {
             encode::bulk(out, view.level_waits_for());
             return NodeAction::RequestNextLevel.into();
@@ -174,6 +176,21 @@ fn time(view: &dyn View, out: &mut Vec<u8>) {
     encode::array_header(out, 2);
     encode::bulk(out, (wall_ms / 1_000).to_string());
     encode::bulk(out, (wall_ms % 1_000 * 1_000).to_string());
+}
+
+/// `FLOTILLA RELAY host:port`, with an address as `FLOTILLA STATUS` gives it. Only the cluster's
+/// own ports can be reached, and they ask for the client's login again.
+fn relay(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
+    let (wanted, status) = (client.args().get(2).unwrap_or_default(), view.status());
+    let ports = status.nodes.iter().flat_map(|it| [it.port, it.http_port].map(|port| (it, port)));
+    let addresses = ports.filter(|(_, port)| *port != 0);
+    let mut addresses = addresses.flat_map(|(it, port)| join(client.reachable_ip(&it.ip), port));
+    let Some(address) = addresses.find(|address| address.as_bytes() == wanted) else {
+        encode::error(out, "ERR no node has its plain port or its HTTP port at this address");
+        return Change::default();
+    };
+    let client = ClientChange { closes: true, ..ClientChange::default() };
+    done(Change { client, ..NodeAction::Relay(address).into() }, out)
 }
 
 fn status_json(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
