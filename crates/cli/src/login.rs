@@ -14,7 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
 use flotilla_resp::Value;
-use flotilla_server::{PasswordHash, TlsClient};
+use flotilla_server::{PasswordHash, TlsClient, Trust};
 
 use crate::client::{Client, Stream, connect, first_success};
 use crate::routes::{Route, Routes};
@@ -145,6 +145,10 @@ pub struct NodeLogin {
     /// PEM file with the private key of --tls-cert
     #[arg(long, alias = "key", value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
+    /// Host name that a node's certificate may have instead of the one in --at, as behind a
+    /// forwarded port
+    #[arg(long, value_name = "HOST")]
+    tls_name: Option<String>,
     /// Require TLS, as in `redis-cli`; --tls-ca alone has the same effect
     #[arg(long, hide = true)]
     tls: bool,
@@ -154,11 +158,14 @@ impl NodeLogin {
     /// Reads the password and the TLS files.
     pub fn read(&self) -> anyhow::Result<Login> {
         ensure!(
-            self.tls_ca.is_some() || !(self.tls || self.tls_cert.is_some()),
+            self.tls_ca.is_some()
+                || !(self.tls || self.tls_cert.is_some() || self.tls_name.is_some()),
             "TLS needs --tls-ca FILE, the CA certificate that signed the nodes' certificates"
         );
         let own = self.tls_cert.as_ref().zip(self.tls_key.as_ref());
-        let tls = self.tls_ca.as_ref().map(|file| TlsClient::read(file, own)).transpose()?;
+        let trust = Trust { name: self.tls_name.as_deref(), is_private: false };
+        let tls =
+            self.tls_ca.as_ref().map(|file| TlsClient::read_with(file, own, trust)).transpose()?;
         let mut login = self.login.read()?;
         login.tls = tls;
         Ok(login)

@@ -91,4 +91,4 @@ pub use ports::{
 pub use process::run;
 pub use process_setup::{create_private_files, ignore_stray_signals, make_private};
 pub use timestamp::utc;
-pub use tls::{Authority, TlsClient, TlsConfig, TlsStream, install_tls_provider};
+pub use tls::{Authority, TlsClient, TlsConfig, TlsStream, Trust, install_tls_provider};

@@ -17,6 +17,7 @@ mod session;
 #[cfg(test)]
 pub(crate) mod tests;
 mod trial;
+mod verifier;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -34,6 +35,7 @@ pub(crate) use client::server_name;
 pub use client::{TlsClient, TlsStream};
 pub(crate) use session::{Session, Stage};
 pub use trial::Authority;
+pub use verifier::Trust;
 
 /// The interval between checks of the files. Changed files are reloaded once two checks agree,
 /// since a certificate and its key are written one after the other.

@@ -50,8 +50,8 @@ fn fault_of(error: &Certificate) -> Option<&'static str> {
              and put intermediate ones into the file of --tls-cert"
         }
         Certificate::NotValidForName | Certificate::NotValidForNameContext { .. } => {
-            "does not name this host: use a name that it has, or sign one with the host as a \
-             subjectAltName"
+            "does not name this host: use a name that it has, give a tool such a name with \
+             --tls-name or --source-tls-name, or sign one with the host as a subjectAltName"
         }
         Certificate::Expired | Certificate::ExpiredContext { .. } => "has expired: replace it",
         Certificate::NotValidYet | Certificate::NotValidYetContext { .. } => {

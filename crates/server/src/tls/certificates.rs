@@ -1,14 +1,18 @@
 //! Reads certificates and keys, and builds the `rustls` configurations.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::ring::{self, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 use yasna::{BERReader, parse_der};
 
@@ -91,11 +95,20 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn read(chain: &Path, key: &Path) -> Result<Self, String> {
-        let (private, certificates) = (read_key(key)?, read_certificates(chain)?);
-        if signed_fields(&certificates[0]).is_some_and(|fields| !has_version(&fields)) {
+        let identity = Self::read_any(chain, key)?;
+        if identity.is_of_version_1() {
             return Err(format!("the certificate {} {VERSION_1}", chain.display()));
         }
-        Ok(Self { chain: certificates, key: private })
+        Ok(identity)
+    }
+
+    /// Also takes a certificate of X.509 version 1, which servers with OpenSSL accept.
+    pub(super) fn read_any(chain: &Path, key: &Path) -> Result<Self, String> {
+        Ok(Self { key: read_key(key)?, chain: read_certificates(chain)? })
+    }
+
+    fn is_of_version_1(&self) -> bool {
+        signed_fields(&self.chain[0]).is_some_and(|fields| !has_version(&fields))
     }
 
     /// Returns the earliest expiry in the chain.
@@ -114,7 +127,9 @@ impl Identity {
     /// Builds the configurations for links between nodes.
     fn link(&self, nodes_ca: Arc<RootCertStore>) -> Result<Links, Error> {
         let mut accepted = self.accept(client_verifier(Some(&nodes_ca), true)?)?;
-        let mut dialed = client_config(nodes_ca, Some(self))?;
+        let verifier = WebPkiServerVerifier::builder_with_provider(nodes_ca, provider()).build();
+        let verifier = verifier.map_err(|error| Error::General(error.to_string()))?;
+        let mut dialed = client_config(verifier, Some(self))?;
         accepted.alpn_protocols = vec![LINK.to_vec()];
         dialed.alpn_protocols = vec![LINK.to_vec()];
         Ok(Links { accepted: Arc::new(accepted), dialed: Arc::new(dialed) })
@@ -132,16 +147,23 @@ fn client_verifier(
     verifier.build().map_err(|error| Error::General(error.to_string()))
 }
 
-/// Builds the configuration for connecting to nodes that these authorities have certified.
+/// Builds the configuration for connecting to the servers that a verifier accepts.
 pub(super) fn client_config(
-    authorities: Arc<RootCertStore>,
+    verifier: Arc<dyn ServerCertVerifier>,
     own: Option<&Identity>,
 ) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(authorities);
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
     match own {
         None => Ok(builder.with_no_client_auth()),
+        // `rustls` can't parse such a certificate to compare it with its key.
+        Some(own) if own.is_of_version_1() => {
+            let key = provider().key_provider.load_private_key(own.key.clone_key())?;
+            let both = SingleCertAndKey::from(CertifiedKey::new(own.chain.clone(), key));
+            Ok(builder.with_client_cert_resolver(Arc::new(both)))
+        }
         Some(Identity { chain, key }) => {
             builder.with_client_auth_cert(chain.clone(), key.clone_key())
         }
@@ -151,7 +173,7 @@ pub(super) fn client_config(
 /// Returns the crypto provider of all connections. The connecting side chooses the curve: links and
 /// tools use X25519, since P-384, the first choice of `rustls`, costs many times as much.
 #[expect(deprecated, reason = "the provider with post-quantum algorithms needs minutes to build")]
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     let kx_groups: Vec<&dyn SupportedKxGroup> =
         vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
@@ -186,7 +208,7 @@ fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
 }
 
 /// Reads the certificates of a file, at least one.
-fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(super) fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let pem = read_pem(file, "certificate")?;
     match CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
         Ok(chain) if chain.is_empty() => {
@@ -219,26 +241,34 @@ fn describe_error(file: &Path, what: &str, error: &pem::Error) -> String {
 
 /// The end of a certificate's validity, in seconds since 1970.
 fn expiry_of(certificate: &[u8]) -> Option<i64> {
+    validity_of(certificate).map(|validity| *validity.end())
+}
+
+/// The time in which a certificate is valid, in seconds since 1970.
+pub(super) fn validity_of(certificate: &[u8]) -> Option<RangeInclusive<i64>> {
     let fields = signed_fields(certificate)?;
     // Serial number, algorithm and issuer come before the validity.
-    let end = elements(fields.get(usize::from(has_version(&fields)) + 3)?)?.pop()?;
-    let time = parse_der(&end, |it| Ok(*it.read_utctime()?.datetime()))
-        .or_else(|_| parse_der(&end, |it| Ok(*it.read_generalized_time()?.datetime())));
-    Some(time.ok()?.unix_timestamp())
+    let times = elements(fields.get(usize::from(has_version(&fields)) + 3)?)?;
+    let seconds = |der: &[u8]| {
+        let time = parse_der(der, |it| Ok(*it.read_utctime()?.datetime()))
+            .or_else(|_| parse_der(der, |it| Ok(*it.read_generalized_time()?.datetime())));
+        Some(time.ok()?.unix_timestamp())
+    };
+    Some(seconds(times.first()?)?..=seconds(times.last()?)?)
 }
 
 /// The fields of `TBSCertificate` (RFC 5280, section 4.1).
-fn signed_fields(certificate: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(super) fn signed_fields(certificate: &[u8]) -> Option<Vec<Vec<u8>>> {
     elements(elements(certificate)?.first()?)
 }
 
 /// Whether the fields begin with a version, which version 1 leaves out.
-fn has_version(fields: &[Vec<u8>]) -> bool {
+pub(super) fn has_version(fields: &[Vec<u8>]) -> bool {
     const VERSION_TAG: u8 = 0xA0;
     fields.first().is_some_and(|field| field.starts_with(&[VERSION_TAG]))
 }
 
-fn elements(sequence: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(super) fn elements(sequence: &[u8]) -> Option<Vec<Vec<u8>>> {
     fn element(reader: BERReader<'_, '_>) -> yasna::ASN1Result<Vec<u8>> {
         reader.read_der()
     }

@@ -9,7 +9,8 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::advice::explain;
-use super::certificates::{Identity, client_config, read_authorities};
+use super::certificates::{Identity, client_config};
+use super::verifier::{Trust, Verifier};
 use crate::config::ServerError;
 
 /// A TLS connection to a node.
@@ -26,10 +27,20 @@ impl TlsClient {
         authorities: &Path,
         own: Option<(&PathBuf, &PathBuf)>,
     ) -> Result<Self, ServerError> {
+        Self::read_with(authorities, own, Trust::default())
+    }
+
+    /// Like [`TlsClient::read`], and accepts further certificates.
+    pub fn read_with(
+        authorities: &Path,
+        own: Option<(&PathBuf, &PathBuf)>,
+        trust: Trust<'_>,
+    ) -> Result<Self, ServerError> {
         let read = || {
-            let roots = Arc::new(read_authorities(authorities)?);
-            let own = own.map(|(chain, key)| Identity::read(chain, key)).transpose()?;
-            client_config(roots, own.as_ref()).map_err(|error| explain(&error))
+            let verifier = Arc::new(Verifier::read(authorities, trust)?);
+            let read = if trust.is_private { Identity::read_any } else { Identity::read };
+            let own = own.map(|(chain, key)| read(chain, key)).transpose()?;
+            client_config(verifier, own.as_ref()).map_err(|error| explain(&error))
         };
         Ok(Self(Arc::new(read().map_err(ServerError::Tls)?)))
     }

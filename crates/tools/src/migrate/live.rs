@@ -24,12 +24,12 @@ use flotilla_cli::client::{Client, Stream, first_success};
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_resp::Value;
-use flotilla_server::TlsClient;
+use flotilla_server::{TlsClient, Trust};
 use flotilla_shard::{SLOTS, partitions};
 
 use super::source::SourceFile;
 use super::{scan, temporary_file, temporary_trouble};
-use crate::address::Url;
+use crate::address::{Url, host_and_port};
 use crate::print::for_people;
 
 /// The time limit for each answer, and for a server that is still loading.
@@ -53,6 +53,10 @@ pub(crate) struct SourceLogin {
     /// PEM file with the CA certificates of a rediss:// source [default: those of the system]
     #[arg(long = "source-tls-ca", value_name = "FILE")]
     authorities: Option<PathBuf>,
+    /// Host name that the source's certificates may have instead of their addresses [default: the
+    /// host of the URL]
+    #[arg(long = "source-tls-name", id = "source_tls_name", value_name = "HOST")]
+    name: Option<String>,
     /// PEM file with the client certificate, for a source that requires one
     #[arg(long = "source-tls-cert", value_name = "FILE", requires = "private_key")]
     certificate: Option<PathBuf>,
@@ -65,15 +69,19 @@ impl SourceLogin {
     fn read(&self, url: &Url) -> anyhow::Result<Login> {
         let mut login = Login::of_server(&url.user, &url.password, self.password_file.as_deref())?;
         if !url.has_tls {
-            let has_files = self.authorities.is_some() || self.certificate.is_some();
-            ensure!(!has_files, "the source's TLS flags need a URL that begins with rediss://");
+            let has_flags =
+                self.authorities.is_some() || self.certificate.is_some() || self.name.is_some();
+            ensure!(!has_flags, "the source's TLS flags need a URL that begins with rediss://");
             return Ok(login);
         }
         let of_system = || SYSTEM_AUTHORITIES.into_iter().map(Path::new).find(|it| it.exists());
         let authorities = self.authorities.as_deref().or_else(of_system);
         let authorities = authorities.context("rediss:// needs --source-tls-ca FILE")?;
         let own = self.certificate.as_ref().zip(self.private_key.as_ref());
-        login.tls = Some(TlsClient::read(authorities, own)?);
+        // The masters of a cluster announce addresses, which their host's certificate may lack.
+        let name = Some(self.name.as_deref().unwrap_or(host_and_port(&url.address).0));
+        let trust = Trust { name, is_private: self.authorities.is_some() };
+        login.tls = Some(TlsClient::read_with(authorities, own, trust)?);
         Ok(login)
     }
 }

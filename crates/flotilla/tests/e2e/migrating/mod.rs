@@ -1,5 +1,6 @@
 //! `flotilla import`, `export` and `compare` with files. [`servers`] adds real servers.
 
+mod certificates;
 mod following;
 mod replicas;
 mod servers;
