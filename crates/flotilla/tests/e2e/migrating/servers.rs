@@ -172,7 +172,18 @@ fn all_masters_of_a_redis_cluster_are_copied_and_followed_with_password_and_tls(
     scene.run(&import(":p%40ss@"), true, &["imported 2 keys"]);
 
     scene.ask(0, "FLUSHALL");
+    // The first snapshot takes longer than the second master waits for a reader.
+    for (master, change) in
+        masters.iter_mut().zip(["rdb-key-save-delay 3000000", "repl-timeout 1 rdbcompression no"])
+    {
+        assert_eq!(ask(&mut master.wire, &format!("CONFIG SET {change}")), "OK");
+    }
+    let large = format!("SET {{foo}}large {}", "x".repeat(8 << 20));
+    assert_eq!(ask(&mut masters[1].wire, &large), "OK");
     let _importer = scene.follow(&import(":p%40ss@")["import ".len()..]);
+    ask(&mut masters[0].wire, "CONFIG SET rdb-key-save-delay 0");
+    ask(&mut masters[1].wire, "CONFIG SET repl-timeout 60");
+    ask(&mut masters[1].wire, "DEL {foo}large");
     ask(&mut masters[0].wire, "INCR bar");
     ask(&mut masters[1].wire, "INCRBY foo 2");
     scene.await_reply("MGET bar foo", "2 3");

@@ -9,6 +9,7 @@ mod link;
 pub(super) mod mark;
 mod stream;
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ use super::dataset::Dataset;
 use super::filter::hash_of;
 use super::findings::Unsupported;
 use super::import::{Import, Target};
-use super::live::{Answer, Live, Masters, Offsets, receive_file};
+use super::live::{Answer, Connection, Live, Masters, Offsets, receive_file};
 
 /// The interval at which the importer measures its lag, and stores it.
 const CHECK_EVERY: Duration = Duration::from_millis(400);
@@ -144,47 +145,70 @@ impl Importer<'_> {
 
     /// Resumes all streams at their stored offsets, or else makes a new copy.
     fn connect(&mut self, masters: &Masters, may_resume: bool) -> anyhow::Result<Vec<Stream>> {
-        let known = self.cluster.mark().sources.clone();
-        let (mut answers, mut servers) = (Vec::new(), Vec::new());
+        let (known, mut followed) = (self.cluster.mark().sources.clone(), Vec::new());
         for (address, slots) in masters {
             let known = known.iter().find(|it| may_resume && it.slots == hash_of(slots));
-            let from = known.map(|it| (&it.id[..], it.offset));
-            let answer = self.source.replicate(address, from).context(Interrupted)?;
-            if let Answer::Rejected(error) = answer {
-                bail!(NoReplication(error));
-            }
-            answers.push((address, hash_of(slots), known, answer));
-            servers.push(self.source.offsets(address).context(Interrupted)?);
-        }
-        let resumes = answers.iter().all(|(.., answer)| matches!(answer, Answer::Continue { .. }));
-        if !resumes {
-            self.admit_copy(&servers, may_resume)?;
-        }
-        let (mut streams, mut positions, mut files) = (Vec::new(), Vec::new(), Vec::new());
-        for ((address, slots, known, mut answer), offsets) in answers.into_iter().zip(servers) {
-            if !resumes && matches!(answer, Answer::Continue { .. }) {
-                answer = self.source.replicate(address, None).context(Interrupted)?;
-            }
-            let (position, link) = match (answer, known) {
+            match (self.replicate(address, known.map(|it| (&it.id[..], it.offset)))?, known) {
                 (Answer::Continue { id, link }, Some(known)) => {
-                    (Position { id: id.unwrap_or(known.id.clone()), ..known.clone() }, link)
+                    let position = Position { id: id.unwrap_or(known.id.clone()), ..known.clone() };
+                    followed.push(self.start(masters, address, link, position)?);
                 }
-                (Answer::Snapshot { id, offset, mut link }, _) => {
-                    let file = receive_file(address, &mut link, &mut self.progress);
-                    files.push(vec![file.context(Interrupted)?]);
-                    (Position { slots, id, offset, database: 0 }, link)
+                (answer, _) => {
+                    followed.clear();
+                    followed = self.copy(masters, (address, answer), may_resume)?;
+                    break;
                 }
-                _ => bail!("{address} has sent no snapshot"),
-            };
-            streams.push(Stream::start(link, offsets, &position, masters.len() > 1));
-            positions.push(position);
+            }
         }
-        if !resumes {
-            let dataset = self.import.verify(&files, &mut self.progress)?;
-            self.replace_keys(&dataset)?;
-        }
+        let (streams, positions): (_, Vec<_>) = followed.into_iter().unzip();
         self.cluster.commit(&[], |mark| mark.sources = positions)?;
         Ok(streams)
+    }
+
+    /// Copies all masters, of which one has answered already. A master closes a link that nobody
+    /// reads, so the next one is asked only when the last snapshot has arrived.
+    fn copy(
+        &mut self,
+        masters: &Masters,
+        (first, answer): (&String, Answer),
+        has_tried_to_resume: bool,
+    ) -> anyhow::Result<Vec<(Stream, Position)>> {
+        let servers = masters.keys().map(|address| self.source.offsets(address));
+        let servers: Vec<_> = servers.collect::<Result<_, _>>().context(Interrupted)?;
+        self.admit_copy(&servers, has_tried_to_resume)?;
+        let (mut answer, mut followed, mut files) = (Some(answer), BTreeMap::new(), Vec::new());
+        for address in [first].into_iter().chain(masters.keys().filter(|it| *it != first)) {
+            let answer = answer.take().map_or_else(|| self.replicate(address, None), Ok)?;
+            let Answer::Snapshot { id, offset, mut link } = answer else {
+                bail!("{address} has sent no snapshot")
+            };
+            let file = receive_file(address, &mut link, &mut self.progress);
+            files.push(vec![file.context(Interrupted)?]);
+            let position = Position { slots: hash_of(&masters[address]), id, offset, database: 0 };
+            followed.insert(address, self.start(masters, address, link, position)?);
+        }
+        let dataset = self.import.verify(&files, &mut self.progress)?;
+        self.replace_keys(&dataset)?;
+        Ok(followed.into_values().collect())
+    }
+
+    fn replicate(&self, address: &str, from: Option<(&str, u64)>) -> anyhow::Result<Answer> {
+        match self.source.replicate(address, from).context(Interrupted)? {
+            Answer::Rejected(error) => bail!(NoReplication(error)),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Begins to spool a master's stream.
+    fn start(
+        &self,
+        masters: &Masters,
+        address: &str,
+        link: Connection,
+        position: Position,
+    ) -> anyhow::Result<(Stream, Position)> {
+        let offsets = self.source.offsets(address).context(Interrupted)?;
+        Ok((Stream::start(link, offsets, &position, masters.len() > 1), position))
     }
 
     /// Fails if a new copy could destroy the only remaining one.
