@@ -124,6 +124,8 @@ pub(super) enum Answer {
 /// A connection that asks a server for the offset of its stream.
 pub(super) struct Offsets {
     client: Client,
+    /// Whether the user may run `INFO`. Otherwise only the server's role is known.
+    pub(super) has_info: bool,
     /// The server's last offset.
     pub(super) last: u64,
     info: String,
@@ -179,8 +181,10 @@ impl Live {
     }
 
     pub(super) fn offsets(&self, address: &str) -> anyhow::Result<Offsets> {
+        let mut client = self.at(address).connect(QUICK_ANSWER)?;
         let mut offsets = Offsets {
-            client: self.at(address).connect(QUICK_ANSWER)?,
+            has_info: may_run_info(&mut client)?,
+            client,
             last: 0,
             info: String::new(),
             changes: String::new(),
@@ -196,6 +200,10 @@ impl Live {
 impl Offsets {
     /// Returns the present offset.
     pub(super) fn ask(&mut self) -> anyhow::Result<u64> {
+        if !self.has_info {
+            self.info = format!("role:{}", hello(&mut self.client, "role")?);
+            return Ok(self.last);
+        }
         self.info = info(&mut self.client, b"replication")?;
         self.last = self.field("master_repl_offset").parse().context("INFO has no offset")?;
         Ok(self.last)
@@ -236,7 +244,12 @@ impl Server<'_> {
 
     fn masters(&self) -> anyhow::Result<Masters> {
         let mut client = self.connect(QUICK_ANSWER)?;
-        if !info(&mut client, b"cluster")?.contains("cluster_enabled:1") {
+        let is_cluster = if may_run_info(&mut client)? {
+            info(&mut client, b"cluster")?.contains("cluster_enabled:1")
+        } else {
+            hello(&mut client, "mode")? == "cluster"
+        };
+        if !is_cluster {
             return Ok([(self.address.to_owned(), Vec::new())].into());
         }
         let own_host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
@@ -383,6 +396,20 @@ pub(super) fn info(client: &mut Client, section: &[u8]) -> anyhow::Result<String
         }
         other => bail!("INFO failed: {}", for_people(&other)),
     }
+}
+
+/// Whether the ACL allows `INFO`; the user of a Redis replica needs no such rule.
+fn may_run_info(client: &mut Client) -> anyhow::Result<bool> {
+    let reply = client.command(&[b"INFO", b"cluster"])?;
+    Ok(!reply.as_error().is_some_and(|error| error.starts_with("NOPERM")))
+}
+
+/// A field of the reply to `HELLO`, which every user may send.
+fn hello(client: &mut Client, name: &str) -> anyhow::Result<String> {
+    let fields = array(client.command(&[b"HELLO", b"2"])?)?;
+    let pair = fields.chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
+    let value = pair.and_then(|pair| pair[1].as_bytes());
+    Ok(String::from_utf8_lossy(value.with_context(|| format!("HELLO has no {name}"))?).into_owned())
 }
 
 /// A field of `INFO`; empty if it is missing.

@@ -30,6 +30,22 @@ impl Scene {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn user_of_a_redis_replica_can_follow_and_cut_over() {
+    let (scene, ports) = (Scene::new(1, 1), PortRange::claim(1));
+    let flags = "--repl-ping-replica-period 1";
+    let mut source =
+        RedisServer::start("redis-server", ports.first(), scene.directory.path(), flags);
+    ask(&mut source.wire, "ACL SETUSER replica on >pw +psync +replconf +ping");
+    ask(&mut source.wire, "SET copied 1");
+    let mut importer = scene.follow(&source.url().replace("//", "//replica:pw@"));
+    ask(&mut source.wire, "SET followed 2");
+    scene.run("import --cut-over", true, &["the lag was zero"]);
+    assert!(importer.wait().success());
+    assert_eq!(scene.ask(0, "MGET copied followed"), "1 2");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn no_write_counts_twice_when_the_importer_and_leaders_die() {
     let (mut scene, ports) = (Scene::new(3, 2), PortRange::claim(1));
     let flags = "--repl-backlog-size 500mb";

@@ -73,6 +73,11 @@ impl Link {
         Ok(count > 0)
     }
 
+    /// The number of bytes that wait to be read.
+    pub(super) fn unread(&self) -> u64 {
+        lock(&self.0).files.iter().map(|(_, unread)| unread.end - unread.start).sum()
+    }
+
     /// Sets the offset that the master hears of. Fails once if the connection has ended.
     pub(super) fn acknowledge(&self, offset: u64) -> anyhow::Result<()> {
         let mut spool = lock(&self.0);

@@ -304,11 +304,13 @@ impl Importer<'_> {
             let is_same = self.source.masters().context(Interrupted)? == *masters;
             is_same.then_some(()).context("its masters have changed").context(Interrupted)?;
         }
+        if !streams.iter().all(Stream::is_measurable) {
+            return Ok(());
+        }
         let (mut lag_bytes, mut is_quiet) = (0, true);
         for (stream, position) in streams.iter_mut().zip(&self.cluster.mark().sources) {
-            is_quiet &= position.offset >= stream.offsets.last;
-            is_quiet &= !stream.offsets.has_new_changes().context(Interrupted)?;
-            lag_bytes += stream.offsets.ask().context(Interrupted)?.saturating_sub(position.offset);
+            let (lag, is_settled) = stream.measure(position.offset).context(Interrupted)?;
+            (lag_bytes, is_quiet) = (lag_bytes + lag, is_quiet && is_settled);
         }
         if !streams.iter().all(|stream| stream.offsets.is_master()) {
             // A replica may be behind its master, so its offset allows no cut-over.

@@ -38,6 +38,9 @@ pub(super) struct Stream {
     start: usize,
     open: Unit,
     is_in_transaction: bool,
+    /// Whether the master has sent its periodic `PING`, and a write, since the last measurement.
+    has_pinged: bool,
+    has_written: bool,
 }
 
 /// Commands that the source has applied atomically.
@@ -69,6 +72,8 @@ impl Stream {
             start: 0,
             open: Unit { end: from.offset, database: from.database, ..Unit::default() },
             is_in_transaction: false,
+            has_pinged: false,
+            has_written: false,
         }
     }
 
@@ -92,6 +97,26 @@ impl Stream {
         Ok((units, is_full(sums)))
     }
 
+    /// Whether the lag can be measured now. Without `INFO`, only a `PING` shows that the stream is
+    /// current.
+    pub(super) fn is_measurable(&self) -> bool {
+        self.offsets.has_info || self.has_pinged
+    }
+
+    /// Returns the lag in bytes of the applied offset, and whether the cluster has all writes of a
+    /// master that has taken none since the last measurement.
+    pub(super) fn measure(&mut self, applied: u64) -> anyhow::Result<(u64, bool)> {
+        if self.offsets.has_info {
+            let has_caught_up = applied >= self.offsets.last;
+            let is_quiet = !self.offsets.has_new_changes()? && has_caught_up;
+            return Ok((self.offsets.ask()?.saturating_sub(applied), is_quiet));
+        }
+        self.offsets.ask()?;
+        let is_quiet = !self.has_written;
+        (self.has_pinged, self.has_written) = (false, false);
+        Ok((self.link.unread(), is_quiet))
+    }
+
     fn next_command(&mut self) -> anyhow::Result<Option<ArgsBuf>> {
         loop {
             let decoded = self.decoder.decode(&self.buffer[self.start..]);
@@ -113,7 +138,10 @@ impl Stream {
     fn add(&mut self, mut command: ArgsBuf) -> anyhow::Result<()> {
         let args = command.as_args();
         let database = database_of(args, self.open.database);
-        match Step::of(args) {
+        let step = Step::of(args);
+        self.has_pinged |= is_among(args, &[b"ping"]);
+        self.has_written |= !matches!(step, Step::Nothing);
+        match step {
             Step::Select(number) => self.open.database = number,
             Step::Begin => self.is_in_transaction = true,
             Step::Commit => self.is_in_transaction = false,
