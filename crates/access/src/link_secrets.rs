@@ -8,30 +8,45 @@ use sha2::{Digest as _, Sha256};
 /// The length of a proof in bytes.
 pub const PROOF_BYTES: usize = 32;
 
+/// The line of a file of secrets or of authorities that stands for links without either. With it,
+/// an operator protects the links of a running cluster node by node.
+pub const NO_PROOF: &str = "(none)";
+
 /// The secrets that a node accepts. The node signs with the first secret, and also accepts a second
 /// one while the operator rotates the secret. Only the hashes of the secrets are stored.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct LinkSecrets(Vec<[u8; 32]>);
+pub struct LinkSecrets(Vec<Option<[u8; 32]>>);
 
 impl LinkSecrets {
     /// Hashes the secrets that the operator configured.
     pub fn new<'a>(secrets: impl IntoIterator<Item = &'a [u8]>) -> Self {
-        Self(secrets.into_iter().map(|secret| Sha256::digest(secret).into()).collect())
+        let hash = |it: &[u8]| (it != NO_PROOF.as_bytes()).then(|| Sha256::digest(it).into());
+        Self(secrets.into_iter().map(hash).collect())
     }
 
     /// Whether there is no secret.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.iter().all(Option::is_none)
+    }
+
+    /// Whether the links that this node dials begin with a challenge.
+    pub fn challenges(&self) -> bool {
+        matches!(self.0.first(), Some(Some(_)))
+    }
+
+    /// Whether this node refuses a link without a proof.
+    pub fn are_required(&self) -> bool {
+        !self.is_empty() && !self.0.contains(&None)
     }
 
     /// The HMAC-SHA-256 of the concatenated parts [RFC 2104]; `None` without a secret.
     pub fn prove(&self, parts: &[&[u8]]) -> Option<[u8; PROOF_BYTES]> {
-        self.0.first().map(|key| mac(key, parts).finalize().into_bytes().into())
+        self.0.iter().flatten().next().map(|key| mac(key, parts).finalize().into_bytes().into())
     }
 
     /// Whether the proof was made with one of the secrets. Compares in constant time.
     pub fn accepts(&self, parts: &[&[u8]], proof: &[u8; PROOF_BYTES]) -> bool {
-        self.0.iter().any(|key| mac(key, parts).verify_slice(proof).is_ok())
+        self.0.iter().flatten().any(|key| mac(key, parts).verify_slice(proof).is_ok())
     }
 }
 

@@ -90,7 +90,9 @@ pub use clients::stats::activity::Traffic;
 pub use clients::stats::command_counts::CommandCount;
 pub use cluster::requests::setting;
 pub use event::*;
-pub use flotilla_access::{HttpDenial, HttpResource, LinkSecrets, PasswordHash, Secrets, Users};
+pub use flotilla_access::{
+    HttpDenial, HttpResource, LinkSecrets, NO_PROOF, PasswordHash, Secrets, Users,
+};
 pub use flotilla_kv::Relocation;
 pub use flotilla_lua::REDIS_VERSION;
 pub use health::meters::TcpState;

@@ -373,7 +373,7 @@ fn log_startup(config: &Config, address: SocketAddr, ports: &Ports, probe: &Prob
         log_line(Level::Warning, warning);
     }
     let has_ca = config.tls.as_ref().is_some_and(|tls| tls.nodes_ca.is_some());
-    if !address.ip().is_loopback() && !has_ca && config.options.link_secrets.is_empty() {
+    if !address.ip().is_loopback() && !has_ca && !config.options.link_secrets.are_required() {
         log_line(
             Level::Warning,
             format_args!(

@@ -167,9 +167,14 @@ impl Tls {
         self.config.clients_ca.is_some()
     }
 
-    /// Whether links between nodes use TLS.
+    /// Whether the links that this node dials use TLS.
     pub(crate) fn encrypts_links(&self) -> bool {
-        self.config.nodes_ca.is_some()
+        self.config.nodes_ca.is_some() && self.current().plain_line != Some(0)
+    }
+
+    /// Whether this node refuses a link without a node's certificate.
+    pub(crate) fn requires_certified_links(&self) -> bool {
+        self.config.nodes_ca.is_some() && self.current().plain_line.is_none()
     }
 
     /// Whether plain connections are refused.

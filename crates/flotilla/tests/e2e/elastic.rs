@@ -2,7 +2,9 @@
 
 use redis::Commands as _;
 
-use crate::support::{Counter, PortRange, Process, Seeded, Up, client, flotilla, status, wait_for};
+use crate::support::{
+    Counter, PortRange, Process, Seeded, Up, Wire, client, flotilla, status, wait_for,
+};
 
 /// Waits until the node at a port has so many replicas of data shards, and nothing moves.
 fn wait_for_replicas(port: u16, count: usize) {
@@ -99,6 +101,41 @@ fn up_starts_again_without_a_node_that_has_left() {
     assert!(up.process.interrupt().success());
     up.start_again();
     assert_eq!(client(up.port(2)).get("kept"), Ok("yes".to_owned()));
+}
+
+#[test]
+fn first_secret_and_first_authority_are_added_node_by_node() {
+    let (directory, ports) = (tempfile::tempdir().expect("a directory"), PortRange::claim(2));
+    let file = |name: &str| directory.path().join(name);
+    let authority = flotilla_server::Authority::create(&file("ca.pem")).expect("there is room");
+    authority.issue(&file("node.pem"), &file("key.pem")).expect("there is room");
+    let ca = std::fs::read_to_string(file("ca.pem")).expect("it was written");
+    let ports = [ports.first(), ports.first() + 1];
+    let start = |node: usize, lines: &str| {
+        let mut command = flotilla();
+        let nodes = format!("[['127.0.0.1:{}','127.0.0.1:{}']]", ports[0], ports[1]);
+        command.args(["run", "127.0.0.1", &ports[node].to_string(), &nodes]);
+        command.current_dir(&directory);
+        for (flag, proof) in [("secret-file", "a secret"), ("tls-ca", &ca)] {
+            let path = file(&format!("{flag}-{node}"));
+            std::fs::write(&path, lines.replace("PROOF", proof)).expect("there is room");
+            command.args((!lines.is_empty()).then(|| format!("--{flag}={}", path.display())));
+        }
+        command.args(["--tls-cert=node.pem", "--tls-key=key.pem"]);
+        Process::start(command, &file(&format!("log-{node}")))
+    };
+    let mut nodes = [0, 1].map(|node| start(node, ""));
+    let writes = || (Wire::connect(ports[0]).ok()?.say("SET k v") == "OK").then_some(());
+    wait_for("the founding", writes);
+    // A write needs both nodes, and each step restarts the other one first.
+    for (lines, order) in [("(none)\nPROOF", [0, 1]), ("PROOF\n(none)", [1, 0]), ("PROOF", [0, 1])]
+    {
+        for node in order {
+            nodes[node].kill();
+            nodes[node] = start(node, lines);
+            wait_for(lines, writes);
+        }
+    }
 }
 
 #[test]

@@ -10,6 +10,9 @@
 //! A proof is the HMAC of the sender's role, both nonces and the hello, which names cluster, node
 //! and disk. So no proof is valid on another link or in the other direction. A node checks the
 //! proof before it acts on a hello. The secret does not encrypt or protect later packets; TLS does.
+//!
+//! A link without challenges has no proofs. A node with a secret accepts such a link only if its
+//! file also has the line [`NO_PROOF`](flotilla_access::NO_PROOF).
 
 use flotilla_access::PROOF_BYTES;
 
@@ -32,7 +35,7 @@ impl Context {
     /// Opens a link that this node has dialled. Returns whether the hello may follow at once.
     pub(crate) fn open_link(&mut self, conn: ConnId, now: Now) -> bool {
         self.outputs.push(Output::Send { conn, bytes: PREFACE.to_vec() });
-        let is_open = self.options.link_secrets.is_empty();
+        let is_open = !self.options.link_secrets.challenges();
         if !is_open {
             self.challenge(conn, now);
         }
@@ -59,7 +62,8 @@ impl Context {
             ));
         }
         let Some(link) = self.links.get_mut(conn) else { return Ok(false) };
-        if nonce.len() != NONCE_BYTES || !link.nonces.other.is_empty() {
+        let is_unasked = link.hello.is_some() || (link.dialed && link.nonces.own.is_empty());
+        if nonce.len() != NONCE_BYTES || !link.nonces.other.is_empty() || is_unasked {
             return Err("the other side sent a malformed challenge".to_owned());
         }
         link.nonces.other = nonce.to_vec();
@@ -72,7 +76,8 @@ impl Context {
 
     /// Appends this node's proof to its hello, if links need one.
     pub(crate) fn sign_hello(&self, conn: ConnId, hello: &mut Vec<u8>) {
-        let Some(Link { nonces, dialed, .. }) = self.links.get(conn) else { return };
+        let link = self.links.get(conn).filter(|link| !link.nonces.other.is_empty());
+        let Some(Link { nonces, dialed, .. }) = link else { return };
         let parts = [&[u8::from(*dialed)][..], &nonces.own, &nonces.other, hello];
         hello.extend(self.options.link_secrets.prove(&parts).into_iter().flatten());
     }
@@ -85,7 +90,8 @@ impl Context {
         now: Now,
     ) -> Result<&'a [u8], String> {
         let secrets = &self.options.link_secrets;
-        let link = self.links.get(conn).filter(|_| !secrets.is_empty());
+        let needs_proof = |link: &&Link| secrets.are_required() || !link.nonces.own.is_empty();
+        let link = self.links.get(conn).filter(needs_proof);
         let Some(Link { nonces, dialed, .. }) = link else { return Ok(body) };
         if nonces.other.is_empty() {
             return Err(self.refuse_link(conn, "the other node has no secret", now));

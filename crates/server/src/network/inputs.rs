@@ -126,7 +126,7 @@ impl Network {
                 return false;
             }
             if connection.kind == Kind::Peer {
-                let must_show = self.tls.as_ref().is_some_and(|tls| tls.encrypts_links());
+                let must_show = self.tls.as_ref().is_some_and(|tls| tls.requires_certified_links());
                 if must_show && !connection.is_certified_node() {
                     self.refuse_uncertified_node(at);
                     return false;

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_node::NO_PROOF;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::ring::{self, kx_group};
@@ -19,6 +20,7 @@ use yasna::{BERReader, parse_der};
 use super::TlsConfig;
 use super::advice::{VERSION_1, explain};
 use crate::clock::wall_ms;
+use crate::console::{Level, log_line};
 
 /// The TLS configurations for new connections.
 #[derive(Debug)]
@@ -29,6 +31,8 @@ pub(crate) struct Certificates {
     pub(super) http: Arc<ServerConfig>,
     /// The configurations for links between nodes, if links use TLS.
     pub(super) links: Option<Links>,
+    /// The position of the line [`NO_PROOF`] among the lines of the nodes' authorities.
+    pub(super) plain_line: Option<usize>,
     /// The earliest expiry in the node's certificate chain, seconds since 1970.
     expires_at: Option<i64>,
 }
@@ -53,11 +57,13 @@ impl Certificates {
         let roots = |file: &PathBuf| read_authorities(file).map(Arc::new);
         let clients_ca = config.clients_ca.as_ref().map(roots).transpose()?;
         let nodes_ca = config.nodes_ca.as_ref().map(roots).transpose()?;
+        let plain_line = config.nodes_ca.as_deref().map(plain_line).transpose()?.flatten();
         let read = || -> Result<Self, Error> {
             Ok(Self {
                 clients: Arc::new(own.accept(client_verifier(clients_ca.as_ref(), true)?)?),
                 http: Arc::new(own.accept(client_verifier(clients_ca.as_ref(), false)?)?),
                 links: nodes_ca.map(|nodes_ca| own.link(nodes_ca)).transpose()?,
+                plain_line,
                 expires_at: own.expires_at(),
             })
         };
@@ -190,6 +196,21 @@ fn read_pem(file: &Path, what: &str) -> Result<Vec<u8>, String> {
     let bytes = std::fs::read(file)
         .map_err(|error| format!("can't read the {what} {}: {error}", file.display()))?;
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+}
+
+/// Finds the line that allows links without TLS, and warns of it.
+fn plain_line(authorities: &Path) -> Result<Option<usize>, String> {
+    let pem = read_pem(authorities, "certificate")?;
+    let lines = pem.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let position = lines.filter(|it| !it.is_empty()).position(|it| it == NO_PROOF.as_bytes());
+    if position.is_some() {
+        let file = authorities.display();
+        log_line(
+            Level::Warning,
+            format_args!("links without TLS are accepted, since {file} has the line {NO_PROOF}"),
+        );
+    }
+    Ok(position)
 }
 
 fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
