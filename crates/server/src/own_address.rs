@@ -25,11 +25,21 @@ pub(crate) fn listening_ip(address: &str, others: &[String]) -> IpAddr {
         let found = resolve(address);
         !found.is_empty() && found.iter().all(|it| it.ip().is_loopback())
     };
-    let own = resolve(address).into_iter().map(|it| it.ip()).min();
-    match own {
-        Some(ip) if ip.is_loopback() && others.iter().all(is_loopback) => ip,
-        Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-        _ => Ipv4Addr::UNSPECIFIED.into(),
+    let own: Vec<_> = resolve(address).iter().map(SocketAddr::ip).collect();
+    match own.iter().min() {
+        Some(ip) if ip.is_loopback() && others.iter().all(is_loopback) => *ip,
+        _ => wildcard(&own, is_local(Ipv6Addr::UNSPECIFIED.into())),
+    }
+}
+
+/// The address that covers all of a name's addresses. A listener on `::` takes IPv4 too.
+fn wildcard(own: &[IpAddr], has_ipv6: bool) -> IpAddr {
+    let is_outer_ipv6 = |ip: &IpAddr| ip.is_ipv6() && !ip.is_loopback();
+    let is_only_ipv6 = own.iter().min().is_some_and(IpAddr::is_ipv6);
+    if is_only_ipv6 || (has_ipv6 && own.iter().any(is_outer_ipv6)) {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
     }
 }
 
@@ -43,5 +53,13 @@ mod tests {
         assert_eq!(ip("127.0.0.2:1", "127.0.0.1:2"), "127.0.0.2");
         assert_eq!(ip("localhost:1", "localhost:2"), "127.0.0.1");
         assert_eq!(ip("localhost:1", "192.0.2.1:2"), "0.0.0.0");
+    }
+
+    #[test]
+    fn a_name_with_both_families_is_served_on_both() {
+        let both = ["192.0.2.1", "2001:db8::1"].map(|ip| ip.parse().expect("an address"));
+        assert_eq!(wildcard(&both, true).to_string(), "::");
+        assert_eq!(wildcard(&both, false).to_string(), "0.0.0.0");
+        assert_eq!(wildcard(&both[..1], true).to_string(), "0.0.0.0");
     }
 }

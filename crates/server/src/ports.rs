@@ -221,8 +221,9 @@ fn listen_at(address: SocketAddr, is_only_v6: bool) -> Result<TcpListener, Serve
     let open = || {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         socket.set_reuse_address(true)?;
-        if is_only_v6 {
-            socket.set_only_v6(true)?;
+        if ip.is_ipv6() && ip.is_unspecified() {
+            // The default depends on the system.
+            socket.set_only_v6(is_only_v6)?;
         }
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
