@@ -531,12 +531,13 @@
 */
 #if defined(LUA_CORE)
 #include <math.h>
-/* Flotilla: a result that is no number has the sign that x86 gives it */
+/* Flotilla: a result that is no number is that of x86: the first such operand,
+   made quiet, or else negative. ARM would prefer a signalling operand. */
 #if defined(__x86_64__)
 #define luai_signed(r,a,b)	(r)
 #else
 static inline double luai_signed (double r, double a, double b) {
-  return (r == r || a != a || b != b) ? r : copysign(r, -1.0);
+  return r == r ? r : a != a ? a + a : b != b ? b + b : copysign(r, -1.0);
 }
 #endif
 #define luai_numadd(a,b)	luai_signed((a)+(b), a, b)
