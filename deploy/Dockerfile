@@ -7,6 +7,7 @@ RUN cargo build --release --locked -p flotilla && deploy/notices >NOTICES
 FROM debian:bookworm-slim
 COPY --from=build /source/target/release/flotilla /usr/local/bin/
 COPY --from=build /source/LICENSE /source/NOTICES /usr/share/doc/flotilla/
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 RUN install -d -o 65532 -g 65532 /data
 USER 65532:65532
 WORKDIR /data

@@ -1,15 +1,17 @@
 //! `cargo xtask package`: a tarball, a Debian package and an OCI image of one binary.
 //!
 //! The binary needs a glibc at least as new as that of the machine that has built it. The image
-//! holds that machine's libraries, and nothing else.
+//! holds that machine's libraries and CA certificates, and nothing else. A binary for arm64 can be
+//! packaged on another processor, with Debian's cross tools and libraries, and with QEMU.
 
 mod optimized;
 
 use std::fs;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 
 use crate::{root, target};
 
@@ -26,6 +28,54 @@ const DEBIAN_FILES: [(&str, &str, &str); 7] = [
     ("755", "deploy/debian/prerm", "DEBIAN/prerm"),
     ("644", "README.md", "usr/share/doc/flotilla/README.md"),
 ];
+
+/// The CA certificates for `rediss://` sources, and their licence.
+const AUTHORITIES: [&str; 2] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/usr/share/doc/ca-certificates/copyright"];
+
+/// The processor of a binary, and the means to handle such a binary on this machine.
+struct Processor {
+    /// The names of Linux, and of Debian and OCI.
+    name: &'static str,
+    architecture: &'static str,
+    objcopy: &'static str,
+    /// The directory with the libraries, if the binary needs QEMU.
+    cross_root: Option<&'static str>,
+}
+
+impl Processor {
+    fn of(program: &Path) -> anyhow::Result<Self> {
+        let mut header = [0; 20];
+        fs::File::open(program)?.read_exact(&mut header)?;
+        let native =
+            |name, architecture| Self { name, architecture, objcopy: "objcopy", cross_root: None };
+        // The last two bytes are the field `e_machine` of ELF.
+        Ok(match (&header[18..], std::env::consts::ARCH) {
+            ([62, 0], "x86_64") => native("x86_64", "amd64"),
+            ([183, 0], "aarch64") => native("aarch64", "arm64"),
+            ([183, 0], _) => Self {
+                objcopy: "aarch64-linux-gnu-objcopy",
+                cross_root: Some("/usr/aarch64-linux-gnu"),
+                ..native("aarch64", "arm64")
+            },
+            _ => bail!("packages need a binary for arm64, or one for x86-64 on such a machine"),
+        })
+    }
+
+    /// Runs the binary in `work`, and returns its output.
+    fn run(&self, work: &Path, words: &[&str]) -> anyhow::Result<String> {
+        let emulator = self.cross_root.into_iter().flat_map(|root| ["qemu-aarch64", "-L", root]);
+        output(work, &emulator.chain(words.iter().copied()).collect::<Vec<_>>())
+    }
+
+    /// The output of `ldd` for the binary in `work`.
+    fn libraries(&self, work: &Path) -> anyhow::Result<String> {
+        match self.cross_root {
+            None => output(work, &["ldd", "flotilla"]),
+            Some(_) => self.run(work, &["-E", "LD_TRACE_LOADED_OBJECTS=1", "./flotilla"]),
+        }
+    }
+}
 
 /// The options of the verb.
 #[derive(Debug, clap::Args)]
@@ -50,9 +100,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
     fs::copy(&program, work.join("flotilla"))
         .with_context(|| format!("can't read {}", program.display()))?;
+    let processor = &Processor::of(&program)?;
     // The line tables stay, for backtraces.
-    output(work, &["objcopy", "--compress-debug-sections", "flotilla"])?;
-    let name = format!("../flotilla-{VERSION}-linux-{}", std::env::consts::ARCH);
+    output(work, &[processor.objcopy, "--compress-debug-sections", "flotilla"])?;
+    let name = format!("../flotilla-{VERSION}-linux-{}", processor.name);
     fs::copy(root().join("LICENSE"), work.join("LICENSE"))?;
     fs::write(work.join("NOTICES"), output(root(), &["bash", "deploy/notices"])? + "\n")?;
     output(
@@ -68,14 +119,14 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
             "NOTICES",
         ],
     )?;
-    debian_package(work)?;
-    image(work, &format!("{name}.oci.tar"))?;
+    debian_package(work, processor)?;
+    image(work, processor, &format!("{name}.oci.tar"))?;
     fs::remove_dir_all(work)?;
     eprintln!("written into {}:\n{}", out.display(), output(&out, &["ls"])?);
     Ok(())
 }
 
-fn debian_package(work: &Path) -> anyhow::Result<()> {
+fn debian_package(work: &Path, processor: &Processor) -> anyhow::Result<()> {
     output(work, &["install", "-D", "flotilla", "deb/usr/bin/flotilla"])?;
     output(work, &["install", "-Dm644", "-t", "deb/usr/share/doc/flotilla", "NOTICES"])?;
     for (mode, source, place) in DEBIAN_FILES {
@@ -91,28 +142,31 @@ fn debian_package(work: &Path) -> anyhow::Result<()> {
             ],
         )?;
     }
-    output(work, &["./flotilla", "manuals", "deb/usr/share"])?;
+    processor.run(work, &["./flotilla", "manuals", "deb/usr/share"])?;
     output(work, &["gzip", "-9nr", "deb/usr/share/man"])?;
     let glibc = output(work, &["getconf", "GNU_LIBC_VERSION"])?;
     let control = include_str!("../../deploy/debian/control")
         .replace("@VERSION@", VERSION)
-        .replace("@ARCHITECTURE@", &output(work, &["dpkg", "--print-architecture"])?)
+        .replace("@ARCHITECTURE@", processor.architecture)
         .replace("@GLIBC@", glibc.trim_start_matches("glibc "));
     fs::write(work.join("deb/DEBIAN/control"), control)?;
     output(work, &["dpkg-deb", "--root-owner-group", "-Zgzip", "--build", "deb", ".."]).map(drop)
 }
 
-fn image(work: &Path, file: &str) -> anyhow::Result<()> {
+fn image(work: &Path, processor: &Processor, file: &str) -> anyhow::Result<()> {
     output(work, &["install", "-D", "flotilla", "image/usr/bin/flotilla"])?;
     output(
         work,
         &["install", "-Dm644", "-t", "image/usr/share/doc/flotilla", "LICENSE", "NOTICES"],
     )?;
-    for library in
-        output(work, &["ldd", "flotilla"])?.split_whitespace().filter(|it| it.starts_with('/'))
-    {
-        output(work, &["install", "-D", library, &format!("image{library}")])?;
+    for library in processor.libraries(work)?.split_whitespace().filter(|it| it.starts_with('/')) {
+        let source = format!("{}{library}", processor.cross_root.unwrap_or_default());
+        output(work, &["install", "-D", &source, &format!("image{library}")])?;
     }
+    for file in AUTHORITIES {
+        output(work, &["install", "-Dm644", file, &format!("image{file}")])?;
+    }
+    output(work, &["install", "-dm1777", "image/tmp"])?;
     fs::create_dir_all(work.join("owned/data"))?;
     let storage = fs::canonicalize(work)?.join("storage");
     let storage = storage.to_string_lossy();
@@ -127,6 +181,7 @@ fn image(work: &Path, file: &str) -> anyhow::Result<()> {
     buildah(&format!("copy --chown {USER} new owned /"))?;
     buildah(&format!("config --user {USER} --workingdir /data --volume /data --port 7000 new"))?;
     buildah("config --env PATH=/usr/bin --env FLOTILLA_DATA=/data/node new")?;
+    buildah(&format!("config --arch {} new", processor.architecture))?;
     buildah(r#"config --entrypoint ["flotilla"] new"#)?;
     buildah(r#"config --cmd ["redis-server","--protected-mode","no"] new"#)?;
     buildah(&format!("commit --quiet --rm new oci-archive:{file}:localhost/flotilla:{VERSION}"))
