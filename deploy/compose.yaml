@@ -11,6 +11,12 @@ x-node: &node
     - --secret-file=/run/secrets/secret
     - --password-file=/run/secrets/password
   secrets: [secret, password]
+  # Healthy once a read succeeds at this node, for `depends_on` with `condition: service_healthy`.
+  healthcheck:
+    test: [CMD, flotilla, shell, --at=127.0.0.1:7000, --password-file=/run/secrets/password, DBSIZE]
+    interval: 5s
+    timeout: 10s
+    start_period: 1m
   # A node derives its own limit from this one.
   mem_limit: ${NODE_MEMORY:-2g}
   restart: unless-stopped

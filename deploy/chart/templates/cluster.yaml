@@ -1,4 +1,5 @@
-{{- $name := .Release.Name }}
+{{- /* With `helm upgrade --reuse-values`, the values that an older chart lacked are nil. */}}
+{{- $name := tpl (.Values.fullnameOverride | default .Release.Name) . }}
 {{- $domain := printf "%s-nodes.%s.svc.%s" $name .Release.Namespace .Values.clusterDomain }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tlsSecretName) }}
 {{- if lt (int .Values.nodes) 3 }}{{ fail "nodes must be at least 3: the first three pods are the seeds" }}{{ end }}
@@ -7,6 +8,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-nodes
+  labels: {app: "{{ $name }}", component: nodes}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -22,6 +24,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  {{- with .Values.serviceAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   selector: {app: "{{ $name }}"}
   ports:
@@ -49,8 +54,23 @@ spec:
     matchLabels: {app: "{{ $name }}"}
   template:
     metadata:
-      labels: {app: "{{ $name }}"}
+      labels: {{ merge (dict "app" $name) (.Values.podLabels | default dict) | toJson }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations: {{ toJson . }}
+      {{- end }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: {{ .Values.requireZoneSpread | default false | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector:
+            matchLabels: {app: "{{ $name }}"}
       enableServiceLinks: false
       # Longer than preStop, --stop-wait and the last answers together.
       terminationGracePeriodSeconds: 3630
@@ -96,6 +116,13 @@ spec:
             - name: POD
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Kubernetes 1.35 copies this label from the machine. An empty value means no zone.
+            - name: FLOTILLA_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             - {name: redis, containerPort: 7000}
             - {name: cluster, containerPort: 8000}
@@ -118,11 +145,14 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
             - {name: secrets, mountPath: /secrets, readOnly: true}
             {{- if .Values.tlsSecretName }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
       volumes:
+        # For the tools under `kubectl exec`.
+        - {name: tmp, emptyDir: {}}
         - name: secrets
           secret: {secretName: {{ .Values.secretName | default $name | quote }}}
         {{- if .Values.tlsSecretName }}
@@ -139,3 +169,30 @@ spec:
         {{- with .Values.storage.className }}
         storageClassName: {{ quote . }}
         {{- end }}
+{{- if (.Values.serviceMonitor | default dict).enabled }}
+{{- $login := required "serviceMonitor.secretName must name a secret with a username and a password" .Values.serviceMonitor.secretName }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}
+  labels: {{ .Values.serviceMonitor.labels | default dict | toJson }}
+spec:
+  selector:
+    matchLabels: {app: "{{ $name }}", component: nodes}
+  endpoints:
+    - port: http
+      scheme: {{ lower $scheme }}
+      basicAuth:
+        username: {name: {{ quote $login }}, key: username}
+        password: {name: {{ quote $login }}, key: password}
+      {{- with .Values.tlsSecretName }}
+      tlsConfig:
+        ca:
+          secret: {name: {{ quote . }}, key: ca.crt}
+        serverName: {{ $name }}-0.{{ $domain }}
+      {{- end }}
+      # The job that the alerts name.
+      relabelings:
+        - {targetLabel: job, replacement: flotilla}
+{{- end }}
