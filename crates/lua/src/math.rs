@@ -12,12 +12,12 @@ pub(crate) const FUNCTIONS: &[(&CStr, Function)] = &[
     (c"asin", |lua| of_one_or(lua, UNSIGNED_NONE, libm::asin)),
     (c"atan", |lua| of_one(lua, libm::atan)),
     (c"atan2", |lua| of_two(lua, libm::atan2)),
-    (c"ceil", |lua| of_one(lua, f64::ceil)),
+    (c"ceil", |lua| rounded(lua, f64::ceil)),
     (c"cos", |lua| of_one(lua, libm::cos)),
     (c"cosh", |lua| of_one(lua, libm::cosh)),
     (c"deg", |lua| of_one(lua, |number| number / RADIANS_PER_DEGREE)),
     (c"exp", |lua| of_one(lua, libm::exp)),
-    (c"floor", |lua| of_one(lua, f64::floor)),
+    (c"floor", |lua| rounded(lua, f64::floor)),
     (c"fmod", |lua| of_two(lua, libm::fmod)),
     (c"frexp", parts),
     (c"ldexp", |lua| of_two(lua, |number, exponent| libm::ldexp(number, exponent as i32))),
@@ -61,10 +61,23 @@ fn of_one_or(lua: &mut Lua, none: f64, function: impl Fn(f64) -> f64) -> Result<
 fn of_two(lua: &mut Lua, function: impl Fn(f64, f64) -> f64) -> Result<Answer, Fault> {
     lua.charge(WORK)?;
     let (first, second) = (lua.check_number(1)?, lua.check_number(2)?);
-    let result = function(first, second);
-    let is_new = result.is_nan() && !first.is_nan() && !second.is_nan();
-    lua.push_number(if is_new { NONE } else { result });
+    lua.push_number(settled(function(first, second), [first, second]));
     Ok(Answer::Values(1))
+}
+
+/// Leaves a NaN as it is; ARM's instructions would make it quiet.
+fn rounded(lua: &mut Lua, round: impl Fn(f64) -> f64) -> Result<Answer, Fault> {
+    of_one(lua, |number| if number.is_nan() { number } else { round(number) })
+}
+
+/// Replaces a NaN, whose bits depend on processor and compiler, by that of a release build on x86:
+/// the first such argument, made quiet.
+fn settled(result: f64, arguments: [f64; 2]) -> f64 {
+    if !result.is_nan() {
+        return result;
+    }
+    let first = arguments.into_iter().find(|argument| argument.is_nan());
+    first.map_or(NONE, |nan| f64::from_bits(nan.to_bits() | UNSIGNED_NONE.to_bits()))
 }
 
 /// Returns the best argument according to `is_better`. The first one wins a tie.
@@ -82,8 +95,7 @@ fn of_all(lua: &mut Lua, is_better: impl Fn(f64, f64) -> bool) -> Result<Answer,
 
 /// `^`, which is `math.pow`.
 pub(crate) fn power(base: f64, exponent: f64) -> f64 {
-    let power = libm::pow(base, exponent);
-    if power.is_nan() && !base.is_nan() && !exponent.is_nan() { NONE } else { power }
+    settled(libm::pow(base, exponent), [base, exponent])
 }
 
 /// `math.frexp`
@@ -100,4 +112,18 @@ fn whole(lua: &mut Lua) -> Result<Answer, Fault> {
     lua.push_number(whole);
     lua.push_number(fraction);
     Ok(Answer::Values(2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_nan_wins_in_every_build() {
+        let signalling = f64::from_bits(0x7FF4 << 48);
+        for (arguments, bits) in [([NONE, signalling], 0xFFF8), ([signalling, NONE], 0x7FFC)] {
+            let result = libm::atan2(arguments[0], arguments[1]);
+            assert_eq!(settled(result, arguments).to_bits() >> 48, bits);
+        }
+    }
 }
