@@ -9,13 +9,19 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 
 /// The argument of `import` and `compare`, which also takes URLs and `-`.
 const SOURCES: &str = "sources";
+/// The argument of `export`, which also takes `-`.
+const RDB_FILE: &str = "rdb_file";
 
 /// Adds the check to every path argument of a subcommand.
 pub(crate) fn checked(verb: Command) -> Command {
     verb.mut_args(|arg| {
         if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() && arg.get_id() != SOURCES {
             let takes_buckets = arg.get_value_names().is_some_and(|names| names[0] == "URL");
-            arg.value_parser(PathBufValueParser::new().try_map(move |it| local(it, takes_buckets)))
+            let is_piped = arg.get_id() == RDB_FILE;
+            let check = move |it: PathBuf| {
+                if is_piped && it.as_os_str() == "-" { Ok(it) } else { local(it, takes_buckets) }
+            };
+            arg.value_parser(PathBufValueParser::new().try_map(check))
         } else {
             arg
         }
@@ -66,7 +72,8 @@ mod tests {
             "status --password-file",
         ] {
             for path in ["gs://b/x", "file:///x", "me@host:1", "host:/x", "s3:b", "~/x", "-"] {
-                assert!(error(line, path).is_some_and(|it| it.contains("'./'")), "{line} {path}");
+                let is_refused = error(line, path).is_some_and(|it| it.contains("'./'"));
+                assert_eq!(is_refused, (line, path) != ("export", "-"), "{line} {path}");
             }
             for path in ["./s3:", "/a/b:c", "at-12:30", "x~"] {
                 assert_eq!(error(line, path), None);

@@ -1,7 +1,8 @@
 //! `flotilla export`: takes a backup into a temporary directory, and converts it into an RDB file.
 
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -21,11 +22,14 @@ use crate::backup::{copy_data, read_through};
 
 /// The start of the names of temporary files and directories.
 const PREFIX: &str = ".flotilla-export-";
+const UNWRITABLE: &str = "can't write the RDB file";
 
 /// `flotilla export`
 #[derive(Debug, Args)]
 pub struct Export {
-    /// RDB file to write; an existing file is replaced once the new one is complete
+    /// RDB file to write, or '-' for standard output; an existing file is replaced once the new one
+    /// is complete
+    #[arg(id = "rdb_file", value_name = "FILE")]
     file: PathBuf,
     /// Oldest server that must load the file
     #[arg(long = "for", value_enum, default_value = "redis-7", value_name = "SERVER")]
@@ -122,24 +126,24 @@ impl Format {
 pub(super) struct Written {
     keys: u64,
     libraries: usize,
+    bytes: u64,
     warnings: Findings,
 }
 
 /// Runs the subcommand.
 pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
-    let shown = export.file.display();
-    let is_other = export.file.symlink_metadata().is_ok_and(|found| !found.is_file());
-    ensure!(!is_other && export.file != Path::new("-"), "{shown} is not a regular file");
-    let (login, path) = (export.cluster.login.read()?, std::path::absolute(&export.file)?);
-    let directory = path.parent().unwrap_or(&path);
-    let unwritable = || format!("can't write {shown}");
-    let part = Builder::new().prefix(PREFIX).tempfile_in(directory).with_context(unwritable)?;
-    let mut progress = Progress::new();
-    let Written { keys, libraries, warnings } =
-        export.cluster.write(&login, export.format, (part.as_file(), directory), &mut progress)?;
-    part.as_file().sync_all().with_context(unwritable)?;
-    let bytes = part.persist(&path).with_context(unwritable)?.metadata()?.len();
-    File::open(directory)?.sync_all().with_context(unwritable)?;
+    let (shown, is_piped) = (export.file.display(), export.file == Path::new("-"));
+    let (login, mut progress) = (export.cluster.login.read()?, Progress::new());
+    let mut write = |file: &File, at: &Path| {
+        export.cluster.write(&login, export.format, (file, at), &mut progress)
+    };
+    let Written { keys, libraries, bytes, warnings } = if is_piped {
+        let out = std::io::stdout();
+        ensure!(!out.is_terminal(), "standard output is a terminal: redirect it, or name a file");
+        write(&out.as_fd().try_clone_to_owned()?.into(), &std::env::temp_dir())?
+    } else {
+        replace(&export.file, &mut write)?
+    };
     progress.clear();
     let summary = if export.json {
         serde_json::to_string_pretty(&json!({
@@ -155,8 +159,43 @@ pub fn run(export: &Export) -> anyhow::Result<ExitCode> {
              {warnings} warnings"
         )
     };
-    writeln!(std::io::stdout().lock(), "{summary}")?;
+    if is_piped {
+        writeln!(std::io::stderr().lock(), "{summary}")?;
+    } else {
+        writeln!(std::io::stdout().lock(), "{summary}")?;
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Has `write` fill a temporary file in the directory of `file`, and renames it.
+fn replace(
+    file: &Path,
+    write: &mut dyn FnMut(&File, &Path) -> anyhow::Result<Written>,
+) -> anyhow::Result<Written> {
+    let (shown, path) = (file.display(), std::path::absolute(file)?);
+    let is_other = file.symlink_metadata().is_ok_and(|found| !found.is_file());
+    ensure!(!is_other, "{shown} is not a regular file");
+    let directory = path.parent().unwrap_or(&path);
+    let unwritable = || format!("can't write {shown}");
+    let part = Builder::new().prefix(PREFIX).tempfile_in(directory).with_context(unwritable)?;
+    let written = write(part.as_file(), directory)?;
+    part.as_file().sync_all().with_context(unwritable)?;
+    part.persist(&path).with_context(unwritable)?;
+    File::open(directory)?.sync_all().with_context(unwritable)?;
+    Ok(written)
+}
+
+/// Counts the bytes that are written to a file or a pipe.
+struct Counted<'a>(&'a File, u64);
+
+impl Write for Counted<'_> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.write(bytes).inspect(|count| self.1 += *count as u64)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
 }
 
 impl Cluster {
@@ -177,7 +216,7 @@ impl Cluster {
             None => Vec::new(),
         };
         let server = format.server();
-        let mut writer = Writer::new(file, server.version());
+        let mut writer = Writer::new(Counted(file, 0), server.version());
         for code in &codes {
             writer.functions(code);
         }
@@ -196,10 +235,10 @@ impl Cluster {
                 }
                 keys += 1;
                 progress.show(|| format!("written: {keys} keys"));
-                writer.key(database, key, item.expires_at_ms(), &body).with_context(unwritable)
+                writer.key(database, key, item.expires_at_ms(), &body).context(UNWRITABLE)
             })?;
         }
-        writer.finish().with_context(unwritable)?;
-        Ok(Written { keys, libraries: codes.len(), warnings })
+        let Counted(_, bytes) = writer.finish().context(UNWRITABLE)?;
+        Ok(Written { keys, libraries: codes.len(), bytes, warnings })
     }
 }

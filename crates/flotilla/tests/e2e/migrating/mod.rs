@@ -139,6 +139,10 @@ fn a_file_comes_in_whole_or_not_at_all_and_goes_out_again() {
     scene.run("export new.rdb --for redis-8", true, &["servers before Redis 8.6 refuse the file"]);
     scene.run("export new.rdb --for redis-8.8", true, &["exported 12 keys and 1", " 0 warnings"]);
     scene.run("compare new.rdb", true, &["12 keys are equal"]);
+    let piped = scene.command("export - --for redis-8.8").output().expect("it starts");
+    scene.write("piped.rdb", &piped.stdout);
+    check(Output { stdout: Vec::new(), ..piped }, true, &["exported 12 keys"]);
+    scene.run("compare piped.rdb", true, &["12 keys are equal"]);
     for change in ["LSET l 0 y", "PERSIST z", "DEL n", "SET s 1", "XACK x g 1-1", "FUNCTION FLUSH"]
     {
         scene.ask(0, change);
