@@ -70,5 +70,6 @@ fn has_choices(sharding: &Sharding) -> bool {
         || !sharding.forbidden.is_empty()
         || sharding.leader_zone.is_some()
         || sharding.has_read_leases
+        || sharding.sentinel_name.is_some()
         || sharding.split_after_ms != Sharding::founded(sharding.map.clone()).split_after_ms
 }

@@ -13,12 +13,13 @@ use crate::sharding::{self, Request, request};
 /// The restore goes on if no move ends for this long.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Gives the cluster at `at` the saved groups, forbidden prefixes, `split-after`, `leader-zone` and
-/// `reads`, but not the number of shards. These only affect speed, so a failure withholds no keys.
+/// Gives the cluster at `at` the saved groups, forbidden prefixes, `split-after`, `leader-zone`,
+/// `reads` and `sentinel-name`, but not the number of shards. A failure withholds no keys.
 pub(super) fn restore(saved: &Sharding, at: &str, login: &Login, progress: &mut Progress) {
     let zone = saved.leader_zone.as_deref().map(|zone| ("leader-zone", zone));
-    for (name, value) in zone.into_iter().chain(saved.has_read_leases.then_some(("reads", "lease")))
-    {
+    let sentinel = saved.sentinel_name.as_deref().map(|name| ("sentinel-name", name));
+    let reads = saved.has_read_leases.then_some(("reads", "lease"));
+    for (name, value) in [zone, reads, sentinel].into_iter().flatten() {
         let outcome = change_setting(at, login.clone(), name, value);
         progress.say(&super::settings::report(
             name,
