@@ -138,7 +138,8 @@ impl Transaction {
             Route::Watch => encode::error(out, b"ERR WATCH inside MULTI is not allowed"),
             Route::Local(
                 Local::Acl(AclVerb::SetUser | AclVerb::DelUser)
-                | Local::Shutdown | Local::Flotilla(FlotillaVerb::Relay),
+                | Local::Shutdown
+                | Local::Flotilla(FlotillaVerb::Relay),
             )
             | Route::Replica(_) => {
                 let name = spec.name.replace('|', " ").to_ascii_uppercase();

@@ -333,7 +333,9 @@ fn scripts_run_on_keys_of_any_shards() {
 fn a_broken_watch_fails_among_transactions_that_wait_for_the_same_keys() {
     let mut host = Host::with_shards(2, None, BTreeMap::new());
     let clients = [2, 3, 4, 5].map(ConnId);
-    clients.into_iter().for_each(|conn| host.ask_as(conn, "PING"));
+    for conn in clients {
+        host.ask_as(conn, "PING");
+    }
     host.ask_as(clients[3], "WATCH a");
     answers(&mut host, "SET a 0");
     for conn in clients {

@@ -518,7 +518,9 @@ fn a_follower_serves_all_parts_of_a_read_or_none() {
     assert_eq!(served_and_sent(&host, &mut queue), (0, vec![7]));
     let (index, mut reply) = (flotilla_raft::Index(1), Vec::new());
     ReadIndex { index, clock_ms: 0, has_blocked_clients: false }.encode(&mut reply);
-    [2, 4, 7].into_iter().for_each(|request| queue.on_read_index(request, &reply));
+    for request in [2, 4, 7] {
+        queue.on_read_index(request, &reply);
+    }
     assert_eq!(served_and_sent(&host, &mut queue), (2, vec![5, 6]));
 }
 
