@@ -12,6 +12,7 @@ RUN install -d -o 65532 -g 65532 /data
 USER 65532:65532
 WORKDIR /data
 VOLUME /data
-ENV FLOTILLA_DATA=/data/node
+# As in Redis's image: only published ports can be reached from outside.
+ENV FLOTILLA_DATA=/data/node FLOTILLA_PROTECTED_MODE=no
 ENTRYPOINT ["flotilla"]
-CMD ["redis-server", "--protected-mode", "no"]
+CMD ["redis-server"]

@@ -183,7 +183,7 @@ fn image(work: &Path, processor: &Processor, file: &str) -> anyhow::Result<()> {
     buildah("config --env PATH=/usr/bin --env FLOTILLA_DATA=/data/node new")?;
     buildah(&format!("config --arch {} new", processor.architecture))?;
     buildah(r#"config --entrypoint ["flotilla"] new"#)?;
-    buildah(r#"config --cmd ["redis-server","--protected-mode","no"] new"#)?;
+    buildah(r#"config --env FLOTILLA_PROTECTED_MODE=no --cmd ["redis-server"] new"#)?;
     buildah(&format!("commit --quiet --rm new oci-archive:{file}:localhost/flotilla:{VERSION}"))
         .map(drop)
 }
