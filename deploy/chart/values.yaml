@@ -33,6 +33,18 @@ podAnnotations: {}
 # For the clients' Service.
 serviceAnnotations: {}
 
+# Continuous backup.
+archive:
+  enabled: false
+  # s3://BUCKET/PATH
+  url: ""
+  keep: 7d
+  # An existing secret with variables such as AWS_ACCESS_KEY_ID, or an account with a role.
+  secretName: ""
+  serviceAccountName: ""
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
 # For the Prometheus Operator.
 serviceMonitor:
   enabled: false

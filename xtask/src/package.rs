@@ -19,9 +19,11 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The user and group of the image.
 const USER: &str = "65532:65532";
 /// The files of the Debian package from the repository: mode, source, and place.
-const DEBIAN_FILES: [(&str, &str, &str); 7] = [
+const DEBIAN_FILES: [(&str, &str, &str); 9] = [
     ("644", "LICENSE", "usr/share/doc/flotilla/copyright"),
     ("644", "deploy/flotilla.service", "lib/systemd/system/flotilla.service"),
+    ("644", "deploy/flotilla-archive.service", "lib/systemd/system/flotilla-archive.service"),
+    ("600", "deploy/archive.env", "etc/flotilla/archive.env"),
     ("644", "deploy/flotilla.toml", "etc/flotilla/flotilla.toml"),
     ("644", "deploy/debian/conffiles", "DEBIAN/conffiles"),
     ("755", "deploy/debian/postinst", "DEBIAN/postinst"),
