@@ -27,7 +27,8 @@ use crate::values::serialize::{Loss, Server};
 pub const LEASE_MS: u64 = 30_000;
 
 /// The servers by their numbers in a request.
-pub(crate) const SERVERS: [Server; 3] = [Server::Redis7, Server::Redis8, Server::Valkey9];
+pub(crate) const SERVERS: [Server; 5] =
+    [Server::Redis7, Server::Redis8, Server::Valkey9, Server::Redis74, Server::Valkey90];
 
 /// The kind of an item. A *unit* is a sequence of effects that the shard applied atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -302,7 +302,7 @@ impl Server<'_> {
         loop {
             let mut client = self.connect(PATIENCE)?;
             // Valkey 9 sends its own types only to its own version.
-            for [name, value] in [["capa", "eof"], ["version", "9.0.0"], option] {
+            for [name, value] in [["capa", "eof"], ["version", "9.1.0"], option] {
                 client.command(&[b"REPLCONF", name.as_bytes(), value.as_bytes()])?;
             }
             client.send(&[b"PSYNC", id.as_bytes(), next.to_string().as_bytes()])?;

@@ -125,6 +125,7 @@ impl Greeting {
                 ("capa", "eof") => self.takes_marker = true,
                 // Redis names no version, but only Redis 8 has this ability.
                 ("capa", "rdb-channel-repl") => self.server = Server::Redis8,
+                ("version", _) if value.starts_with("9.0.") => self.server = Server::Valkey90,
                 ("version", _) if major_version(value) >= 9 => self.server = Server::Valkey9,
                 ("rdb-only", "1") => self.extent = self.extent.min(Extent::File),
                 ("rdb-filter-only", "functions") => self.extent = Extent::Functions,

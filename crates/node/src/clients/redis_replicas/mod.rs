@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 
 use flotilla_kv::changes::{self, Readers};
 use flotilla_kv::feed::FeedRequests;
-use flotilla_kv::{ArgsBuf, Documents, WHOLE_SHARD};
+use flotilla_kv::{ArgsBuf, Documents, Server, WHOLE_SHARD};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, ShardId};
 
@@ -142,7 +142,11 @@ impl RedisReplicas {
     ) -> Result<RequestList, &'static str> {
         let conn = ConnId(client.id());
         let greeting = self.greetings.get(&conn).filter(|it| it.takes_marker || it.is_native);
-        let greeting = Greeting { counts_offsets, ..greeting.ok_or(NEEDS_MARKER)?.clone() };
+        let mut greeting = Greeting { counts_offsets, ..greeting.ok_or(NEEDS_MARKER)?.clone() };
+        // A node of an earlier level does not know that format.
+        if greeting.server == Server::Valkey90 && !cx.has(Gate::GuardedDumps) {
+            greeting.server = Server::Valkey9;
+        }
         if self.transfers.contains_key(&conn) {
             return Err("ERR the connection is a replica already");
         } else if greeting.is_native && !cx.has(Gate::Backlogs) {
