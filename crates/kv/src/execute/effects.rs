@@ -214,7 +214,7 @@ impl<'a> Recording<'a> {
             (Effect::Fields, Some(old)) => effects.fields([old, new.value], self.args),
             (Effect::Ranks, Some(old)) => effects.ranks([old, new.value]),
             (Effect::Stream | Effect::Append | Effect::Producers, Some(old)) => {
-                effects.stream([old, new.value])
+                effects.stream([old, new.value]);
             }
             (Effect::ListEnds, _) => self.list_ends(effects, list_len(new.value), reply),
             (Effect::MovedMember, _) => {

@@ -59,8 +59,9 @@ impl Shards {
         if excess > 0 {
             // The reader learns of its loss when it reads on, and the node then logs a warning.
             let machines = self.replicas.values_mut().filter_map(Replica::machine_mut);
-            let largest = machines.max_by_key(|it| it.feed_bytes());
-            largest.into_iter().for_each(|it| it.drop_longest_feed(excess as usize));
+            if let Some(largest) = machines.max_by_key(|it| it.feed_bytes()) {
+                largest.drop_longest_feed(excess as usize);
+            }
         }
     }
 

@@ -247,7 +247,7 @@ impl ChangeReader {
         let mut partition = Partition::new(&self.log);
         for shard in manifest.shards.iter().filter(|_| self.changes > 0) {
             let show = &mut |read, all| {
-                progress.show(|| format!("{}: partitioned chunk {read} of {all}", shard.file))
+                progress.show(|| format!("{}: partitioned chunk {read} of {all}", shard.file));
             };
             read_through(&base.directory, &shard.file, show, &mut |item| {
                 let dumped =

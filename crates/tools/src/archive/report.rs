@@ -50,7 +50,7 @@ fn verify(store: &Store, catalog: &mut Catalog, progress: &mut Progress) -> anyh
         match fetched.and_then(|it| check(&it.directory, progress)) {
             Ok(_) => catalog.bases.push(base),
             Err(error) => {
-                catalog.damage.push(format!("{}: {error:#}", store.place_of(&base.folder())))
+                catalog.damage.push(format!("{}: {error:#}", store.place_of(&base.folder())));
             }
         }
     }

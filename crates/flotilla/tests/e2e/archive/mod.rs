@@ -55,7 +55,9 @@ impl Scene {
     /// Sends commands, and waits until the archive has them.
     fn write(&self, lines: &[&str]) {
         let mut wire = self.nodes.wire(1);
-        lines.iter().for_each(|line| assert!(!wire.say(line).starts_with("ERR"), "{line}"));
+        for line in lines {
+            assert!(!wire.say(line).starts_with("ERR"), "{line}");
+        }
         wait_until_archived(|| self.nodes.verb(&["restore", "--from", &self.archive]));
     }
 

@@ -182,7 +182,9 @@ impl Ticker {
                 }
                 None => Some(changes::stop(span.last)),
             };
-            write.into_iter().for_each(|write| requests.tell(cx, ShardId(*shard), write));
+            if let Some(write) = write {
+                requests.tell(cx, ShardId(*shard), write);
+            }
         }
     }
 }

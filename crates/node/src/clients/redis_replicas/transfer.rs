@@ -17,7 +17,7 @@ use super::greeting::{Extent, Greeting, Resume};
 use super::losses::Losses;
 use super::output::Output;
 use super::pager::{PAUSE_MAX, PAUSE_MIN};
-use super::stream::Stream;
+use super::stream::{Stream, progress_of};
 use super::{RedisReplicaStatus, TransferIo};
 use crate::clients::connection::Client;
 use crate::context::Context;
@@ -233,12 +233,11 @@ impl Transfer {
 
     /// Begins the stream at the stored position, and answers the reader's request.
     fn on_found(&mut self, client: &mut Client, reader: Option<Reader>) {
-        let found = match &self.resume {
-            Some(resume) => resume.after(&self.greeting, reader.as_ref()),
-            None => {
-                let own = reader.as_ref().filter(|it| it.mark == self.feed.id);
-                own.map(|it| it.began * u64::from(self.greeting.is_native)).ok_or(TOO_MANY)
-            }
+        let found = if let Some(resume) = &self.resume {
+            resume.after(&self.greeting, reader.as_ref())
+        } else {
+            let own = reader.as_ref().filter(|it| it.mark == self.feed.id);
+            own.map(|it| progress_of(self.greeting.redis(), &it.position)).ok_or(TOO_MANY)
         };
         let (after, reader) = match (found, reader) {
             (Ok(after), Some(reader)) => (after, reader),
