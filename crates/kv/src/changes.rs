@@ -91,6 +91,8 @@ pub struct Position {
     pub tick: u64,
     /// The bytes that a Redis replica has got by then.
     pub offset: u64,
+    /// The id of the last change that the reader has passed on, as the reader has named it.
+    pub last_change: Option<String>,
     /// A shard without a place is read from its start.
     pub places: BTreeMap<u32, Place>,
 }
@@ -141,7 +143,7 @@ impl Readers {
         let place = |(shard, index)| (shard, Place { index, ..Place::default() });
         let places = starts.chain([(META.0, index)]).map(place).collect();
         let began = self.next_id(times);
-        let position = Position { tick: began, offset: 0, places };
+        let position = Position { tick: began, places, ..Position::default() };
         let reader = Reader { began, position, stored: began, heard_ms: times.clock_ms, ..reader };
         self.all.insert(name.to_owned(), reader);
         self.empty_polls = 0;

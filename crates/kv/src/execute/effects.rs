@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use crate::args::Args;
 use crate::command::{Effect, Event, Events, Role, Spec, stream_reads};
+use crate::commands::stream::trims_oldest_only;
 use crate::documents::DocumentKind;
 use crate::feed::Tag;
 use crate::functions::library_codes;
@@ -34,10 +35,18 @@ pub(super) struct Recording<'a> {
     /// The command's keys in this shard.
     keys: SmallVec<[NamedKey<'a>; 2]>,
     has_lent_key: bool,
-    /// Whether the command records its effects itself.
-    is_direct: bool,
+    shortcut: Option<Shortcut>,
     /// The length of the entry's items.
     start: usize,
+}
+
+/// A cheaper way to a command's effects, for a backlog.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shortcut {
+    /// A plain `SET` is its only effect. Replicas that skip this module must get the same bytes.
+    Set,
+    /// An `XADD` whose trimming ignores the groups records its effects itself.
+    Append,
 }
 
 struct NamedKey<'a> {
@@ -68,9 +77,9 @@ impl<'a> Recording<'a> {
     ) -> Option<Self> {
         let writes_keys = || spec.is_write() && !spec.is_own() && !spec.is_of_meta();
         let feeds = keyspace.feeds().filter(|_| writes_keys())?;
-        let (start, is_direct) = (feeds.len(), feeds.has_backlog() && is_plain_append(spec, args));
-        let keys = SmallVec::new();
-        let mut it = Self { spec, args, now_ms, keys, has_lent_key: false, is_direct, start };
+        let (start, keys) = (feeds.len(), SmallVec::new());
+        let shortcut = feeds.has_backlog().then(|| shortcut_of(spec, args)).flatten();
+        let mut it = Self { spec, args, now_ms, keys, has_lent_key: false, shortcut, start };
         let other = key_in_other_database(args).map(|(database, key)| (2, database, key));
         let named = spec.keys(args).into_iter().flatten();
         let named = named.filter(|(at, _)| spec.role != Role::Copy || other.is_none() || *at == 1);
@@ -79,7 +88,7 @@ impl<'a> Recording<'a> {
         }
         let feeds = keyspace.feeds_mut()?;
         feeds.touched.clear();
-        feeds.awaits_entry = is_direct && !it.has_lent_key;
+        feeds.awaits_entry = shortcut == Some(Shortcut::Append) && !it.has_lent_key;
         Some(it)
     }
 
@@ -98,10 +107,14 @@ impl<'a> Recording<'a> {
             self.spec.effect,
             Effect::Fields | Effect::Ranks | Effect::Stream | Effect::Append | Effect::Producers
         );
-        let old = found.filter(|it| compares && !self.is_direct && it.value.kind().is_some());
+        let old =
+            found.filter(|it| compares && self.shortcut.is_none() && it.value.kind().is_some());
         let old = old.map(|it| Owned::of(it.value));
         let old_len = found.map_or(0, |it| list_len(it.value));
         self.keys.push(NamedKey { arg_index, database, at, name, old, old_len });
+        if self.shortcut == Some(Shortcut::Set) {
+            return;
+        }
         if found.is_none() && keyspace.find(at, name, 0).is_some() {
             keyspace.feed_removal(at, name);
         } else if found.and_then(|it| it.due_ms()).is_some_and(|due_ms| due_ms <= self.now_ms) {
@@ -173,8 +186,12 @@ impl<'a> Recording<'a> {
         if feeds.touched.is_empty() {
             return feeds.truncate(self.start);
         }
-        if self.is_direct {
-            return;
+        match self.shortcut {
+            Some(Shortcut::Set) if !self.has_lent_key => {
+                return feeds.push_args(Tag::Command, self.args);
+            }
+            Some(_) => return,
+            None => {}
         }
         if feeds.has_backlog() && self.spec.effect == Effect::Producers {
             if !has_failed && !self.has_lent_key {
@@ -399,8 +416,7 @@ fn list_len(value: Value<'_>) -> usize {
     rows_of(value).map_or(0, Rows::len)
 }
 
-/// Whether a command is an `XADD` whose trimming certainly ignores the stream's groups.
-fn is_plain_append(spec: &Spec, args: Args<'_>) -> bool {
-    let has = |option: &[u8]| args.iter().any(|word| word.eq_ignore_ascii_case(option));
-    spec.effect == Effect::Append && !has(b"delref") && !has(b"acked")
+fn shortcut_of(spec: &Spec, args: Args<'_>) -> Option<Shortcut> {
+    let is_append = || spec.effect == Effect::Append && trims_oldest_only(args);
+    args.plain_set().map(|_| Shortcut::Set).or_else(|| is_append().then_some(Shortcut::Append))
 }

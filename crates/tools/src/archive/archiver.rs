@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,8 @@ const OTHERS_STORED_WITHIN: Duration = Duration::from_secs(2);
 pub(super) struct Shared {
     pub(super) spool: Spool,
     head: Mutex<Option<Head>>,
+    /// The reason why the store must not be used, once that is known.
+    refusal: OnceLock<String>,
 }
 
 /// The end of the chain that is being written.
@@ -58,7 +60,8 @@ pub(crate) fn follow(backup: &Backup, to: &Path) -> anyhow::Result<Infallible> {
         std::fs::create_dir_all(to).with_context(|| format!("can't create {}", to.display()))?;
     }
     let spool = Spool::open(&backup.spool.join(format!("{}-{}", source.cluster, backup.name)))?;
-    let (store, shared) = (Store::open(to)?, Arc::new(Shared { spool, head: Mutex::new(None) }));
+    let shared = Arc::new(Shared { spool, head: Mutex::new(None), refusal: OnceLock::new() });
+    let store = Store::open(to)?;
     // After a restart within an outage, the stream must not wait for the store.
     let mut last = shared.spool.last();
     if last.is_none() {
@@ -69,7 +72,7 @@ pub(crate) fn follow(backup: &Backup, to: &Path) -> anyhow::Result<Infallible> {
     shared.set_end(last);
     let mut failures = Failures::default();
     loop {
-        let from = shared.head().map(|it| Start::After { chain: Some(it.chain), tick: it.end });
+        let from = shared.head().map(|it| Start::After { chain: it.chain, tick: it.end });
         let Err(error) = source.link(from.unwrap_or(Start::New)).and_then(|link| {
             failures.end("the cluster sends its changes again");
             shared.record(link, backup.spool_size)
@@ -79,8 +82,7 @@ pub(crate) fn follow(backup: &Backup, to: &Path) -> anyhow::Result<Infallible> {
         } else if error.is::<Gone>() {
             shared.give_up_chain(&store, &error);
         } else {
-            failures.note(&error);
-            sleep(RETRY_EVERY);
+            failures.pause(&error, RETRY_EVERY);
         }
     }
 }
@@ -91,27 +93,28 @@ fn start_threads(
     source: &Source,
     shared: &Arc<Shared>,
 ) -> anyhow::Result<()> {
-    let (store, cluster, own) = (Store::open(to)?, source.cluster.clone(), Arc::clone(shared));
-    thread::spawn(move || {
-        let (mut failures, mut is_claimed) = (Failures::default(), false);
-        loop {
-            let mut upload = || {
-                if !is_claimed {
-                    catalog::claim(&store, &cluster)??;
-                    is_claimed = true;
-                }
-                own.spool.upload_next(&store)
-            };
-            failures.after(upload(), "the store takes files again", RETRY_EVERY);
-        }
-    });
-    let (mut bases, own) = (Bases::new(backup, Store::open(to)?, source), Arc::clone(shared));
+    let (store, cluster, shared) = (Store::open(to)?, source.cluster.clone(), Arc::clone(shared));
+    let mut bases = Bases::new(backup, Store::open(to)?, source);
     thread::spawn(move || {
         let mut failures = Failures::default();
+        let claim =
+            || catalog::claim(&store, &cluster).inspect_err(|it| failures.pause(it, RETRY_EVERY));
+        if let Some(Err(refusal)) = std::iter::repeat_with(claim).find_map(Result::ok) {
+            _ = shared.refusal.set(refusal.to_string());
+            return;
+        }
+        let own = Arc::clone(&shared);
+        thread::spawn(move || {
+            let mut failures = Failures::default();
+            loop {
+                let kept = bases.keep_up(&own).context("the base has failed");
+                failures.after(kept, "bases work again", BASE_RETRY_EVERY);
+                sleep(RETRY_EVERY);
+            }
+        });
         loop {
-            let kept = bases.keep_up(&own).context("the base has failed");
-            failures.after(kept, "bases work again", BASE_RETRY_EVERY);
-            sleep(RETRY_EVERY);
+            let uploaded = shared.spool.upload_next(&store);
+            failures.after(uploaded, "the store takes files again", RETRY_EVERY);
         }
     });
     Ok(())
@@ -136,11 +139,15 @@ impl Shared {
         say(&format!("archiving the changes after {}", utc(after)));
         let mut cutter = Cutter::new(chain, after);
         loop {
+            self.refusal.get().map_or(Ok(()), |text| Err(Final(text.clone())))?;
             let marks = self.spool.marks();
             let end_of =
                 |it: Option<Segment>| it.filter(|it| it.chain == chain).map_or(0, |it| it.end);
             let has_base = self.head().is_some_and(|head| head.has_base);
-            link.acknowledge(end_of(marks.safe), end_of(marks.stored.filter(|_| has_base)))?;
+            link.acknowledge(
+                (end_of(marks.safe), None),
+                end_of(marks.stored.filter(|_| has_base)),
+            )?;
             ensure!(
                 marks.waiting_bytes < spool_bytes,
                 "the spool has reached its {}; the cluster keeps further changes while it has room",
@@ -174,11 +181,13 @@ impl Shared {
 }
 
 impl Failures {
-    pub(super) fn note(&mut self, error: &anyhow::Error) {
+    /// Warns of a failure unless that was done lately, and waits.
+    pub(super) fn pause(&mut self, error: &anyhow::Error, pause: Duration) {
         if self.0.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
             self.0 = Some(Instant::now());
             say(&format!("warning: {error:#}; trying again"));
         }
+        sleep(pause);
     }
 
     pub(super) fn end(&mut self, text: &str) {
@@ -188,10 +197,7 @@ impl Failures {
     fn after(&mut self, outcome: anyhow::Result<()>, recovery: &str, pause: Duration) {
         match outcome {
             Ok(()) => self.end(recovery),
-            Err(error) => {
-                self.note(&error);
-                sleep(pause);
-            }
+            Err(error) => self.pause(&error, pause),
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Base {
     pub(super) chain: u64,
     /// The tick behind which a replay begins.
     pub(super) after: u64,
-    /// No write in the base is later than this time, by the cluster's clocks.
+    /// Nothing in the base is later than this time, by the shards' clocks or the archiver's.
     pub(super) time_ms: u64,
     pub(super) bytes: u64,
 }
@@ -107,7 +107,8 @@ pub(super) fn base_file(name: &str) -> Option<(u64, u64, &str)> {
 
 impl Base {
     pub(super) fn of(chain: u64, after: u64, manifest: &Manifest) -> Self {
-        let time_ms = manifest.shards.iter().map(|it| it.clock_ms).fold(after, u64::max);
+        let least_ms = super::time(&manifest.ended).unwrap_or(0).max(after);
+        let time_ms = manifest.shards.iter().map(|it| it.clock_ms).fold(least_ms, u64::max);
         Self { chain, after, time_ms, bytes: manifest.copies().map(|it| it.file_bytes).sum() }
     }
 
@@ -119,13 +120,19 @@ impl Base {
 impl Catalog {
     /// Lists an archive, and reads the manifests.
     pub(super) fn read(store: &Store) -> anyhow::Result<Self> {
-        ensure!(is_archive(store)?, "{} holds no archive: it has no {IDENTITY}", store.shown);
+        let missing = || format!("{} holds no archive: it has no {IDENTITY}", store.shown);
+        let cluster = cluster_of(store)?.with_context(missing)?;
         let mut catalog = Self::default();
         for (name, bytes) in store.files("")? {
             if let Some(segment) = Segment::of_name(&name) {
                 catalog.segments.insert(segment, bytes);
             } else if let Some((chain, after, MANIFEST)) = base_file(&name) {
                 match store.manifest(&base_folder(chain, after)) {
+                    Ok(manifest) if manifest.cluster != cluster => {
+                        catalog
+                            .damage
+                            .push(format!("{} is of another cluster", store.place_of(&name)));
+                    }
                     Ok(manifest) => catalog.bases.push(Base::of(chain, after, &manifest)),
                     Err(error) => catalog.damage.push(format!("{error:#}")),
                 }

@@ -67,6 +67,8 @@ pub struct Changes {
 struct Printer {
     selection: Selection,
     after: Option<ChangeId>,
+    /// The last change that was printed.
+    last: Option<ChangeId>,
     out: BufWriter<std::io::StdoutLock<'static>>,
 }
 
@@ -76,12 +78,17 @@ pub fn run(changes: &Changes) -> anyhow::Result<ExitCode> {
     let mut printer = Printer {
         selection: Selection::new(&changes.patterns, changes.db)?,
         after: changes.after.or(since),
+        last: None,
         out: BufWriter::new(std::io::stdout().lock()),
     };
     if let Some(from) = &changes.from {
         printer.print_archive(from, changes.after.is_some())?;
         return Ok(ExitCode::SUCCESS);
     }
+    ensure!(
+        changes.name.as_deref() != Some("archive"),
+        "that name is the archiver's: choose another"
+    );
     let source = Source::find(&changes.at, changes.login.read()?, changes.name.clone())?;
     if let Some(name) = &changes.drop {
         let reply = Pipe::new(source.addresses, source.login, 0).ask(&[
@@ -127,7 +134,7 @@ impl Printer {
     /// Prints the cluster's changes until something fails for good.
     fn follow(&mut self, mut source: Source, name: Option<&str>) -> anyhow::Error {
         let mut start = match (self.after, name) {
-            (Some(id), _) => Start::After { chain: None, tick: id.tick - 1 },
+            (Some(id), _) => Start::Change(id),
             (None, Some(_)) => Start::Stored,
             (None, None) => Start::New,
         };
@@ -147,10 +154,7 @@ impl Printer {
                     return error.context("a reader without --name can't continue");
                 }
                 _ if is_final(&error) || is_of_output(&error) => return error,
-                _ => {
-                    failures.note(&error);
-                    std::thread::sleep(RETRY_EVERY);
-                }
+                _ => failures.pause(&error, RETRY_EVERY),
             }
         }
     }
@@ -160,19 +164,18 @@ impl Printer {
         mut link: Link,
         start: &mut Start,
     ) -> anyhow::Result<std::convert::Infallible> {
-        let (mut printed, mut safe, mut last) = (VecDeque::new(), 0, link.after);
+        let (mut printed, mut safe, mut last) = (VecDeque::new(), (0, None), link.after);
         loop {
-            *start = Start::After { chain: Some(link.chain), tick: last };
-            while let Some((_, tick)) =
-                printed.pop_front_if(|(at, _): &mut (Instant, u64)| at.elapsed() >= KEPT_FOR)
-            {
-                safe = tick;
+            *start = Start::After { chain: link.chain, tick: last };
+            let is_old = |(at, _): &mut (Instant, _)| at.elapsed() >= KEPT_FOR;
+            while let Some((_, progress)) = printed.pop_front_if(is_old) {
+                safe = progress;
             }
             link.acknowledge(safe, last)?;
             if let Some(tick) = link.next_tick()? {
                 self.print(&tick)?;
                 last = tick.head.id;
-                printed.push_back((Instant::now(), last));
+                printed.push_back((Instant::now(), (last, self.last)));
             }
         }
     }
@@ -185,6 +188,7 @@ impl Printer {
             if !commands.is_empty() {
                 let (id, time, commands) = (change.id, utc(change.id.tick), Value::from(commands));
                 writeln!(self.out, r#"{{"id":"{id}","time":"{time}","commands":{commands}}}"#)?;
+                self.last = Some(id);
             }
         }
         Ok(self.out.flush()?)

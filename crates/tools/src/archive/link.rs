@@ -9,7 +9,7 @@ use flotilla_cli::login::{Login, Refused};
 use flotilla_kv::feed::{Tag, first_unit};
 use flotilla_resp::encode_command;
 
-use super::tick::Tick;
+use super::tick::{ChangeId, Tick};
 use crate::status::look_at_founded;
 
 /// The limit for a node's answer. A new start waits for the locks of all shards.
@@ -41,8 +41,10 @@ pub(super) enum Start {
     New,
     /// The position that the cluster has stored.
     Stored,
-    /// Behind a tick, in the chain with this id or else in any.
-    After { chain: Option<u64>, tick: u64 },
+    /// Behind a tick of a chain.
+    After { chain: u64, tick: u64 },
+    /// At the tick of a change, or later if the reader has passed on no change since.
+    Change(ChangeId),
 }
 
 /// The nodes of a cluster, from which a reader takes its links in turn.
@@ -94,14 +96,13 @@ impl Source {
         let view = look_at_founded(address, &self.login)?;
         ensure!(view.cluster == self.cluster, "the node now belongs to another cluster");
         self.learn(view.nodes.into_iter().map(|node| node.address));
-        let (id, next) = match start {
-            Start::New => ("?".to_owned(), -1),
-            Start::Stored => ("*".to_owned(), -1),
-            Start::After { chain, tick } => {
-                (chain.map_or("*".to_owned(), |it| it.to_string()), i128::from(tick) + 1)
-            }
+        let request = match start {
+            Start::New => "PSYNC ? -1".to_owned(),
+            Start::Stored => "PSYNC * -1".to_owned(),
+            Start::After { chain, tick } => format!("PSYNC {chain} {}", tick + 1),
+            Start::Change(id) => format!("PSYNC * {} {id}", id.tick),
         };
-        client.send(&[b"PSYNC", id.as_bytes(), next.to_string().as_bytes()])?;
+        client.send(&request.split(' ').map(str::as_bytes).collect::<Vec<_>>())?;
         Link::begin(client.into_stream())
     }
 
@@ -156,14 +157,18 @@ impl Link {
         self.receive().map(|()| None)
     }
 
-    /// Tells the cluster, now and then, the last tick that it may forget, and the last that has
-    /// reached its destination.
-    pub(super) fn acknowledge(&mut self, safe: u64, stored: u64) -> anyhow::Result<()> {
+    /// Tells the cluster, now and then, the last tick that it may forget with the last change that
+    /// was passed on by then, and the last tick that has reached its destination.
+    pub(super) fn acknowledge(
+        &mut self,
+        (safe, change): (u64, Option<ChangeId>),
+        stored: u64,
+    ) -> anyhow::Result<()> {
         if self.ack_at <= Instant::now() {
             self.ack_at = Instant::now() + ACK_EVERY;
-            let ([safe, stored], mut ack) = ([safe, stored].map(|it| it.to_string()), Vec::new());
-            let words = ["REPLCONF", "ACK", &safe, "STORED", &stored].map(str::as_bytes);
-            encode_command(&words, &mut ack);
+            let change = change.map(|id| format!(" CHANGE {id}")).unwrap_or_default();
+            let (line, mut ack) = (format!("REPLCONF ACK {safe} STORED {stored}{change}"), vec![]);
+            encode_command(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), &mut ack);
             let sent = self.stream.write_all(&ack).and_then(|()| self.stream.flush());
             sent.context("the connection broke")?;
         }
@@ -198,7 +203,7 @@ fn refusal(text: &str) -> anyhow::Error {
     match text.split_once(' ').unwrap_or((text, "")) {
         ("NOREADER", _) => Gone::Unknown.into(),
         ("LOST", _) => Gone::Lost.into(),
-        ("NOPERM", _) => Final(format!("{text}; the user needs +psync +replconf")).into(),
+        ("NOPERM", _) => Final(format!("{text}; give +psync +replconf +flotilla|status")).into(),
         ("ERR", text) => Final(text.to_owned()).into(),
         _ => anyhow!("{text}"),
     }

@@ -7,7 +7,7 @@
 //! | `CHAIN/log/HOUR/AFTER-END` | a *segment*: the changes behind the tick `AFTER`, up to `END` |
 //!
 //! A *chain* is one unbroken stream, named by the id at which it began. Files never change, and a
-//! name always means the same bytes. So a repeated write does no harm, and no lock is needed.
+//! segment's name always means the same bytes. So a repeated write does no harm.
 //!
 //! | step | module |
 //! |---|---|

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Read as _, Seek as _, Write as _};
+use std::io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 use std::ops::ControlFlow;
+use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::progress::Progress;
 use flotilla_kv::changes::Indexes;
 use flotilla_kv::command::resolve;
@@ -17,7 +18,7 @@ use flotilla_kv::{Args, Audit, Replay, SnapshotItem};
 use flotilla_rdb::shown;
 use flotilla_server::{utc, wall_ms};
 
-use super::catalog::{Base, Catalog, Damaged};
+use super::catalog::{Base, Catalog, Damaged, last_segment};
 use super::store::{Fetched, Store};
 use super::tick::{Change, ChangeId, Tick};
 use crate::backup::{Manifest, check, read_through};
@@ -29,6 +30,10 @@ use crate::migrate::{temporary_file, temporary_trouble};
 
 /// The most keys that are named for their losses.
 const WARNINGS_MAX: usize = 300;
+/// A running archiver has stored a change within this time, and some segment within the other.
+const STORED_WITHIN_MS: u64 = 3_000;
+const IDLE_SEGMENT_MS_MAX: u64 = 15_000;
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// The moment that the user asks for.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +67,11 @@ pub(crate) fn rebuild(
     wanted: Wanted,
     progress: &mut Progress,
 ) -> anyhow::Result<(Fetched, Manifest, Moment)> {
+    let began_ms = wall_ms();
+    if matches!(wanted, Wanted::BeforeFlush(_)) {
+        progress.begin("waiting for the newest changes");
+        await_segment(store, began_ms)?;
+    }
     progress.begin("listing the archive");
     let mut catalog = Catalog::read(store)?;
     catalog.faults(store).iter().for_each(|fault| progress.say(&format!("warning: {fault}")));
@@ -71,6 +81,7 @@ pub(crate) fn rebuild(
         Wanted::Before(id) => (id.tick, Some(id)),
         Wanted::BeforeFlush(database) => {
             let id = last_flush(store, &mut catalog, database, progress)?;
+            check_no_flush_is_hidden(&catalog, id, began_ms)?;
             (id.tick, Some(id))
         }
     };
@@ -114,6 +125,28 @@ fn rebuild_from(
     }
     let moment = reader.replay(&fetched, &manifest, progress)?;
     Ok(Some((fetched, manifest, moment)))
+}
+
+/// Gives a running archiver the time to store a flush from just before `ms`.
+fn await_segment(store: &Store, ms: u64) -> anyhow::Result<()> {
+    while wall_ms() < ms + STORED_WITHIN_MS && last_segment(store)?.is_none_or(|it| it.end < ms) {
+        std::thread::sleep(LOOK_EVERY);
+    }
+    Ok(())
+}
+
+/// Fails unless the archive has all changes from a flush until about `now_ms`.
+fn check_no_flush_is_hidden(catalog: &Catalog, flush: ChangeId, now_ms: u64) -> anyhow::Result<()> {
+    let first = catalog.segments.keys().rfind(|it| it.after < flush.tick && flush.tick <= it.end);
+    let last = first.and_then(|it| catalog.segments_after(it.chain, it.after).last());
+    let end_ms = last.map_or(0, |it| it.end);
+    ensure!(
+        last.as_ref() == catalog.segments.keys().last() && now_ms <= end_ms + IDLE_SEGMENT_MS_MAX,
+        "the archive lacks changes after {}, and so perhaps a later flush. To restore the moment \
+         before the flush named above, pass --before {flush}",
+        utc(end_ms)
+    );
+    Ok(())
 }
 
 /// Searches the segments from the newest one back.
@@ -296,7 +329,7 @@ impl Moment {
         (&self.replayed).rewind()?;
         let (mut file, mut audit) = (BufReader::new(&self.replayed), Audit::new());
         let (mut len, mut chunk, mut outcome) = ([0; 4], Vec::new(), Ok(()));
-        while outcome.is_ok() && !std::io::BufRead::fill_buf(&mut file)?.is_empty() {
+        while outcome.is_ok() && !file.fill_buf()?.is_empty() {
             file.read_exact(&mut len)?;
             chunk.resize(u32::from_le_bytes(len) as usize, 0);
             file.read_exact(&mut chunk)?;

@@ -38,7 +38,7 @@ pub(crate) struct Manifest {
     /// The start time. Unless there are warnings, the backup contains every write acknowledged
     /// before this time.
     pub(crate) began: String,
-    /// The time at which the last shard had been copied.
+    /// The time at which the last shard and the functions had been copied.
     pub(crate) ended: String,
     /// The shards, ascending.
     pub(crate) shards: Vec<ShardCopy>,

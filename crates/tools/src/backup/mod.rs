@@ -272,7 +272,6 @@ impl<'a> Task<'a> {
         manifest.shards.sort_by_key(|copy| copy.shard);
         check::check_slots(&manifest)?;
         manifest.hash_seed = manifest::hex(seed);
-        manifest.ended = utc(wall_ms());
         Ok(Some(manifest))
     }
 
@@ -294,6 +293,7 @@ impl<'a> Task<'a> {
         if let Some(payload) = functions(&mut |words| pipe.ask(words)).map_err(with_advice)? {
             manifest.set_functions(&payload);
         }
+        manifest.ended = utc(wall_ms());
         Ok(())
     }
 

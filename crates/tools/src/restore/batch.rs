@@ -75,15 +75,6 @@ impl Item {
         })
     }
 
-    /// Whether the key, or each of its fields, may have expired at `now_ms`.
-    pub(crate) fn may_have_expired(&self, now_ms: u64) -> bool {
-        let of_field = match self.value {
-            ItemValue::Collection { changes_at_ms, .. } => changes_at_ms,
-            ItemValue::String(_) => None,
-        };
-        self.has_expired(now_ms) || of_field.is_some_and(|at| at <= now_ms)
-    }
-
     /// Whether the key has expired at `now_ms`.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         self.expires_at_ms.is_some_and(|at| at <= now_ms)

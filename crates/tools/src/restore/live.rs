@@ -5,7 +5,7 @@
 
 use std::io::Write as _;
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use flotilla_cli::progress::Progress;
 use flotilla_kv::SnapshotItem;
 use flotilla_rdb::{Key, shown};
@@ -14,10 +14,10 @@ use flotilla_server::wall_ms;
 use flotilla_shard::slot_of;
 use serde_json::json;
 
-use super::batch::Batch;
+use super::batch::{Batch, Item};
 use super::contents::Contents;
 use super::pipe::{Pipe, Requests};
-use super::verify::{CLOCK_SKEW_MS, compare};
+use super::verify::compare;
 use crate::arguments::Restore;
 use crate::backup::RESTORE_MARK;
 use crate::migrate::load::Loader;
@@ -127,29 +127,22 @@ impl Task<'_> {
 
     fn rename(&mut self, batch: &Batch, names: &[Vec<u8>]) -> anyhow::Result<()> {
         let verb: &[u8] = if self.restore.replace { b"RENAME" } else { b"RENAMENX" };
-        let (items, mut gone) = (&batch.items, Vec::new());
+        let (items, mut gone) = (&batch.items, Batch::default());
         let rename =
             |at: usize| (items[at].database.into(), vec![verb, &items[at].key, &names[at]]);
         for (at, reply) in ask_each(&mut self.pipe, names.len(), rename)?.into_iter().enumerate() {
             match reply {
                 Value::Integer(0) => self.kept += 1,
-                Value::Error(_) => gone.push(at),
+                Value::Error(_) => {
+                    gone.items.push(Item { key: names[at].clone(), ..items[at].clone() })
+                }
                 _ => self.restored += 1,
             }
         }
         // The temporary key has expired, or a first attempt whose reply was lost has renamed it.
-        let exists =
-            |at: usize| (items[gone[at]].database.into(), vec![&b"EXISTS"[..], &names[gone[at]]]);
-        for (at, reply) in gone.iter().zip(ask_each(&mut self.pipe, gone.len(), exists)?) {
-            let is_there = reply == Value::Integer(1);
-            let may_expire = items[*at].may_have_expired(wall_ms() + CLOCK_SKEW_MS);
-            ensure!(
-                is_there || may_expire,
-                "the key {} was removed during the restore",
-                shown(&names[*at])
-            );
-            *(if is_there { &mut self.restored } else { &mut self.expired }) += 1;
-        }
+        let found = compare(&mut self.pipe, &gone)?;
+        self.restored += found.there.keys;
+        self.expired += found.expired.keys;
         Ok(())
     }
 

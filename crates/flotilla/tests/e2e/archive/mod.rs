@@ -117,6 +117,17 @@ fn the_manuals_commands_bring_flushed_keys_back() {
 }
 
 #[test]
+fn an_archive_of_format_1_restores() {
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/archive-format-1").into();
+    let scene = Scene { archive, ..Scene::new(&[]) };
+    scene.restore(&[], 0, &["5 keys, each read back", "and 5 later changes"]);
+    let mut wire = scene.nodes.wire(1);
+    let asked =
+        ["GET a", "GET b", "LLEN moved", "XLEN s", "FCALL f 0", "SELECT 3", "PEXPIRETIME c"];
+    assert_eq!(asked.map(|it| wire.say(it)), ["2", "3", "2", "1", "7", "OK", "4102444800000"]);
+}
+
+#[test]
 fn some_keys_come_back_by_their_final_names_and_with_their_producers() {
     let scene = Scene::new(&["--shards=2"]);
     let _archiver = scene.archiver();
@@ -126,7 +137,7 @@ fn some_keys_come_back_by_their_final_names_and_with_their_producers() {
         &big,
         "RENAME big kept:list",
         "SET kept:old 1",
-        "XADD kept:s IDMP p 1 * f v",
+        "XADD kept:s IDMP p 1 * f acked",
         "XADD kept:s IDMP p 2 * f v",
         "SET other 1",
         "SELECT 3",
@@ -155,22 +166,24 @@ fn some_keys_come_back_by_their_final_names_and_with_their_producers() {
 fn a_damaged_or_missing_segment_is_named_with_the_times_that_remain() {
     let scene = Scene::new(&[]);
     let archiver = scene.archiver();
-    scene.write(&["SET k 1"]);
+    wait_until_printed(&archiver, "stored a base");
+    scene.write(&["FLUSHALL", "SET k 1"]);
     let (early, intact) = (utc(wall_ms()), scene.segments().len() + 1);
     wait_for("two more segments", || {
         scene.write(&["INCR k"]);
         (scene.segments().len() >= intact + 2).then_some(())
     });
     drop(archiver);
-    let (late, victim) = (utc(wall_ms() - 100), scene.segments().remove(intact));
+    let (last, victim) = (scene.segments().remove(intact + 1), scene.segments().remove(intact));
+    let late = last.to_str().and_then(|name| name.rsplit('-').next()?.parse().ok());
+    let late = utc(late.expect("a segment's name ends with its last tick"));
     let (name, mut bytes) =
         (victim.display().to_string(), std::fs::read(&victim).expect("it exists"));
     bytes[40] ^= 1;
     std::fs::write(&victim, bytes).expect("there is room");
     for fault in ["is damaged", "is missing"] {
         let expected = [&format!("{name} {fault}")[..], "these times can be restored"];
-        scene.restore(&["--time", &late, "--replace"], 1, &expected[1..]);
-        scene.restore(&["--before-flush", "--replace"], 1, &expected[..1]);
+        scene.restore(&["--time", &late, "--replace"], 1, &expected);
         let verified =
             flotilla().args(["backup", "--verify", &scene.archive]).output().expect("it starts");
         let printed = String::from_utf8_lossy(&verified.stdout);
@@ -180,6 +193,7 @@ fn a_damaged_or_missing_segment_is_named_with_the_times_that_remain() {
         );
         _ = std::fs::remove_file(&victim);
     }
+    scene.restore(&["--before-flush", "--replace"], 1, &["perhaps a later flush"]);
     assert_ne!(scene.nodes.wire(1).say("GET k"), "1");
     scene.restore(&["--time", &early, "--replace"], 0, &["restored 1 keys"]);
 }
@@ -197,6 +211,10 @@ fn changes_continue_behind_an_id_also_after_a_restart_of_the_node() {
     wait_until_printed(&first, "]}\n");
     let line: Value = serde_json::from_str(&first.printed()).expect("one line of JSON");
     drop(first);
+    wire.say("ACL SETUSER replica on nopass +psync +replconf +ping");
+    let mut replica = scene.nodes.wire(1);
+    replica.say("AUTH replica any");
+    assert!(replica.say("REPLCONF DROP audit").contains("NOPERM"));
     wire.say("INCR a");
     (0..40).for_each(|_| _ = wire.say(&format!("SET ballast {}", "x".repeat(2_000))));
     wait_for("a snapshot", || scene.nodes.status(1).replicas.pop().filter(|it| it.snapshot > 5));
@@ -214,6 +232,46 @@ fn changes_continue_behind_an_id_also_after_a_restart_of_the_node() {
 }
 
 #[test]
+fn an_archiver_with_a_spool_leaves_the_archive_of_another_cluster_alone() {
+    let [own, other] = [(); 2].map(|()| Scene::new(&[]));
+    wait_until_printed(&other.archiver(), "stored a base");
+    let spool = own.nodes.file(&format!("spool/{}-archive", own.nodes.status(1).cluster));
+    std::fs::create_dir_all(&spool).expect("there is room");
+    std::fs::write(spool.join("1_log_0_1-2"), "left over").expect("there is room");
+    let spool = own.nodes.file("spool").display().to_string();
+    let (code, printed) =
+        own.nodes.run(&["backup", "--follow", "--to", &other.archive, "--spool", &spool]);
+    assert!(code == Some(1) && printed.contains("the archive of another cluster"), "{printed}");
+    assert_eq!(Path::new(&other.archive).read_dir().expect("it exists").count(), 2);
+}
+
+#[test]
+#[ignore = "takes 12 seconds"]
+fn changes_continue_behind_an_id_after_ticks_without_a_match() {
+    let scene = Scene::new(&[]);
+    let follow = |flags: &[&str], log| {
+        let command =
+            scene.nodes.verb(&[&["changes", "--name", "app", "--match", "a"], flags].concat());
+        Process::start(command, &scene.nodes.file(log))
+    };
+    let (first, mut wire) = (follow(&[], "first"), scene.nodes.wire(1));
+    let stored_ms = || scene.nodes.status(1).readers.pop().map(|it| it.stored_ms);
+    wait_for("the reader is known", stored_ms);
+    wire.say("SET a 1");
+    let written_ms = wall_ms();
+    wait_for("the cluster has forgotten that change", || {
+        wire.say("INCR other");
+        stored_ms().filter(|ms| *ms > written_ms + 11_000)
+    });
+    let line: Value = serde_json::from_str(&first.printed()).expect("one line of JSON");
+    drop(first);
+    wire.say("INCR a");
+    let second = follow(&["--after", line["id"].as_str().expect("an id")], "second");
+    wait_until_printed(&second, "\n");
+    assert!(second.printed().contains("INCR"), "{}", second.printed());
+}
+
+#[test]
 #[ignore = "needs a release build"]
 fn an_overflow_is_a_finding_and_then_a_hole() {
     let scene = Scene::new(&["--max-memory=64mb"]);
@@ -225,8 +283,10 @@ fn an_overflow_is_a_finding_and_then_a_hole() {
     let in_hole = utc(wall_ms());
     let is_named = |text| scene.nodes.run(&["status"]).1.contains(text).then_some(());
     wait_for("a finding", || is_named("'archive' has lost changes"));
-    let metrics = crate::support::http(scene.nodes.port(1) + 20_000, "/metrics");
-    assert!(metrics.contains("flotilla_reader_lost{reader=\"archive\"} 1"), "{metrics}");
+    wait_for("a metric", || {
+        let metrics = crate::support::http(scene.nodes.port(1) + 20_000, "/metrics");
+        metrics.contains("flotilla_reader_lost{reader=\"archive\"} 1").then_some(())
+    });
     let archiver = scene.archiver();
     assert!(archiver.printed().contains("to the next base can't be restored"));
     scene.write(&["SET k 2"]);

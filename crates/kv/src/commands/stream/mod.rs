@@ -21,6 +21,7 @@ use crate::feed::Tag;
 use crate::parse::until_nul;
 use crate::values::stream::{Head, Message, StreamId};
 use crate::values::{StreamEdit, StreamTree};
+use deleting::References;
 use flotilla_resp::encode;
 use flotilla_shard::{FEATURE_LEVEL, Gate};
 use ids::{NewId, strict_id};
@@ -109,6 +110,12 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 fn xadd_work(args: Args<'_>, stream: &StreamTree) -> usize {
     Trimming::of_xadd(args, Gate::ApproximateTrims.level(), false)
         .map_or(0, |(trimming, _)| trimming.work(stream))
+}
+
+/// Whether an `XADD` at most removes the oldest entries, and leaves the groups alone.
+pub(crate) fn trims_oldest_only(args: Args<'_>) -> bool {
+    let options = Trimming::of_xadd(args, FEATURE_LEVEL, true);
+    options.is_ok_and(|(it, _)| it.references.unwrap_or_default() == References::Keep)
 }
 
 /// The feature level that the options of an `XADD` require.

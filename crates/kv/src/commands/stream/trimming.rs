@@ -61,7 +61,7 @@ pub(super) struct Trimming<'a> {
     limit: Option<usize>,
     /// `NOMKSTREAM`: don't create a missing stream.
     pub(super) needs_stream: bool,
-    references: Option<References>,
+    pub(super) references: Option<References>,
     pub(super) producer: Option<Producer<'a>>,
 }
 

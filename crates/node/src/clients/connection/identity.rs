@@ -182,13 +182,18 @@ impl Client {
 
     /// Whether the client may remain a monitor, a replica or a subscriber, apart from its channels.
     pub(crate) fn may_listen(&self) -> bool {
-        let identity = &self.session.identity;
-        let may = |name: &[u8]| {
-            find(name).is_some_and(|it| identity.may(it, ArgsBuf::from_slices(&[name]).as_args()))
-        };
-        (!self.is_subscribed || identity.is_authenticated())
+        let may = |name: &[u8]| self.may_run(&[name]);
+        (!self.is_subscribed || self.session.identity.is_authenticated())
             && (!self.is_monitor || may(b"monitor"))
             && (!self.is_replica || may(b"psync") || may(b"sync"))
+    }
+
+    /// Whether the client has the right to a command without keys, and perhaps its subcommand.
+    pub(crate) fn may_run(&self, words: &[&[u8]]) -> bool {
+        let of_words =
+            |spec: &'static Spec| words.get(1).map_or(Some(spec), |it| spec.subcommand(it));
+        let (spec, args) = (find(words[0]).and_then(of_words), ArgsBuf::from_slices(words));
+        spec.is_some_and(|it| self.session.identity.may(it, args.as_args()))
     }
 
     /// Checks the rights to the current command.

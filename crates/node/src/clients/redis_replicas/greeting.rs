@@ -32,15 +32,16 @@ pub(super) struct Resume {
     pub(super) id: String,
     /// The last offset or tick that the reader has; `None` for the stored position.
     progress: Option<u64>,
+    /// The last change that the reader has. The ticks since then may have had none for it.
+    last_change: Option<String>,
 }
 
 impl Resume {
-    /// Parses `PSYNC id next`; `None` if the reader asks for a new start.
+    /// Parses `PSYNC id next [change]`; `None` if the reader asks for a new start.
     pub(super) fn of(args: Args<'_>) -> Option<Self> {
-        let [id, next] = [1, 2].map(|at| args.get(at).filter(|it| it.len() <= 64));
-        let id = String::from_utf8(id?.to_vec()).ok().filter(|id| id != "?")?;
-        let next = str::from_utf8(next?).ok()?.parse::<u64>().ok();
-        Some(Self { id, progress: next.and_then(|next| next.checked_sub(1)) })
+        let text = |at| String::from_utf8(args.get(at).filter(|it| it.len() <= 64)?.to_vec()).ok();
+        let progress = text(2)?.parse::<u64>().ok().and_then(|next| next.checked_sub(1));
+        Some(Self { id: text(1).filter(|id| id != "?")?, progress, last_change: text(3) })
     }
 
     /// The progress behind which the stream continues, or the error for the reader.
@@ -52,7 +53,8 @@ impl Resume {
         let reader = reader.filter(|it| it.server == greeting.server_number());
         let reader = reader.ok_or("NOREADER the cluster has no such reader of changes")?;
         let stored = progress_of(greeting.redis(), &reader.position);
-        let after = self.progress.unwrap_or(stored);
+        let has_all = self.last_change.is_some() && self.last_change == reader.position.last_change;
+        let after = self.progress.filter(|_| !has_all).unwrap_or(stored);
         let is_same = !greeting.is_native || self.id == "*" || self.id == reader.began.to_string();
         if reader.is_lost || !is_same || after < stored {
             return Err("LOST the cluster no longer has the changes that follow");
@@ -69,12 +71,22 @@ pub(super) enum Extent {
     Stream,
 }
 
+/// The progress of a reader.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Ack {
+    /// The offset or tick up to which the reader needs nothing again.
+    pub(super) progress: u64,
+    /// Flotilla's readers may name the last tick that they have stored, and the last change that
+    /// they have passed on before `progress`.
+    pub(super) stored: Option<u64>,
+    pub(super) last_change: Option<String>,
+}
+
 /// The meaning of a `REPLCONF`.
 pub(super) enum Configured {
     Options,
-    /// The reader has the stream up to this offset or tick, and expects no reply. Flotilla's
-    /// readers also name the last tick that they have stored.
-    Ack(u64, Option<u64>),
+    /// The reader reports its progress, and expects no reply.
+    Ack(Ack),
     /// The reader with this name is to be removed.
     Drop(String),
 }
@@ -113,9 +125,12 @@ impl Greeting {
         for [option, value] in pairs {
             match (&option[..], &value[..]) {
                 ("ack", _) => {
-                    let stored = pairs.iter().find(|[option, _]| option == "stored");
-                    let stored = stored.and_then(|[_, tick]| tick.parse().ok());
-                    return Ok(Configured::Ack(value.parse().unwrap_or(0), stored));
+                    let of = |name| pairs.iter().find(|[it, _]| it == name).map(|[_, it]| it);
+                    return Ok(Configured::Ack(Ack {
+                        progress: value.parse().unwrap_or(0),
+                        stored: of("stored").and_then(|tick| tick.parse().ok()),
+                        last_change: of("change").cloned(),
+                    }));
                 }
                 ("drop", _) => return Ok(Configured::Drop(value.clone())),
                 ("capa", "flotilla-changes") => self.is_native = true,

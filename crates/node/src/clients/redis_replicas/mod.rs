@@ -8,7 +8,7 @@
 //! | copy | `$EOF:` and the id, an RDB file, and the id again | none |
 //! | later start | `PSYNC id offset`: `+CONTINUE id` | `PSYNC began tick`: as above, or an error |
 //! | stream | commands, after the first `REPLCONF ACK` | [items](flotilla_kv::feed) |
-//! | progress | `REPLCONF ACK offset` | `REPLCONF ACK tick STORED tick` |
+//! | progress | `REPLCONF ACK offset` | `REPLCONF ACK tick STORED tick [CHANGE id]` |
 //!
 //! A [`transfer`] sends the [`copy`] and the [`stream`]. The [`ticker`] and the [`merge`] put the
 //! shards' effects into one order.
@@ -117,15 +117,17 @@ impl RedisReplicas {
     ) -> RequestList {
         match self.greetings.get_or_default(conn).configure(client.args()) {
             Ok(Configured::Options) => client.reply(flotilla_resp::encode::OK),
-            Ok(Configured::Ack(progress, stored)) => {
+            Ok(Configured::Ack(ack)) => {
                 if let Some(transfer) = self.transfers.get_mut(&conn) {
-                    transfer.on_ack(progress, stored);
+                    transfer.on_ack(ack);
                 }
             }
-            Ok(Configured::Drop(_)) if !cx.has(Gate::Backlogs) => client.reply_error(NEEDS_LEVEL),
-            Ok(Configured::Drop(name)) => {
-                return [Request::whole(META, WHOLE_SHARD, changes::remove(&name))].into();
-            }
+            Ok(Configured::Drop(name)) => match admit_native(cx, client) {
+                Ok(()) => {
+                    return [Request::whole(META, WHOLE_SHARD, changes::remove(&name))].into();
+                }
+                Err(text) => client.reply_error(text),
+            },
             Err(text) => client.reply_error(&text),
         }
         RequestList::new()
@@ -149,8 +151,8 @@ impl RedisReplicas {
         }
         if self.transfers.contains_key(&conn) {
             return Err("ERR the connection is a replica already");
-        } else if greeting.is_native && !cx.has(Gate::Backlogs) {
-            return Err(NEEDS_LEVEL);
+        } else if greeting.is_native {
+            admit_native(cx, client)?;
         }
         // A Redis replica gets a copy unless it can probably continue. Other readers get an error.
         let is_known = |it: &Resume| it.after(&greeting, readers?.all.get(&it.id)).ok();
@@ -238,4 +240,12 @@ impl RedisReplicas {
         };
         self.transfers.iter().filter_map(status).collect()
     }
+}
+
+/// Checks a request of Flotilla's readers. A Redis replica's user must not disturb an archiver.
+fn admit_native(cx: &Context, client: &Client) -> Result<(), &'static str> {
+    if !client.may_run(&[b"flotilla", b"status"]) || !client.may_run(&[b"psync"]) {
+        return Err("NOPERM this user may not manage readers of changes");
+    }
+    cx.has(Gate::Backlogs).then_some(()).ok_or(NEEDS_LEVEL)
 }

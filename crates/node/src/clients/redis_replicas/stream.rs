@@ -15,6 +15,7 @@ use flotilla_shard::sharding::to_json;
 use flotilla_shard::{META, ShardId};
 
 use super::TransferIo;
+use super::greeting::Ack;
 use super::merge::Merge;
 use super::output::Output;
 use super::pager::Pager;
@@ -81,11 +82,11 @@ impl Stream {
         }
     }
 
-    /// Takes the reader's progress, and the last tick that it has stored if it names one.
-    pub(super) fn on_ack(&mut self, progress: u64, stored: Option<u64>) {
+    pub(super) fn on_ack(&mut self, Ack { progress, stored, last_change }: Ack) {
         let is_passed = |it: &mut Position| progress_of(self.server, it) <= progress;
         while let Some(position) = self.unacknowledged.pop_front_if(is_passed) {
-            (self.acknowledged.0, self.has_news) = (position, true);
+            let last_change = last_change.clone().or(self.acknowledged.0.last_change.take());
+            (self.acknowledged.0, self.has_news) = (Position { last_change, ..position }, true);
         }
         let stored = stored.unwrap_or(self.acknowledged.0.tick);
         self.has_news |= std::mem::replace(&mut self.acknowledged.1, stored) != stored;
@@ -120,7 +121,8 @@ impl Stream {
         out.bytes.drain(..known as usize);
         (self.tick, self.offset) = (tick.id, self.offset + len);
         self.unacknowledged.truncate(POSITIONS_MAX - 1);
-        self.unacknowledged.push_back(Position { tick: tick.id, offset: self.offset, places });
+        let position = Position { tick: tick.id, offset: self.offset, last_change: None, places };
+        self.unacknowledged.push_back(position);
         Some((out, has_advanced))
     }
 

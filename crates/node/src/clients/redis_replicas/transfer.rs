@@ -13,7 +13,7 @@ use flotilla_shard::{Gate, META};
 
 use super::compat::FeedStream;
 use super::copy::Copy;
-use super::greeting::{Extent, Greeting, Resume};
+use super::greeting::{Ack, Extent, Greeting, Resume};
 use super::losses::Losses;
 use super::output::Output;
 use super::pager::{PAUSE_MAX, PAUSE_MIN};
@@ -30,7 +30,8 @@ const PATIENCE: u64 = 60_000_000;
 const HEARTBEAT_EVERY: u64 = 500_000;
 /// The node reads no page while this many bytes wait for the socket.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
-const ABOVE_LIMIT: &str = "the writes of one step exceed client-output-buffer-limit";
+const ABOVE_LIMIT: &str =
+    "the writes of one step exceed the node's memory budget, or client-output-buffer-limit";
 const TOO_MANY: &str = "ERR the cluster has too many readers of changes: drop one of them";
 
 /// The state of one reader.
@@ -139,13 +140,13 @@ impl Transfer {
         Some(if has_position { Vec::new() } else { self.announce_copy().into_bytes() })
     }
 
-    pub(super) fn on_ack(&mut self, progress: u64, stored: Option<u64>) {
-        self.acknowledged = progress;
+    pub(super) fn on_ack(&mut self, ack: Ack) {
+        self.acknowledged = ack.progress;
         if matches!(self.phase, Phase::Loading) {
             self.phase = Phase::Streaming;
         }
         if let Effects::Backlogs(Some(stream)) = &mut self.effects {
-            stream.on_ack(progress, stored);
+            stream.on_ack(ack);
         }
     }
 
@@ -287,7 +288,7 @@ impl Transfer {
             Effects::Backlogs(Some(stream)) => stream.bytes(),
             _ => 0,
         };
-        if waiting as u64 > self.feed.bytes_max {
+        if waiting as u64 > self.feed.bytes_max.min(io.cx.budget.for_feeds()) {
             self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
         }
         Err(match &self.phase {
@@ -312,7 +313,7 @@ impl Transfer {
         }
         if let Effects::Backlogs(Some(stream)) = &mut self.effects {
             if !self.greeting.counts_offsets {
-                stream.on_ack(u64::MAX, None);
+                stream.on_ack(Ack { progress: u64::MAX, ..Ack::default() });
             }
             stream.store(io);
         }
