@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from statistics import median
 
@@ -27,8 +28,10 @@ def cpu_seconds(url: str) -> float:
     return used["used_cpu_user"] + used["used_cpu_sys"]
 
 
-def measure(command: list[str], urls: list[str], seconds: float) -> tuple[float, float]:
-    """Runs a worker on the first node. Returns its rate, and the busiest node's CPU time per job."""
+def measure(
+    command: list[str], urls: list[str], seconds: float, total: Callable[[list[float]], float] = max
+) -> tuple[float, float]:
+    """Runs a worker on the first node. Returns its rate, and `total` of the nodes' CPU per job."""
     Redis.from_url(urls[0]).flushall()
     environment = {**os.environ, "URL": urls[0], "PYTHONWARNINGS": "ignore"}
     with subprocess.Popen(
@@ -50,7 +53,7 @@ def measure(command: list[str], urls: list[str], seconds: float) -> tuple[float,
             began, before = time.monotonic(), [cpu_seconds(url) for url in urls]
             jobs = count(seconds)
             rate = jobs / (time.monotonic() - began)
-            return rate, max(cpu_seconds(url) - was for url, was in zip(urls, before)) / jobs
+            return rate, total([cpu_seconds(url) - was for url, was in zip(urls, before)]) / jobs
         finally:
             worker.kill()
 

@@ -22,7 +22,7 @@ use crate::tls::TlsFlags;
 /// The limit of `--lanes`; no machine has more cores.
 const LANES_MAX: u16 = 1_024;
 
-/// A distributed hash table on Raft that speaks the Redis protocol.
+/// A Redis-compatible key-value store that loses no acknowledged write when a node fails.
 #[derive(Debug, Parser)]
 #[command(version, about, propagate_version = true, arg_required_else_help = true)]
 pub(crate) struct Arguments {
@@ -225,7 +225,8 @@ pub(crate) struct NodeFlags {
     /// disables it [default: the node's port + 2000, if free]
     #[arg(long)]
     pub(crate) sentinel_port: Option<u16>,
-    /// HTTP port for health checks; 0 disables it [default: the node's port + 20000, if free]
+    /// HTTP port for health checks, metrics, the status page and backups of all data; 0 disables it
+    /// [default: the node's port + 20000, if free]
     #[arg(long)]
     pub(crate) http_port: Option<u16>,
     /// IP address to listen on [default: the node's own address, or all interfaces if the node is
