@@ -29,7 +29,7 @@ pub(crate) fn check_logs(node: &Node) -> Result<u64, String> {
 }
 
 /// Checks all buffers of a node at rest, with so many connections: no request is open, no key
-/// moves, no Redis replica is attached, and all keys were removed. The feed of a node that has
+/// moves, no reader of changes is left, and all keys were removed. The feed of a node that has
 /// failed stays until its lease ends, so a run with such feeds says `may_keep_feeds`.
 pub(crate) fn check_at_rest(
     node: &Node,

@@ -48,9 +48,7 @@ pub(crate) fn damage_disk(
         Fault::LostWrite => lose_writes(cluster, at, random),
         Fault::MisdirectedWrite => misdirect_write(cluster, at, random),
         _ => {
-            cluster.machines[at].disk = MemoryDisk::new();
-            cluster.machines[at].files.clear();
-            cluster.checkers.forget_disk(at);
+            blank_disk(cluster, at);
             true
         }
     };
@@ -73,6 +71,13 @@ pub(crate) fn damage_disk(
         (machine.ever_damaged, machine.ever_misread) = (false, false);
     }
     true
+}
+
+/// Gives a machine that is off an empty disk.
+pub(crate) fn blank_disk(cluster: &mut Cluster, at: usize) {
+    cluster.machines[at].disk = MemoryDisk::new();
+    cluster.machines[at].files.clear();
+    cluster.checkers.forget_disk(at);
 }
 
 /// Sometimes arms further faults that hit a damaged node during its repair.

@@ -26,7 +26,7 @@ use crate::counters::Counters;
 use crate::faults::upgrades;
 use crate::features::Feature;
 use crate::marks::Mark;
-use crate::scenarios::run_scenario;
+use crate::scenarios::{drop_readers, run_scenario};
 use crate::wait::{await_agreement, await_answers, await_balance, await_unlocked};
 use crate::world::World;
 use audits::{ask_every_shard, check_times, list_and_remove_keys, read_every_key};
@@ -215,6 +215,9 @@ fn await_buffers(world: &mut World) -> Result<(), String> {
     let (machines, until) = (0..world.cluster.machines.len(), world.now() + ANSWERED_WITHIN);
     let may_keep_feeds = world.cluster.config.features.has(Feature::Replication)
         && !world.cluster.is_calm_at(world.now());
+    if !may_keep_feeds {
+        drop_readers(world)?;
+    }
     loop {
         machines.clone().for_each(|at| world.cluster.report_memory(at));
         world.run_for(SESSION_POLL)?;

@@ -17,13 +17,29 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
+use flotilla_shard::META;
+
 use crate::family::{COPIES, IDLE, LATE, LOCKS, LOST_SEED, SICKNESS, STAGED};
 use crate::world::World;
 use addresses::{come_back_late, lose_the_seed};
+use conversation::Conversation;
 use copies::{copy_to_slow_disk, copy_to_stalled_disk};
 use idle::{run_idle, run_staged};
 use locks::run_locks;
 use planning::run_planning;
+
+/// Drops all readers of changes, as an operator does who wants their backlogs gone at once.
+pub(crate) fn drop_readers(world: &mut World) -> Result<(), String> {
+    let Some(at) = world.cluster.leader_of(META) else { return Ok(()) };
+    let readers = world.cluster.node_at(at).and_then(|node| node.table(META)?.readers());
+    let names: Vec<String> = readers.iter().flat_map(|it| it.all.keys().cloned()).collect();
+    for name in names {
+        let operator = Conversation::open(world, at)?;
+        operator.ask(world, &[&["REPLCONF", "DROP", &name]])?;
+        operator.hang_up(world);
+    }
+    Ok(())
+}
 
 /// Runs the scenario of the run's family, if it has one.
 pub(crate) fn run_scenario(world: &mut World) -> Result<(), String> {

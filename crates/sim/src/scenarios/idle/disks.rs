@@ -6,8 +6,9 @@ use flotilla_storage::{Disk as _, examine};
 
 use super::{LOWER, Stage, ask, fill_log, has_settled, restart};
 use crate::clock::SECOND;
+use crate::cluster::Cluster;
 use crate::fault::Fault;
-use crate::faults::damage::damage_disk;
+use crate::faults::damage::{blank_disk, damage_disk};
 use crate::faults::upgrades::upgrade_all_programs;
 use crate::scenarios::steps::wipe;
 use crate::wait::await_step;
@@ -55,7 +56,17 @@ pub(super) fn lose_writes(world: &mut World, stage: &Stage) -> Result<(), String
     await_step(world, "writes are lost", |it| damage_disk(it, Fault::LostWrite, at, &mut random))?;
     world.cluster.machines[at].crashes_after = None;
     let lane = examine(&mut world.cluster.machines[at].disk.clone());
-    if lane.is_ok_and(|lane| lane.lost.contains_key(&LOWER)) {
+    world.cluster.power_on(at);
+    let has_refused = |it: &Cluster| it.machines[at].refused.is_some();
+    await_step(world, "the node is repaired", |it| has_refused(it) || has_settled(it))?;
+    if has_refused(&world.cluster) {
+        // The node has lost the promise that founded a shard, and asks for an empty directory.
+        blank_disk(&mut world.cluster, at);
+        let machine = &mut world.cluster.machines[at];
+        (machine.refused, machine.was_wiped) = (None, true);
+        (machine.ever_damaged, machine.ever_misread) = (false, false);
+        expect_successor(world, at, id)?;
+    } else if lane.is_ok_and(|lane| lane.lost.contains_key(&LOWER)) {
         expect_successor(world, at, id)?;
     }
     Ok(())
