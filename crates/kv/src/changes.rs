@@ -194,6 +194,12 @@ impl Readers {
         }
     }
 
+    /// The readers without a name that no node has served of late, by the clock of shard 0.
+    pub fn departed(&self, clock_ms: u64) -> impl Iterator<Item = &Reader> {
+        let unnamed = self.all.iter().filter(|(name, it)| **name == it.mark).map(|(_, it)| it);
+        unnamed.filter(move |it| clock_ms.saturating_sub(it.heard_ms) > HEARD_WITHIN_MS)
+    }
+
     /// The first entry of each shard that some reader needs.
     pub(crate) fn needs(&self) -> Needs {
         let shards = self.last.ends.keys().chain([&META.0]);
@@ -342,6 +348,13 @@ mod tests {
         assert!(!readers.acknowledge(["archive", "a"], (Position::default(), 0), at(20_001)));
         readers.lose(["c", "c"], u64::MAX);
         assert_eq!(readers.needs(), None);
+    }
+
+    #[test]
+    fn only_silent_readers_without_a_name_have_departed() {
+        let readers = &mut with(&[("archive", "a"), ("b", "b"), ("c", "c")]);
+        assert!(readers.acknowledge(["c", "c"], (Position::default(), 0), at(19_000)));
+        assert_eq!(readers.departed(20_000).map(|it| &it.mark[..]).collect::<Vec<_>>(), ["b"]);
     }
 
     #[test]

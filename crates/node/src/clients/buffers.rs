@@ -1,12 +1,15 @@
 //! The clients' side of the [budget](crate::budget).
 
+use flotilla_kv::changes;
 use flotilla_raft::Time;
+use flotilla_shard::META;
 
 use crate::budget::{Buffer, Buffers};
 use crate::clients::Clients;
 use crate::clients::connection::Closing;
 use crate::context::Context;
 use crate::shards::Shards;
+use crate::shards::replica::Replica;
 
 impl Clients {
     pub(crate) fn count_buffers(&mut self, used: &mut Buffers, now: Time) {
@@ -30,9 +33,21 @@ impl Clients {
         if budget.is_exceeded() {
             self.connections.release_long_buffers();
         }
+        if budget.used[Buffer::Feeds] > budget.for_readers() / 2 {
+            self.forget_departed_readers(cx, shards);
+        }
         if let Some(conn) = self.connections.take_largest_transaction(for_readers) {
             let why = "the commands that clients have queued behind MULTI exceed the free memory";
             self.close(cx, shards, conn, Closing::Abort(why));
+        }
+    }
+
+    /// Frees the backlogs of Redis replicas that have left. One that returns gets a new copy.
+    fn forget_departed_readers(&mut self, cx: &Context, shards: &Shards) {
+        let Some(meta) = shards.replicas.get(META).and_then(Replica::machine) else { return };
+        for reader in meta.readers().iter().flat_map(|it| it.departed(meta.clock_ms())) {
+            let loss = changes::lose([&reader.mark; 2].map(String::as_str), reader.position.tick);
+            self.requests.tell(cx, META, loss);
         }
     }
 

@@ -134,7 +134,7 @@ impl Task<'_> {
             match reply {
                 Value::Integer(0) => self.kept += 1,
                 Value::Error(_) => {
-                    gone.items.push(Item { key: names[at].clone(), ..items[at].clone() })
+                    gone.items.push(Item { key: names[at].clone(), ..items[at].clone() });
                 }
                 _ => self.restored += 1,
             }
