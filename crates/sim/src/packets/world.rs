@@ -61,7 +61,7 @@ enum Party {
     Client(usize),
 }
 
-/// A client, whose connection never breaks.
+/// A client. Its connection ends only when a node that is cut off sends it away (P33).
 struct Client {
     at: usize,
     conn: ConnId,
@@ -139,7 +139,7 @@ impl World {
         };
         for at in (0..NODES).flat_map(|at| std::iter::repeat_n(at, clients)) {
             let client = world.clients.len();
-            let conn = world.accept(at, Party::Client(client), format!("10.1.0.1:{client}"));
+            let conn = world.accept_client(at, client);
             let (unread, waiting) = (Vec::new(), VecDeque::new());
             world.clients.push(Client { at, conn, unread, waiting });
         }
@@ -191,7 +191,11 @@ impl World {
 
     /// Sends a client's pipeline.
     pub(super) fn ask(&mut self, client: usize, calls: Vec<Call>) {
-        let Client { at, conn, .. } = self.clients[client];
+        let Client { at, mut conn, .. } = self.clients[client];
+        if !self.parties.contains_key(&(at, conn)) {
+            conn = self.accept_client(at, client);
+            self.clients[client].conn = conn;
+        }
         let mut bytes = Vec::new();
         for call in calls {
             self.trace_line(|| format!("client {client} at node {} asks {call:?}", at + 1));
@@ -299,6 +303,10 @@ impl World {
         let (port_kind, local) = (PortKind::Plain, crate::layout::address(at));
         self.handle(at, Event::Accepted { conn, port_kind, remote, local });
         conn
+    }
+
+    fn accept_client(&mut self, at: usize, client: usize) -> ConnId {
+        self.accept(at, Party::Client(client), format!("10.1.0.1:{client}"))
     }
 
     fn handle(&mut self, at: usize, event: Event<'_>) {
