@@ -11,6 +11,8 @@ use flotilla_kv::changes::{self, Indexes, numbers_in};
 use flotilla_kv::feed::{Tag, first_unit, take_item};
 use flotilla_shard::sharding::from_json;
 
+use crate::migrate::replay::is_among;
+
 /// The id of a change: its tick, and its number in that tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChangeId {
@@ -105,9 +107,8 @@ impl<'a> Change<'a> {
     /// The change's `FLUSHALL`, or its `FLUSHDB` of this database or of any.
     pub(super) fn flush(self, database: Option<u8>) -> Option<Args<'a>> {
         self.commands().find(|command| {
-            let is = |name: &[u8]| command.name().is_some_and(|it| it.eq_ignore_ascii_case(name));
-            is(b"flushall")
-                || (is(b"flushdb") && database.is_none_or(|it| it == command.database()))
+            let is_meant = database.is_none_or(|it| it == command.database());
+            is_among(*command, &[b"flushall"]) || (is_meant && is_among(*command, &[b"flushdb"]))
         })
     }
 }
