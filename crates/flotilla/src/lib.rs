@@ -30,7 +30,7 @@ pub fn run() -> ExitCode {
     let arguments = settings::arguments(words, |name| std::env::var_os(name))
         .unwrap_or_else(|error| arguments::explained(error).exit());
     let log_format = arguments.verb.operation().map(|it| it.log_format).unwrap_or_default();
-    // That verb prepares the process when it has read its configuration.
+    // `redis-server` prepares the process itself, once it has read its configuration.
     if !matches!(arguments.verb, Verb::RedisServer(_)) {
         prepare_process(&arguments.verb);
     }

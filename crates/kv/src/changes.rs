@@ -194,7 +194,7 @@ impl Readers {
         }
     }
 
-    /// The readers without a name that no node has served of late, by the clock of shard 0.
+    /// The unnamed readers that no node has served for 15 s. `clock_ms` is the clock of shard 0.
     pub fn departed(&self, clock_ms: u64) -> impl Iterator<Item = &Reader> {
         let unnamed = self.all.iter().filter(|(name, it)| **name == it.mark).map(|(_, it)| it);
         unnamed.filter(move |it| clock_ms.saturating_sub(it.heard_ms) > HEARD_WITHIN_MS)

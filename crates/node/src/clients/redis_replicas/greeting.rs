@@ -112,7 +112,7 @@ impl Greeting {
         (!self.is_native).then_some(self.server)
     }
 
-    /// That format as shard 0 stores it.
+    /// The number under which shard 0 stores a Redis replica's format.
     pub(super) fn server_number(&self) -> Option<u8> {
         self.redis().map(|server| server as u8)
     }
