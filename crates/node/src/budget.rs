@@ -31,6 +31,10 @@ const REPLY_COPIES: u64 = 3;
 pub(crate) enum Buffer {
     /// The tails of the Raft logs.
     Log,
+    /// Frames of the log and chunks of snapshots on their way to the disk.
+    Disk,
+    /// Empty buffers that wait for reuse.
+    Pool,
     /// Old values that unfinished snapshots need.
     Snapshots,
     /// Copies and effects for Redis replicas and archivers.
@@ -50,8 +54,19 @@ pub(crate) enum Buffer {
 }
 
 /// The names in `INFO memory` and in the metrics, in the order of [`Buffer`].
-const NAMES: [&str; 9] =
-    ["log", "snapshots", "feeds", "moves", "requests", "replies", "links", "tracking", "scripts"];
+const NAMES: [&str; 11] = [
+    "log",
+    "disk",
+    "pool",
+    "snapshots",
+    "feeds",
+    "moves",
+    "requests",
+    "replies",
+    "links",
+    "tracking",
+    "scripts",
+];
 
 /// The bytes of each [`Buffer`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -144,9 +159,12 @@ impl Budget {
         (self.in_flight() / 4).max(2 << 10)
     }
 
-    /// Old values beyond which a snapshot hurries, and beyond which writes wait.
+    /// Old values beyond which a snapshot hurries, and beyond which writes wait. They get what the
+    /// other buffers leave, not counting the log's tail.
     pub(crate) fn old_values(&self) -> (u64, u64) {
-        (self.bytes / 8, self.bytes / 2)
+        let others = self.used.total() - self.used[Buffer::Log] - self.used[Buffer::Snapshots];
+        let left = (self.bytes / 8 * 5).saturating_sub(others);
+        (self.bytes / 8, left.clamp(self.bytes / 4, self.bytes / 2))
     }
 
     /// The keys of one move, or the cached scripts.

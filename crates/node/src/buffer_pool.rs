@@ -21,6 +21,12 @@ pub(crate) struct BufferPool {
 }
 
 impl BufferPool {
+    /// The capacity of all buffers, bytes.
+    pub(crate) fn capacity(&self) -> usize {
+        let of_bytes = self.short.iter().chain(&self.long).map(Vec::capacity);
+        self.commands.iter().map(ArgsBuf::capacity).chain(of_bytes).sum()
+    }
+
     /// Returns a command buffer, which may still contain an earlier command.
     #[inline]
     pub(crate) fn command(&mut self) -> ArgsBuf {

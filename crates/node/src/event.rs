@@ -265,6 +265,8 @@ pub struct MemoryUse {
     pub other_nodes: u32,
     /// The sum of their shares.
     pub others: MemoryShare,
+    /// The driver's buffers with frames of this node's log, bytes.
+    pub frame_bytes: u64,
     /// The most that the process keeps for reuse, such as empty buffers and interpreters, bytes.
     pub kept_bytes_max: u64,
 }

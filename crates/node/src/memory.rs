@@ -29,7 +29,7 @@ impl Overhead {
     /// keeps for reuse, which the headroom above the limit covers.
     fn of_data(self, memory: MemoryUse) -> u64 {
         let kept = memory.kept_bytes_max.min(memory.max_bytes / 2);
-        self.bytes.saturating_sub(kept).max(self.bytes.min(self.tables / 4))
+        self.bytes.saturating_sub(kept).max(self.bytes.min(self.tables / 2))
     }
 
     /// The next estimate. Long values and jobs make a measurement `is_noisy`.
@@ -71,6 +71,8 @@ impl Node {
         let mut used = Buffers::default();
         shards.count_buffers(&mut used);
         clients.count_buffers(&mut used, now.time);
+        used[Buffer::Disk] += memory.frame_bytes;
+        used[Buffer::Pool] = cx.pool.capacity() as u64;
         let unsent: usize = cx.peers.map.values().map(|peer| peer.unsent).sum();
         used[Buffer::Links] = (unsent + cx.links.unfinished_bytes()) as u64;
 

@@ -77,6 +77,7 @@ pub(crate) struct Frames {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     frame: u64,
+    bytes: usize,
     writer: usize,
     /// The node's batch in the frame, if any; a seal has none.
     batch: Option<u64>,
@@ -118,6 +119,14 @@ impl Frames {
     /// Returns the latencies of frames, from the write to the end of the sync.
     pub(crate) fn sync_times(&self) -> &Durations {
         &self.sync_times
+    }
+
+    /// The memory of the frames that are not written yet, and of the buffer for the next one.
+    pub(crate) fn bytes(&self) -> u64 {
+        let inline = self.inline.iter().map(|(in_flight, ..)| in_flight);
+        let submitted = self.in_flight.iter().chain(inline).map(|it| it.bytes);
+        let waiting = self.waiting.iter().map(|(frame, _)| frame.data.capacity());
+        (submitted.chain(waiting).sum::<usize>() + self.log.spare_bytes()) as u64
     }
 
     /// Appends a batch. [`Frames::next_written`] returns its sequence once it is durable.
@@ -264,7 +273,8 @@ impl Frames {
         }
         let writer = self.in_flight.back().map_or(0, |last| (last.writer + 1) % OPEN_WRITES_MAX);
         let file = self.segment(writer, &frame)?;
-        let in_flight = InFlight { frame: frame.sequence, batch, writer };
+        let in_flight =
+            InFlight { frame: frame.sequence, bytes: frame.data.capacity(), batch, writer };
         if self.in_flight.is_empty() && self.smoothed_micros < inline_below(&frame) {
             self.inline = Some((in_flight, file, frame));
             Ok(())

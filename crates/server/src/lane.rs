@@ -600,7 +600,7 @@ impl Lane {
         let now = self.clock.now();
         self.node.handle(now, Event::Disk(disk));
         if let Some(memory) = &self.memory {
-            let memory = memory.measure(&mut self.node);
+            let memory = memory.measure(&mut self.node, self.frames.bytes());
             self.node.handle(now, Event::Memory(memory));
             self.compaction.on_measurement(&memory, Instant::now());
         }

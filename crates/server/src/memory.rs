@@ -63,7 +63,7 @@ impl Memory {
 
     /// Measures the process for the node of this thread, and adopts a limit that its client has
     /// set.
-    pub(crate) fn measure(&self, node: &mut Node) -> MemoryUse {
+    pub(crate) fn measure(&self, node: &mut Node, frame_bytes: u64) -> MemoryUse {
         let mut shared = self.shared.lock().expect("no thread panics with the lock");
         if let Some(bytes) = node.take_max_memory() {
             shared.changed = Some(bytes).filter(|bytes| *bytes > 0);
@@ -84,6 +84,7 @@ impl Memory {
             max_bytes,
             other_nodes: here as u32 - 1,
             others,
+            frame_bytes,
             kept_bytes_max: HEADROOM_BYTES_MIN / 4,
         }
     }

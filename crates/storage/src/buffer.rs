@@ -42,6 +42,11 @@ impl AlignedBuffer {
         self.bytes
     }
 
+    /// The size of the allocation.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     /// Clears the buffer and reserves `capacity` bytes. Reuses the allocation if large enough.
     pub(crate) fn reset(&mut self, capacity: usize) {
         if self.bytes.capacity() < capacity + self.start {

@@ -332,6 +332,11 @@ impl Log {
         self.needs_seal().then(|| self.write_frame(&Turn::default()))
     }
 
+    /// The size of the buffer that waits for the next frame.
+    pub fn spare_bytes(&self) -> usize {
+        self.spare_buffer.capacity()
+    }
+
     /// Takes back a frame's buffer for reuse by the next frame.
     pub fn reuse(&mut self, data: AlignedBuffer) {
         self.spare_buffer = data;

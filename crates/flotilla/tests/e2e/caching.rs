@@ -78,9 +78,8 @@ fn ten_times_the_limit_are_written_without_an_error() {
     }
     for node in 1..=3 {
         let peak = status(nodes.port(node)).expect("the node runs").used_memory_peak;
-        // The buffers' least budget and the memory that is kept for reuse evict nothing (P35).
-        let (budget, kept) = (16 << 20, 16 << 20);
-        let most = LIMIT / 16 * 15 + budget + kept;
+        // The least budget is 16 MiB (P35).
+        let most = LIMIT / 16 * 15 + (16 << 20);
         assert!((LIMIT / 8 * 7..most).contains(&peak), "node {node} has used {peak} bytes");
         let resident = Resident::of(nodes.process_id(node)).expect("the node lives").peak;
         assert!(resident <= crate::memory::resident_max(LIMIT), "node {node}: {resident} bytes");

@@ -7,6 +7,7 @@ use flotilla_shard::META;
 
 use super::Shards;
 use super::replica::Replica;
+use super::snapshots::Creating;
 use crate::budget::{Buffer, Buffers};
 use crate::context::Context;
 
@@ -45,6 +46,7 @@ impl Shards {
     pub(crate) fn count_buffers(&self, used: &mut Buffers) {
         used[Buffer::Log] = self.replicas.values().map(|it| it.raft.memory_bytes()).sum();
         used[Buffer::Replies] = self.replies.bytes.capacity() as u64;
+        used[Buffer::Disk] = self.snapshots.creating.as_ref().map_or(0, Creating::chunk_bytes);
         for machine in self.replicas.values().filter_map(Replica::machine) {
             used[Buffer::Snapshots] += machine.copied_bytes();
             used[Buffer::Feeds] += machine.feed_bytes();

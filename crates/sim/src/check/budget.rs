@@ -8,6 +8,8 @@ use flotilla_shard::META;
 const CONNECTION_BYTES: u64 = 16 << 10;
 /// A node keeps its newest script whatever the budget. No simulated script is longer than this.
 const SCRIPT_BYTES: u64 = 1 << 10;
+/// The pool of empty buffers has a fixed size.
+const POOL_BYTES: u64 = 4 << 20;
 
 /// Checks that each log whose entries are all applied and durable keeps no more than the budget in
 /// memory. Returns the number of such logs with entries that are only on disk.
@@ -41,7 +43,8 @@ pub(crate) fn check_at_rest(
         let bytes_max = match name.as_str() {
             "log" => budget + node.core(META).map_or(0, flotilla_raft::Raft::memory_bytes),
             "feeds" if may_keep_feeds => continue,
-            "snapshots" | "feeds" | "moves" | "tracking" => 0,
+            "pool" => POOL_BYTES,
+            "disk" | "snapshots" | "feeds" | "moves" | "tracking" => 0,
             "requests" | "replies" => budget + connections * CONNECTION_BYTES,
             "links" => budget,
             "scripts" => SCRIPT_BYTES.max(budget / 4),

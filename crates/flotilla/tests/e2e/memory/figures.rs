@@ -3,8 +3,19 @@
 use super::*;
 use crate::support::{http, wait_for};
 
-const BUFFERS: [&str; 9] =
-    ["log", "snapshots", "feeds", "moves", "requests", "replies", "links", "tracking", "scripts"];
+const BUFFERS: [&str; 11] = [
+    "log",
+    "disk",
+    "pool",
+    "snapshots",
+    "feeds",
+    "moves",
+    "requests",
+    "replies",
+    "links",
+    "tracking",
+    "scripts",
+];
 
 #[test]
 fn info_and_metrics_show_each_buffer_and_follow_an_open_transaction() {

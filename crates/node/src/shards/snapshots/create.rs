@@ -114,6 +114,7 @@ impl Shards {
             creating.next_slice_at = paced(from, content.len() as u64, rate, now.time);
             creating.written += content.len() as u64;
             creating.appends_open += 1;
+            creating.append_bytes = content.capacity();
             let chunk = SnapshotChunk { slots: part.slots, content };
             cx.outputs.push(Output::SnapshotAppend { shard, chunk });
         }

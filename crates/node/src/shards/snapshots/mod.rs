@@ -76,6 +76,8 @@ pub(crate) struct Creating {
     pub(crate) written: u64,
     /// The number of chunks that the driver has yet to append.
     pub(crate) appends_open: u32,
+    /// The memory of the last of them, bytes.
+    pub(crate) append_bytes: usize,
     /// With this many such chunks, serialization waits.
     pub(crate) appends_max: u32,
     /// Whether the driver has yet to report the slots reused from the previous snapshot.
@@ -97,12 +99,18 @@ impl Creating {
             chunk: Vec::new(),
             written: 0,
             appends_open: 0,
+            append_bytes: 0,
             appends_max: APPENDS_OPEN_MAX,
             waits,
             next_slice_at: Time(0),
             is_unthrottled: false,
             finishing: false,
         }
+    }
+
+    /// About the memory of the chunks that are not on the disk yet.
+    pub(crate) fn chunk_bytes(&self) -> u64 {
+        (self.chunk.capacity() + self.appends_open as usize * self.append_bytes) as u64
     }
 
     /// Whether the next slice can be serialized.
