@@ -1,8 +1,8 @@
 //! The allocator: mimalloc with a count of its bytes. An idle node makes it return unused memory.
 
 use std::alloc::{GlobalAlloc, Layout};
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use mimalloc::MiMalloc;
 
@@ -10,6 +10,8 @@ use mimalloc::MiMalloc;
 pub(crate) const PAGE_BYTES: usize = 64 << 10;
 /// A larger block has pages of its own.
 pub(crate) const SHARED_BYTES_MAX: usize = 512 << 10;
+/// A block of this size covers several pages of the system.
+const RETURNED_BYTES_MIN: usize = 16 << 10;
 /// The size of a block that the allocator maps separately from the system, bytes.
 const BLOCK_BYTES: usize = 1 << 20;
 /// The number of blocks freed in a row. Each free makes the allocator scan at most a quarter of its
@@ -41,6 +43,28 @@ pub(crate) fn purge() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
+/// Starts or stops returning each long block to the system when it is freed. The allocator returns
+/// only whole pages, so one buffer in use keeps up to 4 MiB of freed ones resident.
+pub(crate) fn set_returns_blocks(returns: bool) {
+    RETURNS_BLOCKS.store(returns, Relaxed);
+}
+
+/// Returns the system's pages within a block.
+///
+/// # Safety
+/// The caller owns these bytes, and does not need their contents.
+#[cold]
+#[expect(unsafe_code, reason = "a system call")]
+unsafe fn return_block(block: *mut u8, bytes: usize) {
+    if bytes <= SHARED_BYTES_MAX && RETURNS_BLOCKS.load(Relaxed) {
+        let page = rustix::param::page_size();
+        let skipped = block.align_offset(page).min(bytes);
+        let len = (bytes - skipped) / page * page;
+        // SAFETY: the range lies within the block. After a failure the pages only stay resident.
+        unsafe { libc::madvise(block.add(skipped).cast(), len, libc::MADV_DONTNEED) };
+    }
+}
+
 /// Memory that this process has allocated and not freed, with the allocator's rounding, bytes.
 pub(crate) fn used_memory() -> u64 {
     USED.load(Relaxed) as u64
@@ -54,6 +78,7 @@ pub(crate) fn block_bytes(bytes: usize) -> usize {
 }
 
 static USED: AtomicUsize = AtomicUsize::new(0);
+static RETURNS_BLOCKS: AtomicBool = AtomicBool::new(false);
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -76,6 +101,9 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         USED.fetch_sub(block_bytes(layout.size()), Relaxed);
+        if layout.size() >= RETURNED_BYTES_MIN {
+            unsafe { return_block(block, layout.size()) };
+        }
         unsafe { MiMalloc.dealloc(block, layout) }
     }
 

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use flotilla_node::{MemoryUse, Node, Relocation};
 
-use crate::allocator::{PAGE_BYTES, SHARED_BYTES_MAX, block_bytes, purge, used_memory};
+use crate::allocator::{
+    PAGE_BYTES, SHARED_BYTES_MAX, block_bytes, purge, set_returns_blocks, used_memory,
+};
 use crate::memory::{headroom, resident_memory};
 
 /// The length of a slice. A slice follows each turn, and grows with the time since the last one.
@@ -19,6 +21,10 @@ const SLICE: [Duration; 2] = [Duration::from_micros(500), Duration::from_millis(
 const PAUSE: Duration = Duration::from_millis(1);
 /// A page that is fuller than this stays, percent.
 const DENSE_PERCENT: usize = 93;
+/// Far from its limit, a node returns only memory that has stayed free for this long. Backlogs and
+/// logs free their memory in waves, and soon need it again.
+const REUSED_WITHIN: Duration = Duration::from_secs(2);
+const WAVE_BYTES_MAX: u64 = 64 << 20;
 /// The program, the stacks and the allocator's own tables, bytes.
 const FIXED_BYTES: u64 = 16 << 20;
 
@@ -30,6 +36,8 @@ pub(crate) struct Compaction {
     remaining: u64,
     /// The waste that the last purge has left.
     unpurged: u64,
+    /// The first of the last measurements in a row that have found too much waste.
+    wasteful_since: Option<Instant>,
     /// Whether half of the headroom is used. Writers must then not outrun the compaction.
     is_urgent: bool,
 }
@@ -50,15 +58,22 @@ impl Compaction {
         // Far from its limit, a node bears a tenth of its memory or 32 MiB.
         let (free, room) =
             (memory.max_bytes.saturating_sub(memory.used_bytes), headroom(memory.max_bytes));
-        let borne = (free / 2 + room / 8).min((memory.used_bytes / 10).max(32 << 20));
+        let allowed = free / 2 + room / 8;
+        let borne = allowed.min((memory.used_bytes / 10).max(32 << 20));
         let wasted = waste();
         self.unpurged = self.unpurged.min(wasted);
-        if wasted > borne.max(self.unpurged + borne / 4) {
+        let is_wasteful = wasted > borne.max(self.unpurged + borne / 4);
+        self.wasteful_since = is_wasteful.then(|| self.wasteful_since.unwrap_or(now));
+        let is_due = |since: &mut Instant| {
+            wasted > allowed.min(borne + WAVE_BYTES_MAX) || now - *since >= REUSED_WITHIN
+        };
+        if self.wasteful_since.take_if(is_due).is_some() {
             purge();
             self.unpurged = waste();
         }
         self.remaining = self.remaining.min(self.unpurged);
         self.is_urgent = resident_memory() > memory.max_bytes.saturating_add(room / 2);
+        set_returns_blocks(self.is_urgent);
         let growth = if self.is_urgent { room / 32 } else { borne / 2 };
         if self.unpurged > borne.max(self.remaining + growth) {
             let (pages, cursor) = Default::default();
