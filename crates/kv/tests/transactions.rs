@@ -284,6 +284,35 @@ fn a_read_of_two_keys_may_miss_a_transaction_once_one_has_changed() {
 }
 
 #[test]
+fn a_read_may_miss_a_transaction_that_holds_a_key_from_before_its_expiry() {
+    for (prepared_after_ms, is_missed) in [(5, true), (15, false)] {
+        let mut shard = Shard::new();
+        let may_miss =
+            |it: &Shard| it.machine.may_miss_transaction([request("GET a").as_args()].into_iter());
+        shard.apply(1, &["SET a 1 PX 10"]);
+        shard.now_ms += prepared_after_ms;
+        shard.apply(1, &[HOLD, "PERSIST a"]);
+        assert!(!may_miss(&shard));
+        shard.now_ms += 20;
+        shard.apply(2, &["SET b 1"]);
+        assert_eq!(may_miss(&shard), is_missed);
+    }
+}
+
+#[test]
+fn a_commit_draws_the_same_members_as_its_prepare() {
+    let mut shard = Shard::new();
+    let members: Vec<String> = (0..100).map(|number| number.to_string()).collect();
+    shard.apply(1, &[&format!("SADD a {}", members.join(" "))]);
+    let popped = shard.replies(1, &[HOLD, "SPOP a", "SPOP a", "SPOP a"]);
+    shard.apply(1, &[COMMIT]);
+    for reply in &popped[1..] {
+        let member = reply.split(' ').nth(1).expect("a bulk string");
+        assert_eq!(shard.replies(1, &[&format!("SISMEMBER a {member}")]), [":0 "]);
+    }
+}
+
+#[test]
 fn a_lender_survives_a_result_that_it_can_not_restore() {
     let mut shard = Shard::new();
     shard.apply(1, &["SET a old"]);

@@ -42,8 +42,9 @@ impl Machine {
         lock_queue.has_lock_conflict(&locks, before)
     }
 
-    /// Whether joined reads of several keys could see a write and miss an earlier transaction: the
-    /// transaction holds one of the keys, and one of the keys has changed since it was prepared.
+    /// Whether joined reads could see a later state than a transaction's, and miss that
+    /// transaction. It holds one of the keys, and since it was prepared that key has expired, or
+    /// one of several keys has changed.
     /// Reads with a mark are validated later, and never count.
     #[doc(hidden)]
     pub fn may_miss_transaction<'a>(&self, reads: impl Iterator<Item = Args<'a>>) -> bool {
@@ -57,9 +58,15 @@ impl Machine {
             }
             for (_, key) in spec.keys(args).into_iter().flatten() {
                 let slot = slot_of(key);
-                let held_since = lock_queue.held_since(keyspace.locked_key(slot.0, key));
-                prepared = prepared.min(held_since.unwrap_or(u64::MAX));
-                changed = changed.max(keyspace.changed_at(keyspace.table(slot, args.database())));
+                let table = keyspace.table(slot, args.database());
+                if let Some((index, ms)) = lock_queue.held_since(keyspace.locked_key(slot.0, key)) {
+                    let due_ms = keyspace.find(table, key, ms).and_then(|found| found.due_ms());
+                    if due_ms.is_some_and(|due_ms| ms < due_ms && due_ms <= self.clock_ms) {
+                        return true;
+                    }
+                    prepared = prepared.min(index);
+                }
+                changed = changed.max(keyspace.changed_at(table));
                 keys += 1;
             }
         }

@@ -310,11 +310,11 @@ impl LockQueue {
         self.places.get(&number).is_some_and(|place| matches!(place.state, State::Holds(_)))
     }
 
-    /// The index of the entry that prepared the transaction which holds this key.
-    pub(crate) fn held_since(&self, key: LockedKey) -> Option<u64> {
+    /// The index and the clock of the entry that prepared the transaction which holds this key.
+    pub(crate) fn held_since(&self, key: LockedKey) -> Option<(u64, u64)> {
         let first = [Some(&self.whole), self.by_key.get(&key)].into_iter().flatten();
         first.filter_map(Queue::first).find_map(|number| match &self.places.get(&number)?.state {
-            State::Holds(prepared) => Some(prepared.context.seed.0),
+            State::Holds(Prepared { context, .. }) => Some((context.seed.0, context.now_ms)),
             State::Waits(_) => None,
         })
     }

@@ -4,7 +4,8 @@
 //! servable, so a busy key cannot starve it. Later reads of the same connection wait behind it,
 //! because a client must not see an older state after a newer one. A read of several keys also
 //! waits for a later transaction, if one of its keys has changed since that transaction was
-//! prepared. So a read that has left this queue may return, ahead of its connection's later reads.
+//! prepared; so does any read of a held key that has expired since. So a read that has left this
+//! queue may return, ahead of its connection's later reads.
 
 use std::collections::BTreeSet;
 
