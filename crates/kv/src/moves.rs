@@ -48,6 +48,9 @@ pub enum Progress {
     Behind,
     /// All changes so far are sent. If the shard is locked, the page ends with the sums.
     CaughtUp,
+    /// The page ends within a string that is longer than a page. The receiver copies that string
+    /// in one piece.
+    InString,
 }
 
 /// Builds `measure`, for a move of about this many keys.

@@ -52,6 +52,8 @@ pub(super) struct Transfer {
     pieces: u64,
     /// The bytes that may still be sent without locks.
     bytes_left: u64,
+    /// The bytes of the last pages in a row that have ended within a string.
+    string_bytes: usize,
     /// The transaction, and its start.
     switch: Option<(FirstPhase, Time)>,
     /// The time at which the stage begins again, or the locks are given up.
@@ -117,6 +119,9 @@ impl Transfer {
                 if items.is_empty() {
                     return self.after_page(io, is_last);
                 }
+                let is_in_string = *progress == Progress::InString as u8;
+                self.string_bytes = if is_in_string { self.string_bytes + items.len() } else { 0 };
+                io.cx.expect_long_turns(self.string_bytes, io.cx.last_now.time);
                 self.bytes_left = self.bytes_left.saturating_sub(items.len() as u64);
                 self.send(
                     io,
@@ -207,6 +212,7 @@ impl Coordinator {
             pages: 0,
             pieces: 0,
             bytes_left: 2 * bytes.unwrap_or(0) + spare_bytes(io),
+            string_bytes: 0,
             switch: None,
             due_at: Time::NEVER,
         }));

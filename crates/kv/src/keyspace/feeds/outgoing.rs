@@ -141,6 +141,9 @@ impl Outgoing {
                 let item = OldItem { body, large: large.as_ref(), ..*head };
                 *written = encode(&mut file, size - page.len(), &item, *written);
                 if !item.is_whole(*written) {
+                    if large.is_none() && body.len() > size {
+                        page[0] = Progress::InString as u8;
+                    }
                     break;
                 }
                 self.current = None;
