@@ -124,7 +124,7 @@ impl ShardState {
             && keyspace.records_only_backlog(slot, key)
         {
             let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
-            keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
+            keyspace.set_recorded(keyspace.table(slot, 0), hash, key, value);
             keyspace.feeds_mut().into_iter().for_each(|it| it.push_args(Tag::Command, args));
             encode::ok(out);
             return true;

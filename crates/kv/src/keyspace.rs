@@ -267,6 +267,24 @@ impl Keyspace {
         value: &[u8],
         expires_at_ms: Option<u64>,
     ) {
+        self.set_string(at, (hash, key), (value, expires_at_ms), |it| it.is_none());
+    }
+
+    /// Like `set_hashed` without an expiry, for a caller that adds the effect to the backlog.
+    #[inline]
+    pub(crate) fn set_recorded(&mut self, at: TableId, hash: u64, key: &[u8], value: &[u8]) {
+        let is_unobserved = |it: Option<&Observers>| it.is_none_or(|it| !it.tracks_keys());
+        self.set_string(at, (hash, key), (value, None), is_unobserved);
+    }
+
+    #[inline(always)]
+    fn set_string(
+        &mut self,
+        at: TableId,
+        (hash, key): (u64, &[u8]),
+        (value, expires_at_ms): (&[u8], Option<u64>),
+        is_unobserved: impl Fn(Option<&Observers>) -> bool,
+    ) {
         let table = self.slots.obtain(at);
         let found = table.bucket(hash, key);
         if let Some(bucket) = found
@@ -274,7 +292,7 @@ impl Keyspace {
             && expires_at_ms.is_none()
             && !table.has_expiring()
             && self.snapshot_view.is_none()
-            && self.observers.is_none()
+            && is_unobserved(self.observers.as_deref())
             && at.database() == 0
         {
             // Fast path for most writes: only the byte total and the digest change.

@@ -149,6 +149,18 @@ mod tests {
     }
 
     #[test]
+    fn an_acknowledgement_keeps_the_effects_of_the_next_entry() {
+        let state = &mut ShardState::new(1);
+        run(state, 1, "FLOTILLA feed_open id 999");
+        state.begin_entry(5, Gate::Feeds.level());
+        run(state, 1, "SET k next");
+        state.begin_entry(6, Gate::Feeds.level());
+        run(state, 1, "FLOTILLA feed_ack id 999 0 0 5");
+        let page = state.keyspace.effects_page(b"id", Cursor::in_entry(5, 0), 999);
+        assert!(page.is_some_and(|it| it.escape_ascii().to_string().contains("next")));
+    }
+
+    #[test]
     fn only_silent_feeds_make_room_for_a_new_one() {
         let state = &mut ShardState::new(1);
         for other in 0..FEEDS_MAX {

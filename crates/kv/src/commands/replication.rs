@@ -11,7 +11,7 @@ const SYNC: Spec = Spec {
     since: "1.0.0",
     level: 2,
     complexity: "O(N) in the size of the data",
-    difference: "Needs `REPLCONF capa eof` first. See [Back to Redis](migrate.md#back-to-redis).",
+    difference: "See [Back to Redis](migrate.md#back-to-redis).",
     route: Route::Replica(ReplicaVerb::Sync),
     ..NODE
 };

@@ -62,14 +62,20 @@ pub struct AwaitedKey(pub(super) TableId, pub(super) u64);
 
 impl Observers {
     pub(super) fn is_empty(&self) -> bool {
-        self.watches.is_empty()
-            && self.awaited.is_empty()
+        !self.tracks_keys()
             && self.changes == AwaitedChanges::default()
-            && self.undo.is_none()
             && self.events.is_none()
-            && self.changed_keys.is_none()
-            && self.usage.is_none()
             && self.feeds.is_none()
+    }
+
+    /// Whether an observer besides events and feeds must learn which keys change.
+    #[inline]
+    pub(super) fn tracks_keys(&self) -> bool {
+        !self.watches.is_empty()
+            || !self.awaited.is_empty()
+            || self.undo.is_some()
+            || self.changed_keys.is_some()
+            || self.usage.is_some()
     }
 
     /// Notifies the observers that a key has changed.

@@ -2,6 +2,7 @@
 
 use super::Machine;
 use crate::changes::Readers;
+use crate::feed::Cursor;
 use crate::keyspace::Relocation;
 
 #[doc(hidden)]
@@ -9,6 +10,17 @@ impl Machine {
     /// The copies and effects that wait for readers, bytes.
     pub fn feed_bytes(&self) -> u64 {
         self.state.keyspace.feed_bytes()
+    }
+
+    /// Reads up to `size` bytes of the backlog, and returns the next cursor. Returns `None` if
+    /// this replica has not applied the entry `end` yet, or has dropped the effects.
+    pub fn read_backlog(
+        &self,
+        (from, end): (Cursor, u64),
+        size: usize,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Option<Cursor> {
+        self.state.keyspace.backlog().filter(|it| it.span().last >= end)?.read(from, size, take)
     }
 
     /// Drops about so many bytes of this replica's oldest effects, or else ends its largest feed.

@@ -71,8 +71,7 @@ impl Clients {
             let Self { requests, connections, .. } = self;
             let none = flotilla_kv::Documents::default();
             let current = self.documents.is_current().then(|| documents(shards).unwrap_or(&none));
-            let of_meta = (current, shards.readers());
-            let failed = self.redis_replicas.advance(cx, requests, connections, of_meta);
+            let failed = self.redis_replicas.advance(cx, requests, connections, (shards, current));
             self.close_all(cx, shards, failed, Closing::Abort("its replication has ended"));
         }
     }

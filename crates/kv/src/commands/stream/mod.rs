@@ -19,6 +19,7 @@ use crate::execute::number::integer;
 use crate::execute::{Failure, Lookup, ReadCall, WriteCall, check_work};
 use crate::feed::Tag;
 use crate::parse::until_nul;
+use crate::values::serialize::Loss;
 use crate::values::stream::{Head, Message, StreamId};
 use crate::values::{StreamEdit, StreamTree};
 use deleting::References;
@@ -99,6 +100,9 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         if let Some(Message { producer, name }) = message.filter(|_| len > 0) {
             let words = [b"XIDMPRECORD", key, producer, name, id.as_bytes()];
             feeds.push(Tag::Producers, database, &words);
+        } else if message.is_some() {
+            // That command needs the entry.
+            feeds.push(Tag::Loss, database, &[key, Loss::Producers.description().as_bytes()]);
         }
     }
     encode::bulk(out, id);

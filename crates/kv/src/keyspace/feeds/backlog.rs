@@ -85,23 +85,34 @@ impl Backlog {
 
     /// An encoded page of up to `size` bytes; `None` if some of its effects were dropped.
     pub(crate) fn page(&self, from: Cursor, size: usize) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        let next = self.read(from, size, &mut |piece| bytes.extend_from_slice(piece))?;
+        Some(Page { next, bytes: &bytes }.to_bytes())
+    }
+
+    /// Passes on the bytes of a page in pieces, and returns the cursor for the next read.
+    pub(crate) fn read(
+        &self,
+        from: Cursor,
+        mut size: usize,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Option<Cursor> {
         if from.part < self.first {
             return None;
         }
         let start = self.blocks.partition_point(|(last, _)| *last < from.part);
         let blocks = self.blocks.range(start..).map(|(_, block)| &block[..]);
         let entries = blocks.chain([&self.tail[..]]).flat_map(entries_in);
-        let (mut bytes, mut next) = (Vec::new(), from.max(Cursor::in_entry(self.last + 1, 0)));
         for (index, entry) in entries.filter(|(index, _)| *index >= from.part) {
             let offset = if index == from.part { from.offset as usize } else { 0 };
-            let end = entry.len().min(offset + size - bytes.len());
-            bytes.extend_from_slice(entry.get(offset..end)?);
+            let end = entry.len().min(offset + size);
+            take(entry.get(offset..end)?);
+            size -= end - offset;
             if end < entry.len() {
-                next = Cursor::in_entry(index, end as u64);
-                break;
+                return Some(Cursor::in_entry(index, end as u64));
             }
         }
-        Some(Page { next, bytes: &bytes }.to_bytes())
+        Some(from.max(Cursor::in_entry(self.last + 1, 0)))
     }
 
     /// The state as the bodies of a snapshot: a head, and the blocks.

@@ -114,6 +114,7 @@ impl FrozenKeys {
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
         let mut serializer = Serializer::unlimited(server, &keyspace.hasher, self.now_ms, &wall_ms);
         serializer.has_latest_streams = false;
+        serializer.guards_lengths = server == Server::Redis8;
         let (mut items, mut file, mut body) = (Vec::new(), Vec::new(), Vec::new());
         let (mut heads, mut next, mut last) = (KeyHeads::default(), start, None);
         'walk: while let Some(at) = self.next_table(keyspace, &mut next) {

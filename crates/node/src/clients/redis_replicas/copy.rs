@@ -1,11 +1,14 @@
 //! The RDB file for a Redis replica: the frozen copies of the shards in turn.
+//!
+//! A replica that takes no end marker needs the file's size first. A frozen copy never changes, so
+//! the node then reads it twice.
 
 use std::collections::BTreeMap;
 
-use flotilla_kv::Documents;
 use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, take_item};
 use flotilla_kv::functions::library_codes;
 use flotilla_kv::rare::Limit;
+use flotilla_kv::{Documents, Loss, Server};
 use flotilla_raft::Time;
 use flotilla_rdb::Writer;
 use flotilla_shard::ShardId;
@@ -20,13 +23,23 @@ use crate::requests::Requests;
 const ACK_EVERY: u64 = 1_000_000;
 const ACK_BYTES: u64 = 4 << 20;
 const IN_MEMORY: &str = "a vector takes all bytes";
+/// Redis 8.0 to 8.6 refuse a file of this version, which is that of Redis 8.8.
+const VERSION_OF_8_8: u16 = 14;
+const NEEDS_8_8: &str = "a stream has a text at which Redis before 8.8 would crash; the next copy \
+                         has the format of 8.8. An older server needs 'repl-rdb-channel no'";
+const SIZE_CHANGED: &str = "the functions have changed during the copy";
 
 /// The open feeds of one replica.
 #[derive(Debug)]
 pub(super) struct Copy {
+    from: Cursor,
     pagers: BTreeMap<ShardId, Pager>,
     /// Set from the start of the file to its end.
     file: Option<Box<Writer<Vec<u8>>>>,
+    framing: Framing,
+    /// Whether the file has the version of Redis 8.8, and whether a value needs that.
+    is_for_8_8: bool,
+    needs_8_8: bool,
     /// The bytes of the items that are not handled yet.
     unread: Vec<u8>,
     ack_at: Time,
@@ -34,16 +47,48 @@ pub(super) struct Copy {
     pub(super) unacknowledged: u64,
 }
 
+/// The result of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    Waiting,
+    Advanced,
+    Complete,
+}
+
+/// The way in which the replica learns of the file's end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Framing {
+    Marker,
+    /// The first pass has counted these bytes.
+    Counting(u64),
+    /// The second pass has yet to send these bytes.
+    Sized(u64),
+}
+
 impl Copy {
     /// A copy that reads all data shards from this cursor on.
-    pub(super) fn new(cx: &Context, from: Cursor) -> Self {
+    pub(super) fn new(cx: &Context, from: Cursor, takes_marker: bool) -> Self {
         Self {
+            from,
             pagers: cx.data_shards.iter().map(|shard| (*shard, Pager::new(from))).collect(),
             file: None,
+            framing: if takes_marker { Framing::Marker } else { Framing::Counting(0) },
+            is_for_8_8: false,
+            needs_8_8: false,
             unread: Vec::new(),
             ack_at: cx.last_now.time + ACK_EVERY,
             unacknowledged: 0,
         }
+    }
+
+    /// Whether the replica gets no bytes of the file yet.
+    pub(super) fn is_counting(&self) -> bool {
+        matches!(self.framing, Framing::Counting(_))
+    }
+
+    /// Whether the next step begins a pass over the file.
+    pub(super) fn is_at_start(&self) -> bool {
+        self.file.is_none()
     }
 
     pub(super) fn on_page(&mut self, shard: ShardId, page: Option<Page<'_>>) {
@@ -53,18 +98,64 @@ impl Copy {
         }
     }
 
-    /// Returns the next bytes, and whether the file is complete with them.
-    pub(super) fn step(&mut self, feed: &FeedRequests, documents: &Documents) -> (Output, bool) {
+    /// Returns the next bytes, and how far they take the copy.
+    pub(super) fn step(
+        &mut self,
+        io: &mut TransferIo<'_>,
+        feed: &FeedRequests,
+        documents: &Documents,
+    ) -> Result<(Output, Progress), &'static str> {
         let mut out = Output::new(Some(feed.server));
-        let file = self.file.get_or_insert_with(|| {
-            let mut file = Writer::new(Vec::new(), feed.server.version());
+        let is_first = self.is_at_start();
+        if is_first {
+            self.is_for_8_8 = feed.server == Server::Redis8 && *io.needs_redis_8_8;
+            let version = if self.is_for_8_8 { VERSION_OF_8_8 } else { feed.server.version() };
+            let file = self.file.insert(Box::new(Writer::new(Vec::new(), version)));
             library_codes(documents).for_each(|code| file.functions(code));
-            out.bytes = format!("$EOF:{}\r\n", feed.id).into_bytes();
-            Box::new(file)
-        });
+        }
+        let is_copied = self.encode(feed.server, &mut out);
+        if feed.server == Server::Redis8 && (self.needs_8_8 || is_copied) {
+            *io.needs_redis_8_8 = self.needs_8_8;
+        }
+        if self.needs_8_8 && !self.is_for_8_8 {
+            return Err(NEEDS_8_8);
+        }
+        let len = out.bytes.len() as u64;
+        let progress = if len > 0 { Progress::Advanced } else { Progress::Waiting };
+        match &mut self.framing {
+            Framing::Marker => {
+                if is_first {
+                    out.bytes.splice(..0, format!("$EOF:{}\r\n", feed.id).into_bytes());
+                }
+                if is_copied {
+                    out.bytes.extend(feed.id.as_bytes());
+                }
+            }
+            Framing::Counting(size) => {
+                (*size, out) = (*size + len, Output::default());
+                if is_copied {
+                    out.bytes = format!("${size}\r\n").into_bytes();
+                    self.framing = Framing::Sized(*size);
+                    self.pagers.values_mut().for_each(|pager| *pager = Pager::new(self.from));
+                }
+                return Ok((out, progress));
+            }
+            Framing::Sized(left) => {
+                let rest = left.checked_sub(len).filter(|rest| (*rest == 0) == is_copied);
+                *left = rest.ok_or(SIZE_CHANGED)?;
+            }
+        }
+        Ok((out, if is_copied { Progress::Complete } else { progress }))
+    }
+
+    /// Appends the file's bytes for the items that have arrived. Returns whether the file ends.
+    fn encode(&mut self, server: Server, out: &mut Output) -> bool {
         let mut rest = &self.unread[..];
-        while let Some((tag, words)) = take_item(&mut rest) {
-            if !out.is_loss(tag, words) && tag == Tag::File {
+        while let Some(((tag, words), file)) = take_item(&mut rest).zip(self.file.as_mut()) {
+            let is_disputed = words.get(1) == Some(Loss::Portability.description().as_bytes());
+            if tag == Tag::Loss && is_disputed && server == Server::Redis8 {
+                self.needs_8_8 = true;
+            } else if !out.is_loss(tag, words) && tag == Tag::File {
                 out.bytes.append(file.encoded(words.name().unwrap_or_default()).expect(IN_MEMORY));
             }
         }
@@ -72,9 +163,8 @@ impl Copy {
         let is_copied = self.pagers.values().all(|pager| pager.cursor == Cursor::END);
         if let Some(file) = self.file.take_if(|_| is_copied) {
             out.bytes.extend(file.finish().expect(IN_MEMORY));
-            out.bytes.extend(feed.id.as_bytes());
         }
-        (out, is_copied)
+        is_copied
     }
 
     /// Sends the next read if it is due, and returns the time of the next one.
@@ -94,7 +184,8 @@ impl Copy {
         if self.ack_at <= io.now() || self.unacknowledged > bytes_max {
             (self.ack_at, self.unacknowledged) = (io.now() + ACK_EVERY, 0);
             for (shard, pager) in &self.pagers {
-                io.requests.tell(io.cx, *shard, feed.ack(pager.cursor, effects_of(shard)));
+                let copied = if self.is_counting() { self.from } else { pager.cursor };
+                io.requests.tell(io.cx, *shard, feed.ack(copied, effects_of(shard)));
             }
         }
     }

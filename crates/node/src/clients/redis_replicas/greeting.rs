@@ -161,3 +161,20 @@ fn is_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_that_has_lost_acknowledged_ticks_is_refused() {
+        let mut reader = Reader { began: 7, ..Reader::default() };
+        reader.position.tick = 50;
+        let greeting = Greeting { is_native: true, ..Greeting::default() };
+        let after = |tick| {
+            let resume = Resume { id: "7".to_owned(), progress: Some(tick), last_change: None };
+            resume.after(&greeting, Some(&reader)).ok()
+        };
+        assert_eq!([49, 50, 60].map(after), [None, Some(50), Some(60)]);
+    }
+}

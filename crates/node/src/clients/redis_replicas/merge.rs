@@ -173,7 +173,7 @@ impl Queue {
 
     fn free_passed(&mut self) {
         let passed = self.admitted.start;
-        if 2 * passed >= self.bytes.len() {
+        if passed > 0 && 2 * passed >= self.bytes.len() {
             self.bytes = self.bytes[passed..].to_vec();
             for range in self.finished.values_mut().chain([&mut self.admitted]) {
                 *range = range.start - passed..range.end - passed;

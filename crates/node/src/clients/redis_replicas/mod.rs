@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | greeting | `REPLCONF` with its abilities | `REPLCONF capa flotilla-changes [reader NAME]` |
 //! | new start | `PSYNC ? -1` or `SYNC`: `+FULLRESYNC id 0` | `PSYNC ? -1`: `+CONTINUE began tick` |
-//! | copy | `$EOF:` and the id, an RDB file, and the id again | none |
+//! | copy | an RDB file behind its size, or between markers | none |
 //! | later start | `PSYNC id offset`: `+CONTINUE id` | `PSYNC began tick`: as above, or an error |
 //! | stream | commands, after the first `REPLCONF ACK` | [items](flotilla_kv::feed) |
 //! | progress | `REPLCONF ACK offset` | `REPLCONF ACK tick STORED tick [CHANGE id]` |
@@ -45,9 +45,8 @@ use crate::requests::queue::Submission;
 use crate::requests::{
     FeedRequest, ReplyTo, Request, RequestKind, RequestList, Requests, ShardReply,
 };
+use crate::shards::Shards;
 
-const NEEDS_MARKER: &str = "ERR the size of the file is not known beforehand: send REPLCONF capa \
-                            eof first, as Redis and redis-cli do";
 const NEEDS_LEVEL: &str =
     "ERR the stream of changes needs feature level 3: run `flotilla upgrade --finish`";
 /// The least size of a page, which is otherwise half of a batch.
@@ -59,14 +58,18 @@ pub(crate) struct RedisReplicas {
     greetings: IdMap<ConnId, Greeting>,
     transfers: BTreeMap<ConnId, Transfer>,
     due_at: Time,
+    /// Whether the last copy for a Redis 8 had a value that only Redis 8.8 can load.
+    needs_redis_8_8: bool,
     pub(crate) ticker: Ticker,
 }
 
 /// The parts of the node that a transfer uses.
 struct TransferIo<'a> {
     cx: &'a mut Context,
+    shards: &'a Shards,
     requests: &'a mut Requests,
     client: &'a mut Client,
+    needs_redis_8_8: &'a mut bool,
 }
 
 impl TransferIo<'_> {
@@ -105,7 +108,8 @@ pub(crate) struct RedisReplicaStatus {
 impl RedisReplicas {
     pub(crate) fn new() -> Self {
         let (greetings, ticker) = (IdMap::default(), Ticker::default());
-        Self { greetings, transfers: BTreeMap::new(), due_at: Time::NEVER, ticker }
+        let transfers = BTreeMap::new();
+        Self { greetings, transfers, due_at: Time::NEVER, needs_redis_8_8: false, ticker }
     }
 
     /// Executes `REPLCONF`. Returns the writes whose reply is the client's, if there are any.
@@ -143,8 +147,8 @@ impl RedisReplicas {
         readers: Option<&Readers>,
     ) -> Result<RequestList, &'static str> {
         let conn = ConnId(client.id());
-        let greeting = self.greetings.get(&conn).filter(|it| it.takes_marker || it.is_native);
-        let mut greeting = Greeting { counts_offsets, ..greeting.ok_or(NEEDS_MARKER)?.clone() };
+        let told = self.greetings.get(&conn).cloned().unwrap_or_default();
+        let mut greeting = Greeting { counts_offsets, ..told };
         // A node of an earlier level does not know that format.
         if greeting.server == Server::Valkey90 && !cx.has(Gate::GuardedDumps) {
             greeting.server = Server::Valkey9;
@@ -197,14 +201,15 @@ impl RedisReplicas {
         cx: &mut Context,
         requests: &mut Requests,
         connections: &mut Connections,
-        (documents, readers): (Option<&Documents>, Option<&Readers>),
+        (shards, documents): (&Shards, Option<&Documents>),
     ) -> Vec<ConnId> {
         let mut failed = Vec::new();
         self.due_at = Time::NEVER;
         for (conn, transfer) in &mut self.transfers {
             let Some(caller) = connections.get_mut(*conn) else { continue };
-            let client = &mut caller.client;
-            match transfer.advance(&mut TransferIo { cx, requests, client }, documents, readers) {
+            let (client, needs_redis_8_8) = (&mut caller.client, &mut self.needs_redis_8_8);
+            let io = &mut TransferIo { cx, shards, requests, client, needs_redis_8_8 };
+            match transfer.advance(io, documents) {
                 Ok(due_at) => self.due_at = self.due_at.min(due_at),
                 Err(why) => {
                     let remote = client.remote();

@@ -27,6 +27,11 @@ impl Pager {
         Self { cursor, read_at: Time(0), pause: Some(0), next_pause: PAUSE_MIN }
     }
 
+    /// Whether a read awaits its reply.
+    pub(super) fn is_reading(&self) -> bool {
+        self.pause.is_none()
+    }
+
     /// Sends a read if it is due. Returns the time of the next one.
     pub(super) fn read(
         &mut self,

@@ -20,11 +20,12 @@ use super::merge::Merge;
 use super::output::Output;
 use super::pager::Pager;
 use crate::requests::{FeedRequest, RequestKind};
+use crate::shards::replica::Replica;
 
 /// A Redis replica gets a `PING` with the first tick of each such period.
 const PING_EVERY_MS: u64 = 10_000;
 /// The least and the most time between two writes of the position, microseconds.
-const STORE_PAUSE_MIN: u64 = 500_000;
+const STORE_PAUSE_MIN: u64 = 150_000;
 const STORE_PAUSE_MAX: u64 = 5_000_000;
 /// The most positions that wait for the reader's acknowledgement.
 const POSITIONS_MAX: usize = 1_024;
@@ -133,7 +134,18 @@ impl Stream {
         for (shard, end) in self.next.as_ref().map_or(&meta, |tick| &tick.ends) {
             let shard = ShardId(*shard);
             let pager = self.pagers.entry(shard).or_insert(Pager::new(Cursor::default()));
-            if !pager.cursor.is_behind_entry(*end) {
+            if pager.cursor.is_behind_entry(*end) {
+                continue;
+            }
+            // Effects never change, so a replica on this node saves the way to the leader.
+            let local = io.shards.replicas.get(shard).filter(|_| !pager.is_reading());
+            let next = local.and_then(Replica::machine).and_then(|machine| {
+                let take = &mut |bytes: &[u8]| self.merge.push(shard, bytes);
+                machine.read_backlog((pager.cursor, *end), page_bytes as usize, take)
+            });
+            if let Some(next) = next {
+                (pager.cursor, due_at) = (next, io.now());
+            } else {
                 due_at = due_at.min(pager.read(io, shard, |at| changes::page(at, page_bytes)));
             }
         }

@@ -72,6 +72,14 @@ fn transactions_that_finish_in_another_order_stay_whole() {
 }
 
 #[test]
+fn a_secondarys_part_waits_for_the_writes_before_its_prepare() {
+    let merge = &mut merge_at(&BTreeMap::new());
+    merge.push(ShardId(2), &items(2, "b, commit 2, prepare 1, A, finish 1"));
+    let stream = merged(merge, 1, "prepare 2, a, commit 1, B, finish 2");
+    assert_eq!(stream, "MULTI b B EXEC MULTI a A EXEC");
+}
+
+#[test]
 fn a_flush_runs_once_and_in_its_place() {
     let merge = &mut merge_at(&BTreeMap::new());
     assert_eq!(merged(merge, 1, "a, flush, flush, b, commit 1"), "");
@@ -159,6 +167,40 @@ fn a_replica_gets_effects_and_no_replies() {
     host.ask("INFO replication");
     let info = host.take_answer();
     assert!(info.contains(",port=6380,state=online,offset=0,") && info.contains("losses=1\r"));
+}
+
+#[test]
+fn a_replica_without_markers_gets_the_size_of_the_file_and_then_the_stream() {
+    let mut host = Host::start(None, BTreeMap::new());
+    host.ask("SET before 1");
+    host.ask_as(REPLICA, "SYNC");
+    host.wait(200_000);
+    let answer = host.take_answer_of(REPLICA);
+    let (size, file) = answer.trim_start().split_once("\r\n").expect("a line with the size");
+    // 9 bytes of header, 2 of the database, 10 of the key and 9 of the end.
+    assert!(size == "$30" && file.starts_with("REDIS0010") && file.contains("before"), "{answer}");
+    host.ask("SET after 2");
+    host.wait(200_000);
+    assert_eq!(words(&host.take_answer_of(REPLICA)), "SET after 2");
+}
+
+#[test]
+fn a_text_at_which_older_servers_crash_is_sent_only_in_the_format_of_redis_8_8() {
+    let mut host = Host::start(None, BTreeMap::new());
+    host.may_warn = true;
+    host.ask(&format!("XADD s 1 f {}", "x".repeat(16_378)));
+    let mut conn = REPLICA;
+    let mut copy = |host: &mut Host| {
+        conn.0 += 1;
+        host.ask_as(conn, "REPLCONF capa eof capa rdb-channel-repl");
+        host.ask_as(conn, "PSYNC ? -1");
+        host.wait(200_000);
+        let answer = host.take_answer_of(conn);
+        [host.closed.contains(&conn), answer.contains("REDIS0014"), answer.contains("xxxx")]
+    };
+    assert_eq!([copy(&mut host), copy(&mut host)], [[true, false, false], [false, true, true]]);
+    host.ask("DEL s");
+    assert_eq!([copy(&mut host), copy(&mut host)], [[false, true, false], [false; 3]]);
 }
 
 #[test]

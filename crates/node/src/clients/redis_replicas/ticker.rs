@@ -26,7 +26,7 @@ const LINGER: u64 = 1_200_000;
 /// The time between two ticks without effects.
 const IDLE_EVERY: u64 = 10_000_000;
 /// The least time between two trims, each of which is an entry.
-const TRIM_EVERY: u64 = 1_000_000;
+const TRIM_EVERY: u64 = 250_000;
 
 /// The state of the rounds.
 #[derive(Debug, Default)]
@@ -194,4 +194,23 @@ impl Ticker {
 fn led_readers(shards: &Shards) -> Option<(&Machine, &Readers)> {
     let meta = shards.replicas.get(META).filter(|replica| replica.is_open())?.machine()?;
     Some((meta, meta.readers().filter(|readers| readers.need_ticks())?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Host;
+
+    #[test]
+    fn a_tick_is_complete_up_to_the_start_of_its_round() {
+        let mut host = Host::start(None, BTreeMap::new());
+        host.ask("REPLCONF capa flotilla-changes");
+        host.ask("PSYNC ? -1");
+        host.wait(200_000);
+        let (began, began_ms) = (host.now.time, host.now.wall_ms - 150);
+        let phase = Phase::Polling { began, began_ms, awaited: BTreeSet::new() };
+        host.node.clients.redis_replicas.ticker = Ticker { phase, ..Ticker::default() };
+        host.wait(10_000);
+        assert_eq!(host.node.shards.readers().map(|it| it.last.complete_ms), Some(began_ms));
+    }
 }

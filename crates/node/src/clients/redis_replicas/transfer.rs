@@ -2,7 +2,7 @@
 //!
 //! The node reads only as fast as the reader's socket takes bytes. The rest waits in the shards.
 
-use flotilla_kv::changes::{self, Reader, Readers};
+use flotilla_kv::changes::{self, Reader};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, push_item};
 use flotilla_kv::rare::Branch;
@@ -12,7 +12,7 @@ use flotilla_shard::sharding::from_json;
 use flotilla_shard::{Gate, META};
 
 use super::compat::FeedStream;
-use super::copy::Copy;
+use super::copy::{Copy, Progress};
 use super::greeting::{Ack, Extent, Greeting, Resume};
 use super::losses::Losses;
 use super::output::Output;
@@ -94,7 +94,8 @@ impl Transfer {
         Self {
             name: greeting.name.as_ref().unwrap_or(unnamed).clone(),
             phase: if resume.is_some() { Phase::Opened } else { Phase::Opening },
-            copy: (resume.is_none() && !greeting.is_native).then(|| Copy::new(cx, from)),
+            copy: (resume.is_none() && !greeting.is_native)
+                .then(|| Copy::new(cx, from, greeting.takes_marker)),
             feed,
             greeting,
             resume,
@@ -174,7 +175,6 @@ impl Transfer {
         &mut self,
         io: &mut TransferIo<'_>,
         documents: Option<&Documents>,
-        readers: Option<&Readers>,
     ) -> Result<Time, String> {
         if matches!(self.phase, Phase::Opening) || io.client.is_closing() {
             return Ok(Time::NEVER);
@@ -184,7 +184,7 @@ impl Transfer {
         // The file's functions must not be older than the mark.
         let has_mark = !matches!(self.effects, Effects::Backlogs(_))
             || !matches!(self.phase, Phase::Copying)
-            || readers.is_some_and(|it| it.all.contains_key(&self.name));
+            || io.shards.readers().is_some_and(|it| it.all.contains_key(&self.name));
         if let Some(documents) = documents.filter(|_| has_mark) {
             self.send(io, documents);
             due_at = due_at.min(self.read_on(io));
@@ -350,16 +350,23 @@ impl Transfer {
 
     fn send_copy(&mut self, io: &mut TransferIo<'_>, documents: &Documents) {
         let Some(copy) = &mut self.copy else { return };
-        let (out, is_complete) = copy.step(&self.feed, documents);
         if let Effects::Feeds(stream) = &mut self.effects
-            && out.bytes.starts_with(format!("$EOF:{}", self.feed.id).as_bytes())
+            && copy.is_at_start()
         {
             stream.functions = documents.version(DocumentKind::Functions);
         }
-        let has_advanced = !out.bytes.is_empty();
-        self.push(io, out, has_advanced);
-        if is_complete {
-            self.phase = Phase::Loading;
+        let (mut out, progress) = match copy.step(io, &self.feed, documents) {
+            Ok(step) => step,
+            Err(why) => return self.phase = Phase::Lost(why.to_owned()),
+        };
+        // Redis sends empty lines while it prepares a file.
+        if copy.is_counting() && self.heartbeat_at <= io.now() {
+            out.bytes.push(b'\n');
+        }
+        self.push(io, out, progress != Progress::Waiting);
+        if progress == Progress::Complete {
+            // Only a marker could be mixed up with the stream that follows.
+            self.phase = if self.greeting.takes_marker { Phase::Loading } else { Phase::Streaming };
             match self.effects {
                 Effects::Unwanted => io.client.close(),
                 Effects::Backlogs(_) => {
@@ -378,7 +385,9 @@ impl Transfer {
             self.losses.warn(io.cx, io.client.remote(), (*database, key), loss);
         }
         io.client.push_lines(&out.bytes);
-        self.heartbeat_at = io.now() + HEARTBEAT_EVERY;
+        if !out.bytes.is_empty() {
+            self.heartbeat_at = io.now() + HEARTBEAT_EVERY;
+        }
         if has_advanced {
             self.advanced_at = io.now();
         }

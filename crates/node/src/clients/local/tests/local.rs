@@ -36,7 +36,8 @@ fn every_command_of_the_node_is_answered_once() {
     });
     let mut host = Host::start(None, BTreeMap::new());
     let mut conns = (10..).map(ConnId);
-    for spec in specs.filter(|spec| spec.is_of_node()) {
+    // A file follows the reply to `PSYNC`; the tests of Redis replicas cover it.
+    for spec in specs.filter(|spec| spec.is_of_node() && !["sync", "psync"].contains(&spec.name)) {
         for (port_kind, protocol) in
             [PortKind::Plain, PortKind::Cluster].into_iter().flat_map(|it| [(it, 2), (it, 3)])
         {
