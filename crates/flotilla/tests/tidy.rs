@@ -31,6 +31,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("flotilla-rdb", &["flotilla-resp"]),
     ("flotilla-kv", &["flotilla-lua", "flotilla-rdb", "flotilla-resp", "flotilla-shard"]),
     ("flotilla-access", &["flotilla-kv"]),
+    ("flotilla-archive", &["flotilla-kv", "flotilla-shard"]),
     ("flotilla-storage", &["flotilla-raft", "flotilla-shard"]),
     (
         "flotilla-node",
@@ -48,6 +49,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-sim",
         &[
+            "flotilla-archive",
             "flotilla-rdb",
             "flotilla-node",
             "flotilla-storage",
@@ -86,6 +88,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "flotilla-tools",
         &[
+            "flotilla-archive",
             "flotilla-cli",
             "flotilla-kv",
             "flotilla-node",
@@ -118,7 +121,8 @@ const EDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates in which everything is a function of the inputs.
-const PURE: [&str; 9] = ["raft", "resp", "rdb", "shard", "kv", "access", "storage", "node", "sim"];
+const PURE: [&str; 10] =
+    ["raft", "resp", "rdb", "shard", "kv", "access", "archive", "storage", "node", "sim"];
 
 /// The dependencies allowed in pure crates: data structures, hashes, checksums, codecs. None of
 /// these does IO, reads a clock or draws randomness.

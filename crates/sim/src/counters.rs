@@ -185,6 +185,12 @@ counters! {
     effects_applied,
     /// Connections on which a Redis replica has continued without a copy.
     streams_continued,
+    /// Connections on which the archiver has continued its chain.
+    archives_continued,
+    /// Chains that the archiver has given up.
+    chains_ended,
+    /// Changes in the restores that have passed the audit.
+    changes_restored,
     /// Orders of one connection's writes that were checked.
     orders_checked,
     /// Transactions over several lists that were searched for cycles.

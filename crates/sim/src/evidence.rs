@@ -27,7 +27,7 @@ const STAGED: [(Fault, u64); 8] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 82] = [
+const FLOORS: [(&str, u64); 85] = [
     ("early_commits", 40_000),
     ("overlapping_writes", 60_000),
     ("crashes_in_overlap", 50),
@@ -110,6 +110,9 @@ const FLOORS: [(&str, u64); 82] = [
     ("masters_switched", 100),
     ("effects_applied", 1_000),
     ("streams_continued", 100),
+    ("archives_continued", 100),
+    ("chains_ended", 5),
+    ("changes_restored", 1_000),
 ];
 
 /// The floor of a named branch per thousand long runs, with the short runs between them.

@@ -51,6 +51,8 @@ pub(crate) enum Party {
     CacheOperator,
     /// The operator who kills scripts.
     Killer,
+    /// The archiver.
+    Archiver,
     /// The Redis replica with this number.
     RedisReplica { at: usize },
     /// A client that a scenario drives.

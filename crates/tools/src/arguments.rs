@@ -203,7 +203,7 @@ pub struct Restore {
     pub(crate) time: Option<u64>,
     /// Restore the moment before the change with this id; `flotilla changes` prints ids
     #[arg(long, value_name = "ID", group = "moment")]
-    pub(crate) before: Option<archive::ChangeId>,
+    pub(crate) before: Option<flotilla_archive::ChangeId>,
     /// Restore the moment before the archive's last FLUSHALL or FLUSHDB
     #[arg(long, group = "moment")]
     pub(crate) before_flush: bool,

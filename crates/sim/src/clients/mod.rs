@@ -11,10 +11,14 @@
 //! | [`listeners`] | `SENTINEL` | the state of the machines; each other |
 //! | [`moves`] | numbers of shards, and groups | all other clients; the end of all moves |
 //! | [`redis_replicas`] | `PSYNC` | a new copy |
+//! | [`archiver`] | `PSYNC` | restores from its [`archive`] |
 //! | [`scripted`] | the commands of a scenario | that scenario |
 
+mod archive;
+mod archiver;
 pub(crate) mod basic;
 pub(crate) mod cachers;
+mod copies;
 pub(crate) mod eviction;
 pub(crate) mod killer;
 mod leases;
@@ -30,6 +34,7 @@ pub(crate) mod workers;
 use crate::cluster::Cluster;
 use crate::event::ClientEvent;
 use crate::network::{Party, Piece};
+use archiver::ArchiverClient;
 use basic::BasicClients;
 use cachers::Cachers;
 use eviction::CacheOperator;
@@ -51,7 +56,8 @@ pub(crate) struct Clients {
     pub(crate) cachers: Cachers,
     pub(crate) operator: CacheOperator,
     pub(crate) listeners: Listeners,
-    pub(crate) replicas: RedisReplicas,
+    replicas: RedisReplicas,
+    archiver: Option<ArchiverClient>,
     killer: Killer,
     logins: Logins,
 }
@@ -79,6 +85,7 @@ impl Clients {
             operator,
             listeners,
             replicas,
+            archiver: ArchiverClient::start(cluster),
             killer,
             logins,
         }
@@ -106,6 +113,9 @@ impl Clients {
             ClientEvent::Poll { party: Party::Listener { at } } => self.listeners.poll(cluster, at),
             ClientEvent::Poll { party: Party::RedisReplica { at } } => {
                 self.replicas.poll(cluster, at);
+            }
+            ClientEvent::Poll { party: Party::Archiver } => {
+                self.archiver.iter_mut().for_each(|it| it.poll(cluster));
             }
             ClientEvent::SetReads => leases::switch(cluster),
             ClientEvent::MoveKeys => moves::edit(cluster, sessions.present_keys()),
@@ -135,6 +145,16 @@ impl Clients {
         if !id.is_some_and(|id| self.logins.begin(cluster, party, dials, id)) {
             self.connected(cluster, party, dials, id);
         }
+    }
+
+    /// Takes a step of the audit of the Redis replica and of the archive, and describes what is
+    /// still amiss. A reader that has passed stops.
+    pub(crate) fn audit_readers(&mut self, cluster: &mut Cluster) -> Option<String> {
+        let amiss = self.archiver.as_mut().and_then(|archiver| archiver.audit(cluster));
+        if let Some(archiver) = self.archiver.take_if(|_| amiss.is_none()) {
+            archiver.stop(cluster);
+        }
+        self.replicas.audit(cluster).or(amiss)
     }
 
     /// Ends the random commands of basic clients, sessions and cachers.
@@ -171,6 +191,11 @@ impl Clients {
             (Party::Cacher { at }, piece) => self.cachers.receive(cluster, at, id, piece),
             (Party::Listener { at }, piece) => self.listeners.receive(cluster, at, id, piece),
             (Party::RedisReplica { at }, piece) => self.replicas.receive(cluster, at, id, piece),
+            (Party::Archiver, piece) => {
+                if let Some(archiver) = &mut self.archiver {
+                    archiver.receive(cluster, id, piece);
+                }
+            }
             (Party::Killer, piece) => self.killer.receive(cluster, id, piece),
             (Party::CacheOperator, piece) => self.operator.receive(cluster, id, piece),
         }
@@ -185,6 +210,7 @@ impl Clients {
             Party::Cacher { at } => self.cachers.on_dialed(cluster, at, id),
             Party::Listener { at } => self.listeners.on_dialed(cluster, at, id),
             Party::RedisReplica { at } => self.replicas.on_dialed(cluster, at, id),
+            Party::Archiver => self.archiver.iter_mut().for_each(|it| it.on_dialed(cluster, id)),
             Party::Killer => self.killer.poller.on_dialed(id),
             Party::CacheOperator => self.operator.on_dialed(id),
             Party::Node { .. } => unreachable!("the cluster handles the dials of nodes"),

@@ -4,14 +4,12 @@
 //! - The replica continues at any node. A node that is asked for bytes again sends the same ones.
 //! - After the faults, the replica equals a second one that has just made a new copy.
 
-use std::collections::BTreeMap;
-
-use flotilla_kv::command::resolve;
-use flotilla_kv::{ArgsBuf, Replay};
+use flotilla_kv::Replay;
 use flotilla_node::PortKind;
-use flotilla_rdb::{Kind, Piece as Part, Reader, Record, Writer};
+use flotilla_rdb::{Reader, Record};
 use flotilla_resp::{Value, parse_value};
 
+use super::copies::{LATE_MS, apply, contents, difference};
 use super::poller::{Poller, Received};
 use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
@@ -20,15 +18,6 @@ use crate::network::{Party, Piece};
 
 /// The usual time between two acknowledgements.
 const PACE: Micros = 100 * MILLI;
-/// The line before the file: `$EOF:`, the marker, and the line's end.
-const HEAD_BYTES: usize = 47;
-/// A time of day after all others in a run.
-const LATE_MS: u64 = 1 << 41;
-/// The consumer that stands in for `XNACK`, which the stream does not use.
-const RELEASED: &str = "consumer released";
-
-/// The parts of each key and library, as text, and the key's expiry.
-type Contents = BTreeMap<String, (Vec<String>, Option<u64>)>;
 
 /// The replica, and during the audit the second one.
 #[derive(Debug)]
@@ -85,7 +74,8 @@ impl RedisReplicas {
             }
             _ => "PSYNC ? -1".to_owned(),
         };
-        let greeting = ["REPLCONF capa eof capa rdb-channel-repl".to_owned(), sync];
+        let marker = if cluster.random.chance(70) { "eof" } else { "psync2" };
+        let greeting = [format!("REPLCONF capa {marker} capa rdb-channel-repl"), sync];
         replica.poller.send(cluster, greeting.map(|command| (command, ())));
     }
 
@@ -102,7 +92,8 @@ impl RedisReplicas {
         let keys: Vec<_> = self.0.iter().map(|it| it.keys.as_ref()).collect();
         let amiss = match keys[..] {
             [Some(old), Some(new)] => {
-                difference(&contents(old), &contents(new), cluster.time_error_ms())
+                let wrong = difference(&contents(old), &contents(new), cluster.time_error_ms());
+                wrong.map(|it| format!("a Redis replica differs from a new copy: {it}"))
             }
             [_, _] => Some("a Redis replica gets no copy".to_owned()),
             [_] if cluster.is_upgraded() => {
@@ -146,11 +137,10 @@ impl Replica {
         }
         let unread = &mut self.poller.unread;
         if self.is_copying {
-            let Some((head, rest)) = unread.split_at_checked(HEAD_BYTES) else { return Ok(()) };
-            let Some(file) = rest.strip_suffix(&head[5..HEAD_BYTES - 2]) else { return Ok(()) };
+            let Some((file, len)) = file_in(unread) else { return Ok(()) };
             self.keys = Some(load(file).map_err(|error| error.to_string())?);
             (self.is_copying, self.offset) = (false, Some(0));
-            unread.clear();
+            unread.drain(..len);
         }
         let (Some(offset), Some(keys)) = (&mut self.offset, &mut self.keys) else { return Ok(()) };
         let known = &self.stream[*offset..];
@@ -196,14 +186,15 @@ impl Replica {
     }
 }
 
-fn apply(keys: &mut Replay, database: u8, words: &[&[u8]]) -> Result<(), String> {
-    let mut args = ArgsBuf::from_slices(words);
-    args.set_database(database);
-    let failure = |error: &[u8]| {
-        format!("{} fails: {}", words.join(&b' ').escape_ascii(), error.escape_ascii())
-    };
-    let spec = resolve(args.as_args()).map_err(|rejected| failure(&rejected.text()))?;
-    keys.apply(spec, args.as_args()).map(failure).map_or(Ok(()), Err)
+/// The file at the start of these bytes and the length of all, once the file is complete.
+fn file_in(bytes: &[u8]) -> Option<(&[u8], usize)> {
+    let start = bytes.windows(2).position(|pair| pair == b"\r\n")? + 2;
+    let (head, rest) = (bytes[..start].trim_ascii().strip_prefix(b"$")?, &bytes[start..]);
+    if let Some(marker) = head.strip_prefix(b"EOF:") {
+        return Some((rest.strip_suffix(marker)?, bytes.len()));
+    }
+    let size: usize = str::from_utf8(head).ok()?.parse().ok()?;
+    Some((rest.get(..size)?, start + size))
 }
 
 fn load(file: &[u8]) -> Result<Replay, Box<dyn std::error::Error>> {
@@ -221,63 +212,4 @@ fn load(file: &[u8]) -> Result<Replay, Box<dyn std::error::Error>> {
         }
     }
     Ok(keys)
-}
-
-/// The texts leave out times: a wall clock that is set changes the time of day of every expiry.
-fn contents(keys: &Replay) -> Contents {
-    const VALID: &str = "the file is in memory, and valid";
-    let mut file = Writer::new(Vec::new(), Replay::SERVER.version());
-    let file = keys.write_to(&mut file).and_then(|()| file.finish()).expect(VALID);
-    let (mut reader, mut all) = (Reader::open(Box::new(&file[..])).expect(VALID), Contents::new());
-    while let Some(record) = reader.next_record().expect(VALID) {
-        let Record::Key(key) = record else {
-            all.insert(format!("{record:?}"), (Vec::new(), None));
-            continue;
-        };
-        let mut parts = vec![format!("{:?}, expires: {}", key.kind, key.expires_at_ms.is_some())];
-        reader.value(&mut |part| parts.push(text(part))).expect(VALID);
-        if matches!(key.kind, Kind::Set | Kind::Hash) {
-            parts.sort_unstable();
-        }
-        all.insert(
-            format!("{} in database {}", key.name.escape_ascii(), key.database),
-            (parts, key.expires_at_ms),
-        );
-    }
-    all
-}
-
-fn text(part: Part<'_>) -> String {
-    match part {
-        Part::Text(text) => text.escape_ascii().to_string(),
-        Part::Field(texts, at_ms) => format!("{texts:?}, expires: {}", at_ms.is_some()),
-        Part::Consumer { name, .. } => format!("consumer {}", name.escape_ascii()),
-        Part::Pending(it) => format!("consumer's entry {}, delivered {} times", it.id, it.count),
-        Part::Head(it) => format!("last id {}, {} added", it.last_id, it.entries_added),
-        // A file has the count of read entries only if the count is unusual.
-        Part::Group { name, last_id, .. } => format!("group {} at {last_id}", name.escape_ascii()),
-        other => format!("{other:?}"),
-    }
-}
-
-fn difference(old: &Contents, new: &Contents, time_error_ms: u64) -> Option<String> {
-    old.keys().chain(new.keys()).find_map(|key| {
-        if let [Some(old), Some(new)] = [old, new].map(|side| side.get(key)?.1)
-            && old.abs_diff(new) > time_error_ms
-        {
-            return Some(format!(
-                "{key} expires at {old} in a Redis replica, and at {new} in a copy"
-            ));
-        }
-        let mut sides = [old, new].map(|side| Some(side.get(key)?.0.clone()));
-        // The node has named this loss.
-        if sides.iter().flatten().flatten().any(|part| part == RELEASED) {
-            for parts in sides.iter_mut().flatten() {
-                parts.retain(|part| !part.starts_with("consumer"));
-            }
-        }
-        let [old, new] = sides;
-        (old != new)
-            .then(|| format!("a Redis replica has {key} as {old:?}, and a new copy as {new:?}"))
-    })
 }

@@ -249,6 +249,7 @@ impl Cluster {
             | Party::Listener { .. }
             | Party::CacheOperator
             | Party::Killer
+            | Party::Archiver
             | Party::RedisReplica { .. } => {
                 format!("10.5.0.{}:{}", self.config.faults_until % 251, 40_000 + id % 20_000)
             }

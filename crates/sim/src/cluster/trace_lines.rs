@@ -97,6 +97,7 @@ impl Cluster {
                 Party::Listener { at } => format!("listener-{at}"),
                 Party::RedisReplica { at } => format!("redis-{at}"),
                 Party::CacheOperator => "operator".to_owned(),
+                Party::Archiver => "archiver".to_owned(),
                 Party::Killer => "killer".to_owned(),
                 Party::Scripted { at } => format!("scripted-{at}"),
             };

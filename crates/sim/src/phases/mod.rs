@@ -105,7 +105,7 @@ pub(crate) fn run_short(world: &mut World) -> Result<(), String> {
     await_unlocked(world, world.now() + ANSWERED_WITHIN)?;
     await_clients(world, |it| eviction::check_budget(&it.cluster).err())?;
     await_clients(world, |it| it.clients.cachers.describe_stale())?;
-    await_clients(world, |it| it.clients.replicas.audit(&mut it.cluster))?;
+    await_clients(world, |it| it.clients.audit_readers(&mut it.cluster))?;
     await_agreement(world, world.now() + CONVERGED_WITHIN)
 }
 
@@ -201,7 +201,7 @@ fn audit(world: &mut World) -> Result<(), String> {
     await_all(world, eviction::check_budget)?;
     eviction::count_evicted(&mut world.cluster);
     await_one_master(world)?;
-    await_clients(world, |it| it.clients.replicas.audit(&mut it.cluster))?;
+    await_clients(world, |it| it.clients.audit_readers(&mut it.cluster))?;
     read_every_key(world);
     await_answers(world, 0, world.now() + ANSWERED_WITHIN)?;
     list_and_remove_keys(world, world.now() + ANSWERED_WITHIN)?;

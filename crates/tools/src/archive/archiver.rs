@@ -5,18 +5,18 @@
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use flotilla_archive::Gone;
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_server::{utc, wall_ms};
 
 use super::bases::Bases;
 use super::catalog;
-use super::link::{Final, Gone, Link, Source, Start, is_final};
-use super::segment::{Cutter, Segment};
+use super::link::{Final, Link, Source, is_final};
 use super::spool::Spool;
 use super::store::{Store, is_url};
 use crate::arguments::Backup;
@@ -29,23 +29,10 @@ const BASE_RETRY_EVERY: Duration = Duration::from_secs(5);
 const OTHERS_STORED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The state that the threads share.
-pub(super) struct Shared {
-    pub(super) spool: Spool,
-    head: Mutex<Option<Head>>,
+struct Shared {
+    spool: Spool,
     /// The reason why the store must not be used, once that is known.
     refusal: OnceLock<String>,
-}
-
-/// The end of the chain that is being written.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Head {
-    pub(super) chain: u64,
-    /// The last tick in a segment.
-    pub(super) end: u64,
-    /// The uncompressed bytes since this process began the chain, or continued it.
-    pub(super) bytes: u64,
-    /// Whether the store has a base of the chain, without which nothing can be restored.
-    pub(super) has_base: bool,
 }
 
 /// The time of the last warning about a task that is failing.
@@ -60,20 +47,19 @@ pub(crate) fn follow(backup: &Backup, to: &Path) -> anyhow::Result<Infallible> {
         std::fs::create_dir_all(to).with_context(|| format!("can't create {}", to.display()))?;
     }
     let spool = Spool::open(&backup.spool.join(format!("{}-{}", source.cluster, backup.name)))?;
-    let shared = Arc::new(Shared { spool, head: Mutex::new(None), refusal: OnceLock::new() });
+    let shared = Arc::new(Shared { spool, refusal: OnceLock::new() });
     let store = Store::open(to)?;
     // After a restart within an outage, the stream must not wait for the store.
-    let mut last = shared.spool.last();
-    if last.is_none() {
+    if shared.spool.archiver().head().is_none() {
         catalog::claim(&store, &source.cluster)??;
-        last = catalog::last_segment(&store)?;
+        let last = catalog::last_segment(&store)?;
+        shared.spool.archiver().continue_behind(last);
     }
     start_threads(backup, to, &source, &shared)?;
-    shared.set_end(last);
     let mut failures = Failures::default();
     loop {
-        let from = shared.head().map(|it| Start::After { chain: it.chain, tick: it.end });
-        let Err(error) = source.link(from.unwrap_or(Start::New)).and_then(|link| {
+        let start = shared.spool.archiver().start();
+        let Err(error) = source.link(start).and_then(|link| {
             failures.end("the cluster sends its changes again");
             shared.record(link, backup.spool_size)
         });
@@ -107,7 +93,7 @@ fn start_threads(
         thread::spawn(move || {
             let mut failures = Failures::default();
             loop {
-                let kept = bases.keep_up(&own).context("the base has failed");
+                let kept = bases.keep_up(&own.spool).context("the base has failed");
                 failures.after(kept, "bases work again", BASE_RETRY_EVERY);
                 sleep(RETRY_EVERY);
             }
@@ -121,45 +107,26 @@ fn start_threads(
 }
 
 impl Shared {
-    pub(super) fn head(&self) -> MutexGuard<'_, Option<Head>> {
-        self.head.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn set_end(&self, last: Option<Segment>) {
-        *self.head() =
-            last.map(|it| Head { chain: it.chain, end: it.end, bytes: 0, has_base: false });
-    }
-
     /// Writes a link's ticks to the spool, until something fails.
     fn record(&self, mut link: Link, spool_bytes: u64) -> anyhow::Result<Infallible> {
-        let (chain, after) = (link.chain, link.after);
-        if self.head().is_none() {
-            self.set_end(Some(Segment { chain, after, end: after }));
-        }
-        say(&format!("archiving the changes after {}", utc(after)));
-        let mut cutter = Cutter::new(chain, after);
+        let mut cutter = self.spool.archiver().on_linked(link.chain, link.after);
+        say(&format!("archiving the changes after {}", utc(link.after)));
         loop {
             self.refusal.get().map_or(Ok(()), |text| Err(Final(text.clone())))?;
-            let marks = self.spool.marks();
-            let end_of =
-                |it: Option<Segment>| it.filter(|it| it.chain == chain).map_or(0, |it| it.end);
-            let has_base = self.head().is_some_and(|head| head.has_base);
-            link.acknowledge(
-                (end_of(marks.safe), None),
-                end_of(marks.stored.filter(|_| has_base)),
-            )?;
+            link.acknowledge(self.spool.ack())?;
             ensure!(
-                marks.waiting_bytes < spool_bytes,
+                self.spool.archiver().spooled_bytes() < spool_bytes,
                 "the spool has reached its {}; the cluster keeps further changes while it has room",
                 mib(spool_bytes)
             );
-            if let Some((segment, ticks)) = link.next_tick()?.and_then(|tick| cutter.push(&tick)) {
+            let Some(tick) = link.incoming.next_tick()? else {
+                link.receive()?;
+                continue;
+            };
+            if let Some((segment, ticks)) = cutter.push(&tick) {
                 let is_short = u32::try_from(ticks.len()).is_ok();
                 ensure!(is_short, Final("one second has more than 4 GiB of changes".to_owned()));
-                self.spool.add(segment, &segment.encode(&ticks))?;
-                if let Some(head) = &mut *self.head() {
-                    (head.end, head.bytes) = (segment.end, head.bytes + ticks.len() as u64);
-                }
+                self.spool.add(segment, &ticks)?;
             }
         }
     }
@@ -167,16 +134,11 @@ impl Shared {
     /// Continues behind the files of another archiver, or else lets a new chain begin.
     fn give_up_chain(&self, store: &Store, why: &anyhow::Error) {
         sleep(OTHERS_STORED_WITHIN);
-        let own = self.head().map(|head| (head.chain, head.end));
         let last = catalog::last_segment(store).ok().flatten();
-        let later = last.filter(|it| Some((it.chain, it.end)) > own);
-        if let (None, Some((_, end))) = (later, own) {
-            say(&format!(
-                "warning: {why}. The time from {} to the next base can't be restored",
-                utc(end)
-            ));
+        let ended = self.spool.archiver().continue_behind(last);
+        if let Some(end) = ended.map(utc) {
+            say(&format!("warning: {why}. The time from {end} to the next base can't be restored"));
         }
-        self.set_end(later);
     }
 }
 

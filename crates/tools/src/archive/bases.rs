@@ -3,14 +3,15 @@
 use std::io::ErrorKind;
 
 use anyhow::ensure;
+use flotilla_archive::{Base, Head, Segment};
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_server::{utc, wall_ms};
 
-use super::archiver::{Head, Shared, say};
-use super::catalog::{Base, Catalog, base_file};
+use super::archiver::say;
+use super::catalog::{base_file, base_of};
 use super::link::Source;
-use super::segment::Segment;
+use super::spool::Spool;
 use super::store::Store;
 use crate::arguments::Backup;
 use crate::backup::{self, MANIFEST};
@@ -18,8 +19,6 @@ use crate::backup::{self, MANIFEST};
 const DAY_MS: u64 = 86_400_000;
 /// A base is due once the changes since the last one exceed both its size and this.
 const CHANGED_BYTES_MIN: u64 = 1 << 30;
-/// The bases from before the kept time that stay. A restore may be reading the older one.
-const OLD_BASES_KEPT: usize = 2;
 
 /// The state of the thread that takes bases.
 pub(super) struct Bases {
@@ -47,8 +46,8 @@ impl Bases {
     }
 
     /// Takes a base if one is due.
-    pub(super) fn keep_up(&mut self, shared: &Shared) -> anyhow::Result<()> {
-        let Some(head) = *shared.head() else { return Ok(()) };
+    pub(super) fn keep_up(&mut self, spool: &Spool) -> anyhow::Result<()> {
+        let Some(head) = spool.archiver().head() else { return Ok(()) };
         if self.last.as_ref().is_none_or(|(base, _)| base.chain != head.chain) {
             self.last = self.find_last(head)?;
         }
@@ -56,37 +55,24 @@ impl Bases {
             head.bytes > *due_bytes || head.end >= base.after + self.keep_ms.min(DAY_MS)
         });
         if is_due {
-            let base = self.take(shared, head)?;
+            let base = self.take(spool, head)?;
             let due_bytes = head.bytes + base.bytes.max(CHANGED_BYTES_MIN);
             self.last = Some((base, due_bytes));
         }
-        if let Some(present) = shared.head().as_mut().filter(|it| it.chain == head.chain) {
-            present.has_base = true;
-        }
+        spool.archiver().on_base(head.chain);
         if is_due { self.delete_old() } else { Ok(()) }
     }
 
     /// The last base of a chain, unless a gap has followed it.
     fn find_last(&self, head: Head) -> anyhow::Result<Option<(Base, u64)>> {
-        let catalog = Catalog::read(&self.store)?;
-        let Some(base) = catalog.bases.iter().rfind(|base| base.chain == head.chain) else {
-            return Ok(None);
-        };
-        let later = || {
-            catalog
-                .segments
-                .iter()
-                .filter(|(it, _)| it.chain == base.chain && it.after >= base.after)
-        };
-        let is_whole = catalog.segments_after(base.chain, base.after).count() == later().count();
-        let changed: u64 = later().map(|(_, bytes)| bytes).sum();
-        Ok(is_whole
-            .then(|| (base.clone(), base.bytes.max(CHANGED_BYTES_MIN).saturating_sub(changed))))
+        Ok(self.store.catalog()?.last_base(head.chain).map(|(base, changed)| {
+            (base.clone(), base.bytes.max(CHANGED_BYTES_MIN).saturating_sub(changed))
+        }))
     }
 
     /// Every change up to the head was committed before the backup begins, so the backup has it.
-    fn take(&mut self, shared: &Shared, head: Head) -> anyhow::Result<Base> {
-        let directory = shared.spool.base_directory();
+    fn take(&mut self, spool: &Spool, head: Head) -> anyhow::Result<Base> {
+        let directory = spool.base_directory();
         let clear = || match std::fs::remove_dir_all(&directory) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -97,7 +83,7 @@ impl Bases {
         let manifest =
             backup::take(cluster, &directory, self.mib_per_second, &mut Progress::new())?;
         ensure!(manifest.cluster == self.cluster, "{} belongs to another cluster", self.at);
-        let base = Base::of(head.chain, head.end, &manifest);
+        let base = base_of(head.chain, head.end, &manifest);
         self.store.put_backup(&directory, &base.folder())?;
         clear()?;
         let (size, time) = (mib(base.bytes), utc(base.time_ms));
@@ -107,8 +93,8 @@ impl Bases {
 
     /// Deletes the manifests first, so that no base is ever listed without its files.
     fn delete_old(&self) -> anyhow::Result<()> {
-        let catalog = Catalog::read(&self.store)?;
-        let Some(kept) = oldest_kept(&catalog.bases, wall_ms().saturating_sub(self.keep_ms)) else {
+        let catalog = self.store.catalog()?;
+        let Some(kept) = catalog.oldest_kept(wall_ms().saturating_sub(self.keep_ms)) else {
             return Ok(());
         };
         let start_of = |name: &str| {
@@ -120,23 +106,5 @@ impl Bases {
             names.filter(|name| start_of(name).is_some_and(|it| it < (kept.chain, kept.after)));
         let (manifests, others) = old.partition(|name| name.ends_with(MANIFEST));
         self.store.delete(manifests).and_then(|()| self.store.delete(others))
-    }
-}
-
-/// The base before which all files may go, if the time from `first_ms` on must stay restorable.
-fn oldest_kept(bases: &[Base], first_ms: u64) -> Option<&Base> {
-    let old = bases.iter().take_while(|base| base.time_ms <= first_ms).count();
-    bases.get(old.checked_sub(OLD_BASES_KEPT)?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn two_bases_from_before_the_kept_time_stay() {
-        let bases = [10, 20, 30, 40].map(|ms| Base { chain: 1, after: ms, time_ms: ms, bytes: 0 });
-        let kept = |first_ms| oldest_kept(&bases, first_ms).map(|base| base.after);
-        assert_eq!([5, 15, 25, 39, 99].map(kept), [None, None, Some(10), Some(20), Some(30)]);
     }
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use flotilla_archive::{Ack, ChangeId, Gone, Start, Tick};
 use flotilla_cli::login::NodeLogin;
 use flotilla_cli::progress::Progress;
 use flotilla_kv::command::resolve;
@@ -17,10 +18,8 @@ use flotilla_server::utc;
 use serde_json::{Value, json};
 
 use super::archiver::Failures;
-use super::catalog::Catalog;
-use super::link::{Gone, Link, Source, Start, is_final};
+use super::link::{Link, Source, is_final};
 use super::store::Store;
-use super::tick::{ChangeId, Tick};
 use crate::arguments::NODES_OF_UP;
 use crate::restore::Pipe;
 use crate::selection::Selection;
@@ -111,16 +110,16 @@ impl Printer {
     /// Stops at a hole. With `is_exact`, also the changes right behind `after` must be there.
     fn print_archive(&mut self, from: &Path, is_exact: bool) -> anyhow::Result<()> {
         let store = Store::open(from)?;
-        let mut catalog = Catalog::read(&store)?;
+        let mut catalog = store.catalog()?;
         let tick = self.after.map_or(0, |id| id.tick);
         let all: Vec<_> = catalog.segments.keys().filter(|it| it.end >= tick).copied().collect();
         let Some(first) = all.first().filter(|first| !is_exact || first.after < tick) else {
-            ensure!(!is_exact, "the archive lacks that change; {}", catalog.describe(&store));
+            ensure!(!is_exact, "the archive lacks that change; {}", store.describe(&catalog));
             return Ok(());
         };
         let whole: Vec<_> = catalog.segments_after(first.chain, first.after).collect();
         let print = &mut |tick: &Tick<'_>| self.print(tick).map(ControlFlow::Continue);
-        catalog.visit((&store, &mut Progress::new()), &whole, print)?;
+        store.visit((&mut catalog, &mut Progress::new()), &whole, print)?;
         if let (Some(last), Some(next)) = (whole.last(), all.get(whole.len())) {
             let (from, to) = (utc(last.end), utc(next.after));
             bail!(
@@ -171,11 +170,13 @@ impl Printer {
             while let Some((_, progress)) = printed.pop_front_if(is_old) {
                 safe = progress;
             }
-            link.acknowledge(safe, last)?;
-            if let Some(tick) = link.next_tick()? {
+            link.acknowledge(Ack { safe: safe.0, change: safe.1, stored: last })?;
+            if let Some(tick) = link.incoming.next_tick()? {
                 self.print(&tick)?;
                 last = tick.head.id;
                 printed.push_back((Instant::now(), (last, self.last)));
+            } else {
+                link.receive()?;
             }
         }
     }

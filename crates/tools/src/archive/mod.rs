@@ -1,20 +1,11 @@
-//! Continuous backup (P38): an *archive* is backups plus the stream of changes, in files.
-//!
-//! | file | contents |
-//! |---|---|
-//! | `archive.json` | the format, and the cluster's id |
-//! | `CHAIN/base/AFTER/…` | a *base*: a backup that has all changes up to the tick `AFTER` |
-//! | `CHAIN/log/HOUR/AFTER-END` | a *segment*: the changes behind the tick `AFTER`, up to `END` |
-//!
-//! A *chain* is one unbroken stream, named by the id at which it began. Files never change, and a
-//! segment's name always means the same bytes. So a repeated write does no harm.
+//! Continuous backup (P38): the files, sockets and threads around [`flotilla_archive`].
 //!
 //! | step | module |
 //! |---|---|
-//! | the cluster sends ticks with their changes | `link`, `tick` |
-//! | the archiver cuts them into segments, and uploads these | `archiver`, `segment`, `spool` |
+//! | the cluster sends its changes | `link` |
+//! | the archiver writes them to a local directory, and uploads them | `archiver`, `spool`, `store` |
 //! | it takes bases, and deletes old files | `bases` |
-//! | the names say which times can be restored | `catalog` |
+//! | a reader lists and fetches the files | `catalog`, `report`, `changes` |
 //! | a restore replays the changes up to a moment on a base | `moment` |
 
 pub mod changes;
@@ -26,14 +17,11 @@ mod bases;
 mod catalog;
 mod link;
 mod report;
-mod segment;
 mod spool;
-mod tick;
 
 pub(crate) use self::archiver::follow;
 pub(crate) use self::catalog::is_archive;
 pub(crate) use self::report::report;
-pub(crate) use self::tick::ChangeId;
 
 use flotilla_server::wall_ms;
 

@@ -3,24 +3,23 @@
 //! The keys that a change names are replayed in partitions, as in the import of an append-only
 //! file, and become temporary snapshots. All other keys come straight from the base.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use flotilla_archive::{Base, Catalog, Change, ChangeFilter, ChangeId};
 use flotilla_cli::progress::Progress;
-use flotilla_kv::changes::Indexes;
 use flotilla_kv::command::resolve;
 use flotilla_kv::feed::Tag;
 use flotilla_kv::{Args, Audit, Replay, SnapshotItem};
 use flotilla_rdb::shown;
 use flotilla_server::{utc, wall_ms};
 
-use super::catalog::{Base, Catalog, Damaged, last_segment};
+use super::catalog::{Damaged, last_segment};
 use super::store::{Fetched, Store};
-use super::tick::{Change, ChangeId, Tick};
 use crate::backup::{Manifest, check, read_through};
 use crate::migrate::buckets::Bucket;
 use crate::migrate::filter::KeyFilter;
@@ -73,8 +72,8 @@ pub(crate) fn rebuild(
         await_segment(store, began_ms)?;
     }
     progress.begin("listing the archive");
-    let mut catalog = Catalog::read(store)?;
-    catalog.faults(store).iter().for_each(|fault| progress.say(&format!("warning: {fault}")));
+    let mut catalog = store.catalog()?;
+    store.faults(&catalog).iter().for_each(|fault| progress.say(&format!("warning: {fault}")));
     let (time_ms, end) = match wanted {
         Wanted::End => (catalog.spans().last().map_or(0, |span| span.last_ms), None),
         Wanted::Time(ms) => (ms, None),
@@ -87,11 +86,8 @@ pub(crate) fn rebuild(
     };
     let end = end.unwrap_or(ChangeId { tick: time_ms + 1, number: 0 });
     loop {
-        let has = |it: &&Base| {
-            it.after < end.tick && (it.time_ms..=catalog.span_of(it).last_ms).contains(&time_ms)
-        };
-        let Some(base) = catalog.bases.iter().rfind(has).cloned() else {
-            bail!("{} can't be restored; {}", utc(time_ms), catalog.describe(store));
+        let Some(base) = catalog.bases_for(time_ms, end).next_back().cloned() else {
+            bail!("{} can't be restored; {}", utc(time_ms), store.describe(&catalog));
         };
         match rebuild_from(store, &mut catalog, (&base, end), progress) {
             Ok(Some(rebuilt)) => return Ok(rebuilt),
@@ -116,14 +112,18 @@ fn rebuild_from(
         catalog.damage.push(text.clone());
         Damaged(text)
     })?;
-    let mut reader = ChangeReader::new(&manifest, base, end);
+    // The manifest has the archiver's clock.
+    let reached_ms = super::time(&manifest.began).unwrap_or(0).min(base.time_ms);
+    let indexes = manifest.shards.iter().map(|shard| (shard.shard, shard.index)).collect();
+    let (mut filter, mut log) =
+        (ChangeFilter::new(indexes, reached_ms, end), ChangeLog::new(&manifest));
     let needed = catalog.segments_after(base.chain, base.after);
     let needed: Vec<_> = needed.take_while(|segment| segment.after < end.tick).collect();
-    catalog.visit((store, progress), &needed, &mut |tick| reader.read(tick))?;
-    if reader.is_base_too_new {
+    store.visit((catalog, progress), &needed, &mut |tick| filter.read(tick, |it| log.add(it)))?;
+    if filter.is_base_too_new {
         return Ok(None);
     }
-    let moment = reader.replay(&fetched, &manifest, progress)?;
+    let moment = log.replay((&fetched, &manifest), &filter, progress)?;
     Ok(Some((fetched, manifest, moment)))
 }
 
@@ -158,7 +158,7 @@ fn last_flush(
 ) -> anyhow::Result<ChangeId> {
     let (segments, mut found) = (catalog.segments.keys().copied().collect::<Vec<_>>(), None);
     for newest in segments.rchunks(32) {
-        let searched = catalog.visit((store, progress), newest, &mut |tick| {
+        let searched = store.visit((catalog, progress), newest, &mut |tick| {
             for change in tick.changes() {
                 found =
                     change.flush(database).map(|it| (change.id, flush_text(it))).or(found.take());
@@ -168,7 +168,7 @@ fn last_flush(
         searched.with_context(|| {
             format!(
                 "the last flush is unknown, so use --time or --before; {}",
-                catalog.describe(store)
+                store.describe(catalog)
             )
         })?;
         if let Some((id, text)) = found {
@@ -187,15 +187,8 @@ fn flush_text(flush: Args<'_>) -> String {
     }
 }
 
-/// Collects the changes between a base and an id.
-struct ChangeReader {
-    /// The last entry of each data shard in the base.
-    indexes: Indexes,
-    end: ChangeId,
-    is_base_too_new: bool,
-    reached_ms: u64,
-    /// The ticks with changes that still wait for a transaction: their times and ends.
-    incomplete: VecDeque<(u64, Indexes)>,
+/// Collects the changes that a restore replays.
+struct ChangeLog {
     changes: u64,
     commands: Bucket,
     log: Log,
@@ -203,49 +196,17 @@ struct ChangeReader {
     warnings: BTreeSet<String>,
 }
 
-impl ChangeReader {
-    fn new(manifest: &Manifest, base: &Base, end: ChangeId) -> Self {
-        let began_ms = super::time(&manifest.began).unwrap_or(0);
+impl ChangeLog {
+    fn new(manifest: &Manifest) -> Self {
         let mut log = Log::new();
         log.add_bytes(manifest.shards.iter().map(|shard| shard.bytes).sum());
         Self {
-            indexes: manifest.shards.iter().map(|shard| (shard.shard, shard.index)).collect(),
-            end,
-            is_base_too_new: false,
-            // The manifest has the archiver's clock.
-            reached_ms: began_ms.min(base.time_ms),
-            incomplete: VecDeque::new(),
             changes: 0,
             commands: Bucket::new(0),
             log,
             functions: None,
             warnings: BTreeSet::new(),
         }
-    }
-
-    fn read(&mut self, tick: &Tick<'_>) -> anyhow::Result<ControlFlow<()>> {
-        if self.incomplete.is_empty() {
-            self.reached_ms = self.reached_ms.max(tick.head.quiet_ms.min(self.end.tick - 1));
-        }
-        for change in tick.changes() {
-            let is_in_base = self.indexes.get(&change.shard).is_some_and(|it| change.index <= *it);
-            if change.id == self.end {
-                self.is_base_too_new = is_in_base;
-            } else if change.id < self.end && !is_in_base {
-                self.add(change)?;
-            }
-        }
-        if tick.head.id >= self.end.tick {
-            return Ok(ControlFlow::Break(()));
-        }
-        self.incomplete.push_back((tick.head.complete_ms, tick.head.ends.clone()));
-        let is_passed = |(_, ends): &mut (u64, Indexes)| {
-            ends.iter().all(|(shard, end)| tick.passed.get(shard) > Some(end))
-        };
-        while let Some((complete_ms, _)) = self.incomplete.pop_front_if(is_passed) {
-            self.reached_ms = self.reached_ms.max(complete_ms);
-        }
-        Ok(ControlFlow::Continue(()))
     }
 
     fn add(&mut self, change: Change<'_>) -> anyhow::Result<()> {
@@ -273,8 +234,8 @@ impl ChangeReader {
 
     fn replay(
         self,
-        base: &Fetched,
-        manifest: &Manifest,
+        (base, manifest): (&Fetched, &Manifest),
+        filter: &ChangeFilter,
         progress: &mut Progress,
     ) -> anyhow::Result<Moment> {
         let mut partition = Partition::new(&self.log);
@@ -303,7 +264,8 @@ impl ChangeReader {
                 replay.into_snapshot(&mut |it| if it.is_empty() { Ok(()) } else { write(it) });
             written.and_then(|()| write(&[])).with_context(temporary_trouble)?;
         }
-        let Self { reached_ms, end, changes, functions, warnings, log, .. } = self;
+        let Self { changes, functions, warnings, log, .. } = self;
+        let ChangeFilter { reached_ms, end, .. } = *filter;
         let replayed = file.into_inner().with_context(temporary_trouble)?;
         Ok(Moment { reached_ms, end, changes, functions, warnings, touched: log.touched, replayed })
     }

@@ -4,22 +4,23 @@ use std::io::Write as _;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 
+use flotilla_archive::Catalog;
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_server::utc;
 use serde_json::json;
 
-use super::catalog::{Catalog, Damaged};
+use super::catalog::Damaged;
 use super::store::Store;
 use crate::backup::check;
 use crate::print::count;
 
 /// Prints the spans and the faults of an archive; with `reads_all`, after checking every file.
 pub(crate) fn report(store: &Store, reads_all: bool, as_json: bool) -> anyhow::Result<ExitCode> {
-    let mut catalog = Catalog::read(store)?;
+    let mut catalog = store.catalog()?;
     if reads_all {
         verify(store, &mut catalog, &mut Progress::new())?;
     }
-    let (spans, faults) = (catalog.spans(), catalog.faults(store));
+    let (spans, faults) = (catalog.spans(), store.faults(&catalog));
     let sizes = catalog.bases.iter().map(|base| &base.bytes).chain(catalog.segments.values());
     let (bytes, mut out): (u64, _) = (sizes.sum(), std::io::stdout().lock());
     if as_json {
@@ -37,7 +38,7 @@ pub(crate) fn report(store: &Store, reads_all: bool, as_json: bool) -> anyhow::R
         let (bases, segments) =
             (count(catalog.bases.len(), "base"), count(catalog.segments.len(), "segment"));
         writeln!(out, "{}: {bases} and {segments}, {}", store.shown, mib(bytes))?;
-        writeln!(out, "{}", catalog.describe(store))?;
+        writeln!(out, "{}", store.describe(&catalog))?;
     }
     let is_sound = faults.is_empty() && !spans.is_empty();
     Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -56,7 +57,7 @@ fn verify(store: &Store, catalog: &mut Catalog, progress: &mut Progress) -> anyh
     }
     let mut left: Vec<_> = catalog.segments.keys().copied().collect();
     while let Err(error) =
-        catalog.visit((store, progress), &left, &mut |_| Ok(ControlFlow::Continue(())))
+        store.visit((catalog, progress), &left, &mut |_| Ok(ControlFlow::Continue(())))
     {
         error.downcast::<Damaged>()?;
         let damaged = left.iter().position(|segment| !catalog.segments.contains_key(segment));

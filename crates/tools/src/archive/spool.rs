@@ -1,47 +1,27 @@
 //! The archiver's local directory, in which segments wait for the store, and bases are made.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Context as _;
+use flotilla_archive::{Ack, Archiver, Segment};
 use rustix::fs::{FlockOperation, flock};
 
-use super::segment::Segment;
 use super::store::Store;
 
-/// A segment that has waited this long is acknowledged, so that the cluster need not keep it. Until
-/// then, the loss of the spool leaves no hole.
-const TRUSTED_AFTER: Duration = Duration::from_secs(3);
 /// The name of the file that is being written.
 const PART: &str = "segment.part";
 
-/// The locked directory.
+/// The locked directory, with the state that the archiver's threads share.
 pub(super) struct Spool {
     path: PathBuf,
     directory: File,
-    state: Mutex<State>,
+    opened: Instant,
+    archiver: Mutex<Archiver>,
     added: Condvar,
-}
-
-#[derive(Default)]
-struct State {
-    /// The segments in their order, each with its size and the time of its arrival.
-    waiting: VecDeque<(Segment, u64, Instant)>,
-    bytes: u64,
-    /// The last segment that the store has taken.
-    stored: Option<Segment>,
-}
-
-/// The last segments that are safe in the spool or the store, and in the store.
-#[derive(Clone, Copy)]
-pub(super) struct Marks {
-    pub(super) safe: Option<Segment>,
-    pub(super) stored: Option<Segment>,
-    pub(super) waiting_bytes: u64,
 }
 
 impl Spool {
@@ -58,12 +38,10 @@ impl Spool {
             let entry = entry?;
             let segment = Segment::of_name(&entry.file_name().to_string_lossy().replace('_', "/"));
             let len = entry.metadata()?.len();
-            waiting.extend(segment.map(|segment| (segment, len, Instant::now())));
+            waiting.extend(segment.map(|segment| (segment, len)));
         }
-        waiting.sort_unstable();
-        let bytes = waiting.iter().map(|(_, len, _)| len).sum();
-        let state = Mutex::new(State { waiting: waiting.into(), bytes, stored: None });
-        Ok(Self { path: path.to_owned(), directory, state, added: Condvar::new() })
+        let (archiver, opened) = (Mutex::new(Archiver::new(waiting, 0)), Instant::now());
+        Ok(Self { path: path.to_owned(), directory, opened, archiver, added: Condvar::new() })
     }
 
     /// The directory for a base.
@@ -72,59 +50,64 @@ impl Spool {
     }
 
     /// Adds a segment, and syncs it.
-    pub(super) fn add(&self, segment: Segment, file: &[u8]) -> anyhow::Result<()> {
+    pub(super) fn add(&self, segment: Segment, ticks: &[u8]) -> anyhow::Result<()> {
+        let file = segment.encode(ticks);
         let write = || {
             let mut part = File::create(self.path.join(PART))?;
-            part.write_all(file).and_then(|()| part.sync_data())?;
+            part.write_all(&file).and_then(|()| part.sync_data())?;
             std::fs::rename(self.path.join(PART), self.path_of(segment))?;
             self.directory.sync_all()
         };
         write().with_context(|| format!("can't write to {}", self.path.display()))?;
-        let mut state = self.state();
-        state.waiting.push_back((segment, file.len() as u64, Instant::now()));
-        state.bytes += file.len() as u64;
+        let sizes = [file.len(), ticks.len()].map(|len| len as u64);
+        self.archiver().on_spooled(segment, sizes, self.now_ms());
         self.added.notify_one();
         Ok(())
     }
 
-    /// The newest segment that waits.
-    pub(super) fn last(&self) -> Option<Segment> {
-        self.state().waiting.back().map(|(segment, ..)| *segment)
-    }
-
-    pub(super) fn marks(&self) -> Marks {
-        let State { waiting, bytes, stored } = &*self.state();
-        let is_late = waiting.front().is_some_and(|(.., since)| since.elapsed() >= TRUSTED_AFTER);
-        let spooled = waiting.back().filter(|_| is_late).map(|(segment, ..)| *segment);
-        Marks { safe: spooled.or(*stored), stored: *stored, waiting_bytes: *bytes }
+    pub(super) fn ack(&self) -> Ack {
+        self.archiver().ack(self.now_ms())
     }
 
     /// Waits for a segment, and moves the oldest one into the store.
     pub(super) fn upload_next(&self, store: &Store) -> anyhow::Result<()> {
-        let state = self.added.wait_while(self.state(), |state| state.waiting.is_empty());
-        let (segment, len, _) = state.unwrap_or_else(PoisonError::into_inner).waiting[0];
+        let archiver = self.added.wait_while(self.archiver(), |it| it.next_upload().is_none());
+        let next = archiver.unwrap_or_else(PoisonError::into_inner).next_upload();
+        let segment = next.expect("the wait has ended");
         let path = self.path_of(segment);
         let file = std::fs::read(&path).with_context(|| path.display().to_string())?;
         store.put(&segment.name(), file)?;
         std::fs::remove_file(&path).with_context(|| path.display().to_string())?;
-        let mut state = self.state();
-        state.waiting.pop_front();
-        (state.bytes, state.stored) = (state.bytes - len, Some(segment));
+        self.archiver().on_stored();
         Ok(())
+    }
+
+    pub(super) fn archiver(&self) -> MutexGuard<'_, Archiver> {
+        self.archiver.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn path_of(&self, segment: Segment) -> PathBuf {
         self.path.join(segment.name().replace('/', "_"))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn now_ms(&self) -> u64 {
+        self.opened.elapsed().as_millis() as u64
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The null device takes writes, and refuses syncs.
+    #[test]
+    fn a_segment_that_cannot_be_synced_is_not_spooled() {
+        let root = tempfile::tempdir().expect("a directory for the test");
+        let spool = Spool::open(root.path()).expect("it exists");
+        std::os::unix::fs::symlink("/dev/null", root.path().join(PART)).expect("room");
+        assert!(spool.add(Segment { chain: 1, after: 1, end: 2 }, b"bytes").is_err());
+        assert_eq!(spool.archiver().next_upload(), None);
+    }
 
     #[test]
     fn segments_outlast_a_restart_and_count_as_stored_in_their_order() {
@@ -137,10 +120,11 @@ mod tests {
         assert!(Spool::open(&path).is_err_and(|it| it.to_string().contains("another archiver")));
         drop(spool);
         let spool = Spool::open(&path).expect("the lock is free");
-        assert_eq!((spool.last(), spool.marks().safe), (Some(two), None));
+        assert_eq!(spool.archiver().head().map(|it| it.end), Some(two.end));
+        assert_eq!(spool.ack().safe, 0);
         spool.upload_next(&store).expect("room");
-        let Marks { stored, waiting_bytes, .. } = spool.marks();
-        assert_eq!((stored, waiting_bytes), (Some(one), 5));
-        assert_eq!(store.get(&one.name()).ok().flatten().as_deref(), Some(&b"bytes"[..]));
+        assert_eq!(spool.ack().safe, one.end);
+        assert_eq!(spool.archiver().spooled_bytes(), two.encode(b"bytes").len() as u64);
+        assert_eq!(store.get(&one.name()).ok().flatten(), Some(one.encode(b"bytes")));
     }
 }

@@ -4,13 +4,12 @@
 //! |---|---|
 //! | 8 | `FLOTLOG` and the format, 1 |
 //! | 8 + 8 + 8 | the chain, the tick before the first one, and the last tick |
-//! | 4 + … | the length of the [ticks](super::tick), and these as an LZ4 block |
+//! | 4 + … | the length of the [ticks](Tick), and these as an LZ4 block |
 //! | 8 | CRC-64/NVMe of all before |
 
-use anyhow::{Context as _, ensure};
 use crc_fast::{CrcAlgorithm, checksum};
 
-use super::tick::Tick;
+use crate::tick::Tick;
 
 const MAGIC: &[u8; 8] = b"FLOTLOG\x01";
 const HOUR_MS: u64 = 3_600_000;
@@ -19,42 +18,51 @@ const TICKS_MAX: usize = 15;
 
 /// The place of a segment in its archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Segment {
-    pub(super) chain: u64,
-    pub(super) after: u64,
-    pub(super) end: u64,
+pub struct Segment {
+    /// The id at which the stream began.
+    pub chain: u64,
+    /// The tick before the first one.
+    pub after: u64,
+    /// The last tick.
+    pub end: u64,
 }
 
 impl Segment {
-    pub(super) fn name(self) -> String {
+    /// The path of the file.
+    pub fn name(self) -> String {
         let Self { chain, after, end } = self;
         format!("{chain:013}/log/{:013}/{after:013}-{end:013}", after / HOUR_MS * HOUR_MS)
     }
 
-    pub(super) fn of_name(name: &str) -> Option<Self> {
+    /// The segment with this path, if the file is one.
+    pub fn of_name(name: &str) -> Option<Self> {
         let [chain, "log", _, ids] = name.split('/').collect::<Vec<_>>()[..] else { return None };
         let (after, end) = ids.split_once('-')?;
         let [chain, after, end] = [chain, after, end].map(|number| number.parse().ok());
         Some(Self { chain: chain?, after: after?, end: end? }).filter(|it| it.after < it.end)
     }
 
-    pub(super) fn encode(self, ticks: &[u8]) -> Vec<u8> {
+    /// Returns the file with these ticks.
+    pub fn encode(self, ticks: &[u8]) -> Vec<u8> {
         let mut file = [self.head(), lz4_flex::compress_prepend_size(ticks)].concat();
         file.extend(checksum(CrcAlgorithm::Crc64Nvme, &file).to_le_bytes());
         file
     }
 
     /// Returns the ticks, after checking that the file is whole and has the right name.
-    pub(super) fn decode(self, file: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let (body, sum) = file.split_last_chunk().context("it is too short")?;
-        ensure!(checksum(CrcAlgorithm::Crc64Nvme, body).to_le_bytes() == *sum, "checksum mismatch");
-        ensure!(body.starts_with(MAGIC), "it has the format of a later version");
-        let block = body.strip_prefix(&self.head()[..]).context("it belongs under another name")?;
-        let ticks = lz4_flex::decompress_size_prepended(block).ok().context("invalid LZ4")?;
+    pub fn decode(self, file: &[u8]) -> Result<Vec<u8>, &'static str> {
+        let (body, sum) = file.split_last_chunk().ok_or("it is too short")?;
+        if checksum(CrcAlgorithm::Crc64Nvme, body).to_le_bytes() != *sum {
+            return Err("checksum mismatch");
+        } else if !body.starts_with(MAGIC) {
+            return Err("it has the format of a later version");
+        }
+        let block = body.strip_prefix(&self.head()[..]).ok_or("it belongs under another name")?;
+        let ticks = lz4_flex::decompress_size_prepended(block).map_err(|_| "invalid LZ4")?;
         let mut rest = &ticks[..];
         let last = std::iter::from_fn(|| Tick::take(&mut rest)).last().map(|tick| tick.head.id);
-        ensure!(last == Some(self.end) && rest.is_empty(), "its changes can't be decoded");
-        Ok(ticks)
+        let is_whole = last == Some(self.end) && rest.is_empty();
+        is_whole.then_some(ticks).ok_or("its changes can't be decoded")
     }
 
     fn head(self) -> Vec<u8> {
@@ -65,7 +73,7 @@ impl Segment {
 
 /// Cuts a chain into segments. The cuts depend only on the ticks.
 #[derive(Debug)]
-pub(super) struct Cutter {
+pub struct Cutter {
     chain: u64,
     after: u64,
     ticks: Vec<u8>,
@@ -73,12 +81,13 @@ pub(super) struct Cutter {
 }
 
 impl Cutter {
-    pub(super) fn new(chain: u64, after: u64) -> Self {
+    /// Begins behind a tick.
+    pub fn new(chain: u64, after: u64) -> Self {
         Self { chain, after, ticks: Vec::new(), count: 0 }
     }
 
     /// Adds a tick. Returns the segment with its ticks if the tick is the first of a later second.
-    pub(super) fn push(&mut self, tick: &Tick<'_>) -> Option<(Segment, Vec<u8>)> {
+    pub fn push(&mut self, tick: &Tick<'_>) -> Option<(Segment, Vec<u8>)> {
         self.ticks.extend_from_slice(tick.bytes);
         self.count += 1;
         let (chain, after, end) = (self.chain, self.after, tick.head.id);

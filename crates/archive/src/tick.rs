@@ -11,13 +11,13 @@ use flotilla_kv::changes::{self, Indexes, numbers_in};
 use flotilla_kv::feed::{Tag, first_unit, take_item};
 use flotilla_shard::sharding::from_json;
 
-use crate::migrate::replay::is_among;
-
 /// The id of a change: its tick, and its number in that tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ChangeId {
-    pub(crate) tick: u64,
-    pub(crate) number: u64,
+pub struct ChangeId {
+    /// The tick's id.
+    pub tick: u64,
+    /// The number, from 0.
+    pub number: u64,
 }
 
 impl fmt::Display for ChangeId {
@@ -42,26 +42,30 @@ impl FromStr for ChangeId {
 
 /// A tick with its changes.
 #[derive(Debug)]
-pub(super) struct Tick<'a> {
-    pub(super) head: changes::Tick,
+pub struct Tick<'a> {
+    /// The tick as shard 0 has logged it.
+    pub head: changes::Tick,
     /// The first entry of each shard that is not wholly in the stream after this tick.
-    pub(super) passed: Indexes,
-    pub(super) bytes: &'a [u8],
+    pub passed: Indexes,
+    /// All items.
+    pub bytes: &'a [u8],
 }
 
 /// The effects of one command, script or transaction.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Change<'a> {
-    pub(super) id: ChangeId,
-    /// The shard and the entry that have committed the change.
-    pub(super) shard: u32,
-    pub(super) index: u64,
+pub struct Change<'a> {
+    /// The place in the stream.
+    pub id: ChangeId,
+    /// The shard that has committed the change.
+    pub shard: u32,
+    /// The entry that has committed it.
+    pub index: u64,
     items: &'a [u8],
 }
 
 impl<'a> Tick<'a> {
     /// Takes the first tick off `bytes`, if that tick is whole.
-    pub(super) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
+    pub fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         let mut end = 0;
         loop {
             let (len, tag, words) = first_unit(&bytes[end..])?;
@@ -74,7 +78,7 @@ impl<'a> Tick<'a> {
     }
 
     /// The changes, in their order.
-    pub(super) fn changes(&self) -> impl Iterator<Item = Change<'a>> + use<'a> {
+    pub fn changes(&self) -> impl Iterator<Item = Change<'a>> + use<'a> {
         let (mut rest, mut origin) = (self.bytes, [0; 2]);
         let mut next = ChangeId { tick: self.head.id, number: 0 };
         std::iter::from_fn(move || {
@@ -95,20 +99,22 @@ impl<'a> Tick<'a> {
 
 impl<'a> Change<'a> {
     /// The commands, and the losses that they imply.
-    pub(super) fn items(self) -> impl Iterator<Item = (Tag, Args<'a>)> {
+    pub fn items(self) -> impl Iterator<Item = (Tag, Args<'a>)> {
         let mut rest = self.items;
         std::iter::from_fn(move || take_item(&mut rest)).filter(|(tag, _)| !tag.ends_unit())
     }
 
-    pub(super) fn commands(self) -> impl Iterator<Item = Args<'a>> {
+    /// The commands alone.
+    pub fn commands(self) -> impl Iterator<Item = Args<'a>> {
         self.items().filter(|(tag, _)| *tag != Tag::Loss).map(|(_, command)| command)
     }
 
     /// The change's `FLUSHALL`, or its `FLUSHDB` of this database or of any.
-    pub(super) fn flush(self, database: Option<u8>) -> Option<Args<'a>> {
+    pub fn flush(self, database: Option<u8>) -> Option<Args<'a>> {
         self.commands().find(|command| {
             let is_meant = database.is_none_or(|it| it == command.database());
-            is_among(*command, &[b"flushall"]) || (is_meant && is_among(*command, &[b"flushdb"]))
+            let is_named = |name| command.name().is_some_and(|it| it.eq_ignore_ascii_case(name));
+            is_named(b"flushall") || (is_meant && is_named(b"flushdb"))
         })
     }
 }

@@ -1,0 +1,33 @@
+//! Continuous backup (P38): an *archive* is backups plus the stream of changes, in files.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `archive.json` | the format, and the cluster's id |
+//! | `CHAIN/base/AFTER/…` | a *base*: a backup that has all changes up to the tick `AFTER` |
+//! | `CHAIN/log/HOUR/AFTER-END` | a *segment*: the changes behind the tick `AFTER`, up to `END` |
+//!
+//! A *chain* is one unbroken stream, named by the id at which it began. Files never change, and a
+//! segment's name always means the same bytes. So a repeated write does no harm.
+//!
+//! This crate does no IO and reads no clock, so that the simulator can run it.
+//!
+//! | step | type |
+//! |---|---|
+//! | the cluster sends ticks with their changes | [`Start`], [`Incoming`], [`Tick`] |
+//! | the archiver cuts them into segments, spools and uploads these | [`Cutter`], [`Archiver`] |
+//! | the names say which times can be restored | [`Catalog`] |
+//! | a restore replays the changes up to a moment on a base | [`ChangeFilter`] |
+
+mod archiver;
+mod catalog;
+mod filter;
+mod segment;
+mod stream;
+mod tick;
+
+pub use self::archiver::{Archiver, Head};
+pub use self::catalog::{Base, Catalog, Span};
+pub use self::filter::ChangeFilter;
+pub use self::segment::{Cutter, Segment};
+pub use self::stream::{Ack, Gone, Incoming, MalformedTick, Start, continuation};
+pub use self::tick::{Change, ChangeId, Tick};

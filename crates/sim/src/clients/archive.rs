@@ -1,0 +1,203 @@
+//! The archiver's store, and the restores from it. A base is read straight from the replicas.
+//!
+//! - A chain's first base and its changes give each later base, and in the end the present keys.
+//! - No change follows the moment that a restore claims to have reached.
+//! - The deletion of old files leaves the kept time restorable.
+
+use std::collections::BTreeMap;
+
+use flotilla_archive::{Archiver, Base, Catalog, Change, ChangeFilter, ChangeId, Segment, Tick};
+use flotilla_kv::changes::Indexes;
+use flotilla_kv::feed::Tag;
+use flotilla_kv::keyspace::DATABASES;
+use flotilla_kv::{ArgsBuf, Machine, Replay, WHOLE_SHARD};
+use flotilla_resp::{Value, parse_value};
+use flotilla_shard::{META, ShardId, Slot, slot_of};
+
+use super::copies::{LATE_MS, apply, contents, difference};
+use crate::clock::right_ms;
+use crate::cluster::Cluster;
+
+/// The time that must stay restorable.
+const KEEP_MS: u64 = 3_000;
+const AFTER_ALL: ChangeId = ChangeId { tick: u64::MAX, number: 0 };
+
+/// The files in the store.
+#[derive(Debug, Default)]
+pub(super) struct Archive {
+    catalog: Catalog,
+    segments: BTreeMap<Segment, Vec<u8>>,
+    backups: BTreeMap<Base, Backup>,
+    /// The entries that were committed by some true times.
+    commits: Vec<(u64, Indexes)>,
+}
+
+/// The keys of all data shards after these entries: each with its database, expiry and dump.
+#[derive(Debug)]
+struct Backup {
+    indexes: Indexes,
+    keys: Vec<(u8, [Vec<u8>; 3])>,
+}
+
+impl Archive {
+    pub(super) fn note_commits(&mut self, cluster: &Cluster) {
+        self.commits.push((right_ms(cluster.now), committed(cluster)));
+    }
+
+    pub(super) fn put(&mut self, segment: Segment, file: &[u8]) -> Result<(), String> {
+        let start = Segment { end: 0, ..segment };
+        let next = self.segments.range(start..).next();
+        let twin = next.filter(|(it, _)| (it.chain, it.after) == (start.chain, start.after));
+        if twin.is_some_and(|(_, known)| known != file) {
+            return Err(format!("{} differs from an earlier segment", segment.name()));
+        }
+        self.catalog.segments.insert(segment, file.len() as u64);
+        self.segments.insert(segment, file.to_vec());
+        Ok(())
+    }
+
+    pub(super) fn last_segment(&self) -> Option<Segment> {
+        self.segments.keys().next_back().copied()
+    }
+
+    /// Takes a base if the chain needs one, and now and then. Then deletes old files.
+    pub(super) fn keep_up(&mut self, cluster: &mut Cluster, archiver: &mut Archiver) {
+        let Some(head) = archiver.head() else { return };
+        let last = self.catalog.last_base(head.chain).map(|(base, _)| base.after);
+        if last.is_none_or(|after| after < head.end && cluster.random.chance(10)) {
+            let Some(backup) = Backup::take(cluster) else { return };
+            let base = Base { chain: head.chain, after: head.end, time_ms: head.end, bytes: 0 };
+            self.backups.insert(base, backup);
+            self.catalog.bases = self.backups.keys().cloned().collect();
+            if cluster.random.chance(20) && !self.delete_before(head.end.saturating_sub(KEEP_MS)) {
+                cluster.fail("the archiver has deleted a time that it must keep".to_owned());
+            }
+        }
+        archiver.on_base(head.chain);
+    }
+
+    /// Restores the moment of each base of a chain, and the present, from the first base.
+    pub(super) fn check(&self, cluster: &mut Cluster, chain: Option<u64>) -> Result<(), String> {
+        let mut bases = self.backups.iter().filter(|(base, _)| Some(base.chain) == chain);
+        let (base, first) = bases.next().ok_or("there is no base")?;
+        let present = Backup::take(cluster).ok_or("no backup succeeds")?;
+        let mut ticks = Vec::new();
+        for segment in self.catalog.segments_after(base.chain, base.after) {
+            ticks.extend(segment.decode(&self.segments[&segment])?);
+        }
+        let changes = self.changes_after(first, &ticks, cluster.time_error_ms())?;
+        // A restore names the streams that lose their producers. None keeps its count of
+        // duplicates.
+        let has_loss = changes.iter().flat_map(|it| it.items()).any(|(tag, _)| tag == Tag::Loss);
+        let left_out = &["Messages {", "Window {", "Record("][..if has_loss { 3 } else { 1 }];
+        for later in [&present].into_iter().chain(bases.map(|(_, backup)| backup)) {
+            let mut keys = first.load()?;
+            let is_due = |it: &&Change<'_>| later.indexes.get(&it.shard) >= Some(&it.index);
+            for command in changes.iter().filter(is_due).flat_map(|it| it.commands()) {
+                apply(&mut keys, command.database(), &command.iter().collect::<Vec<_>>())?;
+            }
+            let [restored, expected] = [keys, later.load()?].map(|keys| {
+                let mut contents = contents(&keys);
+                for (parts, _) in contents.values_mut() {
+                    parts.retain(|part| !left_out.iter().any(|it| part.starts_with(it)));
+                }
+                contents
+            });
+            difference(&restored, &expected, cluster.time_error_ms()).map_or(Ok(()), Err)?;
+        }
+        cluster.counters.changes_restored += changes.len() as u64;
+        Ok(())
+    }
+
+    /// The changes that a restore replays on a backup.
+    fn changes_after<'a>(
+        &self,
+        backup: &Backup,
+        mut ticks: &'a [u8],
+        time_error_ms: u64,
+    ) -> Result<Vec<Change<'a>>, String> {
+        let mut filter = ChangeFilter::new(backup.indexes.clone(), 0, AFTER_ALL);
+        let mut changes = Vec::new();
+        while let Some(tick) = Tick::take(&mut ticks) {
+            let reached_ms = filter.reached_ms.saturating_sub(time_error_ms);
+            let before = self.commits.iter().rfind(|(ms, _)| *ms < reached_ms);
+            _ = filter.read(&tick, |change| {
+                if before.is_some_and(|(_, it)| it.get(&change.shard) >= Some(&change.index)) {
+                    return Err(format!("the moment {reached_ms} lacks the change {}", change.id));
+                }
+                changes.push(change);
+                Ok(())
+            })?;
+        }
+        Ok(changes)
+    }
+
+    /// Returns whether `first_ms` can be restored as before.
+    fn delete_before(&mut self, first_ms: u64) -> bool {
+        let can_restore = |it: &Catalog| it.bases_for(first_ms, AFTER_ALL).next().is_some();
+        let could_restore = can_restore(&self.catalog);
+        if let Some(kept) = self.catalog.oldest_kept(first_ms).cloned() {
+            let start = Segment { chain: kept.chain, after: kept.after, end: 0 };
+            self.backups = self.backups.split_off(&kept);
+            self.segments = self.segments.split_off(&start);
+            self.catalog.bases.retain(|base| *base >= kept);
+            self.catalog.segments = self.catalog.segments.split_off(&start);
+        }
+        can_restore(&self.catalog) == could_restore
+    }
+}
+
+impl Backup {
+    /// Succeeds if each data shard has a replica with all committed entries, no open transaction,
+    /// and no expired key that awaits its deletion.
+    fn take(cluster: &Cluster) -> Option<Self> {
+        let (indexes, mut keys) = (committed(cluster), Vec::new());
+        for (shard, index) in &indexes {
+            let nodes = (0..cluster.machines.len()).filter_map(|at| cluster.node_at(at));
+            let mut tables = nodes.filter_map(|node| node.table(ShardId(*shard)));
+            let table = tables.find(|table| table.applied_index() == *index)?;
+            let has_expired = table.next_expiry_ms().is_some_and(|ms| ms <= table.clock_ms());
+            if table.has_open_transactions() || has_expired {
+                return None;
+            }
+            for database in 0..DATABASES {
+                let Value::Array(names) = read(table, database, b"KEYS", None)? else {
+                    return None;
+                };
+                for name in names.iter().filter_map(Value::as_bytes) {
+                    let Value::Integer(at_ms) = read(table, database, b"PEXPIRETIME", Some(name))?
+                    else {
+                        return None;
+                    };
+                    let dump = read(table, database, b"DUMP", Some(name))?.as_bytes()?.to_vec();
+                    keys.push((database, [name.into(), at_ms.max(0).to_string().into(), dump]));
+                }
+            }
+        }
+        Some(Self { indexes, keys })
+    }
+
+    fn load(&self) -> Result<Replay, String> {
+        let mut keys = Replay::new(LATE_MS);
+        for (database, [name, at_ms, dump]) in &self.keys {
+            apply(&mut keys, *database, &[b"RESTORE", name, at_ms, dump, b"ABSTTL"])?;
+        }
+        Ok(keys)
+    }
+}
+
+/// The last committed entry of each data shard.
+fn committed(cluster: &Cluster) -> Indexes {
+    let shards = cluster.checkers.voters.keys().filter(|shard| **shard != META);
+    let last = |shard| cluster.checkers.states.last_committed(shard).map(|(index, _)| index);
+    shards.filter_map(|shard| Some((shard.0, last(*shard)?))).collect()
+}
+
+/// Runs a read of one key, or else of the pattern `*`.
+fn read(table: &Machine, database: u8, command: &[u8], key: Option<&[u8]>) -> Option<Value> {
+    let (mut args, mut reply) = (ArgsBuf::from_slices(&[command, key.unwrap_or(b"*")]), Vec::new());
+    args.set_database(database);
+    let slot = key.map_or(WHOLE_SHARD, |key| slot_of(key).0);
+    table.read(args.as_args(), slot, table.generation(Slot(0)), 0, &mut reply);
+    Some(parse_value(&reply).ok()??.0)
+}

@@ -1,0 +1,207 @@
+//! The archiver (P38), with a spool and a store in memory. The process is killed, the spool is
+//! lost, and the store is down or loses its replies.
+//!
+//! - A segment's name always means the same bytes.
+//! - The archiver calls only those ticks stored that the store has.
+//! - A chain ends only with a spool that was acknowledged and then lost.
+//! - [`super::archive`] checks the restores.
+
+use std::collections::BTreeMap;
+
+use flotilla_archive::{Archiver, Cutter, Gone, Incoming, Segment, Start, continuation};
+use flotilla_node::PortKind;
+use flotilla_resp::Value;
+
+use super::archive::Archive;
+use super::poller::{Poller, Received};
+use crate::clock::{MILLI, Micros, SECOND};
+use crate::cluster::Cluster;
+use crate::features::Feature;
+use crate::network::{Party, Piece};
+
+/// The usual time between two steps.
+const PACE: Micros = 100 * MILLI;
+/// The archiver leaves a node that has been silent for this long.
+const SILENCE_MAX: Micros = 2 * SECOND;
+/// The spool's segments are acknowledged after this time at the earliest.
+const TRUSTED_AFTER: Micros = 3 * SECOND - MILLI;
+
+/// The archiver of a run.
+#[derive(Debug)]
+pub(crate) struct ArchiverClient {
+    poller: Poller<()>,
+    archiver: Archiver,
+    /// The open stream, and the time of its last bytes.
+    stream: Option<(Incoming, Cutter)>,
+    heard_at: Micros,
+    /// The files, each with the time of its arrival.
+    spool: BTreeMap<Segment, (Vec<u8>, Micros)>,
+    archive: Archive,
+    store_returns_at: Micros,
+    /// The last chain that the cluster has begun, and the requests for one without an answer.
+    chain: u64,
+    open_starts: u64,
+    /// Whether a spool was lost with an old segment in it.
+    may_have_hole: bool,
+}
+
+impl ArchiverClient {
+    pub(super) fn start(cluster: &mut Cluster) -> Option<Self> {
+        if !cluster.config.features.has(Feature::Replication) || cluster.random.chance(30) {
+            return None;
+        }
+        let poller = Poller::new(Party::Archiver);
+        poller.wake_after(cluster, PACE);
+        Some(Self {
+            poller,
+            archiver: Archiver::new(Vec::new(), 0),
+            stream: None,
+            heard_at: 0,
+            spool: BTreeMap::new(),
+            archive: Archive::default(),
+            store_returns_at: 0,
+            chain: 0,
+            open_starts: 0,
+            may_have_hole: false,
+        })
+    }
+
+    pub(super) fn poll(&mut self, cluster: &mut Cluster) {
+        self.poller.wake_after(cluster, PACE);
+        self.archive.note_commits(cluster);
+        if cluster.is_in_fault_phase() {
+            self.strike(cluster);
+        }
+        if self.store_returns_at <= cluster.now || !cluster.is_in_fault_phase() {
+            self.upload(cluster);
+            self.archive.keep_up(cluster, &mut self.archiver);
+        }
+        if cluster.now > self.heard_at + SILENCE_MAX {
+            self.poller.hang_up(cluster);
+        }
+        let machine = cluster.random.position(cluster.machines.len());
+        self.poller.connect(cluster, machine, PortKind::Plain);
+        if self.stream.is_some() {
+            let ack = self.archiver.ack(cluster.now / MILLI);
+            let is_claimed = |it: &Segment| it.chain == self.chain && it.end <= ack.stored;
+            if self.spool.keys().any(is_claimed) {
+                cluster.fail(format!("the archiver sends {ack}, but has not stored that tick"));
+            }
+            self.poller.tell(cluster, format!("{ack}\r\n").as_bytes());
+        }
+    }
+
+    pub(super) fn on_dialed(&mut self, cluster: &mut Cluster, id: Option<u64>) {
+        (self.stream, self.heard_at) = (None, cluster.now);
+        self.poller.on_dialed(id);
+        let start = self.archiver.start();
+        self.open_starts += u64::from(id.is_some() && matches!(start, Start::New));
+        let greeting =
+            ["REPLCONF reader archive capa flotilla-changes".to_owned(), start.request()];
+        self.poller.send(cluster, greeting.map(|command| (command, ())));
+    }
+
+    pub(super) fn receive(&mut self, cluster: &mut Cluster, id: u64, piece: Piece) {
+        self.poller.receive(id, piece);
+        if let Err(wrong) = self.read(cluster) {
+            cluster.fail(format!("the archiver: {wrong}"));
+        }
+    }
+
+    /// Describes what the archive still lacks, after the faults.
+    pub(super) fn audit(&mut self, cluster: &mut Cluster) -> Option<String> {
+        let chain = self.archiver.head().map(|head| head.chain);
+        let amiss = cluster.is_upgraded().then(|| self.archive.check(cluster, chain).err())?;
+        amiss.map(|it| format!("the archive: {it}"))
+    }
+
+    pub(super) fn stop(mut self, cluster: &mut Cluster) {
+        self.poller.hang_up(cluster);
+    }
+
+    fn strike(&mut self, cluster: &mut Cluster) {
+        let is_trusted = self.spool.values().any(|(_, since)| since + TRUSTED_AFTER <= cluster.now);
+        if cluster.random.chance(if is_trusted { 10 } else { 1 }) {
+            self.spool.clear();
+            self.may_have_hole |= is_trusted;
+            return self.restart(cluster);
+        }
+        match cluster.random.between(0, 49) {
+            0 => self.store_returns_at = cluster.now + cluster.random.between(0, 8 * SECOND),
+            1 => self.poller.hang_up(cluster),
+            2 if self.store_returns_at <= cluster.now => self.restart(cluster),
+            _ => {}
+        }
+    }
+
+    fn restart(&mut self, cluster: &mut Cluster) {
+        self.poller.hang_up(cluster);
+        let spooled = self.spool.iter().map(|(segment, (file, _))| (*segment, file.len() as u64));
+        (self.stream, self.archiver) =
+            (None, Archiver::new(spooled.collect(), cluster.now / MILLI));
+        if self.archiver.head().is_none() {
+            self.archiver.continue_behind(self.archive.last_segment());
+        }
+    }
+
+    fn upload(&mut self, cluster: &mut Cluster) {
+        while let Some(segment) = self.archiver.next_upload() {
+            let Some((file, _)) = self.spool.get(&segment) else { return };
+            if let Err(wrong) = self.archive.put(segment, file) {
+                return cluster.fail(format!("the archiver: {wrong}"));
+            } else if cluster.is_in_fault_phase() && cluster.random.chance(30) {
+                return;
+            }
+            self.spool.remove(&segment);
+            self.archiver.on_stored();
+        }
+    }
+
+    fn read(&mut self, cluster: &mut Cluster) -> Result<(), String> {
+        while self.stream.is_none() {
+            match self.poller.take() {
+                Some(Received::Reply((), Value::Simple(text))) => self.on_answer(cluster, &text),
+                Some(Received::Reply((), Value::Error(text))) => {
+                    self.poller.hang_up(cluster);
+                    Gone::of(&text).map_or(Ok(()), |gone| self.give_up_chain(cluster, &gone))?;
+                }
+                _ => return Ok(()),
+            }
+        }
+        let Some((incoming, cutter)) = &mut self.stream else { return Ok(()) };
+        if !self.poller.unread.is_empty() {
+            self.heard_at = cluster.now;
+        }
+        incoming.buffer().append(&mut self.poller.unread);
+        while let Some(tick) = incoming.next_tick().map_err(|it| it.to_string())? {
+            if let Some((segment, ticks)) = cutter.push(&tick) {
+                let file = segment.encode(&ticks);
+                let sizes = [file.len(), ticks.len()].map(|len| len as u64);
+                self.spool.insert(segment, (file, cluster.now));
+                self.archiver.on_spooled(segment, sizes, cluster.now / MILLI);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_answer(&mut self, cluster: &mut Cluster, text: &str) {
+        let Some((chain, after)) = continuation(text) else { return };
+        if self.archiver.head().is_none() {
+            (self.chain, self.open_starts) = (chain, self.open_starts - 1);
+        } else {
+            cluster.counters.archives_continued += 1;
+        }
+        self.stream = Some((Incoming::default(), self.archiver.on_linked(chain, after)));
+    }
+
+    /// A start that got no answer may still replace the reader.
+    fn give_up_chain(&mut self, cluster: &mut Cluster, gone: &Gone) -> Result<(), String> {
+        let is_latest = self.archiver.head().is_some_and(|head| head.chain == self.chain);
+        if is_latest && !self.may_have_hole && self.open_starts == 0 {
+            return Err(format!("{gone}, although no acknowledged segment was lost"));
+        }
+        cluster.counters.chains_ended += 1;
+        self.archiver.continue_behind(self.archive.last_segment());
+        Ok(())
+    }
+}

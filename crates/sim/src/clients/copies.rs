@@ -1,0 +1,83 @@
+//! The keyspaces into which readers replay the cluster's changes, and their comparison.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::command::resolve;
+use flotilla_kv::{ArgsBuf, Replay};
+use flotilla_rdb::{Kind, Piece as Part, Reader, Record, Writer};
+
+/// A time of day after all others in a run.
+pub(super) const LATE_MS: u64 = 1 << 41;
+/// The consumer that stands in for `XNACK`, which the stream does not use.
+const RELEASED: &str = "consumer released";
+
+/// The parts of each key and library, as text, and the key's expiry.
+pub(super) type Contents = BTreeMap<String, (Vec<String>, Option<u64>)>;
+
+/// Executes a command, which must succeed.
+pub(super) fn apply(keys: &mut Replay, database: u8, words: &[&[u8]]) -> Result<(), String> {
+    let mut args = ArgsBuf::from_slices(words);
+    args.set_database(database);
+    let failure = |error: &[u8]| {
+        format!("{} fails: {}", words.join(&b' ').escape_ascii(), error.escape_ascii())
+    };
+    let spec = resolve(args.as_args()).map_err(|rejected| failure(&rejected.text()))?;
+    keys.apply(spec, args.as_args()).map(failure).map_or(Ok(()), Err)
+}
+
+/// The texts leave out times: a wall clock that is set changes the time of day of every expiry.
+pub(super) fn contents(keys: &Replay) -> Contents {
+    const VALID: &str = "the file is in memory, and valid";
+    let mut file = Writer::new(Vec::new(), Replay::SERVER.version());
+    let file = keys.write_to(&mut file).and_then(|()| file.finish()).expect(VALID);
+    let (mut reader, mut all) = (Reader::open(Box::new(&file[..])).expect(VALID), Contents::new());
+    while let Some(record) = reader.next_record().expect(VALID) {
+        let Record::Key(key) = record else {
+            all.insert(format!("{record:?}"), (Vec::new(), None));
+            continue;
+        };
+        let mut parts = vec![format!("{:?}, expires: {}", key.kind, key.expires_at_ms.is_some())];
+        reader.value(&mut |part| parts.push(text(part))).expect(VALID);
+        if matches!(key.kind, Kind::Set | Kind::Hash) {
+            parts.sort_unstable();
+        }
+        all.insert(
+            format!("{} in database {}", key.name.escape_ascii(), key.database),
+            (parts, key.expires_at_ms),
+        );
+    }
+    all
+}
+
+fn text(part: Part<'_>) -> String {
+    match part {
+        Part::Text(text) => text.escape_ascii().to_string(),
+        Part::Field(texts, at_ms) => format!("{texts:?}, expires: {}", at_ms.is_some()),
+        Part::Consumer { name, .. } => format!("consumer {}", name.escape_ascii()),
+        Part::Pending(it) => format!("consumer's entry {}, delivered {} times", it.id, it.count),
+        Part::Head(it) => format!("last id {}, {} added", it.last_id, it.entries_added),
+        // A file has the count of read entries only if the count is unusual.
+        Part::Group { name, last_id, .. } => format!("group {} at {last_id}", name.escape_ascii()),
+        other => format!("{other:?}"),
+    }
+}
+
+/// Describes a key in which the replayed contents differ from the expected ones.
+pub(super) fn difference(old: &Contents, new: &Contents, time_error_ms: u64) -> Option<String> {
+    old.keys().chain(new.keys()).find_map(|key| {
+        if let [Some(old), Some(new)] = [old, new].map(|side| side.get(key)?.1)
+            && old.abs_diff(new) > time_error_ms
+        {
+            return Some(format!("{key} expires at {old}, and not at {new}"));
+        }
+        let mut sides = [old, new].map(|side| Some(side.get(key)?.0.clone()));
+        // The node has named this loss.
+        if sides.iter().flatten().flatten().any(|part| part == RELEASED) {
+            for parts in sides.iter_mut().flatten() {
+                parts.retain(|part| !part.starts_with("consumer"));
+            }
+        }
+        let [old, new] = sides;
+        (old != new).then(|| format!("{key} is {old:?}, and not {new:?}"))
+    })
+}
