@@ -465,6 +465,8 @@ fn a_key_expires_by_stamps_alone() {
     let get = ArgsBuf::from_slices(&[b"GET", b"k"]);
     let other = ArgsBuf::from_slices(&[b"GET", b"other"]);
     let size = ArgsBuf::from_slices(&[b"DBSIZE"]);
+    let both = ArgsBuf::from_slices(&[b"MGET", b"other", b"k"]);
+    assert!(single.machine.expiring_by(1_100).is_read_by(both.as_args()));
     for (args, clock, expected) in
         [(&get, 1_099, false), (&get, 1_100, true), (&other, 1_100, false), (&size, 1_100, true)]
     {
@@ -473,6 +475,15 @@ fn a_key_expires_by_stamps_alone() {
     single.tick(1_100);
     assert_eq!(single.read("GET k"), "_");
     assert_eq!((single.machine.key_count(), single.machine.next_expiry_ms()), (0, None));
+}
+
+#[test]
+fn a_collection_keeps_its_expiry_when_it_becomes_a_tree() {
+    let mut single = Single::new();
+    single.line("SADD set first");
+    single.line("PEXPIREAT set 5000");
+    (0..2_000).for_each(|n| _ = single.line(&format!("SADD set member:{n}")));
+    assert_eq!(single.read("PEXPIRETIME set"), ":5000");
 }
 
 #[test]

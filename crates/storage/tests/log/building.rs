@@ -105,6 +105,21 @@ fn what_is_built_on_a_file_that_has_gone_bad_meanwhile_is_bad() {
 }
 
 #[test]
+fn recovery_keeps_the_files_that_a_snapshot_builds_on() {
+    let (mut random, mut lane, mut state) = with_data(3);
+    for index in [10, 20] {
+        change(&mut state, &mut random, index, 2);
+        let (stored, _) = build(&mut lane, &state, index);
+        begin_at(&mut lane, stored);
+    }
+    let mut lane = lane.reopen();
+    lane.chores();
+    let file = lane.log.snapshot_file(SHARD).expect("there is a snapshot").clone();
+    assert_eq!(file.names().count(), 2);
+    check(&mut lane, &file.name, &state);
+}
+
+#[test]
 fn only_what_has_changed_is_written_and_the_disk_stays_bounded() {
     let mut random = Random(9);
     let mut lane = Lane::new(small());
