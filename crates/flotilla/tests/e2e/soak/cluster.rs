@@ -1,4 +1,5 @@
-//! The nodes of a soak: `serve` with a secret, a password and TLS, watched for ends and panics.
+//! The nodes of a soak: `serve` in zones, with a secret, a password and TLS, watched for ends and
+//! panics.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -48,6 +49,7 @@ impl Cluster {
         nodes.flags.push(format!("--max-memory={MEMORY_LIMIT}").leak());
         if seeds > 1 {
             nodes.prepare_ailments(PLACES.len());
+            nodes.spread_over_zones();
         }
         let tls = nodes.secure();
         nodes.flags.push("--founding-delay-ms=100");

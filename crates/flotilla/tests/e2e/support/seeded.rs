@@ -33,6 +33,7 @@ pub(crate) struct Seeded {
     /// The flags by which verbs log in.
     login: Vec<&'static str>,
     ailments: Option<Ailments>,
+    has_zones: bool,
     ports: PortRange,
     directory: TempDir,
 }
@@ -52,6 +53,7 @@ impl Seeded {
             segment_bytes: Some(SEGMENT_BYTES),
             login: Vec::new(),
             ailments: None,
+            has_zones: false,
             ports: PortRange::claim(PLACES),
             directory: tempfile::tempdir().expect("a directory for the test"),
         }
@@ -117,6 +119,7 @@ impl Seeded {
             .args(self.segment_bytes.map(|it| format!("--segment-bytes={it}")))
             .args(&self.flags);
         command.arg("--data").arg(self.disk(disk)).arg("--secret-file").arg(secrets);
+        command.args(self.has_zones.then(|| format!("--zone=zone-{place}")));
         if let Some(ailments) = &self.ailments {
             ailments.equip(&mut command, self.port(place));
         }
@@ -128,6 +131,13 @@ impl Seeded {
     pub(crate) fn prepare_ailments(&mut self, places: usize) {
         let ports: Vec<u16> = (1..=places).map(|place| self.port(place)).collect();
         self.ailments = Some(Ailments::prepare(self.directory.path(), &ports));
+    }
+
+    /// Puts each node into a zone of its own, with a round trip of 1 ms to the others.
+    pub(crate) fn spread_over_zones(&mut self) {
+        self.has_zones = true;
+        let ailments = self.ailments.as_mut().expect("they are prepared");
+        ailments.set_usual_delay(std::time::Duration::from_micros(500));
     }
 
     /// Makes the node at a place sick.

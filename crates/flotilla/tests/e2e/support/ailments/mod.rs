@@ -49,6 +49,8 @@ pub(crate) struct Ailments {
     directory: PathBuf,
     /// By the ports of the dialling and the dialled node.
     relays: BTreeMap<(u16, u16), Relay>,
+    /// The links when no node is sick.
+    usual: Quality,
     /// The threads that stop processes, each until its sender is dropped.
     quotas: Vec<(Sender<()>, JoinHandle<()>)>,
 }
@@ -62,7 +64,14 @@ impl Ailments {
         assert!(built.expect("there is a C compiler").success(), "shim.c does not compile");
         let pairs = ports.iter().flat_map(|from| ports.iter().map(move |to| (*from, *to)));
         let relays = pairs.filter(|(from, to)| from != to).map(|it| (it, Relay::start(it.1)));
-        Self { directory: directory.to_owned(), relays: relays.collect(), quotas: Vec::new() }
+        let (directory, relays) = (directory.to_owned(), relays.collect());
+        Self { directory, relays, usual: Quality::default(), quotas: Vec::new() }
+    }
+
+    /// Gives all healthy links this delay, each way.
+    pub(super) fn set_usual_delay(&mut self, delay: Duration) {
+        self.usual.delay = delay;
+        self.cure();
     }
 
     /// Prepares the command that starts the node at a port.
@@ -77,7 +86,7 @@ impl Ailments {
     pub(super) fn begin(&mut self, port: u16, process: Option<u32>, ailment: Ailment) {
         let quality = match ailment {
             Ailment::Delay(ms) => Quality { delay: Duration::from_millis(ms), loss_percent: 0 },
-            Ailment::Loss(loss_percent) => Quality { delay: Duration::ZERO, loss_percent },
+            Ailment::Loss(loss_percent) => Quality { loss_percent, ..self.usual },
             Ailment::SlowDisk(ms) => return self.set_disk(port, ms),
             Ailment::Starved(ms) => return self.starve(process.expect("the node runs"), ms),
         };
@@ -88,7 +97,7 @@ impl Ailments {
     /// Ends all ailments.
     pub(super) fn cure(&mut self) {
         for ((from, _), relay) in &self.relays {
-            relay.set(Quality::default());
+            relay.set(self.usual);
             self.set_disk(*from, 0);
         }
         for (sender, thread) in self.quotas.drain(..) {
