@@ -210,6 +210,8 @@ fn redis_8_has_the_digest_of_a_twin_after_failovers() {
     };
     write(DATA);
     let mut replica = replicate(&scene, &program, ports.first() + 1, scene.nodes.port(node));
+    // The node ends the first copy at the text that only the format of Redis 8.8 may hold.
+    assert_eq!(replica.process.printed().matches("Full resync").count(), 2);
     write("SWAPDB 0 15;MSET a 1 b 2 c 3;RENAME last b");
     scene.nodes.kill(victim);
     write(DATA);
@@ -219,5 +221,5 @@ fn redis_8_has_the_digest_of_a_twin_after_failovers() {
     wait_for("the digests are equal", || {
         (ask(&mut replica.wire, "DEBUG DIGEST") == digest).then_some(())
     });
-    assert_eq!(replica.process.printed().matches("Full resync").count(), 1);
+    assert_eq!(replica.process.printed().matches("Full resync").count(), 2);
 }
