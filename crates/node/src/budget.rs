@@ -106,6 +106,8 @@ pub(crate) struct Budget {
     for_readers: u64,
     /// The part of the resident size above the limit that one passing need may take.
     headroom: u64,
+    /// Whether the data leaves less of the limit than the budget, which is within that limit.
+    is_tight: bool,
     pub(crate) used: Buffers,
 }
 
@@ -125,6 +127,7 @@ impl Budget {
             room,
             for_readers,
             headroom: limit / 12,
+            is_tight: room < bytes && bytes < limit,
             used,
         }
     }
@@ -142,10 +145,12 @@ impl Budget {
         self.used.total() > self.bytes
     }
 
-    /// Applied entries of all logs. They get what the other buffers leave.
+    /// Applied entries of all logs. They get what the other buffers leave. Near the limit, the rest
+    /// of the budget must absorb a burst between two measurements.
     pub(crate) fn log_tail(&self) -> u64 {
         let left = (self.bytes / 2).saturating_sub(self.used.total() - self.used[Buffer::Log]);
-        left.clamp(self.bytes / 32, self.bytes / 4).min(AMPLE_BYTES)
+        let most = self.bytes / if self.is_tight { 16 } else { 4 };
+        left.clamp(self.bytes / 32, most).min(AMPLE_BYTES)
     }
 
     /// Writes at each stage: queued, uncommitted, sent to one follower, unapplied. Also the long
