@@ -101,7 +101,7 @@ pub(crate) fn xadd(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
             let words = [b"XIDMPRECORD", key, producer, name, id.as_bytes()];
             feeds.push(Tag::Producers, database, &words);
         } else if message.is_some() {
-            // That command needs the entry.
+            // `XIDMPRECORD` needs the entry, and the trim has removed that entry.
             feeds.push(Tag::Loss, database, &[key, Loss::Producers.description().as_bytes()]);
         }
     }
