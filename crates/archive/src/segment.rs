@@ -28,6 +28,11 @@ pub struct Segment {
 }
 
 impl Segment {
+    /// The empty segment at the start of a chain. It has no file.
+    pub fn start_of(chain: u64) -> Self {
+        Self { chain, after: chain, end: chain }
+    }
+
     /// The path of the file.
     pub fn name(self) -> String {
         let Self { chain, after, end } = self;

@@ -57,7 +57,8 @@ impl Archive {
     }
 
     pub(super) fn last_segment(&self) -> Option<Segment> {
-        self.segments.keys().next_back().copied()
+        let start = self.catalog.bases.last().map(|base| Segment::start_of(base.chain));
+        self.segments.keys().next_back().copied().max(start)
     }
 
     /// Takes a base if the chain needs one, and now and then. Then deletes old files.

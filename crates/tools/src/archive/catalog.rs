@@ -52,17 +52,19 @@ fn cluster_of(store: &Store) -> anyhow::Result<Option<String>> {
     Ok(Some(cluster))
 }
 
-/// The newest segment, found without listing all files.
+/// The last segment of the newest chain, found without listing all files. A base may be stored
+/// before the first segment; the chain then ends at its start.
 pub(super) fn last_segment(store: &Store) -> anyhow::Result<Option<Segment>> {
-    for chain in store.folders("")?.iter().rev() {
-        for hour in store.folders(&format!("{chain}/log"))?.iter().rev() {
-            let last = store.files(hour)?.iter().filter_map(|(it, _)| Segment::of_name(it)).max();
-            if last.is_some() {
-                return Ok(last);
-            }
+    let chains = store.folders("")?.into_iter();
+    let newest = chains.filter_map(|folder| Some((folder.parse().ok()?, folder))).max();
+    let Some((chain, folder)) = newest else { return Ok(None) };
+    for hour in store.folders(&format!("{folder}/log"))?.iter().rev() {
+        let last = store.files(hour)?.iter().filter_map(|(it, _)| Segment::of_name(it)).max();
+        if last.is_some() {
+            return Ok(last);
         }
     }
-    Ok(None)
+    Ok(Some(Segment::start_of(chain)))
 }
 
 /// The chain, the tick and the file's own name, if a file belongs to a base.
@@ -176,3 +178,24 @@ impl Store {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Damaged(pub(super) String);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chain_with_only_a_base_is_continued_at_its_start() {
+        let root = tempfile::tempdir().expect("a directory for the test");
+        let store = Store::open(root.path()).expect("it exists");
+        let last_with = |name: &str| {
+            store.put(name, Vec::new()).expect("there is room");
+            last_segment(&store).expect("it can be listed")
+        };
+        let [old, new] = [1, 7].map(|chain| Segment { chain, after: chain, end: chain + 1 });
+        assert_eq!(last_with("lost+found/file"), None);
+        assert_eq!(last_with(&old.name()), Some(old));
+        let base = format!("{}/{MANIFEST}", Base::folder_of(7, 7));
+        assert_eq!(last_with(&base), Some(Segment::start_of(7)));
+        assert_eq!(last_with(&new.name()), Some(new));
+    }
+}
