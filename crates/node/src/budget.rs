@@ -106,8 +106,9 @@ pub(crate) struct Budget {
     for_readers: u64,
     /// The part of the resident size above the limit that one passing need may take.
     headroom: u64,
-    /// Whether the data leaves less of the limit than the budget, which is within that limit.
-    is_tight: bool,
+    /// The part of the budget for the flow of writes. It shrinks with the room, down to a half, so
+    /// that the rest absorbs a burst between two measurements.
+    for_writes: u64,
     pub(crate) used: Buffers,
 }
 
@@ -122,14 +123,9 @@ impl Budget {
         let bytes = (limit / PART).clamp(BYTES_MIN, AMPLE_BYTES.max(data / 8));
         let room = limit.saturating_sub(data);
         let for_readers = (room / 4).max(bytes / 2);
-        Self {
-            bytes: Limit::Budget.of(bytes, 8 << 10),
-            room,
-            for_readers,
-            headroom: limit / 12,
-            is_tight: room < bytes && bytes < limit,
-            used,
-        }
+        let bytes = Limit::Budget.of(bytes, 8 << 10);
+        let for_writes = room.clamp(bytes / 2, bytes);
+        Self { bytes, room, for_readers, headroom: limit / 12, for_writes, used }
     }
 
     /// The most data within a limit.
@@ -145,18 +141,16 @@ impl Budget {
         self.used.total() > self.bytes
     }
 
-    /// Applied entries of all logs. They get what the other buffers leave. Near the limit, the rest
-    /// of the budget must absorb a burst between two measurements.
+    /// Applied entries of all logs. They get what the other buffers leave.
     pub(crate) fn log_tail(&self) -> u64 {
-        let left = (self.bytes / 2).saturating_sub(self.used.total() - self.used[Buffer::Log]);
-        let most = self.bytes / if self.is_tight { 16 } else { 4 };
-        left.clamp(self.bytes / 32, most).min(AMPLE_BYTES)
+        let (all, others) = (self.for_writes, self.used.total() - self.used[Buffer::Log]);
+        (all / 2).saturating_sub(others).clamp(all / 32, all / 4).min(AMPLE_BYTES)
     }
 
     /// Writes at each stage: queued, uncommitted, sent to one follower, unapplied. Also the long
     /// replies on one link.
     pub(crate) fn in_flight(&self) -> u64 {
-        (self.bytes / 8).min(AMPLE_BYTES / 4)
+        (self.for_writes / 8).min(AMPLE_BYTES / 4)
     }
 
     /// One read of entries from disk. With much less, a replica on a slow disk never catches up.
@@ -168,8 +162,8 @@ impl Budget {
     /// other buffers leave, not counting the log's tail.
     pub(crate) fn old_values(&self) -> (u64, u64) {
         let others = self.used.total() - self.used[Buffer::Log] - self.used[Buffer::Snapshots];
-        let left = (self.bytes / 8 * 5).saturating_sub(others);
-        (self.bytes / 8, left.clamp(self.bytes / 4, self.bytes / 2))
+        let all = self.for_writes;
+        (all / 8, (all / 8 * 5).saturating_sub(others).clamp(all / 4, all / 2))
     }
 
     /// The keys of one move, or the cached scripts.
