@@ -36,8 +36,7 @@ fn every_command_of_the_node_is_answered_once() {
     });
     let mut host = Host::start(None, BTreeMap::new());
     let mut conns = (10..).map(ConnId);
-    // A file follows the reply to `PSYNC`; the tests of Redis replicas cover it.
-    for spec in specs.filter(|spec| spec.is_of_node() && !["sync", "psync"].contains(&spec.name)) {
+    for spec in specs.filter(|spec| spec.is_of_node()) {
         for (port_kind, protocol) in
             [PortKind::Plain, PortKind::Cluster].into_iter().flat_map(|it| [(it, 2), (it, 3)])
         {
@@ -56,6 +55,10 @@ fn every_command_of_the_node_is_answered_once() {
                 host.take_answer_of(conn)
             });
             host.tell(Event::Closed { conn });
+            if ["sync", "psync"].contains(&spec.name) {
+                assert_is_copy(&reply, spec.name == "psync");
+                continue;
+            }
             let (_, consumed) = parse_value(reply.as_bytes())
                 .unwrap_or_else(|error| panic!("{request}: {error}: {reply}"))
                 .unwrap_or_else(|| panic!("{request} has no reply: {reply}"));
@@ -63,6 +66,15 @@ fn every_command_of_the_node_is_answered_once() {
             assert!(!reply.starts_with("-ERR unknown"), "{request}: {reply}");
         }
     }
+}
+
+/// Checks that a replica has got one file and nothing else.
+fn assert_is_copy(reply: &str, is_announced: bool) {
+    let mut lines = reply.splitn(2 + usize::from(is_announced), "\r\n").map(str::trim_start);
+    let mut next = || lines.next().unwrap_or_else(|| panic!("the copy is cut off: {reply:?}"));
+    assert!(!is_announced || next().starts_with("+FULLRESYNC "), "{reply:?}");
+    assert!(next().starts_with('$') && next().starts_with("REDIS"), "{reply:?}");
+    assert_eq!(reply.matches("REDIS").count(), 1, "{reply:?}");
 }
 
 #[test]
