@@ -118,7 +118,7 @@ impl<'a> Args<'a> {
 
     /// The first argument after the name; equal to [`Args::get`] with index 1.
     #[inline]
-    pub(crate) fn first(&self) -> Option<&'a [u8]> {
+    pub fn first(&self) -> Option<&'a [u8]> {
         if self.len() < 2 {
             return None;
         }

@@ -378,12 +378,13 @@ fn read_by_lease(
 }
 
 /// Returns the first key of a command that is forwarded whole to its shard, not redirected.
+#[inline(always)]
 fn routing_key<'a>(cx: &Context, caller: &'a Caller, spec: &Spec) -> Option<&'a [u8]> {
     let is_fast_path = matches!(spec.route, Route::Keyed)
         && (spec.has_one_key() || is_read_in_one_shard(cx, spec, caller.client.args()))
         && spec.role != Role::Sort
         && caller.client.port_kind() == PortKind::Plain;
-    if is_fast_path { caller.client.args().get(1) } else { None }
+    if is_fast_path { caller.client.args().first() } else { None }
 }
 
 /// Whether a command is a short `MGET` or the like, and one shard has all its keys.

@@ -28,7 +28,7 @@ pub(crate) fn hold(
         Locking::Try => "TRY",
         Locking::More => "MORE",
     };
-    with_id(Internal::Hold, id, &[&primary.0.to_string(), locking, &watch.to_word()])
+    with_id(Internal::Hold, id, &[primary.0.to_string().as_str(), locking, &watch.to_word()])
 }
 
 /// Builds `RUN`.

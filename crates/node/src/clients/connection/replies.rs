@@ -322,10 +322,14 @@ impl Replies {
 
     /// Compacts the held buffer once unused bytes outnumber live ones. Copying is then amortized
     /// constant, and the buffer stays bounded under an endless pipeline.
+    #[inline]
     fn compact(&mut self) {
-        if self.held.is_empty() {
-            return;
+        if !self.held.is_empty() {
+            self.compact_held();
         }
+    }
+
+    fn compact_held(&mut self) {
         if self.held_live == 0 {
             self.held.clear();
             self.held.shrink_to(SLACK_BYTES_MAX);
