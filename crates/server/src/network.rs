@@ -13,6 +13,7 @@ mod readiness;
 mod relay;
 mod resolver;
 mod silence;
+mod tcp_info;
 mod tcp_state;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -30,7 +31,8 @@ use crate::tls::Tls;
 use crate::unix_socket::UnixSocket;
 use readiness::Readiness;
 use resolver::Resolver;
-pub(crate) use silence::{AckSample, HOST_SILENCE, Silence};
+pub(crate) use silence::{HOST_SILENCE, Silence};
+pub(crate) use tcp_info::AckSample;
 pub(crate) use tcp_state::TcpCounters;
 
 /// The one buffer that all sockets are read into, bytes.

@@ -6,49 +6,15 @@
 
 use std::time::{Duration, Instant};
 
-use mio::net::TcpStream;
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::GetStruct;
+use super::AckSample;
 
 /// A host is considered dead if it leaves data unacknowledged and sends no ACK for this long.
 pub(crate) const HOST_SILENCE: Duration = Duration::from_secs(3);
-
-/// The leading fields of the kernel's `struct tcp_info`, present in every version: eight bytes, of
-/// which the fourth counts unanswered probes, then 32-bit words.
-type TcpInfo = [u32; 15];
-const PROBES_BYTE: usize = 3;
-const UNACKNOWLEDGED: usize = 6;
-const SINCE_ACKNOWLEDGED_MS: usize = 14;
-
-/// The option `TCP_INFO`.
-#[derive(Clone, Copy)]
-struct Info;
-
-nix::getsockopt_impl!(Info, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo, GetStruct<TcpInfo>);
-
-/// The kernel's view of the remote host.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AckSample {
-    /// Whether segments or probes are unacknowledged.
-    owes: bool,
-    /// The time since the host's last acknowledgement.
-    since_acknowledged: Duration,
-}
 
 impl AckSample {
     /// Whether the host owes an acknowledgement, and has sent none for this long.
     pub(super) fn is_silent_for(self, time: Duration) -> bool {
         self.owes && self.since_acknowledged >= time
-    }
-
-    /// Queries the kernel; `None` on failure.
-    pub(crate) fn at(socket: &TcpStream) -> Option<Self> {
-        let info = getsockopt(socket, Info).ok()?;
-        let probes = info[0].to_ne_bytes()[PROBES_BYTE];
-        Some(Self {
-            owes: probes > 0 || info[UNACKNOWLEDGED] > 0,
-            since_acknowledged: Duration::from_millis(info[SINCE_ACKNOWLEDGED_MS].into()),
-        })
     }
 }
 

@@ -2,37 +2,15 @@
 //! that is cut off or down, and sees packets that are lost.
 
 use std::io::{self, ErrorKind};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use flotilla_node::{ConnId, Event, TcpState};
 use mio::net::TcpStream;
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::GetStruct;
 
-use super::AckSample;
+use super::tcp_info::TcpInfo;
 
 /// A machine that owes an acknowledgement is silent after this long without one.
 const SILENT_AFTER: Duration = Duration::from_millis(700);
-
-/// The kernel's `struct tcp_info` as of Linux 4.19, in 32-bit words.
-type TcpInfo = [u32; 56];
-const RETRANSMITTED: usize = 25;
-const DATA_SEGMENTS_OUT: usize = 39;
-/// The retransmitted segments that the other side had already.
-const DUPLICATES: usize = 54;
-
-/// Whether the kernel has all those fields. `getsockopt` panics on a shorter structure.
-static HAS_COUNTERS: LazyLock<bool> = LazyLock::new(|| {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok()).ge([4, 19])
-});
-
-/// The option `TCP_INFO`.
-#[derive(Clone, Copy)]
-struct Info;
-
-nix::getsockopt_impl!(Info, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo, GetStruct<TcpInfo>);
 
 /// A socket's sent and lost segments at the last look.
 #[derive(Debug, Default)]
@@ -42,12 +20,10 @@ impl TcpCounters {
     /// Returns the state since the last call. The first call returns none: the connection may be
     /// only a moment old.
     pub(crate) fn state(&mut self, socket: &TcpStream, is_dialing: bool) -> Option<TcpState> {
-        let info = HAS_COUNTERS.then(|| getsockopt(socket, Info).ok()).flatten();
-        let (sent, lost) = info.map_or((0, 0), |it| {
-            (it[DATA_SEGMENTS_OUT], it[RETRANSMITTED].saturating_sub(it[DUPLICATES]))
-        });
+        let info = TcpInfo::of(socket);
+        let (sent, lost) = info.segments().unwrap_or_default();
         let (sent_before, lost_before) = self.0.replace((sent, lost))?;
-        if is_dialing || AckSample::at(socket)?.is_silent_for(SILENT_AFTER) {
+        if is_dialing || info.acknowledgements()?.is_silent_for(SILENT_AFTER) {
             return Some(TcpState::Silent);
         }
         let (sent, lost) = (sent.wrapping_sub(sent_before), lost.saturating_sub(lost_before));
