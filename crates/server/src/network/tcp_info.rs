@@ -79,7 +79,7 @@ mod tests {
         let socket = listener.local_addr().and_then(TcpStream::connect).expect("it listens");
         let whole = TcpInfo::of(&socket);
         let known = |len: usize| {
-            let info = TcpInfo { len: len.min(whole.len), ..whole };
+            let info = TcpInfo { words: whole.words, len: len.min(whole.len) };
             (info.acknowledgements().is_some(), info.segments().is_some())
         };
         // QEMU, Linux 3.10, and this machine.
