@@ -146,9 +146,10 @@ const PURE_DEPENDENCIES: [&str; 14] = [
 /// Crates that another project can take without taking anything else.
 const ALONE: [&str; 2] = ["flotilla-raft", "flotilla-resp"];
 
-/// Files in which `unsafe` may stand, each block with its reason: Lua and mimalloc are in C.
-const UNSAFE: [&str; 7] = [
+/// Files in which `unsafe` may stand, each block with its reason: calls of C and of the kernel.
+const UNSAFE: [&str; 8] = [
     "crates/server/src/allocator.rs",
+    "crates/server/src/network/tcp_info.rs",
     "crates/lua/src/heap.rs",
     "crates/lua/src/heap/poison.rs",
     "crates/lua/src/vm.rs",
