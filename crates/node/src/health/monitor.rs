@@ -47,6 +47,8 @@ const CUT_OFF_TIMEOUTS: u64 = 10;
 #[derive(Debug)]
 pub(crate) struct Monitor {
     pub(crate) tick_at: Time,
+    /// The planned time from the last tick to the next.
+    pause_micros: u64,
     ticks: u64,
     random: SplitMix64,
     pub(super) event_loop: LoopMeter,
@@ -70,6 +72,7 @@ impl Monitor {
     pub(crate) fn new(seed: u64, now: Time) -> Self {
         Self {
             tick_at: now + TICK_MICROS,
+            pause_micros: TICK_MICROS,
             ticks: 0,
             random: SplitMix64::new(!seed),
             event_loop: LoopMeter::default(),
@@ -126,7 +129,9 @@ impl Node {
             return;
         }
         monitor.event_loop.on_timer(now.time.since(monitor.tick_at));
-        monitor.tick_at = now.time + TICK_MICROS / 2 + monitor.random.below(TICK_MICROS);
+        let pause = TICK_MICROS / 2 + monitor.random.below(TICK_MICROS);
+        let passed = std::mem::replace(&mut monitor.pause_micros, pause);
+        monitor.tick_at = now.time + pause;
         monitor.ticks += 1;
         let ends_period = monitor.ticks.is_multiple_of(TICKS_PER_PERIOD);
         if ends_period {
@@ -140,7 +145,7 @@ impl Node {
         }
         self.cx.broadcast(&Control::Probe(now.time.0));
         self.send_report(ends_period, now);
-        self.watch_own_service(now);
+        self.watch_own_service(passed, now);
         if ends_period {
             self.judge_period(now);
         }
@@ -160,10 +165,11 @@ impl Node {
         self.cx.health.own = new;
     }
 
-    /// Counts the ticks in which the node is of no use to its clients, and then sends them away.
-    fn watch_own_service(&mut self, now: Now) {
+    /// Counts the time in which the node is of no use to its clients, and then sends them away.
+    /// `passed` is the planned time since the last tick, so a stall of the node does not count.
+    fn watch_own_service(&mut self, passed: u64, now: Now) {
         let count = |micros: Option<u64>, is_well: bool| {
-            if is_well { Some(0) } else { micros.map(|it| it + TICK_MICROS) }
+            if is_well { Some(0) } else { micros.map(|it| it + passed) }
         };
         let serves = Overview::of(self, now).serves_a_key();
         let Self { cx, clients, .. } = self;
