@@ -66,6 +66,11 @@ impl LogWrites {
         self.state = Some(state);
     }
 
+    /// Whether the next write has a node state.
+    pub(crate) fn has_state(&self) -> bool {
+        self.state.is_some()
+    }
+
     /// Makes the next write remove a shard from the log. The shard's Raft core is gone.
     pub(crate) fn remove(&mut self, shard: ShardId) {
         self.waiting.retain(|(of, _)| *of != shard);
@@ -148,6 +153,9 @@ impl LogWrites {
 mod tests {
     use std::collections::BTreeMap;
 
+    use flotilla_shard::{FEATURE_LEVEL, ShardId};
+
+    use crate::cluster::founding::NodeState;
     use crate::event::Event;
     use crate::testing::{CLIENT, Host};
 
@@ -165,6 +173,19 @@ mod tests {
         host.wait(10_000);
         assert_eq!(host.take_answer(), "+OK\r\n".repeat(4));
         assert!(host.node.unwritten().is_empty());
+    }
+
+    /// Regression: an added shard's first vote was durable before the state that names its replica.
+    #[test]
+    fn a_state_that_changes_again_before_its_write_is_written_whole() {
+        let mut host = Host::start(None, BTreeMap::new());
+        for shard in [ShardId(8), ShardId(9)] {
+            host.node.cluster.founding.set_replica(shard, Some(1));
+            host.node.dispatch_notifications(host.now);
+        }
+        let write = host.node.end_turn(host.now, &mut Vec::new()).expect("a write is due");
+        let state = NodeState::decode(&write.node_state.expect("a state"), FEATURE_LEVEL);
+        assert!(state.expect("it is valid").replicas.contains_key(&ShardId(9)));
     }
 
     #[test]

@@ -209,6 +209,11 @@ impl Node {
         }
         self.cluster.persist_positions_if_due(&self.cx, now);
         self.dispatch_notifications(now);
+        if self.cx.log_writes.has_state() {
+            // A new replica's vote must not be durable before the state that names the replica.
+            self.cluster.founding.update_write();
+            self.after_founding(now);
+        }
         let batch = self.cx.log_writes.begin(self.cx.options.max_write_bytes, now.time);
         self.time_oldest_write();
         Some(batch)

@@ -66,9 +66,10 @@ fn a_forgotten_entry_is_caught() {
 
 #[test]
 fn swapped_answers_are_caught() {
-    // A request may also get the refusal of an earlier one, from before it was sent.
-    let words = ["not linearizable", "is not", "the token", "appended", "this node is cut off"];
-    check(Mutant::SwapsReplies, &["partitions", "snapshots"], &words);
+    let swapped = ["not linearizable", "is not", "the token", "appended"];
+    // A request may also get the refusal or the timeout of an earlier one, too early for itself.
+    let early = ["this node is cut off", "has not answered within"];
+    check(Mutant::SwapsReplies, &["partitions", "snapshots"], &[&swapped[..], &early].concat());
 }
 
 #[test]

@@ -503,9 +503,21 @@ impl Founding {
     /// Logs the state if it changed; one write at a time, so that the durable state is known.
     fn log(&mut self) {
         if self.logging.is_none() && self.durable.as_ref() != Some(&self.state) {
-            self.logging = Some(self.state.clone());
-            self.outputs.push(Output::Log(Box::new(self.state.clone())));
+            self.log_now();
         }
+    }
+
+    /// Takes the changes since the last [`Output::Log`] into that write, which has not begun yet.
+    /// A boot's first write keeps the state of the boot.
+    pub(crate) fn update_write(&mut self) {
+        if self.durable.is_some() && self.logging.as_ref().is_some_and(|it| *it != self.state) {
+            self.log_now();
+        }
+    }
+
+    fn log_now(&mut self) {
+        self.logging = Some(self.state.clone());
+        self.outputs.push(Output::Log(Box::new(self.state.clone())));
     }
 
     fn stop(&mut self, reason: String) {
