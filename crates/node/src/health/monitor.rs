@@ -17,7 +17,7 @@ use super::changes::Changes;
 use super::handover::Handover;
 use super::meters::{DiskMeter, LoopMeter, TcpState};
 use super::progress::Progress;
-use super::verdict::{Observations, Silence, dead_links};
+use super::verdict::{Observations, Silence, dead_link, dead_links};
 use super::vitals::{Reports, Vitals};
 use super::{Cause, Finding, FindingKey, Health, HealthState, slowness};
 use crate::clients::documents::Freshness;
@@ -189,7 +189,8 @@ impl Node {
     fn judge_period(&mut self, now: Now) {
         let Self { cx, shards, .. } = self;
         let reports = cx.reports(now.time);
-        let findings = [slowness::find(&reports), dead_links(&reports, &cx.members)].concat();
+        let links = [dead_links(&reports, &cx.members), cx.one_way_links(now.time)].concat();
+        let findings = [slowness::find(&reports), links].concat();
         cx.health.note_findings(findings, now.time);
         shards.hand_over_if_slow(cx, now);
         shards.tune_replicas(cx, now);
@@ -279,6 +280,18 @@ impl Overview<'_> {
 }
 
 impl Context {
+    /// The links to peers that speak but send no reports, since they don't hear this node. Such a
+    /// finding begins early enough to count before the last report ends.
+    fn one_way_links(&self, now: Time) -> Vec<Finding> {
+        let dead = self.peers.map.iter().filter_map(|(node, peer)| {
+            let is_late =
+                peer.vitals.as_ref().is_none_or(|it| now.since(it.0) > REPORT_AGE_MAX / 2);
+            let is_deaf = is_late && self.hears(*node, now) && self.has(Gate::HealthReports);
+            is_deaf.then(|| dead_link(self.me, *node))
+        });
+        dead.collect()
+    }
+
     /// Handles the echo of this node's probe.
     pub(crate) fn on_echo(&mut self, node: NodeId, sent_at: u64, now: Time) {
         if let Some(peer) = self.peers.map.get_mut(&node) {

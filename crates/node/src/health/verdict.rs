@@ -215,6 +215,11 @@ pub(super) fn dead_links(reports: &Reports<'_>, members: &Membership) -> Vec<Fin
     let pairs = heard.iter().flat_map(|one| heard.iter().map(move |other| (one, other)));
     pairs
         .filter(|&(one, other)| one < other && (misses(one, other) || misses(other, one)))
-        .map(|(one, other)| Finding::of_link(*one, *other, Cause::CutOff, "both nodes run"))
+        .map(|(one, other)| dead_link(*one, *other))
         .collect()
+}
+
+/// The finding that two nodes run, and at least one does not hear the other.
+pub(super) fn dead_link(one: NodeId, other: NodeId) -> Finding {
+    Finding::of_link(one.min(other), one.max(other), Cause::CutOff, "both nodes run")
 }
