@@ -21,7 +21,8 @@ use crate::{FoundingRecord, Membership};
 /// | 1 | collections, databases, the cluster map itself, and nodes that join and leave |
 /// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
 /// | 3 | scripts that can be killed |
-pub const FEATURE_LEVEL: u8 = 3;
+/// | 4 | shards that refuse to write a key of another shard |
+pub const FEATURE_LEVEL: u8 = 4;
 
 /// The metadata that all nodes of a cluster agree on. A new field requires a higher feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -115,6 +115,9 @@ gates! {
     AggregateCount = 3,
     /// The setting `sentinel-name`.
     SentinelName = 3,
+
+    /// A shard refuses to write a key that it does not own.
+    OwnedWrites = 4,
 }
 
 impl Gate {
