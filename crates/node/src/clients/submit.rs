@@ -38,6 +38,13 @@ impl Clients {
                 return Start::Done;
             }
         };
+        // On the cluster port of a node that leads no shard, a read of all keys asks no shard.
+        let Some(first) = requests.first() else {
+            let mut reply = Vec::new();
+            merge.unwrap_or(Merge::Combine(Combine::Concat)).replies(&[], &mut reply);
+            self.connections.reply(conn, &reply);
+            return Start::Done;
+        };
         if let Some(why) = self.must_wait(cx, conn, spec.is_write(), &requests) {
             return Start::Wait(why);
         }
@@ -46,9 +53,9 @@ impl Clients {
             && spec.combine.is_none()
             && self.stats.samples.take(cx, Sampled::Commands)
         {
-            self.sharding.sample(cx, &self.stats.samples, [requests[0].args()].into_iter(), &[]);
+            self.sharding.sample(cx, &self.stats.samples, [first.args()].into_iter(), &[]);
         }
-        if cx.has(Gate::Blocking) && blocking_timeout(requests[0].args()).is_some() {
+        if cx.has(Gate::Blocking) && blocking_timeout(first.args()).is_some() {
             return self.start_blocking(cx, shards, conn, spec, now);
         }
         // A command that lists or counts all keys reads each shard at a different moment.
@@ -59,9 +66,9 @@ impl Clients {
             && let Some(caller) =
                 self.connections.get_mut(conn).filter(|_| cx.has(Gate::Transactions))
         {
-            let waits = caller.has_writes_outside(requests[0].shard);
+            let waits = caller.has_writes_outside(first.shard);
             let has_waited = caller.await_writes(waits) && caller.client.unread() > 0;
-            let has_patterns = || spec.reads_pattern_keys(requests[0].args());
+            let has_patterns = || spec.reads_pattern_keys(first.args());
             if waits {
                 return Start::Wait(Wait::Replies);
             } else if has_waited && caller.client.port_kind() == PortKind::Plain && !has_patterns()
@@ -117,12 +124,6 @@ impl Clients {
         merge: Option<Merge>,
     ) {
         let Some(caller) = self.connections.get_mut(conn) else { return };
-        if requests.is_empty() {
-            let mut reply = Vec::new();
-            merge.unwrap_or(Merge::Combine(Combine::Concat)).replies(&[], &mut reply);
-            caller.client.reply(&reply);
-            return;
-        }
         let intent = if spec.is_write() {
             Intent::Write
         } else if spec.route == Route::Keyed

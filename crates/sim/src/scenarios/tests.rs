@@ -1,5 +1,7 @@
 //! Runs the scenarios about zones, and about calls over several shards, by themselves.
 
+use flotilla_node::PortKind;
+use flotilla_resp::Value;
 use flotilla_shard::ShardId;
 
 use super::conversation::{Conversation, key_in};
@@ -56,4 +58,15 @@ fn uneven_zones_survive_the_loss_of_each_one() {
         (config.layout, config.joiners) = (local(founders, shards, 3), joiners);
         assert_eq!(run(seed, config, None).err(), None);
     }
+}
+
+#[test]
+fn cluster_port_of_a_node_that_leads_no_shard_lists_no_keys() -> Result<(), String> {
+    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)?;
+    let follower = (await_leader(world, ShardId(1))? + 1) % 3;
+    Conversation::open(world, follower)?.ask(world, &[&["SET", "key", "value"]])?;
+    let client = Conversation::open_port(world, follower, PortKind::Cluster)?;
+    let replies = client.ask(world, &[&["DBSIZE"], &["KEYS", "*"], &["RANDOMKEY"]])?;
+    assert_eq!(replies, [Value::Integer(0), Value::Array(Vec::new()), Value::Null]);
+    Ok(())
 }
