@@ -152,10 +152,13 @@ pub struct Backup {
     /// archive that --to holds
     #[arg(long, requires = "to", conflicts_with_all = ["from_data", "json"])]
     pub(crate) follow: bool,
-    /// With --follow: how far back the archive reaches; older files are deleted
+    /// With --follow: how far back the archive reaches, such as 36h, 7d or 4w; older files are
+    /// deleted
     #[arg(long, default_value = "7d", value_name = "DURATION", requires = "follow")]
-    #[arg(value_parser = units::seconds)]
-    pub(crate) keep: u32,
+    pub(crate) keep: archive::Keep,
+    /// With --follow: delete old files although --keep is as short as 7 (seconds) or 1m (a minute)
+    #[arg(short, long, requires = "follow")]
+    pub(crate) yes: bool,
     /// With --follow: the archiver's name in the cluster. Each archive needs its own
     #[arg(long, default_value = "archive", value_parser = archive::name, requires = "follow")]
     pub(crate) name: String,

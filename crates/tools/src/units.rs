@@ -12,11 +12,12 @@ const BYTES: [(&[&str], u64); 9] = [
     (&["gb", "gi", "gib"], 1 << 30),
     (&["tb", "ti", "tib"], 1 << 40),
 ];
-const SECONDS: [(&[&str], u64); 4] = [
+const SECONDS: [(&[&str], u64); 5] = [
     (&["", "s", "sec", "second", "seconds"], 1),
     (&["m", "min", "minute", "minutes"], 60),
     (&["h", "hour", "hours"], 3_600),
     (&["d", "day", "days"], 86_400),
+    (&["w", "week", "weeks"], 604_800),
 ];
 
 /// Parses a size into bytes, rounded down.

@@ -26,7 +26,7 @@ pub(super) struct Bases {
     at: String,
     login: Login,
     cluster: String,
-    keep_ms: u64,
+    keep_ms: Option<u64>,
     mib_per_second: u64,
     /// The chain's last base, and the value of [`Head::bytes`] at which the next one is due.
     last: Option<(Base, u64)>,
@@ -34,12 +34,15 @@ pub(super) struct Bases {
 
 impl Bases {
     pub(super) fn new(backup: &Backup, store: Store, source: &Source) -> Self {
+        if let Some(warning) = backup.keep.warning(backup.yes) {
+            say(&warning);
+        }
         Self {
             store,
             at: source.addresses.join(","),
             login: source.login.clone(),
             cluster: source.cluster.clone(),
-            keep_ms: 1_000 * u64::from(backup.keep),
+            keep_ms: backup.keep.ms(backup.yes),
             mib_per_second: backup.mib_per_second,
             last: None,
         }
@@ -52,7 +55,8 @@ impl Bases {
             self.last = self.find_last(head)?;
         }
         let is_due = self.last.as_ref().is_none_or(|(base, due_bytes)| {
-            head.bytes > *due_bytes || head.end >= base.after + self.keep_ms.min(DAY_MS)
+            head.bytes > *due_bytes
+                || head.end >= base.after + self.keep_ms.unwrap_or(DAY_MS).min(DAY_MS)
         });
         if is_due {
             let base = self.take(spool, head)?;
@@ -93,8 +97,9 @@ impl Bases {
 
     /// Deletes the manifests first, so that no base is ever listed without its files.
     fn delete_old(&self) -> anyhow::Result<()> {
+        let Some(keep_ms) = self.keep_ms else { return Ok(()) };
         let catalog = self.store.catalog()?;
-        let Some(kept) = catalog.oldest_kept(wall_ms().saturating_sub(self.keep_ms)) else {
+        let Some(kept) = catalog.oldest_kept(wall_ms().saturating_sub(keep_ms)) else {
             return Ok(());
         };
         let start_of = |name: &str| {
@@ -104,7 +109,11 @@ impl Bases {
         let names = self.store.files("")?.into_iter().map(|(name, _)| name);
         let old =
             names.filter(|name| start_of(name).is_some_and(|it| it < (kept.chain, kept.after)));
-        let (manifests, others) = old.partition(|name| name.ends_with(MANIFEST));
+        let (manifests, others): (Vec<_>, Vec<_>) = old.partition(|name| name.ends_with(MANIFEST));
+        let files = manifests.len() + others.len();
+        if files > 0 {
+            say(&format!("--keep: deleting {files} files from before {}", utc(kept.time_ms)));
+        }
         self.store.delete(manifests).and_then(|()| self.store.delete(others))
     }
 }

@@ -15,12 +15,14 @@ pub(crate) mod store;
 mod archiver;
 mod bases;
 mod catalog;
+mod keep;
 mod link;
 mod report;
 mod spool;
 
 pub(crate) use self::archiver::follow;
 pub(crate) use self::catalog::is_archive;
+pub(crate) use self::keep::Keep;
 pub(crate) use self::report::report;
 
 use flotilla_server::wall_ms;
