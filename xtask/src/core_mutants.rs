@@ -1,5 +1,6 @@
 //! `cargo xtask core-mutants`: applies every mutation that `cargo mutants` lists to the consensus
-//! core, and checks that a test of the core fails.
+//! core, and checks that a test of the core fails. With `--draw`, it tries a [random
+//! sample](draw) of the mutations of the other safety code.
 //!
 //! A build per mutation would take hours. All mutations therefore go into one copy of the tree, as
 //! arms that a switch selects at run time. A mutation that does not compile is identified by the
@@ -7,23 +8,47 @@
 
 #![expect(clippy::print_stdout, reason = "the table is what was asked for")]
 
+mod draw;
 mod run;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
-use std::path::PathBuf;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 use crate::joined::{Build, Edit, Joined, build};
+use crate::mutants::unix_seconds;
 use crate::{cargo, root, target};
 
+/// The folder of the mutated tree and its build, in the target directory.
+const FOLDER: &str = "core-mutants";
 const PACKAGE: &str = "flotilla-raft";
 
 /// Invariant checks are not mutated, since a weaker check changes no behaviour.
 const CHECKS: &str = r"(Log|Writes|Reads|Lease|Transfer|Change|Progress)::check\b|check_invariants";
+
+/// The options after the verb.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// The source files of the consensus core to mutate [default: all]
+    #[arg(conflicts_with = "draw")]
+    files: Vec<String>,
+    /// Draw this many mutations of the coordinator, leases, exclusive calls, trials and the stream
+    /// of changes
+    #[arg(long, value_name = "COUNT")]
+    draw: Option<usize>,
+    /// The CPU time that tests and simulator together get for each drawn mutation
+    #[arg(long, default_value_t = 40, requires = "draw")]
+    seconds: u64,
+    /// Derive the draw and the seeds from this number, to repeat an earlier draw
+    #[arg(long, default_value_t = unix_seconds(), requires = "draw")]
+    base: u64,
+    /// Try only the mutations whose names match this regular expression
+    #[arg(long, value_name = "REGEX")]
+    only: Option<String>,
+}
 
 /// One mutation.
 #[derive(Clone, Debug)]
@@ -34,38 +59,48 @@ struct Mutant {
     edit: Edit,
 }
 
-/// Tests the mutations of these files, or of all files, and prints a table of the results.
-pub(crate) fn hunt(files: &[String]) -> anyhow::Result<()> {
-    let mutants = list(files)?;
+/// Tries the mutations, and prints a table of the results.
+pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    match options.draw {
+        Some(count) => draw::hunt(count, options),
+        None => hunt_core(options),
+    }
+}
+
+fn hunt_core(options: &Options) -> anyhow::Result<()> {
+    let mutants = list(&[PACKAGE], &options.files, options.only.as_deref())?;
+    ensure!(
+        !mutants.is_empty(),
+        "no mutation is selected: name files such as crates/raft/src/log.rs"
+    );
     let edits: Vec<Edit> = mutants.iter().map(|mutant| mutant.edit.clone()).collect();
     let joined = Joined::new(root(), &edits)?;
-    let folder = target().join("core-mutants");
+    let folder = target().join(FOLDER);
     let words = format!("test --no-run --tests --package {PACKAGE}");
     let built = build(&folder, &joined, &words)?;
     let viable: Vec<usize> =
         joined.ids().into_iter().filter(|id| !built.unviable.contains_key(id)).collect();
-    let outcomes = run::hunt(&folder.join("tree/crates/raft"), &tests(&built), &viable)?;
+    let outcomes = run::Suite::timed(run::Test::all_of(&built))?.hunt(&viable);
     report(&mutants, &joined, &built, &outcomes);
     Ok(())
 }
 
-/// The test binaries.
-fn tests(built: &Build) -> Vec<PathBuf> {
-    let tests = built.messages.iter().filter(|message| message["profile"]["test"] == true);
-    tests.filter_map(|test| test["executable"].as_str()).map(PathBuf::from).collect()
-}
-
-/// All mutations that `cargo mutants` lists.
-fn list(files: &[String]) -> anyhow::Result<Vec<Mutant>> {
-    let mut command = cargo("mutants --list --json --package");
-    command.args([PACKAGE, "--exclude-re", CHECKS]);
+/// The mutations that `cargo mutants` lists for these files, which may be patterns.
+fn list(packages: &[&str], files: &[String], only: Option<&str>) -> anyhow::Result<Vec<Mutant>> {
+    let mut command = cargo("mutants --list --json --exclude-re");
+    command.arg(CHECKS);
+    command.args(packages.iter().flat_map(|package| ["--package", package]));
+    command.args(only.into_iter().flat_map(|names| ["--re", names]));
     command.args(["--exclude", "crates/raft/src/invariants.rs"]);
     for file in files {
         command.args(["--file", file]);
     }
     let output = command.output().context("can't run cargo mutants")?;
     if !output.status.success() {
-        bail!("cargo mutants failed; it is installed by `cargo install cargo-mutants`");
+        bail!(
+            "cargo mutants failed; it is installed by `cargo install cargo-mutants`\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
     let listed: Vec<Value> = serde_json::from_slice(&output.stdout)?;
     let mut sources = BTreeMap::new();

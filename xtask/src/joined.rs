@@ -196,6 +196,14 @@ pub(crate) struct Build {
     pub(crate) unviable: BTreeMap<usize, String>,
 }
 
+impl Build {
+    /// The last executable that was built.
+    pub(crate) fn program(&self) -> anyhow::Result<PathBuf> {
+        let mut all = self.messages.iter().filter_map(|message| message["executable"].as_str());
+        Ok(all.next_back().context("cargo reported no executable")?.into())
+    }
+}
+
 /// Copies the tree with all mutations to `folder`, and builds it with the cargo arguments `words`.
 /// A mutation that does not compile is identified by the error's location, and omitted.
 pub(crate) fn build(folder: &Path, joined: &Joined, words: &str) -> anyhow::Result<Build> {

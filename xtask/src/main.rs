@@ -48,11 +48,8 @@ enum Verb {
     Check,
     /// Check formatting, lints and documentation, with warnings as errors
     Ci,
-    /// Mutate the consensus core, and check that its tests fail
-    CoreMutants {
-        /// The source files to mutate [default: all]
-        files: Vec<String>,
-    },
+    /// Mutate the consensus core, or a sample of the other safety code, and check that it shows
+    CoreMutants(core_mutants::Options),
     /// Measure the line coverage of the consensus core by its own tests
     Coverage {
         /// Measure the product under the simulator instead
@@ -116,7 +113,7 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Chaos(options) => chaos::run(&options),
         Verb::Check => checks::after_edit(),
         Verb::Ci => checks::lints(),
-        Verb::CoreMutants { files } => core_mutants::hunt(&files),
+        Verb::CoreMutants(options) => core_mutants::run(&options),
         Verb::Coverage { simulator } => coverage::run(simulator),
         Verb::Elastic(options) => elastic::run(&options),
         Verb::Explore { options } => explore(&options),

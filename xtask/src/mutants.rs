@@ -17,13 +17,13 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use flotilla_sim::is_family;
 
 use crate::joined::{Joined, VARIABLE, build};
 use crate::{cores, none_failed, root, target};
 use entry::{Entry, Mutant};
-use hunt::{Outcome, Prey, hunt};
+pub(crate) use hunt::{Outcome, Prey, hunt};
 pub(crate) use worker::{WorkerOptions, worker};
 
 /// The directory of the entries, and that of their build in the target directory.
@@ -57,7 +57,7 @@ pub(crate) struct Options {
     base: u64,
 }
 
-fn unix_seconds() -> u64 {
+pub(crate) fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
@@ -141,9 +141,7 @@ fn join(mutants: &[&Mutant]) -> anyhow::Result<(PathBuf, BTreeMap<usize, String>
     let built = build(&target().join(FOLDER), &joined, "build --profile quick --package xtask")?;
     let why = |words: &String| format!("it does not compile: {words}");
     unviable.extend(built.unviable.iter().map(|(&number, words)| (number, why(words))));
-    let program =
-        built.messages.iter().filter_map(|message| message["executable"].as_str()).next_back();
-    Ok((program.context("cargo reported no executable")?.into(), unviable))
+    Ok((built.program()?, unviable))
 }
 
 impl Options {

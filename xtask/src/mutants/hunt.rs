@@ -22,43 +22,43 @@ const SIGXCPU: i32 = 24;
 const REASON_MAX: usize = 200;
 
 /// A mutant to hunt, with its parameters.
-pub(super) struct Prey {
+pub(crate) struct Prey {
     /// The mutant's number in the joined tree.
-    pub(super) number: usize,
+    pub(crate) number: usize,
     /// The number from which the seeds are derived.
-    pub(super) base: u64,
+    pub(crate) base: u64,
     /// The family that should reach the bug.
-    pub(super) family: Option<String>,
+    pub(crate) family: Option<String>,
     /// The CPU time limit in microseconds.
-    pub(super) budget: u64,
+    pub(crate) budget: u64,
 }
 
 /// The result of hunting one mutant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     /// The number of runs, including the failed one.
-    pub(super) runs: u64,
+    pub(crate) runs: u64,
     /// The simulated time of the runs, in microseconds.
-    pub(super) micros: u64,
+    pub(crate) micros: u64,
     /// The CPU time of the runs, in microseconds.
-    pub(super) cpu: u64,
+    pub(crate) cpu: u64,
     /// The run that caught the mutant.
-    pub(super) caught: Option<Catch>,
+    pub(crate) caught: Option<Catch>,
     /// Runs that also fail without the mutant. Each one is a bug.
-    pub(super) alarms: Vec<Catch>,
+    pub(crate) alarms: Vec<Catch>,
 }
 
 /// A failed run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Catch {
+pub(crate) struct Catch {
     /// The run's position among the mutant's seeds.
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// The seed.
-    pub(super) seed: u64,
+    pub(crate) seed: u64,
     /// The scenario's family.
-    pub(super) family: String,
+    pub(crate) family: String,
     /// The failure message.
-    pub(super) reason: String,
+    pub(crate) reason: String,
 }
 
 impl fmt::Display for Catch {
@@ -69,7 +69,7 @@ impl fmt::Display for Catch {
 }
 
 /// Hunts all of `prey` with parallel workers of `program`, and calls `ended` for each outcome.
-pub(super) fn hunt(
+pub(crate) fn hunt(
     program: &Path,
     prey: &[Prey],
     jobs: usize,
