@@ -8,11 +8,12 @@ use flotilla_kv::permissions::CommandSet;
 
 use crate::error::RuleError;
 use crate::missing_commands::is_rule_of_redis;
+use crate::pattern::has_spaces;
 
 /// The policy for rules that name a command or category unknown to this version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unknown {
-    /// Reject the rule, because a client has just sent it. Redis's own commands are exempt.
+    /// Reject the rule, because a person has written it. Redis's own commands are exempt.
     Refused,
     /// Keep the rule without effect, because another version knows the name.
     Kept,
@@ -54,6 +55,10 @@ impl Commands {
         name: &[u8],
         unknown: Unknown,
     ) -> Result<(), RuleError> {
+        // Rules are stored with spaces between them, so this rule would come back as several.
+        if unknown == Unknown::Refused && has_spaces(name) {
+            return Err(RuleError::UnknownCommand);
+        }
         let name = name.to_ascii_lowercase();
         if name == b"@all" {
             *self = if allows { Self::every() } else { Self::none() };

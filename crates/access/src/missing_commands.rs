@@ -1,9 +1,9 @@
-//! The commands of Redis 7.4 that Flotilla lacks.
+//! The commands of Redis, its modules and Valkey that Flotilla lacks.
 //!
 //! Rules copied from Redis often name them, as in `-migrate`. Such a rule is accepted and has no
 //! effect, while a misspelled name remains an error.
 
-/// The full names of the missing commands and subcommands.
+/// The full names of the missing commands and subcommands of Redis 7.4.
 const MISSING: &[&str] = &[
     "bgrewriteaof",
     "cluster|addslots",
@@ -35,16 +35,48 @@ const MISSING: &[&str] = &[
     "slaveof",
 ];
 
+/// The same for Redis 8.8 and Valkey 9.
+const MISSING_OF_LATER_SERVERS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo \
+    arinsert arlastitems arlen armget armset arnext arop arring arscan arseek arset client|capa \
+    client|import-source clusterscan cluster|cancelslotmigrations cluster|flushslot \
+    cluster|getslotmigrations cluster|migrateslots cluster|migration cluster|slot-stats \
+    cluster|syncslots commandlog commandlog|get commandlog|help commandlog|len commandlog|reset \
+    hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop script|show \
+    trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem \
+    vsetattr vsim";
+
+/// The categories of Redis 8.8 and its modules that have no command here.
+const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
+
+/// The commands of the modules in Redis's image begin with one of these words and a dot.
+const MODULES: &str = "bf cf cms ft json tdigest topk ts";
+
 /// Whether Redis accepts a rule with this lower-case name, for a command that Flotilla lacks.
 pub(crate) fn is_rule_of_redis(allows: bool, name: &[u8]) -> bool {
-    let is_missing = |name: &[u8]| MISSING.iter().any(|it| it.as_bytes() == name);
     let parts: Vec<&[u8]> = name.split(|byte| *byte == b'|').collect();
     match parts[..] {
-        _ if is_missing(name) => true,
+        _ if is_missing(name) || lists(CATEGORIES, name) => true,
         // A rule may allow a first argument of a command without subcommands, as `DEBUG` in Redis.
         [command, [_, ..]] if allows => command == b"debug" || is_missing(command),
         _ => false,
     }
+}
+
+fn is_missing(name: &[u8]) -> bool {
+    MISSING.iter().any(|it| it.as_bytes() == name)
+        || lists(MISSING_OF_LATER_SERVERS, name)
+        || is_of_module(name)
+}
+
+fn is_of_module(name: &[u8]) -> bool {
+    let Some(dot) = name.iter().position(|byte| *byte == b'.') else { return false };
+    // Any other sign may join a second rule to this one, as in `-json.del,-flushall`.
+    let is_word = name[dot + 1..].iter().all(|byte| byte.is_ascii_lowercase() || *byte == b'_');
+    is_word && lists(MODULES, &name[..dot])
+}
+
+fn lists(names: &str, name: &[u8]) -> bool {
+    names.split(' ').any(|it| it.as_bytes() == name)
 }
 
 #[cfg(test)]
@@ -55,7 +87,7 @@ mod tests {
 
     #[test]
     fn the_command_table_has_none_of_them() {
-        for name in MISSING {
+        for name in MISSING.iter().copied().chain(MISSING_OF_LATER_SERVERS.split(' ')) {
             assert!(by_full_name(name.as_bytes()).is_none(), "{name}");
         }
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_kv::command::until_nul;
 use thiserror::Error;
 
 use crate::error::{REDACTED, RulesError};
@@ -99,10 +98,21 @@ impl Users {
         lines.flat_map(|line| [line, b"\n".to_vec()]).flatten().collect()
     }
 
-    /// Replaces all configured users with those of an ACL file. Rules that only other versions know
-    /// are kept and have no effect. An error leaves the users unchanged.
+    /// Sets a user from the words of a line in a file. A misspelled rule is an error, since the
+    /// rule would forbid nothing.
+    pub fn define(&mut self, name: &[u8], rules: &[&[u8]]) -> Result<(), LineError> {
+        if name.is_empty() || !is_name(name) {
+            return Err(LineError::BadName);
+        }
+        let user = User::new(name).with_rules(rules.iter().copied());
+        self.set(user.map_err(|error| located(error, rules))?);
+        Ok(())
+    }
+
+    /// Replaces all configured users with those of an ACL file. An error leaves the users
+    /// unchanged.
     pub fn read_text(&mut self, text: &[u8]) -> Result<(), TextError> {
-        let mut by_name = BTreeMap::new();
+        let mut read = Self::default();
         for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
             if line.is_empty() {
@@ -110,32 +120,28 @@ impl Users {
             }
             let error = |what| TextError { line: at + 1, what };
             let rest = line.strip_prefix(b"user ").ok_or_else(|| error(LineError::NoUser))?;
-            let end = rest.iter().position(|byte| *byte == b' ').unwrap_or(rest.len());
-            let (name, rules) = (&rest[..end], rest[end..].trim_ascii_start());
-            if name.is_empty() || !is_name(name) {
-                return Err(error(LineError::BadName));
+            let mut words = rest.split(|byte| *byte == b' ');
+            let name = words.next().unwrap_or_default();
+            if read.by_name.contains_key(name) {
+                return Err(error(LineError::Twice(String::from_utf8_lossy(name).into())));
             }
-            let user = User::from_rules(name, rules).map_err(|it| error(located(it, rules)))?;
-            if by_name.insert(name.to_vec(), Arc::new(user)).is_some() {
-                return Err(error(LineError::Twice(
-                    String::from_utf8_lossy(until_nul(name)).into(),
-                )));
-            }
+            let rules: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+            read.define(name, &rules).map_err(error)?;
         }
-        self.by_name = by_name;
+        self.by_name = read.by_name;
         Ok(())
     }
 }
 
 /// Names a wrong rule of a line by its position, if the error hides the whole rule.
-fn located(error: RulesError, rules: &[u8]) -> LineError {
+fn located(error: RulesError, rules: &[&[u8]]) -> LineError {
     let is_hidden = |error: &RulesError| match error {
         RulesError::Rule { rule, .. } => rule == REDACTED,
         _ => false,
     };
-    let is_cause = |word: &[u8]| User::from_rules(DEFAULT, word).is_err_and(|it| is_hidden(&it));
-    let mut words = rules.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-    match words.position(is_cause).filter(|_| is_hidden(&error)) {
+    let is_cause =
+        |word: &&[u8]| User::new(DEFAULT).with_rules([*word]).is_err_and(|it| is_hidden(&it));
+    match rules.iter().position(is_cause).filter(|_| is_hidden(&error)) {
         Some(before) => LineError::UnknownRule(before + 1),
         None => LineError::Rules(error),
     }

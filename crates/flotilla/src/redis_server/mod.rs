@@ -8,6 +8,7 @@ mod first_import;
 mod foreign;
 mod plan;
 mod rewrite;
+mod shapes;
 mod supervision;
 mod syntax;
 #[cfg(test)]

@@ -14,7 +14,7 @@ use flotilla_server::{
 
 use super::rewrite::RedisFiles;
 use super::syntax::{Configuration, Directive, read_text};
-use super::{foreign, random_secret};
+use super::{foreign, random_secret, shapes};
 use crate::arguments::Serve;
 use crate::settings::{self, ServeFlags, absolute, items, most_alike};
 
@@ -44,8 +44,8 @@ pub(super) struct Plan {
     last: BTreeMap<String, Directive>,
     /// The values of the settings that `CONFIG SET` changes.
     changeable: BTreeMap<&'static str, String>,
-    /// The lines of an ACL file that `user` directives make, by the user's name.
-    users: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The last `user` directive for each user's name.
+    users: BTreeMap<Vec<u8>, Directive>,
     /// The names of the directives without effect.
     pub(super) ignored: BTreeSet<String>,
     flags: ServeFlags,
@@ -84,11 +84,10 @@ impl Plan {
         let name = directive.name.as_str();
         match Setting::find(name) {
             _ if name == "user" => return self.add_user(directive),
-            _ if name == "requirepass" => drop(directive.word()?),
+            _ if name == "requirepass" => {}
             Some(setting) if setting.is_changeable() => return self.change(setting, directive),
-            Some(_) if name == "bind" => drop(directive.value()?),
-            Some(Setting { scope: SettingScope::Start, .. }) => drop(directive.word()?),
-            _ if self.is_flag(directive) => {}
+            Some(Setting { scope: SettingScope::Start, .. }) => {}
+            _ if self.is_flag(directive) => return check_flag(directive),
             Some(setting) if setting.default == Some(&directive.value()?) => {}
             None if !foreign::is_known(name) && name != "log-format" => {
                 let known = SETTINGS.iter().map(|it| it.name.to_owned()).chain(self.flags.keys());
@@ -97,7 +96,7 @@ impl Plan {
             }
             _ => drop(self.ignored.insert(name.to_owned())),
         }
-        Ok(())
+        shapes::check(directive)
     }
 
     fn change(&mut self, setting: &'static Setting, directive: &Directive) -> anyhow::Result<()> {
@@ -119,21 +118,11 @@ impl Plan {
     }
 
     fn add_user(&mut self, directive: &Directive) -> anyhow::Result<()> {
-        // On a command line, the name and the rules may be one word.
-        let words: Vec<&[u8]> = match &directive.words[..] {
-            [all] => all.split(|byte| *byte == b' ').collect(),
-            words => words.iter().map(Vec::as_slice).collect(),
-        };
-        // A line of an ACL file has no quotes for a password with spaces.
-        let hashed = |word: &&[u8]| match word {
-            [b'>', password @ ..] => format!("#{}", PasswordHash::of(password).hex()).into_bytes(),
-            _ => word.to_vec(),
-        };
-        let name = words.first().context("the user's name is missing")?;
-        let rules: Vec<_> = words[1..].iter().map(hashed).collect();
-        let line = [b"user ", *name, b" ", &rules.join(&b' ')].concat();
-        Users::default().read_text(&line).map_err(|error| error.what)?;
-        self.users.insert(name.to_vec(), line);
+        let name = define_user(&mut Users::default(), directive)?;
+        // The second line would drop the restrictions of the first.
+        if let Some(earlier) = self.users.insert(name, directive.clone()) {
+            ensure!(earlier.file() != directive.file(), "the user is defined twice: keep one line");
+        }
         Ok(())
     }
 
@@ -182,6 +171,11 @@ impl Plan {
         self.parsed(name, "a port", |text| text.parse().ok())
     }
 
+    /// The addresses of the directive `bind`, if there is one. No address means no TCP port.
+    fn bind(&self) -> Option<String> {
+        self.last.contains_key("bind").then(|| self.text("bind").unwrap_or_default())
+    }
+
     /// The flags of `serve`. `variable` reads the environment, which the directives override.
     pub(super) fn serve(
         &self,
@@ -204,7 +198,13 @@ impl Plan {
             self.text(name).into_iter().for_each(|value| set(key, name, value.into()));
         }
         let port = self.port("port")?;
-        if let Some(tls_port) = self.port("tls-port")?.filter(|port| *port != 0) {
+        let has_no_address = match self.bind() {
+            Some(bind) => addresses(&bind).is_ok_and(|all| all.is_empty()),
+            None => false,
+        };
+        if let Some(tls_port) = self.port("tls-port")?.filter(|port| *port != 0)
+            && !has_no_address
+        {
             for (name, path) in self.tls_files()? {
                 set(Setting::find(name).expect("the table has this row").key(), name, path.into());
             }
@@ -250,7 +250,7 @@ impl Plan {
     /// Configures the node.
     pub(super) fn config(&self, mut serve: Serve) -> anyhow::Result<Config> {
         ensure!(serve.node.lanes == 1, "lanes: several nodes in a process need `flotilla serve`");
-        let bind = self.text("bind").or(serve.node.bind.map(|ip| ip.to_string()));
+        let bind = self.bind().or(serve.node.bind.map(|ip| ip.to_string()));
         let bind = bind.unwrap_or_else(|| DEFAULT_BIND.to_owned());
         let (ip, mut listening) = self.listening(&bind)?;
         let has_peers = serve.node.authenticates_links() || serve.node.insecure;
@@ -265,7 +265,10 @@ impl Plan {
             let own = serve.advertise.get_or_insert_with(|| SocketAddr::new(ip, port).to_string());
             serve.seeds.clone_from(own);
         }
-        ensure!(!has_peers || !listening.has_no_plain_port, "port: other nodes need a port");
+        ensure!(
+            !has_peers || !listening.has_no_plain_port,
+            "other nodes need a TCP port: set port and bind"
+        );
         serve.node.bind = Some(ip);
         serve.node.data.get_or_insert_with(|| self.rdb_file().with_extension("flotilla"));
         if !has_peers {
@@ -303,6 +306,14 @@ impl Plan {
             return Ok((Ipv4Addr::LOCALHOST.into(), listening));
         }
         listening.more_ips = addresses(bind).context("bind")?;
+        if listening.more_ips.is_empty() {
+            ensure!(
+                listening.unix_socket.is_some(),
+                "bind names no address of this machine: add one, or a unixsocket"
+            );
+            listening.has_no_plain_port = true;
+            return Ok((Ipv4Addr::LOCALHOST.into(), listening));
+        }
         Ok((listening.more_ips.remove(0).0, listening))
     }
 
@@ -360,7 +371,9 @@ impl Plan {
         } else if self.users.is_empty() {
             return Ok(());
         } else {
-            users.read_text(&self.users.values().cloned().collect::<Vec<_>>().join(&b'\n'))?;
+            for directive in self.users.values() {
+                define_user(&mut users, directive)?;
+            }
         }
         options.startup.users = Some(FirstUsers::All(Arc::new(users)));
         Ok(())
@@ -372,6 +385,27 @@ pub(super) fn evicts(config: &Config) -> bool {
     config.options.startup.setting("maxmemory-policy").is_some_and(|it| it != "noeviction")
 }
 
+/// Sets the user of a `user` directive, and returns the user's name.
+fn define_user(users: &mut Users, directive: &Directive) -> anyhow::Result<Vec<u8>> {
+    let is_flag = directive.line.is_none();
+    let words: Vec<&[u8]> = match &directive.words[..] {
+        // On a command line, the name and the rules may be one word.
+        [all] if is_flag => all.split(|byte| *byte == b' ').collect(),
+        words => words.iter().map(Vec::as_slice).collect(),
+    };
+    let (name, rules) = words.split_first().context("the user's name is missing")?;
+    users.define(name, rules)?;
+    Ok(name.to_vec())
+}
+
+/// Checks that a flag of `serve` has swallowed no word. A list may have spaces after its commas.
+fn check_flag(directive: &Directive) -> anyhow::Result<()> {
+    if directive.words.iter().rev().skip(1).all(|word| word.ends_with(b",")) {
+        return Ok(());
+    }
+    directive.word().map(drop)
+}
+
 fn switch(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" => Some(true),
@@ -380,7 +414,7 @@ fn switch(text: &str) -> Option<bool> {
     }
 }
 
-/// The addresses of `bind`, each with whether it may be missing. The first one exists.
+/// The addresses of `bind` that this machine has, each with whether it may be missing.
 fn addresses(bind: &str) -> anyhow::Result<Vec<(IpAddr, bool)>> {
     let mut all: Vec<(IpAddr, bool)> = Vec::new();
     for word in bind.split_whitespace() {
@@ -399,7 +433,6 @@ fn addresses(bind: &str) -> anyhow::Result<Vec<(IpAddr, bool)>> {
             None => ensure!(may_be_missing, "'{host}' is no address of this machine"),
         }
     }
-    ensure!(!all.is_empty(), "this machine has none of the addresses");
     ensure!(all.len() <= BIND_ADDRESSES_MAX, "there are over {BIND_ADDRESSES_MAX} addresses");
     // The first socket on `::` would take the IPv4 addresses too.
     all.sort_by_key(|(ip, _)| ip.is_ipv6());

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_kv::execute::Glob;
 
+use super::shapes;
 use crate::settings::absolute;
 use crate::shell::split;
 
@@ -40,6 +41,11 @@ impl Directive {
             Some(line) => format!("{line}: {}", self.name),
             None => format!("--{}", self.name),
         }
+    }
+
+    /// The file with the line; `None` on the command line.
+    pub(super) fn file(&self) -> Option<&str> {
+        Some(self.line.as_ref()?.rsplit_once(", line ")?.0)
     }
 
     /// The words with spaces between them.
@@ -102,7 +108,13 @@ impl Configuration {
         Ok(())
     }
 
-    fn add(&mut self, directive: Directive, depth: usize) -> anyhow::Result<()> {
+    fn add(&mut self, mut directive: Directive, depth: usize) -> anyhow::Result<()> {
+        if let [all] = &directive.words[..]
+            && shapes::is_list(&directive.name)
+        {
+            let unbalanced = |_| anyhow!("{}: the quotes are unbalanced", directive.place());
+            directive.words = split(all).map_err(unbalanced)?;
+        }
         if directive.name != "include" {
             self.directives.push(directive);
             return Ok(());
@@ -141,6 +153,7 @@ pub(super) fn words_of(line: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
         !line.trim_ascii().contains(&b'\r'),
         "lines must end with LF or CRLF: convert the file"
     );
+    ensure!(!line.contains(&0), "the line has a zero byte: remove it, or save the file as UTF-8");
     if line.trim_ascii().starts_with(b"#") {
         return Ok(Vec::new());
     }
@@ -175,6 +188,13 @@ fn of_flags(words: &[OsString]) -> anyhow::Result<Vec<Directive>> {
         let Some(flag) = word.as_bytes().strip_prefix(b"--").filter(|_| !is_password) else {
             let last =
                 last.context("only the first argument may be a file; flags begin with --")?;
+            let is_file = Path::new(word).extension().is_some_and(|it| it == "conf");
+            // A password or a key pattern may end like a file's name.
+            ensure!(
+                !is_file || last.words.is_empty() || last.name == "user",
+                "{}: a configuration file must be the first argument, before all flags",
+                last.place()
+            );
             last.words.push(word.as_bytes().to_vec());
             continue;
         };

@@ -144,6 +144,88 @@ fn a_restriction_that_cannot_be_honoured_is_refused() {
 }
 
 #[test]
+fn a_misspelled_rule_ends_the_start() {
+    let place = Place::new();
+    let starts = |rule: &str| {
+        let line = format!("user app on >x ~* +@all {rule}");
+        place.write("users.acl", &line);
+        let flags = ["--user", "app", "on", ">x", "~*", "+@all", rule];
+        [(&*line, &[][..]), ("aclfile users.acl", &[]), ("", &flags)]
+            .map(|(file, flags)| place.read(file.as_bytes(), flags, "").is_ok())
+    };
+    for rule in [
+        "-@dangerus",
+        "-flushall,-flushdb",
+        "-flushall\0",
+        "-config|sett",
+        "-select|1",
+        "(+@all -flushal)",
+        "-json.del,-flushall",
+    ] {
+        assert_eq!(starts(rule), [false; 3], "{rule}");
+    }
+    for rule in ["-@dangerous", "-migrate", "-@array", "-hotkeys|start", "+JSON.GET", "+@search"] {
+        assert_eq!(starts(rule), [true; 3], "{rule}");
+    }
+}
+
+#[test]
+fn a_slip_in_a_line_ends_the_start() {
+    for (file, expected) in [
+        ("user ann off\nuser ann on nopass", "line 2: user: the user is defined twice"),
+        ("user ann on \"+select|0 +@all\"", "Unknown command"),
+        ("user ann \"on nopass\"", "Syntax error"),
+        ("user \"ann on nopass\"", "invalid characters"),
+        ("timeout 0\0requirepass hush", "zero byte"),
+        ("save 60 1 requirepass hush", "Invalid save parameters"),
+        ("tcp-backlog 511 requirepass hush", "several values"),
+        ("port \"\"", "neither a number"),
+        ("bind \"\"", "add one, or a unixsocket"),
+    ] {
+        let told = Place::new().read(file.as_bytes(), &[], "").expect_err(file);
+        assert!(told.contains(expected) && !told.contains("hush"), "{file}: {told}");
+    }
+}
+
+#[test]
+fn bind_without_an_address_opens_no_port() {
+    let tls = "tls-port 7001\ntls-cert-file c\ntls-key-file k\ntls-auth-clients no";
+    for bind in ["bind \"\"", "bind", "bind \" \"", "bind -192.0.2.1", "bind *\nbind ''"] {
+        for more in ["", tls] {
+            let file = format!("{bind}\nunixsocket socket\n{more}");
+            let (config, _) = Place::new().read(file.as_bytes(), &[], "").expect(&file);
+            assert!(config.listening.has_no_plain_port && config.tls.is_none(), "{file}");
+        }
+    }
+}
+
+#[test]
+fn no_flag_swallows_a_file_or_a_password() {
+    let place = Place::new();
+    let starts = |line: &str| place.read(b"", &line.split(' ').collect::<Vec<_>>(), "").is_ok();
+    for flags in [
+        "--save 60 1",
+        "--save",
+        "--save \"\"",
+        "--appendfsync no",
+        "--databases 16",
+        "--repl-backlog-size 1mb",
+        "--oom-score-adj-values 0 200 800",
+        "--shutdown-on-sigterm nosave now",
+        "--cluster-config-file nodes.conf",
+        "--zone a",
+    ] {
+        assert!(starts(flags), "{flags}");
+        for stray in ["redis.conf", "/etc/redis/6379", "requirepass hush"] {
+            assert!(!starts(&format!("{flags} {stray}")), "{flags} {stray}");
+        }
+    }
+    for flag in ["--appendfsync", "--io-threads", "--supervised", "--loadmodule json.so"] {
+        assert!(!starts(&format!("{flag} redis.conf")), "{flag}");
+    }
+}
+
+#[test]
 fn a_link_or_the_arguments_of_redis_select_the_verb() {
     for (line, is_selected) in [
         ("/usr/bin/redis-server", true),

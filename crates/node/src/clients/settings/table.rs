@@ -226,7 +226,7 @@ pub static SETTINGS: &[Setting] = &[
     stored("rdb-save-incremental-fsync", "yes", Flag),
     stored("rdbcompression", "yes", Flag),
     stored("sanitize-dump-payload", "yes", Choice(&["no", "yes", "clients"])),
-    stored("save", "", Text),
+    stored("save", "", ValueType::SavePoints),
     stored("set-max-intset-entries", "512", COUNT),
     stored("set-max-listpack-entries", "128", COUNT),
     stored("set-max-listpack-value", "64", Bytes(0)),

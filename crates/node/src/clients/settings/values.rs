@@ -25,6 +25,8 @@ pub(super) enum ValueType {
     Policy,
     /// Limits for some classes of clients.
     OutputLimits,
+    /// Pairs of seconds and changes.
+    SavePoints,
     /// Any text.
     Text,
     /// Letters for classes of keyspace events.
@@ -67,14 +69,24 @@ impl ValueType {
             Self::Memory => size_bytes(text).map(|bytes| bytes.to_string()),
             Self::Policy => Policy::parse(text.as_bytes()).map(|it| it.name().to_owned()),
             Self::OutputLimits => Ok(OutputLimits::default().with(text)?.to_string()),
-            Self::Text if text.len() > SETTING_BYTES_MAX => {
+            Self::Text | Self::SavePoints if text.len() > SETTING_BYTES_MAX => {
                 Err(format!("argument has more than {SETTING_BYTES_MAX} bytes"))
             }
             Self::Text => Ok(text.to_owned()),
+            Self::SavePoints => {
+                save_points(text).ok_or_else(|| "Invalid save parameters".to_owned())
+            }
             Self::Events => events(text)
                 .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned()),
         }
     }
+}
+
+/// Normalizes the value of `save`. Returns `None` unless the words are pairs of numbers.
+fn save_points(text: &str) -> Option<String> {
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let are_numbers = words.iter().all(|word| word.parse::<u64>().is_ok());
+    (are_numbers && words.len().is_multiple_of(2)).then(|| words.join(" "))
 }
 
 /// Normalizes event class letters to Redis's order, with `A` for the usual set. Returns `None` for
