@@ -21,7 +21,7 @@ from urllib.request import ProxyHandler, build_opener
 import compare
 
 HERE = Path(__file__).resolve().parent
-SHIM = HERE.parents[2] / "crates/flotilla/tests/e2e/support/ailments/shim.c"
+SHIM = HERE.parents[2] / "crates/testkit/src/ailments/shim.c"
 ZONES = (1, 2, 3)
 PORT, HTTP_PORT, PEER_PORT = 7000, 9000, 6379
 # The flags of `flotilla bench`, and the setting `reads`.

@@ -117,7 +117,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "xtask",
         &["flotilla-client", "flotilla-resp", "flotilla-shard", "flotilla-sim", "flotilla-testkit"],
     ),
-    ("flotilla-testkit", &["flotilla-resp"]),
+    ("flotilla-testkit", &["flotilla-resp", "flotilla-shard"]),
 ];
 
 /// Crates in which everything is a function of the inputs.

@@ -1,15 +1,21 @@
-//! The kit of all tests with real processes: free ports, processes that end with their test, a
-//! bare client, a Redis server, and deadlines instead of sleeps. A failure is a panic.
+//! The kit of all tests with real processes: a [`Cluster`], free ports, processes that end with
+//! their test, a bare client, a Redis server, and deadlines instead of sleeps. A failure panics.
 
+mod ailments;
+mod cluster;
 mod ports;
 mod process;
+mod program;
 mod redis;
 mod wire;
 
 use std::time::{Duration, Instant};
 
+pub use ailments::Ailment;
+pub use cluster::{Cluster, SEGMENT_BYTES};
 pub use ports::PortRange;
 pub use process::{Process, Resident, is_running};
+pub use program::{flotilla, flotilla_limited, output_of, program, released_program};
 pub use redis::RedisServer;
 pub use wire::{Wire, request};
 

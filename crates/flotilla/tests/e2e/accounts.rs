@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use flotilla_resp::Value;
 
 use crate::backup::{backup, restore, succeeded};
-use crate::support::{Nodes, Wire, wait_for};
+use crate::support::{Cluster, Wire, wait_for};
 
 const ACCOUNTS: u64 = 24;
 const EACH_HAS: i64 = 1_000;
@@ -81,7 +81,7 @@ fn transfer(port: u16, seed: u64, is_over: &AtomicBool, done: &AtomicU64) {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn no_money_is_lost_or_made_while_nodes_are_killed() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let ports: Vec<u16> = (1..=3).map(|node| nodes.port(node)).collect();
     let mut wire = Wire::connect(ports[0]).expect("it listens");
     let total = open_accounts(&mut wire);
@@ -132,7 +132,7 @@ fn no_money_is_lost_or_made_while_nodes_are_killed() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn a_backup_has_each_transfer_whole_or_not_at_all() {
-    let nodes = Nodes::start_sharing(3, 5);
+    let nodes = Cluster::of_shards(3, 5).start();
     let total = open_accounts(&mut Wire::connect(nodes.port(1)).expect("it listens"));
     let directory = tempfile::tempdir().expect("a directory for the test");
     let paths = ["first", "second"].map(|name| directory.path().join(name));
@@ -152,7 +152,7 @@ fn a_backup_has_each_transfer_whole_or_not_at_all() {
     });
     for (path, output) in paths.iter().zip(backups) {
         succeeded(output);
-        let target = Nodes::start(1);
+        let target = Cluster::of_run(1).start();
         succeeded(restore(target.port(1), path, &[]));
         assert_eq!(sum(&mut Wire::connect(target.port(1)).expect("it listens")), Some(total));
     }

@@ -6,7 +6,8 @@ use std::process::Command;
 use redis::Commands as _;
 
 use crate::support::{
-    Counter, Nodes, PortRange, Process, Seeded, client, flotilla, socket, status, wait_for,
+    Cluster, ClusterExt as _, Counter, PortRange, Process, client, flotilla, socket, status,
+    wait_for,
 };
 
 fn readyz(port: u16) -> String {
@@ -18,24 +19,24 @@ fn readyz(port: u16) -> String {
 
 #[test]
 fn a_cluster_serves_at_new_addresses_and_two_nodes_swap_theirs() {
-    let mut cluster = Seeded::start();
+    let mut cluster = Cluster::of_serve().start();
     let () = client(cluster.port(1)).set("kept", "yes").expect("it is stored");
     (1..=3).for_each(|place| cluster.kill(place));
     cluster.seeds = vec![4, 5, 6];
     for (place, disk) in [(4, 3), (5, 1), (6, 2)] {
-        cluster.serve(place, disk);
+        cluster.start_node_on(place, disk);
     }
     cluster.wait_until_well();
     (4..=5).for_each(|place| cluster.kill(place));
     for (place, disk) in [(4, 1), (5, 3)] {
-        cluster.serve(place, disk);
+        cluster.start_node_on(place, disk);
     }
     cluster.wait_until_well();
     assert_eq!([4, 5, 6].map(|place| cluster.status(place).me), [1, 3, 2]);
 
     // A blank disk under the name of a member takes its place.
     cluster.kill(5);
-    cluster.serve(5, 9);
+    cluster.start_node_on(5, 9);
     wait_for("it is node 3", || (cluster.status(5).disk == 1).then_some(()));
     cluster.wait_until_well();
     assert_eq!((cluster.status(5).me, cluster.status(4).nodes.len()), (3, 3));
@@ -44,7 +45,7 @@ fn a_cluster_serves_at_new_addresses_and_two_nodes_swap_theirs() {
 
 #[test]
 fn run_takes_a_list_with_new_addresses() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let () = client(nodes.port(1)).set("kept", "yes").expect("it is stored");
     (1..=3).for_each(|node| nodes.kill(node));
     let ports = PortRange::claim(3);
@@ -66,14 +67,14 @@ fn run_takes_a_list_with_new_addresses() {
 
 #[test]
 fn a_copy_of_a_running_disk_waits_and_says_so() {
-    let mut cluster = Seeded::start();
+    let mut cluster = Cluster::of_serve().start();
     cluster.stop(2);
-    let copied = Command::new("cp").arg("-r").arg(cluster.disk(2)).arg(cluster.disk(4)).status();
+    let copied = Command::new("cp").arg("-r").arg(cluster.data(2)).arg(cluster.data(4)).status();
     assert!(copied.expect("there is cp").success());
-    cluster.serve(2, 2);
+    cluster.start_node(2);
     cluster.wait_until_well();
     let (before, counter) = (cluster.status(2), Counter::start(cluster.port(2)));
-    cluster.serve(4, 4);
+    cluster.start_node(4);
     let said =
         format!("this directory is a copy of node 2's, which runs at {}", cluster.address(2));
     cluster.wait_until_it_says(4, &said);
@@ -87,16 +88,16 @@ fn a_copy_of_a_running_disk_waits_and_says_so() {
 
 #[test]
 fn blank_seeds_found_no_second_cluster_while_a_member_calls() {
-    let mut cluster = Seeded::blank();
+    let mut cluster = Cluster::of_serve();
     cluster.seeds = vec![1];
-    cluster.serve(2, 2);
+    cluster.start_node(2);
     cluster.wait_until_it_says(2, &format!("waiting for {}", cluster.address(1)));
-    cluster.serve(1, 1);
+    cluster.start_node(1);
     wait_for("the second node has joined", || (cluster.status(2).nodes.len() == 2).then_some(()));
     cluster.wait_until_well();
     cluster.kill(1);
     cluster.flags = vec!["--shards=4", "--founding-delay-ms=3000"];
-    cluster.serve(1, 9);
+    cluster.start_node_on(1, 9);
     cluster.wait_until_it_says(1, "cannot replace the previous one yet");
     wait_for("it could have founded", || (cluster.status(1).uptime_ms > 4_000).then_some(()));
     assert_eq!(cluster.status(1).cluster, "");
@@ -104,7 +105,7 @@ fn blank_seeds_found_no_second_cluster_while_a_member_calls() {
 
 #[test]
 fn a_node_that_stops_transfers_its_leaderships_and_waits_while_it_is_needed() {
-    let mut cluster = Seeded::start();
+    let mut cluster = Cluster::of_serve().start();
     let counter = Counter::start(cluster.port(3));
     cluster.flags = vec!["--stop-wait=60"];
     for place in 1..=2 {
@@ -114,7 +115,7 @@ fn a_node_that_stops_transfers_its_leaderships_and_waits_while_it_is_needed() {
             led.iter().all(|shard| shard.leader.is_some_and(|it| it != place as u32)),
             "{led:?}"
         );
-        cluster.serve(place, place);
+        cluster.start_node(place);
         cluster.wait_until_well();
     }
 
@@ -122,15 +123,15 @@ fn a_node_that_stops_transfers_its_leaderships_and_waits_while_it_is_needed() {
     cluster.process(2).terminate();
     cluster.wait_until_it_says(2, "would have no majority without this node");
     assert!(readyz(cluster.port(2)).contains("503"));
-    cluster.serve(1, 1);
+    cluster.start_node(1);
     assert!(cluster.process(2).wait().success());
     counter.finish(cluster.port(1));
 }
 
 #[test]
 fn a_shard_without_a_leader_is_an_alert_and_the_node_stays_ready() {
-    let mut cluster = Seeded::start();
-    cluster.serve(4, 4);
+    let mut cluster = Cluster::of_serve().start();
+    cluster.start_node(4);
     wait_for("the fourth node has its share", || {
         let status = cluster.status(4);
         (status.data_replicas().count() == 3 && status.moves.is_empty()).then_some(())

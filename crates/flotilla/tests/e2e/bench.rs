@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::support::{Nodes, Up, flotilla, status, wait_for};
+use crate::support::{Cluster, flotilla, status, wait_for};
 
 /// Runs `bench` with few keys, quickly; gives its JSON.
 pub(crate) fn bench(args: &[&str]) -> Value {
@@ -22,7 +22,7 @@ fn number(value: &Value) -> f64 {
 
 #[test]
 fn bench_measures_a_cluster_and_finds_its_processes() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let at: Vec<_> = (1..=3).map(|node| format!("127.0.0.1:{}", up.port(node))).collect();
     let report = bench(&["--at", &at.join(","), "--connections", "6", "--seconds", "0.5"]);
     let rows = report["results"].as_array().expect("a list");
@@ -56,7 +56,7 @@ fn bench_measures_a_cluster_and_finds_its_processes() {
 /// Clients that follow the map ask each node for what it leads: nobody answers `MOVED`.
 #[test]
 fn bench_follows_the_map_of_a_cluster() {
-    let up = Up::start_with_lanes(6, 2);
+    let up = Cluster::of_lanes(6, 2).start();
     let at = format!("127.0.0.1:{}", up.port(2));
     let load = ["--cluster", "--connections", "6", "--seconds", "0.5"];
     // A busy machine can make another node lead meanwhile: such a run shows nothing.
@@ -78,7 +78,7 @@ fn bench_follows_the_map_of_a_cluster() {
 }
 
 /// The addresses that the map of the cluster has for the nodes that lead a shard with keys.
-fn leaders(up: &Up) -> BTreeSet<String> {
+fn leaders(up: &Cluster) -> BTreeSet<String> {
     let leads = |port: &u16| {
         let replicas = status(*port).expect("it answers").replicas;
         replicas.iter().any(|replica| replica.shard > 0 && replica.role == "leader")
@@ -95,7 +95,7 @@ fn targets(row: &Value) -> BTreeSet<String> {
 
 #[test]
 fn bench_pipelines_a_share_of_reads_for_a_number_of_requests() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let at = format!("127.0.0.1:{}", nodes.port(1));
     let args = ["--pipeline", "8", "--connections", "2", "--read-share", "0.9"];
     let report = bench(&[&["--at", &at, "--requests", "2000"], &args[..]].concat());
@@ -107,7 +107,7 @@ fn bench_pipelines_a_share_of_reads_for_a_number_of_requests() {
 
 #[test]
 fn bench_finds_the_keys_of_a_run_before() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let at = format!("127.0.0.1:{}", nodes.port(1));
     let nulls = |more: &[&str]| {
         let load = ["--at", &at, "--workload", "get", "--requests", "500"];
@@ -121,7 +121,7 @@ fn bench_finds_the_keys_of_a_run_before() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn bench_keeps_to_a_rate_and_counts_from_when_a_request_was_due() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let at = format!("127.0.0.1:{}", up.port(1));
     let directory = tempfile::tempdir().expect("a directory for the test");
     let path = |name: &str| directory.path().join(name).to_str().expect("text").to_owned();
@@ -156,7 +156,7 @@ fn bench_keeps_to_a_rate_and_counts_from_when_a_request_was_due() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn bench_compares_two_clusters_turn_by_turn() {
-    let (ours, theirs) = (Nodes::start(1), Nodes::start(1));
+    let (ours, theirs) = (Cluster::of_run(1).start(), Cluster::of_run(1).start());
     let at = [&ours, &theirs].map(|nodes| format!("127.0.0.1:{}", nodes.port(1)));
     let load = ["--connections", "2", "--workload", "get", "--seconds", "0.2", "--gate"];
     let place = tempfile::tempdir().expect("a directory for the test");
@@ -197,7 +197,7 @@ fn bench_says_what_it_does_not_understand() {
 #[test]
 #[ignore = "needs redis-server"]
 fn bench_compares_with_a_redis_that_syncs_every_write() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let at = format!("127.0.0.1:{}", nodes.port(1));
     let directory = tempfile::tempdir().expect("a directory for the test");
     let place = directory.path().to_str().expect("its name is text");

@@ -3,11 +3,11 @@
 use redis::Commands as _;
 
 use crate::bench::bench;
-use crate::support::{Nodes, Resident, Seeded, Wire, client, status, wait_for};
+use crate::support::{Cluster, ClusterExt as _, Resident, Wire, client, status, wait_for};
 
 #[test]
 fn a_budget_holds_on_all_replicas_and_after_a_restart() {
-    let mut cluster = Seeded::start();
+    let mut cluster = Cluster::of_serve().start();
     for (words, advice) in [(["16", "1mb"], "from 0 to 15"), (["1", "much"], "or off")] {
         let (code, said) = cluster.run(&[&["set", "cache"], &words[..]].concat());
         assert!(code != Some(0) && said.contains(advice), "{said}");
@@ -19,7 +19,7 @@ fn a_budget_holds_on_all_replicas_and_after_a_restart() {
         writes.cmd("SELECT").arg(database).set(key, "v".repeat(1_000));
     }
     writes.exec(&mut client(cluster.port(1))).expect("no write is refused");
-    cluster.serve(3, 3);
+    cluster.start_node(3);
     cluster.wait_until_well();
     wait_for("all replicas have the same keys, within the budget", || {
         let sizes =
@@ -31,7 +31,7 @@ fn a_budget_holds_on_all_replicas_and_after_a_restart() {
 
 #[test]
 fn a_follower_invalidates_a_key_and_drops_all_keys_when_the_leader_dies() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let leader = nodes.leader(1);
     let mut reader = Wire::connect(nodes.port(leader % 3 + 1)).expect("the port is open");
     reader.say("HELLO 3");
@@ -45,7 +45,7 @@ fn a_follower_invalidates_a_key_and_drops_all_keys_when_the_leader_dies() {
 
 #[test]
 fn bench_shows_the_hit_ratio() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let at = format!("127.0.0.1:{}", nodes.port(1));
     let hit_ratio = || {
         let report = bench(&["--at", &at, "--workload", "cache", "--requests", "2000"]);
@@ -63,10 +63,9 @@ fn bench_shows_the_hit_ratio() {
 #[ignore = "needs a release build in FLOTILLA"]
 fn ten_times_the_limit_are_written_without_an_error() {
     const LIMIT: u64 = 64 << 20;
-    let mut nodes = Nodes::blank(3);
-    nodes.limit_memory(LIMIT);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    let mut nodes = Cluster::of_run(3);
+    nodes.set_flag("--max-memory", LIMIT);
+    nodes.start_all();
     let mut wire = Wire::connect(nodes.port(2)).expect("the port is open");
     assert_eq!(wire.say("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
     let (mut connection, value) = (client(nodes.port(2)), "v".repeat(4 << 10));

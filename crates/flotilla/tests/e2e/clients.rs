@@ -6,11 +6,11 @@ use flotilla_resp::Value;
 use redis::cluster::ClusterClient;
 use redis::{AsyncCommands as _, Commands as _};
 
-use crate::support::{Nodes, Up, Wire, client, request, url};
+use crate::support::{Cluster, Wire, client, request, url};
 
 #[test]
 fn redis_crate_sync() {
-    let nodes = Nodes::start(3);
+    let nodes = Cluster::of_run(3).start();
     let mut connection = client(nodes.port(2));
     let () = connection.set("a", "1").expect("it is stored");
     let two: i64 = connection.incr("a", 1).expect("it counts");
@@ -27,7 +27,7 @@ fn redis_crate_sync() {
 
 #[test]
 fn redis_crate_async() {
-    let nodes = Nodes::start(3);
+    let nodes = Cluster::of_run(3).start();
     let client = redis::Client::open(url(nodes.port(3))).expect("the address is right");
     runtime().block_on(async {
         let mut connection =
@@ -47,7 +47,7 @@ fn redis_crate_async() {
 
 #[test]
 fn redis_crate_cluster() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let seeds = vec![url(up.port(1) + 1_000)];
     let cluster = ClusterClient::new(seeds).expect("the address is right");
     let mut connection = cluster.get_connection().expect("the cluster is known");
@@ -74,7 +74,7 @@ fn redis_crate_cluster() {
 /// Many write a whole pipeline before they read: more than all sockets on the way have room for.
 #[test]
 fn all_may_be_asked_before_an_answer_is_read() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let mut wire = Wire::connect(nodes.port(1)).expect("it listens");
     let value = "v".repeat(10_000);
     let command = |words: &[&str]| {
@@ -96,7 +96,7 @@ fn all_may_be_asked_before_an_answer_is_read() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn a_pipeline_of_any_length_comes_to_its_end() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let mut wire = Wire::connect(nodes.port(1)).expect("it listens");
     let command = request(&[b"SET", b"k", &[b'v'; 200]]);
     let (batch, batches) = (10_000, 45);
@@ -139,7 +139,7 @@ for protocol in (2, 3):
 #[test]
 #[ignore = "needs redis-py"]
 fn redis_py() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let output = Command::new("python3")
         .args(["-c", REDIS_PY, &up.port(1).to_string(), &(up.port(2) + 1_000).to_string()])
         .output()
@@ -149,7 +149,7 @@ fn redis_py() {
 
 #[test]
 fn id_of_a_client_names_no_client_of_another_node() {
-    let nodes = Nodes::start(2);
+    let nodes = Cluster::of_run(2).start();
     let mut wires = [1, 2].map(|node| Wire::connect(nodes.port(node)).expect("it listens"));
     let ids = wires.each_mut().map(|it| it.say("CLIENT ID").parse::<u64>().expect("a number"));
     assert!(ids[0].abs_diff(ids[1]) > 100_000, "{ids:?}");

@@ -1,6 +1,6 @@
 //! The verbs as a newcomer types them, and what they say back.
 
-use crate::support::{Seeded, flotilla, wait_for};
+use crate::support::{Cluster, ClusterExt as _, flotilla, wait_for};
 
 /// All that a line prints, with these variables in the environment.
 fn said(line: &str, variables: &[(&str, &str)]) -> String {
@@ -10,8 +10,8 @@ fn said(line: &str, variables: &[(&str, &str)]) -> String {
 }
 
 /// One seed, which is not started yet.
-fn single() -> Seeded {
-    let mut cluster = Seeded::blank();
+fn single() -> Cluster {
+    let mut cluster = Cluster::of_serve();
     cluster.seeds.truncate(1);
     cluster
 }
@@ -20,7 +20,7 @@ fn single() -> Seeded {
 fn a_secured_cluster_is_reached_by_file_environment_and_the_flags_of_redis_cli() {
     let mut cluster = single();
     cluster.secure();
-    cluster.serve(1, 1);
+    cluster.start_node(1);
     cluster.wait_until_well();
     let path = |name| cluster.file(name).display().to_string();
     let (at, ca, password) = (cluster.address(1), path("ca.pem"), path("password"));
@@ -28,7 +28,7 @@ fn a_secured_cluster_is_reached_by_file_environment_and_the_flags_of_redis_cli()
     std::fs::write(path("node.toml"), config).expect("there is room");
     assert_eq!(said(&format!("shell -n 3 SET k v --config {}", path("node.toml")), &[]), "OK\n");
     let variables = [("FLOTILLA_AT", &*at), ("FLOTILLA_TLS_CA", &ca)];
-    let url = format!("rediss://default:{}@{at}/3", Seeded::PASSWORD);
+    let url = format!("rediss://default:{}@{at}/3", Cluster::PASSWORD);
     assert!(said(&format!("shell -u {url} GET k"), &variables).starts_with("v\nwarning: "));
     let status = said(&format!("status --password-file {password}"), &variables);
     assert!(
@@ -36,7 +36,7 @@ fn a_secured_cluster_is_reached_by_file_environment_and_the_flags_of_redis_cli()
         "{status}"
     );
 
-    std::fs::write(path("spaced"), format!("{} \n", Seeded::PASSWORD)).expect("there is room");
+    std::fs::write(path("spaced"), format!("{} \n", Cluster::PASSWORD)).expect("there is room");
     let spaced = said(&format!("status --password-file {}", path("spaced")), &variables);
     assert!(spaced.contains("ends with white space"), "{spaced}");
     for line in ["status", "shell PING", "status -a wrong"] {
@@ -51,7 +51,7 @@ fn a_secured_cluster_is_reached_by_file_environment_and_the_flags_of_redis_cli()
 #[test]
 fn settings_tell_their_units_and_flags_without_effect_are_named() {
     let mut cluster = single();
-    cluster.serve(1, 1);
+    cluster.start_node(1);
     cluster.wait_until_well();
     for (name, value, told, field, stored) in [
         ("replace-after", "5", "replace-after: 5 seconds", "replace_after_ms", 5_000),
@@ -70,7 +70,7 @@ fn settings_tell_their_units_and_flags_without_effect_are_named() {
     std::fs::write(cluster.file("spaced"), "password \n").expect("there is room");
     let password = format!("--password-file={}", cluster.file("spaced").display()).leak();
     cluster.flags = vec!["--shards=8", "--replicas=5", "--port=1", "--max-memory=1.5G", password];
-    cluster.serve(1, 1);
+    cluster.start_node(1);
     for flag in ["--shards 8", "--replicas 5", "--port 1"] {
         cluster.wait_until_it_says(1, &format!("{flag} has no effect"));
     }
@@ -79,13 +79,13 @@ fn settings_tell_their_units_and_flags_without_effect_are_named() {
 
 #[test]
 fn a_node_without_tls_among_nodes_with_it_is_told_so() {
-    let mut cluster = Seeded::blank();
+    let mut cluster = Cluster::of_serve();
     let plain = cluster.flags.clone();
     cluster.secure();
     cluster.flags.retain(|flag| *flag != "--tls-only");
-    cluster.serve(1, 1);
+    cluster.start_node(1);
     cluster.flags = plain;
-    cluster.serve(2, 2);
+    cluster.start_node(2);
     cluster.wait_until_it_says(2, "start this node with --tls-cert, --tls-key and --tls-ca");
     let forming = wait_for("node 2 answers", || {
         let said = said(&format!("status --at {}", cluster.address(2)), &[]);
@@ -98,8 +98,8 @@ fn a_node_without_tls_among_nodes_with_it_is_told_so() {
 fn the_nodes_of_one_process_join_quietly_and_leave_one_by_one() {
     let mut cluster = single();
     cluster.flags = vec!["--founding-delay-ms=100", "--lanes=2", "--replicas=1"];
-    cluster.serve(1, 1);
-    cluster.serve(3, 3);
+    cluster.start_node(1);
+    cluster.start_node(3);
     wait_for("both nodes have joined", || (cluster.status(1).nodes.len() == 4).then_some(()));
     cluster.wait_until_well();
     let log = cluster.process(3).printed();

@@ -7,7 +7,7 @@
 use flotilla_resp::{Value, encode_command};
 use flotilla_sim::Random;
 
-use crate::support::{Nodes, RedisServer, Wire};
+use crate::support::{Cluster, RedisServer, Wire};
 
 mod grammar;
 
@@ -125,7 +125,7 @@ struct Both {
     ours: Wire,
     /// The version of the Redis.
     version: String,
-    _nodes: Nodes,
+    _nodes: Cluster,
     _redis: RedisServer,
 }
 
@@ -143,7 +143,7 @@ impl Both {
     }
 
     fn start(program: &str) -> Self {
-        let nodes = Nodes::start(1);
+        let nodes = Cluster::of_run(1).start();
         let redis = RedisServer::empty(program);
         let mut reference = Wire::connect(redis.port).expect("it listens");
         let ours = Wire::connect(nodes.port(1)).expect("it listens");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use flotilla_server::Status;
 use redis::Commands as _;
 
-use crate::support::{Nodes, client, status, wait_for};
+use crate::support::{Cluster, client, status, wait_for};
 
 /// Keys written at a time.
 const KEYS: usize = 300;
@@ -16,7 +16,7 @@ const KEYS: usize = 300;
 const HEALED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Writes keys of their own name, by any node.
-fn write(nodes: &Nodes, names: &str) {
+fn write(nodes: &Cluster, names: &str) {
     let mut connection = client(nodes.port(nodes.running()[0]));
     for number in 0..KEYS {
         let key = format!("{names}-{number}");
@@ -25,7 +25,7 @@ fn write(nodes: &Nodes, names: &str) {
 }
 
 /// The same, and waits until every node has synced them. A reply needs only a majority.
-fn write_to_all_disks(nodes: &Nodes, names: &str) {
+fn write_to_all_disks(nodes: &Cluster, names: &str) {
     write(nodes, names);
     let replicas = |node| once(nodes, node, "a status", |_| true).replicas;
     let all: Vec<_> = nodes.running().into_iter().flat_map(replicas).collect();
@@ -38,7 +38,7 @@ fn write_to_all_disks(nodes: &Nodes, names: &str) {
 }
 
 /// All of them are there, by any node.
-fn check(nodes: &Nodes, names: &[&str]) {
+fn check(nodes: &Cluster, names: &[&str]) {
     for node in nodes.running() {
         let mut connection = client(nodes.port(node));
         for name in names {
@@ -52,7 +52,7 @@ fn check(nodes: &Nodes, names: &[&str]) {
 }
 
 /// Waits until a node's status meets a condition, and returns that status.
-fn once(nodes: &Nodes, node: usize, what: &str, is_so: impl Fn(&Status) -> bool) -> Status {
+fn once(nodes: &Cluster, node: usize, what: &str, is_so: impl Fn(&Status) -> bool) -> Status {
     wait_for(what, || status(nodes.port(node)).filter(|status| status.ready && is_so(status)))
 }
 
@@ -82,7 +82,7 @@ fn flip(directory: &Path, word: &str) -> usize {
 
 #[test]
 fn a_wiped_node_comes_back_under_new_replica_ids() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     write(&nodes, "before");
     let wiped = nodes.leader(1);
     let before = status(nodes.port(wiped)).expect("it runs").replicas;
@@ -110,7 +110,7 @@ fn a_wiped_node_comes_back_under_new_replica_ids() {
 /// Somebody starts two nodes of three before their disks are mounted, and then with them.
 #[test]
 fn two_nodes_that_are_started_without_their_disks_take_them_back() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     write(&nodes, "before");
     (1..=3).for_each(|node| nodes.kill(node));
     let data = [2, 3].map(|node| nodes.data(node));
@@ -143,11 +143,11 @@ fn two_nodes_that_are_started_without_their_disks_take_them_back() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn former_disks_wait_for_those_that_are_needed() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     write(&nodes, "before");
     let aside =
-        |nodes: &Nodes, node, name| nodes.data(node).with_file_name(format!("{name}-{node}"));
-    let put = |nodes: &Nodes, node, away, back| {
+        |nodes: &Cluster, node, name| nodes.data(node).with_file_name(format!("{name}-{node}"));
+    let put = |nodes: &Cluster, node, away, back| {
         fs::rename(nodes.data(node), aside(nodes, node, away)).expect("one file system");
         if let Some(back) = back {
             fs::rename(aside(nodes, node, back), nodes.data(node)).expect("one file system");
@@ -179,7 +179,7 @@ fn former_disks_wait_for_those_that_are_needed() {
 
 #[test]
 fn a_disk_that_is_said_to_be_lost_is_not_waited_for() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     (1..=3).for_each(|node| nodes.kill(node));
     for node in 2..=3 {
         fs::remove_dir_all(nodes.data(node)).expect("its disk is wiped");
@@ -194,7 +194,7 @@ fn a_disk_that_is_said_to_be_lost_is_not_waited_for() {
 
 #[test]
 fn an_older_image_is_noticed_and_comes_back_as_another_disk() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     write(&nodes, "old");
     nodes.kill(2);
     let image = nodes.data(2).with_file_name("image");
@@ -215,7 +215,7 @@ fn an_older_image_is_noticed_and_comes_back_as_another_disk() {
 
 #[test]
 fn rot_is_repaired_from_peers() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     write_to_all_disks(&nodes, "key");
     nodes.kill(1);
     assert_eq!(flip(&nodes.data(1), "key-150"), 1, "the log has the value");
@@ -244,7 +244,7 @@ fn spoiled_at(node: usize) -> impl Iterator<Item = String> {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn damage_at_different_places_of_every_log_is_healed_and_served_in_time() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     write_to_all_disks(&nodes, "key");
     (1..=3).for_each(|node| nodes.kill(node));
     for node in 1..=3 {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use flotilla_resp::Value;
 use rustix::process::Signal;
 
-use crate::support::{Nodes, Wire, http, request, wait_for};
+use crate::support::{Cluster, Wire, http, request, wait_for};
 
 fn words(line: &str) -> Vec<&[u8]> {
     line.split(' ').map(str::as_bytes).collect()
@@ -24,7 +24,7 @@ fn ask(wire: &mut Wire, line: &str) -> String {
     text(wire.ask(&words(line)))
 }
 
-fn wire(nodes: &Nodes, node: usize) -> Wire {
+fn wire(nodes: &Cluster, node: usize) -> Wire {
     wait_for("the node listens", || Wire::connect(nodes.port(node)).ok())
 }
 
@@ -37,7 +37,7 @@ fn load(wire: &mut Wire, number: usize) {
 
 #[test]
 fn every_node_has_a_change_as_soon_as_it_is_acknowledged() {
-    let nodes = Nodes::start(3);
+    let nodes = Cluster::of_run(3).start();
     let mut wires = [1, 2, 3].map(|node| wire(&nodes, node));
     for round in 0..9 {
         let (here, there) = (round % 3, round / 3);
@@ -57,7 +57,7 @@ fn every_node_has_a_change_as_soon_as_it_is_acknowledged() {
 
 #[test]
 fn a_node_that_was_paused_serves_nobody_by_old_documents() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let [mut admin, mut caller, mut ann, mut listener] = [1, 3, 3, 3].map(|it| wire(&nodes, it));
     load(&mut admin, 1);
     assert_eq!(ask(&mut admin, "ACL SETUSER ann on >pw ~* &* +@all"), "OK");
@@ -90,7 +90,7 @@ fn a_node_that_was_paused_serves_nobody_by_old_documents() {
 
 #[test]
 fn a_node_that_was_down_lets_no_deleted_user_in() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     assert_eq!(ask(&mut wire(&nodes, 3), "ACL SETUSER ann on >pw ~* +@all"), "OK");
     nodes.kill(3);
     let mut admin = wire(&nodes, 1);

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use redis::Commands as _;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Nodes, client, wait_for};
+use crate::support::{Cluster, client, wait_for};
 
 /// How many writes are followed.
 const WRITES: usize = 40;
@@ -104,7 +104,7 @@ fn durable(calls: &[Call], key: &str, direct: bool) -> Option<u64> {
 #[test]
 #[ignore = "needs strace"]
 fn synced_on_a_majority_before_each_reply() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let direct = nodes.process(1).printed().contains("O_DIRECT|O_DSYNC");
     let leader = nodes.leader(1);
     for origin in [leader, leader % 3 + 1] {

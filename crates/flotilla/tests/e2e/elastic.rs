@@ -3,7 +3,7 @@
 use redis::Commands as _;
 
 use crate::support::{
-    Counter, PortRange, Process, Seeded, Up, Wire, client, flotilla, status, wait_for,
+    Cluster, ClusterExt as _, Counter, PortRange, Process, Wire, client, flotilla, status, wait_for,
 };
 
 /// Waits until the node at a port has so many replicas of data shards, and nothing moves.
@@ -16,7 +16,7 @@ fn wait_for_replicas(port: u16, count: usize) {
 
 #[test]
 fn a_node_gets_its_share_by_starting_and_gives_it_back_by_leaving() {
-    let mut cluster = Seeded::start();
+    let mut cluster = Cluster::of_serve().start();
     let counter = Counter::start(cluster.port(1));
     let (code, refusal) = cluster.run(&["leave", "3"]);
     assert!(
@@ -24,7 +24,7 @@ fn a_node_gets_its_share_by_starting_and_gives_it_back_by_leaving() {
         "{refusal}"
     );
 
-    cluster.serve(4, 4);
+    cluster.start_node(4);
     (1..=4).for_each(|place| wait_for_replicas(cluster.port(place), 3));
     wait_for("the new node leads a shard", || {
         cluster.status(4).data_replicas().any(|replica| replica.role == "leader").then_some(())
@@ -47,7 +47,7 @@ fn a_node_gets_its_share_by_starting_and_gives_it_back_by_leaving() {
         (cluster.status(2).nodes.len() == 1).then_some(())
     });
     cluster.stop(2);
-    cluster.serve(2, 2);
+    cluster.start_node(2);
     wait_for_replicas(cluster.port(2), 3);
     assert_eq!(cluster.status(2).me, 5);
     counter.finish(cluster.port(2));
@@ -55,10 +55,10 @@ fn a_node_gets_its_share_by_starting_and_gives_it_back_by_leaving() {
 
 #[test]
 fn replicas_go_to_five_and_back_and_a_dead_node_is_replaced() {
-    let mut cluster = Seeded::start();
+    let mut cluster = Cluster::of_serve().start();
     let counter = Counter::start(cluster.port(1));
     assert!(cluster.run(&["set", "replicas", "5"]).1.contains("the cluster has 3"));
-    (4..=5).for_each(|place| cluster.serve(place, place));
+    (4..=5).for_each(|place| cluster.start_node(place));
     wait_for("both have joined", || (cluster.status(1).nodes.len() == 5).then_some(()));
     assert_eq!(cluster.run(&["set", "replicas", "5"]).0, Some(0));
     (1..=5).for_each(|place| wait_for_replicas(cluster.port(place), 4));
@@ -78,7 +78,7 @@ fn replicas_go_to_five_and_back_and_a_dead_node_is_replaced() {
 
 #[test]
 fn a_cluster_of_up_grows_too() {
-    let (up, ports) = (Up::start(3), PortRange::claim(1));
+    let (up, ports) = (Cluster::of_up(3).start(), PortRange::claim(1));
     let () = client(up.port(1)).set("kept", "yes").expect("it is stored");
     let directory = tempfile::tempdir().expect("a directory for the test");
     let mut command = flotilla();
@@ -93,13 +93,13 @@ fn a_cluster_of_up_grows_too() {
 
 #[test]
 fn up_starts_again_without_a_node_that_has_left() {
-    let mut up = Up::start(4);
+    let mut up = Cluster::of_up(4).start();
     let () = client(up.port(1)).set("kept", "yes").expect("it is stored");
     let at = format!("127.0.0.1:{}", up.port(2));
     let left = flotilla().args(["leave", "1", "--at", &at]).output().expect("it starts");
     assert!(left.status.success(), "{left:?}");
-    assert!(up.process.interrupt().success());
-    up.start_again();
+    assert!(up.parent().interrupt().success());
+    up.start_all();
     assert_eq!(client(up.port(2)).get("kept"), Ok("yes".to_owned()));
 }
 
@@ -125,7 +125,10 @@ fn first_secret_and_first_authority_are_added_node_by_node() {
         Process::start(command, &file(&format!("log-{node}")))
     };
     let mut nodes = [0, 1].map(|node| start(node, ""));
-    let writes = || (Wire::connect(ports[0]).ok()?.say("SET k v") == "OK").then_some(());
+    let writes = || {
+        let reply = Wire::connect(ports[0]).ok()?.ask(&[b"SET", b"k", b"v"]).ok()?;
+        reply.as_error().is_none().then_some(())
+    };
     wait_for("the founding", writes);
     // A write needs both nodes, and each step restarts the other one first.
     for (lines, order) in [("(none)\nPROOF", [0, 1]), ("PROOF\n(none)", [1, 0]), ("PROOF", [0, 1])]
@@ -143,9 +146,9 @@ fn a_node_needs_the_secret_and_the_secret_can_be_changed() {
     let output = flotilla().args(["serve", "--seeds", "localhost:1"]).output().expect("it starts");
     assert!(String::from_utf8_lossy(&output.stderr).contains("--secret-file"));
 
-    let mut cluster = Seeded::start();
+    let mut cluster = Cluster::of_serve().start();
     cluster.secrets = "another secret\n";
-    cluster.serve(4, 4);
+    cluster.start_node(4);
     cluster.wait_until_it_says(4, "wrong secret");
     cluster.wait_until_it_says(1, "wrong secret");
     assert!(cluster.status(4).cluster.is_empty() && cluster.status(1).nodes.len() == 3);
@@ -155,11 +158,11 @@ fn a_node_needs_the_secret_and_the_secret_can_be_changed() {
         cluster.secrets = secrets;
         for place in 1..=3 {
             cluster.stop(place);
-            cluster.serve(place, place);
+            cluster.start_node(place);
             cluster.wait_until_well();
         }
     }
     cluster.secrets = "another secret\n";
-    cluster.serve(4, 4);
+    cluster.start_node(4);
     wait_for_replicas(cluster.port(4), 3);
 }

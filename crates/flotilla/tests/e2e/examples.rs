@@ -1,6 +1,6 @@
 //! The examples, run as they are against a cluster.
 
-use crate::support::Up;
+use crate::support::Cluster;
 
 #[path = "../../examples/rate_limiter.rs"]
 #[allow(dead_code, reason = "the example's own main is not called here")]
@@ -11,7 +11,7 @@ mod session_store;
 
 #[test]
 fn the_examples_do_what_they_say() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let nodes: Vec<String> = (1..=3).map(|node| format!("127.0.0.1:{}", up.port(node))).collect();
 
     let mut said = Vec::new();

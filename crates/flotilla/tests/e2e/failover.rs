@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use redis::Commands as _;
 
-use crate::support::{Nodes, client, connect, status, wait_for};
+use crate::support::{Cluster, client, connect, status, wait_for};
 
 /// The longest interruption that a client may see when a leader dies.
 const RECOVERY_MAX: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ fn count_up(load: &Load, port: u16, own: &str) -> (i64, Duration) {
 
 #[test]
 fn kill_leader_under_load() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let leader = nodes.leader(1);
     let living: Vec<u16> =
         (1..=3).filter(|&node| node != leader).map(|node| nodes.port(node)).collect();
@@ -108,7 +108,7 @@ fn store_until_killed(load: &Load, port: u16, number: usize) -> BTreeMap<String,
 
 #[test]
 fn kill_all_and_restart_keeps_every_acknowledged_write() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let load = Load::default();
     for round in 0..2 {
         let stored = thread::scope(|scope| {
@@ -125,8 +125,7 @@ fn kill_all_and_restart_keeps_every_acknowledged_write() {
             let stored = clients.into_iter().map(|client| client.join().expect("it only stores"));
             stored.collect::<Vec<_>>()
         });
-        (1..=3).for_each(|node| nodes.start_node(node));
-        nodes.wait_until_ready();
+        nodes.start_all();
         let mut connection = client(nodes.port(1 + round));
         for (key, acknowledged) in stored.into_iter().flatten() {
             let found: u64 = connection.get(&key).expect("an acknowledged key is there");
@@ -139,7 +138,7 @@ fn kill_all_and_restart_keeps_every_acknowledged_write() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn the_lead_comes_back_to_the_node_that_was_away() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     wait_for("the first node leads", || (nodes.leader(1) == 1).then_some(()));
     nodes.kill(1);
     assert_ne!(nodes.leader(1), 1);

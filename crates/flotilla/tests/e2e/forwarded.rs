@@ -2,7 +2,7 @@
 
 use std::process::Output;
 
-use crate::support::{Seeded, flotilla, wait_for};
+use crate::support::{Cluster, ClusterExt as _, flotilla, wait_for};
 
 /// No node runs at these places.
 const FORWARDED: usize = 7;
@@ -10,14 +10,14 @@ const NOWHERE: usize = 8;
 
 /// Runs a verb for which only a forwarded port leads to a node, and returns all that it prints.
 #[track_caller]
-fn run(cluster: &Seeded, line: &str, login: &str) -> (bool, String) {
+fn run(cluster: &Cluster, line: &str, login: &str) -> (bool, String) {
     let mut verb = flotilla();
     verb.args(line.split(' ')).args(login.split_whitespace()).current_dir(cluster.file(""));
     verb.args(["--at", &cluster.address(FORWARDED)]).env("LD_PRELOAD", cluster.file("shim.so"));
     let mut route = |from: u16, to| {
         verb.env(format!("SHIM_ROUTE_{from}"), cluster.port(to).to_string());
     };
-    for port in cluster.places().into_iter().map(|place| cluster.port(place)) {
+    for port in cluster.running().into_iter().map(|place| cluster.port(place)) {
         route(port, NOWHERE);
         route(port + 20_000, NOWHERE);
     }
@@ -28,11 +28,11 @@ fn run(cluster: &Seeded, line: &str, login: &str) -> (bool, String) {
 
 #[test]
 fn every_tool_works_through_one_address_with_tls_and_a_password() {
-    let mut cluster = Seeded::blank();
+    let mut cluster = Cluster::of_serve();
     (cluster.host, cluster.flags[0]) = ("127.0.0.1", "--shards=2");
     cluster.prepare_ailments(0);
     cluster.secure();
-    (1..=3).for_each(|place| cluster.serve(place, place));
+    (1..=3).for_each(|place| cluster.start_node(place));
     let login = "--tls-ca ca.pem --password-file password";
     wait_for("all is well", || run(&cluster, "status", login).0.then_some(()));
     for (line, expected) in [
@@ -56,7 +56,7 @@ fn every_tool_works_through_one_address_with_tls_and_a_password() {
 
 #[test]
 fn relay_leads_only_to_nodes_and_passes_on_no_login() {
-    let cluster = Seeded::start_alone(&[]);
+    let cluster = Cluster::of_one(&[]).start();
     let mut wire = cluster.wire(1);
     let elsewhere = format!("FLOTILLA RELAY {}", cluster.address(NOWHERE));
     assert!(wire.say(&elsewhere).contains("no node has"));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use flotilla_resp::Value;
 use tempfile::TempDir;
 
-use crate::support::{Nodes, Wire, wait_for};
+use crate::support::{Cluster, Wire, wait_for};
 
 /// Room for some segments of the tests.
 const DISK_BYTES: u64 = 40 << 20;
@@ -110,7 +110,7 @@ fn write_until_refused(wire: &mut Wire) -> usize {
     panic!("{VALUES_MAX} MiB have no room on each of three nodes");
 }
 
-fn restart(nodes: &mut Nodes, data: &Path) -> Wire {
+fn restart(nodes: &mut Cluster, data: &Path) -> Wire {
     nodes.kill(1);
     assert!(data.is_dir());
     nodes.start_node(1);
@@ -121,7 +121,7 @@ fn restart(nodes: &mut Nodes, data: &Path) -> Wire {
 #[test]
 #[ignore = "needs root and loop devices"]
 fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
-    let mut nodes = Nodes::blank(1);
+    let mut nodes = Cluster::of_run(1);
     let disk = SmallDisk::mount(nodes.data(1), DISK_BYTES);
     nodes.start_node(1);
     nodes.wait_until_ready();
@@ -180,11 +180,10 @@ fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
 #[test]
 #[ignore = "needs root and loop devices"]
 fn a_disk_that_is_full_of_its_own_data_is_emptied_by_deletes() {
-    let mut nodes = Nodes::blank(3);
+    let mut nodes = Cluster::of_run(3);
     let directory = nodes.data(1).parent().expect("it lies in the test's directory").to_owned();
     let disk = SmallDisk::mount(directory, SHARED_DISK_BYTES);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    nodes.start_all();
     let mut wire = Wire::connect(nodes.port(1)).expect("it listens");
     let count = write_until_refused(&mut wire);
     eprintln!("{count} values of 1 MiB on three nodes");
@@ -194,8 +193,7 @@ fn a_disk_that_is_full_of_its_own_data_is_emptied_by_deletes() {
     // Also after a restart: one value after the other is deleted until there is room for another.
     drop(wire);
     (1..=3).for_each(|node| nodes.kill(node));
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    nodes.start_all();
     let mut wire = Wire::connect(nodes.port(2)).expect("it listens");
     for number in 0..count / 2 {
         assert_eq!(ask(&mut wire, &["DEL", &format!("key-{number}")]), Value::Integer(1));

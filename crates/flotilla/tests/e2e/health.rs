@@ -5,20 +5,20 @@ use std::time::{Duration, Instant};
 use flotilla_server::HealthState;
 use rustix::process::Signal;
 
-use crate::support::{Ailment, Seeded, Wire, flotilla, http, wait_for};
+use crate::support::{Ailment, Cluster, ClusterExt as _, Wire, flotilla, http, wait_for};
 
 /// A cause is named, and the clients of a cut-off node are closed, within this time.
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);
 
 /// One shard on nodes in the given zones, which can be made sick. Place and node number agree.
-fn zoned(zones: &[&'static str], prepare: impl FnOnce(&mut Seeded)) -> Seeded {
-    let mut cluster = Seeded::blank();
+fn zoned(zones: &[&'static str], prepare: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = Cluster::of_serve();
     (cluster.host, cluster.flags[0]) = ("127.0.0.1", "--shards=1");
     cluster.seeds = (1..=zones.len()).collect();
     prepare(&mut cluster);
     for (place, zone) in (1..).zip(zones) {
         cluster.flags.push(format!("--zone={zone}").leak());
-        cluster.serve(place, place);
+        cluster.start_node(place);
         cluster.flags.pop();
     }
     cluster.wait_until_well();
@@ -26,7 +26,7 @@ fn zoned(zones: &[&'static str], prepare: impl FnOnce(&mut Seeded)) -> Seeded {
 }
 
 /// Three zones with network disks, whose links have been measured.
-fn frail() -> Seeded {
+fn frail() -> Cluster {
     let cluster = zoned(&["a", "b", "c"], |it| {
         it.prepare_ailments(3);
         (1..=3).for_each(|place| it.sicken(place, Ailment::SlowDisk(1)));
@@ -35,7 +35,7 @@ fn frail() -> Seeded {
     cluster
 }
 
-fn get(cluster: &Seeded, place: usize, path: &str) -> String {
+fn get(cluster: &Cluster, place: usize, path: &str) -> String {
     http(cluster.port(place) + 20_000, path)
 }
 
@@ -43,17 +43,17 @@ fn wire(port: u16) -> Wire {
     Wire::connect(port).expect("the node listens")
 }
 
-fn leader(cluster: &Seeded, asked: usize) -> usize {
+fn leader(cluster: &Cluster, asked: usize) -> usize {
     wait_for("a leader", || cluster.status(asked).shards[1].leader) as usize
 }
 
 /// Waits until `flotilla status` prints a text, and returns all that it has printed.
-fn await_status(cluster: &Seeded, text: &str) -> String {
+fn await_status(cluster: &Cluster, text: &str) -> String {
     wait_for(text, || Some(cluster.run(&["status"]).1).filter(|said| said.contains(text)))
 }
 
 /// Waits until `/readyz` of a node has a text, and returns the response.
-fn await_readyz(cluster: &Seeded, place: usize, text: &str) -> String {
+fn await_readyz(cluster: &Cluster, place: usize, text: &str) -> String {
     wait_for(text, || Some(get(cluster, place, "/readyz")).filter(|said| said.contains(text)))
 }
 

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use crate::support::{Nodes, client, http, output_of, status, wait_for};
+use crate::support::{Cluster, client, http, output_of, status, wait_for};
 
 /// The released names, by kind.
 static RELEASED: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
@@ -56,7 +56,7 @@ fn released_verbs_have_their_flags() {
 
 #[test]
 fn released_commands_fields_and_routes_are_served() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let mut connection = client(nodes.port(1));
     redis::cmd("SET").arg("key").arg("value").exec(&mut connection).expect("a write is answered");
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use flotilla_resp::Value;
 
-use crate::support::{Nodes, Wire, client, wait_for};
+use crate::support::{Cluster, Wire, client, wait_for};
 
 /// Workers at each node.
 const WORKERS: usize = 4;
@@ -45,7 +45,7 @@ fn work(port: u16, is_over: &AtomicBool, mut each: impl FnMut(&mut Wire) -> Opti
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn no_job_is_lost_or_done_twice_while_nodes_are_killed() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let ports: Vec<u16> = (1..=3).map(|node| nodes.port(node)).collect();
     let (is_over, next) = (AtomicBool::new(false), AtomicU64::new(0));
     let (brought, taken) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
@@ -142,7 +142,7 @@ fn a_script_moves_70_000_jobs() {
             redis.call('RPUSH', KEYS[2], unpack(due, i, math.min(i + 99, #due)))
         end
         return #due";
-    let nodes = Nodes::start_sharing(3, 1);
+    let nodes = Cluster::of_shards(3, 1).start();
     let mut connection = client(nodes.port(2));
     for first in (0..70_000).step_by(1_000) {
         let jobs: Vec<(u32, String)> =

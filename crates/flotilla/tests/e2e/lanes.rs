@@ -2,12 +2,12 @@
 
 use redis::Commands as _;
 
-use crate::support::{PortRange, Process, Up, client, flotilla, status, wait_for};
+use crate::support::{Cluster, PortRange, Process, client, flotilla, status, wait_for};
 
 #[test]
 fn a_process_with_two_nodes_can_be_lost() {
-    let mut up = Up::start_with_lanes(6, 2);
-    assert_eq!(up.process.children().len(), 3);
+    let mut up = Cluster::of_lanes(6, 2).start();
+    assert_eq!(up.parent().children().len(), 3);
     let keys: Vec<String> = (0..60).map(|key| format!("key {key}")).collect();
     for (at, key) in keys.iter().enumerate() {
         let () = client(up.port(1 + at % 6)).set(key, at).expect("it is stored");
@@ -18,13 +18,13 @@ fn a_process_with_two_nodes_can_be_lost() {
     };
     wait_for("both nodes of a process lead", || (leaders(1) > 0 && leaders(4) > 0).then_some(()));
 
-    up.process.kill_child(0);
+    up.parent().kill_child(0);
     for (at, key) in keys.iter().enumerate() {
         let was: usize = client(up.port(2 + at % 2)).incr(key, 1).expect("two of three are enough");
         assert_eq!(was, at + 1);
     }
-    assert!(up.process.interrupt().success());
-    up.start_again();
+    assert!(up.parent().interrupt().success());
+    up.start_all();
     let is: Vec<usize> = client(up.port(6)).mget(&keys).expect("they are there");
     assert_eq!(is, (1..=60).collect::<Vec<_>>());
 }

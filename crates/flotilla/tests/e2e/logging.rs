@@ -4,10 +4,10 @@ use std::io::{Read as _, Write as _};
 
 use serde_json::Value;
 
-use crate::support::{Seeded, socket, wait_for};
+use crate::support::{Cluster, ClusterExt as _, socket, wait_for};
 
 /// Waits for a line of node 1 with these fields. Every line must be JSON.
-fn line(cluster: &mut Seeded, fields: &[(&str, &str)]) -> Value {
+fn line(cluster: &mut Cluster, fields: &[(&str, &str)]) -> Value {
     wait_for(&format!("a line with {fields:?}"), || {
         let log = cluster.process(1).printed();
         let mut lines = log.lines().map(|line| serde_json::from_str::<Value>(line).expect(line));
@@ -17,7 +17,7 @@ fn line(cluster: &mut Seeded, fields: &[(&str, &str)]) -> Value {
 
 #[test]
 fn administration_is_logged_with_user_and_address_and_without_secrets() {
-    let mut cluster = Seeded::start_alone(&["--log-format=json"]);
+    let mut cluster = Cluster::of_one(&["--log-format=json"]).start();
     let backup = cluster.file("backup").display().to_string();
     assert_eq!(cluster.run(&["backup", "--to", &backup]).0, Some(0));
     let mut wire = cluster.wire(1);
@@ -55,7 +55,7 @@ fn administration_is_logged_with_user_and_address_and_without_secrets() {
 
 #[test]
 fn flood_of_failed_logins_hides_no_line_and_forges_none() {
-    let mut cluster = Seeded::start_alone(&[]);
+    let mut cluster = Cluster::of_one(&[]).start();
     let mut wire = cluster.wire(1);
     for _ in 0..200 {
         wire.ask(&[b"AUTH", b"eve\nforged \x1b[2J", b"guess"]).expect("the node answers");
@@ -72,7 +72,7 @@ fn flood_of_failed_logins_hides_no_line_and_forges_none() {
 
 #[test]
 fn level_comes_from_the_flag_and_changes_by_config_set() {
-    let mut cluster = Seeded::start_alone(&["--log-level=warning"]);
+    let mut cluster = Cluster::of_one(&["--log-level=warning"]).start();
     let mut wire = cluster.wire(1);
     assert_eq!(wire.say("CONFIG GET loglevel"), "loglevel warning");
     assert!(!cluster.process(1).printed().contains(" info "));
@@ -83,7 +83,7 @@ fn level_comes_from_the_flag_and_changes_by_config_set() {
 
 #[test]
 fn elections_and_differing_timeouts_are_explained() {
-    let mut cluster = Seeded::start();
+    let mut cluster = Cluster::of_serve().start();
     wait_for("node 3 leads", || {
         cluster.status(3).replicas.into_iter().find(|it| it.role == "leader")
     });
@@ -92,7 +92,7 @@ fn elections_and_differing_timeouts_are_explained() {
         let logs = cluster.process(1).printed() + &cluster.process(2).printed();
         logs.contains("reason=\"the link to node 3 broke\"").then_some(())
     });
-    cluster.serve_with(3, &["--election-timeout=1s", "--request-timeout=8s"]);
+    cluster.start_node_with(3, &["--election-timeout=1s", "--request-timeout=8s"]);
     cluster.wait_until_it_says(1, "the timeouts of another node differ");
     cluster.wait_until_well();
     let times = cluster.wire(3).say("CONFIG GET election-timeout-ms heartbeat-ms hold-ms");

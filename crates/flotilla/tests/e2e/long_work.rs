@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Nodes, Wire, request, wait_for};
+use crate::support::{Cluster, Wire, request, wait_for};
 
 /// Writes, and then waits for a change that can't come.
 const RUNAWAY: &str = "redis.call('INCR', KEYS[1]) while redis.call('EXISTS', KEYS[1]) == 1 do end";
@@ -12,7 +12,7 @@ const RUNAWAY: &str = "redis.call('INCR', KEYS[1]) while redis.call('EXISTS', KE
 const LIBRARY: &str = "#!lua name=loops\nredis.register_function{function_name='spin', \
     callback=function() while true do end end, flags={'no-writes'}}";
 
-fn connect(nodes: &Nodes, node: usize) -> Wire {
+fn connect(nodes: &Cluster, node: usize) -> Wire {
     Wire::connect(nodes.port(node)).expect("the port is open")
 }
 
@@ -23,16 +23,15 @@ fn send(wire: &mut Wire, before: &str, text: &str, after: &str) {
 }
 
 /// An election ends a long script, so a stall of the test's machine must not cause one.
-fn start(shards: usize) -> Nodes {
+fn start(shards: usize) -> Cluster {
     start_with(shards, &["--election-timeout=3s"])
 }
 
 /// Three nodes with a low `busy-reply-threshold`. With three shards, `a`, `c` and `e` are apart.
-fn start_with(shards: usize, flags: &[&'static str]) -> Nodes {
-    let mut nodes = Nodes::blank_sharing(3, shards);
+fn start_with(shards: usize, flags: &[&'static str]) -> Cluster {
+    let mut nodes = Cluster::of_shards(3, shards);
     nodes.flags.extend(flags);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    nodes.start_all();
     for node in 1..=3 {
         assert_eq!(connect(&nodes, node).say("CONFIG SET busy-reply-threshold 50"), "OK");
     }
@@ -137,8 +136,7 @@ fn a_restart_does_not_run_a_runaway_again() {
     send(&mut caller, "EVAL", RUNAWAY, "1 a");
     wait_until_busy(&mut connect(&nodes, 2));
     (1..=3).for_each(|node| nodes.kill(node));
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    nodes.start_all();
     assert_eq!(connect(&nodes, 3).say("INCR a"), "3");
 }
 

@@ -7,7 +7,6 @@ mod arguments;
 mod backup;
 mod bench;
 mod caching;
-mod chaos;
 mod clients;
 mod command_line;
 mod compare;

@@ -5,9 +5,7 @@ use std::process::{Output, Stdio};
 
 use redis::Commands as _;
 
-use crate::support::{
-    Nodes, PortRange, Process, Up, client, flotilla, output_of, status, wait_for,
-};
+use crate::support::{Cluster, PortRange, Process, client, flotilla, output_of, status, wait_for};
 
 /// Runs a verb, and returns its exit code and output.
 fn ended(args: &[&str]) -> (Option<i32>, String) {
@@ -17,7 +15,7 @@ fn ended(args: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn status_says_when_the_next_node_may_be_restarted() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let at = format!("127.0.0.1:{}", nodes.port(2));
     output_of(&["status", "--at", &at, "--wait"]);
     nodes.kill(1);
@@ -67,13 +65,13 @@ fn nodes_with_different_lists_say_so() {
 
 #[test]
 fn a_second_up_is_told_that_the_first_one_runs() {
-    let up = Up::start(1);
-    let data = up.data();
+    let mut up = Cluster::of_up(1).start();
+    let data = up.data_root();
     let data = data.to_str().expect("a plain path");
     let (code, text) = ended(&["up", "--port", "7911", "--data", data]);
     assert!(code == Some(1) && text.contains("another `flotilla up` is using"), "{text}");
     let said = status(up.port(1)).expect("it answers");
-    assert!(up.process.printed().contains(&format!("process {}\n", said.process)));
+    assert!(up.parent().printed().contains(&format!("process {}\n", said.process)));
     let (code, text) = ended(&["inspect", "dir", data]);
     assert!(code == Some(0) && text.contains("node-1: "), "{text}");
     let (code, text) = ended(&["inspect", "dir", "/proc/self/fdinfo"]);
@@ -82,7 +80,7 @@ fn a_second_up_is_told_that_the_first_one_runs() {
 
 #[test]
 fn the_shell_reads_commands_as_redis_cli_does() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let mut shell = flotilla();
     shell.args(["shell", "--at", &format!("127.0.0.1:{}", nodes.port(1))]);
     shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

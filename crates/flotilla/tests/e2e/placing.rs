@@ -4,7 +4,7 @@ use flotilla_shard::slot_of;
 use redis::Commands as _;
 use serde_json::Value;
 
-use crate::support::{Nodes, Up, client, flotilla, output_of, status, wait_for};
+use crate::support::{Cluster, client, flotilla, output_of, status, wait_for};
 
 fn json_of(args: &[&str]) -> Value {
     serde_json::from_str(&output_of(args)).expect("JSON")
@@ -12,7 +12,7 @@ fn json_of(args: &[&str]) -> Value {
 
 #[test]
 fn plan_says_who_owns_what_and_what_a_change_would_move() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let at = format!("127.0.0.1:{}", up.port(2));
     let running = json_of(&["plan", "--at", &at, "--add", "1", "--json"]);
     let fresh = json_of(&["plan", "--shards", "3", "--add", "1", "--json"]);
@@ -36,7 +36,7 @@ fn plan_says_who_owns_what_and_what_a_change_would_move() {
 
 #[test]
 fn where_says_the_slot_the_shard_and_the_nodes() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let at = format!("127.0.0.1:{}", up.port(3));
     let key = "{user:1}.cart";
     let () = client(up.port(1)).set(key, "apples").expect("it is stored");
@@ -64,7 +64,7 @@ fn where_says_the_slot_the_shard_and_the_nodes() {
 
 #[test]
 fn what_can_not_be_planned_is_an_error_that_says_why() {
-    let mut nodes = Nodes::blank(2);
+    let mut nodes = Cluster::of_run(2);
     nodes.start_node(1);
     let at = format!("127.0.0.1:{}", nodes.port(1));
     wait_for("the node answers", || status(nodes.port(1)));

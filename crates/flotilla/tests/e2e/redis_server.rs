@@ -12,8 +12,8 @@ use flotilla_server::{Authority, TlsClient};
 use tempfile::TempDir;
 
 use crate::support::{
-    PortRange, Process, RedisServer, Seeded, Wire, flotilla, is_running, program, request, status,
-    wait_for,
+    Cluster, ClusterExt as _, PortRange, Process, RedisServer, Wire, flotilla, is_running, program,
+    request, status, wait_for,
 };
 
 const READY: &str = "Ready to accept connections";
@@ -198,13 +198,13 @@ fn serve_rewrites_its_own_file() {
     let directory = tempfile::tempdir().expect("a directory for the test");
     let file = directory.path().join("flotilla.toml");
     fs::write(&file, "zone = 'a' # Ours\ntimeout = 50\n").expect("there is room");
-    let mut cluster = Seeded::start_alone(&[format!("--config={}", file.display()).leak()]);
+    let mut cluster = Cluster::of_one(&[format!("--config={}", file.display()).leak()]).start();
     let mut wire = cluster.wire(1);
     assert_eq!(wire.say("CONFIG GET timeout zone"), "timeout 50 zone a");
     assert_eq!(wire.say("CONFIG SET timeout 60 maxmemory 1gb loglevel warning hz 3"), "OK");
     assert_eq!(wire.say("CONFIG REWRITE"), "OK");
     assert!(wire.ask(&[b"SHUTDOWN", b"NOW"]).is_err() && cluster.process(1).wait().success());
-    cluster.serve(1, 1);
+    cluster.start_node(1);
     wait_for("the node is ready", || cluster.status(1).ready.then_some(()));
     let mut wire = cluster.wire(1);
     let kept = "hz 3 loglevel warning maxmemory 1073741824 timeout 60";

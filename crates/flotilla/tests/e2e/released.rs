@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
 use crate::sharding::verb;
-use crate::support::{Nodes, Process, Seeded, Wire, program, wait_for};
+use crate::support::{Cluster, Process, Wire, program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
 
@@ -330,7 +330,7 @@ fn one_data_directory_of_each_release_gives_a_backup() {
 #[ignore = "needs xz"]
 fn a_log_with_evictions_replays_and_its_settings_are_restored() {
     let data = unpack("cache-of-level-2.tar.xz");
-    let (backup, target) = (data.path().join("backup"), Nodes::start(1));
+    let (backup, target) = (data.path().join("backup"), Cluster::of_run(1).start());
     succeeded(from_data(&[data.path().join("n1")], &backup));
     assert_eq!(manifest_keys(&manifest(&backup)), 50 + 9);
     succeeded(restore(target.port(1), &backup, &[]));
@@ -344,7 +344,7 @@ fn a_log_with_evictions_replays_and_its_settings_are_restored() {
 #[ignore = "needs xz"]
 fn a_snapshot_with_paused_expiry_and_a_log_with_a_feed_replay() {
     let data = unpack("following-of-level-2.tar.xz");
-    let (backup, target) = (data.path().join("backup"), Nodes::start(1));
+    let (backup, target) = (data.path().join("backup"), Cluster::of_run(1).start());
     succeeded(from_data(&[data.path().join("n1")], &backup));
     succeeded(restore(target.port(1), &backup, &[]));
     assert_eq!(Wire::connect(target.port(1)).expect("the port is open").say("INCR late"), "3");
@@ -354,7 +354,7 @@ fn a_snapshot_with_paused_expiry_and_a_log_with_a_feed_replay() {
 #[ignore = "needs xz"]
 fn snapshots_with_pins_and_a_log_with_moves_replay() {
     let data = unpack("moves-of-level-2.tar.xz");
-    let (backup, target) = (data.path().join("backup"), Nodes::start(1));
+    let (backup, target) = (data.path().join("backup"), Cluster::of_run(1).start());
     let said = succeeded(from_data(&[data.path().join("n1")], &backup));
     assert!(!said.contains("PARTIAL") && !said.contains("damage"), "{said}");
     let manifest = manifest(&backup);
@@ -373,7 +373,7 @@ fn snapshots_with_pins_and_a_log_with_moves_replay() {
 #[ignore = "needs xz"]
 fn stored_leader_zone_is_backed_up_and_restored() {
     let data = unpack("leader-zone-of-level-3.tar.xz");
-    let (backup, target) = (data.path().join("backup"), Seeded::start_alone(&["--zone=west"]));
+    let (backup, target) = (data.path().join("backup"), Cluster::of_one(&["--zone=west"]).start());
     succeeded(from_data(&[data.path().join("n1")], &backup));
     succeeded(restore(target.port(1), &backup, &[]));
     assert!(verb(target.port(1), "set").contains("leader-zone: west\n"));

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::Nodes;
+use crate::support::Cluster;
 
 /// Pipelines of redis-py, which retries by default. Prints each key with its reply, or the code of
 /// its error.
@@ -53,7 +53,7 @@ fn check(port: u16, told: &[(String, String)]) {
 #[test]
 #[ignore = "needs redis-py"]
 fn a_pipeline_over_a_dead_shard_is_applied_once() {
-    let mut nodes = Nodes::start_apart(2);
+    let mut nodes = Cluster::of_partitions(2).start();
     nodes.kill(2);
     let told = pipelines(nodes.port(1), 1, "half");
     nodes.start_node(2);
@@ -66,7 +66,7 @@ fn a_pipeline_over_a_dead_shard_is_applied_once() {
 #[test]
 #[ignore = "needs redis-py"]
 fn pipelines_are_applied_once_while_leaders_change() {
-    let mut nodes = Nodes::start_sharing(3, 4);
+    let mut nodes = Cluster::of_shards(3, 4).start();
     let (port, rounds) = (nodes.port(1), 3_000);
     let told = std::thread::scope(|scope| {
         let client = scope.spawn(move || pipelines(port, rounds, "moving"));

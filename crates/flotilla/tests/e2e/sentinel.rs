@@ -3,19 +3,19 @@
 use redis::Commands as _;
 use rustix::process::Signal;
 
-use crate::support::{Nodes, Wire, client, output_of, wait_for};
+use crate::support::{Cluster, Wire, client, output_of, wait_for};
 
-fn sentinel(nodes: &Nodes, node: usize) -> Wire {
+fn sentinel(nodes: &Cluster, node: usize) -> Wire {
     Wire::connect(nodes.port(node) + 2_000).expect("the port is open")
 }
 
 /// The address of a node as Sentinel writes it.
-fn address(nodes: &Nodes, node: usize) -> String {
+fn address(nodes: &Cluster, node: usize) -> String {
     format!("127.0.0.1 {}", nodes.port(node))
 }
 
 /// Waits until all running nodes name the same running node, and returns that node.
-fn agreed_master(nodes: &Nodes) -> usize {
+fn agreed_master(nodes: &Cluster) -> usize {
     wait_for("the sentinels agree", || {
         let query = "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster";
         let running = nodes.running();
@@ -25,8 +25,8 @@ fn agreed_master(nodes: &Nodes) -> usize {
 }
 
 /// Three nodes that serve, and their master.
-fn settled() -> (Nodes, usize) {
-    let nodes = Nodes::start(3);
+fn settled() -> (Cluster, usize) {
+    let nodes = Cluster::of_run(3).start();
     for node in 1..=3 {
         let () = client(nodes.port(node)).set("ready", node).expect("it is stored");
     }

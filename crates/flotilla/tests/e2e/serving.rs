@@ -5,18 +5,18 @@ use std::net::{Shutdown, TcpStream};
 
 use redis::Commands as _;
 
-use crate::support::{Nodes, Up, Wire, client, http, output_of, socket, status, wait_for};
+use crate::support::{Cluster, Wire, client, http, output_of, socket, status, wait_for};
 
 #[test]
 fn up_serves_set_and_get_on_any_node() {
-    let up = Up::start(3);
+    let mut up = Cluster::of_up(3).start();
     for key in 0..30 {
         let name = format!("key:{key}");
         let () = client(up.port(1 + key % 3)).set(&name, key).expect("it is stored");
         let got: usize = client(up.port(1 + (key + 1) % 3)).get(&name).expect("it is there");
         assert_eq!(got, key);
     }
-    let printed = up.process.printed();
+    let printed = up.parent().printed();
     for word in ["shell", "redis-cli", "nc -q 1", &format!("127.0.0.1:{}", up.port(3))] {
         assert!(printed.contains(word), "{word} is missing: {printed}");
     }
@@ -27,7 +27,7 @@ fn up_serves_set_and_get_on_any_node() {
 
 #[test]
 fn run_five_nodes_static_list() {
-    let nodes = Nodes::start(5);
+    let nodes = Cluster::of_run(5).start();
     let () = client(nodes.port(1)).set("five", "nodes").expect("it is stored");
     for node in 1..=5 {
         let got: String = client(nodes.port(node)).get("five").expect("it is there");
@@ -43,7 +43,7 @@ fn run_five_nodes_static_list() {
 /// Clients of the cluster port that read from replicas were sent to the leader each time.
 #[test]
 fn a_replica_that_may_answer_reads_does() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let () = client(up.port(1)).set("key", "value").expect("it is stored");
     // Whoever was elected first hands the lead over to the preferred node, and that is the first.
     let said = wait_for("the first node leads everything", || {
@@ -61,14 +61,14 @@ fn a_replica_that_may_answer_reads_does() {
 
 #[test]
 fn one_node_alone_is_a_cluster() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let count: i64 = client(nodes.port(1)).incr("count", 1).expect("it counts");
     assert_eq!(count, 1);
 }
 
 #[test]
 fn status_shows_nodes_and_leaders() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let at = format!("127.0.0.1:{}", up.port(1));
     let table = output_of(&["status", "--at", &at, "--wait"]);
     for node in 1..=3 {
@@ -93,7 +93,7 @@ fn status_shows_nodes_and_leaders() {
 
 #[test]
 fn the_http_port_says_alive_ready_and_what() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let port = status(nodes.port(1)).expect("it answers").nodes[0].http_port;
     assert_ne!(port, 0, "the port was free");
     assert!(http(port, "/healthz").starts_with("HTTP/1.1 200"));
@@ -107,7 +107,7 @@ fn the_http_port_says_alive_ready_and_what() {
 
 #[test]
 fn metrics_say_what_clients_and_shards_do() {
-    let nodes = Nodes::start(3);
+    let nodes = Cluster::of_run(3).start();
     let mut wire = Wire::connect(nodes.port(1)).expect("it listens");
     for line in ["SET short 1 PX 1", "SET long 1", "GET long", "GET none"] {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -143,7 +143,7 @@ fn metrics_say_what_clients_and_shards_do() {
 
 #[test]
 fn a_node_without_a_majority_is_not_ready() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let left = (1..=3).find(|node| *node != nodes.leader(1)).expect("one leads");
     let port = nodes.port(left) + 20_000;
     wait_for("readiness is published", || {
@@ -158,7 +158,7 @@ fn a_node_without_a_majority_is_not_ready() {
 
 #[test]
 fn a_node_that_waits_is_alive_and_not_ready() {
-    let mut nodes = Nodes::blank(2);
+    let mut nodes = Cluster::of_run(2);
     nodes.start_node(1);
     let port = nodes.port(1) + 20_000;
     let answer = wait_for("the HTTP port", || {
@@ -178,7 +178,7 @@ fn a_node_that_waits_is_alive_and_not_ready() {
 
 #[test]
 fn a_client_that_sends_no_more_gets_its_replies() {
-    let nodes = Nodes::start(3);
+    let nodes = Cluster::of_run(3).start();
     let mut socket = socket(nodes.port(2));
     socket.write_all(b"SET half closed\r\nGET half\r\n").expect("it takes commands");
     socket.shutdown(Shutdown::Write).expect("it is open");
@@ -189,7 +189,7 @@ fn a_client_that_sends_no_more_gets_its_replies() {
 
 #[test]
 fn a_protocol_error_is_told_before_the_end() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let mut socket = socket(nodes.port(1));
     // What follows the error is never read, and must not make the system drop the reply.
     let mut bytes = b"*1\r\n+PING\r\n".to_vec();
@@ -203,7 +203,7 @@ fn a_protocol_error_is_told_before_the_end() {
 
 #[test]
 fn a_client_that_does_not_read_hinders_nobody() {
-    let nodes = Nodes::start(1);
+    let nodes = Cluster::of_run(1).start();
     let value = "v".repeat(100_000);
     let () = client(nodes.port(1)).set("big", &value).expect("it is stored");
     let mut greedy = socket(nodes.port(1));

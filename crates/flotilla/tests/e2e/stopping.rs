@@ -2,26 +2,26 @@
 
 use redis::Commands as _;
 
-use crate::support::{Nodes, Up, client, flotilla, is_running, wait_for};
+use crate::support::{Cluster, client, flotilla, is_running, wait_for};
 
 #[test]
 fn ctrl_c_stops_up_and_its_nodes_and_the_data_is_there_again() {
-    let mut up = Up::start(3);
+    let mut up = Cluster::of_up(3).start();
     let () = client(up.port(1)).set("kept", "yes").expect("it is stored");
-    let children = up.process.children();
+    let children = up.parent().children();
     assert_eq!(children.len(), 3);
-    assert!(up.process.interrupt().success());
+    assert!(up.parent().interrupt().success());
     assert!(!children.into_iter().any(is_running), "up waits for its nodes");
-    up.start_again();
+    up.start_all();
     let kept: String = client(up.port(2)).get("kept").expect("it is there");
     assert_eq!(kept, "yes");
 
-    let data = up.data();
+    let data = up.data_root();
     let data = data.to_str().expect("a plain path");
     let second = flotilla().args(["up", "--data", data]).output().expect("it starts");
     let text = String::from_utf8_lossy(&second.stderr).into_owned();
     assert!(!second.status.success() && text.contains("another `flotilla up`"), "{text}");
-    assert!(up.process.interrupt().success());
+    assert!(up.parent().interrupt().success());
     let other = flotilla().args(["up", "--data", data, "--nodes", "5"]).output();
     let text = String::from_utf8_lossy(&other.expect("it starts").stderr).into_owned();
     assert!(text.contains("was created with different options: --nodes 3"), "{text}");
@@ -29,31 +29,31 @@ fn ctrl_c_stops_up_and_its_nodes_and_the_data_is_there_again() {
 
 #[test]
 fn up_killed_ends_its_nodes() {
-    let mut up = Up::start(3);
-    let children = up.process.children();
+    let mut up = Cluster::of_up(3).start();
+    let children = up.parent().children();
     assert_eq!(children.len(), 3);
-    up.process.kill();
+    up.parent().kill();
     wait_for("the nodes end", || (!children.iter().any(|&child| is_running(child))).then_some(()));
 }
 
 #[test]
 fn up_goes_on_without_a_node_that_ends_and_restarts_it_on_request() {
-    let up = Up::start(3);
+    let mut up = Cluster::of_up(3).start();
     let () = client(up.port(1)).set("a", 1).expect("it is stored");
-    up.process.kill_child(2);
+    up.parent().kill_child(2);
     wait_for("up reports it", || {
-        up.process.printed().contains("exited unexpectedly").then_some(())
+        up.parent().printed().contains("exited unexpectedly").then_some(())
     });
     let two: i64 = client(up.port(1)).incr("a", 1).expect("two of three are enough");
     assert_eq!(two, 2);
-    assert!(up.process.printed().contains(&format!("`kill -CONT {}`", up.process.id())));
-    up.process.signal(rustix::process::Signal::CONT);
+    assert!(up.parent().printed().contains(&format!("`kill -CONT {}`", up.parent().id())));
+    up.parent().signal(rustix::process::Signal::CONT);
     wait_for("the node is back", || crate::support::status(up.port(3))?.ready.then_some(()));
 }
 
 #[test]
 fn a_data_directory_is_one_process_and_one_node() {
-    let mut nodes = Nodes::start(1);
+    let mut nodes = Cluster::of_run(1).start();
     let ports = crate::support::PortRange::claim(2);
     let other = ports.first();
     let start_other = |data: &std::path::Path| {

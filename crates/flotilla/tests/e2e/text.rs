@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use redis::Connection;
 
-use crate::support::{Up, client, status, wait_for};
+use crate::support::{Cluster, client, status, wait_for};
 
 const LINES: usize = 100_000;
 /// With fewer lines chance alone is uneven.
@@ -24,7 +24,7 @@ const UNEVENNESS_MAX: f64 = 1.05;
 fn a_hundred_thousand_lines_through_one_node_are_there_through_every_other() {
     let (source, lines) = text();
     assert!(lines.len() >= LINES_MIN, "{source} has only {} lines of use", lines.len());
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     store(&mut client(up.port(1)), &lines);
     for node in 2..=3 {
         read_back(&mut client(up.port(node)), &lines);

@@ -5,7 +5,7 @@ use std::thread;
 
 use redis::Commands as _;
 
-use crate::support::{Nodes, client};
+use crate::support::{Cluster, client};
 
 const CLIENTS: usize = 64;
 const ROUNDS: usize = 30;
@@ -15,7 +15,7 @@ const KEYS: usize = 16;
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn sixty_four_clients_count_on_one_key_and_on_many() {
-    let nodes = Nodes::start(3);
+    let nodes = Cluster::of_run(3).start();
     let seen: Vec<Vec<usize>> = thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|number| {

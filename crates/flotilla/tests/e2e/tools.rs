@@ -5,19 +5,19 @@ use std::process::{Command, Output, Stdio};
 
 use redis::Commands as _;
 
-use crate::support::{Up, client, program};
+use crate::support::{Cluster, client, program};
 
 /// Keys that are there.
 const KEYS: usize = 300;
 
 /// Runs a tool on a node until it ends.
-fn run(tool: &str, up: &Up, args: &[&str]) -> Output {
+fn run(tool: &str, up: &Cluster, args: &[&str]) -> Output {
     let mut command = Command::new(tool);
     let output = command.args(["-p", &up.port(2).to_string()]).args(args).output();
     output.unwrap_or_else(|error| panic!("{tool}: {error}"))
 }
 
-fn printed(tool: &str, up: &Up, args: &[&str]) -> String {
+fn printed(tool: &str, up: &Cluster, args: &[&str]) -> String {
     let output = run(tool, up, args);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{tool} {args:?}: {errors}");
@@ -25,7 +25,7 @@ fn printed(tool: &str, up: &Up, args: &[&str]) -> String {
 }
 
 /// The first lines of a tool that never ends.
-fn first_lines(up: &Up, args: &[&str], count: usize) -> Vec<String> {
+fn first_lines(up: &Cluster, args: &[&str], count: usize) -> Vec<String> {
     let mut command = Command::new("stdbuf");
     command.args(["-oL", "redis-cli", "-p", &up.port(2).to_string()]).args(args);
     let mut tool = command.stdout(Stdio::piped()).spawn().expect("stdbuf and redis-cli start");
@@ -39,7 +39,7 @@ fn first_lines(up: &Up, args: &[&str], count: usize) -> Vec<String> {
 #[test]
 #[ignore = "needs redis-cli and stdbuf"]
 fn redis_cli_finds_keys_and_shows_load() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let mut connection = client(up.port(1));
     for key in 0..KEYS {
         let () = connection.set(format!("key:{key}"), "x".repeat(key)).expect("it is stored");
@@ -76,7 +76,7 @@ fn redis_cli_finds_keys_and_shows_load() {
 #[test]
 #[ignore = "needs redis-benchmark"]
 fn redis_benchmark_runs_its_usual_tests() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let rates = printed("redis-benchmark", &up, &["-q", "-n", "1000", "-c", "10"]);
     let done: Vec<&str> = rates
         .split(['\r', '\n'])
@@ -95,7 +95,7 @@ fn redis_benchmark_runs_its_usual_tests() {
 
 #[test]
 fn the_shell_prints_the_messages_of_a_subscription() {
-    let up = Up::start(3);
+    let up = Cluster::of_up(3).start();
     let mut shell = Command::new(program());
     shell.args(["shell", "--at", &format!("127.0.0.1:{}", up.port(1)), "SUBSCRIBE", "news"]);
     let mut shell = shell.stdout(Stdio::piped()).spawn().expect("the shell starts");

@@ -8,7 +8,7 @@ use flotilla_shard::FEATURE_LEVEL;
 use redis::Commands as _;
 
 use crate::sharding::verb;
-use crate::support::{Nodes, Up, Wire, client, flotilla, output_of, status, wait_for};
+use crate::support::{Cluster, Wire, client, flotilla, output_of, program, status, wait_for};
 
 /// Runs a verb, and returns whether it succeeded, and its output.
 fn ended(args: &[&str]) -> (bool, String) {
@@ -17,25 +17,24 @@ fn ended(args: &[&str]) -> (bool, String) {
 }
 
 /// Founds a cluster of three nodes that know only level 0.
-fn start_at_level_0() -> Nodes {
-    let mut nodes = Nodes::blank(3);
-    nodes.know_level(0);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+fn start_at_level_0() -> Cluster {
+    let mut nodes = Cluster::of_run(3);
+    nodes.set_flag("--known-level", 0);
+    nodes.start_all();
     nodes
 }
 
 /// Replaces the program of a node by one that knows the feature levels up to this one.
-fn replace(nodes: &mut Nodes, node: usize, known_level: u8) {
+fn replace(nodes: &mut Cluster, node: usize, known_level: u8) {
     nodes.process(node).interrupt();
     nodes.kill(node);
-    nodes.know_level(known_level);
+    nodes.set_flag("--known-level", known_level);
     nodes.start_node(node);
     nodes.wait_until_ready();
 }
 
 /// Each node is asked to write, and every other one to read that.
-fn write_and_read(nodes: &Nodes, name: &str) {
+fn write_and_read(nodes: &Cluster, name: &str) {
     for node in nodes.running() {
         let () = client(nodes.port(node)).set(name, node).expect("a write is answered");
         for other in nodes.running() {
@@ -100,7 +99,7 @@ fn nodes_are_upgraded_one_by_one_and_the_way_back_is_open_until_that_is_finished
         assert_eq!(said, 1);
     }
     nodes.process(2).interrupt();
-    nodes.know_level(0);
+    nodes.set_flag("--known-level", 0);
     nodes.start_node(2);
     assert!(!nodes.process(2).wait().success());
     let text = nodes.process(2).printed();
@@ -111,8 +110,8 @@ fn nodes_are_upgraded_one_by_one_and_the_way_back_is_open_until_that_is_finished
 }
 
 /// The same for a node whose process has ended.
-fn replace_ended(nodes: &mut Nodes, node: usize, known_level: u8) {
-    nodes.know_level(known_level);
+fn replace_ended(nodes: &mut Cluster, node: usize, known_level: u8) {
+    nodes.set_flag("--known-level", known_level);
     nodes.start_node(node);
     nodes.wait_until_ready();
 }
@@ -121,11 +120,11 @@ fn replace_ended(nodes: &mut Nodes, node: usize, known_level: u8) {
 /// with what that does not know.
 #[test]
 fn an_older_program_without_data_is_told_to_be_replaced() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     write_and_read(&nodes, "before");
     nodes.kill(2);
     std::fs::remove_dir_all(nodes.data(2)).expect("its disk is wiped");
-    nodes.know_level(0);
+    nodes.set_flag("--known-level", 0);
     nodes.start_node(2);
     let words = "install a later one there";
     for node in 1..=3 {
@@ -141,7 +140,7 @@ fn an_older_program_without_data_is_told_to_be_replaced() {
 /// All nodes of a machine are one cluster like any other.
 #[test]
 fn a_cluster_of_up_is_founded_at_the_latest_level() {
-    let up = Up::start_with_lanes(4, 2);
+    let up = Cluster::of_lanes(4, 2).start();
     let at = format!("127.0.0.1:{}", up.port(1));
     let text = output_of(&["upgrade", "--at", &at]);
     assert_eq!(text, "feature level 4, the highest that its nodes support\n");
@@ -161,7 +160,7 @@ const TELLTALE: &str = "local seen, names = {}, {}
 
 /// Calls scripts through all nodes, in one shard and in several, also as a restricted user. A
 /// replica that runs them differently halts at the next checkpoint, every 1,024 entries.
-fn run_scripts(nodes: &Nodes, calls: &mut i64) {
+fn run_scripts(nodes: &Cluster, calls: &mut i64) {
     for node in nodes.running() {
         let mut connection = client(nodes.port(node));
         if node == 2 {
@@ -189,13 +188,12 @@ fn run_scripts(nodes: &Nodes, calls: &mut i64) {
 /// `FLOTILLA_LEVEL_2` may name the real program of that level, version 0.2.0.
 #[test]
 fn long_scripts_get_trials_only_after_the_upgrade_to_level_3() {
-    let mut nodes = Nodes::blank(3);
-    nodes.use_program(std::env::var("FLOTILLA_LEVEL_2").ok());
-    nodes.know_level(2);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
-    nodes.use_program(None);
-    let run_long = |nodes: &Nodes| {
+    let mut nodes = Cluster::of_run(3);
+    nodes.program = std::env::var("FLOTILLA_LEVEL_2").unwrap_or(program().to_owned());
+    nodes.set_flag("--known-level", 2);
+    nodes.start_all();
+    program().clone_into(&mut nodes.program);
+    let run_long = |nodes: &Cluster| {
         let mut wire = Wire::connect(nodes.port(1)).expect("the port is open");
         assert_eq!(wire.say("CONFIG SET busy-reply-threshold 20"), "OK");
         wire.say("EVAL for\ti=1,5e7\tdo\tend\treturn(7) 0")
@@ -213,12 +211,11 @@ fn long_scripts_get_trials_only_after_the_upgrade_to_level_3() {
 /// `FLOTILLA_LEVEL_1` may name the real program of that level, built from commit `708b51f`.
 #[test]
 fn a_cluster_that_runs_scripts_goes_from_level_1_to_2_node_by_node() {
-    let (mut nodes, mut calls) = (Nodes::blank_sharing(3, 3), 0);
-    let former = std::env::var("FLOTILLA_LEVEL_1").ok();
-    nodes.use_program(former.clone());
-    nodes.know_level(1);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    let (mut nodes, mut calls) = (Cluster::of_shards(3, 3), 0);
+    let former = std::env::var("FLOTILLA_LEVEL_1").unwrap_or(program().to_owned());
+    nodes.program.clone_from(&former);
+    nodes.set_flag("--known-level", 1);
+    nodes.start_all();
     let mut user = redis::cmd("ACL");
     user.arg(&["SETUSER", "ann", "on", ">secret", "~*", "&*", "+@all", "-flushall"]);
     user.exec(&mut client(nodes.port(2))).expect("a user is made");
@@ -226,7 +223,7 @@ fn a_cluster_that_runs_scripts_goes_from_level_1_to_2_node_by_node() {
     assert!(!verb(nodes.port(1), "where b").contains("warning"));
     for steps in [&[(1, 2)][..], &[(2, 2), (1, 1)], &[(1, 2), (3, 2)]] {
         for &(node, level) in steps {
-            nodes.use_program(former.clone().filter(|_| level == 1));
+            nodes.program = if level == 1 { former.clone() } else { program().to_owned() };
             replace(&mut nodes, node, level);
         }
         run_scripts(&nodes, &mut calls);

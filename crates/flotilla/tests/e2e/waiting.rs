@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use flotilla_resp::Value;
 use rustix::process::Signal;
 
-use crate::support::{Nodes, Wire, request, status, wait_for};
+use crate::support::{Cluster, Wire, request, status, wait_for};
 
 /// A leader waits this long for a woken client's node; on a busy machine that time may pass.
 const GRACE: Duration = Duration::from_millis(100);
@@ -17,7 +17,7 @@ fn ask(wire: &mut Wire, line: &str) -> Value {
 
 #[test]
 fn no_command_after_a_push_sees_the_element_of_a_client_on_any_node() {
-    let nodes = Nodes::start_sharing(3, 1);
+    let nodes = Cluster::of_shards(3, 1).start();
     let connect = |node| Wire::connect(nodes.port(node)).expect("the node listens");
     let mut wires = [1, 2, 3].map(connect);
     for at in 0..3 {
@@ -46,7 +46,7 @@ fn no_command_after_a_push_sees_the_element_of_a_client_on_any_node() {
 
 #[test]
 fn messages_for_a_stopped_node_do_not_fill_the_memory() {
-    let mut nodes = Nodes::start_sharing(3, 1);
+    let mut nodes = Cluster::of_shards(3, 1).start();
     let mut wire = Wire::connect(nodes.port(1)).expect("the node listens");
     nodes.process(3).signal(Signal::STOP);
     let message = vec![b'x'; 1 << 20];

@@ -3,14 +3,14 @@
 use rustix::process::Signal;
 
 use crate::backup::{backup, restore, succeeded};
-use crate::support::{KEEP_LEADERS, Seeded, wait_for};
+use crate::support::{Cluster, ClusterExt as _, wait_for};
 
 #[test]
 fn chosen_zone_leads_and_the_largest_zone_may_fail() {
-    let mut cluster = Seeded::blank();
+    let mut cluster = Cluster::of_serve();
     cluster.seeds = (1..=5).collect();
     for (place, zone) in (1..).zip(["a", "a", "a", "B", "c"]) {
-        cluster.serve_with(place, &["--zone", zone, KEEP_LEADERS]);
+        cluster.start_node_with(place, &["--zone", zone]);
     }
     cluster.wait_until_well();
     assert!(cluster.wire(4).say("INFO server").contains("availability_zone:B\r\n"));
@@ -30,7 +30,7 @@ fn chosen_zone_leads_and_the_largest_zone_may_fail() {
     for place in [1, 2, 3, 5] {
         cluster.kill(place);
     }
-    cluster.serve_with(5, &["--zone=c"]);
+    cluster.start_node_with(5, &["--zone=c"]);
     for command in ["MSET a 1 b 2 c 3 d 4", "ACL SETUSER ann on"] {
         wait_for(command, || (cluster.wire(5).say(command) == "OK").then_some(()));
     }
@@ -40,17 +40,17 @@ fn chosen_zone_leads_and_the_largest_zone_may_fail() {
 
 #[test]
 fn every_node_reads_by_its_lease_and_a_paused_one_returns_no_stale_value() {
-    let mut cluster = Seeded::blank();
+    let mut cluster = Cluster::of_serve();
     cluster.flags[0] = "--shards=1";
     for (place, zone) in (1..).zip(["a", "b", "c"]) {
-        cluster.serve_with(place, &["--zone", zone, KEEP_LEADERS]);
+        cluster.start_node_with(place, &["--zone", zone]);
     }
     cluster.wait_until_well();
     let (code, said) = cluster.run(&["set", "reads", "fast"]);
     assert!(code == Some(1) && said.contains("quorum or lease"), "{said}");
     assert_eq!(cluster.run(&["set", "cache", "1", "1mb"]).0, Some(0));
     assert_eq!(cluster.run(&["set", "reads", "lease"]).0, Some(0));
-    let is_leased = |cluster: &Seeded, place| {
+    let is_leased = |cluster: &Cluster, place| {
         let before = cluster.status(place).leased_reads;
         cluster.wire(place).say("GET k");
         cluster.status(place).leased_reads > before
@@ -66,7 +66,7 @@ fn every_node_reads_by_its_lease_and_a_paused_one_returns_no_stale_value() {
         assert_eq!(paused.next_words(), place.to_string());
     }
 
-    let (saved, target) = (cluster.file("backup"), Seeded::start_alone(&[]));
+    let (saved, target) = (cluster.file("backup"), Cluster::of_one(&[]).start());
     succeeded(backup(cluster.port(1), &saved, &[]));
     succeeded(restore(target.port(1), &saved, &[]));
     assert!(target.run(&["set"]).1.contains("reads: lease\n"));

@@ -8,7 +8,9 @@ use std::process::Command;
 use flotilla_server::{utc, wall_ms};
 use serde_json::Value;
 
-use crate::support::{PortRange, Process, RedisServer, Seeded, flotilla, program, wait_for};
+use crate::support::{
+    Cluster, ClusterExt as _, PortRange, Process, RedisServer, flotilla, program, wait_for,
+};
 
 const MANUAL: &str = include_str!("../../../../../docs/undo.md");
 
@@ -38,13 +40,13 @@ pub(crate) fn wait_until_archived(restore: impl Fn() -> Command) {
 
 /// One node with an archive in a directory.
 struct Scene {
-    nodes: Seeded,
+    nodes: Cluster,
     archive: String,
 }
 
 impl Scene {
     fn new(flags: &[&'static str]) -> Self {
-        let nodes = Seeded::start_alone(flags);
+        let nodes = Cluster::of_one(flags).start();
         Self { archive: nodes.file("archive").display().to_string(), nodes }
     }
 
@@ -219,7 +221,7 @@ fn changes_continue_behind_an_id_also_after_a_restart_of_the_node() {
     (0..40).for_each(|_| _ = wire.say(&format!("SET ballast {}", "x".repeat(2_000))));
     wait_for("a snapshot", || scene.nodes.status(1).replicas.pop().filter(|it| it.snapshot > 5));
     scene.nodes.kill(1);
-    scene.nodes.serve(1, 1);
+    scene.nodes.start_node(1);
     scene.nodes.wait_until_well();
     let second =
         follow(&scene, &["--after", line["id"].as_str().expect("an id"), "--match", "a"], "second");
@@ -299,12 +301,12 @@ fn an_overflow_is_a_finding_and_then_a_hole() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_redis_replica_continues_at_another_node_after_a_restart_of_all_and_a_split() {
-    let (mut nodes, ports) = (Seeded::blank(), PortRange::claim(1));
+    let (mut nodes, ports) = (Cluster::of_serve(), PortRange::claim(1));
     nodes.flags[0] = "--shards=1";
     nodes.flags.push("--snapshot-log-bytes=20000");
-    (1..=3).for_each(|place| nodes.serve(place, place));
+    (1..=3).for_each(|place| nodes.start_node(place));
     nodes.wait_until_well();
-    let count = |nodes: &Seeded| {
+    let count = |nodes: &Cluster| {
         let mut wire = nodes.wire(2);
         (0..300).for_each(|key| _ = wire.say(&format!("INCR {key}")));
     };
@@ -315,11 +317,11 @@ fn a_redis_replica_continues_at_another_node_after_a_restart_of_all_and_a_split(
     count(&nodes);
     wait_for("the stream", || (replica.wire.say("GET 299") == "2").then_some(()));
     (1..=3).for_each(|place| nodes.kill(place));
-    (2..=3).for_each(|place| nodes.serve(place, place));
+    (2..=3).for_each(|place| nodes.start_node(place));
     wait_for("writes work", || (nodes.wire(2).say("SET up 1") == "OK").then_some(()));
     count(&nodes);
     replica.wire.say(&format!("REPLICAOF 127.0.0.1 {}", nodes.port(3)));
-    nodes.serve(1, 1);
+    nodes.start_node(1);
     assert_eq!(nodes.run(&["set", "shards", "3"]).0, Some(0));
     count(&nodes);
     wait_for("all counts", || {

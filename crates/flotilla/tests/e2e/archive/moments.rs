@@ -12,7 +12,7 @@ use flotilla_sim::Random;
 use serde_json::Value;
 
 use super::{archiver, wait_until_archived, wait_until_printed};
-use crate::support::{PortRange, Process, Seeded, Wire, flotilla, wait_for};
+use crate::support::{Cluster, PortRange, Process, Wire, flotilla, wait_for};
 
 const URL: &str = "s3://bucket/some/path";
 const KEY: &str = "a-key-for-this-test";
@@ -101,12 +101,12 @@ fn setting(name: &str, default: u64) -> u64 {
 #[ignore = "needs MinIO in FLOTILLA_MINIO"]
 fn random_moments_have_the_right_sum_after_failovers_a_split_and_an_outage() {
     let minio = Minio { directory: tempfile::tempdir().expect("room"), ports: PortRange::claim(1) };
-    let (mut store, mut nodes) = (minio.start(), Seeded::blank());
+    let (mut store, mut nodes) = (minio.start(), Cluster::of_serve());
     nodes.flags[0] = "--shards=2";
     nodes.flags.push("--snapshot-log-bytes=100000");
-    (1..=3).for_each(|place| nodes.serve(place, place));
+    (1..=3).for_each(|place| nodes.start_node(place));
     nodes.wait_until_well();
-    let start = |nodes: &Seeded| {
+    let start = |nodes: &Cluster| {
         archiver(minio.equip(nodes.verb(&["backup", "--to", URL])), &nodes.file(""))
     };
     let (ports, stop, done) =
@@ -126,7 +126,7 @@ fn random_moments_have_the_right_sum_after_failovers_a_split_and_an_outage() {
             go_on(200);
             nodes.kill(place);
             go_on(200);
-            nodes.serve(place, place);
+            nodes.start_node(place);
             nodes.wait_until_well();
         }
         running.kill();
@@ -144,7 +144,7 @@ fn random_moments_have_the_right_sum_after_failovers_a_split_and_an_outage() {
         go_on(200);
         (first_ms, wall_ms(), running)
     });
-    let second = Seeded::start_alone(&["--shards=3"]);
+    let second = Cluster::of_one(&["--shards=3"]).start();
     let restore = || minio.equip(second.verb(&["restore", "--from", URL]));
     wait_until_archived(restore);
     let (done, mut random, mut wire) =

@@ -3,7 +3,7 @@
 use redis::{Commands as _, Connection};
 
 use super::{backup, restore, succeeded, temporary};
-use crate::support::{Nodes, client};
+use crate::support::{Cluster, client};
 
 /// Entries of each collection: so many that it is a tree.
 const ENTRIES: usize = 2_500;
@@ -70,7 +70,7 @@ fn read(connection: &mut Connection) -> Vec<Vec<String>> {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn collections_are_restored_as_they_were() {
-    let source = Nodes::start(1);
+    let source = Cluster::of_run(1).start();
     let mut connection = client(source.port(1));
     write(&mut connection);
     load_functions(&mut connection);
@@ -79,7 +79,7 @@ fn collections_are_restored_as_they_were() {
     let directory = temporary();
     let to = directory.path().join("backup");
     succeeded(backup(source.port(1), &to, &[]));
-    let target = Nodes::start_sharing(3, 3);
+    let target = Cluster::of_shards(3, 3).start();
     let output = succeeded(restore(target.port(2), &to, &[]));
     assert!(output.contains("9 keys, each read back and compared"), "{output}");
     assert_eq!(read(&mut client(target.port(3))), written);
@@ -88,7 +88,8 @@ fn collections_are_restored_as_they_were() {
 #[test]
 fn a_lost_connection_repeats_only_a_part_of_a_large_key() {
     const ELEMENTS: usize = 3_000;
-    let (source, target, directory) = (Nodes::start(1), Nodes::start(1), temporary());
+    let (source, target, directory) =
+        (Cluster::of_run(1).start(), Cluster::of_run(1).start(), temporary());
     let pipe = &mut redis::pipe();
     for element in (0..ELEMENTS).map(|n| format!("{n:01000}")) {
         pipe.rpush("list", &element).sadd("set", &element);

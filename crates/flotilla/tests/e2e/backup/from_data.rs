@@ -11,7 +11,7 @@ use flotilla_cli::login::Login;
 use flotilla_resp::Value;
 
 use super::{failed, restore, succeeded, temporary};
-use crate::support::{Nodes, PATIENCE, Seeded, Wire, flotilla, wait_for};
+use crate::support::{Cluster, ClusterExt as _, PATIENCE, Wire, flotilla, wait_for};
 
 const ACCOUNTS: u64 = 12;
 const LATER_PASSWORD: &str = "the-later-password";
@@ -32,14 +32,14 @@ fn one_directory_of_three_gives_a_working_cluster_with_several_shards() {
 
 fn lose_the_majority(shards: &'static str) {
     let (mut old, tls) = secured(3, shards);
-    let mut admin = connect(&old, &tls, 1, Seeded::PASSWORD);
+    let mut admin = connect(&old, &tls, 1, Cluster::PASSWORD);
     admin.command(&[b"FUNCTION", b"LOAD", LIBRARY.as_bytes()]).expect("it serves");
     ask(&mut admin, ANN).expect("it serves");
     assert_eq!(old.run(&["set", "replace-after", "7m"]).0, Some(0));
     ask(&mut admin, &format!("CONFIG SET requirepass {LATER_PASSWORD}")).expect("it serves");
     let users = ask(&mut admin, "ACL LIST");
     let [one, two, unused] = ["one", "two", "unused"].map(|name| old.file(name));
-    assert!(failed(from_data(&[old.disk(1)], &unused)).contains("a running node uses"));
+    assert!(failed(from_data(&[old.data(1)], &unused)).contains("a running node uses"));
 
     let acknowledged = &AtomicU64::new(0);
     thread::scope(|scope| {
@@ -53,11 +53,11 @@ fn lose_the_majority(shards: &'static str) {
         }
     });
 
-    let before = files(&old.disk(1));
-    let said = succeeded(from_data(&[old.disk(1)], &one));
+    let before = files(&old.data(1));
+    let said = succeeded(from_data(&[old.data(1)], &one));
     assert!(said.contains("1 of 3 voters found: writes after 2"), "{said}");
-    assert!(before == files(&old.disk(1)), "the directory is unchanged");
-    let said = succeeded(from_data(&[old.disk(1), old.disk(2)], &two));
+    assert!(before == files(&old.data(1)), "the directory is unchanged");
+    let said = succeeded(from_data(&[old.data(1), old.data(2)], &two));
     assert!(!said.contains("may be missing") && !said.contains("left out"), "{said}");
 
     for (backup, least) in [(one, 1), (two, acknowledged.load(Ordering::Relaxed))] {
@@ -73,7 +73,7 @@ fn lose_the_majority(shards: &'static str) {
         assert!(transfers >= least as i64, "{transfers} of {least} transfers: {said}");
 
         new.kill(1);
-        let error = failed(from_data(&[old.disk(1), new.disk(1)], &unused));
+        let error = failed(from_data(&[old.data(1), new.data(1)], &unused));
         assert!(error.contains("name the directories of one cluster"), "{error}");
     }
 }
@@ -82,7 +82,8 @@ fn lose_the_majority(shards: &'static str) {
 #[test]
 fn a_backup_of_format_2_is_restored_and_taken_again() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup-format-2");
-    let (first, second, directory) = (Nodes::start(1), Nodes::start(1), temporary());
+    let (first, second, directory) =
+        (Cluster::of_run(1).start(), Cluster::of_run(1).start(), temporary());
     succeeded(restore(first.port(1), &fixture, &[]));
     succeeded(super::backup(first.port(1), directory.path(), &[]));
     let mut wire = Wire::connect(second.port(1)).expect("it listens");
@@ -122,17 +123,17 @@ fn transfer(mut client: Client, seed: u64, acknowledged: &AtomicU64) -> Option<(
 }
 
 /// A cluster of `serve` with a secret, a password and TLS.
-fn secured(nodes: usize, shards: &'static str) -> (Seeded, Login) {
-    let mut cluster = Seeded::blank();
+fn secured(nodes: usize, shards: &'static str) -> (Cluster, Login) {
+    let mut cluster = Cluster::of_serve();
     cluster.seeds.truncate(nodes);
     cluster.flags[0] = shards;
     let tls = cluster.secure();
-    (1..=nodes).for_each(|place| cluster.serve(place, place));
+    (1..=nodes).for_each(|place| cluster.start_node(place));
     cluster.wait_until_well();
     (cluster, tls)
 }
 
-fn connect(cluster: &Seeded, tls: &Login, place: usize, password: &str) -> Client {
+fn connect(cluster: &Cluster, tls: &Login, place: usize, password: &str) -> Client {
     let mut client = tls.connect(&cluster.address(place), PATIENCE).expect("it listens");
     assert_eq!(ask(&mut client, &format!("AUTH {password}")), Some(Value::Simple("OK".into())));
     client

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use self::book::{Book, now_ms};
 pub(crate) use self::from_data::from_data;
 use self::load::Load;
-use crate::support::{Nodes, Process, client, flotilla, wait_for};
+use crate::support::{Cluster, Process, client, flotilla, wait_for};
 
 /// Other clients' waits may grow by this factor while a backup is taken, or to [`WAIT_ANYWAY`]:
 /// several processes of a test share few cores with whatever else runs.
@@ -26,7 +26,7 @@ const WAIT_ANYWAY: Duration = Duration::from_millis(250);
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn a_backup_under_load_is_restored_into_clusters_of_other_shapes() {
-    let source = Nodes::start_sharing(3, 3);
+    let source = Cluster::of_shards(3, 3).start();
     let mut book = Book::new(3_000);
     book.write(&mut client(source.port(1)));
     let load = Load::start(&[source.port(1), source.port(2), source.port(3)]);
@@ -52,8 +52,11 @@ fn a_backup_under_load_is_restored_into_clusters_of_other_shapes() {
     wait_for("some keys expire", || book.only_lasting_are_left().then_some(()));
     let lasting = book.len() + load::key_count();
     let expired = manifest_keys(&manifest) - lasting;
-    let shapes: [fn() -> Nodes; 3] =
-        [|| Nodes::start(1), || Nodes::start_sharing(3, 5), || Nodes::start_sharing(5, 3)];
+    let shapes: [fn() -> Cluster; 3] = [
+        || Cluster::of_run(1).start(),
+        || Cluster::of_shards(3, 5).start(),
+        || Cluster::of_shards(5, 3).start(),
+    ];
     let mut seen = None;
     for shape in shapes {
         let target = shape();
@@ -100,7 +103,7 @@ pub(crate) fn manifest_keys(manifest: &Value) -> usize {
 
 #[test]
 fn a_damaged_backup_is_refused_with_the_name_of_the_file() {
-    let source = Nodes::start(1);
+    let source = Cluster::of_run(1).start();
     let mut book = Book::new(200);
     book.write(&mut client(source.port(1)));
     let directory = temporary();
@@ -108,7 +111,7 @@ fn a_damaged_backup_is_refused_with_the_name_of_the_file() {
     succeeded(backup(source.port(1), &to, &[]));
     let file = to.join("shard-1.snap");
     let whole = std::fs::read(&file).expect("it is there");
-    let target = Nodes::start(1);
+    let target = Cluster::of_run(1).start();
     for at in (0..whole.len()).step_by(whole.len() / 12).chain([7, whole.len() - 1]) {
         let mut damaged = whole.clone();
         damaged[at] ^= 1 << (at % 8);
@@ -144,7 +147,7 @@ fn a_damaged_backup_is_refused_with_the_name_of_the_file() {
 
 #[test]
 fn a_killed_backup_is_none_and_the_next_one_succeeds() {
-    let source = Nodes::start(1);
+    let source = Cluster::of_run(1).start();
     let mut book = Book::of_noise(48, 128 << 10);
     book.write(&mut client(source.port(1)));
     let directory = temporary();
@@ -177,7 +180,7 @@ fn a_killed_backup_is_none_and_the_next_one_succeeds() {
 
 #[test]
 fn a_copy_that_breaks_off_is_taken_from_another_replica() {
-    let mut source = Nodes::start_sharing(3, 1);
+    let mut source = Cluster::of_shards(3, 1).start();
     let mut book = Book::of_noise(24, 128 << 10);
     book.write(&mut client(source.port(1)));
     let leader = source.leader(1);
@@ -202,7 +205,7 @@ fn a_copy_that_breaks_off_is_taken_from_another_replica() {
 
 #[test]
 fn many_backups_leave_nothing_behind_on_the_node() {
-    let source = Nodes::start(1);
+    let source = Cluster::of_run(1).start();
     let mut connection = client(source.port(1));
     let directory = temporary();
     let mut indexes = Vec::new();
@@ -226,7 +229,7 @@ fn many_backups_leave_nothing_behind_on_the_node() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn a_restore_is_refused_over_keys_and_repeated_after_an_interruption() {
-    let source = Nodes::start(1);
+    let source = Cluster::of_run(1).start();
     let mut book = Book::of_noise(300, 256 << 10);
     book.write(&mut client(source.port(1)));
     let directory = temporary();
@@ -235,7 +238,7 @@ fn a_restore_is_refused_over_keys_and_repeated_after_an_interruption() {
     let id = manifest(&to)["id"].as_str().expect("text").to_owned();
     drop(source);
 
-    let mut target = Nodes::start_sharing(3, 2);
+    let mut target = Cluster::of_shards(3, 2).start();
     let port = target.port(1);
     let mut connection = client(port);
     redis::cmd("SET").arg("mine").arg("1").exec(&mut connection).expect("the cluster serves");

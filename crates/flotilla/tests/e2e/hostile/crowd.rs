@@ -5,7 +5,7 @@ use std::time::Duration;
 use flotilla_resp::Value;
 
 use super::scene::{Scene, ends_with_errors, ok, raise_descriptors, wait_until_printed};
-use crate::support::{Nodes, Wire, request, wait_for};
+use crate::support::{Cluster, Wire, request, wait_for};
 
 /// How many there are, if the system allows for so many.
 const CONNECTIONS: usize = 10_000;
@@ -121,8 +121,8 @@ fn who_was_busy_once_gives_back_what_that_took() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn one_client_too_many_is_told_so() {
-    let mut nodes = Nodes::blank(1);
-    nodes.limit_descriptors(200);
+    let mut nodes = Cluster::of_run(1);
+    nodes.descriptors_max = Some(200);
     nodes.start_node(1);
     nodes.wait_until_ready();
     // What is left for clients, the node has said at its start.

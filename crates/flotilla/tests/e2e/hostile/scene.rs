@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use flotilla_resp::Value;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Nodes, Resident, Wire, wait_for};
+use crate::support::{Cluster, Resident, Wire, wait_for};
 
 /// One at a time: each of these tests wants the machine's attention.
 static STAGE: Mutex<()> = Mutex::new(());
@@ -29,7 +29,7 @@ pub(super) struct Memory {
 
 /// Three nodes, of which one is treated badly.
 pub(super) struct Scene {
-    nodes: Nodes,
+    nodes: Cluster,
     victim: usize,
     _alone: MutexGuard<'static, ()>,
 }
@@ -39,7 +39,7 @@ impl Scene {
     pub(super) fn set() -> Self {
         let alone = STAGE.lock().unwrap_or_else(PoisonError::into_inner);
         raise_descriptors();
-        let nodes = Nodes::start(3);
+        let nodes = Cluster::of_run(3).start();
         let victim = nodes.leader(1);
         let scene = Self { nodes, victim, _alone: alone };
         // What a node needs anyway, it has from now on.

@@ -19,7 +19,7 @@ const BUFFERS: [&str; 11] = [
 
 #[test]
 fn info_and_metrics_show_each_buffer_and_follow_an_open_transaction() {
-    let nodes = Seeded::start_alone(&[]);
+    let nodes = Cluster::of_one(&[]).start();
     let shown = |buffer: &str| {
         let info = (nodes.wire(1).say("INFO memory"), format!("mem_buffer_{buffer}:"));
         let metrics = http(nodes.port(1) + 20_000, "/metrics");

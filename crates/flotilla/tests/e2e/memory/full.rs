@@ -3,7 +3,7 @@
 
 use flotilla_resp::Value;
 
-use crate::support::{Nodes, Resident, Wire, status, wait_for};
+use crate::support::{Cluster, Resident, Wire, status, wait_for};
 
 /// The memory limit of each node, in bytes.
 const MEMORY: u64 = 96 << 20;
@@ -16,17 +16,16 @@ fn set(wire: &mut Wire, key: usize, value: &[u8]) -> Result<(), String> {
 }
 
 /// Returns the resident memory of a node's process, in bytes.
-fn resident(nodes: &Nodes, node: usize) -> u64 {
+fn resident(nodes: &Cluster, node: usize) -> u64 {
     Resident::of(nodes.process_id(node)).expect("the node lives").now
 }
 
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn beyond_the_limit_writes_are_refused_and_deletes_make_room() {
-    let mut nodes = Nodes::blank(3);
-    nodes.limit_memory(MEMORY);
-    (1..=3).for_each(|node| nodes.start_node(node));
-    nodes.wait_until_ready();
+    let mut nodes = Cluster::of_run(3);
+    nodes.set_flag("--max-memory", MEMORY);
+    nodes.start_all();
     let mut wire = Wire::connect(nodes.port(1)).expect("it listens");
     let value = vec![b'x'; VALUE];
     for round in 0..2 {

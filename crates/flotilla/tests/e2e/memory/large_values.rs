@@ -5,7 +5,7 @@ use super::*;
 const LIMIT_MIB: usize = 3_072;
 const LAST_BIT: usize = 128 * MIB * 8 - 1;
 
-fn term(nodes: &Seeded) -> u64 {
+fn term(nodes: &Cluster) -> u64 {
     nodes.status(1).data_replicas().find(|it| it.shard == 1).expect("a replica").term
 }
 
@@ -31,7 +31,7 @@ fn largest_values_go_everywhere_at_full_size() {
     }
     assert_eq!(term(&nodes), first_term, "no election");
 
-    let check = |nodes: &Seeded| {
+    let check = |nodes: &Cluster| {
         let mut wire = nodes.wire(2);
         assert!(is_large(&wire.ask(&[b"GET", b"a"]).expect("the node lives")));
         assert!(is_large(&wire.ask(&[b"LINDEX", b"b", b"0"]).expect("the node lives")));

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use flotilla_resp::Value;
 use flotilla_sim::Random;
 
-use crate::support::{Resident, Seeded, Wire};
+use crate::support::{Cluster, ClusterExt as _, Resident, Wire};
 
 const MIB: usize = 1 << 20;
 
@@ -29,27 +29,26 @@ pub(crate) fn resident_max(limit: u64) -> u64 {
 }
 
 /// Three nodes with one shard and this limit each.
-fn cluster(limit_mib: usize) -> Seeded {
-    start(Seeded::blank(), limit_mib)
+fn cluster(limit_mib: usize) -> Cluster {
+    start(Cluster::of_serve(), limit_mib)
 }
 
-fn start(mut nodes: Seeded, limit_mib: usize) -> Seeded {
+fn start(mut nodes: Cluster, limit_mib: usize) -> Cluster {
     nodes.segment_bytes = None;
     nodes.flags = vec![
         format!("--max-memory={}", limit_mib * MIB).leak(),
         "--shards=1",
         "--founding-delay-ms=100",
         "--stop-wait=0",
-        "--keep-slow-leaders",
     ];
 
-    (1..=3).for_each(|place| nodes.serve(place, place));
+    (1..=3).for_each(|place| nodes.start_node(place));
     nodes.wait_until_well();
     nodes
 }
 
 /// The places of the leader of shard 1, and of a follower.
-fn leader_and_follower(nodes: &Seeded) -> (usize, usize) {
+fn leader_and_follower(nodes: &Cluster) -> (usize, usize) {
     let leader = crate::support::wait_for("a leader", || {
         let leads = |place: &usize| {
             let status = nodes.status(*place);
@@ -82,32 +81,32 @@ fn fill(wire: &mut Wire, keys: Range<usize>, bytes: usize) {
 }
 
 /// Fails if a running node has ever had more resident bytes.
-fn assert_peaks_within(nodes: &mut Seeded, most: u64, when: &str) {
-    let places = nodes.places().into_iter();
+fn assert_peaks_within(nodes: &mut Cluster, most: u64, when: &str) {
+    let places = nodes.running().into_iter();
     let peak = |place| Resident::of(nodes.process(place).id()).expect("the node lives").peak >> 20;
     let peaks: Vec<u64> = places.map(peak).collect();
     eprintln!("{when}: peaks of {peaks:?} MiB, {} allowed", most >> 20);
     assert!(peaks.iter().all(|peak| *peak <= most >> 20), "{when}");
 }
 
-pub(crate) fn assert_limit_held(nodes: &mut Seeded, when: &str) {
-    let limit = nodes.status(nodes.places()[0]).max_memory;
+pub(crate) fn assert_limit_held(nodes: &mut Cluster, when: &str) {
+    let limit = nodes.status(nodes.running()[0]).max_memory;
     assert_peaks_within(nodes, resident_max(limit), when);
 }
 
 /// Runs a verb that must succeed.
-pub(crate) fn operate(nodes: &Seeded, words: &[&str]) {
+pub(crate) fn operate(nodes: &Cluster, words: &[&str]) {
     let (code, printed) = nodes.run(words);
     assert_eq!(code, Some(0), "{words:?}: {printed}");
 }
 
 /// Copies the data into two new clusters: by a backup, and by an export. Shows each to `check`.
-fn copy_both_ways(nodes: &mut Seeded, limit_mib: usize, check: impl Fn(&Seeded)) {
+fn copy_both_ways(nodes: &mut Cluster, limit_mib: usize, check: impl Fn(&Cluster)) {
     let [backup, dump] = ["backup", "dump.rdb"].map(|it| nodes.file(it).display().to_string());
     operate(nodes, &["backup", "--to", &backup]);
     operate(nodes, &["export", &dump]);
     assert_limit_held(nodes, "backup and export");
-    nodes.places().into_iter().for_each(|place| nodes.kill(place));
+    nodes.running().into_iter().for_each(|place| nodes.kill(place));
     for words in [&["restore", "--from", &backup][..], &["import", &dump]] {
         let mut copy = cluster(limit_mib);
         operate(&copy, words);
@@ -117,14 +116,14 @@ fn copy_both_ways(nodes: &mut Seeded, limit_mib: usize, check: impl Fn(&Seeded))
 }
 
 /// Replaces the disk of a node, and waits until it has its replicas again.
-fn copy_replica(nodes: &mut Seeded, place: usize) {
+fn copy_replica(nodes: &mut Cluster, place: usize) {
     nodes.kill(place);
-    std::fs::remove_dir_all(nodes.disk(place)).expect("the directory is ours");
-    nodes.serve(place, place);
+    std::fs::remove_dir_all(nodes.data(place)).expect("the directory is ours");
+    nodes.start_node(place);
     wait_until_caught_up(nodes, place);
 }
 
-fn wait_until_caught_up(nodes: &Seeded, place: usize) {
+fn wait_until_caught_up(nodes: &Cluster, place: usize) {
     let keys = |place| nodes.status(place).data_replicas().map(|it| it.keys).sum::<u64>();
     let until = std::time::Instant::now() + std::time::Duration::from_mins(10);
     while crate::support::status(nodes.port(place)).is_none() || keys(place) != keys(place % 3 + 1)

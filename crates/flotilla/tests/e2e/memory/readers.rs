@@ -3,7 +3,7 @@
 use std::thread;
 
 use super::*;
-use crate::support::{request, wait_for};
+use crate::support::{ClusterExt as _, request, wait_for};
 
 fn assert_next_is(wire: &mut Wire, bytes: usize) {
     let reply = wire.reply().expect("the node answers");
@@ -12,10 +12,10 @@ fn assert_next_is(wire: &mut Wire, bytes: usize) {
 
 /// All clients ask for one value. Then `meanwhile` runs, and they read.
 fn crowd(
-    nodes: &mut Seeded,
+    nodes: &mut Cluster,
     place: usize,
     (clients, bytes): (usize, usize),
-    meanwhile: impl FnOnce(&mut Seeded),
+    meanwhile: impl FnOnce(&mut Cluster),
 ) {
     let mut wires: Vec<Wire> = (0..clients).map(|_| nodes.wire(place)).collect();
     fill(&mut wires[0], 0..1, bytes);
@@ -35,7 +35,7 @@ fn crowd(
 #[ignore = "needs a release build in FLOTILLA"]
 fn many_clients_on_one_large_value_wait() {
     let mut nodes = cluster(128);
-    nodes.serve(4, 4);
+    nodes.start_node(4);
     wait_for("the node has joined", || nodes.status(4).ready.then_some(()));
     let (leader, follower) = leader_and_follower(&nodes);
     for place in [4, leader] {

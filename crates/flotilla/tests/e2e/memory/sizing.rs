@@ -9,7 +9,7 @@ use crate::support::{Ailment, request};
 const VALUE_BYTES: usize = 2_000;
 
 /// Fills 80 % of the limit, and overwrites it beside a split and a new replica.
-fn four_fifths_of_limit_hold_data(limit_mib: usize, policy: &str) -> (Seeded, usize) {
+fn four_fifths_of_limit_hold_data(limit_mib: usize, policy: &str) -> (Cluster, usize) {
     let mut nodes = cluster(limit_mib);
     let keys = limit_mib * MIB * 4 / 5 / (VALUE_BYTES + 16);
     let mut wire = nodes.wire(1);
@@ -58,7 +58,7 @@ fn peak_stays_near_data_far_below_limit_at_full_size() {
     (0..3).for_each(|_| fill(&mut nodes.wire(1), 0..keys, VALUE_BYTES));
     assert_peaks_within(&mut nodes, most, "overwriting");
     nodes.kill(2);
-    nodes.serve(2, 2);
+    nodes.start_node(2);
     wait_until_caught_up(&nodes, 2);
     assert_peaks_within(&mut nodes, most, "a restart");
     copy_replica(&mut nodes, 3);
@@ -68,7 +68,7 @@ fn peak_stays_near_data_far_below_limit_at_full_size() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn follower_with_hung_disk_fills_no_memory() {
-    let mut nodes = Seeded::blank();
+    let mut nodes = Cluster::of_serve();
     nodes.prepare_ailments(3);
     let mut nodes = start(nodes, 64);
     let (leader, follower) = leader_and_follower(&nodes);

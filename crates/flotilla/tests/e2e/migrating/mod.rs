@@ -16,21 +16,21 @@ use flotilla_rdb::write::{self, Type};
 use flotilla_resp::Value;
 use tempfile::TempDir;
 
-use crate::support::{Nodes, Wire, flotilla, request, wait_for};
+use crate::support::{Cluster, Wire, flotilla, request, wait_for};
 
 /// Files that real servers have written.
 const SEEDS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/seeds/rdb_files");
 
 /// A cluster, and a directory in which its tools run.
 struct Scene {
-    nodes: Nodes,
+    nodes: Cluster,
     directory: TempDir,
 }
 
 impl Scene {
     fn new(nodes: usize, shards: usize) -> Self {
         let directory = tempfile::tempdir().expect("a directory for the test");
-        Self { nodes: Nodes::start_sharing(nodes, shards), directory }
+        Self { nodes: Cluster::of_shards(nodes, shards).start(), directory }
     }
 
     fn address(&self) -> String {

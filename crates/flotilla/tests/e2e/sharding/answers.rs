@@ -9,7 +9,7 @@ use crate::support::request;
 fn seat_that_keys_finds_free_has_one_winner_beside_readers() {
     const TAKE: &str = "if(#redis.call('KEYS',ARGV[1]..'*')>0)then\treturn(0)end\t\
                         return(redis.call('SETNX',ARGV[1]..ARGV[2],1))";
-    let (nodes, start) = (&Nodes::start_sharing(3, 3), &Barrier::new(3));
+    let (nodes, start) = (&Cluster::of_shards(3, 3).start(), &Barrier::new(3));
     let take_seats = |node| {
         let mut readers: Vec<Wire> = (0..128).map(|_| wire(nodes.port(node))).collect();
         let mut wire = wire(nodes.port(node));
@@ -39,7 +39,7 @@ fn shard_of(port: u16, key: &str) -> Value {
 
 #[test]
 fn blocked_pops_and_moves_are_served_in_their_order_on_five_shards() {
-    let nodes = Nodes::start_sharing(3, 5);
+    let nodes = Cluster::of_shards(3, 5).start();
     assert_ne!(shard_of(nodes.port(1), "w"), shard_of(nodes.port(1), "w:kept"));
     let block = |number: usize| {
         let port = nodes.port(number % 3 + 1);
@@ -62,7 +62,7 @@ fn blocked_pops_and_moves_are_served_in_their_order_on_five_shards() {
 #[ignore = "needs a release build in FLOTILLA"]
 fn value_that_is_too_large_to_travel_is_renamed_and_copied() {
     const UNDECLARED: &str = "return(redis.call(unpack(ARGV)))";
-    let nodes = Nodes::start_sharing(1, 3);
+    let nodes = Cluster::of_shards(1, 3).start();
     let (port, mut wire) = (nodes.port(1), wire(nodes.port(1)));
     let mut names = (0..).map(|number| format!("key{number}"));
     let mut key = "first".to_owned();
@@ -86,7 +86,7 @@ fn chain_of_undeclared_keys_takes_linear_time_and_is_killed_at_full_size() {
     const LINK: &str = "for i = 1, 10000 do redis.call('SET', 'p' .. i, 'p' .. i + 1) end";
     const FOLLOW: &str = "redis.call('INCR', 'runs') local key, count = ARGV[1], -1 \
         while key do key, count = redis.call('GET', key), count + 1 end return count";
-    let nodes = Nodes::start_sharing(3, 5);
+    let nodes = Cluster::of_shards(3, 5).start();
     let mut caller = wire(nodes.port(1));
     // With a group, one shard would have the whole chain.
     verb(nodes.port(1), "groups forbid ");

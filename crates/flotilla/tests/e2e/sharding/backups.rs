@@ -8,17 +8,18 @@ use serde_json::json;
 
 use super::{KEYS, contents, during, fill, json, verb, wire};
 use crate::backup::{backup, from_data, manifest, manifest_keys, restore, succeeded};
-use crate::support::{Nodes, Process, flotilla, wait_for};
+use crate::support::{Cluster, Process, flotilla, wait_for};
 
-fn restored(backup: &Path, shards: usize) -> Nodes {
-    let target = Nodes::start_sharing(1, shards);
+fn restored(backup: &Path, shards: usize) -> Cluster {
+    let target = Cluster::of_shards(1, shards).start();
     succeeded(restore(target.port(1), backup, &[]));
     target
 }
 
 #[test]
 fn backups_during_moves_have_each_key_once_and_restore_their_groups() {
-    let (mut nodes, directory) = (Nodes::start(3), tempfile::tempdir().expect("a directory"));
+    let (mut nodes, directory) =
+        (Cluster::of_run(3).start(), tempfile::tempdir().expect("a directory"));
     let (port, to) = (nodes.port(1), directory.path().join("backup"));
     let written = fill(port);
     verb(port, "groups add ones --prefix data:1 --key data:2");
@@ -50,7 +51,8 @@ fn backups_during_moves_have_each_key_once_and_restore_their_groups() {
 
 #[test]
 fn a_backup_includes_a_shard_that_is_added_after_the_listing() {
-    let (nodes, directory) = (Nodes::start(1), tempfile::tempdir().expect("a directory"));
+    let (nodes, directory) =
+        (Cluster::of_run(1).start(), tempfile::tempdir().expect("a directory"));
     let (port, to) = (nodes.port(1), directory.path().join("backup"));
     fill(port);
     // This value does not compress, so its copy takes a second or more.
@@ -72,7 +74,8 @@ fn a_backup_includes_a_shard_that_is_added_after_the_listing() {
 
 #[test]
 fn directories_from_both_sides_of_a_move_give_the_keys_of_the_later_owner() {
-    let (mut nodes, directory) = (Nodes::start_apart(2), tempfile::tempdir().expect("a directory"));
+    let (mut nodes, directory) =
+        (Cluster::of_partitions(2).start(), tempfile::tempdir().expect("a directory"));
     let (port, path) = (nodes.port(2), |name| directory.path().join(name));
     verb(port, "groups add all 1 --prefix data:");
     fill(port);

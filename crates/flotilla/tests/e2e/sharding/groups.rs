@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{KEYS, attempt, contents, fill, json, scan_finds_all, verb, wire};
-use crate::support::{Nodes, status, wait_for};
+use crate::support::{Cluster, status, wait_for};
 
 fn keys_by_shard(port: u16) -> Vec<usize> {
     status(port).expect("the node answers").data_replicas().map(|it| it.keys as usize).collect()
@@ -11,7 +11,7 @@ fn keys_by_shard(port: u16) -> Vec<usize> {
 
 #[test]
 fn the_operator_adds_moves_and_removes_a_group() {
-    let nodes = Nodes::start_sharing(1, 3);
+    let nodes = Cluster::of_shards(1, 3).start();
     let port = nodes.port(1);
     let (written, spread) = (fill(port), keys_by_shard(port));
     verb(port, "groups add all 2 --prefix data:");
@@ -49,7 +49,7 @@ fn the_operator_adds_moves_and_removes_a_group() {
 fn the_cluster_finds_a_queue_unless_its_prefix_is_forbidden() {
     const ADD: &str = "redis.call('SET',ARGV[1]..redis.call('INCR',KEYS[1]),1)\
                        return(redis.call('RPUSH',KEYS[2],1))";
-    let nodes = Nodes::start_sharing(1, 3);
+    let nodes = Cluster::of_shards(1, 3).start();
     let port = nodes.port(1);
     verb(port, "groups forbid free:");
     let (mut wire, mut jobs) = (wire(port), 0);

@@ -100,7 +100,7 @@ fn queues_and_a_cache_spread_over_five_nodes_and_then_stay_at_full_size() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn health_names_a_lasting_imbalance_and_its_cause_at_full_size() {
-    let cluster = Seeded::start();
+    let cluster = Cluster::of_serve().start();
     let port = cluster.port(1);
     let finding = |place| {
         let mut texts = cluster.status(place).health.findings.into_iter().map(|it| it.text);
@@ -123,13 +123,13 @@ fn dead_node_counts_for_no_shard() {
     let mut cluster = start_auto(3, &[]);
     operate(&cluster, &["set", "replace-after", "1s"]);
     cluster.kill(3);
-    cluster.serve(4, 4);
+    cluster.start_node(4);
     wait_for("the new node has the dead one's replica", || {
         cluster.status(4).data_replicas().any(|it| it.role != "learner").then_some(())
     });
     let said = cluster.run(&["status"]).1;
     assert!(!said.contains("splitting into"), "{said}");
-    cluster.serve(5, 5);
+    cluster.start_node(5);
     wait_for("a shard for each living node", || {
         cluster.run(&["status"]).1.contains("splitting into 4 shards in").then_some(())
     });

@@ -17,8 +17,8 @@ use serde_json::Value;
 
 use crate::memory::operate;
 use crate::support::{
-    Counter, Nodes, PortRange, Process, SEGMENT_BYTES, Seeded, Wire, client, flotilla, status, url,
-    wait_for,
+    Cluster, ClusterExt as _, Counter, PortRange, Process, SEGMENT_BYTES, Wire, client, flotilla,
+    status, url, wait_for,
 };
 
 /// The keys that [`fill`] writes.
@@ -117,19 +117,19 @@ fn pins(port: u16) -> BTreeSet<String> {
 }
 
 /// Nodes of `serve` with the default of one shard and `shards auto`.
-fn start_auto(nodes: usize, flags: &[&'static str]) -> Seeded {
-    let mut cluster = Seeded::blank();
+fn start_auto(nodes: usize, flags: &[&'static str]) -> Cluster {
+    let mut cluster = Cluster::of_serve();
     cluster.flags.retain(|flag| !flag.starts_with("--shards"));
     cluster.flags.extend(flags);
-    (1..=nodes).for_each(|place| cluster.serve(place, place));
+    (1..=nodes).for_each(|place| cluster.start_node(place));
     wait_for("all have joined", || (cluster.status(1).nodes.len() == nodes).then_some(()));
     cluster.wait_until_well();
     cluster
 }
 
 /// Adds a fourth and a fifth node, and waits until `shards auto` has given each a shard.
-fn grow_to_five(cluster: &mut Seeded) {
-    (4..=5).for_each(|place| cluster.serve(place, place));
+fn grow_to_five(cluster: &mut Cluster) {
+    (4..=5).for_each(|place| cluster.start_node(place));
     wait_for("both have joined", || (cluster.status(1).nodes.len() == 5).then_some(()));
     let port = cluster.port(1);
     verb(port, "set split-after 1s");
@@ -153,7 +153,7 @@ fn store(port: u16, prefix: &str, count: usize, bytes: usize) {
 
 #[test]
 fn a_cluster_of_run_splits_and_merges_under_load_while_a_node_is_killed() {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = Cluster::of_run(3).start();
     let victim = nodes.leader(0);
     let port = nodes.port(victim % 3 + 1);
     assert!(verb(port, "set").starts_with("shards: 1\nsplit-after: 600s\n"));
@@ -191,7 +191,7 @@ fn a_fourth_node_gets_a_shard_and_a_cluster_client_follows() {
         }
     };
     during(port, "groups add pinned --prefix pinned:", &mut count);
-    cluster.serve(4, 4);
+    cluster.start_node(4);
     wait_for("the wait is shown", || {
         cluster.run(&["status"]).1.contains("splitting into 4 shards in").then_some(())
     });

@@ -2,7 +2,7 @@
 //! job for a duplicate.
 
 use super::{during, wire};
-use crate::support::{Nodes, Wire};
+use crate::support::{Cluster, Wire};
 
 const SCRIPT: &str = "EVAL return(1) 1 job:a";
 
@@ -19,7 +19,7 @@ fn commits(wire: &mut Wire, commands: &[&str]) -> bool {
 
 #[test]
 fn only_a_change_breaks_a_watch_while_keys_move() {
-    let nodes = Nodes::start(3);
+    let nodes = Cluster::of_run(3).start();
     let port = nodes.port(nodes.leader(0) % 3 + 1);
     let watch = |keys: &str| {
         let mut wire = wire(port);

@@ -1,30 +1,25 @@
-//! The operator of a soak, and the accidents: rounds in which each kind strikes.
+//! The operator of a soak, and the accidents.
 
 use std::path::Path;
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
+use flotilla_shard::FEATURE_LEVEL;
 use flotilla_sim::Random;
 use rustix::process::Signal;
 
-use super::cluster::{Cluster, PLACES};
+use super::deployment::{Deployment, PLACES, RELEASED_LEVEL};
 use super::ledger::{Counts, Ledger};
-use super::session::text;
-use super::{audit, strangers};
+use super::plan::Plan;
+use super::roster::Duty;
+use super::session::{Session, text};
+use super::{audit, strangers, workloads};
 use crate::archive::wait_until_archived;
 use crate::backup::{from_data, succeeded};
-use crate::support::{Ailment, Process, wait_for};
+use crate::support::{Ailment, ClusterExt as _, Process, wait_for};
 
 /// So many values of 16 KiB are written while a node is away, which then has to catch up.
 const BALLAST_KEYS: usize = 100;
-/// The ways in which a node is half dead.
-const AILMENTS: [Ailment; 5] = [
-    Ailment::Delay(40),
-    Ailment::Loss(5),
-    Ailment::Loss(100),
-    Ailment::SlowDisk(150),
-    Ailment::Starved(80),
-];
 /// The choices for the keys of the operator's group.
 const GROUPS: [&str; 3] = [
     "--prefix events --prefix order:",
@@ -33,10 +28,14 @@ const GROUPS: [&str; 3] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+pub(super) enum Fault {
     /// `kill -9`, and a start a little later.
     Kill,
-    /// The same for all nodes.
+    /// The same for the leader of a shard.
+    KillLeader(u32),
+    /// The same, and the node comes back at another address.
+    Readdress,
+    /// All nodes are killed and started.
     KillAll,
     /// `SIGSTOP`, for up to a few election time-outs.
     Pause,
@@ -66,50 +65,44 @@ enum Fault {
     Regroup,
     /// Read leases are turned on and off, in turn.
     SwitchReads,
+    /// The node at a place restarts with the program under test.
+    Upgrade(usize),
+    /// The node at a place restarts with the last release.
+    Downgrade(usize),
+    /// The cluster goes to the latest feature level.
+    FinishUpgrade,
 }
 
 /// Strikes until a moment, but at least one whole round. The cluster is well afterwards.
 pub(super) fn strike_until(
     until: Instant,
-    cluster: &mut Cluster,
+    cluster: &mut Deployment,
     ledger: &Ledger,
     random: &mut Random,
 ) {
     thread::scope(|scope| {
         let shards = cluster.shards;
         let mut operator = Operator { cluster, ledger, random, scope, added: 0, shards };
-        for fault in round(operator.random) {
+        let plan = operator.cluster.plan;
+        for fault in plan.round(shards, operator.random) {
             operator.strike(fault);
         }
-        while Instant::now() < until {
-            let faults = round(operator.random).into_iter();
+        let answered = operator.check_histories();
+        assert!(answered >= plan.operations_min(), "only {answered} operations were recorded");
+        // A cluster is upgraded once.
+        while Instant::now() < until && plan != Plan::Upgrade {
+            let faults = plan.round(shards, operator.random).into_iter();
             faults.take_while(|_| Instant::now() < until).for_each(|fault| operator.strike(fault));
+            operator.check_histories();
         }
-        operator.cluster.wait_until_well();
         // All moves must end.
         operator.run(&format!("set shards {}", operator.shards));
     });
     assert!(ledger.times_seen("strangers at starting nodes") > 0, "no starting node was tried");
 }
 
-/// Each kind of fault. A node is added before that node is wiped and before any is removed.
-fn round(random: &mut Random) -> Vec<Fault> {
-    let mut faults = vec![Fault::Add, Fault::WipeAdded, Fault::Remove];
-    let others =
-        [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Restart, Fault::Wipe, Fault::Backup];
-    let moves = [Fault::Reshard; 2].into_iter().chain([Fault::Regroup; 3]);
-    let others = others
-        .into_iter()
-        .chain([Fault::Archive, Fault::BackupFromData, Fault::Follow])
-        .chain([Fault::SwitchReads; 3]);
-    for fault in others.chain(moves).chain(AILMENTS.map(Fault::Sick)) {
-        faults.insert(random.position(faults.len() + 1), fault);
-    }
-    faults
-}
-
 struct Operator<'scope, 'env> {
-    cluster: &'env mut Cluster,
+    cluster: &'env mut Deployment,
     ledger: &'env Ledger,
     random: &'env mut Random,
     /// For the strangers that await starting nodes.
@@ -123,21 +116,27 @@ struct Operator<'scope, 'env> {
 impl Operator<'_, '_> {
     fn strike(&mut self, fault: Fault) {
         // A fault that destroys nothing may strike a cluster that still recovers.
-        let is_harmless = matches!(fault, Fault::Kill | Fault::KillAll | Fault::Pause);
-        if !is_harmless || self.random.chance(50) {
+        let waits = match fault {
+            Fault::Kill | Fault::KillAll | Fault::Pause => self.random.chance(50),
+            Fault::KillLeader(_) => false,
+            _ => true,
+        };
+        if waits {
             self.cluster.wait_until_well();
         }
-        let running = self.cluster.nodes.places();
         let place = match fault {
-            Fault::Add => *PLACES.iter().find(|it| !running.contains(it)).expect("one is free"),
+            Fault::Add => self.free_place(),
             Fault::WipeAdded => self.added,
-            _ => *self.random.pick(&running),
+            Fault::KillLeader(shard) => self.cluster.nodes.leader(shard),
+            Fault::Upgrade(place) | Fault::Downgrade(place) => place,
+            _ => *self.random.pick(&self.cluster.nodes.running()),
         };
         self.ledger.say(&match fault {
             Fault::KillAll
             | Fault::Archive
             | Fault::Backup
             | Fault::BackupFromData
+            | Fault::FinishUpgrade
             | Fault::Follow
             | Fault::Reshard
             | Fault::Regroup
@@ -146,11 +145,28 @@ impl Operator<'_, '_> {
             }
             _ => format!("{fault:?} {}", self.cluster.nodes.address(place)),
         });
+        self.inject(fault, place);
+        self.ledger.saw(&format!("{fault:?}"));
+        if self.cluster.plan.spares_clients() {
+            // A node with a new disk or address is no replacement for the next victim yet.
+            if waits {
+                self.cluster.wait_until_well();
+            }
+            self.cluster.wait_until_serving();
+        }
+        // The next fault may strike while keys move, or leases begin and end.
+        if !matches!(fault, Fault::Reshard | Fault::Regroup | Fault::SwitchReads) {
+            self.watch(500, 2_000);
+        }
+    }
+
+    fn inject(&mut self, fault: Fault, place: usize) {
+        let running = self.cluster.nodes.running();
         match fault {
-            Fault::Kill | Fault::Wipe | Fault::WipeAdded => {
-                self.cluster.nodes.kill(place);
-                if fault != Fault::Kill {
-                    std::fs::remove_dir_all(self.cluster.nodes.disk(place)).expect("it is ours");
+            Fault::Kill | Fault::KillLeader(_) | Fault::Wipe | Fault::WipeAdded => {
+                self.kill(place);
+                if matches!(fault, Fault::Wipe | Fault::WipeAdded) {
+                    std::fs::remove_dir_all(self.cluster.nodes.data(place)).expect("it is ours");
                 }
                 self.go_on_without_a_node();
                 self.start(place);
@@ -174,14 +190,17 @@ impl Operator<'_, '_> {
                 self.watch(1_000, 5_000);
                 self.cluster.nodes.cure();
             }
-            Fault::Restart => {
-                self.cluster.nodes.process(place).terminate();
-                let status = self.cluster.nodes.process(place).wait();
-                assert!(status.success(), "node {place} has not stopped in good order: {status}");
-                self.cluster.nodes.kill(place);
-                self.go_on_without_a_node();
-                self.start(place);
+            Fault::Restart => self.restart(place),
+            Fault::Readdress => self.readdress(place),
+            Fault::Upgrade(_) => {
+                self.cluster.old_places.remove(&place);
+                self.replace_program(place, FEATURE_LEVEL);
             }
+            Fault::Downgrade(_) => {
+                self.cluster.old_places.insert(place);
+                self.replace_program(place, RELEASED_LEVEL);
+            }
+            Fault::FinishUpgrade => self.finish_upgrade(place),
             Fault::Add => {
                 self.added = place;
                 self.start(place);
@@ -195,11 +214,81 @@ impl Operator<'_, '_> {
             Fault::Backup => self.back_up_and_restore(),
             Fault::BackupFromData => self.restore_from_disks(&running),
         }
-        self.ledger.saw(&format!("{fault:?}"));
-        // The next fault may strike while keys move, or leases begin and end.
-        if !matches!(fault, Fault::Reshard | Fault::Regroup | Fault::SwitchReads) {
-            self.watch(500, 2_000);
+    }
+
+    /// Checks the recorded histories through every node, and returns their answered operations.
+    fn check_histories(&mut self) -> usize {
+        self.cluster.wait_until_well();
+        let running = self.cluster.nodes.running().into_iter();
+        let mut sessions: Vec<_> = running.map(|place| self.session_at(place)).collect();
+        let answered = self.ledger.histories.check(&mut sessions);
+        self.ledger.say(&format!("{answered} operations are linearizable"));
+        answered
+    }
+
+    fn session_at(&mut self, place: usize) -> Session {
+        self.cluster.session(self.random.word()).with_node(self.cluster.nodes.address(place))
+    }
+
+    fn free_place(&self) -> usize {
+        let running = self.cluster.nodes.running();
+        *PLACES.iter().find(|place| !running.contains(place)).expect("one is free")
+    }
+
+    fn kill(&mut self, place: usize) {
+        self.cluster.set_duty(place, Duty::Off);
+        self.cluster.nodes.kill(place);
+    }
+
+    fn restart(&mut self, place: usize) {
+        self.cluster.set_duty(place, Duty::Off);
+        self.cluster.nodes.process(place).terminate();
+        let status = self.cluster.nodes.process(place).wait();
+        assert!(status.success(), "node {place} has not stopped in good order: {status}");
+        self.kill(place);
+        self.go_on_without_a_node();
+        self.start(place);
+    }
+
+    fn readdress(&mut self, place: usize) {
+        let next = self.free_place();
+        self.kill(place);
+        let nodes = &self.cluster.nodes;
+        std::fs::remove_dir_all(nodes.data(next)).expect("a node has left its disk there");
+        std::fs::rename(nodes.data(place), nodes.data(next)).expect("both are ours");
+        self.go_on_without_a_node();
+        self.start(next);
+    }
+
+    /// Restarts a node, whose program must then know this level. The cluster keeps its own level.
+    fn replace_program(&mut self, place: usize, known_level: u8) {
+        self.restart(place);
+        self.cluster.wait_until_well();
+        let status = self.cluster.nodes.status(place);
+        assert_eq!(status.known_level, known_level, "node {place} runs another program");
+        assert_eq!(status.level, RELEASED_LEVEL);
+        if !self.cluster.old_places.is_empty() && known_level > RELEASED_LEVEL {
+            let (code, said) = self.cluster.nodes.run(&["upgrade", "--finish"]);
+            assert!(code == Some(1) && said.contains("install this version on"), "{said}");
         }
+        self.session_at(place).insist("the node reads by its lease", workloads::reads_by_lease);
+    }
+
+    /// Closes the way back: the old program then refuses the disk at a place, and spoils nothing.
+    fn finish_upgrade(&mut self, place: usize) {
+        self.run("upgrade --finish");
+        wait_for("the node is at the new level", || {
+            (self.cluster.nodes.status(place).level == FEATURE_LEVEL).then_some(())
+        });
+        self.watch(1_000, 2_000);
+        self.cluster.set_duty(place, Duty::Off);
+        self.cluster.nodes.stop(place);
+        self.cluster.old_places.insert(place);
+        self.cluster.start_node(place);
+        assert!(!self.cluster.nodes.process(place).wait().success());
+        self.cluster.nodes.wait_until_it_says(place, "install a later one");
+        self.cluster.old_places.clear();
+        self.start(place);
     }
 
     fn reshard(&mut self) {
@@ -224,7 +313,7 @@ impl Operator<'_, '_> {
         }
         self.run("set reads lease");
         let mut session = self.cluster.session(self.random.word());
-        session.insist("a node reads by its lease", super::workloads::reads_by_lease);
+        session.insist("a node reads by its lease", workloads::reads_by_lease);
     }
 
     fn run(&mut self, line: &str) {
@@ -239,7 +328,7 @@ impl Operator<'_, '_> {
     fn start(&mut self, place: usize) {
         let (stranger, ledger) = (self.cluster.stranger(&[place], self.random.word()), self.ledger);
         self.scope.spawn(move || strangers::await_node(stranger, ledger));
-        self.cluster.nodes.serve(place, place);
+        self.cluster.start_node(place);
     }
 
     /// Lets the others get ahead of a node that is down. They may lack a majority meanwhile.
@@ -259,10 +348,11 @@ impl Operator<'_, '_> {
     /// Has a node leave. Its disk stays, so that a later node at this place starts with that disk.
     fn remove(&mut self, place: usize) {
         self.cluster.leaving = Some(place);
+        self.cluster.set_duty(place, Duty::Leaving);
         let leave = self.cluster.nodes.verb(&["leave", &self.cluster.nodes.address(place)]);
         self.cluster.operate(leave);
         self.cluster.check_log(place);
-        self.cluster.nodes.kill(place);
+        self.kill(place);
         self.cluster.leaving = None;
     }
 
@@ -286,8 +376,8 @@ impl Operator<'_, '_> {
     fn follow_and_cut_over(&mut self, running: &[usize]) {
         let first = self.random.position(running.len());
         let (source, victim) = (running[first], running[(first + 1) % running.len()]);
-        let Cluster { nodes, password, .. } = &*self.cluster;
-        let second = Cluster::found(1, self.random.between(1, 3), nodes.host);
+        let Deployment { nodes, password, .. } = &*self.cluster;
+        let second = self.cluster.found_second(self.random.between(1, 3));
         let url = format!("rediss://:{password}@{}", nodes.address(source));
         let mut import = second.nodes.verb(&["import", &url, "--follow", "--replace"]);
         import.arg("--source-tls-ca").arg(nodes.file("ca.pem"));
@@ -315,7 +405,7 @@ impl Operator<'_, '_> {
     /// Uses one disk of three, which may lack the last writes, or a majority of each shard's disks.
     fn restore_from_disks(&mut self, running: &[usize]) {
         let directory = tempfile::tempdir().expect("a directory for the test");
-        let mut disks: Vec<_> = running.iter().map(|it| self.cluster.nodes.disk(*it)).collect();
+        let mut disks: Vec<_> = running.iter().map(|it| self.cluster.nodes.data(*it)).collect();
         let mut before = self.ledger.counts();
         if running.len() == 3 {
             (disks, before) = (vec![self.random.pick(&disks).clone()], Counts::new());
@@ -337,12 +427,12 @@ impl Operator<'_, '_> {
 
     fn restore_and_audit(&mut self, backup: &Path, before: &Counts) {
         let path = backup.to_str().expect("a plain path");
-        let mut second = Cluster::found(1, self.random.between(1, 3), self.cluster.nodes.host);
+        let mut second = self.cluster.found_second(self.random.between(1, 3));
         self.cluster.operate(second.nodes.verb(&["restore", "--from", path]));
         second.use_later_password();
         second.session(self.random.word()).insist("the audit of a restored backup", |session| {
             session.run("FCALL version 0")?;
-            super::workloads::fits_budget(session)?;
+            workloads::fits_budget(session)?;
             audit::check(session, self.ledger, before)
         });
     }

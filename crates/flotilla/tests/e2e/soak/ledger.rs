@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use flotilla_resp::Value;
 
+use super::histories::Histories;
 use super::session::{Outcome, Setback, claim, number};
 
 /// So many findings are kept of each workload: one lost write spoils every later audit.
@@ -26,6 +27,7 @@ pub(super) type Counts = BTreeMap<&'static str, Bounds>;
 
 /// The state that all threads of a soak share.
 pub(super) struct Ledger {
+    pub(super) histories: Histories,
     /// The latest users whose deletion is acknowledged, newest first.
     deleted_users: Mutex<Vec<String>>,
     began: Instant,
@@ -38,6 +40,7 @@ pub(super) struct Ledger {
 impl Ledger {
     pub(super) fn new() -> Self {
         Self {
+            histories: Histories::new(),
             deleted_users: Mutex::default(),
             began: Instant::now(),
             counts: Mutex::default(),
@@ -112,7 +115,7 @@ impl Ledger {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

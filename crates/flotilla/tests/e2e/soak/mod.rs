@@ -3,7 +3,8 @@
 //!
 //! [`workloads`] share keys and count what they do in a [`ledger`]; [`strangers`] knock; [`faults`]
 //! strike; an [`audit`] compares the data with the ledger, also in restored backups, and in an
-//! archive that must have no hole.
+//! archive that must have no hole. Recorded [`histories`] must be linearizable. A [`plan`] chooses
+//! the clients and the faults, and whether clients may rely on a [`roster`] of nodes.
 //!
 //! The soak fails if a node ends by itself, panics or outgrows its memory limit, a stranger gets an
 //! answer, a reply or a count is wrong, a sick node is not named, the cluster is not well 30 s
@@ -11,21 +12,26 @@
 //! `FLOTILLA_SOAK_*`. The seed repeats the choices of a run, and not its timing.
 
 mod audit;
-mod cluster;
+mod deployment;
 mod faults;
+mod histories;
 mod ledger;
+mod plan;
+mod roster;
 mod session;
 mod strangers;
 mod workloads;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla_sim::Random;
 
-use self::cluster::Cluster;
+use self::deployment::Deployment;
 use self::ledger::Ledger;
+use self::plan::Plan;
 use self::session::{Session, Setback};
 use self::workloads::Workload;
 
@@ -39,13 +45,25 @@ const UNGROUPED: [&str; 3] = ["account:", "ranking", "weight:"];
 #[test]
 #[ignore = "takes a minute and needs a release build"]
 fn one_shard() {
-    soak(1);
+    soak(Plan::Everything, 1);
 }
 
 #[test]
 #[ignore = "takes a minute and needs a release build"]
 fn several_shards() {
-    soak(setting("SHARDS", 4));
+    soak(Plan::Everything, setting("SHARDS", 4));
+}
+
+#[test]
+#[ignore = "takes a minute and needs a release build"]
+fn chaos() {
+    soak(Plan::Chaos, setting("SHARDS", 3));
+}
+
+#[test]
+#[ignore = "needs the last release in FLOTILLA_LEVEL_3"]
+fn upgrade() {
+    soak(Plan::Upgrade, setting("SHARDS", 3));
 }
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -53,15 +71,18 @@ fn setting(name: &str, default: u64) -> u64 {
     text.map_or(default, |text| text.parse().expect("a whole number"))
 }
 
-fn soak(shards: u64) {
+fn soak(plan: Plan, shards: u64) {
     let (seconds, seed) = (setting("SECONDS", 60), setting("SEED", 1));
     let pause = Duration::from_secs(1) / setting("RATE", 5) as u32;
     let host = if seed % 2 == shards % 2 { "127.0.0.1" } else { "localhost" };
-    eprintln!("soak: {shards} shards on {host}, {seconds} s, seed {seed}");
+    eprintln!("soak: {plan:?}, {shards} shards on {host}, {seconds} s, seed {seed}");
     let mut random = Random::new(seed ^ shards << 32);
-    let mut cluster = Cluster::found(3, shards, host);
+    let mut cluster = Deployment::found(plan, shards, host);
     let (ledger, stop) = (&Ledger::new(), &AtomicBool::new(false));
     let mut session = cluster.session(random.word());
+    if plan == Plan::Everything {
+        session.insist("the ballast is written", workloads::fill);
+    }
     session.insist("the first keys are written", workloads::prepare);
     cluster.change_password(&mut session);
     for prefix in UNGROUPED {
@@ -70,15 +91,18 @@ fn soak(shards: u64) {
 
     cluster.start_archiver();
 
-    let mut workloads = workloads::all();
-    workloads.extend(strangers::all());
+    cluster.wait_until_serving();
+    let workloads = plan.workloads();
     let names: Vec<&str> = workloads.iter().map(|workload| workload.name).collect();
     let least = SUCCESSES_PER_MINUTE_MIN * seconds.div_ceil(60);
     let rare = || names.iter().filter(|name| ledger.times_seen(name) < least);
     thread::scope(|scope| {
         let _stops_workloads = StopOnDrop(stop);
         for workload in workloads {
-            let session = cluster.session(random.word());
+            let mut session = cluster.session(random.word());
+            if plan.spares_clients() {
+                session.roster = Some(Arc::clone(&cluster.roster));
+            }
             scope.spawn(move || repeat(workload, session, ledger, pause, stop));
         }
         let until = Instant::now() + Duration::from_secs(seconds);

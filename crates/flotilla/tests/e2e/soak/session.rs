@@ -1,6 +1,7 @@
 //! A client of the soak, which tells apart the outcomes of `docs/guarantees.md`.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use flotilla_cli::client::Client;
 use flotilla_cli::login::Login;
@@ -8,6 +9,7 @@ use flotilla_resp::Value;
 use flotilla_server::SENTINEL_PORT_DISTANCE;
 use flotilla_sim::Random;
 
+use super::roster::{Duty, Roster, WAIT_MAX};
 use crate::support::wait_for;
 
 /// Longer than a node is paused and then holds a request.
@@ -58,23 +60,39 @@ pub(super) struct Session {
     pub(super) step: u64,
     /// The node of the latest connection.
     pub(super) address: String,
+    /// With a roster, the session keeps to serving nodes, and any setback there is wrong.
+    pub(super) roster: Option<Arc<Roster>>,
     addresses: Vec<String>,
     tls: Login,
     /// Name and password.
     user: Option<(String, String)>,
     client: Option<Client>,
+    /// The moments of the latest connection and of the latest command.
+    connected: Instant,
+    sent: Instant,
 }
 
 impl Session {
     /// A session that connects to any of these addresses by TLS, and does not log in.
     pub(super) fn new(addresses: Vec<String>, tls: Login, seed: u64) -> Self {
-        let (random, address) = (Random::new(seed), String::new());
-        Self { random, step: 0, address, addresses, tls, user: None, client: None }
+        Self {
+            random: Random::new(seed),
+            step: 0,
+            address: String::new(),
+            roster: None,
+            addresses,
+            tls,
+            user: None,
+            client: None,
+            connected: Instant::now(),
+            sent: Instant::now(),
+        }
     }
 
     /// Another session with the same cluster, which does not log in.
     pub(super) fn anonymous(&mut self) -> Self {
-        Self::new(self.addresses.clone(), self.tls.clone(), self.random.word())
+        let session = Self::new(self.addresses.clone(), self.tls.clone(), self.random.word());
+        Self { roster: self.roster.clone(), ..session }
     }
 
     /// Another session of the same user.
@@ -161,21 +179,41 @@ impl Session {
     /// Sends commands in one pipeline, and returns their replies as they are.
     pub(super) fn exchange(&mut self, commands: &[Vec<&str>]) -> Outcome<Vec<Value>> {
         self.connect()?;
-        let client = self.client.as_mut().expect("it is connected");
         for words in commands {
-            // A node that has closed the connection may have sent replies before.
-            let _ = client.send(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
+            self.send(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>());
         }
         commands.iter().map(|_| self.receive()).collect()
+    }
+
+    /// Sends a command on the open connection.
+    pub(super) fn send(&mut self, words: &[&[u8]]) {
+        self.sent = Instant::now();
+        // A node that has closed the connection may have sent replies before.
+        let _ = self.client.as_mut().expect("it is connected").send(words);
     }
 
     /// The next reply or message of the open connection.
     pub(super) fn receive(&mut self) -> Outcome<Value> {
         let reply = self.client.as_mut().expect("a command was sent").reply();
-        reply.map_err(|error| {
-            self.close();
-            Setback::Unknown(format!("{}: {error:#}", self.address))
+        let waited = self.sent.elapsed();
+        let text = match reply {
+            Ok(_) if waited > WAIT_MAX && self.duty() == Duty::Serving => {
+                format!("{} answers after {waited:?}", self.address)
+            }
+            Ok(reply) => return Ok(reply),
+            Err(error) => format!("{}: {error:#}", self.address),
+        };
+        self.close();
+        Err(match self.duty() {
+            Duty::Serving => Setback::Wrong(text),
+            Duty::Leaving => Setback::NotApplied(text),
+            Duty::Off => Setback::Unknown(text),
         })
+    }
+
+    /// The promise of the latest connection's node.
+    fn duty(&self) -> Duty {
+        self.roster.as_ref().map_or(Duty::Off, |roster| roster.duty(&self.address, self.connected))
     }
 
     /// Connects and logs in, unless a connection is open.
@@ -184,8 +222,15 @@ impl Session {
             return Ok(());
         }
         self.address = self.random.pick(&self.addresses).clone();
+        self.connected = Instant::now();
+        if self.roster.is_some() && self.duty() != Duty::Serving {
+            return Err(Setback::NotApplied(format!("{} does not serve", self.address)));
+        }
         let client = self.tls.connect(&self.address, REPLY_TIMEOUT);
-        self.client = Some(client.map_err(|error| Setback::NotApplied(format!("{error:#}")))?);
+        self.client = Some(client.map_err(|error| match self.duty() {
+            Duty::Serving => Setback::Wrong(format!("{error:#}")),
+            Duty::Leaving | Duty::Off => Setback::NotApplied(format!("{error:#}")),
+        })?);
         let Some((name, password)) = self.user.clone() else { return Ok(()) };
         match self.call(&["AUTH", &name, &password]) {
             Err(Setback::Unknown(text)) => Err(Setback::NotApplied(text)),
@@ -205,6 +250,7 @@ impl Session {
         self.close();
         let text = format!("{} answers '{error}'", self.address);
         Err(match error {
+            _ if self.duty() == Duty::Serving => Setback::Wrong(text),
             _ if error.starts_with("UNCERTAIN ") => Setback::Unknown(text),
             _ if NOT_APPLIED.iter().any(|code| error.starts_with(code)) => {
                 Setback::NotApplied(text)

@@ -8,7 +8,7 @@ use flotilla_resp::Value;
 use super::ledger::Ledger;
 use super::session::{Outcome, Session, Setback, claim};
 use super::workloads::Workload;
-use crate::support::Seeded;
+use crate::support::{Cluster, ClusterExt as _};
 
 /// A guest lives through so many steps, so that some are deleted while a node is down.
 const GUEST_STEPS: usize = 2;
@@ -39,7 +39,7 @@ pub(super) fn await_node(mut stranger: Session, ledger: &Ledger) {
 fn knock(stranger: &mut Session, ledger: &Ledger) -> Outcome {
     let guests = ledger.deleted_users();
     let mut logins: Vec<_> = guests.iter().map(|guest| vec!["AUTH", guest, "visiting"]).collect();
-    logins.push(vec!["AUTH", Seeded::PASSWORD]);
+    logins.push(vec!["AUTH", Cluster::PASSWORD]);
     // The first command of a connection takes another path than later ones.
     logins.push(vec!["GET", "account:string"]);
     let first = stranger.random.position(logins.len());

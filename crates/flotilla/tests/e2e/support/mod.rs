@@ -1,290 +1,56 @@
-//! Clusters of real processes for one test each: free ports, a temporary directory, deadlines
-//! instead of sleeps, and an end for everything when the test ends.
+//! The test kit, and the helpers that need the product's types or the `redis` crate.
 
-mod ailments;
 mod counter;
-mod program;
-mod seeded;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use flotilla_server::Status;
-use flotilla_shard::Layout;
-use tempfile::TempDir;
+use flotilla_cli::login::Login;
+use flotilla_server::{Authority, Status, TlsClient};
 
-pub(crate) use ailments::Ailment;
 pub(crate) use counter::Counter;
-pub(crate) use flotilla_testkit::{
-    PATIENCE, PortRange, Process, RedisServer, Resident, Wire, is_running, request, wait_for,
-};
-pub(crate) use program::{flotilla, flotilla_limited, output_of, program};
-pub(crate) use seeded::Seeded;
+pub(crate) use flotilla_testkit::*;
 
-/// Small segments: a test writes little.
-pub(crate) const SEGMENT_BYTES: &str = "4194304";
-/// Tests starve each other of CPU, and many rely on a leader. Those of [`Seeded`] lack this flag.
-pub(crate) const KEEP_LEADERS: &str = "--keep-slow-leaders";
+/// The methods of a [`Cluster`] that need the server's crate. The kit lacks that dependency, which
+/// would lengthen each build of the simulator.
+pub(crate) trait ClusterExt {
+    /// The password of a secured cluster.
+    const PASSWORD: &str = "the-first-password";
 
-/// Nodes started one by one.
-#[derive(Debug)]
-pub(crate) struct Nodes {
-    processes: Vec<Option<Process>>,
-    cluster: Cluster,
-    /// The most descriptors that a node started from now on may have.
-    descriptors: Option<u64>,
-    /// The memory limit of nodes that are started from now on, in bytes.
-    memory: Option<u64>,
-    /// The highest feature level that a node knows which is started from now on.
-    known_level: Option<u8>,
-    /// Another program for the nodes that are started from now on.
-    program: Option<String>,
-    /// Further flags of the nodes that are started from now on.
-    pub(crate) flags: Vec<&'static str>,
-    ports: PortRange,
-    directory: TempDir,
+    /// Has later nodes ask for a password and take TLS only, also from each other. Verbs read
+    /// the file `client-password`. Returns the way to connect, without the password.
+    fn secure(&mut self) -> Login;
+
+    /// The status of a node, which must answer.
+    fn status(&self, place: usize) -> Status;
 }
 
-/// How a node learns who else there is.
-#[derive(Debug)]
-enum Cluster {
-    /// From the list of lists that `flotilla run` is given.
-    Lists(String),
-    /// From the file that `flotilla up` gives its nodes: these may share several shards.
-    File(PathBuf),
-}
-
-impl Nodes {
-    /// One partition on `count` nodes, ready to serve.
-    pub(crate) fn start(count: usize) -> Self {
-        let mut nodes = Self::blank(count);
-        for node in 1..=count {
-            nodes.start_node(node);
+impl ClusterExt for Cluster {
+    fn secure(&mut self) -> Login {
+        let authority = Authority::create(&self.file("ca.pem")).expect("there is room");
+        authority.issue(&self.file("node.pem"), &self.file("key.pem")).expect("there is room");
+        for name in ["password", "client-password"] {
+            std::fs::write(self.file(name), Self::PASSWORD).expect("there is room");
         }
-        nodes.wait_until_ready();
-        nodes
+        let flag = |flag, name| &*format!("--{flag}={}", self.file(name).display()).leak();
+        let flags = [
+            flag("tls-ca", "ca.pem"),
+            flag("password-file", "password"),
+            flag("tls-cert", "node.pem"),
+            flag("tls-key", "key.pem"),
+            "--tls-only",
+        ];
+        self.login = vec![flag("tls-ca", "ca.pem"), flag("password-file", "client-password")];
+        self.flags.extend(flags);
+        let mut login = Login::default();
+        login.tls = Some(TlsClient::read(&self.file("ca.pem"), None).expect("it was written"));
+        login
     }
 
-    /// Nodes that are not started yet.
-    pub(crate) fn blank(count: usize) -> Self {
-        let ports = PortRange::claim(count);
-        let addresses: Vec<_> =
-            (0..count).map(|at| format!("'127.0.0.1:{}'", ports.first() + at as u16)).collect();
-        Self {
-            processes: (0..count).map(|_| None).collect(),
-            cluster: Cluster::Lists(format!("[[{}]]", addresses.join(", "))),
-            descriptors: None,
-            memory: None,
-            known_level: None,
-            program: None,
-            flags: Vec::new(),
-            ports,
-            directory: tempfile::tempdir().expect("a directory for the test"),
-        }
+    fn status(&self, place: usize) -> Status {
+        let report = wait_for("the node answers", || self.report(place));
+        serde_json::from_value(report).expect("a status has its fields")
     }
-
-    /// As many partitions as nodes, each on one of them, ready to serve.
-    pub(crate) fn start_apart(count: usize) -> Self {
-        let mut nodes = Self::blank(count);
-        let list = |node| format!("['127.0.0.1:{}']", nodes.port(node));
-        let lists: Vec<_> = (1..=count).map(list).collect();
-        nodes.cluster = Cluster::Lists(format!("[{}]", lists.join(", ")));
-        (1..=count).for_each(|node| nodes.start_node(node));
-        nodes.wait_until_ready();
-        nodes
-    }
-
-    /// Nodes that share `shards` shards, ready to serve; each has a replica of every shard. They
-    /// end with the thread that calls this.
-    pub(crate) fn start_sharing(count: usize, shards: usize) -> Self {
-        let mut nodes = Self::blank_sharing(count, shards);
-        (1..=count).for_each(|node| nodes.start_node(node));
-        nodes.wait_until_ready();
-        nodes
-    }
-
-    /// The same, not started yet.
-    pub(crate) fn blank_sharing(count: usize, shards: usize) -> Self {
-        let mut nodes = Self::blank(count);
-        let addresses: Vec<_> =
-            (1..=count).map(|node| format!("127.0.0.1:{}", nodes.port(node))).collect();
-        let layout = Layout::local(&addresses, shards, count).expect("the numbers are right");
-        let numbers = serde_json::json!({
-            "nodes": count, "shards": shards, "replicas": count, "port": nodes.port(1),
-        });
-        let file = serde_json::json!({ "format": 1, "numbers": numbers, "layout": layout });
-        let path = nodes.directory.path().join("cluster.json");
-        std::fs::write(&path, file.to_string()).expect("a file in the test's directory");
-        nodes.cluster = Cluster::File(path);
-        nodes
-    }
-
-    /// Nodes that are started from now on may have so many descriptors.
-    pub(crate) fn limit_descriptors(&mut self, most: u64) {
-        self.descriptors = Some(most);
-    }
-
-    /// Nodes that are started from now on may use so much memory, bytes.
-    pub(crate) fn limit_memory(&mut self, most: u64) {
-        self.memory = Some(most);
-    }
-
-    /// Nodes that are started from now on know the feature levels up to this one.
-    pub(crate) fn know_level(&mut self, level: u8) {
-        self.known_level = Some(level);
-    }
-
-    /// Nodes that are started from now on run this program, or else the one under test.
-    pub(crate) fn use_program(&mut self, program: Option<String>) {
-        self.program = program;
-    }
-
-    /// Starts (again) a node, counted from 1.
-    pub(crate) fn start_node(&mut self, node: usize) {
-        let mut command = match self.descriptors {
-            None => self.program.as_ref().map_or_else(flotilla, Command::new),
-            Some(most) => flotilla_limited(most),
-        };
-        match &self.cluster {
-            Cluster::Lists(lists) => {
-                command.args(["run", "127.0.0.1", &self.port(node).to_string(), lists]);
-            }
-            Cluster::File(file) => {
-                command.arg("node-of-up").arg("--cluster").arg(file);
-                command.args(["--node", &node.to_string()]);
-                command.args(["--parent", &std::process::id().to_string()]);
-            }
-        }
-        command.arg("--data").arg(self.data(node)).args(&self.flags);
-        command.args(self.program.is_none().then_some(KEEP_LEADERS));
-        command.args(["--segment-bytes", SEGMENT_BYTES]);
-        if let Some(most) = self.memory {
-            command.args(["--max-memory", &most.to_string()]);
-        }
-        if let Some(level) = self.known_level {
-            command.args(["--known-level", &level.to_string()]);
-        }
-        let log = self.directory.path().join(format!("node-{node}.log"));
-        self.processes[node - 1] = Some(Process::start(command, &log));
-    }
-
-    /// Ends a node as by kill -9.
-    pub(crate) fn kill(&mut self, node: usize) {
-        drop(self.processes[node - 1].take());
-    }
-
-    /// The process of a node that runs.
-    pub(crate) fn process(&mut self, node: usize) -> &mut Process {
-        self.processes[node - 1].as_mut().expect("the node was started")
-    }
-
-    /// The process id of a node that runs.
-    pub(crate) fn process_id(&self, node: usize) -> u32 {
-        self.processes[node - 1].as_ref().expect("the node was started").id()
-    }
-
-    /// Waits until every node that was started can serve.
-    pub(crate) fn wait_until_ready(&self) {
-        for node in self.running() {
-            wait_until_ready(self.port(node));
-        }
-    }
-
-    /// The nodes that were started and not killed.
-    pub(crate) fn running(&self) -> Vec<usize> {
-        (1..=self.processes.len()).filter(|node| self.processes[node - 1].is_some()).collect()
-    }
-
-    /// The plain port of a node.
-    pub(crate) fn port(&self, node: usize) -> u16 {
-        self.ports.first() + node as u16 - 1
-    }
-
-    /// The data directory of a node.
-    pub(crate) fn data(&self, node: usize) -> PathBuf {
-        self.directory.path().join(format!("node-{node}"))
-    }
-
-    /// The node that leads a shard, as a running node says of itself.
-    pub(crate) fn leader(&self, shard: u32) -> usize {
-        wait_for("a leader", || {
-            self.running().into_iter().find(|&node| leads(self.port(node), shard))
-        })
-    }
-}
-
-fn leads(port: u16, shard: u32) -> bool {
-    status(port).is_some_and(|status| {
-        status.replicas.iter().any(|replica| replica.shard == shard && replica.role == "leader")
-    })
-}
-
-/// A cluster started with `flotilla up`.
-#[derive(Debug)]
-pub(crate) struct Up {
-    /// The process of `up`.
-    pub(crate) process: Process,
-    /// How many nodes there are.
-    count: usize,
-    /// How many of them share a process.
-    lanes: usize,
-    ports: PortRange,
-    directory: TempDir,
-}
-
-impl Up {
-    /// A cluster of `count` nodes, ready to serve.
-    pub(crate) fn start(count: usize) -> Self {
-        Self::start_with_lanes(count, 1)
-    }
-
-    /// The same, with `lanes` of them in each process.
-    pub(crate) fn start_with_lanes(count: usize, lanes: usize) -> Self {
-        let ports = PortRange::claim(count);
-        let directory = tempfile::tempdir().expect("a directory for the test");
-        let process = Self::launch(count, lanes, &ports, directory.path());
-        let up = Self { process, count, lanes, ports, directory };
-        up.wait_until_ready(1);
-        up
-    }
-
-    /// Starts it a second time, with its data; the old process must have ended.
-    pub(crate) fn start_again(&mut self) {
-        self.process = Self::launch(self.count, self.lanes, &self.ports, self.directory.path());
-        self.wait_until_ready(2);
-    }
-
-    fn launch(count: usize, lanes: usize, ports: &PortRange, directory: &Path) -> Process {
-        let mut command = flotilla();
-        command.args(["up", "--nodes", &count.to_string(), "--lanes", &lanes.to_string()]);
-        command.args(["--port", &ports.first().to_string(), "--shards", &(3 * lanes).to_string()]);
-        command.arg("--data").arg(directory.join("data"));
-        command.args(["--segment-bytes", SEGMENT_BYTES, KEEP_LEADERS]);
-        Process::start(command, &directory.join("up.log"))
-    }
-
-    /// Waits until it has said so, for the `times`th time.
-    fn wait_until_ready(&self, times: usize) {
-        wait_for("the cluster is ready", || {
-            (self.process.printed().matches("Ctrl-C stops").count() == times).then_some(())
-        });
-    }
-
-    /// The plain port of a node, counted from 1.
-    pub(crate) fn port(&self, node: usize) -> u16 {
-        self.ports.first() + node as u16 - 1
-    }
-
-    /// Where the data is.
-    pub(crate) fn data(&self) -> PathBuf {
-        self.directory.path().join("data")
-    }
-}
-
-fn wait_until_ready(port: u16) {
-    wait_for(&format!("the node at port {port} is ready"), || status(port)?.ready.then_some(()));
 }
 
 /// Returns the status of the node at a port, or `None` if the node does not answer.

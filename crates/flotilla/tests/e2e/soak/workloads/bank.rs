@@ -32,8 +32,12 @@ pub(super) fn workloads() -> Vec<Workload> {
         }),
         Workload::new("scripts on all keys", 5, by_listing_script),
         Workload::new("replaced functions", 4, replace_library()),
-        Workload::new("long and killed scripts", 12, by_long_script),
     ]
+}
+
+/// Other clients get `BUSY` beside this one.
+pub(super) fn long_scripts() -> Workload {
+    Workload::new("long and killed scripts", 12, by_long_script)
 }
 
 pub(super) fn prepare(session: &mut Session) -> Outcome {

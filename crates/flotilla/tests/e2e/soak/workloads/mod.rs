@@ -16,7 +16,7 @@ pub(super) use self::keys::{TOKENS, deliver_all};
 pub(super) use self::queues::drain;
 
 const BALLAST_KEYS: u64 = 400;
-const BALLAST_BYTES: u64 = super::cluster::MEMORY_LIMIT / 2 / BALLAST_KEYS;
+const BALLAST_BYTES: u64 = super::deployment::MEMORY_LIMIT / 2 / BALLAST_KEYS;
 
 type Step = Box<dyn FnMut(&mut Session, &Ledger) -> Outcome + Send>;
 
@@ -39,25 +39,31 @@ impl Workload {
 }
 
 pub(super) fn all() -> Vec<Workload> {
+    let mut all = never_refused();
+    all.extend(cross_shard::workloads());
+    all.extend(caches::workloads());
+    all.push(bank::long_scripts());
+    all.push(Workload::new("ballast", 2, |session, _| write_ballast(session, session.step)));
+    all
+}
+
+/// The clients that get no error while only other nodes fail: all types, transactions and scripts
+/// over shards, and blocking commands.
+pub(super) fn never_refused() -> Vec<Workload> {
     let audit = Workload::new("audits", 3, |session, ledger| {
         audit::check(session, ledger, &ledger.counts())
     });
-    [
-        bank::workloads(),
-        queues::workloads(),
-        keys::workloads(),
-        cross_shard::workloads(),
-        caches::workloads(),
-        vec![audit, Workload::new("ballast", 2, |session, _| write_ballast(session, session.step))],
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    let lists = [bank::workloads(), queues::workloads(), keys::workloads(), vec![audit]];
+    lists.into_iter().flatten().collect()
+}
+
+/// Fills half of the nodes' memory.
+pub(super) fn fill(session: &mut Session) -> Outcome {
+    (0..BALLAST_KEYS).try_for_each(|key| write_ballast(session, key))
 }
 
 /// Creates the keys, users, scripts and functions that the workloads expect. May be repeated.
 pub(super) fn prepare(session: &mut Session) -> Outcome {
-    (0..BALLAST_KEYS).try_for_each(|key| write_ballast(session, key))?;
     bank::prepare(session)?;
     queues::prepare(session)?;
     cross_shard::prepare(session)?;

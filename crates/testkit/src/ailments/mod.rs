@@ -20,7 +20,7 @@ use relay::{Quality, Relay};
 
 /// A node's sickness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ailment {
+pub enum Ailment {
     /// The node's links take this many milliseconds longer, each way.
     Delay(u64),
     /// The node's links lose this percentage of the packets; 100 cuts the node off.
@@ -33,7 +33,7 @@ pub(crate) enum Ailment {
 
 impl Ailment {
     /// The words by which a verdict must name the ailment, after the node.
-    pub(crate) fn claim(self) -> &'static str {
+    pub fn claim(self) -> &'static str {
         match self {
             Self::Loss(100) => "is cut off",
             Self::Delay(_) | Self::Loss(_) => "has a slow link",
@@ -57,7 +57,7 @@ pub(crate) struct Ailments {
 
 impl Ailments {
     /// Builds the library in `directory`, and starts the relays between the nodes at these ports.
-    pub(super) fn prepare(directory: &Path, ports: &[u16]) -> Self {
+    pub(crate) fn prepare(directory: &Path, ports: &[u16]) -> Self {
         std::fs::write(directory.join("shim.c"), include_str!("shim.c")).expect("there is room");
         let flags = "-O1 -Wall -Wextra -Werror -shared -fPIC shim.c -o shim.so".split(' ');
         let built = Command::new("cc").args(flags).current_dir(directory).status();
@@ -69,13 +69,13 @@ impl Ailments {
     }
 
     /// Gives all healthy links this delay, each way.
-    pub(super) fn set_usual_delay(&mut self, delay: Duration) {
+    pub(crate) fn set_usual_delay(&mut self, delay: Duration) {
         self.usual.delay = delay;
         self.cure();
     }
 
     /// Prepares the command that starts the node at a port.
-    pub(super) fn equip(&self, command: &mut Command, port: u16) {
+    pub(crate) fn equip(&self, command: &mut Command, port: u16) {
         command.env("LD_PRELOAD", self.directory.join("shim.so")).env("SHIM_DISK", self.disk(port));
         for ((_, to), relay) in self.relays.iter().filter(|((from, _), _)| *from == port) {
             command.env(format!("SHIM_ROUTE_{to}"), relay.port().to_string());
@@ -83,7 +83,7 @@ impl Ailments {
     }
 
     /// Makes the node at a port sick. Only a quota needs a running process.
-    pub(super) fn begin(&mut self, port: u16, process: Option<u32>, ailment: Ailment) {
+    pub(crate) fn begin(&mut self, port: u16, process: Option<u32>, ailment: Ailment) {
         let quality = match ailment {
             Ailment::Delay(ms) => Quality { delay: Duration::from_millis(ms), loss_percent: 0 },
             Ailment::Loss(loss_percent) => Quality { loss_percent, ..self.usual },
@@ -95,7 +95,7 @@ impl Ailments {
     }
 
     /// Ends all ailments.
-    pub(super) fn cure(&mut self) {
+    pub(crate) fn cure(&mut self) {
         for ((from, _), relay) in &self.relays {
             relay.set(self.usual);
             self.set_disk(*from, 0);

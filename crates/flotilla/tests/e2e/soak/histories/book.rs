@@ -47,9 +47,9 @@ impl Kind {
 /// The keys in use.
 #[derive(Debug)]
 pub(super) struct Book {
-    round: u32,
     keys: Vec<Entry>,
     last: u32,
+    tokens: u64,
 }
 
 #[derive(Debug)]
@@ -60,9 +60,8 @@ struct Entry {
 }
 
 impl Book {
-    /// Keys that no other round has.
-    pub(super) fn new(round: u32) -> Self {
-        let mut book = Self { round, keys: Vec::new(), last: 0 };
+    pub(super) fn new() -> Self {
+        let mut book = Self { keys: Vec::new(), last: 0, tokens: 0 };
         for kind in Kind::ALL {
             for _ in 0..KEYS_IN_USE {
                 book.last += 1;
@@ -72,8 +71,15 @@ impl Book {
         book
     }
 
-    /// A key and what to do with it; `token` is new each time.
-    pub(super) fn next(&mut self, random: &mut Random, token: Vec<u8>) -> (String, Call) {
+    /// Replaces each key before its next use.
+    pub(super) fn retire_all(&mut self) {
+        for entry in &mut self.keys {
+            entry.operations = OPERATIONS_PER_KEY;
+        }
+    }
+
+    /// A key and the next operation on it.
+    pub(super) fn next(&mut self, random: &mut Random) -> (String, Call) {
         let place = random.position(self.keys.len());
         let entry = &mut self.keys[place];
         if entry.operations == OPERATIONS_PER_KEY {
@@ -81,7 +87,9 @@ impl Book {
             *entry = Entry { kind: entry.kind, number: self.last, operations: 0 };
         }
         entry.operations += 1;
-        let key = format!("{}:{}:{}", entry.kind.name(), self.round, entry.number);
+        self.tokens += 1;
+        let token = format!("{};", self.tokens).into_bytes();
+        let key = format!("recorded:{}:{}", entry.kind.name(), entry.number);
         (key, entry.kind.call(random, token))
     }
 }

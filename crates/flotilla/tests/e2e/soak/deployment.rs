@@ -1,19 +1,27 @@
-//! The nodes of a soak: `serve` in zones, with a secret, a password and TLS, watched for ends and
-//! panics.
+//! The nodes of a soak: `serve` with a secret, a password and TLS, watched for ends and panics.
 
+use std::collections::BTreeSet;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_cli::login::Login;
 use serde_json::Value;
 
+use super::plan::Plan;
+use super::roster::{Duty, Roster};
 use super::session::Session;
 use crate::archive;
 use crate::memory::resident_max;
-use crate::support::{PATIENCE, Process, Resident, Seeded, is_running, wait_for};
+use crate::support::{
+    Cluster, ClusterExt as _, PATIENCE, Process, Resident, is_running, program, released_program,
+    wait_for,
+};
 
 /// The places that nodes take: the three seeds, and one more.
 pub(super) const PLACES: [usize; 4] = [1, 2, 3, 4];
+/// The feature level of the last release.
+pub(super) const RELEASED_LEVEL: u8 = 3;
 /// The memory limit of each node, bytes.
 pub(super) const MEMORY_LIMIT: u64 = 32 << 20;
 
@@ -27,8 +35,12 @@ const STATUS_EVERY: Duration = Duration::from_millis(400);
 const VERB_WITHIN: Duration = Duration::from_secs(90);
 
 /// A cluster in which the node at each place has the disk of the same number.
-pub(super) struct Cluster {
-    pub(super) nodes: Seeded,
+pub(super) struct Deployment {
+    pub(super) nodes: Cluster,
+    pub(super) plan: Plan,
+    pub(super) roster: Arc<Roster>,
+    /// The places whose nodes run the last release. While there is one, a new archiver does too.
+    pub(super) old_places: BTreeSet<usize>,
     /// The place of a node that is told to leave, and so may end.
     pub(super) leaving: Option<usize>,
     /// The number of shards at the founding.
@@ -38,27 +50,85 @@ pub(super) struct Cluster {
     archiver: Option<Process>,
 }
 
-impl Cluster {
-    /// Starts so many seeds, and waits until they serve.
-    pub(super) fn found(seeds: usize, shards: u64, host: &'static str) -> Self {
-        let mut nodes = Seeded::blank();
-        nodes.seeds.truncate(seeds);
+impl Deployment {
+    /// Starts the three seeds of a plan, and waits until they serve.
+    pub(super) fn found(plan: Plan, shards: u64, host: &'static str) -> Self {
+        let mut cluster = Self::prepare(plan, shards, host);
+        match plan {
+            Plan::Everything => {
+                cluster.nodes.prepare_ailments(PLACES.len());
+                cluster.nodes.spread_over_zones();
+            }
+            Plan::Chaos => {}
+            Plan::Upgrade => cluster.old_places.extend(&cluster.nodes.seeds),
+        }
+        cluster.start_seeds()
+    }
+
+    /// Starts a second cluster of one node.
+    pub(super) fn found_second(&self, shards: u64) -> Self {
+        let mut second = Self::prepare(self.plan, shards, self.nodes.host);
+        second.nodes.seeds.truncate(1);
+        second.start_seeds()
+    }
+
+    fn prepare(plan: Plan, shards: u64, host: &'static str) -> Self {
+        let mut nodes = Cluster::of_serve();
         nodes.host = host;
         // Small logs have snapshots made and sent.
-        nodes.flags = vec![format!("--shards={shards}").leak(), "--snapshot-log-bytes=1000000"];
-        nodes.flags.push(format!("--max-memory={MEMORY_LIMIT}").leak());
-        if seeds > 1 {
-            nodes.prepare_ailments(PLACES.len());
-            nodes.spread_over_zones();
+        nodes.flags = vec!["--snapshot-log-bytes=1000000"];
+        nodes.set_flag("--shards", shards);
+        if plan == Plan::Everything {
+            nodes.set_flag("--max-memory", MEMORY_LIMIT);
         }
-        let tls = nodes.secure();
-        nodes.flags.push("--founding-delay-ms=100");
-        (1..=seeds).for_each(|place| nodes.serve(place, place));
-        nodes.flags.pop();
-        let password = Seeded::PASSWORD;
-        let mut cluster = Self { nodes, leaving: None, shards, tls, password, archiver: None };
-        cluster.wait_until_well();
-        cluster
+        Self {
+            tls: nodes.secure(),
+            nodes,
+            plan,
+            roster: Arc::default(),
+            old_places: BTreeSet::new(),
+            leaving: None,
+            shards,
+            password: Cluster::PASSWORD,
+            archiver: None,
+        }
+    }
+
+    fn start_seeds(mut self) -> Self {
+        self.nodes.flags.push("--founding-delay-ms=100");
+        for place in self.nodes.seeds.clone() {
+            self.start_node(place);
+        }
+        self.nodes.flags.pop();
+        self.wait_until_well();
+        self
+    }
+
+    /// Starts the node of a place with that place's program.
+    pub(super) fn start_node(&mut self, place: usize) {
+        self.with_program(self.old_places.contains(&place), |nodes| nodes.start_node(place));
+    }
+
+    fn with_program<T>(&mut self, is_old: bool, act: impl FnOnce(&mut Cluster) -> T) -> T {
+        if is_old {
+            self.nodes.program = released_program(RELEASED_LEVEL);
+        }
+        let result = act(&mut self.nodes);
+        program().clone_into(&mut self.nodes.program);
+        result
+    }
+
+    /// Tells clients how far they may rely on the node at a place.
+    pub(super) fn set_duty(&self, place: usize, duty: Duty) {
+        self.roster.set(self.nodes.address(place), duty);
+    }
+
+    /// Waits until all running nodes can serve, and lets clients rely on them.
+    pub(super) fn wait_until_serving(&self) {
+        self.nodes.wait_until_ready();
+        for place in self.nodes.running() {
+            self.set_duty(place, Duty::Serving);
+        }
     }
 
     /// Replaces the password of the user `default`. Nodes still start with the former one.
@@ -86,7 +156,8 @@ impl Cluster {
             !printed.as_ref().is_some_and(|it| it.contains("can't be restored")),
             "{printed:?}"
         );
-        let mut backup = self.nodes.verb(&["backup"]);
+        let mut backup =
+            self.with_program(!self.old_places.is_empty(), |nodes| nodes.verb(&["backup"]));
         backup.arg("--to").arg(self.nodes.file("archive"));
         let archiver = self.archiver.insert(archive::archiver(backup, &self.nodes.file("")));
         assert!(!archiver.printed().contains("can't be restored"), "{}", archiver.printed());
@@ -113,7 +184,7 @@ impl Cluster {
         let until = Instant::now() + span;
         while Instant::now() < until {
             std::thread::sleep(LOOK_EVERY);
-            for place in self.nodes.places() {
+            for place in self.nodes.running() {
                 let is_there = is_running(self.nodes.process(place).id());
                 assert!(
                     is_there || self.leaving == Some(place),
@@ -121,7 +192,7 @@ impl Cluster {
                 );
                 let peak = Resident::of(self.nodes.process(place).id()).map_or(0, |it| it.peak);
                 assert!(
-                    peak <= resident_max(MEMORY_LIMIT),
+                    self.plan != Plan::Everything || peak <= resident_max(MEMORY_LIMIT),
                     "node {place} had {peak} resident bytes"
                 );
             }
@@ -136,7 +207,7 @@ impl Cluster {
             let output = self.nodes.verb(&["status", "--json"]).output().expect("it starts");
             let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let listed = status["nodes"].as_array().map_or(0, Vec::len);
-            if output.status.success() && listed == self.nodes.places().len() {
+            if output.status.success() && listed == self.nodes.running().len() {
                 break;
             }
             let errors = String::from_utf8_lossy(&output.stderr);
@@ -146,7 +217,7 @@ impl Cluster {
                 "the cluster is not well {PATIENCE:?} after a fault: {errors}{status}"
             );
         }
-        self.nodes.places().into_iter().for_each(|place| self.check_log(place));
+        self.nodes.running().into_iter().for_each(|place| self.check_log(place));
     }
 
     /// Waits until the verdict of `flotilla status` makes a claim about the node at a place.

@@ -1,0 +1,103 @@
+//! The plans of the soak: their clients, and one round of their faults.
+
+use flotilla_sim::Random;
+
+use super::faults::Fault;
+use super::workloads::Workload;
+use super::{strangers, workloads};
+use crate::support::Ailment;
+
+/// The ways in which a node is half dead.
+const AILMENTS: [Ailment; 5] = [
+    Ailment::Delay(40),
+    Ailment::Loss(5),
+    Ailment::Loss(100),
+    Ailment::SlowDisk(150),
+    Ailment::Starved(80),
+];
+/// A round of chaos kills so many leaders, of the shards in turn.
+const KILLS_PER_ROUND: usize = 12;
+
+/// The clients and faults of a soak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Plan {
+    /// All features in zones and near a memory limit, with faults that may overlap.
+    Everything,
+    /// Leaders are killed, and nodes restart, join, move and leave, under full load.
+    Chaos,
+    /// Nodes of the last release, with leases and an archiver, are upgraded one by one, go back,
+    /// and are upgraded for good.
+    Upgrade,
+}
+
+impl Plan {
+    /// Whether one node fails at a time, so that the clients of the others must notice nothing.
+    pub(super) fn spares_clients(self) -> bool {
+        self != Self::Everything
+    }
+
+    pub(super) fn workloads(self) -> Vec<Workload> {
+        let lists = match self {
+            Self::Everything => vec![workloads::all(), strangers::all(), recorders(2, 1)],
+            Self::Chaos => vec![workloads::never_refused(), recorders(6, 0)],
+            Self::Upgrade => vec![workloads::never_refused(), recorders(6, 1)],
+        };
+        lists.into_iter().flatten().collect()
+    }
+
+    /// A whole round with fewer recorded and answered operations proves little.
+    pub(super) fn operations_min(self) -> usize {
+        if self == Self::Chaos { 6_000 } else { 200 }
+    }
+
+    /// Each of the plan's kinds of fault.
+    pub(super) fn round(self, shards: u64, random: &mut Random) -> Vec<Fault> {
+        let mut others = vec![Fault::Restart, Fault::Wipe];
+        match self {
+            Self::Everything => {
+                others.extend([Fault::Kill, Fault::KillAll, Fault::Pause]);
+                others.extend([Fault::Backup, Fault::Archive, Fault::BackupFromData]);
+                others.extend([Fault::Follow, Fault::Reshard, Fault::Reshard]);
+                others.extend([Fault::Regroup, Fault::SwitchReads].repeat(3));
+                others.extend(AILMENTS.map(Fault::Sick));
+            }
+            Self::Chaos => {
+                let shards = (0..=shards as u32).cycle().take(KILLS_PER_ROUND);
+                others.extend(shards.map(Fault::KillLeader));
+            }
+            Self::Upgrade => return upgrade(),
+        }
+        // A node is added before that node is wiped and before any is removed.
+        let mut faults = vec![Fault::Add, Fault::WipeAdded, Fault::Remove];
+        if self == Self::Chaos {
+            // The removal has freed a place.
+            faults.push(Fault::Readdress);
+        }
+        for fault in others {
+            faults.insert(random.position(faults.len() + 1), fault);
+        }
+        faults
+    }
+}
+
+fn upgrade() -> Vec<Fault> {
+    let mut steps = vec![Fault::SwitchReads];
+    steps.extend([1, 2, 3].map(Fault::Upgrade));
+    // The old program must also read the disk that a new one has filled.
+    steps.push(Fault::Wipe);
+    steps.extend([1, 2, 3].map(Fault::Downgrade));
+    steps.extend([Fault::Upgrade(3), Fault::KillLeader(1), Fault::Upgrade(2), Fault::Upgrade(1)]);
+    // The new archiver continues the archive of the old one.
+    steps.extend([Fault::Archive, Fault::FinishUpgrade, Fault::Restart, Fault::Archive]);
+    steps
+}
+
+/// Clients whose histories are checked, with so many pauses between their steps.
+fn recorders(count: usize, pauses: u32) -> Vec<Workload> {
+    let recorder = |_| {
+        Workload::new("recorded pipelines", pauses, |session, ledger| {
+            ledger.histories.step(session)
+        })
+    };
+    (0..count).map(recorder).collect()
+}

@@ -1,0 +1,59 @@
+//! The binary under test.
+
+use std::process::Command;
+use std::sync::LazyLock;
+
+/// The path of the binary under test: the one in `FLOTILLA`, such as a release build, or else the
+/// one that Cargo has built with the running test.
+pub fn program() -> &'static str {
+    static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+        let named = std::env::var("FLOTILLA").or_else(|_| std::env::var("CARGO_BIN_EXE_flotilla"));
+        named.unwrap_or_else(|_| beside_test())
+    });
+    &PROGRAM
+}
+
+/// Finds `debug/flotilla` for a test that runs without Cargo, from `debug/deps/<test>`.
+fn beside_test() -> String {
+    let mut path = std::env::current_exe().expect("a process knows its file");
+    path.pop();
+    path.with_file_name("flotilla").display().to_string()
+}
+
+/// The binary under test.
+pub fn flotilla() -> Command {
+    Command::new(program())
+}
+
+/// The binary under test, in a process that can't have more than so many descriptors.
+pub fn flotilla_limited(descriptors: u64) -> Command {
+    limited(program(), descriptors)
+}
+
+pub(crate) fn limited(program: &str, descriptors: u64) -> Command {
+    let mut command = Command::new("sh");
+    let script = format!("ulimit -n {descriptors} && exec \"$0\" \"$@\"");
+    command.args(["-c", &script, program]);
+    command
+}
+
+/// Runs a verb of the binary that must succeed, and returns its output.
+pub fn output_of(args: &[&str]) -> String {
+    let output = flotilla().args(args).output().expect("it starts");
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{args:?}: {errors}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+/// The path of the released program of a feature level, from `FLOTILLA_LEVEL_<level>`.
+///
+/// Panics if there is none, or if the binary under test stands in for that program.
+pub fn released_program(level: u8) -> String {
+    let name = format!("FLOTILLA_LEVEL_{level}");
+    let Ok(path) = std::env::var(&name) else {
+        panic!("{name} must name the release of level {level}: `.ci/released {level}` builds it")
+    };
+    let read = |path| std::fs::read(path).unwrap_or_else(|error| panic!("{path}: {error}"));
+    assert!(read(path.as_str()) != read(program()), "{name} names the binary under test");
+    path
+}
