@@ -8,16 +8,13 @@
 //! interval. Before the first measurement, a trace of system calls verifies that every server syncs
 //! before it acknowledges ([`syncs`]).
 //!
-//! The output is a Markdown table and a plot. An unreliable run says so on the page, and fails.
+//! The output is a Markdown table. An unreliable run says so on the page, and fails.
 
 mod measure;
 mod options;
 mod page;
 mod peers;
-mod plot;
 mod points;
-mod servers;
-mod snapshots;
 mod syncs;
 
 use std::fs;
@@ -27,14 +24,14 @@ use std::process::Command;
 
 use anyhow::{Context as _, bail};
 
-use crate::cluster;
+use crate::program;
 use measure::{Measurement, Run};
 pub(crate) use options::Options;
 
 /// Runs the verb.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     peers::check_installed(&options.peers)?;
-    cluster::use_or_build(options.program.as_deref())?;
+    program::use_or_build(options.program.as_deref())?;
     let data = options.data.join(format!("flotilla-bench-vs-{}", std::process::id()));
     fs::create_dir_all(&data).with_context(|| format!("can't create {}", data.display()))?;
     let outcome = measure_and_write(options, &data);
@@ -47,7 +44,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 /// Measures all groups, and returns the caveats. Rewrites the page after each group, since a run
-/// takes hours and may be interrupted.
+/// is long and may be interrupted.
 fn measure_and_write(options: &Options, data: &Path) -> anyhow::Result<Vec<String>> {
     let load_before = load()?;
     let machine = machine()?;
@@ -62,9 +59,8 @@ fn measure_and_write(options: &Options, data: &Path) -> anyhow::Result<Vec<Strin
         let foot = format!("{machine}; load average {load_before} before, {} after.", load()?);
         page = page::markdown(&all, &synced, &foot);
         write(&out.join("bench-vs.md"), &page)?;
-        write(&out.join("bench-vs.svg"), &plot::figure(&all))?;
     }
-    eprintln!("\nwritten: bench-vs.md and bench-vs.svg in {}", out.display());
+    eprintln!("\nwritten: bench-vs.md in {}", out.display());
     std::io::stdout().write_all(page.as_bytes())?;
     Ok(page::caveats(&all))
 }

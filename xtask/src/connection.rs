@@ -4,9 +4,9 @@ use std::io;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use flotilla_client::Client;
-use flotilla_resp::{Value, encode_command};
+use flotilla_resp::Value;
 
 /// The longest wait for a reply.
 const TIMEOUT: Duration = Duration::from_mins(15);
@@ -40,30 +40,5 @@ impl Connection {
     pub(crate) fn pipeline(&mut self, request: &[u8], count: usize) -> anyhow::Result<Value> {
         self.send(request)?;
         (0..count).try_fold(Value::Null, |_, _| self.reply())
-    }
-
-    /// Pipelines commands whose arguments have no spaces, and returns the last reply.
-    pub(crate) fn run(&mut self, commands: &[&str]) -> anyhow::Result<Value> {
-        let mut request = Vec::new();
-        for command in commands {
-            let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            encode_command(&args, &mut request);
-        }
-        self.pipeline(&request, commands.len())
-    }
-
-    /// Runs a command that replies with a number.
-    pub(crate) fn number(&mut self, command: &str) -> anyhow::Result<i64> {
-        number(&self.run(&[command])?).with_context(|| command.to_owned())
-    }
-}
-
-/// The number in a reply; a missing value counts as 0.
-pub(crate) fn number(reply: &Value) -> anyhow::Result<i64> {
-    match reply {
-        Value::Integer(number) => Ok(*number),
-        Value::Null => Ok(0),
-        Value::Bulk(digits) => Ok(str::from_utf8(digits)?.parse()?),
-        other => bail!("{other:?} is not a number"),
     }
 }

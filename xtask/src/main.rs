@@ -4,18 +4,16 @@
 //! that CI runs after the tests.
 
 mod bench_vs;
-mod chaos;
 mod checks;
-mod cluster;
 mod connection;
 mod core_mutants;
 mod coverage;
 mod cpu;
-mod elastic;
 mod gates;
 mod joined;
 mod mutants;
 mod package;
+mod program;
 mod replay;
 mod sectors;
 mod sim_many;
@@ -42,8 +40,6 @@ enum Verb {
     Allocations(gates::Update),
     /// Compare a cluster with redis-server and etcd, for docs/performance.md
     BenchVs(bench_vs::Options),
-    /// Kill leaders of a real cluster under load
-    Chaos(chaos::Options),
     /// Check an edit within minutes: formatting, lints, and the quick tests
     Check,
     /// Check formatting, lints and documentation, with warnings as errors
@@ -56,8 +52,6 @@ enum Verb {
         #[arg(long)]
         simulator: bool,
     },
-    /// Measure how nodes are wiped, restart, join, leave, die and move under load
-    Elastic(elastic::Options),
     /// Model-check three replicas: [--long] [--scope NAME] [--states N] [--jobs N]
     Explore {
         /// The options of the model checker: see docs/internals/explore.md
@@ -110,12 +104,10 @@ fn run(verb: Verb) -> anyhow::Result<()> {
     match verb {
         Verb::Allocations(update) => gates::allocations(update.write),
         Verb::BenchVs(options) => bench_vs::run(&options),
-        Verb::Chaos(options) => chaos::run(&options),
         Verb::Check => checks::after_edit(),
         Verb::Ci => checks::lints(),
         Verb::CoreMutants(options) => core_mutants::run(&options),
         Verb::Coverage { simulator } => coverage::run(simulator),
-        Verb::Elastic(options) => elastic::run(&options),
         Verb::Explore { options } => explore(&options),
         Verb::Instructions(update) => gates::instructions(update.write),
         Verb::Memory(options) => gates::memory(&options),
@@ -147,7 +139,8 @@ fn explore(options: &[String]) -> anyhow::Result<()> {
 
 /// Runs the server's thread tests, in which Shuttle replaces the threads.
 fn threads() -> anyhow::Result<()> {
-    succeed(cargo("test --workspace --features flotilla-server/threads --lib -- threads::"))
+    let arguments = "--workspace --features flotilla-server/threads --lib --";
+    succeed(checks::filtered_tests(arguments, &["threads::"])?)
 }
 
 /// Rewrites the expected outputs of tests. Review the changes with `git diff`.

@@ -6,15 +6,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 
-use crate::{cargo, cluster};
+use crate::checks::filtered_tests;
+use crate::program;
 
 /// The options after the verb.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
-    /// The total length [default: 2]
+    /// The plans to run
+    #[arg(value_enum, default_values_t = [Plan::OneShard, Plan::SeveralShards, Plan::Chaos])]
+    plans: Vec<Plan>,
+    /// The total length [default: 1 for each plan]
     #[arg(long)]
     minutes: Option<NonZeroU64>,
-    /// The number of shards [default: 1 for half of the time, then 4]
+    /// The number of shards of the plans that have several
     #[arg(long)]
     shards: Option<NonZeroU64>,
     /// Steps per second of each of about 20 clients [default: 5]
@@ -28,18 +32,42 @@ pub(crate) struct Options {
     program: Option<PathBuf>,
 }
 
-/// Runs the soak with one shard and then with several, or with the requested number.
+/// A test of the soak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Plan {
+    /// All features and faults, with one shard
+    OneShard,
+    /// The same with four shards
+    SeveralShards,
+    /// Nodes fail one at a time under full load, and clients of the others must notice nothing
+    Chaos,
+    /// A rolling upgrade from the release in FLOTILLA_LEVEL_3, and the way back
+    Upgrade,
+}
+
+impl Plan {
+    fn test(self) -> &'static str {
+        match self {
+            Self::OneShard => "soak::one_shard",
+            Self::SeveralShards => "soak::several_shards",
+            Self::Chaos => "soak::chaos",
+            Self::Upgrade => "soak::upgrade",
+        }
+    }
+}
+
+/// Runs the plans one after the other.
 pub(crate) fn run(options: Options) -> anyhow::Result<()> {
-    let Options { minutes, shards, rate, seed, program } = options;
-    cluster::use_or_build(program.as_deref())?;
-    let program = cluster::program();
+    let Options { plans, minutes, shards, rate, seed, program } = options;
+    program::use_or_build(program.as_deref())?;
+    let program = program::path();
     let program = program.canonicalize().with_context(|| program.display().to_string())?;
     let seed = seed.unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
-    let (tests, count) = if shards.is_some() { ("soak::several_shards", 1) } else { ("soak::", 2) };
-    let seconds = minutes.map_or(2, NonZeroU64::get).saturating_mul(60) / count;
+    let seconds = minutes.map_or(60, |all| all.get().saturating_mul(60) / plans.len() as u64);
 
-    let mut test = cargo("test --quiet --workspace --test e2e -- --ignored --nocapture");
-    test.args(["--test-threads=1", tests]).env("FLOTILLA", program);
+    let tests: Vec<&str> = plans.into_iter().map(Plan::test).collect();
+    let mut test = filtered_tests("--quiet --workspace --test e2e -- --ignored", &tests)?;
+    test.args(["--nocapture", "--test-threads=1"]).env("FLOTILLA", program);
     let settings = [
         ("SECONDS", Some(seconds)),
         ("SEED", Some(seed)),
@@ -60,8 +88,13 @@ mod tests {
     #[test]
     fn wrong_options_are_refused() {
         let parsed = |line| crate::parsed::<Options>(line).ok();
-        let asked = Options { shards: NonZeroU64::new(16), seed: Some(0), ..Options::default() };
-        assert_eq!(parsed("--seed 0 --shards 16"), Some(asked));
+        let asked = Options {
+            plans: vec![Plan::Chaos],
+            shards: NonZeroU64::new(16),
+            seed: Some(0),
+            ..Options::default()
+        };
+        assert_eq!(parsed("chaos --seed 0 --shards 16"), Some(asked));
         for wrong in ["--minutes", "--rate 0", "--hours 1"] {
             assert_eq!(parsed(wrong), None, "{wrong:?}");
         }

@@ -2,25 +2,19 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, SystemTime};
+use std::process::Command;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
+use flotilla_testkit::Cluster;
 use serde_json::Value;
 
 use super::options::Options;
 use super::peers::{Kind, Peer};
-use super::points::{Clients, Group, Point, Setup};
-use super::servers::{OURS, Ours};
-use super::snapshots;
-use crate::cluster::{flotilla, json_of};
+use super::points::{Group, Point};
+use crate::program::{self, flotilla, json_of};
 
 /// The length of the warm-up, as a share of a run's length.
 const WARMUP_SHARE: f64 = 0.2;
-/// The duration of the load before and after a leader is killed.
-const BEFORE_KILL: Duration = Duration::from_secs(2);
-const AFTER_KILL: Duration = Duration::from_secs(8);
 
 /// The result of one row, with or without a peer.
 #[derive(Clone, Debug)]
@@ -54,52 +48,23 @@ impl<'a> Run<'a> {
         Self { options, data: data.to_owned(), sets: 0 }
     }
 
-    /// Measures a group. Consecutive rows with the same setup share their servers.
+    /// Measures a group against one peer at a time, so that no other peer uses the machine.
     pub(super) fn measure(&mut self, group: Group) -> anyhow::Result<Vec<Measurement>> {
         let points = group.points(self.options);
-        let mut all = Vec::new();
-        for points in points.chunk_by(|a, b| a.setup == b.setup) {
-            if group == Group::LeaderKilled {
-                for point in points {
-                    all.extend(self.kill_leaders(point)?);
-                }
-            } else {
-                all.extend(self.measure_together(points)?);
-            }
-        }
-        Ok(all)
-    }
-
-    /// Measures rows against one peer at a time, so that no other peer uses the machine.
-    fn measure_together(&mut self, points: &[Point]) -> anyhow::Result<Vec<Measurement>> {
-        let setup = points[0].setup;
         let directory = self.next_directory()?;
-        let mut ours = self.start_ours(setup, &directory)?;
-        if setup.follower_dead {
-            ours.kill(false)?;
-        }
+        let ours = start_ours(group, &directory);
         let mut all: Vec<Vec<Measurement>> = vec![Vec::new(); points.len()];
         for &kind in &self.options.peers {
             if !points.iter().any(|point| point.peers.contains(&kind)) {
                 continue;
             }
-            let mut peer = Peer::start(kind, &directory, setup.snapshots)?;
-            if setup.follower_dead && peer.is_cluster() {
-                peer.kill(false)?;
-            }
-            let mut keys = None;
+            let peer = Peer::start(kind, &directory)?;
+            let mut filled = false;
             for (point, all) in points.iter().zip(&mut all) {
                 if point.peers.contains(&kind) {
                     eprintln!("- {}, beside {}", point.title, kind.name());
-                    let since = SystemTime::now();
-                    let filled = keys.replace(point.keys()) == Some(point.keys());
-                    let mut one = self.bench(point, &ours, Some((kind, &peer)), filled)?;
-                    if setup.snapshots {
-                        for of in [OURS, kind.name()] {
-                            one.caveats.extend(snapshots::caveat(of, &directory.join(of), since));
-                        }
-                    }
-                    all.push(one);
+                    all.push(self.bench(point, &ours, Some((kind, &peer)), filled)?);
+                    filled = true;
                 }
             }
         }
@@ -110,11 +75,6 @@ impl<'a> Run<'a> {
         drop(ours);
         fs::remove_dir_all(&directory).context("the servers' data")?;
         Ok(all.concat())
-    }
-
-    /// Starts a Flotilla cluster.
-    pub(super) fn start_ours(&self, setup: Setup, directory: &Path) -> anyhow::Result<Ours> {
-        Ours::start(setup, directory, self.sets)
     }
 
     /// A new directory for the data of a set of servers.
@@ -129,14 +89,13 @@ impl<'a> Run<'a> {
     fn bench(
         &self,
         point: &Point,
-        ours: &Ours,
+        ours: &Cluster,
         peer: Option<(Kind, &Peer)>,
         filled: bool,
     ) -> anyhow::Result<Measurement> {
         let Options { seconds, rounds, quick, no_gate, .. } = *self.options;
-        let mut bench = flotilla();
-        bench.args(["bench", "--json", "--at", &ours.addresses(point.clients)?]);
-        bench.args(["--pids", &joined(&ours.pids())]).args(&point.arguments);
+        let mut bench = ours.verb(&["bench", "--json"]);
+        bench.args(["--pids", &joined(&pids(ours))]).args(&point.arguments);
         bench.args(["--seconds", &seconds.to_string(), "--rounds", &rounds.to_string()]);
         if filled {
             bench.arg("--filled");
@@ -156,95 +115,30 @@ impl<'a> Run<'a> {
             peer: peer.map(|(kind, _)| kind),
             ours: rows.next().context("bench measured nothing")?,
             theirs: rows.next(),
-            caveats: caveats(&report, point.setup),
+            caveats: caveats(&report),
         })
     }
-
-    /// Kills leaders under load, alternating which system goes first. Reports the run with the
-    /// median gap.
-    fn kill_leaders(&mut self, point: &Point) -> anyhow::Result<Vec<Measurement>> {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-        for round in 0..self.options.rounds.get() {
-            eprintln!("- {}, round {}", point.title, round + 1);
-            for turn in 0..2 {
-                if (round + turn) % 2 == 0 {
-                    ours.push(self.kill_ours(point)?);
-                } else if let Some(&kind) = point.peers.first() {
-                    theirs.push(self.kill_theirs(point, kind)?);
-                }
-            }
-        }
-        let ours = median_gap(ours).context("a round of ours")?;
-        let theirs = median_gap(theirs);
-        let peer = theirs.as_ref().and(point.peers.first().copied());
-        Ok(vec![Measurement { point: point.clone(), peer, ours, theirs, caveats: vec![] }])
-    }
-
-    fn kill_ours(&mut self, point: &Point) -> anyhow::Result<Value> {
-        let directory = self.next_directory()?;
-        let mut ours = self.start_ours(point.setup, &directory)?;
-        let addresses = ours.addresses(Clients::AllNodes)?;
-        let row = Self::bench_while(point, &addresses, || ours.kill(true))?;
-        drop(ours);
-        fs::remove_dir_all(&directory).context("the servers' data")?;
-        Ok(row)
-    }
-
-    fn kill_theirs(&mut self, point: &Point, kind: Kind) -> anyhow::Result<Value> {
-        let directory = self.next_directory()?;
-        let mut peer = Peer::start(kind, &directory, point.setup.snapshots)?;
-        let row = Self::bench_while(point, &peer.addresses(), || peer.kill(true))?;
-        drop(peer);
-        fs::remove_dir_all(&directory).context("the servers' data")?;
-        Ok(row)
-    }
-
-    /// Runs a load, triggers an event in the middle, and returns the report row.
-    fn bench_while(
-        point: &Point,
-        addresses: &str,
-        act: impl FnOnce() -> anyhow::Result<()>,
-    ) -> anyhow::Result<Value> {
-        let seconds = (BEFORE_KILL + AFTER_KILL).as_secs().to_string();
-        let mut bench = flotilla();
-        bench.args(["bench", "--json", "--at", addresses, "--seconds", &seconds]);
-        bench.args(&point.arguments).args(["--warmup", "0"]);
-        let bench = bench.stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn();
-        let bench = bench.context("flotilla bench")?;
-        // The load runs for a fixed time: there is no condition to wait for.
-        thread::sleep(BEFORE_KILL);
-        let acted = act();
-        let output = bench.wait_with_output().context("flotilla bench")?;
-        acted?;
-        ensure!(output.status.success(), "flotilla bench has failed ({})", output.status);
-        let report: Value = serde_json::from_slice(&output.stdout).context("its JSON")?;
-        let row = report["results"][0].clone();
-        let broken = number(&row, "/broken_connections").unwrap_or_default();
-        ensure!(
-            broken > 0.0,
-            "no connection broke: the leader was killed before or after the load"
-        );
-        Ok(row)
-    }
 }
 
-/// The row whose longest gap between replies is the median.
-fn median_gap(mut rows: Vec<Value>) -> Option<Value> {
-    let gap = |row: &Value| number(row, "/longest_gap_millis").unwrap_or_default();
-    rows.sort_by(|a, b| gap(a).total_cmp(&gap(b)));
-    let gaps: Vec<Value> = rows.iter().map(|row| row["longest_gap_millis"].clone()).collect();
-    let middle = rows.len().checked_sub(1)? / 2;
-    let mut row = rows.swap_remove(middle);
-    row["gaps_millis"] = Value::Array(gaps);
-    Some(row)
+/// Starts the Flotilla cluster of a group.
+pub(super) fn start_ours(group: Group, directory: &Path) -> Cluster {
+    let mut cluster = match group {
+        Group::Default => program::cluster(3, 1, directory),
+        Group::FiveNodes => program::cluster(5, 5, directory),
+    };
+    // As `serve` places them.
+    cluster.flags.push("--spread-leaders");
+    cluster.start()
 }
 
-/// The caveats of a report, except those that the setup causes on purpose.
-fn caveats(report: &Value, setup: Setup) -> Vec<String> {
-    let caveats = report["caveats"].as_array().map_or(&[][..], Vec::as_slice);
-    let caveats = caveats.iter().filter_map(Value::as_str);
-    let is_meant = |caveat: &&str| setup.follower_dead && caveat.ends_with("does not answer");
-    caveats.filter(|caveat| !is_meant(caveat)).map(str::to_owned).collect()
+/// The process ids of all nodes.
+pub(super) fn pids(cluster: &Cluster) -> Vec<u32> {
+    cluster.running().into_iter().map(|place| cluster.process_id(place)).collect()
+}
+
+fn caveats(report: &Value) -> Vec<String> {
+    let caveats = report["caveats"].as_array().into_iter().flatten();
+    caveats.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 /// Joins process ids with commas, for a command line.
@@ -258,29 +152,4 @@ pub(super) fn load_one(addresses: &str, requests: u32) -> Command {
     bench.args(["bench", "--json", "--at", addresses, "--connections", "1", "--keys", "1"]);
     bench.args(["--workload", "set", "--warmup", "0", "--requests", &requests.to_string()]);
     bench
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn a_node_that_was_killed_is_no_caveat() {
-        let gone = "the node at 127.0.0.1:7302 does not answer";
-        let report = json!({ "caveats": [gone, "this program is a debug build"] });
-        let mut setup = Setup { nodes: 3, shards: 1, snapshots: false, follower_dead: true };
-        assert_eq!(caveats(&report, setup), ["this program is a debug build"]);
-        setup.follower_dead = false;
-        assert_eq!(caveats(&report, setup).len(), 2);
-    }
-
-    #[test]
-    fn the_median_gap_stands_for_all() {
-        let rows = [30.0, 10.0, 20.0].map(|gap| json!({ "longest_gap_millis": gap })).to_vec();
-        let row = median_gap(rows).expect("there are three");
-        assert_eq!(row["longest_gap_millis"], 20.0);
-        assert_eq!(row["gaps_millis"], json!([10.0, 20.0, 30.0]));
-        assert!(median_gap(vec![]).is_none());
-    }
 }

@@ -9,7 +9,7 @@ use super::points::Group;
 /// The workloads, the peers and the length of the measurements.
 #[derive(Debug, PartialEq, clap::Args)]
 pub(crate) struct Options {
-    /// Measure only these groups of rows, in this order; all of them take hours
+    /// Measure only these groups of rows, in this order
     #[arg(long = "rows", value_name = "NAME", value_delimiter = ',')]
     #[arg(value_enum, default_values_t = Group::ALL, hide_default_value = true)]
     pub(super) groups: Vec<Group>,
@@ -32,7 +32,7 @@ pub(crate) struct Options {
     /// Store the servers' data below this directory
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     pub(super) data: PathBuf,
-    /// Write the page and the plot here [default: target/bench-vs]
+    /// Write the page here [default: target/bench-vs]
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) out: Option<PathBuf>,
     /// Use this binary of Flotilla instead of building one
@@ -57,8 +57,8 @@ mod tests {
         let options = parse("").expect("nothing is right");
         assert_eq!((options.rounds.get(), options.quick), (7, false));
         assert_eq!(options.groups, Group::ALL);
-        let options = parse("--rows open,ycsb --quick --peers redis").expect("they are right");
-        assert_eq!(options.groups, [Group::Open, Group::Ycsb]);
+        let options = parse("--rows five-nodes --quick --peers redis").expect("they are right");
+        assert_eq!(options.groups, [Group::FiveNodes]);
         assert_eq!((options.peers, options.rounds.get()), (vec![Kind::Redis], 2));
         assert_eq!(parse("--quick --rounds 3").expect("they are right").rounds.get(), 3);
     }

@@ -6,7 +6,6 @@ use serde_json::Value;
 
 use super::measure::{Measurement, number};
 use super::peers::Kind;
-use super::points::Group;
 use super::syncs::Synced;
 
 /// The table's columns before those of the peers.
@@ -20,27 +19,11 @@ pub(super) fn markdown(all: &[Measurement], synced: &[Synced], foot: &str) -> St
     }
     let columns = HEADER.matches('|').count() - 2 + Kind::ALL.len();
     let _ = writeln!(out, "\n|---|{}", "--:|".repeat(columns));
-    let (gaps, rows): (Vec<_>, Vec<_>) =
-        all.iter().partition(|one| one.point.group == Group::LeaderKilled);
-    for group in rows.chunk_by(|a, b| a.point.group == b.point.group) {
+    for group in all.chunk_by(|a, b| a.point.group == b.point.group) {
         let _ = writeln!(out, "| **{}** {}", group[0].point.group.title(), "|".repeat(columns + 1));
         for row in group.chunk_by(|a, b| a.point == b.point) {
             out.push_str(&line(row));
         }
-    }
-    for one in gaps {
-        let _ = writeln!(
-            out,
-            "\n{}, {}: Flotilla {}{}.",
-            one.point.group.title(),
-            one.point.title,
-            gap(&one.ours),
-            one.peer.zip(one.theirs.as_ref()).map_or_else(String::new, |(peer, row)| format!(
-                ", {} {}",
-                peer.title(),
-                gap(row)
-            )),
-        );
     }
     out.push_str("\nSyncs of each server while clients got their replies:");
     for Synced { system, replies, syncs } in synced {
@@ -53,7 +36,7 @@ pub(super) fn markdown(all: &[Measurement], synced: &[Synced], foot: &str) -> St
 }
 
 /// Renders one workload: Flotilla as measured against the first peer, then each peer.
-fn line(row: &[&Measurement]) -> String {
+fn line(row: &[Measurement]) -> String {
     let ours = &row[0].ours;
     let times = |of| {
         number(ours, &format!("/ratios/{of}/median"))
@@ -83,14 +66,6 @@ fn speed(row: &Value) -> String {
         thousands(number(row, "/operations_per_second").unwrap_or_default()),
         micros(number(row, "/latency_micros/p99")),
     )
-}
-
-/// The median of the longest times without a reply, and the shortest and longest of them.
-fn gap(row: &Value) -> String {
-    let gaps = row["gaps_millis"].as_array().map_or(&[][..], Vec::as_slice);
-    let end = |gap: Option<&Value>| gap.and_then(Value::as_f64).unwrap_or_default();
-    let median = number(row, "/longest_gap_millis").unwrap_or_default();
-    format!("{median:.0} ms ({:.0} to {:.0})", end(gaps.first()), end(gaps.last()))
 }
 
 /// Renders the caveats. A noisy machine causes several per row, so these are only counted.
@@ -133,15 +108,6 @@ pub(super) fn caveats(all: &[Measurement]) -> Vec<String> {
     caveats
 }
 
-/// The ratio that a group compares, as `[low, median, high]`. An unknown bound equals the median.
-pub(super) fn ratio(kind: Group, ours: &Value) -> Option<[f64; 3]> {
-    let of = if kind == Group::Open { "p99" } else { "operations_per_second" };
-    let ratio = ours.pointer(&format!("/ratios/{of}"))?;
-    let median = number(ratio, "/median")?;
-    let end = |at: &str| number(ratio, at).unwrap_or(median);
-    Some([end("/interval/0"), median, end("/interval/1")])
-}
-
 fn thousands(number: f64) -> String {
     let digits = format!("{number:.0}");
     let mut out = String::new();
@@ -164,9 +130,10 @@ fn micros(micros: Option<f64>) -> String {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
     use crate::bench_vs::options::Options;
+    use crate::bench_vs::points::Group;
     use serde_json::json;
 
     fn row(throughput: f64) -> Value {
@@ -178,7 +145,7 @@ pub(super) mod tests {
     }
 
     /// A row of this group, measured beside all peers.
-    pub(crate) fn measured(group: Group) -> Vec<Measurement> {
+    fn measured(group: Group) -> Vec<Measurement> {
         let options: Options = crate::parsed("").expect("nothing is right");
         let point = group.points(&options).remove(0);
         let ratio = json!({ "median": 1.5, "interval": [1.4, 1.62], "pairs": 7 });
@@ -199,17 +166,17 @@ pub(super) mod tests {
     #[test]
     fn a_workload_has_a_row_and_a_system_a_column() {
         let synced = [Synced { system: "redis".to_owned(), replies: 100, syncs: vec![101] }];
-        let mut all = measured(Group::Closed);
+        let mut all = measured(Group::Default);
         all.pop();
         let page = markdown(&all, &synced, "a machine");
         for line in [
             "| | Flotilla | p50 | CPU | rate × | busiest × | redis-server | etcd |",
             "|---|--:|--:|--:|--:|--:|--:|--:|",
-            "| **Closed loop** ||||||||",
-            "| SET, 16 connections | 1,234,567 · 123 µs | 8.0 µs | ? | 1.50 | – | \
+            "| **Three nodes, one shard** ||||||||",
+            "| SET | 1,234,567 · 123 µs | 8.0 µs | ? | 1.50 | – | \
              2,000 · 123 µs | – |",
             "Syncs of each server while clients got their replies: redis: 101 for 100;",
-            "- SET, 16 connections: it was loud",
+            "- SET: it was loud",
         ] {
             assert!(page.lines().any(|one| one == line), "{line}\nis not in\n{page}");
         }
@@ -217,7 +184,7 @@ pub(super) mod tests {
 
     #[test]
     fn noise_is_told_once_and_what_went_wrong_in_full() {
-        let mut all = measured(Group::Closed);
+        let mut all = measured(Group::Default);
         let noise = "redis 7, set: 3 of 6 rounds were disturbed; the first: a probe was off";
         all[0].caveats = vec![noise.to_owned()];
         let told = remarks(&all);
@@ -225,16 +192,5 @@ pub(super) mod tests {
         assert!(!told.contains("redis 7") && told.ends_with(": it was loud\n"), "{told}");
         all.truncate(1);
         assert!(!remarks(&all).contains("Not to be quoted"));
-    }
-
-    #[test]
-    fn gaps_are_told_in_a_sentence() {
-        let mut all = measured(Group::LeaderKilled);
-        all.truncate(1);
-        let gaps = json!({ "longest_gap_millis": 312.4, "gaps_millis": [250.0, 312.4, 400.1] });
-        (all[0].ours, all[0].theirs) = (gaps.clone(), Some(gaps));
-        let page = markdown(&all, &[], "");
-        let told = "Flotilla 312 ms (250 to 400), redis-server 312 ms (250 to 400).";
-        assert!(page.contains(told), "{page}");
     }
 }

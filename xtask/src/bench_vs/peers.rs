@@ -2,8 +2,8 @@
 //!
 //! | server | settings beside its defaults |
 //! |---|---|
-//! | `redis-server` | `appendonly yes`, `appendfsync always`; `save ""` and no rewriting of the log, which would cost it, but for the rows with snapshots, where it saves every second |
-//! | `etcd`, three of them | room for 8 GiB, the most its makers advise, since a run writes more than the 2 GiB it has else; for the rows with snapshots one after every thousand entries |
+//! | `redis-server` | `appendonly yes`, `appendfsync always`; `save ""` and no rewriting of the log, which would cost it |
+//! | `etcd`, three of them | room for 8 GiB, the most its makers advise, since a run writes more than the 2 GiB it has else |
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -88,13 +88,13 @@ pub(super) struct Peer {
 
 impl Peer {
     /// Starts the servers with their data in `data`, and waits until they are ready.
-    pub(super) fn start(kind: Kind, data: &Path, snapshots: bool) -> anyhow::Result<Self> {
+    pub(super) fn start(kind: Kind, data: &Path) -> anyhow::Result<Self> {
         let data = data.join(kind.name());
         fs::create_dir_all(&data).with_context(|| format!("can't create {}", data.display()))?;
         let mut peer = Self { kind, servers: Vec::new() };
         match kind {
-            Kind::Redis => peer.start_redis(&data, snapshots)?,
-            Kind::Etcd => peer.start_etcd(&data, snapshots)?,
+            Kind::Redis => peer.start_redis(&data)?,
+            Kind::Etcd => peer.start_etcd(&data)?,
         }
         let until = Instant::now() + START_TIMEOUT;
         while !peer.serves() {
@@ -110,17 +110,17 @@ impl Peer {
         Ok(peer)
     }
 
-    fn start_redis(&mut self, data: &Path, snapshots: bool) -> anyhow::Result<()> {
+    fn start_redis(&mut self, data: &Path) -> anyhow::Result<()> {
         let [port] = free_ports()?;
         let mut redis = Command::new("redis-server");
         redis.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--dir"]).arg(data);
         redis.args(["--appendonly", "yes", "--appendfsync", "always"]);
-        redis.args(["--save", if snapshots { "1 1" } else { "" }]);
+        redis.args(["--save", ""]);
         redis.args(["--auto-aof-rewrite-percentage", "0", "--daemonize", "no"]);
         self.spawn(port, redis, data)
     }
 
-    fn start_etcd(&mut self, data: &Path, snapshots: bool) -> anyhow::Result<()> {
+    fn start_etcd(&mut self, data: &Path) -> anyhow::Result<()> {
         let ports: [u16; 2 * ETCD_NODES] = free_ports()?;
         let (clients, links) = ports.split_at(ETCD_NODES);
         let url = |port: &u16| format!("http://127.0.0.1:{port}");
@@ -137,9 +137,6 @@ impl Peer {
             etcd.args(["--initial-advertise-peer-urls", &url(link)]);
             etcd.args(["--initial-cluster", &members.join(","), "--initial-cluster-state", "new"]);
             etcd.args(["--quota-backend-bytes", "8589934592"]);
-            if snapshots {
-                etcd.args(["--snapshot-count", "1000"]);
-            }
             self.spawn(*client, etcd, data)?;
         }
         Ok(())
@@ -172,24 +169,6 @@ impl Peer {
 
     pub(super) fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(|(_, server)| server.id()).collect()
-    }
-
-    /// Whether the system has a leader to kill.
-    pub(super) fn is_cluster(&self) -> bool {
-        self.servers.len() > 1
-    }
-
-    /// Kills the leader or a follower with `SIGKILL`.
-    pub(super) fn kill(&mut self, is_leader: bool) -> anyhow::Result<()> {
-        let leads = |port: u16| {
-            http_get(port, "/metrics")
-                .is_ok_and(|body| body.lines().any(|line| line == "etcd_server_is_leader 1"))
-        };
-        let found = self.servers.iter().position(|&(port, _)| leads(port) == is_leader);
-        let (_, mut server) = self.servers.remove(found.context("no server is of that kind")?);
-        server.kill()?;
-        server.wait()?;
-        Ok(())
     }
 }
 

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::measure::{Run, load_one};
+use super::measure::{Run, load_one, pids, start_ours};
 use super::peers::Peer;
-use super::points::{Clients, Setup};
-use crate::cluster::json_of;
+use super::points::Group;
+use crate::program::json_of;
 
 /// The number of replies to trace.
 const REPLIES: u32 = 100;
@@ -60,14 +60,13 @@ impl Synced {
 pub(super) fn check(run: &mut Run<'_>) -> anyhow::Result<Vec<Synced>> {
     eprintln!("Does each server sync before it acknowledges?");
     let directory = run.next_directory()?;
-    let setup = Setup { nodes: 3, shards: 1, snapshots: false, follower_dead: false };
-    let ours = run.start_ours(setup, &directory)?;
-    let leader = ours.addresses(Clients::Leader)?;
+    let ours = start_ours(Group::Default, &directory);
+    let leader = ours.address(ours.leader(1));
     let mut all =
-        vec![check_with_retries("Flotilla, three nodes", &leader, &ours.pids(), &directory)?];
+        vec![check_with_retries("Flotilla, three nodes", &leader, &pids(&ours), &directory)?];
     drop(ours);
     for &kind in &run.options.peers {
-        let peer = Peer::start(kind, &directory, false)?;
+        let peer = Peer::start(kind, &directory)?;
         all.push(check_with_retries(kind.title(), &peer.addresses(), &peer.pids(), &directory)?);
     }
     for synced in &all {

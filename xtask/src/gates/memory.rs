@@ -22,9 +22,9 @@ use flotilla_testkit::RedisServer;
 
 use super::Update;
 use super::bounds::{Measure, number, settle};
-use crate::cluster;
 use crate::connection::Connection;
-use node::{Node, PORT, memory_of};
+use crate::program;
+use node::{Node, memory_of};
 
 /// The number of keys for which there is a bound.
 const KEYS: u64 = 10_000_000;
@@ -72,7 +72,7 @@ struct Taken {
 
 /// Runs the verb.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    cluster::use_or_build(options.program.as_deref())?;
+    program::use_or_build(options.program.as_deref())?;
     let directory = options.data.join(format!("flotilla-memory-{}", std::process::id()));
     fs::create_dir_all(&directory)
         .with_context(|| format!("can't create {}", directory.display()))?;
@@ -107,7 +107,7 @@ fn measure_node(keys: u64, directory: &Path) -> anyhow::Result<Taken> {
     let empty = settled(memory)?;
     let per_key = |bytes: u64| bytes.saturating_sub(empty) as f64 / keys as f64;
     eprintln!("setting {keys} keys");
-    let mut client = Connection::open(PORT)?;
+    let mut client = Connection::open(node.port())?;
     set_all(&mut client, 0..keys)?;
     wait_for_snapshots(&node)?;
     let filled = settled(memory)?;

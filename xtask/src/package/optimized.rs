@@ -7,10 +7,8 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 
 use super::output;
-use crate::cluster::{self, Cluster, Shape};
-use crate::{cargo, root, succeed, target};
+use crate::{cargo, program, root, succeed, target};
 
-const PORT: u16 = 7301;
 /// The arguments of each training run of `flotilla bench`.
 const TRAINING: [&str; 3] =
     ["--connections 1", "--connections 50", "--connections 50 --pipeline 16"];
@@ -23,19 +21,16 @@ pub(super) fn build() -> anyhow::Result<PathBuf> {
     let work = tempfile::tempdir_in(fs::canonicalize(target())?)?;
     let work = work.path();
     let program = compile(&format!("-Cprofile-generate={}", work.join("counts").display()))?;
-    cluster::use_or_build(Some(&program))?;
+    program::use_or_build(Some(&program))?;
     for shards in [1, 3] {
-        let data = &work.join(format!("data-{shards}"));
-        let nodes = Cluster::start(&Shape { nodes: 3, shards, port: PORT, data, more: &[] })?;
+        let mut nodes = program::cluster(3, shards, work).start();
         for load in TRAINING {
-            let mut bench = cluster::flotilla();
-            let all = [0, 1, 2].map(|node| format!("127.0.0.1:{}", PORT + node)).join(",");
-            bench.args(["bench", "--at", &all, "--json", "--seconds", "1", "--warmup", "0"]);
+            let mut bench = nodes.verb(&["bench", "--json", "--seconds", "1", "--warmup", "0"]);
             bench.args(["--workload", "set,get,mixed,mget,eval"]).args(load.split(' '));
-            cluster::json_of(bench)?;
+            program::json_of(bench)?;
         }
         // A process writes its counts only when it exits by itself.
-        nodes.stop()?;
+        nodes.parent().interrupt();
     }
     output(work, &["llvm-profdata", "merge", "-o", "merged", "counts"])?;
     compile(&format!("-Cprofile-use={}", work.join("merged").display()))

@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use flotilla_resp::encode_command;
 
-use super::node::{Node, PORT, memory_of};
+use super::node::{Node, memory_of};
 use super::{number, settled, start_redis, wait_for_snapshots};
 use crate::connection::Connection;
 
@@ -73,7 +73,7 @@ pub(super) fn run(directory: &Path) -> anyhow::Result<()> {
 
 fn of_node(data: &Path, kind: &Kind, size: (u64, u64)) -> anyhow::Result<f64> {
     let node = Node::start(data)?;
-    let mut client = Connection::open(PORT)?;
+    let mut client = Connection::open(node.port())?;
     let mut at_rest = || {
         // Each shard compacts its log after a snapshot. A snapshot that began earlier leaves
         // entries behind.
@@ -89,7 +89,7 @@ fn of_node(data: &Path, kind: &Kind, size: (u64, u64)) -> anyhow::Result<f64> {
         settled(|| Ok(node.memory()))
     };
     let empty = at_rest()?;
-    let mut other = Connection::open(PORT)?;
+    let mut other = Connection::open(node.port())?;
     fill(&mut other, kind, size)?;
     Ok(per_element(at_rest()?, empty, size))
 }
