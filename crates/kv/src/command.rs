@@ -226,7 +226,7 @@ pub enum FurtherKeys {
     Counted(usize),
     /// Like `Counted`, but a value follows each key.
     CountedPairs(usize),
-    /// After each of these lower-case keywords, searching from this argument index on.
+    /// After the last of these lower-case keywords, searching from this argument index on.
     After(usize, &'static [&'static str]),
     /// After the keyword `STREAMS`, at this argument index or later; one id per key follows.
     Streams(usize),

@@ -26,6 +26,7 @@ mod call;
 mod effects;
 mod events;
 mod failure;
+mod ownership;
 mod work;
 
 #[doc(hidden)]
@@ -52,6 +53,7 @@ use effects::Recording;
 pub(crate) use failure::Failure;
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
+use ownership::WritableKeys;
 #[doc(hidden)]
 pub use work::ELEMENT_BYTES;
 pub(crate) use work::{
@@ -89,7 +91,9 @@ impl ShardState {
         if keyspace.records_commands() || self.documents.is_some() {
             return self.write_recorded(scope, args, hash, out);
         }
-        if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
+        if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set())
+            && scope.owned.has_key(slot, key)
+        {
             let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
             keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
             encode::ok(out);
@@ -146,7 +150,8 @@ impl ShardState {
             scope.now_ms = self.clock_without_expiry(spec, args, scope.now_ms);
         }
         let context = self.replay_context(scope.now_ms);
-        let recording = Recording::begin(&mut self.keyspace, (spec, args), scope.now_ms);
+        let recording =
+            Recording::begin(&mut self.keyspace, (spec, args), scope.now_ms, self.context.level);
         let is_within_limits = if self.keyspace.has_listeners() {
             events::write_and_notify(self, &scope, args, out)
         } else {
@@ -180,9 +185,7 @@ impl ShardState {
         let done = match admit(scope, args) {
             None => Err(rejection_error(args)),
             Some(spec) => match spec.run {
-                Run::Write(run) => several_slots(scope, spec, args).and_then(|has_several_slots| {
-                    run(&mut WriteCall { state: self, scope, args, spec, has_several_slots }, out)
-                }),
+                Run::Write(run) => self.run_write(run, scope, spec, args, out),
                 Run::Read(run) => {
                     let seed = self.next_seed();
                     run_read(
@@ -204,6 +207,24 @@ impl ShardState {
         );
         finish_reply(done, start, out);
         !is_at_limit
+    }
+
+    /// Calls the function of a write, which may change only its own keys in this shard.
+    #[inline]
+    fn run_write(
+        &mut self,
+        run: WriteFn,
+        scope: &Scope<'_>,
+        spec: &'static Spec,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        let level = self.context.level;
+        let has_several_slots = several_slots(scope, spec, args, level)?;
+        let writable = WritableKeys::of(scope, spec, args, level)?;
+        let mut call = WriteCall { state: self, scope, args, spec, has_several_slots, writable };
+        run(&mut call, out)?;
+        call.writable.outcome()
     }
 }
 
@@ -289,28 +310,38 @@ fn run_read(run: ReadFn, mut call: ReadCall<'_>, out: &mut Vec<u8>) -> Result<()
     if spec.has_one_key() && spec.one_slot(args) != Ok(scope.slot) {
         return Err(Failure::CrossSlot);
     }
-    call.has_several_slots = several_slots(scope, spec, args)?;
+    call.has_several_slots = several_slots(scope, spec, args, call.level())?;
     run(&call, out)
 }
 
 /// Whether a command's keys are in several slots, all owned by this shard. The first key must be in
 /// the slot to which the command was sent.
 #[inline]
-fn several_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool, Failure> {
+fn several_slots(
+    scope: &Scope<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+    level: u8,
+) -> Result<bool, Failure> {
     if spec.has_one_key() || !spec.has_keys() {
         Ok(false)
     } else {
-        compare_slots(scope, spec, args)
+        compare_slots(scope, spec, args, level)
     }
 }
 
 #[inline(never)]
-fn compare_slots(scope: &Scope<'_>, spec: &Spec, args: Args<'_>) -> Result<bool, Failure> {
+fn compare_slots(
+    scope: &Scope<'_>,
+    spec: &Spec,
+    args: Args<'_>,
+    level: u8,
+) -> Result<bool, Failure> {
     if spec.only_key(args).is_some_and(|key| Some(slot_of(key)) == scope.slot) {
         return Ok(false);
     }
     let mut slots =
-        spec.keys(args).map_err(|_| Failure::Syntax)?.map(|(_, key)| (slot_of(key), key));
+        spec.keys_at(args, level).map_err(|_| Failure::Syntax)?.map(|(_, key)| (slot_of(key), key));
     let first = slots.next().map(|(slot, _)| slot);
     if first.is_some() && first != scope.slot {
         return Err(Failure::CrossSlot);

@@ -13,6 +13,8 @@ pub use command_set::CommandSet;
 pub use denied::{Denied, Refusal};
 pub use pattern::{KeyPattern, Pattern};
 
+use flotilla_shard::FEATURE_LEVEL;
+
 use crate::args::Args;
 use crate::command::{KeyUse, Role, Spec};
 
@@ -48,16 +50,30 @@ impl Permissions {
     /// Decides whether a request may run. Every command passes this check, whether a client or a
     /// script sends the command.
     pub fn authorize(&self, spec: &Spec, args: Args<'_>) -> Result<(), Refusal> {
-        self.check(spec, args).map_err(Refusal::Denied)?;
-        self.sort_error(spec, args).map_or(Ok(()), |error| Err(Refusal::Sort(error)))
+        self.authorize_at(spec, args, FEATURE_LEVEL)
+    }
+
+    /// Like `authorize`, for a script's command in an entry of this feature level.
+    pub(crate) fn authorize_at(
+        &self,
+        spec: &Spec,
+        args: Args<'_>,
+        level: u8,
+    ) -> Result<(), Refusal> {
+        self.check_at(spec, args, level).map_err(Refusal::Denied)?;
+        self.sort_error(spec, args, level).map_or(Ok(()), |error| Err(Refusal::Sort(error)))
     }
 
     /// Checks the command, keys and channels that a request names, as `ACL DRYRUN` does. Of several
     /// reasons for a denial, returns the most specific one.
     pub fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+        self.check_at(spec, args, FEATURE_LEVEL)
+    }
+
+    fn check_at(&self, spec: &Spec, args: Args<'_>, level: u8) -> Result<(), Denied> {
         let mut reason = Denied::Command;
         for grant in &self.grants {
-            match grant.check(spec, args) {
+            match grant.check(spec, args, level) {
                 Ok(()) => return Ok(()),
                 Err(denied) => reason = reason.max(denied),
             }
@@ -66,19 +82,23 @@ impl Permissions {
     }
 
     /// The error of a `SORT` that reads keys by a pattern, unless all keys may be read.
-    fn sort_error(&self, spec: &Spec, args: Args<'_>) -> Option<String> {
+    fn sort_error(&self, spec: &Spec, args: Args<'_>, level: u8) -> Option<String> {
         if spec.role != Role::Sort {
             return None;
         }
         let option = option_with_pattern(args)?;
         let text =
             format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
-        (!self.allows_with_all_keys(spec, args)).then_some(text)
+        (!self.allows_with_all_keys_at(spec, args, level)).then_some(text)
     }
 
     /// Whether one grant allows both this request and the reading of every key.
     pub fn allows_with_all_keys(&self, spec: &Spec, args: Args<'_>) -> bool {
-        self.grants.iter().any(|it| it.reads_all_keys() && it.check(spec, args).is_ok())
+        self.allows_with_all_keys_at(spec, args, FEATURE_LEVEL)
+    }
+
+    fn allows_with_all_keys_at(&self, spec: &Spec, args: Args<'_>, level: u8) -> bool {
+        self.grants.iter().any(|it| it.reads_all_keys() && it.check(spec, args, level).is_ok())
     }
 
     /// Whether a channel is allowed, or the channels of a pattern.
@@ -105,12 +125,12 @@ impl Grant {
     }
 
     /// Checks a request, and returns the first reason for a denial.
-    fn check(&self, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+    fn check(&self, spec: &Spec, args: Args<'_>, level: u8) -> Result<(), Denied> {
         if !self.commands.allows(spec, args) {
             return Err(Denied::Command);
         }
         if !self.has_all_keys && spec.has_keys() {
-            let mut uses = spec.key_uses(args);
+            let mut uses = spec.key_uses_at(args, level);
             let denied = uses.find(|(_, key, wanted)| !self.allows_key(key, *wanted));
             if let Some((at, ..)) = denied {
                 return Err(Denied::Key(at));

@@ -88,6 +88,7 @@ impl SlotSet {
     }
 
     /// Whether a key of this slot belongs to the shard that has these slots.
+    #[inline]
     pub(crate) fn has_key(&self, slot: Slot, key: &[u8]) -> bool {
         match self.pins.as_deref() {
             None => self.contains(slot),

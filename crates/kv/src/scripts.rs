@@ -38,13 +38,13 @@ pub(crate) use all_keys::option;
 pub(crate) use attempt::{Attempt, eval};
 pub(crate) use budget::Budget;
 pub(crate) use cache::ScriptCache;
-pub(crate) use call::is_script;
 pub use call::{ScriptCall, declared_keys};
+pub(crate) use call::{declared_keys_at, is_script};
 pub use calls::{CallCount, CallReport, ScriptCalls};
 pub use needs::{Message, ScriptNeeds, ScriptOutput, ScriptReply};
 pub use node_commands::{is_question, receivers_question};
 pub use notes::ScriptNotes;
-pub(crate) use run::ELEMENT_WORK;
+pub(crate) use run::{ELEMENT_WORK, key_in_other_database_at};
 pub use run::{ScriptAccess, ScriptRun, Stop, key_in_other_database, with_engine};
 #[doc(hidden)]
 pub use run::{ScriptHost, pattern_keys, run_script_with};

@@ -59,12 +59,14 @@
 
 mod audit;
 mod item;
+mod misplaced;
 mod pieces;
 mod restore;
 mod trees;
 
 pub use audit::{Audit, Audited, KeySums};
 pub use item::SnapshotItem;
+pub use misplaced::MisplacedKeys;
 pub use pieces::SnapshotKey;
 pub(crate) use restore::KeyLoader;
 pub use restore::{DetachedPart, Restorer};

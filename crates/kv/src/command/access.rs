@@ -3,6 +3,8 @@
 //! Most commands always access their keys in the same way, as the table states. For `SET` and
 //! `BITFIELD`, whose keys are marked `variable_flags`, the options decide.
 
+use flotilla_shard::FEATURE_LEVEL;
+
 use super::{KeyFlag, Route, Spec, SubscriptionKind};
 use crate::args::Args;
 
@@ -35,6 +37,15 @@ impl Spec {
         &self,
         args: Args<'a>,
     ) -> impl Iterator<Item = (usize, &'a [u8], KeyUse)> + use<'a> {
+        self.key_uses_at(args, FEATURE_LEVEL)
+    }
+
+    /// Like `key_uses`, for the keys that an entry of this feature level finds.
+    pub(crate) fn key_uses_at<'a>(
+        &self,
+        args: Args<'a>,
+        level: u8,
+    ) -> impl Iterator<Item = (usize, &'a [u8], KeyUse)> + use<'a> {
         let first = key_use_of(self.flags_of_key(args, self.first_key as usize));
         let others = if self.other_key_flag_list.is_empty() {
             first
@@ -42,7 +53,7 @@ impl Spec {
             key_use_of(self.other_key_flag_list)
         };
         let first_key = self.first_key as usize;
-        let keys = self.keys(args).into_iter().flatten();
+        let keys = self.keys_at(args, level).into_iter().flatten();
         keys.map(move |(at, key)| (at, key, if at == first_key { first } else { others }))
     }
 
@@ -116,6 +127,12 @@ mod tests {
             ("BITFIELD a GET u8 0 SET u8 0 1", "a:rw"),
             ("BITFIELD a GET u8", "a:rw"),
             ("SORT a GET # STORE b", "a:r b:w"),
+            ("SORT a STORE store ALPHA", "a:r store:w"),
+            ("SORT a STORE b BY store GET STORE DESC", "a:r b:w"),
+            ("SORT a BY store ALPHA", "a:r"),
+            ("SORT a STORE by STORE b", "a:r b:w"),
+            ("GEORADIUS a 1 1 9 km STORE store ASC", "a:r store:w"),
+            ("GEORADIUSBYMEMBER a store 9 km STORE STOREDIST COUNT 1", "a:r STOREDIST:w"),
             ("ZUNIONSTORE a 2 b c", "a:w b:r c:r"),
             ("SINTERSTORE a b c", "a:w b:r c:r"),
             ("EVAL x 2 a b c", "a:rw b:rw"),

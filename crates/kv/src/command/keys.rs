@@ -4,8 +4,11 @@ use super::{FurtherKeys, Role, Spec};
 use crate::args::Args;
 use crate::commands::stream::reading::XreadArgs;
 use crate::parse::parse_i64;
-use flotilla_shard::{Slot, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, Gate, Slot, slot_of};
 use thiserror::Error;
+
+/// The options of `SORT` whose operand is a pattern of keys.
+const PATTERN_OPTIONS: &[&str] = &["by", "get"];
 
 /// An error in finding the keys of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -30,11 +33,51 @@ impl Spec {
         &self,
         args: Args<'a>,
     ) -> Result<impl Iterator<Item = (usize, &'a [u8])> + use<'a>, KeysError> {
+        self.keys_at(args, FEATURE_LEVEL)
+    }
+
+    /// The keys that an entry of this feature level finds. Replicated state may depend only on
+    /// these, so that old entries replay as they first ran.
+    pub(crate) fn keys_at<'a>(
+        &self,
+        args: Args<'a>,
+        level: u8,
+    ) -> Result<impl Iterator<Item = (usize, &'a [u8])> + use<'a>, KeysError> {
         let last = self.last_key_of(args.len())?;
         let every = args.iter().enumerate().take(last + 1);
         let step = (self.key_step as usize).max(1);
         let fixed = every.skip((self.first_key as usize).max(1)).step_by(step);
-        Ok(fixed.chain(self.further_keys.of(args)))
+        let destination = match self.further_keys {
+            FurtherKeys::After(from, keywords) => self.key_after(args, from, keywords, level),
+            _ => None,
+        };
+        Ok(fixed.chain(self.further_keys.listed_in(args)).chain(destination))
+    }
+
+    /// The operand of the last of `keywords`, among the options that begin at argument `from`.
+    #[cold]
+    fn key_after<'a>(
+        &self,
+        args: Args<'a>,
+        from: usize,
+        keywords: &[&str],
+        level: u8,
+    ) -> Option<(usize, &'a [u8])> {
+        if !Gate::OwnedWrites.is_open(level) {
+            // These levels take an operand that is named like a keyword for that keyword.
+            let pairs = args.iter().skip(from).zip(args.iter().enumerate().skip(from + 1));
+            return pairs.filter(|(word, _)| is_among(word, keywords)).last().map(|(_, key)| key);
+        }
+        let mut key = None;
+        let mut words = args.iter().enumerate().skip(from);
+        while let Some((_, word)) = words.next() {
+            if is_among(word, keywords) {
+                key = words.next().or(key);
+            } else if self.role == Role::Sort && is_among(word, PATTERN_OPTIONS) {
+                words.next();
+            }
+        }
+        key
     }
 
     /// The first argument of a request, if that is its only key. Much faster than [`Spec::keys`].
@@ -86,15 +129,18 @@ impl Spec {
 #[cold]
 fn names_patterns(args: Args<'_>) -> bool {
     let pairs = args.iter().skip(2).zip(args.iter().skip(3));
-    let mut patterns = pairs
-        .filter(|(word, _)| word.eq_ignore_ascii_case(b"by") || word.eq_ignore_ascii_case(b"get"));
+    let mut patterns = pairs.filter(|(word, _)| is_among(word, PATTERN_OPTIONS));
     patterns.any(|(_, pattern)| pattern.contains(&b'*'))
 }
 
+fn is_among(word: &[u8], keywords: &[&str]) -> bool {
+    keywords.iter().any(|keyword| word.eq_ignore_ascii_case(keyword.as_bytes()))
+}
+
 impl FurtherKeys {
-    /// The further keys of a request with their argument numbers; empty if the key count is invalid
-    /// or exceeds the arguments.
-    fn of(self, args: Args<'_>) -> impl Iterator<Item = (usize, &[u8])> {
+    /// The keys of a request that stand in a list, with their argument numbers; empty if the key
+    /// count is invalid or exceeds the arguments.
+    fn listed_in(self, args: Args<'_>) -> impl Iterator<Item = (usize, &[u8])> {
         let step = if matches!(self, Self::CountedPairs(_)) { 2 } else { 1 };
         let (skipped, count) = match self {
             Self::Counted(at) | Self::CountedPairs(at) => {
@@ -107,16 +153,7 @@ impl FurtherKeys {
             Self::Streams(_) => XreadArgs::parse(args).map_or((0, 0), XreadArgs::keys),
             Self::None | Self::After(..) => (0, 0),
         };
-        let (from, words) = match self {
-            Self::After(from, words) => (from, words),
-            _ => (args.len(), &[][..]),
-        };
-        let counted = args.iter().enumerate().skip(skipped).step_by(step).take(count);
-        let pairs = args.iter().skip(from).zip(args.iter().enumerate().skip(from + 1));
-        let is_one =
-            move |word: &[u8]| words.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
-        // If there are several keywords, the last one wins.
-        counted.chain(pairs.filter(move |(word, _)| is_one(word)).last().map(|(_, key)| key))
+        args.iter().enumerate().skip(skipped).step_by(step).take(count)
     }
 }
 

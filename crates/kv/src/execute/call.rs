@@ -6,6 +6,7 @@
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
 
+use super::ownership::WritableKeys;
 use super::random::Random;
 use super::{Failure, reply_max};
 use crate::args::Args;
@@ -209,6 +210,7 @@ pub(crate) struct WriteCall<'a> {
     pub(crate) args: Args<'a>,
     pub(crate) spec: &'static Spec,
     pub(crate) has_several_slots: bool,
+    pub(super) writable: WritableKeys<'a>,
 }
 
 impl<'a> WriteCall<'a> {
@@ -232,12 +234,20 @@ impl<'a> WriteCall<'a> {
         self.state.context.level
     }
 
+    /// Fails unless the command may change this key. The command then fails as a whole, even if its
+    /// function goes on. A command that moves data asks before it changes the source.
+    #[inline]
+    pub(crate) fn check_writable(&mut self, key: &[u8]) -> Result<(), Failure> {
+        self.writable.check(key)
+    }
+
     /// Edits the collection at a key, starting empty if absent. A collection left empty is removed.
     pub(crate) fn edit<T: Collection, R>(
         &mut self,
         key: &[u8],
         edit: impl FnOnce(&mut T) -> R,
     ) -> Result<R, Failure> {
+        self.check_writable(key)?;
         let (at, now_ms) = (self.table_of(key), self.scope.now_ms);
         // An edit that changes nothing is a use, too.
         self.state.keyspace.note_use(at, key);
@@ -260,7 +270,7 @@ impl<'a> WriteCall<'a> {
     /// Stores a collection at a key, replacing any value. An empty collection only removes the key.
     pub(crate) fn store<T: Collection>(&mut self, key: &[u8], made: T) {
         self.remove(key);
-        if made.is_empty() {
+        if made.is_empty() || self.check_writable(key).is_err() {
             return;
         }
         let at = self.table_of(key);
@@ -276,7 +286,7 @@ impl<'a> WriteCall<'a> {
     pub(crate) fn set_string(&mut self, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
-        } else {
+        } else if self.check_writable(key).is_ok() {
             self.state.keyspace.set(self.table_of(key), key, value, expires_at_ms);
         }
     }
@@ -293,14 +303,15 @@ impl<'a> WriteCall<'a> {
 
     /// Removes a key; returns whether it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
-        self.state.keyspace.remove(self.table_of(key), key, self.scope.now_ms)
+        self.check_writable(key).is_ok()
+            && self.state.keyspace.remove(self.table_of(key), key, self.scope.now_ms)
     }
 
     /// Sets or clears the expiry of a key; an expiry in the past removes the key.
     pub(crate) fn set_expiry(&mut self, key: &[u8], expires_at_ms: Option<u64>) {
         if expires_at_ms.is_some_and(|at_ms| at_ms <= self.scope.now_ms) {
             self.remove(key);
-        } else {
+        } else if self.check_writable(key).is_ok() {
             self.state.keyspace.set_expiry(
                 self.table_of(key),
                 key,

@@ -15,7 +15,7 @@ use crate::documents::DocumentKind;
 use crate::feed::Tag;
 use crate::functions::library_codes;
 use crate::keyspace::{Entry, Feeds, Keyspace, TableId};
-use crate::scripts::key_in_other_database;
+use crate::scripts::key_in_other_database_at;
 use crate::state::ShardState;
 use crate::transactions::ReplayContext;
 use crate::values::hash::{each_expiry, expiries};
@@ -32,6 +32,7 @@ pub(super) struct Recording<'a> {
     spec: &'static Spec,
     args: Args<'a>,
     now_ms: u64,
+    level: u8,
     /// The command's keys in this shard.
     keys: SmallVec<[NamedKey<'a>; 2]>,
     has_lent_key: bool,
@@ -74,14 +75,15 @@ impl<'a> Recording<'a> {
         keyspace: &mut Keyspace,
         (spec, args): (&'static Spec, Args<'a>),
         now_ms: u64,
+        level: u8,
     ) -> Option<Self> {
         let writes_keys = || spec.is_write() && !spec.is_own() && !spec.is_of_meta();
         let feeds = keyspace.feeds().filter(|_| writes_keys())?;
         let (start, keys) = (feeds.len(), SmallVec::new());
         let shortcut = feeds.has_backlog().then(|| shortcut_of(spec, args)).flatten();
-        let mut it = Self { spec, args, now_ms, keys, has_lent_key: false, shortcut, start };
-        let other = key_in_other_database(args).map(|(database, key)| (2, database, key));
-        let named = spec.keys(args).into_iter().flatten();
+        let mut it = Self { spec, args, now_ms, level, keys, has_lent_key: false, shortcut, start };
+        let other = key_in_other_database_at(args, level).map(|(database, key)| (2, database, key));
+        let named = spec.keys_at(args, level).into_iter().flatten();
         let named = named.filter(|(at, _)| spec.role != Role::Copy || other.is_none() || *at == 1);
         for key in named.map(|(at, key)| (at, args.database(), key)).chain(other) {
             it.add_key(keyspace, key);
@@ -159,8 +161,10 @@ impl<'a> Recording<'a> {
     fn record_replay(&self, effects: KeyEffects<'_>, reply: &[u8], context: [u64; 4]) {
         let KeyEffects { keyspace, feeds, key, now_ms } = effects;
         let place = (key.at, key.name);
-        let mut named = self.spec.keys(self.args).into_iter().flatten();
-        if named.all(|(_, name)| name == key.name) && key_in_other_database(self.args).is_none() {
+        let mut named = self.spec.keys_at(self.args, self.level).into_iter().flatten();
+        if named.all(|(_, name)| name == key.name)
+            && key_in_other_database_at(self.args, self.level).is_none()
+        {
             if key.arg_index == self.keys[0].arg_index {
                 feeds.replay(place, context, self.args.bytes());
             }

@@ -210,7 +210,7 @@ impl Keyspace {
         if self.feeds().is_some_and(|feeds| feeds.open.len() >= FEEDS_MAX) {
             self.close_feeds(|_, feed| feed.ends_at_ms + SILENCE_MS <= lease.now_ms + LEASE_MS);
         }
-        let copy = FrozenKeys::new(self, clock_ms);
+        let copy = FrozenKeys::new(self, lease.owned, clock_ms);
         if let Some(feed) = self.renew(lease) {
             (feed.copy, feed.first) = (Some(copy), 0);
         }

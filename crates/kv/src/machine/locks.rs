@@ -12,7 +12,7 @@ use crate::entry::{ChunkCommand, WHOLE_SHARD};
 use crate::execute::home_call::{Parcels, commands_of};
 use crate::keyspace::Watcher;
 use crate::scope::SlotSet;
-use crate::scripts::{ScriptCall, declared_keys, is_script};
+use crate::scripts::{ScriptCall, declared_keys_at, is_script};
 use crate::state::ShardState;
 use crate::transactions::{LockQueue, LockSet, OpenTransaction, TransactionId};
 
@@ -136,7 +136,7 @@ pub(super) fn locks_of(
         let Some(spec) = entry_of(*args) else { continue };
         if spec.role == Role::Compute {
             let declared = commands_of(*args)
-                .flat_map(declared_keys)
+                .flat_map(|command| declared_keys_at(command, level))
                 .filter(|it| owned.has_key(slot_of(it), it));
             keys.extend(declared.map(|key| keyspace.locked_key(slot_of(key).0, key)));
         }
@@ -144,7 +144,7 @@ pub(super) fn locks_of(
             whole = true;
             // A dry run restores only the listed keys, so the destination must be among them.
             let named = spec
-                .keys(*args)
+                .keys_at(*args, level)
                 .into_iter()
                 .flatten()
                 .filter(|_| Gate::SortOverShards.is_open(level));
@@ -152,7 +152,7 @@ pub(super) fn locks_of(
         } else if let Some(key) = spec.only_key(*args).filter(|_| *slot != WHOLE_SHARD) {
             keys.push(keyspace.locked_key(*slot, key));
         } else if *slot != WHOLE_SHARD {
-            let named = spec.keys(*args).into_iter().flatten();
+            let named = spec.keys_at(*args, level).into_iter().flatten();
             keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
         } else if !spec.is_own() || spec.merge_of_shards().is_some() {
             whole = true;

@@ -10,6 +10,7 @@
 //! | function | the function's name; empty for a script |
 
 use flotilla_lua::sha1;
+use flotilla_shard::FEATURE_LEVEL;
 
 use super::{Named, ScriptSetting};
 use crate::args::{Args, ArgsBuf};
@@ -106,8 +107,13 @@ impl<'a> ScriptCall<'a> {
 /// The keys of a command, or the declared keys of a call of a script.
 #[doc(hidden)]
 pub fn declared_keys(args: Args<'_>) -> Vec<&[u8]> {
+    declared_keys_at(args, FEATURE_LEVEL)
+}
+
+/// Like `declared_keys`, for an entry of this feature level.
+pub(crate) fn declared_keys_at(args: Args<'_>, level: u8) -> Vec<&[u8]> {
     let named = || {
-        let keys = entry_of(args).and_then(|spec| spec.keys(args).ok());
+        let keys = entry_of(args).and_then(|spec| spec.keys_at(args, level).ok());
         keys.into_iter().flatten().map(|(_, key)| key).collect()
     };
     ScriptCall::keys_of(args).map_or_else(named, Iterator::collect)

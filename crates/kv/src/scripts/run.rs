@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_lua::{Command, Engine, Limit, Limits, Run};
 use flotilla_resp::{Value, encode, parse_value};
-use flotilla_shard::{Gate, Slot, slot_of};
+use flotilla_shard::{FEATURE_LEVEL, Gate, Slot, slot_of};
 
 use super::all_keys::Listing;
 use super::node_commands::is_allowed;
@@ -445,7 +445,8 @@ impl<'a, 'b> Runner<'a, 'b> {
 
     /// The error for a command that the user may not run; `is_question` marks a mere check.
     fn denial(&mut self, spec: &Spec, args: Args<'_>, is_question: bool) -> Option<String> {
-        let denied = match self.permissions.as_ref().map(|it| it.authorize(spec, args)) {
+        let level = self.host.level;
+        let denied = match self.permissions.as_ref().map(|it| it.authorize_at(spec, args, level)) {
             Some(Err(Refusal::Denied(denied))) => denied,
             Some(Err(Refusal::Sort(error))) if !is_question => return Some(error),
             _ => return self.access.denied(spec, args, is_question),
@@ -459,10 +460,10 @@ impl<'a, 'b> Runner<'a, 'b> {
     /// Requests access to all keys that a command uses.
     fn admit_keys(&mut self, spec: &Spec, args: Args<'_>) {
         let database = args.database();
-        for (_, key) in spec.keys(args).into_iter().flatten() {
+        for (_, key) in spec.keys_at(args, self.host.level).into_iter().flatten() {
             self.admit(database, key);
         }
-        if let Some((database, key)) = key_in_other_database(args) {
+        if let Some((database, key)) = key_in_other_database_at(args, self.host.level) {
             self.admit(database, key);
         }
         if spec.reads_pattern_keys(args) {
@@ -544,9 +545,21 @@ pub fn pattern_keys(
 
 /// The key of another database that a command writes: `COPY` with `DB`, and `MOVE`.
 pub fn key_in_other_database(args: Args<'_>) -> Option<(u8, &[u8])> {
+    key_in_other_database_at(args, FEATURE_LEVEL)
+}
+
+/// Like `key_in_other_database`, for an entry of this feature level.
+pub(crate) fn key_in_other_database_at(args: Args<'_>, level: u8) -> Option<(u8, &[u8])> {
     let (key, database) = match args.name().and_then(find)?.role {
         Role::Move => (1, 2),
-        Role::Copy => (2, 4 + args.iter().skip(3).position(|it| it.eq_ignore_ascii_case(b"db"))?),
+        Role::Copy => {
+            let options = args.iter().enumerate().skip(3);
+            let mut named = options.filter(|(_, word)| word.eq_ignore_ascii_case(b"db"));
+            // `COPY` obeys the last `DB`, but entries of earlier levels have looked at the first.
+            let (at, _) =
+                if Gate::OwnedWrites.is_open(level) { named.last() } else { named.next() }?;
+            (2, at + 1)
+        }
         _ => return None,
     };
     let database: u8 = std::str::from_utf8(args.get(database)?).ok()?.parse().ok()?;

@@ -1,10 +1,10 @@
 //! Verifying and listing a snapshot without building its tables.
 
-use flotilla_shard::Slot;
+use flotilla_shard::{Slot, slot_of};
 
 use super::pieces::{Decoder, Piece};
 use super::restore::StateBuilder;
-use super::{SnapshotItem, SnapshotKey};
+use super::{MisplacedKeys, SnapshotItem, SnapshotKey};
 use crate::args::Malformed;
 use crate::keyspace::ItemDigest;
 use crate::machine::Machine;
@@ -78,6 +78,7 @@ struct Contents {
     /// All keys, with their expiries as stored.
     all: KeySums,
     live: KeySums,
+    misplaced: MisplacedKeys,
 }
 
 impl Default for Audit {
@@ -111,12 +112,18 @@ impl Audit {
         wall_clock_ms(&self.contents.builder.machine)
     }
 
+    /// The unexpired keys so far that are outside their shard or slot.
+    /// [`Audit::read`] does not pass them on, and the summary does not count them.
+    pub fn misplaced_keys(&self) -> &MisplacedKeys {
+        &self.contents.misplaced
+    }
+
     /// Verifies the snapshot's end and returns its summary.
     ///
     /// # Errors
     /// The snapshot is incomplete, or its contents don't match its hash.
     pub fn finish(self) -> Result<Audited, Malformed> {
-        let Contents { builder, all, live, .. } = self.contents;
+        let Contents { builder, all, live, misplaced, .. } = self.contents;
         builder.check_end(all.digest, all.keys)?;
         let machine = builder.machine;
         Ok(Audited {
@@ -125,7 +132,7 @@ impl Audit {
             clock_ms: wall_clock_ms(&machine),
             slots: machine.ownership.owned.ranges(),
             live,
-            expired_keys: all.keys - live.keys,
+            expired_keys: all.keys - live.keys - misplaced.count,
         })
     }
 }
@@ -137,6 +144,7 @@ impl Contents {
             digest: ItemDigest::new(hash_seed),
             all: KeySums::default(),
             live: KeySums::default(),
+            misplaced: MisplacedKeys::default(),
         }
     }
 
@@ -146,7 +154,10 @@ impl Contents {
         on_item: &mut dyn FnMut(&SnapshotItem<'_>),
     ) -> Result<(), Malformed> {
         match piece {
-            Piece::Key(item, value, database) => self.take_key(item, value, database, on_item),
+            Piece::Key(item, value, database) => {
+                self.take_key(item, value, database, on_item);
+                Ok(())
+            }
             Piece::Head { hash_seed, .. } => {
                 *self = Self::new(hash_seed);
                 self.builder.take(piece)
@@ -163,11 +174,8 @@ impl Contents {
         value: Value<'_>,
         tables: u8,
         on_item: &mut dyn FnMut(&SnapshotItem<'_>),
-    ) -> Result<(), Malformed> {
+    ) {
         let machine = &self.builder.machine;
-        if !machine.ownership.owned.has_key(key.slot, key.key) {
-            return Err(Malformed::new("snapshot: a key in a slot that is not owned"));
-        }
         // The sums use the table number, while clients see the database number.
         let database = machine.state.keyspace.database_of(tables);
         let key_digest =
@@ -184,15 +192,19 @@ impl Contents {
             hasher,
         };
         self.all.add_item(&item);
-        if key.expires_at_ms.is_none_or(|at| at > machine.clock_ms) {
-            let by_wall = |at: u64| at.saturating_sub(machine.ahead_ms());
-            let expires_at_ms = key.expires_at_ms.map(by_wall);
-            let key = SnapshotKey { expires_at_ms, ..key };
-            let item = SnapshotItem { key, key_digest: key_digest(&key), ..item };
-            self.live.add_item(&item);
-            on_item(&item);
+        if key.expires_at_ms.is_some_and(|at| at <= machine.clock_ms) {
+            return;
         }
-        Ok(())
+        // The key's owner may have a value of its own, which a restore must not replace.
+        if slot_of(key.key) != key.slot || !machine.ownership.owned.has_key(key.slot, key.key) {
+            return self.misplaced.add(database, key.key);
+        }
+        let by_wall = |at: u64| at.saturating_sub(machine.ahead_ms());
+        let expires_at_ms = key.expires_at_ms.map(by_wall);
+        let key = SnapshotKey { expires_at_ms, ..key };
+        let item = SnapshotItem { key, key_digest: key_digest(&key), ..item };
+        self.live.add_item(&item);
+        on_item(&item);
     }
 }
 

@@ -3,6 +3,7 @@
 
 use flotilla_shard::{SLOTS, Slot, slot_of};
 
+use super::misplaced::may_be_misplaced_in;
 use super::trees::OpenTree;
 use super::{
     BACKLOG, BODY, CHECKPOINT, DATABASE, DATABASES, DOCUMENT, DOCUMENTS, END, FORMAT, HEAD, KEY,
@@ -247,7 +248,7 @@ impl Decoder {
         };
         let (slot, expires_at_ms) = (tree.slot, tree.expires_at_ms);
         let Some((key, large)) = tree.take(hasher, part)? else { return Ok(()) };
-        check_slot(&key, slot)?;
+        check_slot(&key, slot, Value::Large(large))?;
         let item = SnapshotKey { slot, key: &key, value: &[], expires_at_ms };
         take(Piece::Key(item, Value::Large(large), std::mem::take(&mut self.database)))?;
         self.tree = None;
@@ -369,22 +370,23 @@ fn whole<'a>(of: BodyKind, body: &'a [u8], database: &mut u8) -> Result<Piece<'a
         BodyKind::Record { seq, slot } => Ok(Piece::Record { seq, slot, reply: body }),
         BodyKind::Key { slot, expires_at_ms, key_len, is_packed } => {
             let (key, value) = body.split_at(key_len);
-            check_slot(key, slot)?;
             let item = SnapshotKey { slot, key, value, expires_at_ms };
             let database = std::mem::take(database);
             if !is_packed {
+                check_slot(key, slot, Value::String(value))?;
                 return Ok(Piece::Key(item, Value::String(value), database));
             }
             let kind = packed::kind_of(value);
             let kind = kind.ok_or(Malformed::new("snapshot: a packed collection"))?;
+            check_slot(key, slot, Value::Packed(kind, value))?;
             let item = SnapshotKey { value: &[], ..item };
             Ok(Piece::Key(item, Value::Packed(kind, value), database))
         }
     }
 }
 
-fn check_slot(key: &[u8], slot: Slot) -> Result<(), Malformed> {
-    if slot_of(key) == slot {
+fn check_slot(key: &[u8], slot: Slot, value: Value<'_>) -> Result<(), Malformed> {
+    if slot_of(key) == slot || may_be_misplaced_in(slot, value) {
         Ok(())
     } else {
         Err(Malformed::new("snapshot: a key in the wrong slot"))

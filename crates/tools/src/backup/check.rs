@@ -5,12 +5,47 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::progress::Progress;
+use flotilla_kv::snapshot::MisplacedKeys;
 use flotilla_kv::{Audit, Audited, SnapshotItem};
 use flotilla_shard::SLOTS;
 use flotilla_storage::{SnapshotFile, SnapshotReader};
 
 use super::manifest::{Manifest, ShardCopy};
 use crate::read_only::ReadOnly;
+use flotilla_rdb::shown;
+
+/// A shard snapshot that has passed verification.
+pub(crate) struct Verified {
+    pub(super) file: SnapshotFile,
+    pub(super) audited: Audited,
+    misplaced: MisplacedKeys,
+}
+
+impl Verified {
+    /// Describes the snapshot, which came from `node`.
+    pub(super) fn copy(&self, node: &str) -> ShardCopy {
+        ShardCopy::new(&self.file, &self.audited, node)
+    }
+
+    /// A line for each key that a restore leaves out.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let shard = self.file.shard;
+        let line = |(database, key): &(u8, Vec<u8>)| {
+            format!(
+                "shard {shard}: the key {} of database {database} is LEFT OUT: before feature \
+                 level 4, SORT or GEORADIUS has stored the key where no client can read it; \
+                 repeat that command if you need its result",
+                shown(key)
+            )
+        };
+        let mut lines: Vec<String> = self.misplaced.named.iter().map(line).collect();
+        let unnamed = self.misplaced.count - lines.len() as u64;
+        if unnamed > 0 {
+            lines.push(format!("shard {shard}: {unnamed} more such keys are LEFT OUT"));
+        }
+        lines
+    }
+}
 
 /// Reads a whole shard snapshot and passes each key to `on_key`. After each chunk, calls `on_chunk`
 /// with the number of chunks read and the total.
@@ -22,7 +57,7 @@ pub(crate) fn read_through(
     name: &str,
     on_chunk: &mut dyn FnMut(u32, u32),
     on_key: &mut dyn FnMut(&SnapshotItem<'_>) -> anyhow::Result<()>,
-) -> anyhow::Result<(SnapshotFile, Audited)> {
+) -> anyhow::Result<Verified> {
     let mut disk = ReadOnly::new(directory);
     let (_, reader) = SnapshotReader::open(&mut disk, name)
         .with_context(|| directory.join(name).display().to_string())?;
@@ -41,11 +76,12 @@ pub(crate) fn read_through(
         number += 1;
         on_chunk(number, reader.chunks());
     }
+    let misplaced = audit.misplaced_keys().clone();
     let audited = audit.finish().with_context(|| format!("{name} is damaged"))?;
     if audited.applied_index != reader.index().0 {
         bail!("{name} is damaged: unexpected log index {}", audited.applied_index);
     }
-    Ok((reader.file(), audited))
+    Ok(Verified { file: reader.file(), audited, misplaced })
 }
 
 /// Reads and verifies a whole backup. Each error names the file.
@@ -56,9 +92,8 @@ pub(crate) fn check(directory: &Path, progress: &mut Progress) -> anyhow::Result
         let mut on_chunk = |read, all| {
             progress.show(|| format!("{name}: verified chunk {read} of {all}"));
         };
-        let (file, audited) = read_through(directory, name, &mut on_chunk, &mut |_| Ok(()))?;
-        let found = ShardCopy::new(&file, &audited, &shard.node);
-        if found != *shard || audited.hash_seed != manifest.seed()? {
+        let found = read_through(directory, name, &mut on_chunk, &mut |_| Ok(()))?;
+        if found.copy(&shard.node) != *shard || found.audited.hash_seed != manifest.seed()? {
             bail!("{name} is intact but does not match the backup's manifest");
         }
     }

@@ -54,7 +54,7 @@ pub(crate) struct Manifest {
     /// Only if data directories end on different sides of a move: the keys that each copy owns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) owners: Option<Owners>,
-    /// For a backup from data directories: the data that may be missing or surplus, a line each.
+    /// The data that may be missing or surplus, a line each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
     /// CRC-64/NVMe of this document without white space and with this field empty.

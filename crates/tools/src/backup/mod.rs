@@ -28,12 +28,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_cli::login::{self, Login};
 use flotilla_cli::progress::{Progress, mib};
-use flotilla_kv::Audited;
 use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
 use flotilla_shard::{Gate, META};
-use flotilla_storage::SnapshotFile;
 
+use self::check::Verified;
 use self::consistent::{Cut, Indexes};
 use self::fetch::{Refused, SnapshotRequest, fetch};
 use self::folder::{Folder, settle};
@@ -239,7 +238,7 @@ impl<'a> Task<'a> {
         let may_split = Gate::Transactions.is_open(view.level) && shards.len() > 1;
         let mut indexes = Indexes::new();
         for shard in shards {
-            let (copy, seed) = self.copy(shard, cut, progress)?;
+            let (copy, verified) = self.copy(shard, cut, progress)?;
             indexes.insert(shard, copy.index);
             let is_of_cut = indexes.iter().all(|(of, at)| cut.indexes.get(of) == Some(at));
             if may_split && !is_of_cut && !self.are_consistent(&indexes).unwrap_or(false) {
@@ -253,7 +252,11 @@ impl<'a> Task<'a> {
                 moment(&copy),
                 copy.node
             ));
-            seeds.push(seed);
+            for warning in verified.warnings() {
+                progress.say(&warning);
+                manifest.warnings.push(warning);
+            }
+            seeds.push(verified.audited.hash_seed);
             manifest.shards.push(copy);
         }
         // Keys may have moved to a shard that was added after the listing.
@@ -303,7 +306,7 @@ impl<'a> Task<'a> {
         shard: u32,
         cut: &Cut,
         progress: &mut Progress,
-    ) -> anyhow::Result<(ShardCopy, u64)> {
+    ) -> anyhow::Result<(ShardCopy, Verified)> {
         let until = Instant::now() + PATIENCE;
         let mut from = cut.indexes.get(&shard).copied().unwrap_or(u64::MAX);
         let first = cut.nodes.get(&shard).copied();
@@ -368,7 +371,7 @@ impl<'a> Task<'a> {
         shard: u32,
         from: u64,
         progress: &mut Progress,
-    ) -> anyhow::Result<Result<(ShardCopy, u64), Refused>> {
+    ) -> anyhow::Result<Result<(ShardCopy, Verified), Refused>> {
         let name = format!("shard-{shard}.snap");
         let mut file = self.folder.create(&name)?;
         let at = node.http_address();
@@ -384,17 +387,22 @@ impl<'a> Task<'a> {
         if let Err(refused) = fetched {
             return Ok(Err(refused));
         }
-        let (file, audited) = match read_back(self.folder, &name, file, progress)? {
+        let verified = match read_back(self.folder, &name, file, progress)? {
             Ok(read) => read,
-            Err(error) => return Ok(Err(Refused::Failed(format!("{error:#}")))),
+            Err(error) => {
+                progress
+                    .say(&format!("shard {shard}: the copy from {address} is unusable: {error:#}"));
+                return Ok(Err(Refused::Failed(format!("{error:#}"))));
+            }
         };
+        let Verified { file, audited, .. } = &verified;
         if file.shard.0 != shard || audited.applied_index < from {
             let other =
                 format!("the node sent shard {} at index {}", file.shard, audited.applied_index);
             return Ok(Err(Refused::Failed(other)));
         }
         self.folder.keep(&name)?;
-        Ok(Ok((ShardCopy::new(&file, &audited, address), audited.hash_seed)))
+        Ok(Ok((verified.copy(address), verified)))
     }
 }
 
@@ -405,13 +413,13 @@ fn read_back(
     name: &str,
     file: File,
     progress: &mut Progress,
-) -> anyhow::Result<anyhow::Result<(SnapshotFile, Audited)>> {
+) -> anyhow::Result<anyhow::Result<Verified>> {
     let part = settle(name, file)?;
     let mut mark = None;
     let mut on_chunk = |read, all| {
         progress.show(|| format!("{name}: verified chunk {read} of {all}"));
     };
-    let read = read_through(folder.path(), &part, &mut on_chunk, &mut |item| {
+    let mut read = read_through(folder.path(), &part, &mut on_chunk, &mut |item| {
         if item.key().starts_with(RESTORE_MARK) {
             mark = Some(String::from_utf8_lossy(item.key()).into_owned());
         }
@@ -423,7 +431,10 @@ fn read_back(
              correct as it is, delete the key '{mark}'"
         );
     }
-    Ok(read.map(|(file, audited)| (SnapshotFile { name: name.to_owned(), ..file }, audited)))
+    if let Ok(verified) = &mut read {
+        name.clone_into(&mut verified.file.name);
+    }
+    Ok(read)
 }
 
 /// Fails before any shard is copied if the user lacks permission to copy the functions. Ignores
@@ -466,8 +477,8 @@ fn with_advice(error: anyhow::Error) -> anyhow::Error {
 
 /// The result of trying each replica of a shard.
 enum Attempt {
-    /// The copy's description, and the cluster's hash seed.
-    Copied(Box<(ShardCopy, u64)>),
+    /// The copy's description, and the result of its verification.
+    Copied(Box<(ShardCopy, Verified)>),
     NotNow {
         /// Whether another backup is in progress on one of the nodes.
         busy: bool,
@@ -576,5 +587,5 @@ pub(crate) fn warnings(manifest: &Manifest) -> String {
     if lines.is_empty() {
         return String::new();
     }
-    format!("\nThis backup was made from data directories:\n  {}\n", lines.join("\n  "))
+    format!("\nThis backup has warnings:\n  {}\n", lines.join("\n  "))
 }

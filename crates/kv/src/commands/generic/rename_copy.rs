@@ -21,6 +21,7 @@ pub(crate) fn rename(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let (key, new_key) = (call.arg(1), call.arg(2));
     let (value, expires_at_ms) = call.entry(key).map(owned).ok_or(NO_SUCH_KEY)?;
     if key != new_key {
+        call.check_writable(new_key)?;
         call.remove(key);
         call.set_value(new_key, call.args.database(), &value, expires_at_ms);
     }
@@ -34,6 +35,7 @@ pub(crate) fn renamenx(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<()
     let (value, expires_at_ms) = call.entry(key).map(owned).ok_or(NO_SUCH_KEY)?;
     let is_free = call.entry(new_key).is_none();
     if is_free {
+        call.check_writable(new_key)?;
         call.remove(key);
         call.set_value(new_key, call.args.database(), &value, expires_at_ms);
     }
@@ -129,6 +131,9 @@ impl WriteCall<'_> {
         value: &Owned,
         expires_at_ms: Option<u64>,
     ) {
+        if self.check_writable(key).is_err() {
+            return;
+        }
         let at = self.table_in(key, database);
         self.state.keyspace.set_value(at, key, value.as_value(), expires_at_ms);
     }

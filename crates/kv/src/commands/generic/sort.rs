@@ -44,9 +44,10 @@ pub(crate) fn sort(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
     Ok(())
 }
 
-/// Whether a `SORT` replies with its result instead of storing it.
+/// Whether a `SORT` replies with its result instead of storing it. Logged replies depend on the
+/// answer, so all feature levels look for the destination as level 0 does.
 pub(crate) fn has_no_destination(args: Args<'_>) -> bool {
-    entry_of(args).is_some_and(|spec| spec.keys(args).is_ok_and(|keys| keys.count() == 1))
+    entry_of(args).is_some_and(|spec| spec.keys_at(args, 0).is_ok_and(|keys| keys.count() == 1))
 }
 
 /// `SORT_RO`: `SORT` without `STORE`.

@@ -434,6 +434,7 @@ fn move_one(
         return Ok(());
     }
     call.list(destination)?;
+    call.check_writable(destination)?;
     // A list of one element that is moved to itself is never empty in between, and keeps its
     // expiry.
     let is_same = source == destination;

@@ -138,6 +138,7 @@ pub(crate) fn smove(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
         }
     };
     if exists && source != destination {
+        call.check_writable(destination)?;
         call.edit(source, |set: &mut SetEdit| set.remove(member))?;
         call.edit(destination, |set: &mut SetEdit| set.put([member]))?;
     }

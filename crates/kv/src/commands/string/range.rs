@@ -38,6 +38,7 @@ pub(crate) fn append(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), 
     let (key, tail) = (call.arg(1), call.arg(2));
     let before_bytes = call.string(key)?.map_or(0, |found| found.value.len());
     check_length(before_bytes, tail.len())?;
+    call.check_writable(key)?;
     let bytes = call.state.keyspace.append(call.table_of(key), key, tail, call.scope.now_ms);
     encode::integer(out, bytes as i64);
     Ok(())
@@ -68,6 +69,7 @@ pub(crate) fn write_part(
     patch: &[u8],
 ) -> Result<usize, Failure> {
     check_length(offset, patch.len())?;
+    call.check_writable(key)?;
     let found = call.string(key)?;
     let (before_bytes, expires_at_ms) =
         found.as_ref().map_or((0, None), |found| (found.value.len(), found.expires_at_ms));

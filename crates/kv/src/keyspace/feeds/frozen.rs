@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use flotilla_rdb::write::KeyHeads;
+use flotilla_shard::slot_of;
 
 use crate::feed::{Cursor, Page, Tag, push_item};
 use crate::keyspace::free_queue::FreeQueue;
 use crate::keyspace::item::{Item, ItemView};
 use crate::keyspace::slot_table::SlotTable;
 use crate::keyspace::{DATABASES, Entry, Keyspace, TableId, Watched};
+use crate::scope::SlotSet;
 use crate::values::serialize::{Serializer, Server};
 use crate::values::{Hash, Owned, Value};
 
@@ -40,6 +42,8 @@ pub(super) struct FrozenKeys {
     databases: [u8; DATABASES as usize],
     now_ms: u64,
     ahead_ms: u64,
+    /// The shard's keys at the start.
+    owned: SlotSet,
     /// The last run. The run with a large value serves many pages.
     last_run: Mutex<Option<Run>>,
 }
@@ -62,7 +66,7 @@ pub(crate) enum CopyError {
 }
 
 impl FrozenKeys {
-    pub(super) fn new(keyspace: &Keyspace, now_ms: u64) -> Self {
+    pub(super) fn new(keyspace: &Keyspace, owned: &SlotSet, now_ms: u64) -> Self {
         Self {
             saved: BTreeMap::new(),
             bytes: 0,
@@ -70,6 +74,7 @@ impl FrozenKeys {
             databases: std::array::from_fn(|tables| keyspace.database_of(tables as u8)),
             now_ms,
             ahead_ms: keyspace.ahead_ms,
+            owned: owned.clone(),
             last_run: Mutex::new(None),
         }
     }
@@ -185,6 +190,8 @@ impl FrozenKeys {
         // The sort is stable, so the saved state of a key comes first, and stays.
         keys.sort_by_key(|&(hash, key, _)| (hash, key));
         keys.dedup_by_key(|&mut (_, key, _)| key);
+        // A key that an old entry has misplaced could come twice, and Redis rejects such a file.
+        keys.retain(|(_, key, _)| slot_of(key) == at.slot() && self.owned.has_key(at.slot(), key));
         let exists = |it: &Entry<'_>| {
             it.expires_at_ms.is_none_or(|at_ms| at_ms > self.now_ms)
                 && Hash::of(&keyspace.hasher, it.value, self.now_ms).is_none_or(|it| it.len() > 0)

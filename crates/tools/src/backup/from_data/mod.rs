@@ -21,7 +21,7 @@ use flotilla_storage::SnapshotWriter;
 use self::directories::Directories;
 use super::folder::Folder;
 use super::owners::Owners;
-use super::{Manifest, ShardCopy, check, functions, random_id, read_back, users};
+use super::{Manifest, check, functions, random_id, read_back, users};
 use crate::arguments::Backup;
 
 /// The bytes of a table that are serialized at a time.
@@ -53,14 +53,14 @@ pub(super) fn copy(
         let source = salvage.shards()[&shard].directory.map(|it| directories.name(it));
         let name = format!("shard-{shard}.snap");
         let file = write_table(&folder, &name, &mut table, writer)?;
-        let (file, audited) = read_back(&folder, &name, file, progress)??;
+        let verified = read_back(&folder, &name, file, progress)??;
         folder.keep(&name)?;
-        let copy = ShardCopy::new(&file, &audited, &source.unwrap_or_default());
+        let copy = verified.copy(&source.unwrap_or_default());
         let has_pins =
             table.last_move().is_some_and(|it| it.next.shards_with_pins().contains(&shard));
         let owns_keys = has_pins || !copy.slots.is_empty();
         let lines = warnings::of_shard(&salvage.shards()[&shard], &copy, owns_keys);
-        manifest.warnings.splice(..0, lines);
+        manifest.warnings.splice(..0, lines.into_iter().chain(verified.warnings()));
         if shard != META {
             owners.add(shard, table.last_move());
             manifest.shards.insert(0, copy);
