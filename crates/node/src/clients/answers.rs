@@ -78,6 +78,7 @@ impl Clients {
 
     /// Handles a leader's answer to a request of this node. The answer points into `bytes`.
     #[inline(always)]
+    #[expect(clippy::indexing_slicing, reason = "this node has measured the ranges in `bytes`")]
     pub(crate) fn on_answer(
         &mut self,
         cx: &mut Context,

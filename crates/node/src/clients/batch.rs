@@ -62,6 +62,7 @@ impl Batch {
     }
 
     /// Pauses the client's pipeline until the batch has its replies.
+    #[expect(clippy::indexing_slicing, reason = "a batch begins with one command")]
     pub(crate) fn into_commands(self, cx: &Context, client: &mut Client, conn: ConnId) -> Commands {
         let Self { mut requests, members, places, is_write, .. } = self;
         let positions = requests.iter_mut().map(|it| std::mem::take(&mut it.positions)).collect();
@@ -96,6 +97,7 @@ impl Batch {
 
 /// Whether the requests span several shards and the feature level can run them atomically.
 pub(crate) fn are_cross_shard(cx: &Context, requests: &[Request]) -> bool {
-    let is_other = |request: &Request| request.spans_shards || request.shard != requests[0].shard;
+    let Some(first) = requests.first() else { return false };
+    let is_other = |request: &Request| request.spans_shards || request.shard != first.shard;
     cx.has(Gate::Transactions) && requests.iter().any(is_other)
 }

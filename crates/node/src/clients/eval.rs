@@ -51,14 +51,14 @@ impl Clients {
                 feeds_queue
                     && connections
                         .get(conn)
-                        .is_some_and(|it| it.has_writes_outside(call.requests()[0].shard))
+                        .is_some_and(|it| it.has_writes_outside(call.first_request().shard))
             }
             Pipelining::Batched | Pipelining::Alone => true,
         };
         if must_be_idle && client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         }
-        if call.requests()[0].spans_shards {
+        if call.first_request().spans_shards {
             let requests = scripts.for_node(&view, client.user(), call);
             return self.start_cross_shard(cx, shards, conn, spec, requests, None);
         }
@@ -78,17 +78,18 @@ impl Clients {
         pipelining: Pipelining,
     ) -> Start {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
-        let mut places = vec![caller.client.defer_with_command()];
+        let place = caller.client.defer_with_command();
         if let Pipelining::Free { .. } = pipelining {
-            let job = Job::pipelined(conn, calls, Gather::of_request(places[0], true));
+            let job = Job::pipelined(conn, calls, Gather::of_request(place, true));
             self.submit_job(cx, shards, job);
             return Start::Done;
         }
+        let mut places = vec![place];
         let is_batched = pipelining == Pipelining::Batched;
         let next = is_batched.then(|| self.add_calls(cx, shards, conn, &mut calls, &mut places));
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let members = places.iter().map(|_| Member::Parts(1, None)).collect();
-        let gather = Gather::of_batch(places[0], true, members, vec![Vec::new(); places.len()]);
+        let gather = Gather::of_batch(place, true, members, vec![Vec::new(); places.len()]);
         let client = caller.client.wait_for(conn, places, true);
         self.submit_job(cx, shards, Job::awaited(client, calls, gather));
         next.flatten().map_or(Start::Done, Start::Next)
@@ -105,7 +106,7 @@ impl Clients {
         places: &mut Vec<u64>,
     ) -> Option<&'static Spec> {
         let Self { scripts, connections, pubsub, stats, tracking, .. } = self;
-        let (shard, mut bytes) = (calls.requests()[0].shard, 0);
+        let (shard, mut bytes) = (calls.first_request().shard, 0);
         while places.len() < BATCH_CALLS_MAX {
             let mut caller = connections.connection(conn)?;
             let next = caller.decode(&cx.options, cx.level_for_clients(), stats, cx.last_now);
@@ -118,7 +119,7 @@ impl Clients {
             let view = NodeView::new(cx, shards, pubsub, connections, stats);
             let planned = scripts.plan(&view, &connections.get(conn)?.client, spec).ok();
             let joins = |(call, how): &(ScriptCommands, Pipelining)| {
-                *how != Pipelining::Alone && call.requests()[0].shard == shard
+                *how != Pipelining::Alone && call.first_request().shard == shard
             };
             let Some((call, _)) = planned.filter(joins) else { return Some(spec) };
             places.push(connections.get_mut(conn)?.client.defer_with_command());
@@ -202,7 +203,8 @@ impl Clients {
         self.pubsub.publish(cx, &mut self.connections, messages);
         match client {
             Some(client) => self.answer_waiting(cx, &client, &replies),
-            None => self.answer_combined(cx, conn, place, &replies[0]),
+            // A pipelined job has one call.
+            None => replies.iter().for_each(|reply| self.answer_combined(cx, conn, place, reply)),
         }
     }
 

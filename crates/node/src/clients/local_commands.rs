@@ -60,6 +60,7 @@ impl Clients {
 
     /// Completes a `CONFIG SET` as the command that stores the eviction policy in shard 0. If that
     /// command must wait, the `CONFIG SET` runs again.
+    #[expect(clippy::expect_used, reason = "the node has made the command itself")]
     fn change_policy(
         &mut self,
         cx: &mut Context,

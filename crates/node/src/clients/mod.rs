@@ -5,6 +5,19 @@
 //! one are the root: they route commands, replies, timers and closed connections to the parts, and
 //! carry out the returned values. Only the root adds methods to [`Clients`]. `ARCHITECTURE.md`
 //! lists the parts.
+//!
+//! No bytes from a client or a peer may end the node, so lints forbid unchecked indexes and
+//! `expect` here. Each exception says why only the node's own bookkeeping reaches it.
+#![cfg_attr(
+    not(test),
+    deny(
+        clippy::indexing_slicing,
+        clippy::string_slice,
+        clippy::expect_used,
+        clippy::panic,
+        clippy::unreachable
+    )
+)]
 
 pub mod connection;
 

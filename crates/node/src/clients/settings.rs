@@ -23,6 +23,7 @@ pub(crate) struct Settings {
 /// A setting's name and new value.
 pub(crate) type Changed = (&'static str, String);
 
+#[expect(clippy::expect_used, reason = "names are constants, and `read` has checked each value")]
 impl Settings {
     /// The settings of a node that starts with this log level.
     pub(crate) fn new(log_level: LogLevel) -> Self {

@@ -173,23 +173,24 @@ impl Clients {
 
     /// Sends a client its replies, cancels its watches and resumes it. A single reply answers every
     /// command of the batch.
+    #[expect(clippy::indexing_slicing, reason = "the node builds a reply for each command")]
     pub(super) fn answer_waiting(
         &mut self,
         cx: &mut Context,
         client: &WaitingClient,
-
         replies: &[impl AsRef<[u8]>],
     ) {
         let WaitingClient { conn, ref places, ref watch, usual_bytes, is_write, .. } = *client;
-        if replies[0].as_ref() != KEYS_MOVED {
+        let first = replies[0].as_ref();
+        if first != KEYS_MOVED {
             self.requests.unwatch(cx, watch);
         }
-        self.pubsub.on_final_reply(conn, places[0], replies[0].as_ref());
+        self.pubsub.on_final_reply(conn, places[0], first);
         let blocked_id = self.connections.get(conn).and_then(Caller::blocked_id);
-        if self.blocked.take_reply(blocked_id, replies[0].as_ref()) {
+        if self.blocked.take_reply(blocked_id, first) {
             return;
         }
-        if replies[0].as_ref() == KEYS_MOVED {
+        if first == KEYS_MOVED {
             // The later calls of a batch must not overtake the refused one.
             for place in self.scripts.cancel_batch(conn) {
                 self.answer_combined(cx, conn, place, KEYS_MOVED);

@@ -111,6 +111,7 @@ impl Clients {
     }
 
     /// Lends the lower layers to one call of the blocked clients, and carries out the outcome.
+    #[expect(clippy::indexing_slicing, reason = "a blocked command has reserved its place")]
     fn drive_blocked(
         &mut self,
         cx: &mut Context,

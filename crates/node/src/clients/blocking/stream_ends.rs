@@ -54,7 +54,9 @@ impl StreamEnds {
 
     /// Records that a stream has moved to another shard, which the next request asks.
     pub(super) fn on_moved(&mut self, index: u32) {
-        self.0[index as usize].is_asked = false;
+        if let Some(end) = self.0.get_mut(index as usize) {
+            end.is_asked = false;
+        }
     }
 
     /// Requests the ids for the blocked client `number`. The reads need the usual deadline, because

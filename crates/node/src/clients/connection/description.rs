@@ -52,40 +52,39 @@ impl Client {
         }
         let (running_bytes, reply_room) = (request.len(), self.replies.capacity());
         let mut line = String::new();
-        write!(
-        line,
-        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} \
-         ssub={} multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={reply_room} \
-         rbp={reply_room} obl={} oll={} omem={} tot-mem={} events=r cmd={} user={} redir={} \
-         resp={} lib-name={} lib-ver={} watch={}",
-        self.id(),
-        self.connected.remote,
-        self.connected.local,
-        shown(&session.name),
-        seconds(now.time.since(self.since)),
-        seconds(now.time.since(self.last_input_at)),
-        session.database,
-        channels,
-        patterns,
-        shard_channels,
-        self.queued().map_or(-1, |queued| queued.len() as i64),
-        self.unread() + running_bytes,
-        self.buffer.capacity() - self.buffer.len(),
-        self.args().bytes().len(),
-        self.transaction.bytes(),
-        self.reply_bytes(),
-        self.pending(),
-        self.reply_bytes() + self.unsent,
-        self.memory(),
-        self.last.map_or("NULL", |spec| spec.name),
-        shown(session.identity.user().name()),
-        self.redirect_id(),
-        session.protocol.number(),
-        shown(&session.library_name),
-        shown(&session.library_version),
-        self.watch.keys(),
-    )
-    .expect("writing to a String cannot fail");
+        _ = write!(
+            line,
+            "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} \
+             psub={} ssub={} multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} \
+             rbs={reply_room} rbp={reply_room} obl={} oll={} omem={} tot-mem={} events=r cmd={} \
+             user={} redir={} resp={} lib-name={} lib-ver={} watch={}",
+            self.id(),
+            self.connected.remote,
+            self.connected.local,
+            shown(&session.name),
+            seconds(now.time.since(self.since)),
+            seconds(now.time.since(self.last_input_at)),
+            session.database,
+            channels,
+            patterns,
+            shard_channels,
+            self.queued().map_or(-1, |queued| queued.len() as i64),
+            self.unread() + running_bytes,
+            self.buffer.capacity() - self.buffer.len(),
+            self.args().bytes().len(),
+            self.transaction.bytes(),
+            self.reply_bytes(),
+            self.pending(),
+            self.reply_bytes() + self.unsent,
+            self.memory(),
+            self.last.map_or("NULL", |spec| spec.name),
+            shown(session.identity.user().name()),
+            self.redirect_id(),
+            session.protocol.number(),
+            shown(&session.library_name),
+            shown(&session.library_version),
+            self.watch.keys(),
+        );
         line
     }
 }

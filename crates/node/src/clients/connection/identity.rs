@@ -192,7 +192,8 @@ impl Client {
     pub(crate) fn may_run(&self, words: &[&[u8]]) -> bool {
         let of_words =
             |spec: &'static Spec| words.get(1).map_or(Some(spec), |it| spec.subcommand(it));
-        let (spec, args) = (find(words[0]).and_then(of_words), ArgsBuf::from_slices(words));
+        let spec = words.first().and_then(|name| find(name)).and_then(of_words);
+        let args = ArgsBuf::from_slices(words);
         spec.is_some_and(|it| self.session.identity.may(it, args.as_args()))
     }
 

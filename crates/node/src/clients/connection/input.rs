@@ -87,7 +87,8 @@ impl Client {
         if self.args.as_args().bytes().len() > IDLE_BUFFER_BYTES_MAX {
             self.args = ArgsBuf::new();
         }
-        let (args, arrived) = (&mut self.args, &self.buffer[self.start..]);
+        let Some(arrived) = self.buffer.get(self.start..) else { return Ok(false) };
+        let args = &mut self.args;
         args.clear();
         let whole = self.decoder.decode_whole(arrived, |arg| args.push(arg));
         let (taken, is_whole) = if let Some(taken) = whole {

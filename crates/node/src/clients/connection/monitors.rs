@@ -49,7 +49,7 @@ impl Monitors {
     fn add_line(&mut self, remote: &str, args: Args<'_>, now: Now) {
         let (seconds, micros) = (now.wall_ms / 1_000, now.wall_ms % 1_000 * 1_000);
         let database = args.database();
-        write!(self.lines, "+{seconds}.{micros:06} [{database} {remote}]").expect(INFALLIBLE_WRITE);
+        _ = write!(self.lines, "+{seconds}.{micros:06} [{database} {remote}]");
         for word in redacted_args(args) {
             self.lines.push(' ');
             quote(word, &mut self.lines);
@@ -58,12 +58,10 @@ impl Monitors {
     }
 }
 
-const INFALLIBLE_WRITE: &str = "writing to a String cannot fail";
-
 /// Quotes an argument as Redis does.
 fn quote(word: &[u8], out: &mut String) {
     out.push('"');
-    for byte in &word[..word.len().min(SHOWN_MAX)] {
+    for byte in word.iter().take(SHOWN_MAX) {
         match byte {
             b'\\' | b'"' => out.extend(['\\', *byte as char]),
             b'\n' => out.push_str("\\n"),
@@ -72,11 +70,11 @@ fn quote(word: &[u8], out: &mut String) {
             7 => out.push_str("\\a"),
             8 => out.push_str("\\b"),
             b' '..=b'~' => out.push(*byte as char),
-            _ => write!(out, "\\x{byte:02x}").expect(INFALLIBLE_WRITE),
+            _ => _ = write!(out, "\\x{byte:02x}"),
         }
     }
     if word.len() > SHOWN_MAX {
-        write!(out, "... ({} more bytes)", word.len() - SHOWN_MAX).expect(INFALLIBLE_WRITE);
+        _ = write!(out, "... ({} more bytes)", word.len() - SHOWN_MAX);
     }
     out.push('"');
 }

@@ -45,7 +45,7 @@ impl ReadyQueue {
             self.begin_pass(first);
         }
         self.served += 1;
-        Some(self.pass[self.served - 1])
+        self.pass.get(self.served - 1).copied()
     }
 
     #[inline(never)]

@@ -104,6 +104,7 @@ impl Connections {
     }
 
     /// Returns a client's next step. `awaits_map` says that the node is reading a newer map.
+    #[expect(clippy::expect_used, reason = "only a decoded command reserves a place")]
     pub(crate) fn next_replan(&mut self, conn: ConnId, awaits_map: bool) -> Replan {
         let (Some(state), Some(caller)) =
             (self.replanning.get_mut(&conn), self.callers.get_mut(&conn))

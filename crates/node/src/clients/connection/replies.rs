@@ -146,11 +146,12 @@ impl Replies {
     /// The stored command of a place, if any.
     pub(super) fn command_mut(&mut self, place: u64) -> Option<&mut StartedCommand> {
         let at = self.commands.binary_search_by_key(&place, |(known, _)| *known).ok()?;
-        Some(&mut self.commands[at].1)
+        self.commands.get_mut(at).map(|(_, command)| command)
     }
 
     /// Takes a waiting place and all later ones off the queue, so that the place's command can
     /// start again as the newest one.
+    #[expect(clippy::unreachable, reason = "a refused command's place still waits")]
     pub(super) fn cut_at(&mut self, place: u64) -> Tail {
         let mut later = self.places.split_off((place - self.first) as usize);
         let Some(Place::Waiting(encoding, command)) = later.pop_front() else {
@@ -187,6 +188,7 @@ impl Replies {
     /// Sets the reply of a reserved place and returns the place's command. Ignores a place that is
     /// unknown or already filled.
     #[inline(always)]
+    #[expect(clippy::indexing_slicing, reason = "the place has just been found")]
     pub(super) fn fill(&mut self, place: u64, resp3: &[u8]) -> TimedCommand {
         let index = place.wrapping_sub(self.first);
         let Some(&Place::Waiting(encoding, timed_command)) = self.places.get(index as usize) else {
@@ -210,8 +212,10 @@ impl Replies {
     /// Leaves a long reply to a job, if the reply has items to convert.
     #[cold]
     fn begin_conversion(&mut self, place: u64, resp3: &[u8]) -> bool {
-        let waiting = &mut self.places[(place - self.first) as usize];
-        let has_items = matches!(resp3[0], b'*' | b'~' | b'%');
+        let Some(waiting) = self.places.get_mut((place - self.first) as usize) else {
+            return false;
+        };
+        let has_items = matches!(resp3, [b'*' | b'~' | b'%', ..]);
         let converts = has_items && matches!(waiting, Place::Waiting(Encoding::Resp2, _));
         if converts {
             *waiting = Place::Converting;
@@ -231,6 +235,7 @@ impl Replies {
     }
 
     /// Sets the reply that a job has converted.
+    #[expect(clippy::indexing_slicing, reason = "a place stays queued during its conversion")]
     pub(super) fn finish_conversion(&mut self, Conversion { place, bytes, .. }: Conversion) {
         let index = (place - self.first) as usize;
         if index > 0 {
@@ -311,6 +316,7 @@ impl Replies {
     }
 
     #[inline]
+    #[expect(clippy::indexing_slicing, reason = "`hold` has made the ranges")]
     fn release_held(&mut self) {
         while let Some(Place::Held(range)) = self.places.front() {
             self.ready.extend_from_slice(&self.held[range.clone()]);
@@ -329,6 +335,7 @@ impl Replies {
         }
     }
 
+    #[expect(clippy::indexing_slicing, reason = "`hold` has made the ranges")]
     fn compact_held(&mut self) {
         if self.held_live == 0 {
             self.held.clear();

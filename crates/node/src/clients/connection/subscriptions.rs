@@ -15,6 +15,7 @@ pub(crate) struct Subscriptions {
     counts: [usize; 3],
 }
 
+#[expect(clippy::indexing_slicing, reason = "the array has an element for each topic")]
 impl Subscriptions {
     /// Adds a subscription. Returns whether the subscription is new.
     pub(crate) fn insert(&mut self, subscription: &Subscription) -> bool {

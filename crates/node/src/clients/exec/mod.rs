@@ -25,7 +25,7 @@ use crate::coordinator::gather::{Gather, Member};
 use crate::coordinator::scan::count_of;
 use crate::coordinator::shards_of;
 use crate::event::PortKind;
-use crate::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
+use crate::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS, error_text};
 use crate::requests::plan::{Plan, Planner};
 use crate::requests::shard_reply::{ErrorCode, is_refusal};
 use crate::requests::{Request, RequestList, WatchChecks, commands, positions_of};
@@ -157,7 +157,7 @@ impl ExecPlanner<'_> {
             {
                 let (requests, member) = packing::plan_run(run, map, self.shards)?;
                 draft.requests.extend(requests);
-                rest = &rest[run.len()..];
+                rest = rest.get(run.len()..).unwrap_or_default();
                 member
             } else {
                 rest = later;
@@ -237,8 +237,12 @@ impl ExecPlanner<'_> {
     /// Plans a command of the shards. A `SCAN` asks all shards at once if that is possible.
     fn plan_requests(&mut self, draft: &mut Draft, Queued { spec, args, .. }: &Queued) -> Plan {
         let (planner, args) = (Planner::of(self.cx, self.shards), args.as_args());
-        if draft.is_exclusive && !spec.has_keys() && !spec.is_of_meta() {
-            let mut request = Request::whole(self.cx.data_shards[0], WHOLE_SHARD, args.into());
+        if draft.is_exclusive
+            && !spec.has_keys()
+            && !spec.is_of_meta()
+            && let Some(&shard) = self.cx.data_shards.first()
+        {
+            let mut request = Request::whole(shard, WHOLE_SHARD, args.into());
             request.spans_shards = true;
             return Plan::Requests([request].into_iter().collect(), None);
         }
@@ -256,8 +260,8 @@ impl ExecPlanner<'_> {
         let Draft {
             mut requests, members, scripts, has_scripts, lists, flushes, is_exclusive, ..
         } = draft;
-        let same_slot = |pair: &[Request]| pair[0].slot == pair[1].slot;
-        if client.port_kind() == PortKind::Cluster && !requests.windows(2).all(same_slot) {
+        let same_slot = |[one, next]: &[Request; 2]| one.slot == next.slot;
+        if client.port_kind() == PortKind::Cluster && !requests.array_windows().all(same_slot) {
             return Err(SEVERAL_SLOTS.to_vec());
         }
         let (watch, queued) = (client.watch.checks(cx), client.queued().unwrap_or_default());
@@ -337,7 +341,7 @@ fn may_grow(
     concerned: impl Iterator<Item = ShardId>,
 ) -> Result<(), Vec<u8>> {
     match shards.growth.refusal(spec, concerned) {
-        Some(refusal) => Err([ABORTED, &refusal[1..]].concat()),
+        Some(refusal) => Err([ABORTED, error_text(&refusal)].concat()),
         None => Ok(()),
     }
 }

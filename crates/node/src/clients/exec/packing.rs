@@ -30,11 +30,13 @@ fn key_of(Queued { spec, args, denied, .. }: &Queued) -> Option<&[u8]> {
 pub(super) fn leading_run(queued: &[Queued]) -> Option<&[Queued]> {
     let database = queued.first()?.args.as_args().database();
     let belongs = |it: &&Queued| key_of(it).is_some() && it.args.as_args().database() == database;
-    Some(&queued[..queued.iter().take_while(belongs).count()])
+    queued
+        .get(..queued.iter().take_while(belongs).count())
         .filter(|run| run.len() >= Limit::PackedCommands.of(RUN_MIN, 2))
 }
 
 /// Plans a run, or returns the reply that rejects the whole transaction.
+#[expect(clippy::indexing_slicing, reason = "`part_of` holds positions in `packs`")]
 pub(super) fn plan_run(
     run: &[Queued],
     map: &SlotMap,

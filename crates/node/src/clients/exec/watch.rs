@@ -18,6 +18,7 @@ const TOO_MANY: &[u8] =
     64 MiB of keys: send UNWATCH, or watch fewer keys\r\n";
 
 /// Plans one request for each shard with a new key, or returns the reply if no shard is needed.
+#[expect(clippy::indexing_slicing, reason = "a shard is listed together with its first key")]
 pub(crate) fn plan_watch(
     cx: &Context,
     shards: &Shards,

@@ -225,12 +225,11 @@ impl<'a> Topology<'a> {
             if node.linked { "connected" } else { "disconnected" },
         );
         for (first, last) in self.slots_of(node.id) {
-            let written = if first == last {
+            _ = if first == last {
                 write!(line, " {first}")
             } else {
                 write!(line, " {first}-{last}")
             };
-            written.expect("writing to a String cannot fail");
         }
         line
     }

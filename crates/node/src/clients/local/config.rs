@@ -73,7 +73,7 @@ pub(super) fn set(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change
             encode::error(out, error_about(before, name, "'"));
             return Change::default();
         };
-        let again = pairs[..place].iter().any(|[other, _]| other.eq_ignore_ascii_case(name));
+        let again = pairs.iter().take(place).any(|[other, _]| other.eq_ignore_ascii_case(name));
         let outcome = if again {
             Err("duplicate parameter".to_owned())
         } else if *known == MAX_MEMORY {

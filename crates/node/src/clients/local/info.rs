@@ -61,7 +61,7 @@ impl Lines {
     fn field(&mut self, name: &str, value: impl std::fmt::Display) {
         self.0.push_str(name);
         self.0.push(':');
-        write!(self.0, "{value}").expect("writing to a String cannot fail");
+        _ = write!(self.0, "{value}");
         self.0.push_str("\r\n");
     }
 
@@ -105,7 +105,7 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             if !lines.0.is_empty() {
                 lines.0.push_str("\r\n");
             }
-            write!(lines.0, "# {heading}\r\n").expect("writing to a String cannot fail");
+            _ = write!(lines.0, "# {heading}\r\n");
             section(&inputs, &mut lines);
         }
     }
@@ -411,7 +411,7 @@ fn replica_fields(replica: &ReplicaStatus) -> String {
         replica.bytes,
     );
     for (node, entries) in &replica.lag {
-        write!(fields, ",lag{node}={entries}").expect("writing to a String cannot fail");
+        _ = write!(fields, ",lag{node}={entries}");
     }
     fields
 }

@@ -18,6 +18,7 @@ const ROWS: usize = 4;
 const HEIGHTS: [char; 3] = ['_', 'o', '#'];
 
 /// Answers a `LATENCY` subcommand. `RESET` returns an action for the node.
+#[expect(clippy::expect_used, reason = "a series begins with a sample")]
 pub(super) fn reply(
     client: &Client,
     verb: LatencyVerb,
@@ -144,12 +145,11 @@ fn diagnosis(view: &dyn View) -> String {
     for (event, series) in spikes.all() {
         let count = series.samples.len() as u64;
         let average = series.samples.iter().map(|sample| sample.millis).sum::<u64>() / count.max(1);
-        writeln!(
+        _ = writeln!(
             lines,
             "- {event}: in {count} different seconds, {average} ms on average, {} ms at most",
             series.max_millis
-        )
-        .expect("writing to a String cannot fail");
+        );
     }
     lines.push_str(
         "\n`command` and `fast-command` measure how long clients waited for a reply; SLOWLOG GET \

@@ -58,8 +58,7 @@ fn diagnosis(view: &dyn View) -> String {
     match (used * 100).checked_div(most) {
         None => lines.push_str("bytes of memory, without a limit.\n"),
         Some(percent) => {
-            writeln!(lines, "of {most} bytes of memory: {percent} %.")
-                .expect("writing to a String cannot fail");
+            _ = writeln!(lines, "of {most} bytes of memory: {percent} %.");
         }
     }
     if status.memory_full {

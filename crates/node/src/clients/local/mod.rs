@@ -42,6 +42,7 @@ const PREVIOUS_ERRORS: &[u8] = b"EXECABORT Transaction discarded because of prev
 /// Answers a client's current command, which is node-local or an `EXEC` that cannot run. Appends
 /// one RESP3 reply to `out`, unless the returned change produces the reply. Nothing changes before
 /// the node applies that change, so the view may borrow all clients, including this one.
+#[expect(clippy::unreachable, reason = "callers have chosen this function by the route")]
 pub(crate) fn answer(client: &Client, spec: &Spec, view: &dyn View, out: &mut Vec<u8>) -> Change {
     let command = match spec.route {
         Route::Local(command) => command,
@@ -193,6 +194,7 @@ fn relay(client: &Client, view: &dyn View, out: &mut Vec<u8>) -> Change {
     done(Change { client, ..NodeAction::Relay(address).into() }, out)
 }
 
+#[expect(clippy::expect_used, reason = "all keys of a status are strings or numbers")]
 fn status_json(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
     let mut status = view.status();
     for node in &mut status.nodes {

@@ -52,7 +52,7 @@ pub(super) fn reply(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
             let before = "ERR unknown subcommand or wrong number of arguments for '";
             let after = "'. Try MASTERS, MYID, or one of these with a name: \
                          CKQUORUM, GET-MASTER-ADDR-BY-NAME, MASTER, REPLICAS, SENTINELS.";
-            encode::error(out, error_about(before, &word[..word.len().min(128)], after));
+            encode::error(out, error_about(before, word.get(..128).unwrap_or(word), after));
         }
     }
 }

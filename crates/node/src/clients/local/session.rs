@@ -194,14 +194,16 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError
         }
     };
     while let Some(option) = args.next() {
-        if option.eq_ignore_ascii_case(b"auth") && args.len() >= 2 {
-            let name = args.next().expect("the argument count was checked");
-            let password = args.next().expect("the argument count was checked");
+        if option.eq_ignore_ascii_case(b"auth")
+            && let Some(name) = args.next()
+            && let Some(password) = args.next()
+        {
             let user = view.users().authenticate(name, password);
             let user = user.ok_or_else(|| HelloError::WrongPassword(name.to_vec()))?;
             session.identity = Identity::logged_in(user, password, view.are_users_current());
-        } else if option.eq_ignore_ascii_case(b"setname") && args.len() >= 1 {
-            let value = args.next().expect("the argument count was checked");
+        } else if option.eq_ignore_ascii_case(b"setname")
+            && let Some(value) = args.next()
+        {
             check_name(value)?;
             session.name = value.to_vec();
         } else {

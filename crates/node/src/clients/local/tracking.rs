@@ -169,7 +169,7 @@ fn with_prefixes(present: &[Vec<u8>], added: &[&[u8]]) -> Result<Vec<Vec<u8>>, V
     }
     for (at, prefix) in added.iter().enumerate() {
         let existing = present.iter().map(|other| ("an existing", other.as_slice()));
-        let provided = added[at + 1..].iter().map(|other| ("another provided", *other));
+        let provided = added.iter().skip(at + 1).map(|other| ("another provided", *other));
         let overlaps = |other: &[u8]| other.starts_with(prefix) || prefix.starts_with(other);
         if let Some((which, other)) = existing.chain(provided).find(|(_, other)| overlaps(other)) {
             let (middle, end) = (

@@ -62,6 +62,7 @@ impl EventClasses {
 
     /// Whether any subscriber may get an event. Without the setting, a pattern such as `*` does not
     /// count: Redis then sends no events, so such a subscriber expects none.
+    #[expect(clippy::indexing_slicing, reason = "the positions lie within a constant")]
     fn are_wanted_by(&self, subscribers: &Subscribers) -> bool {
         let has = |topic: Topic, prefix: &[u8]| {
             let mut from = subscribers.totals(topic).range(prefix.to_vec()..);

@@ -48,12 +48,11 @@ impl Patterns {
     pub(super) fn matching(&self, channel: &[u8]) -> Vec<&[u8]> {
         let (mut found, mut ends) = (Vec::new(), Vec::new());
         for (&(prefix, suffix), by_ends) in &self.buckets {
-            if prefix.max(suffix) > channel.len() {
-                continue;
-            }
+            let Some(start) = channel.get(..prefix) else { continue };
+            let Some(end) = last_bytes(channel, suffix) else { continue };
             ends.clear();
-            ends.extend_from_slice(&channel[..prefix]);
-            ends.extend_from_slice(&channel[channel.len() - suffix..]);
+            ends.extend_from_slice(start);
+            ends.extend_from_slice(end);
             for (pattern, glob) in by_ends.get(&ends).into_iter().flatten() {
                 let glob = glob.get_or_init(|| Glob::new(pattern, usize::MAX));
                 if glob.as_ref().is_some_and(|glob| glob.matches(channel)) {
@@ -73,7 +72,11 @@ fn literal_ends(pattern: &[u8]) -> (&[u8], &[u8]) {
     let suffix = pattern.iter().rev().take(END_BYTES_MAX).take_while(is_literal).count();
     // A class need not be closed, so its members may reach to the end of the pattern.
     let suffix = if pattern.contains(&b'[') { 0 } else { suffix };
-    (&pattern[..prefix], &pattern[pattern.len() - suffix..])
+    (pattern.get(..prefix).unwrap_or_default(), last_bytes(pattern, suffix).unwrap_or_default())
+}
+
+fn last_bytes(text: &[u8], count: usize) -> Option<&[u8]> {
+    text.get(text.len().checked_sub(count)?..)
 }
 
 #[cfg(test)]

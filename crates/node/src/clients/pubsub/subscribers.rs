@@ -24,6 +24,7 @@ pub(super) struct Subscribers {
     patterns: Patterns,
 }
 
+#[expect(clippy::indexing_slicing, reason = "the arrays have an element for each topic")]
 impl Subscribers {
     /// Adds a local subscriber.
     pub(super) fn add(&mut self, topic: Topic, name: &[u8], conn: ConnId) {

@@ -149,6 +149,7 @@ impl Copy {
     }
 
     /// Appends the file's bytes for the items that have arrived. Returns whether the file ends.
+    #[expect(clippy::expect_used, reason = "only writing could fail, and the file is in memory")]
     fn encode(&mut self, server: Server, out: &mut Output) -> bool {
         let mut rest = &self.unread[..];
         while let Some(((tag, words), file)) = take_item(&mut rest).zip(self.file.as_mut()) {

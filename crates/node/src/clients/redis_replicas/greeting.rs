@@ -119,11 +119,11 @@ impl Greeting {
 
     /// Applies the options of a `REPLCONF`.
     pub(super) fn configure(&mut self, args: Args<'_>) -> Result<Configured, String> {
-        let text = |word: &[u8]| word[..word.len().min(64)].escape_ascii().to_string();
+        let text = |word: &[u8]| word.get(..64).unwrap_or(word).escape_ascii().to_string();
         let words: Vec<String> = args.iter().skip(1).map(|it| text(it).to_lowercase()).collect();
         let (pairs, []) = words.as_chunks() else { return Err("ERR syntax error".to_owned()) };
         for [option, value] in pairs {
-            match (&option[..], &value[..]) {
+            match (option.as_str(), value.as_str()) {
                 ("ack", _) => {
                     let of = |name| pairs.iter().find(|[it, _]| it == name).map(|[_, it]| it);
                     return Ok(Configured::Ack(Ack {

@@ -41,6 +41,7 @@ struct Queue {
     finished: BTreeMap<Id, Range<usize>>,
 }
 
+#[expect(clippy::indexing_slicing, reason = "ranges cover units that `first_unit` has found whole")]
 impl Merge {
     pub(super) fn new(
         start: (String, u64),
@@ -145,6 +146,7 @@ impl Merge {
     }
 }
 
+#[expect(clippy::indexing_slicing, reason = "ranges cover units that `first_unit` has found whole")]
 impl Queue {
     /// Writes the first units, up to one that depends on another shard.
     fn pass_own(&mut self, shard: ShardId, out: &mut Output) {

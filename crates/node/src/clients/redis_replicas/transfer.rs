@@ -21,6 +21,7 @@ use super::stream::{Stream, progress_of};
 use super::{RedisReplicaStatus, TransferIo};
 use crate::clients::connection::Client;
 use crate::context::Context;
+use crate::requests::errors::error_text;
 use crate::requests::shard_reply::{ReplyKind, ShardReply, bulk_in, is_error, split_code};
 use crate::requests::{FeedRequest, Request, RequestKind, RequestList, Requests};
 
@@ -134,7 +135,7 @@ impl Transfer {
         if is_error(reply) {
             client.close();
             // After this code, Redis tries again.
-            return Some([b"-NOMASTERLINK ", &reply[1..]].concat());
+            return Some([b"-NOMASTERLINK ", error_text(reply)].concat());
         }
         let has_position = matches!(self.effects, Effects::Backlogs(_));
         self.phase = if has_position { Phase::Opened } else { Phase::Copying };
@@ -307,7 +308,9 @@ impl Transfer {
     fn acknowledge(&mut self, io: &mut TransferIo<'_>) {
         if let Some(copy) = &mut self.copy {
             copy.acknowledge(io, &self.feed, |shard| match &self.effects {
-                Effects::Feeds(stream) => stream.pagers[shard].cursor,
+                Effects::Feeds(stream) => {
+                    stream.pagers.get(shard).map_or(Cursor::END, |it| it.cursor)
+                }
                 _ => Cursor::END,
             });
         }

@@ -214,6 +214,7 @@ impl Text {
         Some(Self { start: buffer.len() - text.len(), buffer })
     }
 
+    #[expect(clippy::indexing_slicing, reason = "the text is the end of the buffer")]
     fn bytes(&self) -> &[u8] {
         &self.buffer[self.start..]
     }

@@ -17,6 +17,7 @@ use crate::clients::pubsub::PubSub;
 use crate::clients::stats::Stats;
 use crate::context::Context;
 use crate::coordinator::Answers;
+use crate::requests::errors::error_text;
 use crate::sharding::{Sampled, Samples};
 use crate::shards::Shards;
 use crate::transport::codec::Topic;
@@ -81,7 +82,7 @@ impl<'a> NodeView<'a> {
         }
         let reply =
             self.shards.growth.shortage_error(concerned.iter().copied(), flags.allow_oom)?;
-        Some(String::from_utf8_lossy(&reply[1..]).trim_end().to_owned())
+        Some(String::from_utf8_lossy(error_text(&reply)).trim_end().to_owned())
     }
 
     /// All subscriptions that the node knows, unless they are too many for a script's call.

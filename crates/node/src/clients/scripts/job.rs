@@ -157,7 +157,8 @@ impl Job {
     /// Ends a job whose run needs no restart, and records that run in the history.
     pub(super) fn finish(self, history: &mut History) -> Finished {
         let (run, replies) = (&self.run, self.gather.answers());
-        if !matches!(ReplyKind::of(&replies[0]), ReplyKind::Refused | ReplyKind::Uncertain) {
+        let kind = replies.first().map(|reply| ReplyKind::of(reply));
+        if !matches!(kind, None | Some(ReplyKind::Refused | ReplyKind::Uncertain)) {
             for &(name, sending) in &run.texts {
                 history.record_run(name, self.shard(), run.sent_at, sending);
                 if run.used_undeclared_keys {
@@ -301,7 +302,7 @@ impl Job {
     }
 
     fn shard(&self) -> ShardId {
-        self.commands.requests[0].shard
+        self.commands.first_request().shard
     }
 }
 

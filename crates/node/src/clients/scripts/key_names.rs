@@ -26,13 +26,13 @@ pub(super) fn may_use_undeclared_keys(text: &[u8]) -> bool {
     }
     let tokens = tokens_of(text);
     let variables = variables_of(&tokens);
-    let mut calls = (1..tokens.len()).filter(|at| tokens[at - 1] == b"(");
-    calls.any(|at| has_undeclared_key(&tokens[at..], &variables))
+    let calls = tokens.iter().enumerate().filter(|(_, token)| **token == b"(");
+    calls.filter_map(|(at, _)| tokens.get(at + 1..)).any(|it| has_undeclared_key(it, &variables))
 }
 
 /// Whether the arguments of a call are a command with an undeclared key.
 fn has_undeclared_key(tokens: &[Token<'_>], variables: &Variables<'_>) -> bool {
-    if unquoted(tokens[0]).and_then(find).is_none() {
+    if tokens.first().copied().and_then(unquoted).and_then(find).is_none() {
         return false;
     }
     let arguments = expressions(tokens);
@@ -53,11 +53,15 @@ fn has_undeclared_key(tokens: &[Token<'_>], variables: &Variables<'_>) -> bool {
 /// Follows assignments such as `a, b = KEYS[1], KEYS[2]`, and loops over `ipairs(KEYS)`.
 fn variables_of<'a>(tokens: &[Token<'a>]) -> Variables<'a> {
     let mut variables = Variables::new();
-    for at in (1..tokens.len()).filter(|at| matches!(tokens[*at], b"=" | b"in")) {
-        let before = &tokens[at.saturating_sub(TOKENS_MAX)..at];
-        let commas = before.iter().rev().skip(1).step_by(2).take_while(|it| **it == b",").count();
-        let names = before[before.len().saturating_sub(1 + 2 * commas)..].iter().step_by(2);
-        let values = expressions(&tokens[at + 1..]);
+    for at in 1..tokens.len() {
+        let Some((before, [b"=" | b"in", after @ ..])) = tokens.split_at_checked(at) else {
+            continue;
+        };
+        let before = before.iter().skip(at.saturating_sub(TOKENS_MAX));
+        let commas = before.clone().rev().skip(1).step_by(2).take_while(|it| **it == b",").count();
+        let first_name = before.len().saturating_sub(1 + 2 * commas);
+        let names = before.skip(first_name).step_by(2);
+        let values = expressions(after);
         for (number, name) in names.enumerate() {
             let is_declared = match values.first().copied().unwrap_or_default() {
                 [b"ipairs" | b"pairs" | b"unpack", b"(", b"KEYS" | b"keys", ..] => true,
@@ -77,19 +81,19 @@ fn after_declared_key<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]
         return None;
     };
     let last = depths(tokens).skip(2).position(|depth| depth == 0)? + 2;
-    Some(&tokens[last + 1..])
+    tokens.get(last + 1..)
 }
 
 /// Splits a list at its commas. The list ends at a bracket that it has not opened.
 fn expressions<'t, 'a>(tokens: &'t [Token<'a>]) -> Vec<&'t [Token<'a>]> {
-    let mut all = vec![&tokens[..0]];
+    let mut all: Vec<&[Token<'_>]> = vec![&[]];
     let mut start = 0;
     for (at, depth) in depths(tokens).take(TOKENS_MAX).take_while(|it| *it >= 0).enumerate() {
-        if depth == 0 && tokens[at] == b"," {
+        if depth == 0 && matches!(tokens.get(at), Some(&b",")) {
             start = at + 1;
             all.push(&[]);
         } else if let Some(last) = all.last_mut() {
-            *last = &tokens[start..=at];
+            *last = tokens.get(start..=at).unwrap_or_default();
         }
     }
     all
@@ -120,7 +124,7 @@ fn tokens_of(mut text: &[u8]) -> Vec<Token<'_>> {
             [b'=' | b'~' | b'<' | b'>', b'=', ..] | [b'.', b'.', ..] => 2,
             _ => text.iter().take_while(|byte| is_word(byte)).count().max(1),
         };
-        let (token, rest) = text.split_at(length);
+        let Some((token, rest)) = text.split_at_checked(length) else { break };
         tokens.extend((!first.is_ascii_whitespace() && !token.starts_with(b"--")).then_some(token));
         text = rest;
     }

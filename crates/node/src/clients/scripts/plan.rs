@@ -197,6 +197,12 @@ impl ScriptCommands {
         &self.requests
     }
 
+    /// The first of the commands.
+    #[expect(clippy::indexing_slicing, reason = "the commands include at least one script")]
+    pub(crate) fn first_request(&self) -> &Request {
+        &self.requests[0]
+    }
+
     /// Whether a command such as `SCAN` uses all keys of its shard, and so can't run on borrowed
     /// values.
     pub(super) fn need_whole_shard(&self) -> bool {
@@ -237,6 +243,7 @@ impl ScriptCommands {
     }
 
     /// Rewrites the calls, with their texts and environments, for execution on this node.
+    #[expect(clippy::indexing_slicing, reason = "each script was added with its request")]
     pub(super) fn for_node(
         mut self,
         view: &NodeView<'_>,

@@ -35,6 +35,7 @@ impl Default for OutputLimits {
 
 impl OutputLimits {
     /// These limits with the classes that `text` names: `class hard soft seconds`, once or more.
+    #[expect(clippy::indexing_slicing, reason = "the array has an element for each class")]
     pub(super) fn with(mut self, text: &str) -> Result<Self, &'static str> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         let (classes, []) = words.as_chunks::<4>() else {
@@ -63,7 +64,7 @@ impl OutputLimits {
 
     /// The limits of subscribers, or of all other clients.
     pub(super) fn of(&self, is_subscriber: bool) -> OutputLimit {
-        self.0[if is_subscriber { 2 } else { 0 }]
+        if is_subscriber { self.0[2] } else { self.0[0] }
     }
 }
 

@@ -72,6 +72,7 @@ impl CommandCounts {
     }
 
     /// The statistics of a command, created on first use.
+    #[expect(clippy::indexing_slicing, reason = "the element has just been found or added")]
     fn of(&mut self, spec: &'static Spec) -> &mut CommandCount {
         let known = self.counts.iter().position(|count| std::ptr::eq(count.spec, spec));
         let at = known.unwrap_or_else(|| {

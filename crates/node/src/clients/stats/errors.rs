@@ -46,9 +46,9 @@ impl Errors {
     /// Counts an error reply by its code.
     #[cold]
     pub(crate) fn add_code(&mut self, reply: &[u8]) {
-        let start = &reply[1..reply.len().min(CODE_MAX)];
+        let start = reply.get(1..reply.len().min(CODE_MAX)).unwrap_or_default();
         let end = start.iter().position(|byte| *byte == b' ');
-        let code = end.map_or(&b"ERR"[..], |end| &start[..end]);
+        let code = end.and_then(|end| start.get(..end)).unwrap_or(b"ERR");
         let is_same = |it: &ErrorCounter| matches!(it, ErrorCounter::Code(it) if it == code);
         self.add(is_same, || ErrorCounter::Code(code.to_vec()));
     }

@@ -38,6 +38,7 @@ struct Subscription {
 
 impl Subscriptions {
     /// Begins the subscriptions that are missing, sends the table's changes, and renews.
+    #[expect(clippy::indexing_slicing, reason = "`begin` has added the shard")]
     pub(super) fn update<'a>(
         &mut self,
         cx: &mut Context,

@@ -35,6 +35,7 @@ pub(super) struct Table {
 
 impl Table {
     /// Adds a reader of a key. Returns whether the reader is new.
+    #[expect(clippy::indexing_slicing, reason = "the search has found the position")]
     pub(super) fn add(&mut self, key: &[u8], reader: Reader) -> bool {
         if let Some(readers) = self.readers.get_mut(key) {
             match readers.binary_search_by_key(&reader.0, |(conn, _)| *conn) {

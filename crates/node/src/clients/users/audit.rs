@@ -11,6 +11,7 @@ use super::UserChange;
 use crate::clients::connection::Client;
 use crate::clients::stats::timing::shortened;
 use crate::log_line::{LogLine, LogTopic};
+use crate::requests::errors::error_text;
 use crate::requests::shard_reply::{is_error, split_code};
 
 /// Longer arguments of a command for shards may be code, data or hashes.
@@ -94,7 +95,7 @@ pub(crate) fn action(client: &Client, spec: &Spec, state: &str) -> LogLine {
 
 fn with_outcome(line: LogLine, (name, details): (&'static str, String), reply: &[u8]) -> LogLine {
     if is_error(reply) {
-        line.with("result", joined([&split_code(reply).0[1..]]))
+        line.with("result", joined([error_text(split_code(reply).0)]))
     } else {
         line.with("result", "OK").with(name, details)
     }

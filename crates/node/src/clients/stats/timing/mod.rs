@@ -146,7 +146,7 @@ impl Timing {
         let first = self.groups.len().saturating_sub(GROUP_SEARCH_MAX);
         let is_same =
             |group: &Group| std::ptr::eq(group.spec, spec) && group.since == timed_command.since;
-        let known = self.groups[first..].iter().position(is_same);
+        let known = self.groups.iter().skip(first).position(is_same);
         if known.is_none() && self.groups.len() == GROUPS_MAX {
             return false;
         }
@@ -214,6 +214,7 @@ impl Timing {
         self.groups = groups;
     }
 
+    #[expect(clippy::indexing_slicing, reason = "the element has just been found or added")]
     fn histogram(&mut self, spec: &'static Spec) -> &mut Distribution {
         let known = self.histograms.iter().position(|(known, _)| std::ptr::eq(*known, spec));
         let at = known.unwrap_or_else(|| {
