@@ -84,7 +84,11 @@ fn join(members: &mut Membership, applicant: &Applicant) -> Result<(), String> {
         return Ok(());
     }
     if members.node_ids().count() >= MAX_NODES {
-        return Err(format!("the cluster has {MAX_NODES} nodes, which is the limit"));
+        return Err(format!(
+            "the cluster has reached the limit of {MAX_NODES} nodes, and each lane counts as one: \
+             start with fewer --lanes, or remove nodes with `flotilla leave`, first those without \
+             replicas"
+        ));
     }
     if members.nodes.len() >= NUMBERS_MAX {
         return Err("the cluster has used all node numbers: restore a backup into a new one".into());
