@@ -50,6 +50,14 @@ struct OpenRound {
     readers: Vec<Reader>,
 }
 
+impl OpenRound {
+    /// Whether a follower would take an entry for committed that is only announced.
+    fn awaits_commit(&self, commit: Index) -> bool {
+        let is_follower = |reader: &Reader| matches!(reader, Reader::Follower { .. });
+        self.index > commit && self.readers.iter().any(is_follower)
+    }
+}
+
 /// The requester of a read index.
 #[derive(Clone, Hash)]
 enum Reader {
@@ -246,7 +254,8 @@ impl Raft {
         let other =
             |reader: &Reader| !matches!(reader, Reader::Follower { from: f, .. } if *f == from);
         leader.reads.waiting.retain(other);
-        if let Some(index) = confirmed {
+        // The follower commits up to the index, so an entry that is only announced must wait.
+        if let Some(index) = confirmed.filter(|index| *index <= self.commit_index) {
             return self.send(from, Body::ReadIndexReply { nonce, number, index }, effects);
         }
         leader.reads.waiting.push(Reader::Follower { from, nonce, number });
@@ -311,8 +320,10 @@ impl Raft {
             }
             leader.value_of(id, |progress| progress.round)
         });
+        let commit = self.commit_index;
+        let may_end = |open: &mut OpenRound| open.number <= answered && !open.awaits_commit(commit);
         while let Role::Leader(leader) = &mut self.role
-            && let Some(round) = leader.reads.open.pop_front_if(|open| open.number <= answered)
+            && let Some(round) = leader.reads.open.pop_front_if(may_end)
         {
             self.answer_round(round, effects);
         }

@@ -2,11 +2,11 @@
 
 mod cluster;
 
-use cluster::alone::{Alone, append, entries, matched, propose};
+use cluster::alone::{Alone, append, change, entries, matched, propose, sent};
 use cluster::{id, voters};
 use flotilla_raft::{
-    AppendOutcome, Body, Config, Configuration, Effect, Index, Input, Recovered, RequestId, Signal,
-    SignalKind, SnapshotMeta, Stamp, Term, Time,
+    AppendOutcome, Body, Config, Configuration, Effect, Index, Input, Payload, Recovered,
+    RequestId, Signal, SignalKind, SnapshotMeta, Stamp, Term, Time,
 };
 
 const LEASE: u64 = 200_000;
@@ -167,4 +167,256 @@ fn holder_stops_reading_when_it_returns_its_lease() {
     holder.raft.set_lease_wanted(false);
     assert_eq!(signals(&mut holder), [(SignalKind::Return, 0)]);
     assert_eq!(holder.raft.leased_index(holder.now), None);
+}
+
+/// A follower commits up to the index in a reply, also if only its memory has these entries.
+#[test]
+fn follower_gets_no_read_index_until_that_entry_is_committed() {
+    let (mut leader, term) = lead(replica(0));
+    leader.step(propose(2));
+    leader.raft.commit_early_at(id(2));
+    leader.written();
+    let reply = (3, Body::ReadIndexReply { nonce: 7, number: 1, index: Index(2) });
+    let mut early = leader.hear(3, term, Body::ReadIndex { nonce: 7, number: 1 });
+    early.extend(leader.hear(3, term, answer(1)));
+    assert!(!sent(&early).contains(&reply));
+    assert!(sent(&leader.hear(2, term, matched(2))).contains(&reply));
+}
+
+#[test]
+fn each_waiting_follower_hears_of_each_durable_entry_once() {
+    let (mut leader, term) = lead(replica(0));
+    let announced = |leader: &mut Alone| -> Vec<(u64, u64)> {
+        leader.raft.take_signals().map(|signal| (signal.to.0, signal.index.0)).collect()
+    };
+    leader.step(propose(2));
+    let first_write = leader.seq;
+    leader.raft.commit_early_at(id(2));
+    leader.raft.commit_early_at(id(3));
+    leader.step(propose(3));
+    leader.raft.commit_early_at(id(2));
+    leader.step(Input::Written(first_write));
+    assert_eq!(announced(&mut leader), [(2, 2), (3, 2)]);
+    leader.hear(3, term, matched(2));
+    assert_eq!(announced(&mut leader), []);
+    leader.written();
+    assert_eq!(announced(&mut leader), [(2, 3)]);
+}
+
+/// A follower that has entry 1 on disk, and the stamp of its first request for a lease.
+fn applicant() -> (Alone, Stamp) {
+    let mut follower = replica(LEASE);
+    follower.raft.enable_read_leases();
+    follower.now = Time(1_000);
+    follower.hear(2, 1, append((0, 0), 1, entries(1, &[1])));
+    follower.written();
+    assert!(follower.raft.has_signals());
+    let request = follower.raft.take_signals().next().expect("a voter asks for a lease");
+    (follower, request.stamp)
+}
+
+/// The signals with which a follower answers a heartbeat after this entry, which is committed.
+fn after_heartbeat(follower: &mut Alone, at: Time, index: u64) -> Vec<(SignalKind, u64)> {
+    follower.now = at;
+    follower.hear(2, 1, append((index, 1), index, Vec::new()));
+    signals(follower)
+}
+
+/// A leader that has committed entry 1 and granted replica 2 the lease of this stamp.
+fn grantor() -> (Alone, u64, Stamp) {
+    let mut leader = replica(LEASE);
+    leader.raft.enable_read_leases();
+    let (mut leader, term) = lead(leader);
+    let stamp = Stamp { start: 7, at: Time(5) };
+    signal(&mut leader, SignalKind::Request, 1, stamp);
+    assert_eq!(signals(&mut leader), [(SignalKind::Grant, 1)]);
+    (leader, term, stamp)
+}
+
+/// Puts the leader's next entry on its own disk and on that of replica 3.
+fn replicate(leader: &mut Alone, input: Input) {
+    leader.step(input);
+    leader.written();
+    leader.hear(3, leader.raft.term().0, matched(leader.raft.last_index().0));
+}
+
+/// Lets the time pass until the leader's next heartbeat, which replica 3 answers.
+fn beat(leader: &mut Alone) {
+    let interval = Config::new(id(1), 1).heartbeat_interval;
+    leader.now = Time((leader.now.0 + 1).next_multiple_of(interval));
+    leader.step(Input::Wake);
+    leader.hear(3, leader.raft.term().0, matched(leader.raft.last_index().0));
+}
+
+#[test]
+fn holder_renews_after_a_quarter_of_the_lease_and_confirms_only_uncommitted_entries() {
+    let (mut holder, stamp) = applicant();
+    holder.hear(2, 1, append((1, 1), 1, entries(2, &[1])));
+    holder.written();
+    assert_eq!(signals(&mut holder), [(SignalKind::Receipt, 2)]);
+    assert_eq!(after_heartbeat(&mut holder, stamp.at + (LEASE / 4 - 1), 2), []);
+    assert_eq!(after_heartbeat(&mut holder, stamp.at + LEASE / 4, 2), [(SignalKind::Request, 2)]);
+}
+
+#[test]
+fn grant_counts_only_for_this_start_and_for_a_log_with_its_index() {
+    let (mut holder, stamp) = applicant();
+    signal(&mut holder, SignalKind::Grant, 1, Stamp { start: !stamp.start, ..stamp });
+    signal(&mut holder, SignalKind::Grant, 2, stamp);
+    assert_eq!(holder.raft.leased_index(holder.now), None);
+    signal(&mut holder, SignalKind::Grant, 1, stamp);
+    assert_eq!(holder.raft.leased_index(stamp.at + (LEASE - 1)), Some(Index(1)));
+    assert_eq!(holder.raft.leased_index(stamp.at + LEASE), None);
+    assert_eq!(holder.raft.entry(Index(1)), entries(1, &[1]).first());
+}
+
+#[test]
+fn late_grant_revives_no_returned_lease() {
+    let (mut holder, stamp) = applicant();
+    holder.raft.set_lease_wanted(true);
+    holder.raft.set_lease_wanted(false);
+    holder.raft.set_lease_wanted(false);
+    signal(&mut holder, SignalKind::Grant, 1, stamp);
+    assert_eq!(signals(&mut holder), [(SignalKind::Return, 0); 2]);
+    holder.raft.set_lease_wanted(true);
+    assert_eq!(after_heartbeat(&mut holder, stamp.at, 1), []);
+    assert_eq!(after_heartbeat(&mut holder, stamp.at + 1, 1), [(SignalKind::Request, 1)]);
+    signal(&mut holder, SignalKind::Grant, 1, stamp);
+    assert_eq!(holder.raft.leased_index(holder.now), None);
+    signal(&mut holder, SignalKind::Grant, 1, Stamp { at: stamp.at + 1, ..stamp });
+    assert_eq!(holder.raft.leased_index(holder.now), Some(Index(1)));
+}
+
+#[test]
+fn follower_that_wants_no_lease_sends_no_signals() {
+    let (mut follower, stamp) = applicant();
+    follower.raft.set_lease_wanted(false);
+    signals(&mut follower);
+    follower.now = stamp.at + LEASE / 2;
+    follower.hear(2, 1, append((1, 1), 1, entries(2, &[1])));
+    assert_eq!(signals(&mut follower), []);
+}
+
+#[test]
+fn follower_with_a_late_disk_returns_its_lease_for_eight_lease_times() {
+    let (mut holder, stamp) = applicant();
+    holder.hear(2, 1, append((1, 1), 2, entries(2, &[1])));
+    assert_eq!(after_heartbeat(&mut holder, stamp.at + LEASE / 4, 2), [(SignalKind::Request, 2)]);
+    let late = holder.now + 1;
+    assert_eq!(after_heartbeat(&mut holder, late, 2), [(SignalKind::Return, 0)]);
+    holder.written();
+    for leases in 1..=8 {
+        assert_eq!(after_heartbeat(&mut holder, late + leases * LEASE, 2), []);
+    }
+    assert_eq!(after_heartbeat(&mut holder, late + 8 * LEASE + 1, 2), [(SignalKind::Request, 2)]);
+}
+
+#[test]
+fn new_configuration_ends_a_lease_at_its_holder() {
+    for (lease, expected) in [(LEASE, SignalKind::Receipt), (0, SignalKind::Return)] {
+        let (mut holder, stamp) = applicant();
+        signal(&mut holder, SignalKind::Grant, 1, stamp);
+        let mut entry = change(2, 1, &[1, 2, 3]);
+        entry.payload = Payload::new(Configuration { lease, ..voters(3) }.encode());
+        holder.hear(2, 1, append((1, 1), 1, vec![entry]));
+        assert_eq!(holder.raft.leased_index(holder.now), None);
+        assert_eq!(signals(&mut holder)[0].0, expected);
+        signal(&mut holder, SignalKind::Grant, 2, stamp);
+        assert_eq!(holder.raft.leased_index(holder.now), (lease > 0).then_some(Index(2)));
+    }
+}
+
+#[test]
+fn committed_configuration_ends_the_wait_for_earlier_leases() {
+    let (mut leader, _, stamp) = grantor();
+    replicate(&mut leader, Input::SetLease { id: RequestId(9), lease: LEASE / 2 });
+    signal(&mut leader, SignalKind::Request, 1, stamp);
+    assert_eq!(signals(&mut leader), [], "no lease is granted during the change");
+    signal(&mut leader, SignalKind::Receipt, 2, stamp);
+    replicate(&mut leader, propose(3));
+    assert_eq!(leader.raft.commit_index(), Index(3));
+}
+
+#[test]
+fn lease_that_follows_a_new_configuration_holds_back_all_later_commits() {
+    let (mut leader, _, stamp) = grantor();
+    replicate(&mut leader, Input::SetLease { id: RequestId(9), lease: LEASE / 2 });
+    signal(&mut leader, SignalKind::Receipt, 2, stamp);
+    signal(&mut leader, SignalKind::Request, 2, stamp);
+    replicate(&mut leader, propose(3));
+    signal(&mut leader, SignalKind::Receipt, 3, stamp);
+    replicate(&mut leader, propose(4));
+    assert_eq!(leader.raft.commit_index(), Index(3));
+}
+
+#[test]
+fn holder_hears_of_a_commit_unless_a_later_entry_will_tell_it() {
+    let (mut leader, _, stamp) = grantor();
+    replicate(&mut leader, propose(2));
+    replicate(&mut leader, propose(3));
+    signal(&mut leader, SignalKind::Receipt, 2, stamp);
+    assert_eq!(signals(&mut leader), []);
+    signal(&mut leader, SignalKind::Receipt, 3, stamp);
+    assert_eq!(signals(&mut leader), [(SignalKind::Commit, 3)]);
+}
+
+#[test]
+fn return_ends_only_the_leases_that_were_requested_up_to_its_stamp() {
+    let (mut leader, _, stamp) = grantor();
+    let later = Stamp { at: stamp.at + 10, ..stamp };
+    signal(&mut leader, SignalKind::Request, 1, later);
+    // The network repeats the first request.
+    signal(&mut leader, SignalKind::Request, 1, stamp);
+    replicate(&mut leader, propose(2));
+    signal(&mut leader, SignalKind::Return, 0, Stamp { at: stamp.at + 9, ..stamp });
+    signal(&mut leader, SignalKind::Return, 0, Stamp { start: 8, ..later });
+    assert_eq!(leader.raft.commit_index(), Index(1));
+    signal(&mut leader, SignalKind::Return, 0, later);
+    assert_eq!(leader.raft.commit_index(), Index(2));
+}
+
+#[test]
+fn commit_waits_two_lease_times_and_two_heartbeats_for_a_silent_holder() {
+    let (mut leader, ..) = grantor();
+    replicate(&mut leader, propose(2));
+    for _ in 0..2 * LEASE / Config::new(id(1), 1).heartbeat_interval + 2 {
+        assert_eq!(leader.raft.commit_index(), Index(1));
+        beat(&mut leader);
+    }
+    assert_eq!(leader.raft.commit_index(), Index(2));
+}
+
+#[test]
+fn follower_that_lags_by_two_heartbeats_gets_no_lease() {
+    let (mut leader, _, stamp) = grantor();
+    replicate(&mut leader, propose(2));
+    for expected in [&[(SignalKind::Grant, 1)][..], &[]] {
+        beat(&mut leader);
+        signal(&mut leader, SignalKind::Request, 1, stamp);
+        assert_eq!(signals(&mut leader), expected);
+    }
+}
+
+#[test]
+fn leader_gets_its_own_lease_by_a_round_and_reads_no_uncommitted_entry() {
+    let mut leader = replica(LEASE);
+    leader.raft.enable_read_leases();
+    let (mut leader, term) = lead(leader);
+    beat(&mut leader);
+    assert_eq!(leader.raft.leased_index(leader.now), None);
+    leader.hear(2, term, answer(1));
+    leader.step(propose(2));
+    assert_eq!(leader.raft.leased_index(leader.now), Some(Index(1)));
+    leader.raft.set_lease_wanted(false);
+    assert_eq!(signals(&mut leader), []);
+}
+
+#[test]
+fn new_leader_waits_for_nobody_while_leases_are_off() {
+    let mut leader = replica(0);
+    leader.raft.enable_read_leases();
+    let term = leader.lead();
+    leader.written();
+    leader.hear(2, term, matched(1));
+    assert!(leader.raft.has_commit_of_term());
 }
