@@ -15,6 +15,9 @@ fn groups_stay_safe_under_faults_and_live_after_them() {
     };
     let (mut committed, mut reads, mut by_lease, mut changes, mut transfers) = (0, 0, 0, 0, 0);
     let (mut repaired, mut in_chunks, mut states_lost, mut states_found) = (0, 0, 0, 0);
+    let mut early_commits = 0;
+    let mut leases = 0;
+    let mut unloaded = 0;
     let count = seeds.end - seeds.start;
     for seed in seeds {
         let caught = std::panic::catch_unwind(|| {
@@ -30,6 +33,9 @@ fn groups_stay_safe_under_faults_and_live_after_them() {
         states_found += judge.states_found;
         in_chunks += judge.transfers_in_chunks;
         by_lease += judge.lease_reads;
+        early_commits += judge.early_commits as u64;
+        leases += judge.leases_checked as u64;
+        unloaded += judge.unloaded as u64;
         changes += judge.changes_done;
         transfers += judge.transfers_done;
     }
@@ -37,6 +43,9 @@ fn groups_stay_safe_under_faults_and_live_after_them() {
     assert!(count < 100 || committed as u64 > 10 * count, "{committed} entries were committed");
     assert!(count < 100 || reads as u64 > 5 * count, "{reads} reads were served");
     assert!(count < 100 || by_lease as u64 > 2 * count, "{by_lease} reads were served by lease");
+    assert!(count < 100 || early_commits > count / 3, "{early_commits} commits were early");
+    assert!(count < 100 || leases > 900 * count, "{leases} read leases were checked");
+    assert!(count < 100 || unloaded > 100 * count, "{unloaded} steps had payloads only on disk");
     assert!(count < 100 || repaired as u64 > count / 4, "{repaired} payloads were repaired");
     assert!(count < 100 || states_lost as u64 > count / 30, "{states_lost} states were lost");
     assert!(count < 100 || states_found as u64 > count / 200, "{states_found} states were found");

@@ -518,6 +518,7 @@ fn yes(granted: bool) -> &'static str {
 
 fn draw_parcel(parcel: &Parcel) -> String {
     match parcel {
+        Parcel::Signal(signal) => format!("{signal:?}"),
         Parcel::Message(message) => draw_message(message),
         Parcel::Snapshot { from, to, term, snapshot } => {
             format!("{from}>{to} t{term} snapshot {}.{}", snapshot.meta.index, snapshot.meta.term)

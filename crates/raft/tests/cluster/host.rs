@@ -4,10 +4,11 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use flotilla_raft::{
-    Config, Entry, HardState, Index, Payload, Raft, Recovered, ReplicaId, SnapshotMeta, Term, Time,
-    Write, WriteSeq,
+    Config, Configuration, Entry, EntryKind, HardState, Index, Payload, Raft, Recovered, ReplicaId,
+    SnapshotMeta, Term, Time, Write, WriteSeq,
 };
 
+use super::options::Options;
 use super::transfer::{Chunking, Transfers};
 
 /// A snapshot file: all that was applied.
@@ -91,6 +92,13 @@ impl Disk {
         }
     }
 
+    /// The configurations of the snapshot and of the entries.
+    pub(crate) fn configurations(&self) -> impl Iterator<Item = Configuration> {
+        let changes = self.entries.iter().filter(|entry| entry.kind == EntryKind::Configuration);
+        let changes = changes.map(super::judge::configuration_in);
+        std::iter::once(self.snapshot.configuration.clone()).chain(changes)
+    }
+
     pub(crate) fn last_index(&self) -> Index {
         Index(self.snapshot.index.0 + self.entries.len() as u64)
     }
@@ -128,6 +136,7 @@ impl Clock {
 pub(crate) struct Host {
     pub(crate) clock: Clock,
     pub(crate) config: Config,
+    pub(crate) options: Options,
     /// `None` while it is down.
     pub(crate) raft: Option<Raft>,
     /// The state that would survive a crash.
@@ -170,6 +179,7 @@ impl Host {
             clock: Clock { per_mille: 1000, offset: 0 },
             raft: Some(Raft::new(config.clone(), recovered, now)),
             config,
+            options: Options::default(),
             asked: disk.clone(),
             disk,
             open: VecDeque::new(),
@@ -281,10 +291,18 @@ impl Host {
     pub(crate) fn restart(&mut self, now: Time) {
         self.snapshot = self.file(&self.disk.snapshot);
         self.applied = self.snapshot.history.clone();
-        let recovered = self.disk.recovered();
+        let mut recovered = self.disk.recovered();
+        self.options.leave_payloads_on_disk(&mut recovered);
         self.transfers.restart(self.keeps_notes, now);
         let now = self.clock.local(now);
         self.raft = Some(Raft::new(self.config.clone(), recovered, now));
+        self.set_options(self.options);
+    }
+
+    /// Turns on options before the replica's first step.
+    pub(crate) fn set_options(&mut self, options: Options) {
+        self.options = options;
+        options.apply(self.raft.as_mut().expect("this replica is up"));
     }
 
     /// Gives a fresh replica another clock.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_raft::{
     AppendOutcome, Body, Configuration, Entry, EntryKind, Index, Message, Note, Raft, ReplicaId,
-    RequestId, SnapshotMeta, Term,
+    RequestId, Signal, SignalKind, SnapshotMeta, Term,
 };
 
 use super::host::Host;
@@ -25,6 +25,15 @@ pub(crate) struct Judge {
     pub(crate) states_found: usize,
     /// The commit index reported by a replica that has no state machine to apply entries to.
     committed_unapplied: Index,
+    /// The highest entry that a leader has announced, which a follower may commit at any moment.
+    announced: Index,
+    /// The highest commit index that was compared with the disks.
+    pub(crate) checked_commit: Index,
+    pub(crate) early_commits: usize,
+    /// The moments at which a read lease was compared with the commits.
+    pub(crate) leases_checked: usize,
+    /// The steps after which a committed entry had its payload only on disk.
+    pub(crate) unloaded: usize,
     pub(crate) served: BTreeMap<RequestId, Index>,
     last_commit: BTreeMap<ReplicaId, (Term, Index)>,
     last_applied: BTreeMap<ReplicaId, Index>,
@@ -81,10 +90,17 @@ impl Judge {
         self.committed_index().max(self.committed_unapplied)
     }
 
-    /// Accepts the commit index of a replica without its state, even if no replica has applied it.
+    /// Accepts the commit index of a replica without its state, or with a slow host, even if no
+    /// replica has applied it.
     pub(crate) fn believes(&mut self, raft: &Raft) {
-        if raft.lacks_state() {
+        if raft.lacks_state() || raft.has_backlog() {
             self.committed_unapplied = self.committed_unapplied.max(raft.commit_index());
+        }
+    }
+
+    pub(crate) fn signalled(&mut self, signals: &[Signal]) {
+        for signal in signals.iter().filter(|signal| signal.kind == SignalKind::Announce) {
+            self.announced = self.announced.max(signal.index);
         }
     }
 
@@ -258,7 +274,7 @@ impl Judge {
     }
 
     pub(crate) fn read_registered(&mut self, request: RequestId, at: ReplicaId) {
-        let least = self.committed_index();
+        let least = self.known_committed();
         self.reads.insert(request, OpenRead { at, least });
     }
 
@@ -266,7 +282,8 @@ impl Judge {
     pub(crate) fn read_ready(&mut self, request: RequestId, index: Index, by_lease: bool) {
         let OpenRead { least, .. } = self.reads.remove(&request).expect("a read is answered once");
         assert!(index >= least, "read {request} at {index} misses entries up to {least}");
-        assert!(index <= self.known_committed(), "a read waits for committed entries only");
+        let highest = self.known_committed().max(self.announced);
+        assert!(index <= highest, "a read waits for committed or announced entries only");
         self.reads_served += 1;
         self.lease_reads += usize::from(by_lease);
         self.served.insert(request, index);
@@ -322,6 +339,6 @@ fn check_logs_match(one: &Host, other: &Host) {
     }
 }
 
-fn configuration_in(entry: &Entry) -> Configuration {
+pub(super) fn configuration_in(entry: &Entry) -> Configuration {
     Configuration::decode(entry.payload.bytes()).expect("it can be read")
 }

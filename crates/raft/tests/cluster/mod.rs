@@ -7,6 +7,7 @@ pub(crate) mod cut_off;
 pub(crate) mod host;
 pub(crate) mod hurt;
 pub(crate) mod judge;
+pub(crate) mod options;
 pub(crate) mod runs;
 pub(crate) mod shrunk;
 pub(crate) mod steady;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use flotilla_raft::chunks::ChunkMessage;
 use flotilla_raft::{
     Body, Config, Configuration, Effect, ForcedRecovery, Index, Input, Message, Payload, Raft,
-    Recovered, ReplicaId, RequestId, SnapshotMeta, Term, Time,
+    Recovered, ReplicaId, RequestId, Signal, SnapshotMeta, Term, Time,
 };
 
 use host::{Host, Snapshot};
@@ -30,6 +31,7 @@ use witness::Before;
 #[derive(Clone, Debug)]
 pub(crate) enum Parcel {
     Message(Message),
+    Signal(Signal),
     Snapshot {
         from: ReplicaId,
         to: ReplicaId,
@@ -54,6 +56,7 @@ impl Parcel {
     pub(crate) fn ends(&self) -> (ReplicaId, ReplicaId) {
         match self {
             Self::Message(message) => (message.from, message.to),
+            Self::Signal(signal) => (signal.from, signal.to),
             Self::Snapshot { from, to, .. }
             | Self::Chunk { from, to, .. }
             | Self::SnapshotReport { from, to, .. } => (*from, *to),
@@ -129,7 +132,9 @@ impl Cluster {
         let config = Config { id, campaign_at_start: false, ..first.config.clone() };
         let recovered = Recovered { snapshot: self.founding.clone(), ..Recovered::default() };
         let chunking = first.transfers.chunking;
+        let options = first.options;
         let mut host = Host::new(config, recovered, self.now);
+        host.set_options(options);
         host.transfers.chunking = chunking;
         assert!(self.hosts.insert(id, host).is_none(), "{id} is new");
     }
@@ -200,15 +205,38 @@ impl Cluster {
 
     /// One input to one replica; does nothing if it is down.
     pub(crate) fn step(&mut self, id: ReplicaId, input: Input) {
-        let host = self.hosts.get_mut(&id).expect("the cluster has this replica");
+        let host = self.host(id);
         let now = host.clock.local(self.now);
-        let Some(raft) = &mut host.raft else { return };
+        let Some(raft) = &host.raft else { return };
+        let before = Before::of(raft, now, &input);
         if let Input::Read { id: request } = input {
             self.judge.read_registered(request, id);
         }
+        self.call(id, &before, |raft, effects| raft.step(now, input, effects));
+    }
+
+    fn signal(&mut self, signal: Signal) {
+        let host = self.host(signal.to);
+        let now = host.clock.local(self.now);
+        let Some(raft) = &host.raft else { return };
+        // Like the news of a link, a signal must not put off an election.
+        let before = Before::of(raft, now, &Input::PeerAlive(signal.from));
+        self.call(signal.to, &before, |raft, effects| raft.on_signal(now, signal, effects));
+    }
+
+    /// Calls a running replica, carries out its effects, and judges the result.
+    fn call(
+        &mut self,
+        id: ReplicaId,
+        before: &Before,
+        call: impl FnOnce(&mut Raft, &mut Vec<Effect>),
+    ) {
+        let host = self.hosts.get_mut(&id).expect("the cluster has this replica");
+        let raft = host.raft.as_mut().expect("this replica is up");
         let mut effects = Vec::new();
-        let before = Before::of(raft, now, &input);
-        raft.step(now, input, &mut effects);
+        call(raft, &mut effects);
+        let signals: Vec<Signal> = raft.take_signals().collect();
+        self.judge.signalled(&signals);
         raft.check_invariants();
         before.judge(raft, &effects, host.disk.hard_state);
         self.judge.believes(raft);
@@ -217,6 +245,7 @@ impl Cluster {
             self.effects.push((id, effect.clone()));
             self.carry_out(id, effect);
         }
+        self.sent.extend(signals.into_iter().map(Parcel::Signal));
         self.steps -= 1;
         let host = &self.hosts[&id];
         self.judge.stepped(host);
@@ -226,6 +255,7 @@ impl Cluster {
         before.judge_commit(host, &self.hosts);
         before.judge_given_up(host, &self.hosts);
         before.judge_vote(host);
+        self.judge_options(id);
     }
 
     fn carry_out(&mut self, id: ReplicaId, effect: Effect) {
@@ -282,6 +312,7 @@ impl Cluster {
     pub(crate) fn deliver(&mut self, parcel: Parcel) {
         match parcel {
             Parcel::Message(message) => self.step(message.to, Input::Message(message)),
+            Parcel::Signal(signal) => self.signal(signal),
             Parcel::Snapshot { from, to, term, snapshot } => {
                 let Some(host) = self.hosts.get_mut(&to) else { return };
                 let delivered = host.raft.is_some().then_some(snapshot.meta.index);

@@ -97,7 +97,8 @@ impl World {
         self.network.clear();
         self.cluster.force(survivor, seen);
         self.cluster.restart(survivor);
-        self.run_until(self.cluster.now + 1000 * MS);
+        let wait = self.cluster.host(survivor).options.wait_for_holders();
+        self.run_until(self.cluster.now + 1000 * MS + wait);
         let raft = self.cluster.raft(survivor);
         assert!(raft.is_leader(), "the only voter leads");
         assert_eq!(raft.configuration().voters, [survivor], "and is the only one");
@@ -124,19 +125,20 @@ pub(crate) fn run(seed: u64) -> World {
         13 => run_cohorts(seed),
         2 | 10 => run_steady(seed),
         HURT => run_hurt(seed),
-        _ => run_faults(seed),
+        0 | 8 => run_faults(World::with_options(seed)),
+        _ => run_faults(World::new(seed)),
     }
 }
 
 /// Whatever can go wrong.
-fn run_faults(seed: u64) -> World {
-    let mut world = World::new(seed);
+fn run_faults(mut world: World) -> World {
     for round in 0..60 {
         for _ in 0..3 {
             let pause = 1 + world.dice.below(60);
             let end = world.cluster.now + pause * MS;
             world.run_until(end);
             world.use_it();
+            world.use_options();
             world.deliver_kept();
         }
         if world.dice.percent(50) {

@@ -4,8 +4,8 @@
 //! faults end, and the group must come to life.
 
 use flotilla_raft::{
-    Body, Config, Configuration, Entry, EntryKind, Index, Input, Message, Raft, Recovered,
-    ReplicaId, SnapshotMeta, Time,
+    Body, Config, Configuration, Entry, Index, Input, Message, Raft, Recovered, ReplicaId,
+    SnapshotMeta, Time,
 };
 
 use super::host::{Clock, Disk, Host};
@@ -214,9 +214,7 @@ impl World {
                 // The sender's own host always learns what became of its transfer.
                 Parcel::SnapshotReport { .. } => self.network.push((now + delay, parcel)),
                 _ if lost => {}
-                Parcel::Message(_) | Parcel::Snapshot { .. } | Parcel::Chunk { .. }
-                    if self.dice.percent(self.repeat_percent) =>
-                {
+                _ if self.dice.percent(self.repeat_percent) => {
                     let again = now + delay + 5 * self.dice.below(self.delay_max);
                     self.network.push((again, parcel.clone()));
                     self.network.push((now + delay, parcel));
@@ -237,6 +235,9 @@ impl World {
             if !self.cluster.host(id).loads.is_empty() && self.dice.percent(self.load_percent) {
                 let fails = self.dice.percent(self.loss_percent);
                 self.cluster.finish_load(id, fails);
+            }
+            if self.load_percent == 100 {
+                self.cluster.load_backlog(id);
             }
         }
     }
@@ -425,13 +426,8 @@ impl World {
     }
 
     fn voters_seen_by(&self, id: ReplicaId) -> usize {
-        let disk = &self.cluster.host(id).disk;
-        let mut least = disk.snapshot.configuration.voters.len();
-        for entry in disk.entries.iter().filter(|e| e.kind == EntryKind::Configuration) {
-            let known = Configuration::decode(entry.payload.bytes()).expect("it was readable");
-            least = least.min(known.voters.len());
-        }
-        least
+        let known = self.cluster.host(id).disk.configurations();
+        known.map(|configuration| configuration.voters.len()).min().expect("a snapshot has one")
     }
 
     pub(super) fn pairs(&self) -> Vec<(ReplicaId, ReplicaId)> {
