@@ -4,6 +4,9 @@
 //! stays in its shard, which tries the commands on a copy (`shipping`), also under a new name
 //! (`renaming`). Commands on all keys merge the shards' replies with the call's own changes
 //! (`listings`). The result is a list of ordinary writes, which the transaction commits.
+//!
+//! Invariants: a command runs only on keys whose true value the temporary keyspace has; a changed
+//! value stays there until its write is listed; no stand-in is ever written to a shard.
 
 mod listings;
 pub(crate) mod reads;
@@ -97,7 +100,8 @@ impl Database {
 
     fn add_local(&mut self, key: &[u8], local: Local) {
         self.hidden += i64::from(local.is_in_shard);
-        self.local.insert(key.to_vec(), local);
+        let before = self.local.insert(key.to_vec(), local);
+        assert!(before.is_none(), "no fetched value replaces the call's own changes");
     }
 }
 
@@ -159,6 +163,7 @@ impl<'a> LockedKeys<'a> {
             pause_expiry(state);
         }
         let answered = match entry_of(args) {
+            // After a failed read, a key that exists could look absent.
             _ if self.has_failed() => None,
             Some(spec) if spec.has_keys() => self.answer_keyed(state, spec, args, out),
             Some(spec) if spec.is_write() => self.flush_or_swap(state, spec, args, out),
@@ -197,6 +202,7 @@ impl<'a> LockedKeys<'a> {
             return Some(true);
         }
         self.fetch_large(state, &keys)?;
+        // `SORT` finds further keys in its data.
         let further = pattern_keys(state, args, self.now_ms, usize::MAX).into_iter().flatten();
         let further: Vec<Key> = further.map(|key| (args.database(), key)).collect();
         self.fetch(state, &further)?;
@@ -263,10 +269,12 @@ impl<'a> LockedKeys<'a> {
     /// Bounds the memory of a call that reads many keys.
     fn drop_unchanged(&mut self, state: &mut ShardState) -> Option<()> {
         let keyspace = &mut state.keyspace;
+        // Changed values stay. Waiting for twice their size keeps the total work linear.
         if keyspace.bytes() > Limit::FetchedBytes.of(KEPT_BYTES, 0).max(2 * self.kept_bytes) {
             for (number, Database { local, hidden, .. }) in (0..).zip(&mut self.databases) {
                 for (key, local) in local.extract_if(.., |_, it| it.may_drop) {
                     *hidden -= i64::from(local.is_in_shard);
+                    assert!(*hidden >= 0, "each local key is counted once");
                     keyspace.remove(keyspace.table(slot_of(&key), number), &key, 0);
                 }
             }
@@ -277,11 +285,13 @@ impl<'a> LockedKeys<'a> {
 
     /// Notes that a write may change a local key.
     fn name(&mut self, state: &mut ShardState, key: Key) -> Option<()> {
+        assert!(self.databases[usize::from(key.0)].knows(&key.1), "a write finds its key fetched");
         if !self.named.contains_key(&key) {
             let before = hash_of(state, &self.record_of(state, &key)?);
             let awaited = state.keyspace.awaited_key(slot_of(&key.1), key.0, &key.1);
             state.keyspace.set_awaited(awaited, true);
             if let Some(local) = self.databases[usize::from(key.0)].local.get_mut(&key.1) {
+                // A second fetch would bring the old value back.
                 local.may_drop = false;
             }
             self.named.insert(key, before);
@@ -295,11 +305,13 @@ impl<'a> LockedKeys<'a> {
         let written = state.keyspace.take_awaited_changes().unwrap_or_default().changed;
         for (key, before) in std::mem::take(&mut self.named) {
             let awaited = state.keyspace.awaited_key(slot_of(&key.1), key.0, &key.1);
+            assert!(!self.is_large(&key), "no stand-in is written to a shard");
             state.keyspace.set_awaited(awaited, false);
             let record = self.record_of(state, &key)?;
             if written.contains(&awaited) || hash_of(state, &record) != before {
                 // After the commit, a shard could no longer refuse the value.
                 let value = LentValue::all(&record).next().filter(|it| it.is_readable())?;
+                // A key that was created and removed again must still break its watches.
                 let touch = ArgsBuf::from_slices(&[b"SET", value.key, b""]);
                 let touch = (before.is_none() && !value.is_lasting()).then_some(touch);
                 for mut write in touch.into_iter().chain([value.to_write()]) {
@@ -327,6 +339,7 @@ impl<'a> LockedKeys<'a> {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> Option<bool> {
+        // The earlier writes belong to the databases as they were before this command.
         self.write_named(state)?;
         let reply = self.run(state, args);
         if reply == encode::OK {

@@ -45,12 +45,16 @@ impl Raft {
     #[inline(never)]
     pub(crate) fn announce(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
+        // The follower's commit counts this leader's disk, and must pass no lease holder.
         let ready = leader.holders.limit(self.log.durable_index());
         let mut announcements = core::mem::take(&mut leader.announcements);
         announcements.waiting.retain_mut(|waiting| {
             let index = ready.min(waiting.entry);
+            // With more voters, an entry on these two disks could still be replaced.
             if index > waiting.announced.max(self.commit_index) && self.is_quorum_with(waiting.id) {
+                assert!(index <= self.log.durable_index(), "only durable entries are announced");
                 waiting.announced = index;
+                // From now on a client may know of the entry, so all reads must wait for it.
                 announcements.highest = announcements.highest.max(index);
                 self.signal(waiting.id, SignalKind::Announce, index, Stamp::default());
             }
@@ -71,7 +75,10 @@ impl Raft {
     /// Commits the announced entries that are durable at this follower.
     pub(crate) fn commit_announced(&mut self, effects: &mut Vec<Effect>) {
         let Role::Follower(follower) = &self.role else { return };
+        // This follower's disk completes the quorum.
         let index = follower.announced.min(self.log.durable_index());
+        // An entry of an earlier term may differ from the leader's, and may be replaced even on a
+        // quorum of disks [Raft §5.4.2].
         if index > self.commit_index && self.log.term_at(index) == Some(self.hard_state.term) {
             self.commit_to(index, effects);
         }
@@ -81,6 +88,7 @@ impl Raft {
     pub(crate) fn is_quorum_with(&self, follower: ReplicaId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let is_either = |id| id == self.config.id || id == follower;
+        // A replica that is being replaced may have lost its votes and entries.
         !leader.dead.contains(&follower) && quorum::has_quorum(self.configuration(), is_either)
     }
 

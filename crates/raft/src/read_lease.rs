@@ -63,7 +63,8 @@ struct Holder {
 impl Holding {
     /// Ends the lease, since the role or the term changes.
     pub(crate) fn end(&mut self) {
-        (self.asked_at, self.lease) = (None, None);
+        self.asked_at = None;
+        self.lease = None;
     }
 
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
@@ -125,8 +126,17 @@ impl Raft {
     #[must_use]
     pub fn leased_index(&self, now: Time) -> Option<Index> {
         let (until, index) = self.holding.lease?;
+        // After the lease ends, commits may pass this holder.
+        if now >= until {
+            return None;
+        }
+        // Once a newer configuration commits, no leader waits for this lease.
+        if self.configurations.current_index() > index {
+            return None;
+        }
         let end = if self.is_leader() { self.read_index() } else { self.log.last_index() };
-        (now < until && self.configurations.current_index() <= index).then_some(end)
+        assert!(index <= end, "a holder's log keeps the read index of its grant");
+        Some(end)
     }
 
     /// The entry at `index`, if it is in memory and undamaged.
@@ -146,16 +156,20 @@ impl Raft {
 
     /// Whether a request is due. If so, it counts as made.
     fn begin_request(&mut self) -> bool {
-        let (lease, holding) = (self.read_lease(), &self.holding);
-        let is_due = lease > 0
-            && holding.is_wanted
-            && self.now >= holding.valid_from
-            && holding.asked_at.is_none_or(|at| self.now.since(at) >= lease / RENEWAL_PART)
-            && self.is_voter();
-        if is_due {
-            self.holding.asked_at = Some(self.now);
+        let lease = self.read_lease();
+        // A new leader waits only for voters, so nobody else may hold a lease.
+        if lease == 0 || !self.holding.is_wanted || !self.is_voter() {
+            return false;
         }
-        is_due
+        // A return covers all requests up to its stamp, and would end this lease unnoticed.
+        if self.now < self.holding.valid_from {
+            return false;
+        }
+        if self.holding.asked_at.is_some_and(|at| self.now.since(at) < lease / RENEWAL_PART) {
+            return false;
+        }
+        self.holding.asked_at = Some(self.now);
+        true
     }
 
     /// Whether an append may need a receipt or a request.
@@ -166,8 +180,10 @@ impl Raft {
     /// Answers an append after which this follower's log matches up to `agreed`.
     #[inline(never)]
     pub(crate) fn send_receipt(&mut self, leader: ReplicaId, agreed: Index, commit: Index) {
+        assert!(agreed <= self.log.last_index(), "a receipt names only entries of the log");
         let lease = self.read_lease();
-        // The leader stops sending to a follower whose disk hangs.
+        // The leader stops sending to a follower whose disk hangs, and would then wait for that
+        // follower's receipts in vain.
         let waiting_since = self.log.writes().waiting_since();
         if lease == 0 || waiting_since.is_some_and(|at| self.now.since(at) > lease / RENEWAL_PART) {
             if self.holding.asked_at.is_some() {
@@ -183,6 +199,7 @@ impl Raft {
 
     fn return_lease(&mut self) {
         self.holding.end();
+        // A grant that is under way must not revive a lease for which the leader no longer waits.
         self.holding.valid_from = self.holding.valid_from.max(self.now + 1);
         if let Some(leader) = self.leader().filter(|_| !self.is_leader()) {
             self.signal(leader, SignalKind::Return, Index(0), self.stamp());
@@ -190,14 +207,25 @@ impl Raft {
     }
 
     pub(crate) fn on_grant(&mut self, stamp: Stamp, index: Index) {
-        let has_entry = self.log.term_at(index) == Some(self.hard_state.term);
+        // The leader has missed the return, and its commits would wait for this replica.
         if self.holding.asked_at.is_none() {
-            self.return_lease();
-        } else if stamp.start == self.read_nonce && stamp.at >= self.holding.valid_from && has_entry
-        {
-            let lease = Some((stamp.at + self.read_lease(), index));
-            self.holding.lease = self.holding.lease.max(lease);
+            return self.return_lease();
         }
+        // The stamp of another start is a reading of another clock.
+        if stamp.start != self.read_nonce {
+            return;
+        }
+        // The leader does not wait for a lease that was returned.
+        if stamp.at < self.holding.valid_from {
+            return;
+        }
+        // The commits up to the read index have not waited for this replica.
+        if self.log.term_at(index) != Some(self.hard_state.term) {
+            return;
+        }
+        // The lease counts from the request, since the grant may have been delayed.
+        let lease = Some((stamp.at + self.read_lease(), index));
+        self.holding.lease = self.holding.lease.max(lease);
     }
 
     /// The voters that may hold a lease of an earlier term, when `votes` elect this replica.
@@ -207,6 +235,7 @@ impl Raft {
         let mut all = Vec::new();
         for known in self.configurations.since(from).filter(|it| it.lease > 0) {
             let heartbeats_left = self.heartbeats_for(known.lease);
+            // A vote has ended the lease of its voter, with the term.
             let unheard = known.all_voters().into_iter().filter(|id| !votes.contains(id));
             let holder = |id| Holder { id, stamp: None, received: Index(0), heartbeats_left };
             all.extend(unheard.filter(|_| self.holding.is_enabled).map(holder));
@@ -221,7 +250,8 @@ impl Raft {
 
     /// Runs at a leader's heartbeat: ends the waits that are over, and renews the leader's lease.
     pub(crate) fn review_leases(&mut self, effects: &mut Vec<Effect>) {
-        let (last, is_on) = (self.log.last_index(), self.read_lease() > 0);
+        let last = self.log.last_index();
+        let is_on = self.read_lease() > 0;
         let Role::Leader(leader) = &mut self.role else { return };
         let holders = &mut leader.holders;
         if !is_on && holders.is_empty() {
@@ -229,6 +259,7 @@ impl Raft {
         }
         holders.ends = [holders.ends[1], last];
         holders.all.retain_mut(|holder| {
+            assert!(holder.heartbeats_left > 0, "a holder leaves when its wait is over");
             holder.heartbeats_left -= 1;
             holder.heartbeats_left > 0
         });
@@ -246,7 +277,9 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) {
         let Role::Leader(leader) = &self.role else { return };
+        // Commits would wait for a follower that lags by more than a heartbeat.
         if received >= leader.holders.ends[0] {
+            // Without a quorum, a deposed leader could grant a lease that its successor ignores.
             match self.confirmed_by(id, self.hard_state.term) {
                 Some(_) => self.grant(id, stamp),
                 None => self.await_round(id, stamp, effects),
@@ -257,7 +290,10 @@ impl Raft {
 
     /// Grants a request that a quorum has confirmed.
     pub(crate) fn grant(&mut self, id: ReplicaId, stamp: Stamp) {
-        let (lease, index) = (self.read_lease(), self.read_index());
+        assert!(self.has_commit_of_term(), "only a leader that knows all commits grants leases");
+        let lease = self.read_lease();
+        let index = self.read_index();
+        // The next leader waits only for the voters of the configurations that it knows.
         if lease == 0 || !self.is_configuration_committed() || !self.configuration().is_voter(id) {
             return;
         }
@@ -268,6 +304,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return };
         let holders = &mut leader.holders.all;
         let mut holder = Holder { id, stamp: Some(stamp), received: index, heartbeats_left };
+        // The holder may still read by its earlier grant, so only its receipts count.
         for known in holders.extract_if(.., |it| it.asked_at(id, stamp).is_some()) {
             holder.received = known.received;
             holder.stamp = known.stamp.filter(|known| known.at > stamp.at).or(holder.stamp);
@@ -284,6 +321,7 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
+        // A receipt of another start is about memory that the holder does not have.
         for holder in leader.holders.all.iter_mut().filter(|it| it.asked_at(id, stamp).is_some()) {
             holder.received = holder.received.max(received);
         }
@@ -297,6 +335,7 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
+        // A late return must not end the wait for a lease that was requested after it.
         leader.holders.all.retain(|it| it.asked_at(id, stamp).is_none_or(|at| at > stamp.at));
         self.advance_commit(effects);
     }
@@ -305,8 +344,10 @@ impl Raft {
     /// they can't read what an unapplied entry changes.
     #[inline(never)]
     pub(crate) fn tell_holders(&mut self, before: Index) {
-        let (commit, changed_at) = (self.commit_index, self.configurations.current_index());
+        let commit = self.commit_index;
+        let changed_at = self.configurations.current_index();
         let Role::Leader(leader) = &mut self.role else { return };
+        assert_eq!(leader.holders.limit(commit), commit, "no commit passes a lease holder");
         if before < changed_at && changed_at <= commit {
             // Each holder has the new configuration, which has ended its lease.
             leader.holders.all.clear();

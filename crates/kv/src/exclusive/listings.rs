@@ -87,10 +87,12 @@ impl LockedKeys<'_> {
             keys.extend(more.into_iter().filter(|key| !local.contains_key(key)));
             next = next.into_iter().chain(end).min();
         }
+        // Behind the shortest page, another shard may have keys that it has not listed.
         keys.retain(|key| next.is_none_or(|next| state.keyspace.scan_position(key) < next));
         keys.sort_by_cached_key(|key| state.keyspace.scan_position(key));
         let cursor_at = |at: usize| state.keyspace.scan_position(&keys[at]).cursor(LEVEL);
         let count = option(args, b"count").and_then(crate::parse::parse_i64).unwrap_or(10) as usize;
+        // A page must not end between two keys with the same cursor.
         if is_scan
             && let Some(end) = (count..keys.len()).find(|at| cursor_at(*at) != cursor_at(at - 1))
         {

@@ -58,6 +58,7 @@ impl LockedRead {
 
 pub(crate) fn read_locked(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let id = TransactionId::of(call.args, 2).ok_or(MALFORMED)?;
+    // Once recovery has released the locks, two reads could see different states.
     let Some((held, _)) = call.lock_queue.and_then(|it| it.prepared().find(|(it, _)| it.id == id))
     else {
         out.extend_from_slice(NOT_LOCKED);

@@ -41,6 +41,7 @@ impl LockedKeys<'_> {
         let Some(large) = self.databases[usize::from(from.0)].large.get(&from.1).cloned() else {
             return self.replace_large(state, args, [from, to], out);
         };
+        // No shard can repeat a command whose other key it lacks.
         if self.map.owner_of(&from.1) != self.map.owner_of(&to.1) {
             let pair = (large.bytes >= GATHERED_BYTES_MIN).then(|| [from.clone(), to.clone()]);
             self.largest_sent = self.largest_sent.take().max(pair.map(|pair| (large.bytes, pair)));

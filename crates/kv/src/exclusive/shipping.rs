@@ -73,6 +73,7 @@ impl LockedKeys<'_> {
             return Some(false);
         }
         let large = self.databases[database].large.get_mut(key)?;
+        // The commit repeats a write, so its effect must depend neither on time nor on chance.
         let may_ship = match spec.shipping {
             Shipping::Never | Shipping::Renaming => !spec.is_write(),
             Shipping::Command => true,
@@ -105,6 +106,7 @@ impl LockedKeys<'_> {
             self.databases[database].large.get_mut(key)?.writes.push(write.clone());
             self.add_write(write)?;
         }
+        // Listings must hide the key, although its shard has it until the commit.
         if *is_left == 0 {
             self.take_large(state, named);
         }
@@ -124,6 +126,7 @@ impl LockedKeys<'_> {
             let value =
                 LentValue { database: key.0, key: &key.1, ..LentValue::all(&parcel).next()? };
             (value.store(state, self.now_ms) && has_room(state)).then_some(())?;
+            // The shard has only tried these writes, and announces them at the commit.
             for mut write in large.writes {
                 write.set_database(key.0);
                 write.set_quiet();

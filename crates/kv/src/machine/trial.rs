@@ -186,9 +186,11 @@ impl Machine {
             Verdict::read(entry).expect("the leader writes well-formed entries");
         assert!(version <= TABLE_VERSION, "the entry's command table version is unknown");
         self.state.begin_entry(index, version.saturating_sub(1) as u8);
+        // Two leaders may each have logged a verdict. Only the first one counts.
         let Some(Place { locks, group, .. }) = self.take_suspended(place) else { return };
         let chunk = Chunk::validated(&group);
         let (head, group): (_, Group<'_>) = (chunk.head(), chunk.commands().collect());
+        // The node may have restarted or given the group up, which then must not run.
         if let Some(session) = self.sessions.session_mut(&head.origin)
             && matches!(session.position(group[group.len() - 1].seq), Position::New(_))
         {

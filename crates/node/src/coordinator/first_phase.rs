@@ -8,6 +8,9 @@
 //! There are no deadlocks, because a transaction waits only in a shard above all shards where it
 //! holds locks. The first attempt asks the shards in parallel, and none waits. If one is busy, the
 //! coordinator releases all locks, and the next attempt asks one shard at a time, ascending.
+//!
+//! Invariants: `locked <= asked <= to_lock.len()`; the primary is asked to commit only while all
+//! locks are held; a decision never changes.
 
 use flotilla_kv::execute::home_call::Parcels;
 use flotilla_kv::rare::Branch;
@@ -79,6 +82,7 @@ impl FirstPhase {
         shards: Vec<ShardId>,
         is_sequential: bool,
     ) -> Self {
+        assert!(shards.is_sorted_by(|a, b| a < b), "shards are locked in ascending order");
         Self {
             id,
             primary,
@@ -96,6 +100,7 @@ impl FirstPhase {
 
     /// Continues an attempt that has borrowed its values. Only secondaries with writes prepare.
     pub(super) fn write_back(self, adds_keys: bool, has_writes: impl Fn(ShardId) -> bool) -> Self {
+        assert!(self.is_locked(), "writes are computed only from locked values");
         let to_lock = self.secondaries.iter().copied().filter(|it| has_writes(*it)).collect();
         // A shard can try only the writes of keys that its lock names. If recovery has released
         // that lock, a wait would break the order of shards.
@@ -115,29 +120,45 @@ impl FirstPhase {
 
     /// Begins a round that locks further keys in `shards`, ascending, without waiting.
     pub(super) fn extend(&mut self, shards: Vec<ShardId>) -> Step<'static> {
+        assert!(self.is_locked(), "a round of locks ends before the next one begins");
+        assert!(!shards.contains(&self.primary), "the primary is no secondary");
         self.secondaries.extend(&shards);
         self.secondaries.sort_unstable();
         self.secondaries.dedup();
-        (self.to_lock, self.asked, self.locked, self.locking) = (shards, 0, 0, Locking::More);
+        self.to_lock = shards;
+        self.asked = 0;
+        self.locked = 0;
+        // The attempt may hold locks in a higher shard, so a wait could deadlock.
+        self.locking = Locking::More;
         self.advance()
     }
 
     /// Records that the primary has committed a call, with the lent values that have changed.
     pub(super) fn commit(&mut self, results: Parcels) {
-        (self.decision, self.results) = (Decision::Commit, results);
+        self.decide(Decision::Commit);
+        self.results = results;
     }
 
     /// Records that the primary may have committed a call.
     pub(super) fn doubt(&mut self) {
-        self.decision = Decision::Unknown;
+        self.decide(Decision::Unknown);
+    }
+
+    /// Records the outcome of the primary's entry.
+    fn decide(&mut self, decision: Decision) {
+        assert!(self.is_locked(), "the primary decides only after all locks are held");
+        assert_eq!(self.decision, Decision::Abort, "an attempt is decided once");
+        self.decision = decision;
     }
 
     /// Returns the first step of a round, or the step after all asked shards have granted.
     pub(super) fn advance(&mut self) -> Step<'static> {
+        assert_eq!(self.locked, self.asked, "a shard is asked once all before it have granted");
         if self.is_locked() {
             return Step::Locked;
         }
         let from = self.asked;
+        // Two attempts that wait in several shards at once could each hold what the other needs.
         self.asked = if self.locking == Locking::Wait { from + 1 } else { self.to_lock.len() };
         Step::Lock(self.to_lock[from..self.asked].to_vec())
     }
@@ -148,18 +169,21 @@ impl FirstPhase {
         let is_of_run = self.is_locked();
         match reply.kind {
             ReplyKind::Ok if is_of_run => {
-                self.decision = Decision::Commit;
+                self.decide(Decision::Commit);
                 Step::Committed
             }
             ReplyKind::Ok if Branch::LockRefused.is_forced() => Step::Retry,
             ReplyKind::Ok => {
+                assert!(self.locked < self.asked, "each grant answers a request of this round");
                 self.locked += 1;
                 if self.locked == self.asked { self.advance() } else { Step::Wait }
             }
+            // The entry may still commit, so an abort could undo only the secondaries' parts.
             ReplyKind::Uncertain if is_of_run => {
-                self.decision = Decision::Unknown;
+                self.decide(Decision::Unknown);
                 Step::Failed(reply.bytes)
             }
+            // The primary was not asked, so nothing can commit.
             ReplyKind::Uncertain => Step::TimedOut(reply.shard),
             ReplyKind::Busy | ReplyKind::Aborted => Step::Retry,
             ReplyKind::Refused => {
@@ -178,6 +202,7 @@ impl FirstPhase {
             let primary = Some(self.primary).filter(|_| !self.is_committed());
             self.secondaries.iter().copied().chain(primary).collect()
         } else {
+            // A shard that has not answered may hold locks too.
             let asked = self.to_lock[..self.asked].iter().copied();
             asked.filter(|shard| !self.refused.contains(shard)).collect()
         };
@@ -192,6 +217,7 @@ impl FirstPhase {
 
     /// The `RUN` command, which also checks a watch.
     pub(super) fn run(&self, watch: WatchCheck) -> ArgsBuf {
+        assert!(self.is_locked(), "the primary commits only after all locks are held");
         commands::run(self.id, watch, &self.secondaries)
     }
 
@@ -221,6 +247,11 @@ impl FirstPhase {
     /// Whether all shards of this round have granted their locks.
     pub(super) fn is_locked(&self) -> bool {
         self.locked == self.to_lock.len()
+    }
+
+    /// Whether the attempt would certainly have no effect if it ended now.
+    pub(super) fn is_aborted(&self) -> bool {
+        self.decision == Decision::Abort
     }
 
     pub(super) fn is_committed(&self) -> bool {

@@ -72,6 +72,8 @@ impl CallAtHome {
     /// Encodes the call; `None` if that is too long for a log entry.
     fn encode(&self) -> Option<ArgsBuf> {
         let Self { attempt, commands, loans, .. } = self;
+        assert!(attempt.is_locked(), "a call runs only on locked values");
+        assert!(loans.missing().is_empty(), "a call runs only with all lent values");
         let lenders = attempt.participants().filter(|shard| *shard != loans.home);
         let parcels: Vec<_> = lenders.map(|it| (it.0, loans.parcel(|of| of == it))).collect();
         let requests = || commands.all().flat_map(|it| &it.requests);
@@ -98,6 +100,7 @@ fn with_answers(args: Args<'_>, commands: &Commands) -> Option<ArgsBuf> {
     let (call, input) = (ScriptCall::of(args)?, &commands.scripts);
     let mut setting = ScriptSetting::of(args);
     setting.may_ask_for_receivers = input.restarts < RESTARTS_FOR_RECEIVERS;
+    // A kill would also end the calls of the other clients.
     if !commands.riders.is_empty() {
         setting.forbid_trial();
     }
@@ -116,7 +119,9 @@ impl Coordinator {
         if !shards.is_empty() && is_optimistic(&commands) {
             return self.attempt_read(io, commands, Way::Home(loans.into()));
         }
+        // A watched key must not change between its check and the commit.
         shards.extend(commands.client.watch.keys().filter(|shard| **shard != home));
+        // Locks in the healthy shards would stall their clients until the timeout.
         if let Some(shard) = io.unreachable_among(&shards).or(io.unreachable_among(&[home])) {
             return self.delay(io, shard, commands, Self::begin_computation);
         }
@@ -187,7 +192,9 @@ impl Coordinator {
         let error = match step {
             Step::Wait | Step::Committed => return,
             Step::Lock(shards) => return shards.iter().for_each(|shard| call.lock(io, *shard)),
+            // A shard's values follow its grant.
             Step::Locked if !call.loans.missing().is_empty() => return,
+            // Close to the deadline, a sure abort serves the client better than an unknown outcome.
             Step::Locked if !call.commands.has_time_to_commit(io.cx) => {
                 Some(errors::not_locked(io.cx, call.loans.home).into_bytes())
             }
@@ -210,6 +217,10 @@ impl Coordinator {
                 None
             }
             Step::Retry => {
+                assert!(
+                    call.attempt.is_aborted(),
+                    "a call that may have committed never runs again"
+                );
                 call.commands.is_sequential = true;
                 if call.extensions > 0 {
                     // Only the order of shards lets the call wait for the keys that it has found.
@@ -237,6 +248,7 @@ impl Coordinator {
         let Some(call) = self.calls.get_mut(&number) else { return };
         let step = match HomeReply::read(reply.bytes) {
             None => {
+                // Only a refusal proves that no log has the call.
                 if reply.kind != ReplyKind::Refused {
                     call.attempt.doubt();
                 }
@@ -250,6 +262,7 @@ impl Coordinator {
             }
             Some(HomeReply::Aborted) => Step::Retry,
             Some(HomeReply::Busy(keys)) => return self.wait_for_home(io, number, keys),
+            // The need or the error of one call must not reach the other clients.
             Some(_) if !call.commands.riders.is_empty() => return self.run_alone(io, number),
             Some(HomeReply::Lacks(keys)) => return self.extend(io, number, keys),
             Some(HomeReply::Asks(questions)) => {

@@ -217,7 +217,8 @@ impl Coordinator {
         self.jobs.pop_front().map(Box::new)
     }
 
-    /// The lowest number of an undecided transaction or computation.
+    /// The lowest number of an undecided transaction or computation. Shards forget the aborts below
+    /// that number, so work that is missing here could commit after recovery has aborted it.
     pub(crate) fn lowest(&self) -> Option<u64> {
         let transaction = self.transactions.keys().next();
         let (call, computation) = (self.calls.keys().next(), self.computations.keys().next());

@@ -51,10 +51,12 @@ impl Coordinator {
             let OpenTransaction { id, role, .. } = transaction;
             let is_ending =
                 |phase: &SecondPhase| phase.id() == id && (phase.is_for_participant() || !is_stuck);
+            // A full disk rejects the coordinator's own decision, which therefore does not count.
             if self.second_phases.values().any(is_ending) {
                 continue;
             }
             let second_phase = match role {
+                // A participant never decides alone: the primary may have committed.
                 TransactionRole::Prepared(primary) => {
                     SecondPhase::for_participant(id, ShardId(primary), shard)
                 }

@@ -1,4 +1,7 @@
 //! The second phase of two-phase commit: sends the decision to the participants (P16).
+//!
+//! Invariants: no participant gets a decision that the primary could contradict; the primary keeps
+//! its commit record until every participant has acknowledged the commit.
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::home_call::{Parcels, read_decision};
@@ -64,23 +67,25 @@ impl SecondPhase {
         decision: Decision,
         shards: Vec<ShardId>,
     ) -> Self {
-        let (is_for_participant, is_closed, asked, next_at) = (false, false, Vec::new(), Time(0));
-        let results = Parcels::new();
         Self {
             id,
             primary,
             decision,
-            results,
+            results: Parcels::new(),
             shards,
-            is_for_participant,
-            is_closed,
-            asked,
-            next_at,
+            is_for_participant: false,
+            is_closed: false,
+            asked: Vec::new(),
+            next_at: Time(0),
         }
     }
 
     /// Makes a commit carry the values that its call has changed.
     pub(super) fn with_results(self, results: Parcels) -> Self {
+        assert!(
+            results.is_empty() || self.decision == Decision::Commit,
+            "only a commit has results"
+        );
         Self { results, ..self }
     }
 
@@ -96,12 +101,15 @@ impl SecondPhase {
 
     /// Begins a round: returns its command and the shards to ask, or `None` at the phase's end.
     pub(super) fn next_round(&mut self) -> Option<(ArgsBuf, Vec<ShardId>)> {
+        assert!(self.asked.is_empty(), "a round ends before the next one begins");
         let is_committed = self.decision == Decision::Commit;
         let (args, shards) = if self.decision == Decision::Unknown {
+            // The primary aborts an undecided transaction for good, so its answer is final.
             (commands::resolve(self.id), vec![self.primary])
         } else if !self.shards.is_empty() {
             (commands::finish(self.id, is_committed), self.shards.clone())
         } else if is_committed && !self.is_for_participant && !self.is_closed {
+            // Without this record, a participant that still asked would be told to abort.
             (commands::close(self.id), vec![self.primary])
         } else {
             return None;
@@ -118,6 +126,7 @@ impl SecondPhase {
 
     /// Handles a shard's acknowledgement, or an error if the shard was unreachable.
     pub(super) fn on_reply(&mut self, reply: ShardReply<'_>, now: Time) {
+        assert!(self.asked.contains(&reply.shard), "each reply answers a request of this round");
         self.asked.retain(|shard| *shard != reply.shard);
         if Branch::DecisionRepeated.or(reply.is_error()) {
             self.next_at = now + PAUSE_MICROS;
@@ -160,6 +169,7 @@ impl Coordinator {
         number: u64,
         second_phase: SecondPhase,
     ) {
+        assert!(!self.knows(number), "an attempt ends before its decision leaves, and only once");
         if Branch::DecisionWaits.is_forced() {
             let late = second_phase.not_before(io.cx.last_now.time + PAUSE_MICROS / 4);
             self.second_phases.insert(number, late);
@@ -200,12 +210,14 @@ impl Coordinator {
         number: u64,
         reply: ShardReply<'_>,
     ) {
-        let (now, has_too_many) = (io.cx.last_now.time, self.second_phases.len() > PENDING_MAX);
+        let now = io.cx.last_now.time;
+        let has_too_many = self.second_phases.len() > PENDING_MAX;
         let Some(second_phase) = self.second_phases.get_mut(&number) else { return };
         if let Some(text) = reply.lost_result() {
             io.cx.notice(Notice::Warning(format!("shard {}: {text}", reply.shard)));
         }
         second_phase.on_reply(reply, now);
+        // Only an abort may be forgotten: a primary without a record gives that same answer.
         if reply.is_error() && second_phase.decision == Decision::Abort && has_too_many {
             self.second_phases.remove(&number);
         } else if second_phase.deadline() <= now {

@@ -96,6 +96,7 @@ impl Coordinator {
         parts: Vec<(u32, Request)>,
     ) {
         let Some(mut commands) = io.unless_outdated(commands) else { return };
+        // A late abort of an earlier attempt must not release the locks of this one.
         let id = io.cx.transaction_id(io.requests.next_number());
         let attempt = FirstPhase::split(id, shards, commands.is_sequential);
         commands.reset();
@@ -108,7 +109,9 @@ impl Coordinator {
         io: &mut CoordinatorIo<'_>,
         mut transaction: Transaction,
     ) {
-        let (number, step) = (transaction.attempt.number(), transaction.attempt.advance());
+        let number = transaction.attempt.number();
+        assert!(!self.knows(number), "an attempt is in one stage at a time");
+        let step = transaction.attempt.advance();
         self.transactions.insert(number, transaction);
         self.take_step(io, number, step);
     }
@@ -145,6 +148,7 @@ impl Coordinator {
         let error = match step {
             Step::Wait => return,
             Step::Lock(shards) => return shards.iter().for_each(|it| transaction.prepare(io, *it)),
+            // Close to the deadline, a sure abort serves the client better than an unknown outcome.
             Step::Locked if transaction.commands.has_time_to_commit(io.cx) => {
                 return transaction.commit(io);
             }
@@ -166,6 +170,7 @@ impl Coordinator {
         };
         // The replies arrive in the order of the commands, so the last rider's is missing longest.
         let is_complete = |it: &Commands| it.gather.is_complete();
+        // A secondary's replies come from a dry run, and count only once the primary has committed.
         if !attempt.is_committed()
             || !commands.riders.iter().rev().chain([commands]).all(is_complete)
         {
@@ -201,6 +206,7 @@ impl Coordinator {
     pub(super) fn retry(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
         let Some(transaction) = self.end_attempt(io, number) else { return };
         let Transaction { attempt, mut commands, parts, results } = transaction;
+        assert!(attempt.is_aborted(), "commands that may have committed never run again");
         commands.is_sequential = true;
         if results.is_some() {
             // The scripts may take another path on the next values.

@@ -139,6 +139,7 @@ impl Transfer {
     fn after_page(&mut self, io: &mut CoordinatorIo<'_>, is_last: bool) -> bool {
         let (Move { number, from, to, .. }, now) = (&self.result.planned, io.cx.last_now.time);
         match &mut self.switch {
+            // Only a page that was read under the locks has the sender's last changes.
             Some((attempt, _)) if is_last => {
                 // From here on, only the receiver can end the transaction.
                 self.due_at = Time::NEVER;
@@ -168,6 +169,7 @@ impl Transfer {
             (Step::Lock(shards), Some((attempt, _))) => {
                 let requests =
                     [attempt.hold(WatchCheck::default()), moves::hold(self.result.planned.number)];
+                assert_eq!(shards.len(), 1, "a move locks one shard at a time");
                 self.send(io, (Stage::Switch, shards[0]), requests);
             }
             (Step::Locked, _) => self.read_page(io),
@@ -225,6 +227,7 @@ impl Coordinator {
         number: u64,
         reply: ShardReply<'_>,
     ) {
+        // The reply may belong to a request that a timeout has replaced.
         let Some(transfer) = self.transfer.as_mut().filter(|it| it.number == number) else {
             return;
         };

@@ -47,6 +47,7 @@ pub(super) fn is_optimistic(commands: &Commands) -> bool {
     let [request] = &commands.requests[..] else { return false };
     let is_read = entry_of(request.args())
         .is_some_and(|spec| !spec.is_write() && !spec.reads_pattern_keys(request.args()));
+    // Only an entry can check a watch.
     is_read && commands.client.watch.is_empty() && has_attempts(commands)
 }
 
@@ -56,6 +57,7 @@ fn has_attempts(commands: &Commands) -> bool {
 
 impl ValidatedRead {
     fn send_round(&mut self, io: &mut CoordinatorIo<'_>, peeks: &mut Peeks, number: u64) {
+        assert_eq!(self.missing, 0, "the marks are fetched again only after all parts");
         let Commands { requests, deadline, .. } = &self.commands;
         let (Way::Parts(loans) | Way::Home(loans)) = &self.way else {
             self.missing = requests.len();
@@ -156,6 +158,7 @@ impl Coordinator {
             }
             (CoordinatorRequest::Mark(index), _) => {
                 let has_changed = !read.on_mark(index as usize, reply.bytes);
+                // The parts may never have been current at the same moment.
                 if read.is_validating && Branch::ReadChanged.or(has_changed) {
                     read.commands.failed_reads += 1;
                     let again = if let Way::Home(_) = read.way {
@@ -205,9 +208,11 @@ impl Coordinator {
         number: u64,
         mut read: Box<ValidatedRead>,
     ) {
+        assert!(read.missing > 0, "each reply answers a request of this round");
         read.missing -= 1;
         match &read.way {
             _ if read.missing > 0 => {}
+            // The home reads between the two rounds, so its keys need no marks.
             Way::Home(loans) if !read.commands.gather.is_complete() => {
                 let own = loans.at_home().next().expect("the home has a key");
                 let args = read_at_home(
@@ -233,6 +238,8 @@ impl Coordinator {
         if read.missing > 0 {
             self.reads.insert(number, read);
         } else {
+            assert!(read.is_validating, "a read is answered only after its second round");
+            assert!(read.commands.gather.is_complete(), "a read is answered with all its parts");
             let replies = read.commands.gather.answers();
             io.answer(read.commands, replies);
         }

@@ -14,8 +14,8 @@ use flotilla_kv::rare::Limit;
 use flotilla_lua::{Coroutine, Yielded};
 use flotilla_shard::{ShardId, SlotMap, slot_of};
 
-use super::ComputationJob;
 use super::execute::{Computed, Setting, execute};
+use super::{Computation, ComputationJob};
 use crate::coordinator::{Coordinator, CoordinatorIo};
 use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply};
 
@@ -37,8 +37,12 @@ pub(super) struct Exclusive {
 
 impl Exclusive {
     pub(super) fn of(job: &ComputationJob, map: SlotMap) -> Self {
-        let (commands, id) = (&job.computation.commands, job.computation.attempt.id());
-        let (setting, interrupt) = (job.setting, job.interrupt.clone());
+        let Computation { attempt, commands, .. } = &job.computation;
+        assert!(attempt.is_locked(), "an exclusive call reads only locked shards");
+        assert!(commands.riders.is_empty(), "an exclusive call runs the commands of one client");
+        let id = attempt.id();
+        let setting = job.setting;
+        let interrupt = job.interrupt.clone();
         let expected = [commands.declared_keys(), commands.scripts.extra_keys.clone()].concat();
         let (requests, scripts) = (commands.requests.clone(), commands.scripts.clone());
         let shrink_alike = flotilla_kv::rare::inherit_limits();
@@ -53,6 +57,7 @@ impl Exclusive {
 
     /// Runs the commands until they need further reads, or to their end.
     pub(super) fn resume(&mut self, computed: &mut Computed) {
+        assert_eq!(self.replies.len(), self.reads.len(), "a run goes on only with all replies");
         self.reads.clear();
         match self.run.as_ref().and_then(|run| run.resume(std::mem::take(&mut self.replies))) {
             Some(Yielded::Asks(reads)) => self.reads = reads,
@@ -93,6 +98,7 @@ pub(super) fn requests_of(writes: Vec<ArgsBuf>, map: &SlotMap, may_pack: bool) -
         let spec = entry_of(args).filter(|spec| spec.has_keys());
         let Some((key, shard)) = spec.and(args.get(1)).and_then(|it| Some((it, map.owner_of(it)?)))
         else {
+            // No later write may join a pack that stands before this flush or swap.
             open.clear();
             all.extend(map.shards().into_iter().map(|shard| (shard, WHOLE_SHARD, write.clone())));
             continue;

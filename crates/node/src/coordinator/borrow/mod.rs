@@ -234,10 +234,12 @@ impl Coordinator {
         shards.extend(io.cx.data_shards.iter().filter(|_| commands.is_exclusive));
         let method = Method::of(&commands.requests);
         let primary = shards.get(method.primary_key()).or(shards.first()).copied().unwrap_or(META);
+        // A watched key must not change between its check and the commit.
         shards.extend(commands.client.watch.keys());
         shards.extend(commands.requests.iter().any(is_of_meta).then_some(META));
         shards.sort_unstable();
         shards.dedup();
+        // Locks in the healthy shards would stall their clients until the timeout.
         if let Some(shard) = io.unreachable_among(&shards) {
             return self.delay(io, shard, commands, Self::begin_computation);
         }
@@ -288,6 +290,7 @@ impl Coordinator {
     /// Continues a computation whose commands a job has executed.
     pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, mut job: ComputationJob) {
         let number = job.computation.attempt.number();
+        assert!(self.offloaded.contains_key(&number), "recovery spares the locks of a job");
         let is_killed = job.interrupt.as_ref().is_some_and(Interrupt::is_raised);
         if let Some(exclusive) = &job.exclusive {
             // The time of the run itself does not count.
@@ -300,6 +303,7 @@ impl Coordinator {
             }
         }
         self.offloaded.remove(&number);
+        // The kill has been answered, so the script must not commit, even if it has ended.
         if is_killed {
             io.cx.log(LogLine::warning(
                 LogTopic::Client,
@@ -332,7 +336,9 @@ impl Coordinator {
 
     /// Executes the commands at `now_ms`, here or in a job.
     fn compute(&mut self, io: &mut CoordinatorIo<'_>, mut computation: Computation, now_ms: u64) {
-        let (cx, count) = (&mut *io.cx, computation.commands.requests.len());
+        assert!(computation.is_ready(), "commands run only with all locks and all values");
+        let cx = &mut *io.cx;
+        let count = computation.commands.requests.len();
         let setting = Setting {
             hash_seed: cx.record.as_ref().map_or(0, |record| record.hash_seed),
             seed: cx.jitter(u64::MAX),
@@ -378,6 +384,7 @@ impl Coordinator {
         if let Some(error) = computed.error {
             self.send_decision(io, &computation.attempt);
             return match ReplyKind::of(&error) {
+                // Recovery has released the locks, so the values may have changed.
                 ReplyKind::Aborted => self.begin_computation(
                     io,
                     Commands { is_sequential: true, ..computation.commands },
@@ -386,6 +393,7 @@ impl Coordinator {
             };
         }
 
+        // The run has gone on with invented replies, so its writes are void.
         if !computed.missing.is_empty() {
             self.send_decision(io, &computation.attempt);
             return self.restart(io, computation.commands, computed.missing);

@@ -31,6 +31,7 @@ impl Replica {
         now: Time,
     ) -> SmallVec<[ReplicaId; 2]> {
         self.note_waking(cx, now);
+        // A client that knew of its push early could take the element before a blocked client.
         let lead = self.lead.as_ref().filter(|it| it.waking.last <= self.applied);
         let staged = lead.map_or(&[][..], |it| &it.staged);
         let waits = |id: &ReplicaId| {
@@ -48,6 +49,7 @@ impl Replica {
     fn note_waking(&mut self, cx: &mut Context, now: Time) {
         let (Some(lead), State::Serving(machine)) = (&mut self.lead, &self.state) else { return };
         let commands = || lead.staged.iter().flat_map(|it| Chunk::validated(&it.bytes).commands());
+        // Any entry may release a push that waits for a lock.
         let wakes = lead.wakeups.has_clients()
             && (machine.lock_queue_end().is_some()
                 || commands().any(|command| {

@@ -133,6 +133,7 @@ impl Trials {
             return Some(KillOutcome::NotBusy);
         };
         match current.phase {
+            // All replicas may be running the script, and can't stop at the same instruction.
             Phase::Waiting => None,
             Phase::Ready(_) | Phase::Running => {
                 let outcome = current.switch.kill(is_function);
@@ -142,6 +143,7 @@ impl Trials {
                 Some(outcome)
             }
             _ if current.switch.interrupt.is_raised() => Some(KillOutcome::NotBusy),
+            // The verdict may commit at any moment.
             _ => Some(KillOutcome::TooLate),
         }
     }
@@ -174,6 +176,7 @@ impl Current {
     }
 
     fn begin_trial(&mut self, cx: &mut Context, shard: ShardId) {
+        assert!(self.script.is_suspended, "only a suspended script gets a trial");
         self.phase = Phase::Ready(TrialRun {
             place: self.script.place,
             level: cx.level,
@@ -243,15 +246,18 @@ impl Shards {
         let Some(current) = &mut lead.trials.current else { return false };
         current.since.get_or_insert(now.time);
         if current.is_undecided() {
+            // An earlier leader may have answered a kill of this script.
             if current.script.index <= lead.trials.inherited.0 || cx.is_stopping {
                 current.phase = Phase::Decided(Verdict::Fail(LEADER_CHANGED.to_vec()));
             } else if matches!(current.phase, Phase::Waiting) && *applied == raft.last_index() {
+                // An unapplied entry could change the state between the trial and its repetition.
                 current.begin_trial(cx, shard);
             }
         }
         let activity = current.activity();
         let has_changed = std::mem::replace(&mut current.reported, activity) != activity;
         if current.is_undecided() {
+            // No log has these requests, so their nodes may answer `BUSY`.
             lead.refuse_queued(shard, RefusalReason::Busy, &mut self.replies);
         } else {
             self.propose_verdict(cx, shard, now);
@@ -266,7 +272,14 @@ impl Shards {
         let current = lead.trials.current.as_ref()?;
         let Phase::Decided(verdict) = &current.phase else { return None };
         let line = match verdict {
-            Verdict::Run { .. } => current.line(shard, "script ended: the replicas repeat it"),
+            Verdict::Run { .. } => {
+                assert!(!current.switch.interrupt.is_raised(), "a killed script never runs");
+                assert!(
+                    current.script.index > lead.trials.inherited.0,
+                    "only the leader that has logged a script lets it run"
+                );
+                current.line(shard, "script ended: the replicas repeat it")
+            }
             Verdict::Fail(error) => {
                 current.switch.interrupt.raise();
                 let reply = String::from_utf8_lossy(&error[1..]);
