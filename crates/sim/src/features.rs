@@ -134,6 +134,7 @@ impl Features {
             (Feature::Replication, 20),
             (Feature::Tracking, 10),
             (Feature::Flushes, 10),
+            (Feature::Kills, 20),
             (Feature::Jobs, 10),
             ZONES,
         ];
@@ -161,17 +162,20 @@ impl Features {
             let (feature, _, percent) = *random.pick(&FEATURES);
             let is_slow =
                 matches!(feature, Appends | Memory | Queues | Secrets | Sentinel | Upgrades);
-            // Long scripts take most of the time of their runs.
             let percent = match feature {
-                Kills => 5,
-                Feature::Moves | Feature::Replication | Eviction => 90,
+                Feature::Moves | Feature::Replication | Eviction | Kills => 90,
                 _ => percent,
             };
             if !is_slow && random.chance(percent) {
                 features = features.with(feature);
             }
         }
-        let needs = [(Blocking, Collections), (Eviction, Databases), (Kills, Scripts)];
+        let needs = [
+            (Blocking, Collections),
+            (Eviction, Databases),
+            (Kills, Scripts),
+            (Kills, Feature::Transactions),
+        ];
         let needed = needs.into_iter().filter(|(feature, _)| features.has(*feature));
         let features = needed.fold(features, |all, (_, feature)| all.with(feature));
         features.with_some(&[(Feature::Leases, 20), ZONES], &mut random)

@@ -73,6 +73,11 @@ impl Forcing {
         self
     }
 
+    /// Makes sure that the memory budget is tiny.
+    pub(crate) fn tighten_budget(&mut self) {
+        self.limits.push(Limit::Budget);
+    }
+
     /// The points of a long run: half of them have a tiny memory budget.
     pub(crate) fn of_long_run(seed: u64) -> Self {
         let is_tight = Random::new(seed ^ 0xb0d6 << 40).chance(50);

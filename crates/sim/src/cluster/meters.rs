@@ -16,8 +16,10 @@ impl Cluster {
     /// Reports on a process's links and begins a probe of its disk, as far as these are due.
     pub(super) fn feed_meters(&mut self, at: usize, boot: u64) {
         let (now, read) = (self.now, self.machines[at].clocks.read(self.now));
+        // A short run would otherwise end before its nodes have shared out their memory budget.
+        let every = METERED_EVERY / self.config.tempo.haste;
         let process = self.machines[at].process_of(boot);
-        let Some(process) = process.filter(|it| it.metered_at + METERED_EVERY <= now) else {
+        let Some(process) = process.filter(|it| it.metered_at + every <= now) else {
             return;
         };
         process.metered_at = now;

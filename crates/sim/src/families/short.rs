@@ -38,6 +38,10 @@ const RESTARTS: [Fault; 3] = [Fault::Kill, Fault::Crash, Fault::CrashWriter];
 
 /// The sessions send about this many bursts of calls.
 const BURSTS: u64 = 14;
+/// In this share of the runs without faults, the shards are idle between a few bursts. The first
+/// reads then meet clocks that have stood still, and keys that have expired without an entry.
+const LULL_PERCENT: u64 = 12;
+const LULLS: u64 = 5;
 
 pub(super) fn short(config: &mut Config, mix: &mut FaultMix, random: &mut Random) {
     calm(config, mix, random);
@@ -59,11 +63,22 @@ pub(super) fn short(config: &mut Config, mix: &mut FaultMix, random: &mut Random
     config.workload.plain_clients = 0;
     config.split_percent = config.split_percent.min(2);
     config.workload.read_back_percent = *random.pick(&[0, 0, 30, 100]);
-    let span = if has_faults { random.between(250, 600) } else { random.between(100, 300) } * MILLI;
+    let mut span =
+        if has_faults { random.between(250, 600) } else { random.between(100, 300) } * MILLI;
     config.workload.session_rest = span / BURSTS;
+    if !has_faults && random.chance(LULL_PERCENT) {
+        config.workload.session_rest = random.between(550, 1_100) * MILLI;
+        span = LULLS * config.workload.session_rest;
+    }
     config.faults_until = config.tempo.clients_from + span;
     if has_faults {
         add_faults(config, mix, span, random);
+    }
+    // A follower that returns then needs entries that its leader has only on disk.
+    if has_faults && nodes > 2 && random.chance(50) {
+        config.forcing.tighten_budget();
+        config.node.snapshot_log_bytes = 1 << 20;
+        mix.add(&[(Fault::Isolate, 2), (Fault::Kill, 2)]);
     }
 }
 

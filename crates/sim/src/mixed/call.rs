@@ -8,16 +8,23 @@ use crate::check::documents::Document;
 
 /// The body of every script and function. `ARGV` has the ending, then each command behind its
 /// number of words.
-const INTERPRETER: &str = "local r, i, at, skip = {}, 2, 0 while i <= #ARGV do \
+///
+/// Each round of `work` counts as about 11,000 instructions, and takes the time of a few hundred:
+/// the search is charged for whole comparisons, which fail at their second byte.
+const INTERPRETER: &str = "local function work(rounds) \
+    local s = string.rep(string.rep('x', 128), 128) \
+    local text, absent = s .. s:sub(-41), 'xy' .. s \
+    for _ = 1, rounds do text:find(absent, 1, true) end end \
+    local r, i, at, skip = {}, 2, 0 while i <= #ARGV do \
     local n = 0 + ARGV[i] \
     if at ~= skip then r[#r + 1] = redis.pcall(unpack(ARGV, i + 1, i + n)) end \
     if ARGV[1] == 'Branch' then \
     local v = r[1] or 0 skip = 2 - (type(v) == 'number' and v or #v) % 2 end \
     i, at = i + n + 1, at + 1 end \
     if ARGV[1] == 'Error' then error('on purpose') end \
-    if ARGV[1] == 'Runaway' then for _ = 1, 4.1e6 do end end \
+    if ARGV[1] == 'Runaway' then work(420) end \
     if ARGV[1] == 'Limit' or ARGV[1] == 'Runaway' then string.rep('x', 2e9) end \
-    if ARGV[1] == 'Long' then for _ = 1, 3.1e6 do end end";
+    if ARGV[1] == 'Long' then work(270) end";
 
 /// One request of a session.
 #[derive(Clone, Debug)]

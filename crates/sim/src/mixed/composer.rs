@@ -22,6 +22,10 @@ const TELLING: &str = "append get mget mset getdel copy rename exists pexpire ps
     zincrby zunion zunionstore zpopmin bzpopmin xlen xread xack publish flushdb swapdb move";
 /// The share of narrow themes in a short run, percent.
 const NARROW_PERCENT: u64 = 65;
+/// This share of the scripts has up to so many commands. A rollback or an exclusive call then meets
+/// a key that was changed, renamed and changed again.
+const LONG_SCRIPT_PERCENT: u64 = 25;
+const SCRIPT_STEPS_MAX: u64 = 12;
 
 /// The commands that a stranger tries.
 const INTRUSIONS: [&str; 10] = [
@@ -335,7 +339,8 @@ impl Composer {
             is_known && !spec.has(Flag::NoScript) && (may_write || !spec.is_write())
         };
         let mut steps: Vec<Step> = Vec::new();
-        for _ in 0..self.random().between(1, 3) {
+        let most = if self.random().chance(LONG_SCRIPT_PERCENT) { SCRIPT_STEPS_MAX } else { 3 };
+        for _ in 0..self.random().between(1, most) {
             let step = self.step(theme, is_allowed);
             steps.extend((!step.has_word("BLOCK")).then_some(step));
         }
@@ -353,16 +358,11 @@ impl Composer {
         let hides = may_hide && self.random().chance(if is_tidy { 2 } else { hidden_percent });
         let declared = if hides { used & self.random().below(ALL_KEYS.into()) as u8 } else { used };
         let fails = self.random().chance(theme.foci.percent(Focus::Failures, 8));
+        let needs_trial = self.uses(Feature::Kills, theme.foci.percent(Focus::Trials, 7));
         let ending = match self.random().below(100) {
-            99 if self.uses(Feature::Jobs, if self.arguments.is_short { 5 } else { 50 }) => {
-                Ending::Long
-            }
-            94..99 if self.uses(Feature::Kills, 100) => Ending::Long,
-            92..94
-                if Gate::KillableScripts.is_open(theme.level) && self.uses(Feature::Kills, 100) =>
-            {
-                Ending::Runaway
-            }
+            99 if self.uses(Feature::Jobs, 50) => Ending::Long,
+            0..30 if needs_trial && Gate::KillableScripts.is_open(theme.level) => Ending::Runaway,
+            _ if needs_trial => Ending::Long,
             _ if role != Role::Default || steps.iter().any(Step::has_random_effect) => {
                 Ending::Return
             }

@@ -27,10 +27,12 @@ pub(super) enum Focus {
     Reads,
     /// Values so large that a call over several shards runs in their shard.
     LargeValues,
+    /// Scripts that need a trial.
+    Trials,
 }
 
 /// Each focus, the feature that it needs, and its chance in percent.
-const CHANCES: [(Focus, Feature, u64); 9] = [
+const CHANCES: [(Focus, Feature, u64); 10] = [
     (Focus::Watches, Feature::Transactions, 40),
     (Focus::Scripts, Feature::Scripts, 35),
     (Focus::Failures, Feature::Commands, 25),
@@ -40,6 +42,7 @@ const CHANCES: [(Focus, Feature, u64); 9] = [
     (Focus::Expiry, Feature::Expiry, 20),
     (Focus::Reads, Feature::Commands, 25),
     (Focus::LargeValues, Feature::Commands, 20),
+    (Focus::Trials, Feature::Kills, 40),
 ];
 
 /// A set of [`Focus`].
