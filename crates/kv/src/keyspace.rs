@@ -25,6 +25,7 @@ mod moving;
 mod observers;
 mod prefetch;
 mod relocation;
+mod rollback_check;
 mod scan;
 mod slot_table;
 mod slots;

@@ -20,6 +20,12 @@ pub fn simulate(chooser: Option<Chooser>, shrunk: &[Limit]) {
     SHRUNK.set(shrunk.iter().fold(0, |all, limit| all | 1 << *limit as u8));
 }
 
+/// Whether a simulator drives this thread, and so wants the checks that are too slow for a server.
+#[inline]
+pub(crate) fn is_simulated() -> bool {
+    CHOOSER.get().is_some()
+}
+
 /// Returns a function that gives another thread the limits of this one.
 pub fn inherit_limits() -> impl FnOnce() + Send {
     let shrunk = SHRUNK.get();

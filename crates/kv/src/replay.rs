@@ -13,7 +13,6 @@ use flotilla_shard::{FEATURE_LEVEL, SLOTS, Slot, slot_of};
 use crate::args::Args;
 use crate::command::Spec;
 use crate::functions::library_codes;
-use crate::keyspace::DATABASES;
 use crate::machine::{FREED_PER_ENTRY, Machine};
 use crate::scope::{Scope, SlotSet};
 use crate::snapshot::PART_MAX;
@@ -75,26 +74,43 @@ impl Replay {
 
     /// Adds the functions and keys to a file for [`Replay::SERVER`], whether expired or not.
     pub fn write_to(&self, file: &mut Writer<impl Write>) -> io::Result<()> {
-        for code in self.state.documents.as_deref().into_iter().flat_map(library_codes) {
-            file.functions(code);
-        }
-        let keyspace = &self.state.keyspace;
         let wall_ms = |at_ms: u64| {
             at_ms.checked_sub(AHEAD_MS).unwrap_or_else(|| self.wall_ms + at_ms - START_MS)
         };
-        let mut serializer =
-            Serializer::unlimited(Self::SERVER, keyspace.hasher(), START_MS, &wall_ms);
-        serializer.has_latest_streams = true;
-        let (mut body, mut outcome) = (Vec::new(), Ok(()));
-        for database in 0..DATABASES {
-            keyspace.keys_of_database(database, START_MS, &mut |key| {
-                let entry = keyspace.find(keyspace.table(slot_of(key), database), key, START_MS);
-                let Some(entry) = entry.filter(|_| outcome.is_ok()) else { return };
-                body.clear();
-                serializer.write(entry.value, &mut body).expect("there is no limit");
-                outcome = file.key(database.into(), key, entry.expires_at_ms.map(wall_ms), &body);
-            });
-        }
-        outcome
+        write_state(&self.state, &wall_ms, file)
     }
+}
+
+impl Machine {
+    /// Like [`Replay::write_to`], for a comparison of the table with a replay of its effects.
+    #[doc(hidden)]
+    pub fn write_to(&self, file: &mut Writer<impl Write>) -> io::Result<()> {
+        write_state(&self.state, &|at_ms| at_ms.saturating_sub(self.ahead_ms()).max(1), file)
+    }
+}
+
+/// Adds all functions and keys to a file. `wall_ms` converts a stored time into a time of day.
+fn write_state(
+    state: &ShardState,
+    wall_ms: &dyn Fn(u64) -> u64,
+    file: &mut Writer<impl Write>,
+) -> io::Result<()> {
+    for code in state.documents.as_deref().into_iter().flat_map(library_codes) {
+        file.functions(code);
+    }
+    let keyspace = &state.keyspace;
+    let mut serializer =
+        Serializer::unlimited(Replay::SERVER, keyspace.hasher(), START_MS, wall_ms);
+    serializer.has_latest_streams = true;
+    let (mut body, mut outcome) = (Vec::new(), Ok(()));
+    for database in keyspace.used_databases() {
+        keyspace.keys_of_database(database, START_MS, &mut |key| {
+            let entry = keyspace.find(keyspace.table(slot_of(key), database), key, START_MS);
+            let Some(entry) = entry.filter(|_| outcome.is_ok()) else { return };
+            body.clear();
+            serializer.write(entry.value, &mut body).expect("there is no limit");
+            outcome = file.key(database.into(), key, entry.expires_at_ms.map(wall_ms), &body);
+        });
+    }
+    outcome
 }

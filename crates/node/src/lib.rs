@@ -55,6 +55,7 @@ mod offload;
 mod options;
 mod patience;
 mod prefixes;
+pub mod probe;
 mod quorum_checks;
 mod requests;
 pub mod salvage;

@@ -179,6 +179,8 @@ counters! {
     moves_of_keys,
     /// Reads of entries that had left a leader's memory.
     entries_loaded,
+    /// Those of them for a follower, in long and short runs.
+    entries_loaded_to_send,
     /// Events `+switch-master`.
     masters_switched,
     /// Commands that a Redis replica has received.
@@ -255,6 +257,16 @@ counters! {
     buffers_checked,
     /// Keyspace events that were matched with their commands.
     key_events_checked,
+    /// Read indexes that were compared with the highest commit anywhere.
+    read_indexes_checked,
+    /// Replies outside the log that were compared with a committed table.
+    replies_checked,
+    /// Those of them from a shard without a commit for half a second.
+    idle_replies_checked,
+    /// Those of them from a lease holder that had not applied all committed entries.
+    lagging_replies_checked,
+    /// Tables that were compared with a replay of their backlog.
+    backlogs_replayed,
     /// Entries that a follower committed before its leader.
     early_commits,
     /// Writes to a log that began before the previous one was durable.
@@ -290,6 +302,12 @@ impl Counters {
             branches: self.branches,
             short_moves: self.moves_of_keys,
             snapshots_checked: self.snapshots_checked,
+            read_indexes_checked: self.read_indexes_checked,
+            replies_checked: self.replies_checked,
+            idle_replies_checked: self.idle_replies_checked,
+            lagging_replies_checked: self.lagging_replies_checked,
+            backlogs_replayed: self.backlogs_replayed,
+            entries_loaded_to_send: self.entries_loaded_to_send,
             key_events_checked: self.key_events_checked,
             ..Self::default()
         }

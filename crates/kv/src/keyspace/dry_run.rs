@@ -6,6 +6,7 @@ use std::mem;
 
 use super::item::ItemView;
 use super::observers::Observers;
+use super::rollback_check::RollbackCheck;
 use super::slot_table::SlotTable;
 use super::{DATABASES, Keyspace, TableId};
 use crate::values::{Owned, Value};
@@ -17,6 +18,7 @@ pub(crate) type LockedKey = (u16, u64);
 pub(crate) struct KeyBackup {
     kept: Kept,
     observers: Option<Box<Observers>>,
+    check: RollbackCheck,
 }
 
 enum Kept {
@@ -48,17 +50,18 @@ impl Keyspace {
     /// Starts a dry run on these keys. If the commands empty the shard or a database (`empties`),
     /// they run on a temporary keyspace that holds only copies of the keys they name.
     pub(crate) fn begin_dry_run(&mut self, locks: &[LockedKey], empties: bool) -> KeyBackup {
+        let check = RollbackCheck::begin(self);
         let keys = self.copies_of(locks);
         let observers = self.observers.take();
         if !empties {
-            return KeyBackup { kept: Kept::Keys(keys), observers };
+            return KeyBackup { kept: Kept::Keys(keys), observers, check };
         }
         let mut copy = Self::new(self.hash_seed);
         (copy.index, copy.ahead_ms, copy.databases) = (self.index, self.ahead_ms, self.databases);
         for item in &keys {
             copy.put(item);
         }
-        KeyBackup { kept: Kept::All(Box::new(mem::replace(self, copy))), observers }
+        KeyBackup { kept: Kept::All(Box::new(mem::replace(self, copy))), observers, check }
     }
 
     /// Bytes of the strings that a dry run would copy.
@@ -83,6 +86,7 @@ impl Keyspace {
             }
         }
         self.observers = before.observers;
+        before.check.finish(self);
     }
 
     /// The items that a lock identifier covers, in all databases, each with its table.

@@ -159,6 +159,11 @@ impl Keyspace {
         self.keys_of_database(0, now_ms, visit);
     }
 
+    /// The databases that have keys, whether expired or not.
+    pub(crate) fn used_databases(&self) -> impl Iterator<Item = u8> {
+        (0..super::DATABASES).filter(|database| self.database_len(*database).0 > 0)
+    }
+
     /// Like `keys`, for any database.
     pub(crate) fn keys_of_database(&self, database: u8, now_ms: u64, visit: &mut dyn FnMut(&[u8])) {
         let visit = &mut |key: &[u8], _: Value<'_>| {

@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use super::free_queue::FreeQueue;
 use super::item::{Flat, Item, ItemView};
 use super::observers::Observers;
+use super::rollback_check::RollbackCheck;
 use super::slots::TableId;
 use super::watches::{Watched, Watches};
 use super::{Change, ChangedKeys, Keyspace};
@@ -40,10 +41,11 @@ pub(super) struct Undo {
     /// Whether a flush removes each key through the undo log, as it does from level 2 on. Only then
     /// can a tree have a placeholder: its removal must seal the journal.
     pub(super) covers_flushes: bool,
+    check: RollbackCheck,
 }
 
 /// The observers that a trial has set aside.
-pub(crate) struct HiddenObservers(Option<Box<Observers>>);
+pub(crate) struct HiddenObservers(Option<Box<Observers>>, RollbackCheck);
 
 /// The old state of a key.
 #[derive(Debug)]
@@ -179,12 +181,13 @@ impl Keyspace {
     /// Starts an attempt: the following changes can be rolled back. Flushes and swaps of databases
     /// can be rolled back only with `covers_flushes`.
     pub(crate) fn begin_attempt(&mut self, covers_flushes: bool) {
+        let check = RollbackCheck::begin(self);
         let observers = self.observers.get_or_insert_default();
         let events = observers.events.as_ref().map_or(0, Vec::len);
         let changed_keys = observers.changed_keys.as_ref().map_or(0, ChangedKeys::len);
         let effects = observers.feeds.as_ref().map_or(0, |feeds| feeds.len());
         observers.undo =
-            Some(Undo { events, changed_keys, effects, covers_flushes, ..Undo::default() });
+            Some(Undo { events, changed_keys, effects, covers_flushes, check, ..Undo::default() });
     }
 
     /// Commits the changes of the current attempt and notifies the observers. Does nothing if no
@@ -225,22 +228,25 @@ impl Keyspace {
         }
         self.observers = Some(observers);
         self.drop_idle_observers();
+        undo.check.finish(self);
     }
 
     /// Starts an attempt that no observer notices. The commands see a copy of the watches.
     pub(crate) fn begin_trial(&mut self) -> HiddenObservers {
+        let check = RollbackCheck::begin(self);
         let hidden = self.observers.take();
         if let Some(hidden) = &hidden {
             self.observers.get_or_insert_default().watches.clone_from(&hidden.watches);
         }
         self.begin_attempt(true);
-        HiddenObservers(hidden)
+        HiddenObservers(hidden, check)
     }
 
     /// Rolls back a trial.
     pub(crate) fn end_trial(&mut self, hidden: HiddenObservers) {
         self.undo_attempt();
         self.observers = hidden.0;
+        hidden.1.finish(self);
     }
 
     /// The keys that the current attempt has changed, some of them more than once.

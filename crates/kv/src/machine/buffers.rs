@@ -1,15 +1,30 @@
 //! A replica's memory besides its keys. None of these calls changes the replicated state.
 
 use super::Machine;
-use crate::changes::Readers;
+use crate::changes::{Readers, Span};
 use crate::feed::Cursor;
-use crate::keyspace::Relocation;
+use crate::keyspace::{Backlog, Relocation};
 
 #[doc(hidden)]
 impl Machine {
     /// The copies and effects that wait for readers, bytes.
     pub fn feed_bytes(&self) -> u64 {
         self.state.keyspace.feed_bytes()
+    }
+
+    /// The entries whose effects this replica's backlog has, if there is a backlog.
+    pub fn backlog_span(&self) -> Option<Span> {
+        self.state.keyspace.backlog().map(Backlog::span)
+    }
+
+    /// The entry with the backlog's last mark, before which no request ends the backlog.
+    pub fn backlog_opened_at(&self) -> Option<u64> {
+        self.state.keyspace.backlog().map(Backlog::opened)
+    }
+
+    /// A hash of the keys, values and expiries alone.
+    pub fn keys_digest(&self) -> u64 {
+        self.state.keyspace.digest()
     }
 
     /// Reads up to `size` bytes of the backlog, and returns the next cursor. Returns `None` if

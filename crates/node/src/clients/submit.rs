@@ -6,7 +6,7 @@
 //! finds the data of the id that it pops.
 
 use flotilla_kv::command::{Combine, Merge, Route, Spec, blocking_timeout};
-use flotilla_shard::Gate;
+use flotilla_shard::{Gate, ShardId};
 
 use crate::clients::Clients;
 use crate::clients::batch::are_cross_shard;
@@ -21,6 +21,11 @@ use crate::sharding::Sampled;
 use crate::shards::Shards;
 
 impl Clients {
+    /// The number that the next read of each shard gets.
+    pub(crate) fn next_reads(&self) -> impl Iterator<Item = (ShardId, u64)> {
+        self.requests.next_reads()
+    }
+
     /// Plans a command for the shards, and starts it.
     pub(super) fn start_in_shards(
         &mut self,

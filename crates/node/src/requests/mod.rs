@@ -69,6 +69,11 @@ pub(crate) struct ClientQueue<'a> {
 }
 
 impl Requests {
+    /// The number that the next read of each shard gets.
+    pub(crate) fn next_reads(&self) -> impl Iterator<Item = (ShardId, u64)> {
+        self.queues.iter().map(|(shard, queue)| (shard, queue.next_read()))
+    }
+
     /// Creates the missing queues, and gives each queue its shard's generation.
     pub(crate) fn open_queues(&mut self, cx: &Context) {
         for shard in cx.all_shards() {

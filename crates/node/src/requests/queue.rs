@@ -261,6 +261,11 @@ impl RequestQueue {
         self.unsent_reads.push_back(id);
     }
 
+    /// The number that the next read gets.
+    pub(crate) fn next_read(&self) -> u64 {
+        self.next_read
+    }
+
     /// Sets the leader (term and node) to send to. A change of leader restarts the queue.
     pub(crate) fn set_target(&mut self, target: Option<(u64, NodeId)>, now: Time) {
         self.is_lost = target.is_none();

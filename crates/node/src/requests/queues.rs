@@ -67,6 +67,11 @@ impl RequestQueues {
         self.active.iter().filter_map(|shard| self.get(*shard))
     }
 
+    /// Returns all queues with their shards.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ShardId, &RequestQueue)> {
+        self.all.iter().map(|(shard, entry)| (*shard, &entry.queue))
+    }
+
     /// Returns all queues without marking them active, so the caller must not add requests.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut RequestQueue> {
         self.all.values_mut().map(|entry| &mut entry.queue)

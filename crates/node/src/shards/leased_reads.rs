@@ -1,4 +1,7 @@
 //! Reads by a lease (P37): a replica answers at once, unless an unapplied entry may change a key.
+//!
+//! Invariant: a leased read has the reply that the table would give after all committed entries.
+//! The lease guarantees that the holder's log has these entries.
 
 use std::cell::RefCell;
 
@@ -13,6 +16,7 @@ use super::Shards;
 use super::raft_driver::ENTRY_PER_READ;
 use super::replica::{Replica, payload_of};
 use crate::context::Context;
+use crate::probe::{self, ReadId, Reply, Step};
 
 /// After a warning that blocked clients may be woken, the leader reads queues for this long.
 pub(super) const WAKING_MICROS: u64 = 2_000_000;
@@ -53,6 +57,7 @@ impl Changes {
     /// Adds the unapplied entries up to `end`. Returns `None` if one is not at hand.
     fn extend(&mut self, replica: &Replica, end: Index) -> Option<()> {
         let term = replica.raft.term();
+        // A new leader may have replaced the entries that were parsed.
         if self.term != term {
             *self = Self { term, buckets: vec![Index(0); BUCKETS], ..Self::default() };
         }
@@ -76,6 +81,7 @@ impl Changes {
                 None => self.any_key = index,
             }
         }
+        // A new offset of the clock changes the time of day of every expiry.
         if entry.ahead_ms.is_some() {
             self.any_key = index;
         }
@@ -98,33 +104,72 @@ impl Shards {
         (spec, args): (&Spec, Args<'_>),
         out: &mut Vec<u8>,
     ) -> Option<()> {
-        let (replica, now) = (self.replicas.get(shard)?, cx.last_now);
-        let (end, machine) = (replica.raft.leased_index(now.time)?, replica.machine()?);
-        let is_for_leader = end.0 > replica.applied.0 + UNAPPLIED_MAX
-            || machine.lock_queue_end().is_some()
-            || self.cache.settings.evicts_from(args.database())
-            || (now.time < replica.unapplied.waking_until && may_read_queue(spec))
-            || spec.tips.contains(&"nondeterministic_output");
-        let mut keys = keys_of(spec, args).filter(|_| !is_for_leader)?;
+        let replica = self.replicas.get(shard)?;
+        let now = cx.last_now;
+        let end = replica.raft.leased_index(now.time)?;
+        let machine = replica.machine()?;
+        assert!(replica.applied <= end, "a lease covers all applied entries");
+        // One read would have to parse too many entries.
+        if end.0 > replica.applied.0 + UNAPPLIED_MAX {
+            return None;
+        }
+        // A transaction that holds locks here may be committed in its primary already.
+        if machine.lock_queue_end().is_some() {
+            return None;
+        }
+        // The leader would evict a hot key whose reads it does not see.
+        if self.cache.settings.evicts_from(args.database()) {
+            return None;
+        }
+        // In Redis, no client sees an element that a blocked client takes (P17).
+        if now.time < replica.unapplied.waking_until && may_read_queue(spec) {
+            return None;
+        }
+        // Such a reply may depend on the leader's clock or on its access times.
+        if spec.tips.contains(&"nondeterministic_output") {
+            return None;
+        }
+        let mut keys = keys_of(spec, args)?;
         let mut changes = replica.unapplied.changes.borrow_mut();
         changes.extend(replica, end)?;
+        // An unapplied entry may be committed, and its client may have the reply already.
         if changes.any_key > replica.applied
             || keys.any(|key| changes.buckets[bucket_of(key)] > replica.applied)
         {
             return None;
         }
         let mut clock_ms = machine.clock_ms().max(changes.stamp_ms);
+        // An idle shard's clock stands still, while its keys expire by the time of day.
         if machine.next_expiry_ms().is_some() || cx.importer != 0 {
             let median_ms = self.clock.median_ms(replica.voters(), cx.me, now)?;
             clock_ms = clock_ms.max(median_ms.saturating_add(machine.ahead_ms()));
         }
+        // A key must not come back here after the leader has shown it as expired.
         if machine.expiring_by(clock_ms + EXPIRY_MARGIN_MS).is_read_by(args) {
             return None;
         }
         let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
         let place = (slot, cx.generation_of(shard));
         let outcome = machine.try_read(args, place, clock_ms, elements_max, out)?;
-        (outcome == ReadOutcome::Done && out.first() != Some(&b'-')).then_some(())
+        // Only the leader can tell whether an error is final: it knows access times and maps.
+        if outcome != ReadOutcome::Done || out.first() == Some(&b'-') {
+            return None;
+        }
+        if let Some(probe) = probe::installed() {
+            let read = ReadId::Leased;
+            let reply = Reply {
+                read,
+                args,
+                slot,
+                clock_ms,
+                table: machine,
+                is_of_leader: false,
+                bytes: out,
+            };
+            probe(shard, Step::ReadIndex(read, end));
+            probe(shard, Step::Replied(reply));
+        }
+        Some(())
     }
 }
 

@@ -149,6 +149,9 @@ impl Shards {
                 }
             },
             Task::Read(reads) => {
+                if let Some(table) = replica.machine() {
+                    reads.show_replies(shard, table);
+                }
                 if let Some(lead) = &mut replica.lead {
                     lead.answer_heavy_reads(shard, reads, &mut self.replies);
                 }

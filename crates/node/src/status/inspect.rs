@@ -1,6 +1,6 @@
 //! The internal state of the replicas at any moment, for checkers; clients never see this state.
 
-use flotilla_kv::OpenTransaction;
+use flotilla_kv::{OpenTransaction, Origin};
 use flotilla_raft::{Index, Raft, ReplicaId, Term, Time, Write};
 use flotilla_shard::{META, Membership, NodeId, ShardId};
 
@@ -119,6 +119,16 @@ impl Node {
     /// Returns the table of this node's replica of a shard, if the table can be read.
     pub fn table(&self, shard: ShardId) -> Option<&flotilla_kv::Machine> {
         self.shards.replicas.get(shard)?.machine()
+    }
+
+    /// Returns the origin of this node's requests.
+    pub fn origin(&self) -> Origin {
+        self.cx.origin
+    }
+
+    /// Returns the number that this node's next read of each shard gets.
+    pub fn next_reads(&self) -> impl Iterator<Item = (ShardId, u64)> {
+        self.clients.next_reads()
     }
 
     /// Returns this node's number.

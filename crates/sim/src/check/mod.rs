@@ -35,6 +35,8 @@
 //! | no replica lags, and no log grows, for ever | `bounds.rs` |
 //! | every buffer keeps within the memory budget | `budget.rs` |
 //! | no lease holder could read a stale value | `leases.rs` |
+//! | a read outside the log sees all earlier commits | `reads.rs`, through `shortcuts.rs` |
+//! | a backlog has the effects of its entries | `backlogs.rs`, through `shortcuts.rs` |
 //! | a stored snapshot has the state of its index | `snapshots.rs` |
 //! | a received snapshot equals one sent file | `transfers.rs` |
 //! | a job is delivered once, and is not lost | `jobs.rs` |
@@ -46,11 +48,13 @@
 
 mod append_only;
 pub mod atomicity;
+mod backlogs;
 pub(crate) mod balance;
 pub(crate) mod bounds;
 pub(crate) mod budget;
 pub(crate) mod channels;
 pub(crate) mod convergence;
+pub(crate) mod copies;
 pub(crate) mod documents;
 mod durability;
 mod election_safety;
@@ -71,11 +75,13 @@ pub mod once;
 pub mod order;
 pub(crate) mod placements;
 mod promotions;
+mod reads;
 mod recovery;
 pub(crate) mod sequential;
 pub(crate) mod serializability;
 pub(crate) mod shadow;
 pub(crate) mod shard_clock;
+mod shortcuts;
 mod slots;
 pub(crate) mod snapshots;
 pub(crate) mod state_machine;
@@ -105,6 +111,7 @@ use placements::Placements;
 use promotions::Promotions;
 use shadow::{Identity, NodeLogs, Shadow, ShadowWrite};
 use shard_clock::ShardClocks;
+use shortcuts::Shortcuts;
 use state_machine::StateMachineSafety;
 use steadiness::Steadiness;
 use transfers::Transfers;
@@ -133,6 +140,7 @@ pub(crate) struct Checkers {
     pub(crate) placements: Placements,
     pub(crate) promotions: Promotions,
     pub(crate) shard_clocks: ShardClocks,
+    pub(crate) shortcuts: Shortcuts,
     pub(crate) steadiness: Steadiness,
     pub(crate) transfers: Transfers,
     nodes: Vec<BTreeMap<ShardId, Seen>>,
@@ -187,6 +195,7 @@ impl Checkers {
             placements: Placements::default(),
             promotions: Promotions::default(),
             shard_clocks: ShardClocks::default(),
+            shortcuts: Shortcuts::default(),
             steadiness: Steadiness::new(config),
             transfers: Transfers::default(),
             nodes: vec![BTreeMap::new(); nodes],

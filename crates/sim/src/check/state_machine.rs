@@ -86,7 +86,13 @@ impl StateMachineSafety {
 /// derives from its state. A replica that loads a snapshot must derive the same values.
 pub(crate) fn fingerprint(table: &Machine) -> u64 {
     table.check_invariants();
-    let derived = [table.generation(Slot(0)).into(), table.expiring_count()];
+    // Each replica drops old effects on its own, so `backlogs.rs` compares the backlog's bytes.
+    let derived = [
+        table.generation(Slot(0)).into(),
+        table.expiring_count(),
+        table.backlog_span().map_or(u64::MAX, |span| span.last),
+        table.backlog_opened_at().unwrap_or(0),
+    ];
     derived.into_iter().fold(table.state_hash(), |sum, word| mixed(sum ^ word))
 }
 

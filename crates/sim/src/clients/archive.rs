@@ -14,7 +14,7 @@ use flotilla_kv::{ArgsBuf, Machine, Replay, WHOLE_SHARD};
 use flotilla_resp::{Value, parse_value};
 use flotilla_shard::{META, ShardId, Slot, slot_of};
 
-use super::copies::{LATE_MS, apply, contents, difference};
+use crate::check::copies::{LATE_MS, apply, contents, difference};
 use crate::clock::right_ms;
 use crate::cluster::Cluster;
 

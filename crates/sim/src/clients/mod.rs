@@ -18,7 +18,6 @@ mod archive;
 mod archiver;
 pub(crate) mod basic;
 pub(crate) mod cachers;
-mod copies;
 pub(crate) mod eviction;
 pub(crate) mod killer;
 mod leases;

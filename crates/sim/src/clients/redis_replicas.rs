@@ -6,11 +6,10 @@
 
 use flotilla_kv::Replay;
 use flotilla_node::PortKind;
-use flotilla_rdb::{Reader, Record};
 use flotilla_resp::{Value, parse_value};
 
-use super::copies::{LATE_MS, apply, contents, difference};
 use super::poller::{Poller, Received};
+use crate::check::copies::{apply, contents, difference, load};
 use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::features::Feature;
@@ -195,21 +194,4 @@ fn file_in(bytes: &[u8]) -> Option<(&[u8], usize)> {
     }
     let size: usize = str::from_utf8(head).ok()?.parse().ok()?;
     Some((rest.get(..size)?, start + size))
-}
-
-fn load(file: &[u8]) -> Result<Replay, Box<dyn std::error::Error>> {
-    let (mut keys, mut reader) = (Replay::new(LATE_MS), Reader::open(Box::new(file))?);
-    while let Some(record) = reader.next_record()? {
-        match record {
-            Record::Key(key) => {
-                let payload = reader.payload(usize::MAX, &mut |_| ())?.unwrap_or_default();
-                let at = key.expires_at_ms.unwrap_or(0).to_string();
-                let words = [b"RESTORE", &key.name[..], at.as_bytes(), &payload, b"ABSTTL"];
-                apply(&mut keys, key.database as u8, &words)?;
-            }
-            Record::Functions(code) => apply(&mut keys, 0, &[b"FUNCTION", b"LOAD", &code])?,
-            Record::ModuleData(_) => {}
-        }
-    }
-    Ok(keys)
 }

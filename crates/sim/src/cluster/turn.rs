@@ -65,6 +65,7 @@ impl Cluster {
         let read = clocks.read(now);
         let idle = process.inbox.is_empty();
         let due = process.deadline <= read.time;
+        self.checkers.shortcuts.begin_turn(at, now);
         let mut inbox = std::mem::take(&mut process.inbox);
         for incoming in inbox.drain(..) {
             // As in the server, the node gets used buffers to fill.
@@ -79,6 +80,9 @@ impl Cluster {
         let write = process.node.end_turn(read, &mut outputs);
         process.node.note_turn(read, 0);
         let (freshness, _) = process.node.users_freshness();
+        if let Err(wrong) = self.checkers.shortcuts.end_turn(&process.node, &mut self.counters) {
+            self.fail(wrong);
+        }
         self.note_freshness(at, freshness);
         if self.trace.is_recording() {
             self.trace_writes(at, boot, write.as_ref());
@@ -184,6 +188,9 @@ impl Cluster {
             Output::ReadEntries { shard, from, bytes } => {
                 let Some(process) = self.machines[at].process_of(boot) else { return };
                 let read = process.log.read_entries(shard, from, bytes);
+                let followers = process.node.core(shard).map(|core| core.status().followers);
+                let is_for_follower = followers.iter().flatten().any(|it| it.next == from);
+                self.counters.entries_loaded_to_send += u64::from(is_for_follower);
                 self.counters.entries_loaded += 1;
                 self.submit_job(at, Job::Chore(read));
             }

@@ -2,6 +2,8 @@
 //!
 //! Snapshots have the backlog. The state hash has only its readers, since a replica that is short
 //! of memory drops old effects on its own.
+//!
+//! Invariant: the backlog has the effects of every entry from `first` on, in the order of the log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,7 +45,9 @@ impl Backlog {
         if units.is_empty() {
             return;
         }
+        assert!(index > self.last, "a backlog gets the effects of each entry once, in order");
         self.last = index;
+        // The effects are cut off. Readers must learn of the gap, and not get a part of the entry.
         if units.len() > BACKLOG_BYTES_MAX {
             return self.trim(index + 1);
         }
@@ -79,6 +83,10 @@ impl Backlog {
         self.block_bytes + self.tail.len()
     }
 
+    pub(crate) fn opened(&self) -> u64 {
+        self.opened
+    }
+
     pub(crate) fn span(&self) -> Span {
         Span { first: self.first, last: self.last }
     }
@@ -97,6 +105,7 @@ impl Backlog {
         mut size: usize,
         take: &mut dyn FnMut(&[u8]),
     ) -> Option<Cursor> {
+        // The reader would skip the dropped effects without noticing.
         if from.part < self.first {
             return None;
         }
@@ -178,6 +187,7 @@ impl Keyspace {
     /// Ends the backlog, unless its last mark lies behind the entry `index`.
     pub(crate) fn stop_backlog(&mut self, index: u64) {
         if let Some(feeds) = self.feeds_mut() {
+            // A reader that has begun since the ticker's poll still needs the backlog.
             feeds.backlog.take_if(|backlog| backlog.opened <= index);
         }
         self.close_feeds(|_, _| false);

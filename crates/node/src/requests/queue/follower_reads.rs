@@ -17,6 +17,7 @@ use flotilla_shard::Gate;
 
 use super::{Read, ReadToSend, RequestQueue};
 use crate::context::Context;
+use crate::probe::{self, ReadId, Reply, Step};
 use crate::requests::ReplyTo;
 use crate::requests::shard_reply::is_error;
 use crate::shards::leader::hot_keys::MEAN_GAP;
@@ -196,7 +197,9 @@ impl RequestQueue {
         replies: &mut Replies,
     ) -> Option<()> {
         let ReadIndex { index, clock_ms, has_blocked_clients } = read_index;
+        // A table below the read index may lack an acknowledged write.
         let machine = replica.machine().filter(|_| replica.applied >= index)?;
+        // A transaction that holds locks here may be committed in its primary already.
         if machine.lock_queue_end().is_some() {
             return None;
         }
@@ -231,6 +234,19 @@ impl RequestQueue {
             if Branch::FollowerRefuses.or(!is_served) {
                 outcome = None;
                 break;
+            }
+            if let Some(probe) = probe::installed() {
+                let reply = Reply {
+                    read: ReadId::Queued(cx.origin, id),
+                    args,
+                    slot: read.slot,
+                    clock_ms,
+                    table: machine,
+                    is_of_leader: false,
+                    bytes: &replies.bytes[start..],
+                };
+                probe(replica.shard, Step::ReadIndex(reply.read, index));
+                probe(replica.shard, Step::Replied(reply));
             }
             let reply = Some(start..replies.bytes.len());
             replies.push(replica.shard, cx.origin, Answer::Read { id, epoch: self.epoch, reply });

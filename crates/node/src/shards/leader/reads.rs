@@ -24,6 +24,7 @@ use super::hot_keys::HotKeys;
 use super::reservations::ReadWait;
 use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
 use crate::options::SERVED_BYTES_PER_TURN;
+use crate::probe::{self, Probe, ReadId, Reply, Step};
 use crate::shards::read_index::{ReadIndex, parse_request};
 use crate::shards::replies::{Answer, Replies};
 use crate::transport::codec::ConfirmingTerm;
@@ -63,6 +64,20 @@ pub(crate) struct LeaderRead {
     pub(crate) confirming_term: Option<ConfirmingTerm>,
 }
 
+impl LeaderRead {
+    fn replied<'a>(&'a self, table: &'a Machine, clock_ms: u64, bytes: &'a [u8]) -> Step<'a> {
+        Step::Replied(Reply {
+            read: ReadId::Queued(self.origin, self.id),
+            args: self.args.as_args(),
+            slot: self.slot,
+            clock_ms,
+            table,
+            is_of_leader: true,
+            bytes,
+        })
+    }
+}
+
 /// A batch of reads that wait for the same index.
 #[derive(Debug)]
 pub(super) struct ReadGroup {
@@ -91,6 +106,16 @@ impl ReadGroup {
             has_passed_locks: false,
         }
     }
+
+    #[cold]
+    fn show_index(&self, probe: Probe, shard: ShardId) {
+        // Reads that return from the locks have reached their index before.
+        if !self.has_passed_locks {
+            for read in &self.reads {
+                probe(shard, Step::ReadIndex(ReadId::Queued(read.origin, read.id), self.index));
+            }
+        }
+    }
 }
 
 /// A read that is too heavy for the event loop, with the reads that are joined to it.
@@ -109,6 +134,14 @@ impl HeavyReads {
     /// The node that has sent the reads.
     pub(crate) fn origin(&self) -> NodeId {
         NodeId(self.reads[0].origin.node)
+    }
+
+    /// Shows the executed reads to a simulator, beside the table that their job has returned.
+    pub(crate) fn show_replies(&self, shard: ShardId, table: &Machine) {
+        let Some(probe) = probe::installed() else { return };
+        for (read, (_, reply)) in self.reads.iter().zip(&self.results) {
+            probe(shard, read.replied(table, self.now_ms, reply));
+        }
     }
 
     /// Executes the reads, until their joined reply is too long in any case.
@@ -277,6 +310,9 @@ impl LeaderState {
             if self.wakeups.reservations.delays(machine, &group.reads, &mut group.wait) {
                 return;
             }
+            if let Some(probe) = probe::installed() {
+                group.show_index(probe, shard);
+            }
             self.locked.take_from(&mut group.reads, machine);
             group.has_passed_locks = true;
             if !group.has_clock_entry && group.reads.iter().any(&mut due) {
@@ -330,6 +366,9 @@ impl LeaderState {
                     });
                     break;
                 };
+                if let Some(probe) = probe::installed() {
+                    probe(shard, read.replied(machine, now_ms, &replies.bytes[start..]));
+                }
                 let uses = (&mut self.hot_keys, &mut self.access_times, now_ms);
                 answer(shard, read, (outcome, start), uses, Some(machine), replies);
                 (served, joined) = (served + 1, read.joined);

@@ -10,6 +10,7 @@ use flotilla_shard::ShardId;
 
 use super::{Replica, State};
 use crate::context::Context;
+use crate::probe::{self, Step};
 use crate::shards::leader::trial::Trials;
 use crate::shards::replies::{Answer, Replies};
 
@@ -124,6 +125,11 @@ impl Replica {
         if let Some(reason) = applied.failure {
             self.state = State::Halted;
             return Err(Halt { index: entry.index, reason });
+        }
+        if let Some(probe) = probe::installed()
+            && let Some(table) = self.machine()
+        {
+            probe(self.shard, Step::Applied(table));
         }
         if let Some(lead) = &mut self.lead {
             if !lead.open && entry.kind == EntryKind::Empty && lead.term == entry.term {

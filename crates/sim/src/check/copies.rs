@@ -7,15 +7,16 @@ use flotilla_kv::{ArgsBuf, Replay};
 use flotilla_rdb::{Kind, Piece as Part, Reader, Record, Writer};
 
 /// A time of day after all others in a run.
-pub(super) const LATE_MS: u64 = 1 << 41;
+pub(crate) const LATE_MS: u64 = 1 << 41;
+const VALID: &str = "the file is in memory, and valid";
 /// The consumer that stands in for `XNACK`, which the stream does not use.
 const RELEASED: &str = "consumer released";
 
 /// The parts of each key and library, as text, and the key's expiry.
-pub(super) type Contents = BTreeMap<String, (Vec<String>, Option<u64>)>;
+pub(crate) type Contents = BTreeMap<String, (Vec<String>, Option<u64>)>;
 
 /// Executes a command, which must succeed.
-pub(super) fn apply(keys: &mut Replay, database: u8, words: &[&[u8]]) -> Result<(), String> {
+pub(crate) fn apply(keys: &mut Replay, database: u8, words: &[&[u8]]) -> Result<(), String> {
     let mut args = ArgsBuf::from_slices(words);
     args.set_database(database);
     let failure = |error: &[u8]| {
@@ -25,12 +26,38 @@ pub(super) fn apply(keys: &mut Replay, database: u8, words: &[&[u8]]) -> Result<
     keys.apply(spec, args.as_args()).map(failure).map_or(Ok(()), Err)
 }
 
-/// The texts leave out times: a wall clock that is set changes the time of day of every expiry.
-pub(super) fn contents(keys: &Replay) -> Contents {
-    const VALID: &str = "the file is in memory, and valid";
+/// Loads an RDB file.
+pub(crate) fn load(file: &[u8]) -> Result<Replay, Box<dyn std::error::Error>> {
+    let (mut keys, mut reader) = (Replay::new(LATE_MS), Reader::open(Box::new(file))?);
+    while let Some(record) = reader.next_record()? {
+        match record {
+            Record::Key(key) => {
+                let payload = reader.payload(usize::MAX, &mut |_| ())?.unwrap_or_default();
+                let at = key.expires_at_ms.unwrap_or(0).to_string();
+                let words = [b"RESTORE", &key.name[..], at.as_bytes(), &payload, b"ABSTTL"];
+                apply(&mut keys, key.database as u8, &words)?;
+            }
+            Record::Functions(code) => apply(&mut keys, 0, &[b"FUNCTION", b"LOAD", &code])?,
+            Record::ModuleData(_) => {}
+        }
+    }
+    Ok(keys)
+}
+
+/// The RDB file with the records that `write` adds.
+pub(crate) fn file_of(write: impl FnOnce(&mut Writer<Vec<u8>>) -> std::io::Result<()>) -> Vec<u8> {
     let mut file = Writer::new(Vec::new(), Replay::SERVER.version());
-    let file = keys.write_to(&mut file).and_then(|()| file.finish()).expect(VALID);
-    let (mut reader, mut all) = (Reader::open(Box::new(&file[..])).expect(VALID), Contents::new());
+    write(&mut file).and_then(|()| file.finish()).expect(VALID)
+}
+
+pub(crate) fn contents(keys: &Replay) -> Contents {
+    contents_of_file(&file_of(|file| keys.write_to(file)))
+}
+
+/// The texts leave out times: a wall clock that is set changes the time of day of every expiry.
+pub(crate) fn contents_of_file(file: &[u8]) -> Contents {
+    let mut reader = Reader::open(Box::new(file)).expect(VALID);
+    let mut all = Contents::new();
     while let Some(record) = reader.next_record().expect(VALID) {
         let Record::Key(key) = record else {
             all.insert(format!("{record:?}"), (Vec::new(), None));
@@ -63,7 +90,7 @@ fn text(part: Part<'_>) -> String {
 }
 
 /// Describes a key in which the replayed contents differ from the expected ones.
-pub(super) fn difference(old: &Contents, new: &Contents, time_error_ms: u64) -> Option<String> {
+pub(crate) fn difference(old: &Contents, new: &Contents, time_error_ms: u64) -> Option<String> {
     old.keys().chain(new.keys()).find_map(|key| {
         if let [Some(old), Some(new)] = [old, new].map(|side| side.get(key)?.1)
             && old.abs_diff(new) > time_error_ms

@@ -1,0 +1,161 @@
+//! A backlog has exactly the effects of its entries (P38).
+//!
+//! - The effects of an entry, replayed on the table before it, give the table after it.
+//! - All replicas record the same bytes for an entry.
+//! - After a trim or a snapshot, a backlog still has every entry that its span promises.
+
+use std::collections::BTreeMap;
+
+use flotilla_kv::changes::{NUMBERS_ITEM_BYTES, numbers_in};
+use flotilla_kv::feed::{Cursor, Tag, take_item};
+use flotilla_kv::{Machine, Replay};
+use flotilla_shard::Slot;
+
+use super::copies::{apply, contents, contents_of_file, difference, file_of, load};
+use crate::trace::digest_of;
+
+/// Each entry pays for the comparison of this many bytes. So a small table is compared after each
+/// change, and a large one after several.
+const COMPARED_BYTES_PER_ENTRY: u64 = 1 << 10;
+
+/// The true backlog of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// The last entry that any replica has applied.
+    applied: u64,
+    /// A hash of each entry's effects, if the entry has any.
+    effects: BTreeMap<u64, u64>,
+    /// The entries with which the shard has begun a backlog.
+    starts: Vec<u64>,
+    /// `None` while the shard has no backlog.
+    replayed: Option<Replayed>,
+    /// By machine: the entry that its replica has applied last, and the start of its span then.
+    replicas: BTreeMap<usize, (u64, u64)>,
+}
+
+/// A copy of a table that has since changed only by the effects.
+#[derive(Debug)]
+struct Replayed {
+    keys: Replay,
+    generation: u32,
+    ahead_ms: u64,
+    /// The table's digest at the last comparison, and the number of changes since then.
+    digest: u64,
+    changes: u64,
+}
+
+impl Backlog {
+    /// Checks a machine's table after an entry. Returns whether a replay was compared with it.
+    pub(super) fn on_applied(&mut self, machine: usize, table: &Machine) -> Result<bool, String> {
+        let index = table.applied_index();
+        let is_new = index > self.applied;
+        self.applied = self.applied.max(index);
+        let Some(span) = table.backlog_span() else {
+            if is_new {
+                self.replayed = None;
+            }
+            return Ok(false);
+        };
+        let is_compared = is_new && self.record(table)?;
+        let before = self.replicas.insert(machine, (index, span.first));
+        let from = if before == Some((index - 1, span.first)) { index } else { span.first };
+        self.compare_from(table, from.max(span.first))?;
+        Ok(is_compared)
+    }
+
+    /// Takes the effects of the first replica that applies an entry.
+    fn record(&mut self, table: &Machine) -> Result<bool, String> {
+        let index = table.applied_index();
+        let effects = read_from(table, index)?;
+        self.effects.extend(hashes_of(&effects)?);
+        if let Some(replayed) = &mut self.replayed {
+            return replayed.follow(table, &effects);
+        }
+        self.starts.push(index);
+        self.replayed = Some(Replayed::of(table)?);
+        Ok(false)
+    }
+
+    fn compare_from(&self, table: &Machine, from: u64) -> Result<(), String> {
+        let index = table.applied_index();
+        let start = self.starts.iter().rfind(|start| **start <= index).copied().unwrap_or(0);
+        let expected = self.effects.range(from.max(start)..).take_while(|(at, _)| **at <= index);
+        let expected: Vec<(u64, u64)> = expected.map(|(at, hash)| (*at, *hash)).collect();
+        let found = hashes_of(&read_from(table, from)?)?;
+        if found == expected {
+            return Ok(());
+        }
+        Err(format!("after entry {index}, its backlog has {found:?} instead of {expected:?}"))
+    }
+}
+
+impl Replayed {
+    fn of(table: &Machine) -> Result<Self, String> {
+        Ok(Self {
+            keys: load(&file_of(|file| table.write_to(file))).map_err(|error| error.to_string())?,
+            generation: table.generation(Slot(0)),
+            ahead_ms: table.ahead_ms(),
+            digest: table.keys_digest(),
+            changes: 0,
+        })
+    }
+
+    /// Replays the effects of the table's last entry. Returns whether the two were compared.
+    fn follow(&mut self, table: &Machine, mut effects: &[u8]) -> Result<bool, String> {
+        // Keys move between shards without effects, and a new offset shifts all expiries.
+        if self.generation != table.generation(Slot(0)) || self.ahead_ms != table.ahead_ms() {
+            *self = Self::of(table)?;
+            return Ok(false);
+        }
+        let mut has_changed = self.digest != table.keys_digest();
+        while let Some((tag, words)) = take_item(&mut effects) {
+            match tag {
+                Tag::Command | Tag::FieldExpiry | Tag::Databases => {
+                    apply(&mut self.keys, words.database(), &words.iter().collect::<Vec<_>>())?;
+                    has_changed = true;
+                }
+                // The readers are told that these effects are not exact.
+                Tag::Loss => {
+                    *self = Self::of(table)?;
+                    return Ok(false);
+                }
+                _ => {}
+            }
+        }
+        self.changes += u64::from(has_changed);
+        if self.changes * COMPARED_BYTES_PER_ENTRY <= table.bytes() {
+            return Ok(false);
+        }
+        self.changes = 0;
+        self.digest = table.keys_digest();
+        let expected = contents_of_file(&file_of(|file| table.write_to(file)));
+        match difference(&contents(&self.keys), &expected, 0) {
+            None => Ok(true),
+            Some(wrong) => {
+                Err(format!("by the effects up to entry {}, {wrong}", table.applied_index()))
+            }
+        }
+    }
+}
+
+/// The bytes of a backlog from an entry on.
+fn read_from(table: &Machine, index: u64) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    let take = &mut |piece: &[u8]| bytes.extend_from_slice(piece);
+    match table.read_backlog((Cursor::in_entry(index, 0), 0), usize::MAX, take) {
+        Some(_) => Ok(bytes),
+        None => Err(format!("its backlog can't be read from entry {index} on")),
+    }
+}
+
+/// The index of each entry in these bytes, with a hash of its effects.
+fn hashes_of(mut bytes: &[u8]) -> Result<Vec<(u64, u64)>, String> {
+    let mut hashes = Vec::new();
+    while !bytes.is_empty() {
+        let head = take_item(&mut { bytes }).and_then(|(_, words)| numbers_in(words));
+        let [index, length] = head.ok_or("its backlog has effects without an entry")?;
+        let entry = bytes.split_off(..NUMBERS_ITEM_BYTES + length as usize);
+        hashes.push((index, digest_of(entry.ok_or("its backlog ends within an entry")?)));
+    }
+    Ok(hashes)
+}
