@@ -29,6 +29,16 @@ const DISK_PROBE_INTERVAL: u64 = 1_500_000;
 
 /// A link is busy if it delivers this many bytes in a period.
 const BUSY_LINK_BYTES: u64 = 4 << 20;
+/// A link's jitter is learned from the round trips of about half a minute.
+const JITTER_SAMPLES: usize = 256;
+/// Jitter has ended if it is `CALMER` times lower in this many of the latest round trips.
+const RECENT_JITTER_SAMPLES: usize = 16;
+const CALMER: u64 = 4;
+/// With even jitter each way, the mean round trip exceeds the shortest by this percentage of the
+/// median difference between successive round trips.
+const JITTER_EXCESS_PERCENT: u64 = 250;
+/// From this loss on, retransmissions may change most differences between round trips.
+const HEAVY_LOSS_PERMILLE: u64 = 50;
 /// TCP's word on a silent peer's machine counts for this long.
 const HOST_AGE_MAX: u64 = 5_000_000;
 
@@ -216,11 +226,47 @@ impl DiskMeter {
     }
 }
 
+/// Learns how far steady jitter lifts a link's round trips above the shortest one.
+///
+/// The measure is the median difference between successive round trips. A longer delay changes
+/// only one difference, and a lost packet two, so neither comes to count as usual.
+#[derive(Debug, Default)]
+struct Jitter {
+    last_round_trip: Option<u64>,
+    /// Newest first.
+    differences: VecDeque<u64>,
+    excess: u64,
+}
+
+impl Jitter {
+    fn add(&mut self, round_trip: u64) {
+        if let Some(last) = self.last_round_trip.replace(round_trip) {
+            self.differences.truncate(JITTER_SAMPLES - 1);
+            self.differences.push_front(round_trip.abs_diff(last));
+        }
+    }
+
+    fn end_period(&mut self) {
+        // Jitter that has ended must not hide a new delay.
+        let median = self.median(JITTER_SAMPLES).min(CALMER * self.median(RECENT_JITTER_SAMPLES));
+        // The schedulers of two idle machines cause some jitter too.
+        self.excess = (median * JITTER_EXCESS_PERCENT / 100).saturating_sub(2 * TIMER_SLACK);
+    }
+
+    /// The median of so many of the latest differences.
+    fn median(&self, count: usize) -> u64 {
+        let mut latest: Vec<u64> = self.differences.iter().take(count).copied().collect();
+        latest.sort_unstable();
+        latest.get(latest.len() / 2).copied().unwrap_or(0)
+    }
+}
+
 /// Measures the link to one peer.
 #[derive(Debug, Default)]
 pub(crate) struct LinkMeter {
     round_trips: Series,
-    baseline: Option<u64>,
+    shortest: Option<u64>,
+    jitter: Jitter,
     echoed_at: Time,
     /// The bytes received from the peer in this period.
     pub(crate) received_bytes: u64,
@@ -237,7 +283,8 @@ impl LinkMeter {
         if sent_at >= self.echoed_at {
             let round_trip = now.since(sent_at).max(1);
             self.round_trips.add(round_trip);
-            self.baseline = Some(self.baseline.map_or(round_trip, |it| it.min(round_trip)));
+            self.shortest = Some(self.shortest.map_or(round_trip, |it| it.min(round_trip)));
+            self.jitter.add(round_trip);
             self.echoed_at = now;
         }
     }
@@ -251,19 +298,24 @@ impl LinkMeter {
 
     pub(super) fn end_period(&mut self) {
         self.round_trips.end_period();
+        self.jitter.end_period();
         self.was_busy.push(std::mem::take(&mut self.received_bytes) >= BUSY_LINK_BYTES);
     }
 
     pub(super) fn vitals(&self) -> LinkVitals {
         let (periods, mean) = (self.round_trips.closed.newest_first(), self.round_trips.usual());
         let latest = periods.clone().take(IGNORED_PERIODS + 1);
+        let loss = self.loss_permille();
+        let is_busy = self.was_busy.newest_first().filter(|it| *it).count() > IGNORED_PERIODS;
+        // Retransmissions and full queues are no property of the route.
+        let jitter = if loss >= HEAVY_LOSS_PERMILLE || is_busy { 0 } else { self.jitter.excess };
         LinkVitals {
-            baseline: self.baseline.unwrap_or(0).min(mean),
+            baseline: (self.shortest.unwrap_or(0) + jitter).min(mean),
             min: latest.map(|it| it.min).min().unwrap_or(0).min(mean),
             mean,
             max: periods.map(|it| it.max).max().unwrap_or(0),
-            loss: self.loss_permille(),
-            is_busy: self.was_busy.newest_first().filter(|it| *it).count() > IGNORED_PERIODS,
+            loss,
+            is_busy,
         }
     }
 

@@ -20,7 +20,7 @@ const NOTABLE_SYNC: u64 = 15_000;
 const SLOWER_DISK: u64 = 5;
 /// A link is slow if it exceeds its baseline by this much, and by half.
 const SLOW_LINK_EXCESS: u64 = 5_000;
-/// A healthy link's mean round trip may exceed its shortest by this much.
+/// A healthy link's mean round trip may exceed its baseline by this much.
 const JITTER: u64 = 10_000;
 /// A lost packet costs TCP's least retransmission timeout.
 const RETRANSMISSION: u64 = 200_000;
@@ -49,12 +49,14 @@ impl Link {
             Some(far) => (far, far.links.get(&one)?),
             None => (near, there),
         };
-        let baseline = there.baseline.min(back.baseline);
+        let waits = WAITS * (near.wait + far.wait);
+        let usual = there.baseline.min(back.baseline);
+        // Waits for event loops look like jitter, and would make a busy node seem distant.
+        let baseline = there.min.min(back.min).clamp(usual.saturating_sub(waits), usual);
         if there.is_busy || back.is_busy {
             return Some(Self { baseline, round_trip: baseline, loss_permille: 0 });
         }
         let measured = |end: &LinkVitals| end.min.max(end.mean.saturating_sub(JITTER));
-        let waits = WAITS * (near.wait + far.wait);
         let round_trip = measured(there).min(measured(back)).saturating_sub(waits).max(baseline);
         Some(Self { baseline, round_trip, loss_permille: (there.loss + back.loss).min(1_000) })
     }

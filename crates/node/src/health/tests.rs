@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use flotilla_raft::Time;
+use flotilla_raft::{SplitMix64, Time};
 use flotilla_shard::{FoundingRecord, Layout, Membership, ShardId, StorageId};
 
 use super::changes::Changes;
@@ -155,6 +156,52 @@ fn figures_ignore_a_hiccup_and_follow_a_lasting_change() {
         meter.vitals().mean
     });
     assert_eq!(means, [0, 0, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 80]);
+}
+
+/// For each period, whether a link is called slow. `one_way` gives the period's range of delays in
+/// milliseconds.
+fn alarms(periods: u64, one_way: impl Fn(u64) -> Range<u64>) -> Vec<bool> {
+    let mut random = SplitMix64::new(1);
+    let mut meters = [LinkMeter::default(), LinkMeter::default()];
+    let mut now = Time(0);
+    let mut three = near();
+    let mut alarms = Vec::new();
+    for Range { start, end } in (0..periods).map(one_way) {
+        let mut delay = || start * 1_000 + random.below((end - start) * 1_000);
+        for (at, meter) in meters.iter_mut().enumerate() {
+            for _ in 0..4 {
+                now = now + SECOND;
+                meter.on_echo(now, now + delay() + delay());
+            }
+            meter.end_period();
+            three.0[at].links.insert(NODES[1 - at], meter.vitals());
+        }
+        alarms.push(!find(&NODES.into_iter().zip(&three.0).collect()).is_empty());
+    }
+    alarms
+}
+
+#[test]
+fn steady_jitter_raises_no_alarm() {
+    for one_way in [0..6, 0..20, 5..15, 30..50, 0..100] {
+        assert!(!alarms(1_200, |_| one_way.clone()).contains(&true), "{one_way:?}");
+    }
+    let late_jitter = alarms(300, |period| if period < 100 { 0..1 } else { 0..20 });
+    assert!(!late_jitter[164..].contains(&true), "new jitter is usual after half a minute");
+}
+
+#[test]
+fn longer_delay_is_named_despite_jitter_and_never_becomes_usual() {
+    for (before, after) in [(0..20, 40..60), (0..100, 40..41), (0..1, 4..5)] {
+        let alarms = alarms(400, |period| if period < 100 { &before } else { &after }.clone());
+        assert!(!alarms[104..].contains(&false), "{before:?}, then {after:?}");
+    }
+}
+
+#[test]
+fn jitter_from_a_busy_event_loop_is_no_distance() {
+    let uneven = near().with_links(OF_FIRST, |it| (it.baseline, it.mean) = (9_000, 9_000));
+    uneven.with(&[0], |it| it.wait = 7_000).expect("well", &[]);
 }
 
 #[test]
