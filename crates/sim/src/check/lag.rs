@@ -27,16 +27,22 @@ pub(crate) fn check(
         return Ok(None);
     }
     let core = node.core(replica.shard);
-    let Some(core) =
-        core.filter(|core| core.damaged() == 0 && !core.lacks_state() && !core.has_backlog())
-    else {
+    let Some(core) = core.filter(|core| core.damaged() == 0 && !core.lacks_state()) else {
         return Ok(None);
     };
+    // The node waits for its disk to load the next entry.
+    if core.has_backlog() && core.is_only_on_disk(replica.applied.next()) {
+        return Ok(None);
+    }
     if node.deadline() > now.time {
         return Err(format!(
             "has applied only {} of {} committed entries, and is idle",
             replica.applied, replica.commit
         ));
+    }
+    // Flow control hands the node only a part of the entries in each turn.
+    if core.has_backlog() {
+        return Ok(None);
     }
     match before {
         Some(before)

@@ -39,6 +39,8 @@ pub(crate) struct Operation {
     pub(crate) view: KeySet,
     /// The keys in the shards that the operation uses.
     pub(crate) shard_keys: KeySet,
+    /// The declared keys of the steps that ran in scripts.
+    pub(crate) declared: KeySet,
     pub(crate) sent: Micros,
     /// The end of time if the outcome is unknown.
     pub(crate) returned: Micros,

@@ -239,7 +239,7 @@ impl BasicClients {
     pub(super) fn send_more(&mut self, cluster: &mut Cluster, at: usize, id: u64) {
         let client = &self.all[at];
         let waits = (1..EAGER_MAX).contains(&client.waiting.len());
-        let goes_on = client.sends_random && !client.half_closed && !client.moves;
+        let goes_on = client.sends_random && !client.half_closed && client.moves_to.is_none();
         if client.link == Link::Up(id) && waits && goes_on {
             self.ask(cluster, at, id);
         }
@@ -396,7 +396,9 @@ impl BasicClients {
 
     fn give_up_waiting(&mut self, cluster: &mut Cluster, at: usize) {
         self.all[at].unread.clear();
-        self.all[at].moves = false;
+        if let Some(to) = self.all[at].moves_to.take() {
+            self.all[at].home = to;
+        }
         self.all[at].half_closed = false;
         for pending in std::mem::take(&mut self.all[at].waiting) {
             self.lose_keys(&pending.command);

@@ -14,7 +14,6 @@ use crate::check::jobs::{Jobs, Pushed};
 use crate::clock::{MILLI, Micros, SECOND};
 use crate::cluster::Cluster;
 use crate::event::ClientEvent;
-use crate::features::Feature;
 use crate::network::{Link, Party, Piece};
 
 /// Lists whose jobs are popped. Each list may be in any shard.
@@ -364,7 +363,8 @@ impl Workers {
             // A blocking pop has no deadline, so its outcome is never uncertain.
             "UNCERTAIN" if matches!(asked.1, Asked::Push(_) | Asked::Group) => {}
             "OOM" if !cluster.has_lacked_memory() => return Err(format!("{error} has no cause")),
-            "BUSY" if !cluster.config.features.has(Feature::Kills) => {
+            // A worker does not record when it has sent a request.
+            "BUSY" if !cluster.may_be_busy(0) => {
                 return Err(format!("{error} has no cause"));
             }
             "BUSY" | "CLUSTERDOWN" | "LOADING" | "UNAVAILABLE" | "MISCONF" | "OOM" => {

@@ -83,6 +83,8 @@ pub(crate) struct Cluster {
     pub(crate) counters: Counters,
     /// The time that a job takes beyond the usual, if a client could kill its script.
     pub(crate) trial_micros: Micros,
+    /// The latest moment at which a leader had a suspended script, or a killable job ran.
+    pub(crate) long_script_until: Option<Micros>,
     /// Numbers the partitions, so that a scheduled heal ends only its own.
     partition: u64,
     /// Machines that stay off.
@@ -119,6 +121,7 @@ impl Cluster {
             checkers: Checkers::new(&config),
             counters: Counters::default(),
             trial_micros: 0,
+            long_script_until: None,
             partition: 0,
             armed_crashes: Default::default(),
             dead: BTreeSet::new(),

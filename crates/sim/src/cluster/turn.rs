@@ -147,6 +147,9 @@ impl Cluster {
             job.run();
             let extra = if job.is_killable() { self.trial_micros } else { 0 };
             let delay = self.delay(self.config.latency) + extra;
+            if job.is_killable() {
+                self.long_script_until = self.long_script_until.max(Some(self.now + delay));
+            }
             self.after(delay, ClusterEvent::JobDone { at, boot, job });
         }
     }

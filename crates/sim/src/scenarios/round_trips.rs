@@ -11,19 +11,14 @@ use crate::features::{Feature, Features};
 use crate::wait::await_leader;
 use crate::world::World;
 
-/// The mean delay between any two nodes.
+/// The mean delay between any two machines, also those of clients. Delays vary by half of it.
 const ONE_WAY: Micros = 10 * MILLI;
 const SHARD: ShardId = ShardId(1);
 
 /// Founds nodes with quick disks. Returns their machines too, the leader's first.
 fn distant_world(config: &Config, reads: &str) -> Result<(World, [usize; 3]), String> {
-    let node = Options { reserve_micros: 0, keeps_slow_leaders: true, ..Options::default() };
-    // A link that seems to become slow makes its nodes sick, and these decline their leases. So the
-    // delay is there from the start, and only a tenth of it varies.
-    let (latency, config) = (ONE_WAY / 10, config.clone());
-    let pairs = (0..3).flat_map(|from| (0..3).map(move |to| (from, to)));
-    let detours = pairs.map(|pair| (pair, ONE_WAY - latency)).collect();
-    let config = Config { latency, detours, disk_latency: 100, turn_delay: 10, ..config };
+    let node = Options { reserve_micros: 0, ..Options::default() };
+    let config = Config { latency: ONE_WAY, disk_latency: 100, turn_delay: 10, ..config.clone() };
     let mut world = quiet_world_of(1, &config, 1, node)?;
     world.cluster.in_fault_phase = false;
     world.cluster.config.features = Features::NONE.with(Feature::Leases);

@@ -20,6 +20,7 @@ fn operation(kind: Kind, line: &str, reply: &str, (sent, returned): (u64, u64)) 
         steps: if matches!(kind, Kind::Aborted(_)) { Vec::new() } else { vec![(step, reply)] },
         view: ALL_KEYS,
         shard_keys: ALL_KEYS,
+        declared: 0,
         sent,
         returned,
         clocks_ms: (sent, returned),

@@ -13,15 +13,15 @@ use crate::workload::Command;
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) port_kind: PortKind,
-    /// The machine that the client dials.
+    /// The machine of the client's connection, or of its next one.
     pub(crate) home: usize,
     pub(crate) link: Link,
     /// Counts the client's dials, so that a late result is recognized.
     pub(crate) dials: u64,
     /// The bytes of an incomplete reply.
     pub(crate) unread: Vec<u8>,
-    /// Whether the client got `MOVED`, and reconnects once it has all its replies.
-    pub(crate) moves: bool,
+    /// The machine that `MOVED` has named. The client goes there once it has all its replies.
+    pub(crate) moves_to: Option<usize>,
     /// Whether the client has half-closed its connection.
     pub(crate) half_closed: bool,
     /// Requests without a reply, oldest first.
@@ -62,7 +62,7 @@ impl Client {
             link: Link::None,
             dials: 0,
             unread: Vec::new(),
-            moves: false,
+            moves_to: None,
             half_closed: false,
             waiting: VecDeque::new(),
             script: VecDeque::new(),

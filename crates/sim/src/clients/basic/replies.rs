@@ -12,7 +12,6 @@ use crate::config::Mutant;
 use crate::event::ClientEvent;
 use crate::family::LOCKS;
 use crate::fault::Fault;
-use crate::features::Feature;
 use crate::history::{Answer, Outcome};
 use crate::marks::Mark;
 use crate::network::Link;
@@ -56,7 +55,13 @@ impl BasicClients {
             Some(Mutant::SwapsReplies) if waiting.len() > 1 && cluster.random.chance(5) => {
                 // The reply is matched to the next request of the same shape.
                 let alike = waiting[0].command.shape == waiting[1].command.shape;
-                if alike && waiting[0].command.parts.len() == waiting[1].command.parts.len() {
+                // A swapped error would be caught for coming too early, and test no checker.
+                let is_result =
+                    reply.as_error().is_none() && waiting[0].before + waiting[1].before == 0;
+                if alike
+                    && is_result
+                    && waiting[0].command.parts.len() == waiting[1].command.parts.len()
+                {
                     waiting.swap(0, 1);
                 }
             }
@@ -119,7 +124,7 @@ impl BasicClients {
         if !self.all[at].waiting.is_empty() {
             return;
         }
-        if std::mem::take(&mut self.all[at].moves) {
+        if self.all[at].moves_to.is_some() {
             self.hang_up(cluster, at);
         } else {
             cluster.after(rest, ClientEvent::Step { client: at });
@@ -172,7 +177,7 @@ impl BasicClients {
         };
         if self.all[at].strict {
             // An auditor retries a request that was not applied, as real clients do.
-            let is_busy = code == "BUSY" && cluster.config.features.has(Feature::Kills);
+            let is_busy = code == "BUSY" && cluster.may_be_busy(pending.sent);
             if !is_busy && !matches!(code, "CLUSTERDOWN" | "LOADING") {
                 return cluster.fail(format!("an auditor's {asked} got {error}"));
             }
@@ -203,7 +208,7 @@ impl BasicClients {
             "CLUSTERDOWN" | "UNCERTAIN" => held >= patience,
             "MISCONF" if cluster.config.family == LOCKS => true,
             "MISCONF" => cluster.config.plan.iter().any(|planned| planned.fault == Fault::NoSpace),
-            "BUSY" => cluster.config.features.has(Feature::Kills),
+            "BUSY" => cluster.may_be_busy(pending.sent),
             "OOM" => cluster.has_lacked_memory(),
             "CROSSSLOT" => is_cluster_port && pending.command.has_several_slots(),
             // The node gave up a script that used to finish at once.
@@ -237,13 +242,57 @@ impl BasicClients {
         }
         if code == "MOVED" {
             match error.rsplit(' ').next().and_then(|to| cluster.machine_at(to)) {
-                Some((to, PortKind::Cluster)) => {
-                    self.all[at].home = to;
-                    self.all[at].moves = true;
-                }
+                Some((to, PortKind::Cluster)) => self.all[at].moves_to = Some(to),
                 _ => cluster
                     .fail(format!("client {at} was redirected to an unknown address: {error}")),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::client::Client;
+    use super::*;
+    use crate::clock::SECOND;
+    use crate::config::Config;
+    use crate::features::{Feature, Features};
+    use crate::layout::{CLUSTER_PORT, local};
+    use crate::workload::Commands;
+
+    /// Judges a pipeline at machine 0: the first reply is `MOVED` to machine 1, and the second says
+    /// that its node is cut off.
+    fn judge_after_moved(cut_off: usize) -> Result<(), String> {
+        let config = Config { layout: local(3, 1, 3), ..crate::family("partitions", 0) };
+        let mut cluster = Cluster::new(0, config, None);
+        let mut clients = BasicClients::start(&mut cluster);
+        clients.all = vec![Client::new(PortKind::Cluster, 0)];
+        let sent = cluster.now;
+        cluster.machines[cut_off].cut_off_at = Some(sent);
+        let command = Commands::ballast(0, &mut cluster.random);
+        let pending = Pending { command, operations: Vec::new(), before: 0, sent };
+        let (host, _) = cluster.hosts.addresses[1].rsplit_once(':').expect("an address");
+        let moved = format!("MOVED 1 {host}:{CLUSTER_PORT}");
+        for error in [moved.as_str(), "CLUSTERDOWN this node is cut off"] {
+            clients.on_error(&mut cluster, 0, &pending, error);
+        }
+        cluster.advance_to(sent)
+    }
+
+    #[test]
+    fn busy_needs_a_recent_long_script() {
+        let config = crate::family_with("partitions", 0, Features::NONE.with(Feature::Kills));
+        let mut cluster = Cluster::new(0, config, None);
+        assert!(!cluster.may_be_busy(5 * SECOND));
+        cluster.long_script_until = Some(5 * SECOND);
+        cluster.calm_from = SECOND;
+        assert!(cluster.may_be_busy(5 * SECOND));
+        assert!(!cluster.may_be_busy(7 * SECOND));
+    }
+
+    #[test]
+    fn replies_after_moved_are_judged_by_the_node_that_sent_them() {
+        assert_eq!(judge_after_moved(0), Ok(()));
+        assert!(judge_after_moved(1).is_err());
     }
 }

@@ -168,11 +168,12 @@ impl Sessions {
             all.filter(|(it, _)| it.sent <= ended && !generation.is_excused(it))
         {
             operation.is_optional |= operation.returned > ended;
-            // A command that the node rejects reaches no shard, and so has no order there.
+            // A command that the node rejects reaches no shard, and so has no order there. A script
+            // reaches the shards of its declared keys, whatever its commands are.
             let is_sent =
                 |it: &&Step| is_split || it.spec.argument_error(it.args.as_args()).is_none();
             let steps = operation.steps.iter().map(|(step, _)| step).filter(is_sent);
-            let used = steps.fold(0, |all, step| all | step.keys);
+            let used = steps.fold(operation.declared, |all, step| all | step.keys);
             let shards = keys_by_shard(cluster, &theme.keys, &operation);
             let concerned = shards.iter().filter(|keys| **keys & used & operation.view != 0);
             if is_split {

@@ -286,7 +286,7 @@ impl<'a> Judge<'a> {
             "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" => true,
             "BUSY" => {
                 self.marks.push(Mark::BehindScript);
-                has_kills
+                cluster.may_be_busy(*sent)
             }
             _ if has("Script killed") => {
                 self.marks.push(Mark::ScriptKilled);

@@ -13,7 +13,7 @@ use crate::fault::Fault;
 use crate::marks::Mark;
 use crate::mixed::call::{Call, Closing, Ending, Item, Source};
 use crate::mixed::composer::{Role, is_publish, timeout_ms};
-use crate::mixed::{ALL_KEYS, Step, members};
+use crate::mixed::{ALL_KEYS, KeySet, Keys, Step, members};
 
 /// In a calm cluster, a blocked client is woken within this time.
 const WOKEN_WITHIN: Micros = 350 * MILLI;
@@ -221,6 +221,7 @@ impl Sessions {
             Call::Single(Item::Command(step)) => step.is_of_keyspace(),
             call => matches!(call, Call::Watch(_)),
         };
+        operation.declared = declared_keys(&pending.call, &operation, &generation.theme.keys);
         generation.operations.push((operation, is_split));
     }
 
@@ -304,6 +305,7 @@ fn operation(
         steps,
         view: ALL_KEYS,
         shard_keys: 0,
+        declared: 0,
         sent: pending.sent,
         returned: cluster.now,
         is_optional: false,
@@ -311,6 +313,21 @@ fn operation(
         connection,
         call: pending.number,
     }
+}
+
+/// The keys that a call's scripts have declared, and have used in a step of the operation.
+fn declared_keys(call: &Call, operation: &Operation, keys: &Keys) -> KeySet {
+    let has_run = |step: &&Step| operation.steps.iter().any(|(it, _)| it.words() == step.words());
+    let mut declared = 0;
+    for item in call.items() {
+        let Item::Script(script) = item else { continue };
+        for key in script.steps.iter().filter(has_run).flat_map(|step| members(step.keys)) {
+            if script.declared.contains(&keys.names[key]) {
+                declared |= 1 << key;
+            }
+        }
+    }
+    declared
 }
 
 /// Undoes the overflow of the highest delivery count on its way through a Lua number.
