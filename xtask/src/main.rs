@@ -60,6 +60,8 @@ enum Verb {
     },
     /// Count the instructions of a SET on each node under callgrind, and check their bounds
     Instructions(gates::Update),
+    /// Check that each kept script of the simulator catches its mutant, or find it a new seed
+    KeptSeeds(mutants::kept_seeds::Options),
     /// Measure the memory per key of a node and of redis-server, and check its bound
     Memory(gates::MemoryOptions),
     /// Reintroduce known bugs, and check that the simulator catches each
@@ -110,6 +112,7 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Coverage { simulator } => coverage::run(simulator),
         Verb::Explore { options } => explore(&options),
         Verb::Instructions(update) => gates::instructions(update.write),
+        Verb::KeptSeeds(options) => mutants::kept_seeds::run(&options),
         Verb::Memory(options) => gates::memory(&options),
         Verb::Mutants(options) => mutants::run(&options),
         Verb::MutantsWorker(options) => mutants::worker(&options),

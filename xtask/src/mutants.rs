@@ -9,6 +9,7 @@
 mod by_test;
 mod entry;
 mod hunt;
+pub(crate) mod kept_seeds;
 mod table;
 mod worker;
 
@@ -40,7 +41,7 @@ pub(crate) struct Options {
     /// The CPU time within which each mutant must be caught
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Use the family or the test that a mutant names, in place of the standard seeds
+    /// Use a mutant's kept script, family or test in place of the standard seeds
     #[arg(long)]
     hints: bool,
     /// The number of parallel workers
@@ -93,7 +94,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let viable = chosen.into_iter().filter(|at| !unviable.contains_key(at));
     let (chosen, tested): (Vec<_>, Vec<_>) =
         viable.partition(|&at| !options.hints || mutants[at].test.is_none());
-    let prey: Vec<Prey> = chosen.iter().map(|&at| options.prey(mutants[at], at)).collect();
+    let mut prey: Vec<Prey> = chosen.iter().map(|&at| options.prey(mutants[at], at)).collect();
+    if options.hints {
+        kept_seeds::give_scripts(&mut prey, &mutants)?;
+    }
     eprintln!("{} mutants, the seeds follow from --base {}", chosen.len(), options.base);
     let ended = |at: usize, outcome: &Outcome| tell(mutants[chosen[at]], chosen[at], outcome);
     let outcomes = hunt(&program, &prey, options.jobs.get(), ended)?;
@@ -155,7 +159,7 @@ impl Options {
             eprintln!("{}: there is no family {:?}", mutant.id, mutant.family);
         }
         let budget = self.seconds * 1_000_000;
-        Prey { number, base, family: family.filter(|_| self.hints), budget }
+        Prey { number, base, family: family.filter(|_| self.hints), script: None, budget }
     }
 }
 

@@ -148,7 +148,13 @@ impl Area {
         let budget = (options.seconds * 1_000_000).saturating_sub(suite.cpu_micros());
         let prey_of = |mutant: &&Mutant| {
             let number = mutant.edit.id;
-            Prey { number, base: options.base ^ (number as u64) << 32, family: None, budget }
+            Prey {
+                number,
+                base: options.base ^ (number as u64) << 32,
+                family: None,
+                script: None,
+                budget,
+            }
         };
         let prey: Vec<Prey> = left.iter().map(prey_of).collect();
         let ended = |at: usize, outcome: &mutants::Outcome| match &outcome.caught {

@@ -16,5 +16,7 @@ pub(super) fn is_caught(folder: &Path, number: usize, arguments: &str) -> anyhow
     let said = [plain.stdout, plain.stderr].concat();
     let said = String::from_utf8_lossy(&said);
     ensure!(plain.status.success(), "cargo test {arguments} fails without any mutant:\n{said}");
+    let has_run = |line: &str| line.starts_with("running ") && line != "running 0 tests";
+    ensure!(said.lines().any(has_run), "cargo test {arguments} selects no test");
     Ok(!test(number + 1)?.status.success())
 }

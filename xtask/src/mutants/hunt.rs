@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,6 +18,11 @@ use crate::joined::VARIABLE;
 /// The signal for too much CPU time.
 const SIGXCPU: i32 = 24;
 
+/// The CPU time of a run without a mutant. Some sound runs are long, and some machines are slow.
+const CONTROL_SECONDS: u64 = 60 * ENDLESS_SECONDS;
+/// A mutant has made a run endless only if the run is this many times shorter without the mutant.
+const ENDLESS_FACTOR: u64 = 4;
+
 /// The maximum length of a failure's reason in progress lines.
 const REASON_MAX: usize = 200;
 
@@ -29,6 +34,8 @@ pub(crate) struct Prey {
     pub(crate) base: u64,
     /// The family that should reach the bug.
     pub(crate) family: Option<String>,
+    /// The script of all runs, whose seed is the first; in place of `base` and `family`.
+    pub(crate) script: Option<PathBuf>,
     /// The CPU time limit in microseconds.
     pub(crate) budget: u64,
 }
@@ -81,7 +88,7 @@ pub(crate) fn hunt(
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
             let Some(one) = prey.get(at) else { return Ok(()) };
-            let outcome = hunt_one(program, one)?;
+            let outcome = hunt_one(one, |on, from, budget| work(program, one, on, from, budget))?;
             ended(at, &outcome);
             outcomes.lock().expect("no thread panics with the lock")[at] = outcome;
         }
@@ -94,26 +101,40 @@ pub(crate) fn hunt(
     Ok(outcomes.into_inner().expect("all threads have ended"))
 }
 
-fn hunt_one(program: &Path, prey: &Prey) -> anyhow::Result<Outcome> {
+fn hunt_one(
+    prey: &Prey,
+    work: impl Fn(usize, u64, u64) -> anyhow::Result<WorkerOutput>,
+) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::default();
     let mut next = 0;
     while outcome.cpu < prey.budget {
         let left = prey.budget - outcome.cpu;
-        let heard = work(program, prey, prey.number + 1, next, left)?;
+        let heard = work(prey.number + 1, next, left)?;
         outcome.runs += heard.runs;
         outcome.micros += heard.micros;
         outcome.cpu += heard.cpu;
         let Some(failed) = heard.failed else { break };
         next = failed.number + 1;
         // A seed that fails without the mutant says nothing about it.
-        if work(program, prey, 0, failed.number, 0)?.failed.is_some() {
-            outcome.alarms.push(failed);
-        } else {
+        let control = work(0, failed.number, 0)?;
+        if let Some(alarm) = control.failed {
+            outcome.alarms.push(alarm);
+        } else if !heard.is_out_of_time || is_short(control.cpu) {
             outcome.caught = Some(failed);
             break;
         }
     }
     Ok(outcome)
+}
+
+/// The CPU time limit of one run with mutation `on`.
+fn run_seconds(on: usize) -> u64 {
+    if on == 0 { CONTROL_SECONDS } else { ENDLESS_SECONDS }
+}
+
+/// Whether a run of so many microseconds of CPU time is far from the limit.
+fn is_short(cpu: u64) -> bool {
+    cpu * ENDLESS_FACTOR < ENDLESS_SECONDS * 1_000_000
 }
 
 /// The parsed output of a worker.
@@ -124,6 +145,7 @@ struct WorkerOutput {
     cpu: u64,
     running: Option<Catch>,
     failed: Option<Catch>,
+    is_out_of_time: bool,
 }
 
 /// Runs a worker with mutation `on`, starting at run `from`.
@@ -138,6 +160,8 @@ fn work(
         .arg("mutants-worker")
         .args([prey.base, from, budget].map(|number| number.to_string()))
         .args(&prey.family)
+        .args(prey.script.iter().map(|path| format!("--script={}", path.display())))
+        .arg(format!("--run-seconds={}", run_seconds(on)))
         .env(VARIABLE, on.to_string())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
@@ -186,9 +210,11 @@ impl WorkerOutput {
         }
         let running = self.running.take();
         let running = running.with_context(|| format!("a worker has ended with {status}"))?;
-        let reason = match status.signal() {
-            Some(SIGXCPU) => format!("no end: the run took more than {ENDLESS_SECONDS} s"),
-            _ => format!("the process has ended: {status}"),
+        self.is_out_of_time = status.signal() == Some(SIGXCPU);
+        let reason = if self.is_out_of_time {
+            "no end: the run has used up its CPU time".to_owned()
+        } else {
+            format!("the process has ended: {status}")
         };
         self.failed = Some(Catch { reason, ..running });
         Ok(())
@@ -211,6 +237,33 @@ mod tests {
         heard.line("failed 7 it is wrong");
         assert_eq!(heard.failed, Some(Catch { reason: "it is wrong".to_owned(), ..running }));
         heard.ended(ExitStatus::from_raw(0)).expect("it ended well");
+    }
+
+    /// Hunts one seed whose run needs so many seconds with the mutant, and without.
+    fn hunt_run_of(with_mutant: u64, without: u64) -> Outcome {
+        let prey = Prey { number: 0, base: 0, family: None, script: None, budget: 1 };
+        let work = |on, _, _| {
+            let needed = if on == 0 { without } else { with_mutant };
+            let mut heard = WorkerOutput::default();
+            heard.line("begin 0 7 calm");
+            heard.cpu = needed.min(run_seconds(on)) * 1_000_000;
+            heard.ended(ExitStatus::from_raw(if needed > run_seconds(on) {
+                SIGXCPU
+            } else {
+                0
+            }))?;
+            Ok(heard)
+        };
+        hunt_one(&prey, work).expect("the workers run")
+    }
+
+    #[test]
+    fn long_run_on_a_slow_machine_is_neither_an_alarm_nor_a_catch() {
+        for outcome in [hunt_run_of(30, 30), hunt_run_of(11, 9)] {
+            assert_eq!((outcome.caught, outcome.alarms), (None, Vec::new()));
+        }
+        assert!(hunt_run_of(u64::MAX, 1).caught.is_some());
+        assert_eq!(hunt_run_of(u64::MAX, u64::MAX).alarms.len(), 1);
     }
 
     #[test]
