@@ -15,6 +15,7 @@ static RELEASED: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
         include_str!("../fixtures/interface-5df4f5c.json"),
         include_str!("../fixtures/interface-708b51f.json"),
         include_str!("../fixtures/interface-6b6893b.json"),
+        include_str!("../fixtures/interface-1f39582.json"),
     ] {
         let lists: BTreeMap<String, Vec<String>> = serde_json::from_str(text).expect("lists");
         for (kind, names) in lists {
@@ -46,9 +47,11 @@ fn collect_paths(value: &Value, path: &str, paths: &mut BTreeSet<String>) {
 #[test]
 fn released_verbs_have_their_flags() {
     let verbs: Vec<&str> = RELEASED.keys().filter_map(|it| it.strip_prefix("flags of ")).collect();
-    assert_eq!(verbs.len(), 21);
+    assert_eq!(verbs.len(), 23);
     for verb in verbs {
-        let help = output_of(&["help", verb]);
+        // `redis-server` has a parser of its own.
+        let words = if verb == "redis-server" { [verb, "--help"] } else { ["help", verb] };
+        let help = output_of(&words);
         let words = help.split(|letter: char| letter != '-' && !letter.is_ascii_alphanumeric());
         assert_offered(&format!("flags of {verb}"), &words.map(str::to_owned).collect());
     }

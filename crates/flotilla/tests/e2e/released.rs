@@ -9,9 +9,10 @@ use std::process::Command;
 use flotilla_shard::FEATURE_LEVEL;
 use tempfile::TempDir;
 
+use crate::archive::wait_until_printed;
 use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
 use crate::sharding::verb;
-use crate::support::{Cluster, Process, Wire, program, wait_for};
+use crate::support::{Cluster, PortRange, Process, Wire, program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
 
@@ -43,8 +44,30 @@ const DIGEST: &str = "local key, parts = KEYS[1], {}
 /// The keys of commit `708b51f`, and their digest as that program computes it.
 const CONTENTS_OF_708B51F: (usize, u64) = (1_104, 153_794_173_538_620_691);
 
-/// The same for commit `6b6893b`, without its caches.
-const CONTENTS_OF_6B6893B: (usize, u64) = (1_488, 203_216_187_577_194_211);
+const ZONES: [&str; 3] = [" --zone a", " --zone b", " --zone c"];
+
+/// A release whose fixtures have zones, groups and caches.
+struct Release {
+    commit: &'static str,
+    level: u8,
+    /// The keys outside the caches, and their digest as the released program computes it.
+    contents: (usize, u64),
+    /// Lines of `flotilla set`.
+    settings: &'static [&'static str],
+}
+
+const VERSION_0_2: Release = Release {
+    commit: "6b6893b",
+    level: 2,
+    contents: (1_488, 203_216_187_577_194_211),
+    settings: &[],
+};
+const VERSION_0_3: Release = Release {
+    commit: "1f39582",
+    level: 3,
+    contents: (1_488, 203_435_881_040_091_121),
+    settings: &["reads: lease", "leader-zone: b"],
+};
 
 /// A network namespace with a loopback of its own; gone when the test ends, with all that runs in
 /// it.
@@ -270,13 +293,23 @@ fn a_backup_of_level_1_is_restored_in_namespaces_into_the_one_shard_of_a_new_clu
 #[test]
 #[ignore = "needs root, ip, tar, xz and redis-cli"]
 fn data_of_level_2_opens_in_namespaces_and_is_upgraded() {
-    let data = unpack("written-by-6b6893b.tar.xz");
-    let mut network = Network::new("level-2");
-    for level in [2, FEATURE_LEVEL] {
-        network.serve_from(data.path(), 5971, [" --zone a", " --zone b", " --zone c"]);
+    open_and_upgrade(&VERSION_0_2);
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn data_of_level_3_opens_in_namespaces_and_is_upgraded() {
+    open_and_upgrade(&VERSION_0_3);
+}
+
+fn open_and_upgrade(release: &Release) {
+    let data = unpack(&format!("written-by-{}.tar.xz", release.commit));
+    let mut network = Network::new(&format!("level-{}", release.level));
+    for level in [release.level, FEATURE_LEVEL] {
+        network.serve_from(data.path(), 5971, ZONES);
         let said = network.ask(program(), &["upgrade", "--at", "127.0.0.1:5971"]);
         assert!(said.starts_with(&format!("feature level {level}")), "{said}");
-        assert_contents_of_level_2(&network, 5972);
+        assert_contents(release, &network, 5972);
         network.ask(program(), &["upgrade", "--finish", "--at", "127.0.0.1:5971"]);
         network.stop();
     }
@@ -285,16 +318,56 @@ fn data_of_level_2_opens_in_namespaces_and_is_upgraded() {
 #[test]
 #[ignore = "needs root, ip, tar, xz and redis-cli"]
 fn a_backup_of_level_2_is_restored_in_namespaces() {
-    let data = unpack("backup-by-6b6893b.tar.xz");
-    let mut network = Network::new("backup-2");
-    network.serve(data.path());
-    let backup = data.path().join("backup").display().to_string();
-    network.ask(program(), &["restore", "--from", &backup, "--at", "127.0.0.1:5961"]);
-    assert_contents_of_level_2(&network, 5962);
+    restore_and_check(&VERSION_0_2, "backup", assert_contents);
 }
 
-fn assert_contents_of_level_2(network: &Network, port: u16) {
-    assert_eq!(network.digest(port), CONTENTS_OF_6B6893B);
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn a_backup_of_level_3_is_restored_in_namespaces() {
+    restore_and_check(&VERSION_0_3, "backup", assert_contents);
+}
+
+#[test]
+#[ignore = "needs root, ip, tar, xz and redis-cli"]
+fn an_archive_of_level_3_is_restored_in_namespaces() {
+    restore_and_check(&VERSION_0_3, "archive", |release, network, port| {
+        assert_eq!(network.digest(port), release.contents);
+    });
+}
+
+/// Restores a folder of a release's fixture into a new cluster.
+fn restore_and_check(release: &Release, folder: &str, check: fn(&Release, &Network, u16)) {
+    let data = unpack(&format!("backup-by-{}.tar.xz", release.commit));
+    let mut network = Network::new(&format!("{folder}-{}", release.level));
+    network.serve_from(data.path(), 5961, ZONES);
+    let from = data.path().join(folder).display().to_string();
+    network.ask(program(), &["restore", "--from", &from, "--at", "127.0.0.1:5961"]);
+    check(release, &network, 5962);
+}
+
+#[test]
+#[ignore = "needs tar and xz"]
+fn directory_of_redis_server_of_level_3_opens() {
+    let data = unpack("redis-server-by-1f39582.tar.xz");
+    let ports = PortRange::claim(1);
+    let mut command = Command::new(program());
+    command.args(["redis-server", "--bind", "127.0.0.1", "--port", &ports.first().to_string()]);
+    command.arg("--dir").arg(data.path().join("single"));
+    let server = Process::start(command, &data.path().join("log"));
+    wait_until_printed(&server, "Ready to accept connections");
+    let mut wire = Wire::connect(ports.first()).expect("the port is open");
+    let numbers: Vec<String> = (0..1_000).map(|number| number.to_string()).collect();
+    assert_eq!(wire.say("LRANGE list 0 -1"), numbers.join(" "));
+    assert!(wire.say("GET large") == "\0".repeat(20 << 20) + "end");
+    assert_eq!(wire.say("AUTH reader password"), "OK");
+}
+
+fn assert_contents(release: &Release, network: &Network, port: u16) {
+    assert_eq!(network.digest(port), release.contents);
+    let settings = network.ask(program(), &["set", "-p", &port.to_string()]);
+    for line in release.settings {
+        assert!(settings.contains(line), "{line} is not in {settings}");
+    }
     let groups = network.ask(program(), &["groups", "-p", &port.to_string()]);
     let ask = |line: String| network.redis(port, &line.split(' ').collect::<Vec<_>>());
     for (age, cache) in [("old", 5), ("new", 6)] {
@@ -313,6 +386,7 @@ fn one_data_directory_of_each_release_gives_a_backup() {
         ("written-by-5df4f5c-with-snapshot.tar.xz", 1_938, false),
         ("written-by-708b51f.tar.xz", CONTENTS_OF_708B51F.0, true),
         ("written-by-6b6893b.tar.xz", 1_963, true),
+        ("written-by-1f39582.tar.xz", 1_964, true),
     ] {
         let data = unpack(archive);
         let backup = data.path().join("backup");

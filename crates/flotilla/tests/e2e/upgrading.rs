@@ -1,6 +1,8 @@
 //! Programs of neighbouring feature levels in one cluster: nodes are replaced one by one, forth and
-//! back, until an operator ends the upgrade. A program that is told to know less stands for the
-//! older one.
+//! back, until an operator ends the upgrade.
+//!
+//! Most tests check the gates of today's program, which `--known-level` tells to know less. Only
+//! the tests named `real_` run older releases, and the soak's plan `upgrade` the last one.
 
 use std::process::Output;
 
@@ -8,7 +10,9 @@ use flotilla_shard::FEATURE_LEVEL;
 use redis::Commands as _;
 
 use crate::sharding::verb;
-use crate::support::{Cluster, Wire, client, flotilla, output_of, program, status, wait_for};
+use crate::support::{
+    Cluster, Wire, client, flotilla, output_of, program, released_program, status, wait_for,
+};
 
 /// Runs a verb, and returns whether it succeeded, and its output.
 fn ended(args: &[&str]) -> (bool, String) {
@@ -185,11 +189,20 @@ fn run_scripts(nodes: &Cluster, calls: &mut i64) {
     output_of(&["status", "--wait", "--at", &format!("127.0.0.1:{}", nodes.port(1))]);
 }
 
-/// `FLOTILLA_LEVEL_2` may name the real program of that level, version 0.2.0.
 #[test]
-fn long_scripts_get_trials_only_after_the_upgrade_to_level_3() {
+fn long_scripts_get_trials_only_from_level_3() {
+    raise_level_2_to_3(program());
+}
+
+#[test]
+#[ignore = "needs version 0.2.0 in FLOTILLA_LEVEL_2"]
+fn real_release_of_level_2_is_upgraded() {
+    raise_level_2_to_3(&released_program(2));
+}
+
+fn raise_level_2_to_3(former: &str) {
     let mut nodes = Cluster::of_run(3);
-    nodes.program = std::env::var("FLOTILLA_LEVEL_2").unwrap_or(program().to_owned());
+    former.clone_into(&mut nodes.program);
     nodes.set_flag("--known-level", 2);
     nodes.start_all();
     program().clone_into(&mut nodes.program);
@@ -208,12 +221,21 @@ fn long_scripts_get_trials_only_after_the_upgrade_to_level_3() {
     wait_for("the script ends", || (run_long(&nodes) == "7").then_some(()));
 }
 
-/// `FLOTILLA_LEVEL_1` may name the real program of that level, built from commit `708b51f`.
 #[test]
-fn a_cluster_that_runs_scripts_goes_from_level_1_to_2_node_by_node() {
-    let (mut nodes, mut calls) = (Cluster::of_shards(3, 3), 0);
-    let former = std::env::var("FLOTILLA_LEVEL_1").unwrap_or(program().to_owned());
-    nodes.program.clone_from(&former);
+fn scripts_run_alike_while_the_known_level_goes_from_1_to_2() {
+    raise_level_1_to_2(program());
+}
+
+#[test]
+#[ignore = "needs version 0.1.0 in FLOTILLA_LEVEL_1"]
+fn real_release_of_level_1_is_upgraded() {
+    raise_level_1_to_2(&released_program(1));
+}
+
+fn raise_level_1_to_2(former: &str) {
+    let mut nodes = Cluster::of_shards(3, 3);
+    let mut calls = 0;
+    former.clone_into(&mut nodes.program);
     nodes.set_flag("--known-level", 1);
     nodes.start_all();
     let mut user = redis::cmd("ACL");
@@ -223,7 +245,8 @@ fn a_cluster_that_runs_scripts_goes_from_level_1_to_2_node_by_node() {
     assert!(!verb(nodes.port(1), "where b").contains("warning"));
     for steps in [&[(1, 2)][..], &[(2, 2), (1, 1)], &[(1, 2), (3, 2)]] {
         for &(node, level) in steps {
-            nodes.program = if level == 1 { former.clone() } else { program().to_owned() };
+            let next = if level == 1 { former } else { program() };
+            next.clone_into(&mut nodes.program);
             replace(&mut nodes, node, level);
         }
         run_scripts(&nodes, &mut calls);

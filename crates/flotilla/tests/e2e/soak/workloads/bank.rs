@@ -35,6 +35,13 @@ pub(super) fn workloads() -> Vec<Workload> {
     ]
 }
 
+pub(super) fn light() -> Vec<Workload> {
+    vec![
+        Workload::new("transactions", 5, by_transaction),
+        Workload::new("loaded scripts", 10, by_loaded_script()),
+    ]
+}
+
 /// Other clients get `BUSY` beside this one.
 pub(super) fn long_scripts() -> Workload {
     Workload::new("long and killed scripts", 12, by_long_script)

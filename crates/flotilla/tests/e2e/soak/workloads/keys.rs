@@ -30,6 +30,13 @@ pub(super) fn workloads() -> Vec<Workload> {
     ]
 }
 
+pub(super) fn light() -> Vec<Workload> {
+    vec![
+        Workload::new("other types", 10, other_types),
+        Workload::new("expired keys and fields", 10, expire()),
+    ]
+}
+
 pub(super) fn prepare(session: &mut Session) -> Outcome {
     for token in 0..TOKENS {
         session.run(&format!("SADD tokens:left {token}"))?;

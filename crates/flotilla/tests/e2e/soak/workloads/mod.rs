@@ -50,11 +50,19 @@ pub(super) fn all() -> Vec<Workload> {
 /// The clients that get no error while only other nodes fail: all types, transactions and scripts
 /// over shards, and blocking commands.
 pub(super) fn never_refused() -> Vec<Workload> {
-    let audit = Workload::new("audits", 3, |session, ledger| {
-        audit::check(session, ledger, &ledger.counts())
-    });
-    let lists = [bank::workloads(), queues::workloads(), keys::workloads(), vec![audit]];
+    let lists = [bank::workloads(), queues::workloads(), keys::workloads(), vec![auditor(3)]];
     lists.into_iter().flatten().collect()
+}
+
+/// A few of those, slow enough for an unoptimized program. Starved nodes would decline leases.
+pub(super) fn light() -> Vec<Workload> {
+    [bank::light(), keys::light(), vec![auditor(10)]].into_iter().flatten().collect()
+}
+
+fn auditor(pauses: u32) -> Workload {
+    Workload::new("audits", pauses, |session, ledger| {
+        audit::check(session, ledger, &ledger.counts())
+    })
 }
 
 /// Fills half of the nodes' memory.
