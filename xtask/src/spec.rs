@@ -36,6 +36,8 @@ const MORE_ELASTIC: [&str; 5] =
 const MOVES: [&str; 3] = ["keys_pipeline", "keys_locks", "keys_leaders"];
 /// The additional models of a long run.
 const MORE_MOVES: [&str; 3] = ["keys_mixed", "keys_return", "keys_faults"];
+/// The number of distinct states per model in a quick run.
+const QUICK_STATES: u64 = 5_000;
 /// The number of distinct states per model by default.
 const STATES: u64 = 42_000;
 /// The minimum number of distinct states over all models by default.
@@ -48,6 +50,9 @@ const LONG_FLOOR: u64 = 20_000_000;
 /// The options after the verb.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
+    /// Search few states, of the models of Raft and of feature levels only
+    #[arg(long, group = "task")]
+    quick: bool,
     /// Search far more states, of all models or of these models of Raft
     #[arg(long, value_name = "MODEL", num_args = 0.., group = "task")]
     long: Option<Vec<String>>,
@@ -67,6 +72,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let tlc = Tlc::find()?;
     match options {
         Options { traces: true, .. } => traces::check(&tlc, options.spoil),
+        Options { quick: true, .. } => {
+            check_models(&tlc, "Raft", &MODELS, Some(QUICK_STATES))?;
+            check_models(&tlc, "Levels", &["levels"], None).map(drop)
+        }
         Options { mutants: Some(words), .. } => mutants::refute(&tlc, &words.join(" ")),
         Options { long: Some(models), .. } if !models.is_empty() => {
             let models: Vec<&str> = models.iter().map(String::as_str).collect();
