@@ -13,13 +13,13 @@
 //! | `backlog_trim index` | data shard | write | frees the effects before an entry |
 //! | `backlog_stop index` | data shard | write | ends a backlog that was not opened since |
 //! | `reader_get name` | shard 0 | read | a [`Reader`], or null |
-//! | `reader_ack name mark position stored` | shard 0 | write | stores a later position |
+//! | `reader_ack name mark position stored [report]` | shard 0 | write | stores a later position |
 //! | `reader_drop name [mark tick]` | shard 0 | write | removes a reader, or declares it lost |
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_shard::META;
 use flotilla_shard::sharding::to_json;
+use flotilla_shard::{META, Settings};
 use serde::{Deserialize, Serialize};
 
 use crate::args::{Args, ArgsBuf};
@@ -31,6 +31,17 @@ use crate::limits::READERS_MAX;
 const FORGOTTEN_AFTER_MS: u64 = 3_600_000;
 /// A reader that was heard within this time may have read further than its stored position.
 const HEARD_WITHIN_MS: u64 = 15_000;
+
+/// A tick whose id lies further behind its poll has met a clock that was set back.
+const LOGGED_WITHIN_MS: u64 = 10_000;
+
+/// The first word of the [`Tag::Settings`] item that has the [`Settings`] as JSON.
+pub const CLUSTER_SETTINGS: &[u8] = b"cluster";
+/// The words of the [`Tag::Mark`] that tells a reader whether the tick after which it continues is
+/// one of this cluster. Clusters that began as copies of the same disks have different ticks.
+pub const KNOWN_TICK: &[u8] = b"known";
+/// See [`KNOWN_TICK`].
+pub const FOREIGN_TICK: &[u8] = b"foreign";
 
 /// An index for each shard.
 pub type Indexes = BTreeMap<u32, u64>;
@@ -49,6 +60,17 @@ pub struct Tick {
     pub complete_ms: u64,
     /// Until this time, the same was true of the previous tick.
     pub quiet_ms: u64,
+    /// The time of day. From feature level 4 on, as are users and settings in the stream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wall_ms: Option<u64>,
+}
+
+impl Tick {
+    /// The time that names this tick. Unlike the id, it falls when the clocks are set back.
+    pub fn time_ms(&self) -> u64 {
+        let is_id_ahead = self.complete_ms > 0 && self.complete_ms + LOGGED_WITHIN_MS < self.id;
+        self.wall_ms.unwrap_or(if is_id_ahead { self.complete_ms } else { self.id })
+    }
 }
 
 /// The entries whose effects a backlog has.
@@ -69,6 +91,9 @@ pub struct Poll {
     pub complete_ms: u64,
     /// As in [`Tick`].
     pub quiet_ms: u64,
+    /// The cluster's settings, if the stream has other ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<Settings>,
 }
 
 /// A reader's first unit in a shard that is not in its stream yet.
@@ -107,7 +132,7 @@ pub struct Reader {
     pub epoch: u64,
     /// The number of a Redis replica's [`Server`](crate::Server); `None` for Flotilla's readers.
     pub server: Option<u8>,
-    /// The id before its first tick.
+    /// The id before its first tick. A new reader asks with this field for a higher id.
     pub began: u64,
     /// The position that it has acknowledged.
     pub position: Position,
@@ -117,6 +142,44 @@ pub struct Reader {
     pub heard_ms: u64,
     /// Whether a shard has dropped effects that it needs. It then holds nothing back.
     pub is_lost: bool,
+    /// A later position, up to which an archiver has the changes in its spool. The archiver can
+    /// continue there after the shards have run out of room, and at `position` without its spool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spooled: Option<Position>,
+    /// Only of an archiver.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveState>,
+}
+
+/// The facts that an archiver has told about its archive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveState {
+    /// A hash of the archive's URL.
+    pub place: u32,
+    /// The time between two uploads.
+    pub interval_ms: u64,
+    /// The time of the newest moment that can be restored; 0 if there is none.
+    pub restorable_ms: u64,
+}
+
+/// The news that an archiver adds to its acknowledgement.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// As in [`Reader`].
+    pub spooled: Option<Position>,
+    /// As in [`Reader`].
+    pub archive: Option<ArchiveState>,
+}
+
+/// The users and settings that the stream has last carried.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recorded {
+    /// The version of the users.
+    pub users: u64,
+    /// The version of the documents with caches and groups.
+    pub documents: u64,
+    /// The settings in the cluster map.
+    pub settings: Option<Settings>,
 }
 
 /// The replicated state of the stream in shard 0.
@@ -128,6 +191,9 @@ pub struct Readers {
     pub last: Tick,
     /// The number of the last polls in a row that have found no backlog.
     empty_polls: u64,
+    /// From feature level 4 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recorded: Option<Recorded>,
 }
 
 impl Readers {
@@ -142,6 +208,8 @@ impl Readers {
         let starts = self.last.ends.iter().map(|(shard, end)| (*shard, end + 1));
         let place = |(shard, index)| (shard, Place { index, ..Place::default() });
         let places = starts.chain([(META.0, index)]).map(place).collect();
+        // An archive orders its chains by these ids, also after a clock was ahead.
+        self.last.id = self.last.id.max(reader.began);
         let began = self.next_id(times);
         let position = Position { tick: began, places, ..Position::default() };
         let reader = Reader { began, position, stored: began, heard_ms: times.clock_ms, ..reader };
@@ -162,8 +230,12 @@ impl Readers {
         self.empty_polls = if is_empty { self.empty_polls + 1 } else { 0 };
         self.all.retain(|name, reader| {
             let silent_ms = times.clock_ms.saturating_sub(reader.heard_ms);
-            let lacks = |(shard, span): (&u32, &Span)| reader.needs(*shard) < span.first;
-            reader.is_lost |= silent_ms > HEARD_WITHIN_MS && poll.spans.iter().any(lacks);
+            if reader.lacks_effects(poll)
+                && let Some(spooled) = reader.spooled.take()
+            {
+                reader.position = spooled;
+            }
+            reader.is_lost |= silent_ms > HEARD_WITHIN_MS && reader.lacks_effects(poll);
             *name != reader.mark || (!reader.is_lost && silent_ms < FORGOTTEN_AFTER_MS)
         });
         &self.last
@@ -183,6 +255,14 @@ impl Readers {
         }
         (reader.stored, reader.heard_ms) = (reader.stored.max(stored), times.clock_ms);
         true
+    }
+
+    /// Stores the news of an archiver whose position was just acknowledged.
+    pub(crate) fn report(&mut self, name: &str, report: Report) {
+        let Some(reader) = self.all.get_mut(name) else { return };
+        reader.archive = report.archive.or(reader.archive);
+        let spooled = report.spooled.or(reader.spooled.take());
+        reader.spooled = spooled.filter(|spooled| spooled.tick > reader.position.tick);
     }
 
     /// Declares a reader lost, unless its stored position lies behind `tick`.
@@ -224,6 +304,10 @@ impl Readers {
 }
 
 impl Reader {
+    fn lacks_effects(&self, poll: &Poll) -> bool {
+        poll.spans.iter().any(|(shard, span)| self.needs(*shard) < span.first)
+    }
+
     fn needs(&self, shard: u32) -> u64 {
         self.position.places.get(&shard).map_or(0, |place| place.index)
     }
@@ -293,9 +377,17 @@ pub fn reader(name: &str) -> ArgsBuf {
 }
 
 /// The write that stores a reader's position.
-pub fn acknowledge([name, mark]: [&str; 2], position: &Position, stored: u64) -> ArgsBuf {
-    let words = [name.as_bytes(), mark.as_bytes(), &to_json(position)];
-    Internal::ReaderAck.encode_with_numbers(&words, &[stored])
+pub fn acknowledge(
+    [name, mark]: [&str; 2],
+    position: &Position,
+    stored: u64,
+    report: Option<&Report>,
+) -> ArgsBuf {
+    let position = to_json(position);
+    let stored = stored.to_string();
+    let report = report.map(to_json);
+    let words = [name.as_bytes(), mark.as_bytes(), &position, stored.as_bytes()];
+    Internal::ReaderAck.encode(words.into_iter().chain(report.as_deref()))
 }
 
 /// The write that declares a reader lost, if its stored position is not behind this tick.
@@ -317,7 +409,7 @@ mod tests {
     }
 
     fn poll(first: u64, last: u64) -> Poll {
-        Poll { spans: [(1, Span { first, last })].into(), complete_ms: 1, quiet_ms: 0 }
+        Poll { spans: [(1, Span { first, last })].into(), complete_ms: 1, ..Poll::default() }
     }
 
     fn with(names: &[(&str, &str)]) -> Readers {
@@ -348,6 +440,25 @@ mod tests {
         assert!(!readers.acknowledge(["archive", "a"], (Position::default(), 0), at(20_001)));
         readers.lose(["c", "c"], u64::MAX);
         assert_eq!(readers.needs(), None);
+    }
+
+    #[test]
+    fn an_archivers_spool_counts_only_once_a_shard_lacks_room() {
+        let readers = &mut with(&[("archive", "a")]);
+        let places = [(1, Place { index: 25, ..Place::default() })].into();
+        let spooled = Some(Position { tick: 70, places, ..Position::default() });
+        readers.report("archive", Report { spooled, archive: None });
+        readers.tick(&poll(10, 30), at(20_000));
+        assert_eq!(readers.needs().map(|needs| needs[&1]), Some(10));
+        readers.tick(&poll(11, 30), at(20_100));
+        assert_eq!(readers.needs().map(|needs| needs[&1]), Some(25));
+    }
+
+    #[test]
+    fn a_new_reader_begins_above_the_id_that_it_names() {
+        let readers = &mut with(&[]);
+        readers.add("archive", Reader { began: 900, ..Reader::default() }, 5, at(2));
+        assert_eq!(readers.all["archive"].began, 901);
     }
 
     #[test]

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::args::{ArgsBuf, Malformed};
+use crate::args::{Args, ArgsBuf, Malformed};
 use crate::hashing::{chain, hash_words};
 use crate::internal::Internal;
 pub use crate::limits::NAME_BYTES_MAX;
@@ -205,6 +205,23 @@ impl Documents {
         }
         store.version += 1;
         Ok(())
+    }
+
+    /// The name of a kind, followed by the name and the bytes of each of its documents.
+    pub(crate) fn words_of(&self, kind: Kind) -> Vec<&[u8]> {
+        let documents = self.iter_of(kind).flat_map(<[&[u8]; 2]>::from);
+        [kind.row().0.as_bytes()].into_iter().chain(documents).collect()
+    }
+
+    /// Replaces all documents of a kind with those of an item of the stream of changes.
+    #[doc(hidden)]
+    pub fn replace(&mut self, item: Args<'_>) -> Result<(), String> {
+        let position = KINDS.iter().position(|(name, _)| item.name() == Some(name.as_bytes()));
+        let kind = Kind(position.ok_or("unknown kind of documents")? as u8 + 1);
+        let words: Vec<&[u8]> = item.iter().skip(1).collect();
+        let mut changes = vec![DocumentChange::Clear];
+        changes.extend(words.chunks_exact(2).map(|pair| DocumentChange::Set(pair[0], pair[1])));
+        self.change(kind, &changes)
     }
 
     /// A hash of all documents.

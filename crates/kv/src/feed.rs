@@ -61,6 +61,8 @@ pub enum Tag {
     Entry,
     /// A command on the producers of a stream, which only Flotilla's readers get.
     Producers,
+    /// The name of a part of the users and settings, and its whole content. Only archivers use it.
+    Settings,
 }
 
 impl Tag {
@@ -69,7 +71,7 @@ impl Tag {
         (Self::End as u8..=Self::Tick as u8).contains(&(self as u8))
     }
 
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::File,
         Self::Command,
         Self::FieldExpiry,
@@ -84,6 +86,7 @@ impl Tag {
         Self::Tick,
         Self::Entry,
         Self::Producers,
+        Self::Settings,
     ];
 }
 

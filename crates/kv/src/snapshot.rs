@@ -58,6 +58,7 @@
 //! must receive the parts with keys in slot order.
 
 mod audit;
+mod effects;
 mod item;
 mod misplaced;
 mod pieces;
@@ -65,6 +66,8 @@ mod restore;
 mod trees;
 
 pub use audit::{Audit, Audited, KeySums};
+#[doc(hidden)]
+pub use effects::EffectFilter;
 pub use item::SnapshotItem;
 pub use misplaced::MisplacedKeys;
 pub use pieces::SnapshotKey;

@@ -1,10 +1,12 @@
 //! The commands with which nodes control and read the [stream of changes](crate::changes).
 
 use flotilla_resp::encode;
+use flotilla_shard::Gate;
 use flotilla_shard::sharding::{from_json, to_json};
 
 use crate::args::{Args, ArgsBuf};
-use crate::changes::{Poll, Readers, Times};
+use crate::changes::{CLUSTER_SETTINGS, Poll, Readers, Times};
+use crate::documents::{DocumentKind, Kind};
 use crate::execute::{Failure, ReadCall, WriteCall};
 use crate::feed::{Cursor, Tag};
 use crate::keyspace::{Backlog, Lease};
@@ -35,6 +37,10 @@ pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 /// `FLOTILLA backlog_tick poll`
 pub(super) fn tick(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (poll, times): (Poll, _) = (from_json(call.arg(2)).ok_or(Failure::Syntax)?, times_of(call));
+    if Gate::CheckedArchives.is_open(call.state.context.level) {
+        readers_of(call)?.last.wall_ms = Some(times.wall_ms);
+        record_settings(call, &poll)?;
+    }
     let readers = readers_of(call)?;
     let tick = ArgsBuf::from_slices(&[&to_json(readers.tick(&poll, times))]);
     let (needs, is_over) = (readers.needs(), readers.all.is_empty() && readers.have_no_backlogs());
@@ -46,6 +52,29 @@ pub(super) fn tick(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
         keyspace.stop_backlog(u64::MAX);
     }
     encode::bulk(out, to_json(&needs));
+    Ok(())
+}
+
+/// Adds the users and settings that have changed since the last tick to the stream.
+fn record_settings(call: &mut WriteCall<'_>, poll: &Poll) -> Result<(), Failure> {
+    let mut recorded = readers_of(call)?.recorded.unwrap_or_default();
+    let feeds = call.state.keyspace.feeds_mut().ok_or(NO_READER)?;
+    if let Some(documents) = &call.state.documents {
+        for (kind, version) in [
+            (DocumentKind::Users.into(), &mut recorded.users),
+            (Kind::SETTINGS, &mut recorded.documents),
+        ] {
+            if *version != documents.version_of(kind) {
+                *version = documents.version_of(kind);
+                feeds.push(Tag::Settings, 0, &documents.words_of(kind));
+            }
+        }
+    }
+    if let Some(settings) = poll.settings {
+        recorded.settings = Some(settings);
+        feeds.push(Tag::Settings, 0, &[CLUSTER_SETTINGS, &to_json(&settings)]);
+    }
+    readers_of(call)?.recorded = Some(recorded);
     Ok(())
 }
 
@@ -85,11 +114,16 @@ pub(super) fn reader(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
     Ok(())
 }
 
-/// `FLOTILLA reader_ack name mark position stored`
+/// `FLOTILLA reader_ack name mark position stored [report]`
 pub(super) fn acknowledge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let (names, times) = ([text_at(call.args, 2)?, text_at(call.args, 3)?], times_of(call));
     let position = (from_json(call.arg(4)).ok_or(Failure::Syntax)?, number_at(call.args, 5)?);
-    readers_of(call)?.acknowledge(names, position, times).then_some(()).ok_or(NO_READER)?;
+    let report = call.args.get(6).map(|it| from_json(it).ok_or(Failure::Syntax)).transpose()?;
+    let readers = readers_of(call)?;
+    if !readers.acknowledge(names, position, times) {
+        return Err(NO_READER);
+    }
+    readers.report(names[0], report.unwrap_or_default());
     encode::ok(out);
     Ok(())
 }

@@ -271,7 +271,7 @@ impl Overview<'_> {
             ..Vitals::default()
         };
         if shards.replicas.get(flotilla_shard::META).is_some_and(|meta| meta.lead.is_some()) {
-            let readers = crate::ReaderStatus::all(shards);
+            let readers = crate::ReaderStatus::all(shards, cx.last_now.wall_ms);
             vitals.stopped_readers.extend(readers.iter().filter_map(crate::ReaderStatus::trouble));
         }
         cx.health.progress.describe(*self, &mut vitals);

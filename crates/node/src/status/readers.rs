@@ -1,5 +1,6 @@
 //! The named readers of changes, such as an archiver, for the status and the health.
 
+use flotilla_kv::changes::{Reader, Tick};
 use serde::{Deserialize, Serialize};
 
 use crate::shards::Shards;
@@ -9,36 +10,74 @@ const LAG_MS_MAX: u64 = 30_000;
 
 /// A named reader of changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ReaderStatus {
     /// The name; an archiver's is `archive` by default.
     pub name: String,
-    /// The time up to which the reader has stored the changes, milliseconds since 1970.
+    /// The time up to which the reader has stored the changes, milliseconds since 1970. For an
+    /// archiver, the newest moment that can be restored.
     pub stored_ms: u64,
     /// The time from then to the newest tick, milliseconds.
     pub lag_ms: u64,
     /// Whether the cluster has dropped changes that the reader lacks.
     pub lost: bool,
+    /// The time from `stored_ms` until now; `None` while nothing is stored or can be restored.
+    pub age_ms: Option<u64>,
+    /// The time that an archiver lets pass between two uploads, milliseconds.
+    pub interval_ms: u64,
+    /// A hash of an archiver's URL.
+    pub place: Option<u32>,
+    /// The id at which the reader's stream began.
+    pub chain: u64,
+    /// The last tick that the reader is known to have received.
+    pub received: u64,
 }
 
 impl ReaderStatus {
-    pub(crate) fn all(shards: &Shards) -> Vec<Self> {
+    pub(crate) fn all(shards: &Shards, wall_ms: u64) -> Vec<Self> {
         let Some(readers) = shards.readers() else { return Vec::new() };
         let named = readers.all.iter().filter(|(name, reader)| **name != reader.mark);
-        let status = named.map(|(name, reader)| Self {
-            name: name.clone(),
-            stored_ms: reader.stored,
-            lag_ms: readers.last.id.saturating_sub(reader.stored),
+        named.map(|(name, reader)| Self::of(name, reader, &readers.last, wall_ms)).collect()
+    }
+
+    fn of(name: &str, reader: &Reader, last: &Tick, wall_ms: u64) -> Self {
+        // A moment in the future is as suspect as an old one: the clocks were ahead back then.
+        let (stored_ms, lag_ms) = match reader.archive.map(|archive| archive.restorable_ms) {
+            Some(0) => (None, last.id.saturating_sub(reader.began)),
+            Some(ms) => (Some(ms), last.time_ms().abs_diff(ms)),
+            None => {
+                let stored = Some(reader.stored).filter(|tick| *tick > reader.began);
+                (stored, last.id.saturating_sub(reader.stored))
+            }
+        };
+        Self {
+            name: name.to_owned(),
+            stored_ms: stored_ms.unwrap_or(reader.began),
+            lag_ms,
             lost: reader.is_lost,
-        });
-        status.collect()
+            age_ms: stored_ms.map(|ms| wall_ms.abs_diff(ms)),
+            interval_ms: reader.archive.map_or(0, |archive| archive.interval_ms),
+            place: reader.archive.map(|archive| archive.place),
+            chain: reader.began,
+            received: reader.spooled.as_ref().unwrap_or(&reader.position).tick,
+        }
+    }
+
+    /// The lag from which on the reader counts as stopped.
+    pub fn lag_ms_max(&self) -> u64 {
+        LAG_MS_MAX.saturating_add(self.interval_ms)
     }
 
     /// The evidence for a finding, if the reader has stopped.
     pub(crate) fn trouble(&self) -> Option<String> {
-        let state = match self.lag_ms {
-            _ if self.lost => "has lost changes".to_owned(),
-            0..=LAG_MS_MAX => return None,
-            ms => format!("is {} s behind", ms / 1_000),
+        let state = if self.lost {
+            "has lost changes".to_owned()
+        } else if self.lag_ms <= self.lag_ms_max() {
+            return None;
+        } else if self.place.is_some() && self.age_ms.is_none() {
+            "has no moment that can be restored".to_owned()
+        } else {
+            format!("is {} s behind", self.lag_ms / 1_000)
         };
         let name = &self.name;
         Some(format!(

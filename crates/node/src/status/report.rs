@@ -82,7 +82,7 @@ impl<'a> Overview<'a> {
             cache: self.cache_status(),
             tracking: self.clients.tracking_status(),
             sentinel: self.clients.sentinel_status(),
-            readers: crate::ReaderStatus::all(self.shards),
+            readers: crate::ReaderStatus::all(self.shards, now.wall_ms),
             shortages: self.shards.shortages(self.cx, self.shards.growth.own),
             uptime_ms: now.time.since(self.cx.started.time) / 1_000,
             wall_clock_shift_ms: now.wall_shift_ms(self.cx.started),

@@ -1,11 +1,13 @@
 //! The options of `REPLCONF`, and the arguments of `PSYNC`.
 
-use flotilla_kv::changes::Reader;
+use flotilla_kv::changes::{ArchiveState, Reader};
 use flotilla_kv::{Args, Server};
 
 use super::stream::progress_of;
 
 const NAME_BYTES_MAX: usize = 32;
+/// The names of an archive's files have ids of 13 digits.
+const ID_MAX: u64 = 9_000_000_000_000;
 const WRONG_NAME: &str = "ERR a reader's name has 1 to 32 letters, digits, '.', '_' or '-'";
 const NO_NUMBER: &str = "ERR value is not an integer or out of range";
 
@@ -23,6 +25,9 @@ pub(super) struct Greeting {
     /// Whether the reader is one of Flotilla's tools, and its name if it wants to come back.
     pub(super) is_native: bool,
     pub(super) name: Option<String>,
+    /// For an archiver's new start: the hash of its archive's URL, and the highest id there.
+    pub(super) place: Option<u32>,
+    pub(super) highest_id: u64,
 }
 
 /// The point behind which a reader asks to continue.
@@ -80,6 +85,9 @@ pub(super) struct Ack {
     /// they have passed on before `progress`.
     pub(super) stored: Option<u64>,
     pub(super) last_change: Option<String>,
+    /// An archiver also names the last tick in its spool, and the state of its archive.
+    pub(super) spooled: Option<u64>,
+    pub(super) archive: Option<ArchiveState>,
 }
 
 /// The meaning of a `REPLCONF`.
@@ -102,6 +110,8 @@ impl Default for Greeting {
             counts_offsets: false,
             is_native: false,
             name: None,
+            place: None,
+            highest_id: 0,
         }
     }
 }
@@ -126,16 +136,31 @@ impl Greeting {
             match (option.as_str(), value.as_str()) {
                 ("ack", _) => {
                     let of = |name| pairs.iter().find(|[it, _]| it == name).map(|[_, it]| it);
+                    let number = |name| of(name)?.parse().ok();
+                    let archive = || {
+                        Some(ArchiveState {
+                            place: of("place")?.parse().ok()?,
+                            interval_ms: number("interval")?,
+                            restorable_ms: number("restorable")?,
+                        })
+                    };
                     return Ok(Configured::Ack(Ack {
                         progress: value.parse().unwrap_or(0),
-                        stored: of("stored").and_then(|tick| tick.parse().ok()),
+                        stored: number("stored"),
                         last_change: of("change").cloned(),
+                        spooled: number("spooled"),
+                        archive: archive(),
                     }));
                 }
                 ("drop", _) => return Ok(Configured::Drop(value.clone())),
                 ("capa", "flotilla-changes") => self.is_native = true,
                 ("reader", _) if !is_name(value) => return Err(WRONG_NAME.to_owned()),
                 ("reader", _) => (self.is_native, self.name) = (true, Some(value.clone())),
+                ("place", _) => self.place = Some(value.parse().map_err(|_| NO_NUMBER)?),
+                ("above", _) => {
+                    let id = value.parse().ok().filter(|id| *id < ID_MAX);
+                    self.highest_id = id.ok_or(NO_NUMBER)?;
+                }
                 ("listening-port", _) => self.port = value.parse().map_err(|_| NO_NUMBER)?,
                 ("capa", "eof") => self.takes_marker = true,
                 // Redis names no version, but only Redis 8 has this ability.

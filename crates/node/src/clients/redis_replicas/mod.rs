@@ -10,6 +10,9 @@
 //! | stream | commands, after the first `REPLCONF ACK` | [items](flotilla_kv::feed) |
 //! | progress | `REPLCONF ACK offset` | `REPLCONF ACK tick STORED tick [CHANGE id]` |
 //!
+//! An archiver adds `place HASH above ID` to its greeting, and `SPOOLED tick` and
+//! `PLACE hash INTERVAL ms RESTORABLE ms` to its progress.
+//!
 //! A [`transfer`] sends the [`copy`] and the [`stream`]. The [`ticker`] and the [`merge`] put the
 //! shards' effects into one order.
 

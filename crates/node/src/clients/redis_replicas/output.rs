@@ -15,6 +15,8 @@ pub(super) type KeyLoss = (u8, Vec<u8>, Vec<u8>);
 pub(super) struct Output {
     /// `None` for Flotilla's readers.
     server: Option<Server>,
+    /// Whether the reader may see the users, with their password hashes.
+    pub(super) shows_settings: bool,
     pub(super) bytes: Vec<u8>,
     pub(super) losses: Vec<KeyLoss>,
     database: Option<u8>,
@@ -36,6 +38,11 @@ impl Output {
             numbers_item([origin.1, origin.0.0.into()], &mut self.bytes);
         }
         if let [only] = parts {
+            if only.first() == Some(&(Tag::Settings as u8)) && !self.shows_settings {
+                // The unit stays, so that all readers give a change the same id.
+                push_item(Tag::Settings, 0, &[b""], &mut self.bytes);
+                return push_item(Tag::End, 0, &[b""], &mut self.bytes);
+            }
             return self.bytes.extend_from_slice(only);
         }
         each_item(parts, |tag, words| push_args(tag, words, &mut self.bytes));
@@ -45,7 +52,7 @@ impl Output {
     fn commands(&mut self, parts: &[&[u8]]) {
         let (start, mut count) = (self.bytes.len(), 0);
         each_item(parts, |tag, words| {
-            if !self.is_loss(tag, words) {
+            if tag != Tag::Settings && !self.is_loss(tag, words) {
                 count += 1;
                 self.command(words);
             }

@@ -7,12 +7,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_kv::Server;
-use flotilla_kv::changes::{self, Indexes, Position, Reader, Tick};
+use flotilla_kv::changes::{
+    self, ArchiveState, FOREIGN_TICK, Indexes, KNOWN_TICK, Position, Reader, Report, Tick,
+};
 use flotilla_kv::feed::{Cursor, Page, Tag, push_item};
 use flotilla_raft::Time;
 use flotilla_resp::encode_command;
 use flotilla_shard::sharding::to_json;
-use flotilla_shard::{META, ShardId};
+use flotilla_shard::{Gate, META, ShardId};
 
 use super::TransferIo;
 use super::greeting::Ack;
@@ -45,7 +47,13 @@ pub(super) struct Stream {
     offset: u64,
     /// The reader has all up to this point of its progress: an offset, or else a tick.
     skipped: u64,
+    /// Whether the reader has yet to learn if `skipped` is a tick of this cluster.
+    owes_proof: bool,
+    pub(super) shows_settings: bool,
     unacknowledged: VecDeque<Position>,
+    /// The positions that an archiver has spooled and not stored, and its last report.
+    spooled: VecDeque<Position>,
+    archive: Option<ArchiveState>,
     /// The acknowledged position with the stored tick, and whether shard 0 lacks them.
     acknowledged: (Position, u64),
     has_news: bool,
@@ -55,8 +63,11 @@ pub(super) struct Stream {
 impl Stream {
     /// Continues at a reader's position, and sends only what follows `after`.
     pub(super) fn new(name: &str, reader: Reader, server: Option<Server>, after: u64) -> Self {
-        let Reader { mark, epoch, position, stored, .. } = reader;
-        let places = position.places.iter().map(|(shard, it)| (ShardId(*shard), it.clone()));
+        let Reader { mark, epoch, position, stored, spooled, .. } = reader;
+        // The shards may have dropped the effects before an archiver's spooled position.
+        let spooled = spooled.filter(|spooled| spooled.tick <= after);
+        let start = spooled.as_ref().unwrap_or(&position);
+        let places = start.places.iter().map(|(shard, it)| (ShardId(*shard), it.clone()));
         let pager = |it: changes::Place| Pager::new(Cursor::in_entry(it.index, it.offset));
         Self {
             name: name.to_owned(),
@@ -65,10 +76,14 @@ impl Stream {
             mark,
             server,
             next: None,
-            tick: position.tick,
-            offset: position.offset,
+            tick: start.tick,
+            offset: start.offset,
             skipped: after,
+            owes_proof: server.is_none(),
+            shows_settings: false,
             unacknowledged: VecDeque::new(),
+            spooled: spooled.into_iter().collect(),
+            archive: None,
             acknowledged: (position, stored),
             has_news: true,
             stored_at: Time(0),
@@ -83,9 +98,19 @@ impl Stream {
         }
     }
 
-    pub(super) fn on_ack(&mut self, Ack { progress, stored, last_change }: Ack) {
+    pub(super) fn on_ack(&mut self, ack: Ack) {
+        let Ack { progress, stored, last_change, spooled, archive } = ack;
+        let received = progress.max(spooled.unwrap_or(0));
+        let is_received = |it: &mut Position| progress_of(self.server, it) <= received;
+        while let Some(position) = self.unacknowledged.pop_front_if(is_received) {
+            self.spooled.truncate(POSITIONS_MAX - 1);
+            self.spooled.push_back(position);
+            self.has_news = true;
+        }
+        self.has_news |= self.archive != archive;
+        self.archive = archive;
         let is_passed = |it: &mut Position| progress_of(self.server, it) <= progress;
-        while let Some(position) = self.unacknowledged.pop_front_if(is_passed) {
+        while let Some(position) = self.spooled.pop_front_if(is_passed) {
             let last_change = last_change.clone().or(self.acknowledged.0.last_change.take());
             (self.acknowledged.0, self.has_news) = (Position { last_change, ..position }, true);
         }
@@ -106,6 +131,7 @@ impl Stream {
             self.merge.admit(ShardId(*shard), *end);
         }
         let mut out = Output::new(self.server);
+        out.shows_settings = self.shows_settings;
         let has_advanced = self.merge.drain(&mut out);
         let places = self.merge.places(&tick.ends);
         if self.server.is_none() {
@@ -124,7 +150,19 @@ impl Stream {
         self.unacknowledged.truncate(POSITIONS_MAX - 1);
         let position = Position { tick: tick.id, offset: self.offset, last_change: None, places };
         self.unacknowledged.push_back(position);
+        out.bytes.splice(..0, self.take_proof());
         Some((out, has_advanced))
+    }
+
+    /// Once the stream has come to the reader's last tick: the item that says whether it exists.
+    pub(super) fn take_proof(&mut self) -> Vec<u8> {
+        let mut item = Vec::new();
+        if self.owes_proof && self.tick >= self.skipped {
+            self.owes_proof = false;
+            let word = if self.tick == self.skipped { KNOWN_TICK } else { FOREIGN_TICK };
+            push_item(Tag::Mark, 0, &[word], &mut item);
+        }
+        item
     }
 
     /// Sends the reads that the next step needs, and returns the time of the next one.
@@ -158,7 +196,10 @@ impl Stream {
         if self.stored_at == Time(0) || self.stored_at + pause <= io.now() {
             (self.stored_at, self.has_news) = (io.now(), false);
             let (position, stored) = &self.acknowledged;
-            let ack = changes::acknowledge([&self.name, &self.mark], position, *stored);
+            let report = Report { spooled: self.spooled.back().cloned(), archive: self.archive };
+            let is_reported = self.server.is_none() && io.cx.has(Gate::CheckedArchives);
+            let report = is_reported.then_some(&report);
+            let ack = changes::acknowledge([&self.name, &self.mark], position, *stored, report);
             io.ask(META, RequestKind::Write, ack, FeedRequest::Position);
         }
     }

@@ -10,7 +10,7 @@ use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::{DocumentKind, Machine};
 use flotilla_raft::Time;
 use flotilla_shard::sharding::from_json;
-use flotilla_shard::{META, ShardId};
+use flotilla_shard::{Gate, META, Settings, ShardId};
 
 use crate::context::Context;
 use crate::requests::queue::Submission;
@@ -73,7 +73,12 @@ impl Ticker {
             Phase::Polling { began, began_ms, awaited } => {
                 let complete_ms = if awaited.is_empty() { began_ms } else { 0 };
                 let spans = std::mem::take(&mut self.spans);
-                let poll = Poll { spans, complete_ms, quiet_ms: self.quiet_ms };
+                // A time from before the clock was set back would later pass for a recent one.
+                if self.quiet_ms > began_ms {
+                    self.quiet_ms = 0;
+                }
+                let settings = unrecorded_settings(cx, readers);
+                let poll = Poll { spans, complete_ms, quiet_ms: self.quiet_ms, settings };
                 self.due_at = began + ROUND_EVERY;
                 if self.needs_tick(&poll, (meta, readers), now) {
                     self.idle_at = now + IDLE_EVERY;
@@ -157,6 +162,8 @@ impl Ticker {
         let is_new = |(shard, span): (&u32, &Span)| readers.last.ends.get(shard) < Some(&span.last);
         if std::mem::replace(&mut self.functions, functions) != functions
             || poll.spans.iter().any(is_new)
+            || poll.settings.is_some()
+            || has_unrecorded_documents(meta, readers)
             || readers.all.values().all(|it| it.is_lost)
         {
             self.lingers_until = now + LINGER;
@@ -187,6 +194,23 @@ impl Ticker {
             }
         }
     }
+}
+
+/// The cluster's settings, if the stream must still get them.
+fn unrecorded_settings(cx: &Context, readers: &Readers) -> Option<Settings> {
+    let recorded = readers.recorded.and_then(|recorded| recorded.settings);
+    if !cx.has(Gate::CheckedArchives) || recorded == Some(cx.members.settings) {
+        return None;
+    }
+    Some(cx.members.settings)
+}
+
+/// Whether users, caches or groups have changed since the last tick.
+fn has_unrecorded_documents(meta: &Machine, readers: &Readers) -> bool {
+    meta.documents().zip(readers.recorded).is_some_and(|(documents, recorded)| {
+        documents.version(DocumentKind::Users) != recorded.users
+            || documents.sharding().0 != recorded.documents
+    })
 }
 
 /// Shard 0 and its readers, if this node leads that shard and ticks are needed.

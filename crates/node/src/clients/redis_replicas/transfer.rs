@@ -2,7 +2,7 @@
 //!
 //! The node reads only as fast as the reader's socket takes bytes. The rest waits in the shards.
 
-use flotilla_kv::changes::{self, Reader};
+use flotilla_kv::changes::{self, ArchiveState, Reader};
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::feed::{Cursor, FeedRequests, Page, Tag, push_item};
 use flotilla_kv::rare::Branch;
@@ -115,7 +115,12 @@ impl Transfer {
             _ if self.resume.is_some() => return requests,
             Effects::Backlogs(_) => {
                 let (epoch, server) = (cx.map_epoch(), self.greeting.server_number());
-                let reader = Reader { mark: mark.clone(), epoch, server, ..Reader::default() };
+                let mut reader = Reader { mark: mark.clone(), epoch, server, ..Reader::default() };
+                if self.greeting.is_native && cx.has(Gate::CheckedArchives) {
+                    let empty = |place| ArchiveState { place, ..ArchiveState::default() };
+                    reader.archive = self.greeting.place.map(empty);
+                    reader.began = self.greeting.highest_id;
+                }
                 let register = changes::register(&self.name, &reader);
                 requests.push(Request::whole(META, WHOLE_SHARD, register));
                 changes::open(mark, self.copy.as_ref().map_or(0, |_| self.feed.bytes_max))
@@ -257,7 +262,10 @@ impl Transfer {
             (false, Some(_)) => self.announce_copy(),
         };
         client.push_lines(answer.as_bytes());
-        let stream = Stream::new(&self.name, reader, self.greeting.redis(), after);
+        let mut stream = Stream::new(&self.name, reader, self.greeting.redis(), after);
+        // A backup has the users too, and needs this right.
+        stream.shows_settings = client.may_run(&[b"dump"]);
+        client.push_lines(&stream.take_proof());
         self.effects = Effects::Backlogs(Some(Box::new(stream)));
         self.phase = if self.copy.is_some() { Phase::Copying } else { Phase::Streaming };
     }
