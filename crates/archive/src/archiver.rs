@@ -1,100 +1,201 @@
-//! The archiver's decisions: where to continue, which segment to upload, and what to acknowledge.
+//! The archiver's decisions: where to continue, which segments to upload, and what to acknowledge.
 //!
-//! The caller syncs each segment to a local *spool*, and moves it from there into the store.
+//! The caller syncs each segment to a local *spool*. One upload at a time takes all that waits
+//! there, as in a group commit. So a slow store gets larger files, and never one after a gap.
+//!
+//! Invariant, within the head's chain: restorable ≤ stored ≤ head.
 
 use std::collections::VecDeque;
 
-use crate::segment::{Cutter, Segment};
+use crate::catalog::Restorable;
+use crate::segment::{Cutter, Point, Segment};
 use crate::stream::{Ack, Start};
 
-/// A segment that has waited this long is acknowledged, so that the cluster need not keep it. Until
-/// then, the loss of the spool leaves no hole.
+/// Below feature level 4, a cluster keeps only one position. A segment that has waited this long is
+/// then acknowledged, so that the shards need not keep it.
 const TRUSTED_AFTER_MS: u64 = 3_000;
+/// The size of one upload, unless a single segment is larger.
+const UPLOAD_BYTES_MAX: u64 = 64 << 20;
 
 /// The state of one process of the archiver. Times are of any monotonic clock.
 #[derive(Debug)]
 pub struct Archiver {
-    head: Option<Head>,
-    /// The spool's segments in their order, each with its size and the time of its arrival.
-    waiting: VecDeque<(Segment, u64, u64)>,
+    /// The last tick in a segment; `None` before a new chain.
+    head: Option<Point>,
+    waiting: VecDeque<Spooled>,
     spooled_bytes: u64,
-    /// The last segment that the store has taken.
+    /// The furthest segment that the store has taken.
     stored: Option<Segment>,
+    /// The chain whose end was restorable at the last check, and has had no gap since.
+    whole_chain: Option<u64>,
+    /// The time of the newest restorable moment, or 0; `None` before the first check.
+    restorable_ms: Option<u64>,
 }
 
-/// The end of the chain that is being written.
 #[derive(Clone, Copy, Debug)]
-pub struct Head {
-    /// The id at which the stream began.
-    pub chain: u64,
-    /// The last tick in a segment.
-    pub end: u64,
-    /// The uncompressed bytes since this process began the chain, or continued it.
-    pub bytes: u64,
-    /// Whether the store has a base of the chain, without which nothing can be restored.
-    has_base: bool,
+struct Spooled {
+    segment: Segment,
+    bytes: u64,
+    since_ms: u64,
 }
 
 impl Archiver {
     /// Takes over the segments that an earlier process has left in the spool, with their sizes.
     pub fn new(mut spooled: Vec<(Segment, u64)>, now_ms: u64) -> Self {
         spooled.sort_unstable();
+        let waiting = |(segment, bytes)| Spooled { segment, bytes, since_ms: now_ms };
         Self {
-            head: spooled.last().map(|(last, _)| Head::behind(*last)),
+            head: spooled.last().map(|(last, _)| last.finish()),
             spooled_bytes: spooled.iter().map(|(_, bytes)| bytes).sum(),
-            waiting: spooled.into_iter().map(|(it, bytes)| (it, bytes, now_ms)).collect(),
+            waiting: spooled.into_iter().map(waiting).collect(),
             stored: None,
+            whole_chain: None,
+            restorable_ms: None,
         }
     }
 
-    /// Continues behind the store's last segment if that is later than the head, as after a start
-    /// or beside another archiver. Otherwise a new chain begins. Returns the end of the old chain.
-    pub fn continue_behind(&mut self, last: Option<Segment>) -> Option<u64> {
-        let own = self.head.map(|head| (head.chain, head.end));
-        self.head = last.filter(|it| Some((it.chain, it.end)) > own).map(Head::behind);
-        own.filter(|_| self.head.is_none()).map(|(_, end)| end)
+    /// Notes the store's last segment, before the first upload. Returns whether that segment lies
+    /// beyond the head, so that the stream must begin anew.
+    pub fn continue_after(&mut self, last: Segment) -> bool {
+        self.stored = Some(last);
+        let is_ahead = Some(last.finish()) > self.head;
+        if is_ahead {
+            self.head = Some(last.finish());
+        }
+        is_ahead
+    }
+
+    /// Lets a new chain begin, since the cluster can't continue the head.
+    pub fn end_chain(&mut self) {
+        self.head = None;
+    }
+
+    /// Forgets the spool, so that the cluster sends its changes again. Returns its segments.
+    pub fn rewind(&mut self) -> Vec<Segment> {
+        if let Some(first) = self.waiting.front() {
+            self.head = Some(first.segment.start()).max(self.stored.map(Segment::finish));
+        }
+        self.spooled_bytes = 0;
+        self.waiting.drain(..).map(|spooled| spooled.segment).collect()
     }
 
     /// Notes the start of a stream, and returns the cutter for its ticks.
-    pub fn on_linked(&mut self, chain: u64, after: u64) -> Cutter {
-        self.head.get_or_insert(Head::behind(Segment { chain, after, end: after }));
-        Cutter::new(chain, after)
+    ///
+    /// # Panics
+    /// Unless the stream begins at [`Archiver::start`].
+    pub fn on_linked(&mut self, start: Point) -> Cutter {
+        assert_eq!(*self.head.get_or_insert(start), start, "a stream continues the head");
+        Cutter::new(start.chain, start.tick)
     }
 
-    /// Notes a segment that is synced in the spool, with the sizes of its file and of its ticks.
-    pub fn on_spooled(&mut self, segment: Segment, [file, ticks]: [u64; 2], now_ms: u64) {
-        self.waiting.push_back((segment, file, now_ms));
-        self.spooled_bytes += file;
-        if let Some(head) = &mut self.head {
-            (head.end, head.bytes) = (segment.end, head.bytes + ticks);
+    /// Notes a segment that is synced in the spool, with the size of its file.
+    ///
+    /// # Panics
+    /// Unless the segment follows the head.
+    pub fn on_spooled(&mut self, segment: Segment, bytes: u64, now_ms: u64) {
+        assert_eq!(self.head, Some(segment.start()), "no tick before the head is missing");
+        self.head = Some(segment.finish());
+        self.waiting.push_back(Spooled { segment, bytes, since_ms: now_ms });
+        self.spooled_bytes += bytes;
+    }
+
+    /// Notes that the store has taken the segments of [`Archiver::next_upload`].
+    ///
+    /// # Panics
+    /// If an earlier segment still waits.
+    pub fn on_stored(&mut self, upload: &[Segment]) {
+        for &segment in upload {
+            let first = self.waiting.pop_front().expect("an upload comes from the spool");
+            assert_eq!(first.segment, segment, "the store gets the segments in their order");
+            self.spooled_bytes -= first.bytes;
+            let known = self.stored.map(Segment::finish);
+            if Some(segment.finish()) <= known {
+                continue;
+            }
+            self.stored = Some(segment);
+            if self.whole_chain == Some(segment.chain) {
+                if segment.after == segment.chain || Some(segment.start()) <= known {
+                    self.restorable_ms = Some(segment.time_ms);
+                } else {
+                    self.whole_chain = None;
+                }
+            }
         }
     }
 
-    /// Notes that the store has taken the segment of [`Archiver::next_upload`].
-    pub fn on_stored(&mut self) {
-        if let Some((segment, bytes, _)) = self.waiting.pop_front() {
-            (self.stored, self.spooled_bytes) = (Some(segment), self.spooled_bytes - bytes);
+    /// Notes the result of a look at the store. Only such a look makes a moment count as
+    /// restorable.
+    pub fn on_checked(&mut self, found: &Restorable) {
+        self.whole_chain = found.whole().map(|span| span.end.chain);
+        self.restorable_ms = Some(found.spans.last().map_or(0, |span| span.last_ms));
+        // Uploads have gone on during the look.
+        if let Some(stored) = self.stored
+            && self.whole_chain == Some(stored.chain)
+            && stored.finish() > found.end
+        {
+            self.restorable_ms = Some(stored.time_ms);
         }
     }
 
-    /// Notes that the store has a base of a chain.
-    pub fn on_base(&mut self, chain: u64) {
-        self.head.iter_mut().for_each(|head| head.has_base |= head.chain == chain);
-    }
-
-    /// The end of the chain; `None` before a new chain.
-    pub fn head(&self) -> Option<Head> {
+    /// The end of the chain that is being written; `None` before a new chain.
+    pub fn head(&self) -> Option<Point> {
         self.head
+    }
+
+    /// The furthest segment that the store has taken.
+    pub fn stored(&self) -> Option<Segment> {
+        self.stored
+    }
+
+    /// The place for a base that begins now. All changes up to there are committed, so the base
+    /// will have them. They are stored too, so the base is no evidence of segments that a lost
+    /// spool had.
+    pub fn base_start(&self) -> Option<Point> {
+        let start = Segment::start_of(self.head?.chain);
+        Some(self.stored.filter(|stored| stored.chain == start.chain).unwrap_or(start).finish())
+    }
+
+    /// Whether the head's chain can be restored up to its stored end.
+    pub fn is_whole(&self) -> bool {
+        self.head.is_some_and(|head| self.whole_chain == Some(head.chain))
+    }
+
+    /// The time of the newest restorable moment, or 0; `None` before the first check.
+    pub fn restorable_ms(&self) -> Option<u64> {
+        self.restorable_ms
     }
 
     /// The start of the next stream.
     pub fn start(&self) -> Start {
-        self.head.map_or(Start::New, |it| Start::After { chain: it.chain, tick: it.end })
+        self.head.map_or(Start::New, |Point { chain, tick }| Start::After { chain, tick })
     }
 
-    /// The segment that the store must get next.
-    pub fn next_upload(&self) -> Option<Segment> {
-        self.waiting.front().map(|(segment, ..)| *segment)
+    /// The spool's segments, in their order.
+    pub fn waiting(&self) -> impl Iterator<Item = Segment> {
+        self.waiting.iter().map(|spooled| spooled.segment)
+    }
+
+    /// The segments that the store must get next, as one file.
+    pub fn next_upload(&self) -> Vec<Segment> {
+        let mut upload: Vec<Segment> = Vec::new();
+        let mut bytes = 0;
+        let mut previous_ms = self.stored.map(|stored| stored.time_ms);
+        for Spooled { segment, bytes: size, .. } in &self.waiting {
+            bytes += size;
+            // A step back gets a file of its own, since a restore finds times by the files' names.
+            let is_set_back = segment.time_ms < previous_ms.unwrap_or(segment.after);
+            if let Some(last) = upload.last()
+                && (last.finish() != segment.start() || bytes > UPLOAD_BYTES_MAX || is_set_back)
+            {
+                break;
+            }
+            upload.push(*segment);
+            previous_ms = Some(segment.time_ms);
+            if is_set_back {
+                break;
+            }
+        }
+        upload
     }
 
     /// The size of the spool's segments.
@@ -102,39 +203,57 @@ impl Archiver {
         self.spooled_bytes
     }
 
-    /// The progress in the head's chain.
-    pub fn ack(&self, now_ms: u64) -> Ack {
-        let Some(head) = self.head else { return Ack::default() };
-        let is_late = self.waiting.front().is_some_and(|(.., ms)| ms + TRUSTED_AFTER_MS <= now_ms);
-        let spooled = self.waiting.back().filter(|_| is_late).map(|(segment, ..)| *segment);
-        let end_of = |it: Option<Segment>| it.filter(|it| it.chain == head.chain).map(|it| it.end);
+    /// The progress in the head's chain. `keeps_spooled` says whether the cluster can keep a second
+    /// position. It may then forget only stored changes, since the spool can vanish with its pod.
+    pub fn ack(&self, now_ms: u64, keeps_spooled: bool) -> Ack {
+        let Some((head, stored)) = self.head.zip(self.base_start()) else { return Ack::default() };
+        assert!(stored <= head, "the stream continues after all that is stored");
+        let is_late =
+            self.waiting.front().is_some_and(|it| it.since_ms + TRUSTED_AFTER_MS <= now_ms);
         Ack {
-            safe: end_of(spooled.or(self.stored)).unwrap_or(0),
-            change: None,
-            stored: end_of(self.stored).filter(|_| head.has_base).unwrap_or(0),
+            safe: if is_late && !keeps_spooled { head.tick } else { stored.tick },
+            stored: if self.is_whole() { stored.tick } else { 0 },
+            spooled: Some(head.tick),
+            ..Ack::default()
         }
-    }
-}
-
-impl Head {
-    fn behind(Segment { chain, end, .. }: Segment) -> Self {
-        Self { chain, end, bytes: 0, has_base: false }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Base, Catalog};
+
+    fn with_spool(starts: &[u64]) -> Archiver {
+        let spooled = starts.iter().map(|after| (Segment::between(1, *after, after + 1), 9));
+        Archiver::new(spooled.collect(), 0)
+    }
+
+    fn one_base() -> Restorable {
+        let bases = vec![Base { chain: 1, after: 1, time_ms: 1, bytes: 0 }];
+        Catalog { bases, ..Catalog::default() }.restorable()
+    }
 
     #[test]
-    fn a_segment_is_acknowledged_once_it_is_stored_or_has_waited() {
-        let spooled = [2, 1, 3].map(|after| (Segment { chain: 1, after, end: after + 1 }, 9));
-        let mut archiver = Archiver::new(spooled.into(), 0);
-        let ack = |it: &Archiver, ms| (it.ack(ms).safe, it.ack(ms).stored);
-        assert_eq!(ack(&archiver, 0), (0, 0));
-        archiver.on_stored();
-        assert_eq!(ack(&archiver, 0), (2, 0), "nothing can be restored without a base");
-        archiver.on_base(1);
-        assert_eq!([2_999, 3_000].map(|ms| ack(&archiver, ms)), [(2, 2), (4, 2)]);
+    fn a_segment_is_acknowledged_once_it_is_stored() {
+        let mut archiver = with_spool(&[2, 1, 3]);
+        assert_eq!(archiver.ack(0, true).safe, 1);
+        archiver.on_stored(&archiver.next_upload()[..1]);
+        assert_eq!(archiver.ack(0, true).stored, 0, "nothing can be restored without a base");
+        archiver.on_checked(&one_base());
+        let ack = archiver.ack(60_000, true);
+        assert_eq!((ack.safe, ack.stored, ack.spooled), (2, 2, Some(4)));
+        assert_eq!([2_999, 3_000].map(|ms| archiver.ack(ms, false).safe), [2, 4]);
+    }
+
+    #[test]
+    fn an_upload_ends_at_a_gap_and_nothing_after_the_gap_is_restorable() {
+        let mut archiver = with_spool(&[1, 2, 5]);
+        archiver.on_checked(&one_base());
+        for len in [2, 1] {
+            assert_eq!(archiver.next_upload().len(), len);
+            archiver.on_stored(&archiver.next_upload());
+        }
+        assert_eq!((archiver.restorable_ms(), archiver.is_whole()), (Some(3), false));
     }
 }

@@ -1,106 +1,157 @@
-//! The contents of an archive by the names of its files, and the spans that can be restored.
+//! The contents of an archive by the names of its files, and the one decision about what can be
+//! restored: [`Catalog::restorable`].
 
 use std::collections::BTreeMap;
 
-use crate::segment::Segment;
+use crate::segment::{Point, Segment};
 use crate::tick::ChangeId;
 
-/// The bases from before the kept time that stay. A restore may be reading the older one.
-const OLD_BASES_KEPT: usize = 2;
-
-/// A base with a readable manifest.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A base with a readable manifest, and with all its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Base {
     /// The id at which the stream began.
     pub chain: u64,
-    /// The tick behind which a replay begins.
+    /// The tick after which a replay begins. The base has all changes up to it, and some more.
     pub after: u64,
-    /// Nothing in the base is later than this time, by the shards' clocks or the archiver's.
+    /// Nothing in the base is later than this time.
     pub time_ms: u64,
     /// The size of the files.
     pub bytes: u64,
 }
 
-/// A time in which each moment can be restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
-    /// The first moment.
-    pub first_ms: u64,
-    /// The last moment.
-    pub last_ms: u64,
-}
-
 /// The intact files of an archive, as far as they were looked at.
 #[derive(Debug, Default)]
 pub struct Catalog {
-    /// The bases, oldest first.
+    /// The bases, in the order of their ids.
     pub bases: Vec<Base>,
-    /// The segments with their sizes.
+    /// The segments with their sizes. They may overlap.
     pub segments: BTreeMap<Segment, u64>,
-    /// The files that are damaged, with the causes.
-    pub damage: Vec<String>,
+    /// The furthest place that anything else proves: the writer's record, or a damaged file.
+    pub evidence: Point,
+}
+
+/// A part of a chain in which each moment can be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// At least one base. The segments from each one to `end` have no gap.
+    pub bases: Vec<Base>,
+    /// The last tick.
+    pub end: Point,
+    /// The time of the first moment.
+    pub first_ms: u64,
+    /// The time of the last moment.
+    pub last_ms: u64,
+}
+
+/// The moments that an archive can restore, and those that it should.
+#[derive(Debug)]
+pub struct Restorable {
+    /// In the order of their ids.
+    pub spans: Vec<Span>,
+    /// The segments that must have existed after the first base, and are not there.
+    pub gaps: Vec<Segment>,
+    /// The furthest place that the archive has ever reached.
+    pub end: Point,
 }
 
 impl Base {
-    /// The path of the files of the base behind a chain's tick.
-    pub fn folder_of(chain: u64, after: u64) -> String {
-        format!("{chain:013}/base/{after:013}")
+    /// The path of the files of the base at a place.
+    pub fn folder_at(Point { chain, tick }: Point) -> String {
+        format!("{chain:013}/base/{tick:013}")
     }
 
     /// The path of the base's files.
     pub fn folder(&self) -> String {
-        Self::folder_of(self.chain, self.after)
+        Self::folder_at(self.start())
+    }
+
+    /// The place at which a replay begins.
+    pub fn start(&self) -> Point {
+        Point { chain: self.chain, tick: self.after }
     }
 }
 
 impl Catalog {
-    /// The segments that follow a tick without a gap.
-    pub fn segments_after(&self, chain: u64, tick: u64) -> impl Iterator<Item = Segment> {
-        let next = move |after| {
-            let all = Segment { chain, after, end: 0 }..=Segment { chain, after, end: u64::MAX };
-            self.segments.range(all).next().map(|(segment, _)| *segment)
+    /// Decides what can be restored. Restores, reports, retention and the health all ask here. Only
+    /// ids count for that, since clocks may have been set back or forth.
+    pub fn restorable(&self) -> Restorable {
+        assert!(self.bases.is_sorted(), "a later base is preferred, and deleted later");
+        let mut spans: Vec<Span> = Vec::new();
+        for base in &self.bases {
+            match spans.last_mut() {
+                Some(span) if base.start() <= span.end => span.bases.push(*base),
+                _ => spans.push(self.span_from(*base)),
+            }
+        }
+        let ends = self.segments.keys().map(|segment| segment.finish());
+        let end = ends.chain(spans.iter().map(|span| span.end)).fold(self.evidence, Point::max);
+        Restorable { gaps: self.gaps(end), spans, end }
+    }
+
+    /// The segments that follow a place without a gap. Each one begins at or before the end of the
+    /// one before it.
+    pub fn segments_after(&self, mut at: Point) -> Vec<Segment> {
+        let mut path = Vec::new();
+        for (segment, _) in self.segments.range(Segment::between(at.chain, 0, 0)..) {
+            if segment.start() > at {
+                break;
+            }
+            if segment.finish() > at {
+                at = segment.finish();
+                path.push(*segment);
+            }
+        }
+        path
+    }
+
+    fn span_from(&self, base: Base) -> Span {
+        let last = self.segments_after(base.start()).pop();
+        let last_ms = match last {
+            Some(last) if last.end >= base.time_ms => last.time_ms,
+            // The base is newer than its segments.
+            _ => base.time_ms,
         };
-        std::iter::successors(next(tick), move |segment| next(segment.end))
+        let end = last.map_or(base.start(), Segment::finish);
+        Span { bases: vec![base], end, first_ms: base.time_ms, last_ms }
     }
 
-    /// The moments that a base and its segments give.
-    pub fn span_of(&self, base: &Base) -> Span {
-        let last = self.segments_after(base.chain, base.after).last();
-        Span { first_ms: base.time_ms, last_ms: last.map_or(0, |it| it.end).max(base.time_ms) }
+    /// Files before the first base are of no use, and retention may be deleting them.
+    fn gaps(&self, end: Point) -> Vec<Segment> {
+        let Some(mut at) = self.bases.first().map(Base::start) else { return Vec::new() };
+        let mut gaps = Vec::new();
+        let last = Segment::between(end.chain, end.tick, end.tick);
+        for segment in self.segments.keys().chain([&last]) {
+            at = at.max(Segment::start_of(segment.chain).start());
+            if at < segment.start() {
+                gaps.push(Segment::between(at.chain, at.tick, segment.after));
+            }
+            at = at.max(segment.finish());
+        }
+        gaps
+    }
+}
+
+impl Restorable {
+    /// The span with the archive's end. Any other one would silently lack the newest writes.
+    pub fn whole(&self) -> Option<&Span> {
+        self.spans.last().filter(|span| span.end == self.end)
     }
 
-    /// The times that can be restored, in their order.
-    pub fn spans(&self) -> Vec<Span> {
-        let mut all: Vec<Span> = self.bases.iter().map(|base| self.span_of(base)).collect();
-        all.sort_by_key(|span| span.first_ms);
-        all.dedup_by(|next, span| {
-            let overlaps = next.first_ms <= span.last_ms;
-            span.last_ms = span.last_ms.max(next.last_ms * u64::from(overlaps));
-            overlaps
-        });
-        all
+    /// The bases from which a replay has all changes before `end`, the newest first.
+    pub fn bases_for(&self, end: ChangeId) -> impl Iterator<Item = &Base> {
+        let spans = self.spans.iter().filter(move |span| end.last_tick() <= span.end.tick);
+        spans.flat_map(|span| &span.bases).rev().filter(move |base| base.after < end.tick)
     }
 
-    /// The bases from which a restore can reach a time, with the changes before `end`.
-    pub fn bases_for(&self, time_ms: u64, end: ChangeId) -> impl DoubleEndedIterator<Item = &Base> {
-        self.bases.iter().filter(move |it| {
-            it.after < end.tick && (it.time_ms..=self.span_of(it).last_ms).contains(&time_ms)
-        })
-    }
-
-    /// The last base of a chain and the size of its segments, unless these have a gap.
-    pub fn last_base(&self, chain: u64) -> Option<(&Base, u64)> {
-        let base = self.bases.iter().rfind(|base| base.chain == chain)?;
-        let later =
-            self.segments.iter().filter(|(it, _)| it.chain == chain && it.after >= base.after);
-        let is_whole = self.segments_after(chain, base.after).count() == later.clone().count();
-        is_whole.then(|| (base, later.map(|(_, bytes)| bytes).sum()))
-    }
-
-    /// The base before which all files may go, if the time from `first_ms` on must stay restorable.
-    pub fn oldest_kept(&self, first_ms: u64) -> Option<&Base> {
-        let old = self.bases.iter().take_while(|base| base.time_ms <= first_ms).count();
-        self.bases.get(old.checked_sub(OLD_BASES_KEPT)?)
+    /// The base before which all files may go, if the time from `first_ms` to `now_ms` must stay
+    /// restorable. `spare` further bases stay, since a restore may be reading one.
+    pub fn oldest_kept(&self, first_ms: u64, now_ms: u64, spare: usize) -> Option<&Base> {
+        let bases = self.spans.iter().flat_map(|span| &span.bases);
+        // A base from a clock that was ahead must not stop retention, and one from a clock that was
+        // behind must not take the younger bases before it along.
+        let plausible = bases.filter(|base| base.time_ms <= now_ms);
+        let old: Vec<&Base> = plausible.take_while(|base| base.time_ms <= first_ms).collect();
+        old.into_iter().nth_back(spare)
     }
 }
 
@@ -108,25 +159,55 @@ impl Catalog {
 mod tests {
     use super::*;
 
+    fn catalog(bases: &[(u64, u64)], segments: &[(u64, u64)]) -> Catalog {
+        let base = |&(after, time_ms): &(u64, u64)| Base { chain: 1, after, time_ms, bytes: 0 };
+        let segment = |&(after, end): &(u64, u64)| (Segment::between(1, after, end), 0);
+        Catalog {
+            bases: bases.iter().map(base).collect(),
+            segments: segments.iter().map(segment).collect(),
+            ..Catalog::default()
+        }
+    }
+
     #[test]
     fn a_span_ends_at_a_gap_and_the_next_one_begins_at_a_base() {
-        let segments =
-            [(1, 1, 10), (1, 10, 20), (1, 30, 40), (1, 40, 50), (1, 50, 60), (70, 70, 80)];
-        let base = |(chain, after, time_ms)| Base { chain, after, time_ms, bytes: 0 };
-        let catalog = Catalog {
-            bases: [(1, 1, 5), (1, 10, 12), (1, 40, 45)].map(base).into(),
-            segments: segments.map(|(chain, after, end)| (Segment { chain, after, end }, 0)).into(),
-            damage: Vec::new(),
-        };
-        let spans: Vec<_> = catalog.spans().iter().map(|it| (it.first_ms, it.last_ms)).collect();
+        let segments = [(1, 10), (1, 15), (10, 20), (30, 50), (50, 60)];
+        let found = catalog(&[(1, 5), (10, 12), (40, 45)], &segments).restorable();
+        let spans: Vec<_> = found.spans.iter().map(|it| (it.first_ms, it.last_ms)).collect();
         assert_eq!(spans, [(5, 20), (45, 60)]);
+        assert_eq!(found.gaps, [Segment::between(1, 20, 30)]);
+        assert!(found.whole().is_some());
+    }
+
+    #[test]
+    fn the_end_is_not_restorable_without_the_first_a_middle_or_the_last_segment() {
+        for missing in 0..3 {
+            let mut segments = vec![(1, 10), (10, 20), (20, 30)];
+            let (after, end) = segments.remove(missing);
+            let evidence = Point { chain: 1, tick: 30 };
+            let found = Catalog { evidence, ..catalog(&[(1, 5)], &segments) }.restorable();
+            assert_eq!(found.gaps, [Segment::between(1, after, end)]);
+            assert_eq!(found.whole(), None);
+        }
+    }
+
+    #[test]
+    fn an_older_chain_is_not_the_end() {
+        let mut catalog = catalog(&[(1, 5)], &[(1, 10)]);
+        catalog.segments.insert(Segment::between(70, 70, 80), 0);
+        assert_eq!(catalog.restorable().whole(), None);
     }
 
     #[test]
     fn two_bases_from_before_the_kept_time_stay() {
-        let bases = [10, 20, 30, 40].map(|ms| Base { chain: 1, after: ms, time_ms: ms, bytes: 0 });
-        let catalog = Catalog { bases: bases.into(), ..Catalog::default() };
-        let kept = |first_ms| catalog.oldest_kept(first_ms).map(|base| base.after);
+        let found = catalog(&[10, 20, 30, 40].map(|ms| (ms, ms)), &[]).restorable();
+        let kept = |first_ms| found.oldest_kept(first_ms, 100, 1).map(|base| base.after);
         assert_eq!([5, 15, 25, 39, 99].map(kept), [None, None, Some(10), Some(20), Some(30)]);
+    }
+
+    #[test]
+    fn a_base_with_a_wrong_time_neither_stops_nor_hastens_retention() {
+        let found = catalog(&[(10, 900), (20, 20), (30, 30), (40, 2)], &[]).restorable();
+        assert_eq!(found.oldest_kept(25, 100, 0).map(|base| base.after), Some(20));
     }
 }

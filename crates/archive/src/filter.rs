@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use flotilla_kv::changes::Indexes;
+use flotilla_kv::feed::Tag;
+use flotilla_shard::META;
 
+use crate::clock::TICK_PAUSE_MS_MAX;
 use crate::tick::{Change, ChangeId, Tick};
 
 /// Passes on the changes between a base and an id.
@@ -12,57 +15,114 @@ use crate::tick::{Change, ChangeId, Tick};
 pub struct ChangeFilter {
     /// The last entry of each data shard in the base.
     indexes: Indexes,
+    /// The base's last entries with effects, as far as the stream has not passed them.
+    unpassed: Indexes,
     /// The first id that is left out.
     pub end: ChangeId,
-    /// Whether the base already has that change.
+    /// Whether the base already has a change that must be left out.
     pub is_base_too_new: bool,
     /// Every write that was acknowledged before this time is included.
     pub reached_ms: u64,
     /// The ticks with changes that still wait for a transaction: their times and ends.
     incomplete: VecDeque<(u64, Indexes)>,
+    last_id: u64,
+    last_ms: u64,
 }
 
 impl ChangeFilter {
     /// Begins at a base with these last entries, which has all writes before `reached_ms`.
     pub fn new(indexes: Indexes, reached_ms: u64, end: ChangeId) -> Self {
-        Self { indexes, end, is_base_too_new: false, reached_ms, incomplete: VecDeque::new() }
+        Self {
+            indexes,
+            unpassed: Indexes::new(),
+            end,
+            is_base_too_new: false,
+            reached_ms,
+            incomplete: VecDeque::new(),
+            last_id: 0,
+            last_ms: 0,
+        }
+    }
+
+    /// Makes the filter read on after its end, until the stream has passed the base's last entries
+    /// with effects. Only then is it certain that the base has no later change.
+    pub fn check_base(&mut self, last_effects: Indexes) {
+        self.unpassed = last_effects;
+    }
+
+    /// Whether the stream has passed all changes of keys that the base has.
+    pub fn has_passed_base(&self) -> bool {
+        self.unpassed.keys().all(|shard| *shard == META.0)
     }
 
     /// Passes a tick's selected changes to `add`, and says whether later ticks are needed.
+    ///
+    /// # Panics
+    /// Unless the ticks come in their order.
     pub fn read<'a, E>(
         &mut self,
         tick: &Tick<'a>,
         mut add: impl FnMut(Change<'a>) -> Result<(), E>,
     ) -> Result<ControlFlow<()>, E> {
-        if self.incomplete.is_empty() {
-            self.reached_ms = self.reached_ms.max(tick.head.quiet_ms.min(self.end.tick - 1));
-        }
+        assert!(tick.head.id > self.last_id, "no change is replayed twice");
         for change in tick.changes() {
-            let is_in_base = self.indexes.get(&change.shard).is_some_and(|it| change.index <= *it);
-            if change.id == self.end {
-                self.is_base_too_new = is_in_base;
-            } else if change.id < self.end && !is_in_base {
+            if change.id >= self.end {
+                // Users and settings enter the stream with the tick after their change, so the base
+                // may have those of a later entry.
+                let is_setting = change.items().any(|(tag, _)| tag == Tag::Settings);
+                self.is_base_too_new |= self
+                    .unpassed
+                    .get(&change.shard)
+                    .is_some_and(|last| change.index <= *last || is_setting);
+            } else if !self.is_in_base(change) {
                 add(change)?;
             }
         }
-        if tick.head.id >= self.end.tick {
+        self.unpassed.retain(|shard, last| tick.passed.get(shard) <= Some(last));
+        self.note_time(tick);
+        self.last_id = tick.head.id;
+        if tick.head.id >= self.end.tick && (self.unpassed.is_empty() || self.is_base_too_new) {
             return Ok(ControlFlow::Break(()));
         }
-        self.incomplete.push_back((tick.head.complete_ms, tick.head.ends.clone()));
+        Ok(ControlFlow::Continue(()))
+    }
+
+    fn is_in_base(&self, change: Change<'_>) -> bool {
+        self.indexes.get(&change.shard).is_some_and(|it| change.index <= *it)
+    }
+
+    fn note_time(&mut self, tick: &Tick<'_>) {
+        let head = &tick.head;
+        let time_ms = head.time_ms();
+        // The quiet time tells of the previous tick, so that one must be included and complete.
+        if self.last_id < self.end.tick && self.incomplete.is_empty() && head.quiet_ms <= time_ms {
+            self.reached_ms = self.reached_ms.max(head.quiet_ms.min(self.end.tick - 1));
+        }
+        if head.id >= self.end.tick {
+            return;
+        }
+        // After the clocks were set back, the earlier times would claim writes that are yet to
+        // come.
+        if time_ms < self.last_ms {
+            self.reached_ms = self.reached_ms.min(time_ms.saturating_sub(TICK_PAUSE_MS_MAX));
+            self.incomplete.iter_mut().for_each(|(complete_ms, _)| *complete_ms = 0);
+        }
+        self.last_ms = time_ms;
+        self.incomplete.push_back((head.complete_ms.min(time_ms), head.ends.clone()));
+        // An acknowledged transaction may still wait for the part of another shard.
         let is_passed = |(_, ends): &mut (u64, Indexes)| {
             ends.iter().all(|(shard, end)| tick.passed.get(shard) > Some(end))
         };
         while let Some((complete_ms, _)) = self.incomplete.pop_front_if(is_passed) {
             self.reached_ms = self.reached_ms.max(complete_ms);
         }
-        Ok(ControlFlow::Continue(()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use flotilla_kv::changes::{self, numbers_item};
-    use flotilla_kv::feed::{Tag, push_item};
+    use flotilla_kv::feed::push_item;
     use flotilla_shard::sharding::to_json;
 
     use super::*;
@@ -76,11 +136,12 @@ mod tests {
             push_item(Tag::End, 0, &[b""], &mut bytes);
         }
         let head = changes::Tick { id: 70, ..changes::Tick::default() };
-        push_item(Tag::Tick, 0, &[&to_json(&head), b"{}"], &mut bytes);
+        push_item(Tag::Tick, 0, &[&to_json(&head), br#"{"1":9}"#], &mut bytes);
         let tick = Tick::take(&mut &bytes[..]).expect("the tick is whole");
         let restore = |base| {
             let end = ChangeId { tick: 70, number: 2 };
             let (mut filter, mut indexes) = (ChangeFilter::new([(1, base)].into(), 0, end), vec![]);
+            filter.check_base([(1, base)].into());
             let flow = filter.read(&tick, |change| {
                 indexes.push(change.index);
                 Ok::<_, ()>(())

@@ -2,12 +2,13 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `archive.json` | the format, and the cluster's id |
+//! | `archive.json` | the format, the cluster's id, the writer's lease, and the end that was stored |
 //! | `CHAIN/base/AFTER/…` | a *base*: a backup that has all changes up to the tick `AFTER` |
 //! | `CHAIN/log/HOUR/AFTER-END` | a *segment*: the changes behind the tick `AFTER`, up to `END` |
 //!
-//! A *chain* is one unbroken stream, named by the id at which it began. Files never change, and a
-//! segment's name always means the same bytes. So a repeated write does no harm.
+//! A *chain* is one unbroken stream, named by the id at which it began. Ids give the order, and
+//! times only name moments: a segment's name ends with `-at-TIME` if its last id is not its time.
+//! A segment's name always means the same changes, so a repeated write does no harm.
 //!
 //! This crate does no IO and reads no clock, so that the simulator can run it.
 //!
@@ -15,19 +16,22 @@
 //! |---|---|
 //! | the cluster sends ticks with their changes | [`Start`], [`Incoming`], [`Tick`] |
 //! | the archiver cuts them into segments, spools and uploads these | [`Cutter`], [`Archiver`] |
-//! | the names say which times can be restored | [`Catalog`] |
+//! | the names say which times can be restored | [`Catalog`], [`Restorable`] |
+//! | a time names a moment | [`TimeSearch`] |
 //! | a restore replays the changes up to a moment on a base | [`ChangeFilter`] |
 
 mod archiver;
 mod catalog;
+mod clock;
 mod filter;
 mod segment;
 mod stream;
 mod tick;
 
-pub use self::archiver::{Archiver, Head};
-pub use self::catalog::{Base, Catalog, Span};
+pub use self::archiver::Archiver;
+pub use self::catalog::{Base, Catalog, Restorable, Span};
+pub use self::clock::{TICK_PAUSE_MS_MAX, TimeSearch};
 pub use self::filter::ChangeFilter;
-pub use self::segment::{Cutter, Segment};
+pub use self::segment::{Block, Cutter, Point, Segment};
 pub use self::stream::{Ack, Gone, Incoming, MalformedTick, Start, continuation};
 pub use self::tick::{Change, ChangeId, Tick};

@@ -1,20 +1,34 @@
-//! A file with about one second of changes. Integers are little-endian.
+//! A file with the changes between two ticks. Integers are little-endian.
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 8 | `FLOTLOG` and the format, 1 |
+//! | 8 | `FLOTLOG` and the format, 2 |
 //! | 8 + 8 + 8 | the chain, the tick before the first one, and the last tick |
-//! | 4 + … | the length of the [ticks](Tick), and these as an LZ4 block |
+//! | 4 + 4 + … | each block: its further length, the length of its [ticks](Tick), and these in LZ4 |
 //! | 8 | CRC-64/NVMe of all before |
+//!
+//! Format 1 has exactly one block, without the first length.
 
 use crc_fast::{CrcAlgorithm, checksum};
 
 use crate::tick::Tick;
 
-const MAGIC: &[u8; 8] = b"FLOTLOG\x01";
+const MAGIC: &[u8; 7] = b"FLOTLOG";
+const FORMAT: u8 = 2;
 const HOUR_MS: u64 = 3_600_000;
-/// Ids stand still while a clock that was ahead is caught up with, so ticks are counted too.
-const TICKS_MAX: usize = 15;
+/// A clock may stand still, so ticks are counted too.
+pub(crate) const TICKS_MAX: u64 = 15;
+/// Under load a segment ends early, since the shards hold its changes until it is spooled.
+const CUT_BYTES: usize = 1 << 20;
+
+/// A place in an archive's order: right after a tick of a chain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Point {
+    /// The id at which the stream began.
+    pub chain: u64,
+    /// The tick's id.
+    pub tick: u64,
+}
 
 /// The place of a segment in its archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,80 +39,167 @@ pub struct Segment {
     pub after: u64,
     /// The last tick.
     pub end: u64,
+    /// The time of the last tick. It equals `end` unless the clocks were set back.
+    pub time_ms: u64,
 }
 
+/// Compressed ticks.
+#[derive(Clone, Copy, Debug)]
+pub struct Block<'a>(&'a [u8]);
+
 impl Segment {
-    /// The empty segment at the start of a chain. It has no file.
-    pub fn start_of(chain: u64) -> Self {
-        Self { chain, after: chain, end: chain }
+    /// A segment whose ids are its times.
+    pub fn between(chain: u64, after: u64, end: u64) -> Self {
+        Self { chain, after, end, time_ms: end }
     }
 
-    /// The path of the file.
-    pub fn name(self) -> String {
-        let Self { chain, after, end } = self;
-        format!("{chain:013}/log/{:013}/{after:013}-{end:013}", after / HOUR_MS * HOUR_MS)
+    /// The empty segment at the start of a chain. It has no file.
+    pub fn start_of(chain: u64) -> Self {
+        Self::between(chain, chain, chain)
     }
 
     /// The segment with this path, if the file is one.
     pub fn of_name(name: &str) -> Option<Self> {
         let [chain, "log", _, ids] = name.split('/').collect::<Vec<_>>()[..] else { return None };
-        let (after, end) = ids.split_once('-')?;
-        let [chain, after, end] = [chain, after, end].map(|number| number.parse().ok());
-        Some(Self { chain: chain?, after: after?, end: end? }).filter(|it| it.after < it.end)
+        let (after, rest) = ids.split_once('-')?;
+        let (end, time_ms) = rest.split_once("-at-").unwrap_or((rest, rest));
+        let [chain, after, end, time_ms] = [chain, after, end, time_ms].map(|it| it.parse().ok());
+        let segment = Self { chain: chain?, after: after?, end: end?, time_ms: time_ms? };
+        (segment.after < segment.end).then_some(segment)
+    }
+
+    /// The path of the file.
+    pub fn name(self) -> String {
+        let Self { chain, after, end, time_ms } = self;
+        let name = format!("{chain:013}/log/{:013}/{after:013}-{end:013}", after - after % HOUR_MS);
+        if time_ms == end { name } else { format!("{name}-at-{time_ms:013}") }
+    }
+
+    /// The place before the first tick.
+    pub fn start(self) -> Point {
+        Point { chain: self.chain, tick: self.after }
+    }
+
+    /// The place after the last tick.
+    pub fn finish(self) -> Point {
+        Point { chain: self.chain, tick: self.end }
+    }
+
+    /// The segment with the ticks of both.
+    ///
+    /// # Panics
+    /// Unless `next` follows at once.
+    #[must_use]
+    pub fn join(self, next: Self) -> Self {
+        assert_eq!(self.finish(), next.start(), "a segment's name hides no gap");
+        Self { after: self.after, ..next }
     }
 
     /// Returns the file with these ticks.
     pub fn encode(self, ticks: &[u8]) -> Vec<u8> {
-        let mut file = [self.head(), lz4_flex::compress_prepend_size(ticks)].concat();
+        self.file_of(&[Block(&lz4_flex::compress_prepend_size(ticks))])
+    }
+
+    /// Returns the file with these blocks.
+    pub fn file_of(self, blocks: &[Block<'_>]) -> Vec<u8> {
+        let mut file = [&MAGIC[..], &[FORMAT], &self.ids()].concat();
+        for Block(block) in blocks {
+            let len = u32::try_from(block.len()).expect("the archiver limits a block");
+            file.extend(len.to_le_bytes());
+            file.extend_from_slice(block);
+        }
         file.extend(checksum(CrcAlgorithm::Crc64Nvme, &file).to_le_bytes());
         file
     }
 
-    /// Returns the ticks, after checking that the file is whole and has the right name.
-    pub fn decode(self, file: &[u8]) -> Result<Vec<u8>, &'static str> {
+    /// Returns the blocks, after checking that the file is whole and has the right name.
+    pub fn blocks(self, file: &[u8]) -> Result<Vec<Block<'_>>, &'static str> {
         let (body, sum) = file.split_last_chunk().ok_or("it is too short")?;
         if checksum(CrcAlgorithm::Crc64Nvme, body).to_le_bytes() != *sum {
             return Err("checksum mismatch");
-        } else if !body.starts_with(MAGIC) {
-            return Err("it has the format of a later version");
         }
-        let block = body.strip_prefix(&self.head()[..]).ok_or("it belongs under another name")?;
-        let ticks = lz4_flex::decompress_size_prepended(block).map_err(|_| "invalid LZ4")?;
-        let mut rest = &ticks[..];
-        let last = std::iter::from_fn(|| Tick::take(&mut rest)).last().map(|tick| tick.head.id);
-        let is_whole = last == Some(self.end) && rest.is_empty();
-        is_whole.then_some(ticks).ok_or("its changes can't be decoded")
+        let Some([format @ 1..=FORMAT, rest @ ..]) = body.strip_prefix(MAGIC) else {
+            return Err("it has the format of a later version");
+        };
+        let mut rest = rest.strip_prefix(&self.ids()[..]).ok_or("it belongs under another name")?;
+        if *format == 1 {
+            return Ok(vec![Block(rest)]);
+        }
+        let mut blocks = Vec::new();
+        while let Some((len, after)) = rest.split_first_chunk() {
+            rest = after;
+            let block = rest.split_off(..u32::from_le_bytes(*len) as usize);
+            blocks.push(Block(block.ok_or("a block is cut")?));
+        }
+        Ok(blocks)
     }
 
-    fn head(self) -> Vec<u8> {
-        let [chain, after, end] = [self.chain, self.after, self.end].map(u64::to_le_bytes);
-        [*MAGIC, chain, after, end].concat()
+    /// Passes on the ticks after `from`, with one block in memory at a time.
+    pub fn read(
+        self,
+        file: &[u8],
+        from: u64,
+        visit: &mut dyn FnMut(&Tick<'_>),
+    ) -> Result<(), &'static str> {
+        assert!(self.after <= from, "a reader skips no gap");
+        let mut previous = self.after;
+        for Block(block) in self.blocks(file)? {
+            let ticks = lz4_flex::decompress_size_prepended(block).map_err(|_| "invalid LZ4")?;
+            let mut rest = &ticks[..];
+            while !rest.is_empty() {
+                let tick = Tick::take(&mut rest).ok_or("its changes can't be decoded")?;
+                if tick.head.id > from {
+                    // Overlapping files of one cluster have the same ticks.
+                    if previous < from {
+                        return Err("it continues another history of the cluster");
+                    }
+                    visit(&tick);
+                }
+                previous = tick.head.id;
+            }
+        }
+        if previous == self.end { Ok(()) } else { Err("it ends with another tick") }
+    }
+
+    fn ids(self) -> Vec<u8> {
+        [self.chain, self.after, self.end].map(u64::to_le_bytes).concat()
     }
 }
 
-/// Cuts a chain into segments. The cuts depend only on the ticks.
+/// Cuts a chain into segments of about a second.
 #[derive(Debug)]
 pub struct Cutter {
-    chain: u64,
-    after: u64,
+    /// The ticks since the last cut, as a segment and as bytes.
+    open: Segment,
     ticks: Vec<u8>,
-    count: usize,
+    count: u64,
 }
 
 impl Cutter {
-    /// Begins behind a tick.
+    /// Begins after a tick.
     pub fn new(chain: u64, after: u64) -> Self {
-        Self { chain, after, ticks: Vec::new(), count: 0 }
+        Self { open: Segment::between(chain, after, after), ticks: Vec::new(), count: 0 }
     }
 
-    /// Adds a tick. Returns the segment with its ticks if the tick is the first of a later second.
+    /// Adds a tick. Returns the segment with its ticks if the tick ends one.
+    ///
+    /// # Panics
+    /// Unless the id rises, which [`Incoming`](crate::Incoming) has checked.
     pub fn push(&mut self, tick: &Tick<'_>) -> Option<(Segment, Vec<u8>)> {
+        assert!(tick.head.id > self.open.end, "no change is archived twice");
+        // A step of the clock ends a segment too, so the names show every step.
+        let is_other_second = tick.head.time_ms() / 1_000 != self.open.time_ms / 1_000;
+        self.open.end = tick.head.id;
+        self.open.time_ms = tick.head.time_ms();
         self.ticks.extend_from_slice(tick.bytes);
         self.count += 1;
-        let (chain, after, end) = (self.chain, self.after, tick.head.id);
-        (end / 1_000 > after / 1_000 || self.count == TICKS_MAX).then(|| {
-            (Segment { chain, after, end }, std::mem::replace(self, Self::new(chain, end)).ticks)
-        })
+        if !is_other_second && self.count < TICKS_MAX && self.ticks.len() < CUT_BYTES {
+            return None;
+        }
+        let segment = self.open;
+        self.open.after = segment.end;
+        self.count = 0;
+        Some((segment, std::mem::take(&mut self.ticks)))
     }
 }
 
@@ -113,11 +214,18 @@ mod tests {
     fn cut(ids: &[u64]) -> Vec<(Segment, Vec<u8>)> {
         let mut cutter = Cutter::new(7, 1_500);
         let push = |id: &u64| {
-            let (head, mut bytes) = (changes::Tick { id: *id, ..Default::default() }, Vec::new());
+            let head = changes::Tick { id: *id, ..Default::default() };
+            let mut bytes = Vec::new();
             push_item(Tag::Tick, 0, &[&to_json(&head), b"{}"], &mut bytes);
             cutter.push(&Tick::take(&mut &bytes[..]).expect("the tick is whole"))
         };
         ids.iter().filter_map(push).collect()
+    }
+
+    fn read(segment: Segment, file: &[u8], from: u64) -> Option<Vec<u64>> {
+        let mut ids = Vec::new();
+        segment.read(file, from, &mut |tick| ids.push(tick.head.id)).ok()?;
+        Some(ids)
     }
 
     #[test]
@@ -125,19 +233,30 @@ mod tests {
         let cuts = cut(&[1_600, 1_999, 2_050, 2_900, 14_000, 14_100]);
         let ids: Vec<_> = cuts.iter().map(|(it, _)| (it.after, it.end)).collect();
         assert_eq!(ids, [(1_500, 2_050), (2_050, 14_000)]);
-        assert_eq!(Segment::of_name(&cuts[1].0.name()), Some(cuts[1].0));
+        for segment in [cuts[1].0, Segment { time_ms: 9, ..cuts[1].0 }] {
+            assert_eq!(Segment::of_name(&segment.name()), Some(segment));
+        }
     }
 
     #[test]
     fn a_cut_or_flipped_or_misplaced_segment_is_refused() {
         let (segment, ticks) = cut(&[1_600, 2_000]).remove(0);
         let file = segment.encode(&ticks);
-        assert_eq!(segment.decode(&file).ok(), Some(ticks));
-        assert!(Segment { chain: 8, ..segment }.decode(&file).is_err());
+        assert_eq!(read(segment, &file, 1_500), Some(vec![1_600, 2_000]));
+        assert_eq!(read(Segment { chain: 8, ..segment }, &file, 1_500), None);
         for at in 0..file.len() {
             let mut flipped = file.clone();
             flipped[at] ^= 4;
-            assert!(segment.decode(&flipped).is_err() && segment.decode(&file[..at]).is_err());
+            assert_eq!(read(segment, &flipped, 1_500), None);
+            assert_eq!(read(segment, &file[..at], 1_500), None);
         }
+    }
+
+    #[test]
+    fn an_overlapping_segment_continues_only_at_one_of_its_ticks() {
+        let (segment, ticks) = cut(&[1_600, 2_000]).remove(0);
+        let file = segment.encode(&ticks);
+        assert_eq!(read(segment, &file, 1_600), Some(vec![2_000]));
+        assert_eq!(read(segment, &file, 1_601), None);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use flotilla_kv::changes::{ArchiveState, FOREIGN_TICK, KNOWN_TICK};
 use flotilla_kv::feed::{Tag, first_unit};
 
 use crate::tick::{ChangeId, Tick};
@@ -25,7 +26,7 @@ pub enum Start {
 }
 
 /// The cluster can't continue the stream at this point.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Gone {
     /// The reader was dropped, or has never begun.
     #[error("the cluster knows no such reader")]
@@ -44,6 +45,10 @@ pub struct Ack {
     pub change: Option<ChangeId>,
     /// The last tick that has reached its destination.
     pub stored: u64,
+    /// The last tick in an archiver's spool.
+    pub spooled: Option<u64>,
+    /// The state of an archiver's archive.
+    pub archive: Option<ArchiveState>,
 }
 
 /// The bytes of a stream that have arrived.
@@ -53,9 +58,11 @@ pub struct Incoming {
     buffer: Vec<u8>,
     start: usize,
     scanned: usize,
+    last_id: u64,
+    is_start_known: Option<bool>,
 }
 
-/// A tick can't be decoded.
+/// A tick can't be decoded, or is out of order.
 #[derive(Debug, thiserror::Error)]
 #[error("the node has sent a malformed tick")]
 pub struct MalformedTick;
@@ -92,11 +99,28 @@ impl Gone {
 impl fmt::Display for Ack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "REPLCONF ACK {} STORED {}", self.safe, self.stored)?;
+        if let Some(tick) = self.spooled {
+            write!(f, " SPOOLED {tick}")?;
+        }
+        if let Some(ArchiveState { place, interval_ms, restorable_ms }) = self.archive {
+            write!(f, " PLACE {place} INTERVAL {interval_ms} RESTORABLE {restorable_ms}")?;
+        }
         self.change.map_or(Ok(()), |id| write!(f, " CHANGE {id}"))
     }
 }
 
 impl Incoming {
+    /// Expects the ticks after this one.
+    pub fn after(tick: u64) -> Self {
+        Self { last_id: tick, ..Self::default() }
+    }
+
+    /// Whether the cluster has had that tick, once the node has said so. A node of version 0.3.0
+    /// says nothing, and its first tick counts as a yes.
+    pub fn is_start_known(&self) -> Option<bool> {
+        self.is_start_known
+    }
+
     /// Returns the buffer to which the next bytes must be appended.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         self.scanned -= self.start;
@@ -106,15 +130,24 @@ impl Incoming {
 
     /// Takes the next whole tick.
     pub fn next_tick(&mut self) -> Result<Option<Tick<'_>>, MalformedTick> {
-        while let Some((len, tag, _)) = first_unit(&self.buffer[self.scanned..]) {
+        while let Some((len, tag, words)) = first_unit(&self.buffer[self.scanned..]) {
             self.scanned += len;
             match tag {
-                // A heartbeat, between two ticks.
-                Tag::Mark => self.start = self.scanned,
+                // The answer about the start, or a heartbeat. Both stand between two ticks.
+                Tag::Mark => {
+                    self.start = self.scanned;
+                    if let Some(word @ (KNOWN_TICK | FOREIGN_TICK)) = words.name() {
+                        self.is_start_known = Some(word == KNOWN_TICK);
+                    }
+                }
                 Tag::Tick => {
                     let start = std::mem::replace(&mut self.start, self.scanned);
                     let tick = Tick::take(&mut &self.buffer[start..self.scanned]);
-                    return tick.ok_or(MalformedTick).map(Some);
+                    // A repeated tick would be replayed twice.
+                    let tick = tick.filter(|it| it.head.id > self.last_id).ok_or(MalformedTick)?;
+                    self.last_id = tick.head.id;
+                    self.is_start_known.get_or_insert(true);
+                    return Ok(Some(tick));
                 }
                 _ => {}
             }

@@ -20,6 +20,18 @@ pub struct ChangeId {
     pub number: u64,
 }
 
+impl ChangeId {
+    /// The lowest id after all changes of a tick.
+    pub fn after(tick: u64) -> Self {
+        Self { tick: tick + 1, number: 0 }
+    }
+
+    /// The highest tick that can have a change before this id.
+    pub fn last_tick(self) -> u64 {
+        if self.number == 0 { self.tick - 1 } else { self.tick }
+    }
+}
+
 impl fmt::Display for ChangeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.tick, self.number)
@@ -98,7 +110,7 @@ impl<'a> Tick<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// The commands, and the losses that they imply.
+    /// The commands and the losses that they imply, or users and settings.
     pub fn items(self) -> impl Iterator<Item = (Tag, Args<'a>)> {
         let mut rest = self.items;
         std::iter::from_fn(move || take_item(&mut rest)).filter(|(tag, _)| !tag.ends_unit())
@@ -106,7 +118,8 @@ impl<'a> Change<'a> {
 
     /// The commands alone.
     pub fn commands(self) -> impl Iterator<Item = Args<'a>> {
-        self.items().filter(|(tag, _)| *tag != Tag::Loss).map(|(_, command)| command)
+        let commands = self.items().filter(|(tag, _)| !matches!(tag, Tag::Loss | Tag::Settings));
+        commands.map(|(_, command)| command)
     }
 
     /// The change's `FLUSHALL`, or its `FLUSHDB` of this database or of any.

@@ -13,6 +13,18 @@ pub fn that_end() -> Vec<i32> {
     signals
 }
 
+/// Calls `stop` on another thread at the first of these signals. A second one ends the process.
+pub fn on_end(stop: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    let mut signals = signal_hook::iterator::Signals::new(that_end())?;
+    std::thread::spawn(move || {
+        let mut signals = signals.forever();
+        signals.next();
+        std::thread::spawn(stop);
+        signals.for_each(|signal| _ = signal_hook::low_level::emulate_default_handler(signal));
+    });
+    Ok(())
+}
+
 /// Whether a process ignores a signal, according to its status file: bit 0 is signal 1 [proc(5)].
 fn ignores(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -27,9 +27,23 @@ pub struct Status {
     /// Refresh the output whenever nodes change, or replicas or keys move, until Ctrl-C
     #[arg(long, conflicts_with = "wait")]
     pub(crate) watch: bool,
+    /// Let the exit code and --wait tell about this, instead of the nodes
+    #[arg(long, value_name = "WHAT", conflicts_with = "watch")]
+    pub(crate) check: Option<Check>,
+    /// With --check archive: the greatest age of the newest restorable moment [default: 30s plus
+    /// the archiver's --interval]
+    #[arg(long, value_name = "DURATION", requires = "check", value_parser = units::seconds)]
+    pub(crate) max_age: Option<u32>,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// The subject of `flotilla status --check`.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Check {
+    /// The cluster has an archive, and each archive can restore a recent moment
+    Archive,
 }
 
 /// `flotilla stay`, and a part of `flotilla leave`
@@ -159,6 +173,15 @@ pub struct Backup {
     /// With --follow: delete old files although --keep is as short as 7 (seconds) or 1m (a minute)
     #[arg(short, long, requires = "follow")]
     pub(crate) yes: bool,
+    /// With --follow: the time between two uploads, from 1s to 10m. A longer one saves requests,
+    /// and the archive lags more
+    #[arg(long, default_value = "1s", value_name = "DURATION", requires = "follow")]
+    #[arg(value_parser = units::seconds)]
+    pub(crate) interval: u32,
+    /// With --follow: continue the archive although this cluster looks like a clone of its cluster,
+    /// or --name has changed. Pass it once; it never displaces a running archiver
+    #[arg(long, requires = "follow")]
+    pub(crate) take_over: bool,
     /// With --follow: the archiver's name in the cluster. Each archive needs its own
     #[arg(long, default_value = "archive", value_parser = archive::name, requires = "follow")]
     pub(crate) name: String,
@@ -185,6 +208,10 @@ pub struct Backup {
     /// Verify the backup or archive at URL instead of taking a backup; needs no cluster
     #[arg(long, value_name = "URL", conflicts_with_all = ["at", "to", "mib_per_second"])]
     pub(crate) verify: Option<PathBuf>,
+    /// With --verify: rebuild the newest moment as a restore would, and print its number of keys
+    /// and the time taken. Reads only the files that this moment needs
+    #[arg(long, requires = "verify", conflicts_with_all = ["to", "list"])]
+    pub(crate) drill: bool,
     /// Maximum rate at which a node sends its data, in MiB per second
     #[arg(long, default_value_t = 64, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1024))]
@@ -200,14 +227,15 @@ pub struct Restore {
     /// Directory or s3://BUCKET/PATH that holds the backup or the archive
     #[arg(long, value_name = "URL")]
     pub(crate) from: PathBuf,
-    /// Restore this moment of an archive, such as 2026-03-01T14:05:00Z or '10m ago'
-    /// [default: its end]
-    #[arg(long, value_parser = archive::time, group = "moment")]
-    pub(crate) time: Option<u64>,
+    /// Restore this moment of an archive, such as 2026-03-01T14:05:00Z, '2026-03-01 14:05:00 UTC',
+    /// Unix seconds or '10m ago' [default: its end]
+    #[arg(long, group = "moment")]
+    pub(crate) time: Option<archive::Time>,
     /// Restore the moment before the change with this id; `flotilla changes` prints ids
     #[arg(long, value_name = "ID", group = "moment")]
     pub(crate) before: Option<flotilla_archive::ChangeId>,
-    /// Restore the moment before the archive's last FLUSHALL or FLUSHDB
+    /// Restore the moment before the archive's last FLUSHALL or FLUSHDB. Several flushes in a row
+    /// are listed instead
     #[arg(long, group = "moment")]
     pub(crate) before_flush: bool,
     /// Restore only the keys that match this pattern, into a cluster that may be in use. May be
@@ -229,7 +257,8 @@ pub struct Restore {
     pub(crate) at: String,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
-    /// Restart an interrupted restore of this backup; the earlier restore must no longer be running
+    /// Restart an interrupted restore of this backup, with the moment that it has chosen; the
+    /// earlier restore must no longer be running
     #[arg(long)]
     pub(crate) again: bool,
     /// Leave the new cluster's users and passwords as they are

@@ -18,7 +18,8 @@ use flotilla_cli::routes::Route;
 use flotilla_server::{Health, MoveStatus, NodeStatus, Status as NodeSays};
 use flotilla_shard::MemberState;
 
-use crate::arguments::Status;
+use crate::archive;
+use crate::arguments::{Check, Status};
 use crate::sharding::{self, Summary};
 use crate::upgrade::standing;
 use crate::view::{ClusterView, NodeView, ShardView};
@@ -39,22 +40,32 @@ pub(crate) const IF_MAJORITY_IS_LOST: &str = "if the other nodes are lost for go
 
 /// Runs the subcommand. Exits with 0 only if any one node may be stopped. Exits with 1 if a node is
 /// unreachable, not ready or out of space, a shard has no leader, or a replica has not caught up.
+/// With `--check`, only that check counts.
 pub fn run(status: &Status) -> anyhow::Result<ExitCode> {
     let until = Instant::now() + Duration::from_secs(status.wait.unwrap_or(0).into());
     let login = status.login.read()?;
     if status.watch {
         return watch(status, &login);
     }
+    let archive_failure =
+        |view: &ClusterView| archive::health::failure(&view.readers, status.max_age);
+    let passes = |view: &ClusterView| match status.check {
+        Some(Check::Archive) => archive_failure(view).is_none(),
+        None => view.is_well(),
+    };
     let mut view = loop {
         let looked = look_for_a_moment(&status.at, &login);
-        if looked.as_ref().is_ok_and(ClusterView::is_well) || Instant::now() >= until {
+        if looked.as_ref().is_ok_and(passes) || Instant::now() >= until {
             break looked?;
         }
         thread::sleep(WAIT_EVERY);
     };
     add_sharding(&mut view, &login);
     show(&view, status.json)?;
-    Ok(if view.is_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    if let (Some(Check::Archive), Some(failure)) = (status.check, archive_failure(&view)) {
+        bail!(failure);
+    }
+    Ok(if passes(&view) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Adds the placement of keys if a node tells it. Returns whether the user may ask for it.
@@ -123,6 +134,7 @@ pub(crate) fn progress(view: &ClusterView) -> Vec<String> {
 /// The sick nodes, the failures that the cluster would survive, and the verdict, a line each.
 fn health(view: &ClusterView) -> String {
     let mut lines: Vec<String> = view.health.findings.iter().map(|it| it.text.clone()).collect();
+    lines.extend(archive::health::lines(&view.readers));
     match view.tolerance() {
         None => lines.push(Health::UNKNOWN_TOLERANCE.to_owned()),
         Some(tolerance) if tolerance.stopped_shards.is_empty() => lines.extend(tolerance.lines),

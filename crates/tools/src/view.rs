@@ -34,6 +34,8 @@ pub(crate) struct ClusterView {
     pub(crate) planner_notes: Vec<String>,
     /// The placement of keys. Only `status` asks for it, and the user may lack the permission.
     pub(crate) sharding: Option<Summary>,
+    /// The archivers and other named readers, as the leader of shard 0 knows them.
+    pub(crate) readers: Vec<flotilla_node::ReaderStatus>,
 }
 
 /// One node.
@@ -161,6 +163,7 @@ impl ClusterView {
         let (nodes, cluster) =
             newest.map(|status| (status.nodes.clone(), status.cluster.clone())).unwrap_or_default();
         let shards: Vec<_> = shard_ids(said).map(|shard| ShardView::merge(shard, said)).collect();
+        let meta_leader = shards.first().and_then(|meta| said.get(&meta.leader?));
         Self {
             cluster,
             epoch: newest_slots(said).map_or(0, |status| status.epoch),
@@ -172,6 +175,7 @@ impl ClusterView {
             moves,
             planner_notes: said.values().flat_map(|it| it.planner_notes.clone()).collect(),
             sharding: None,
+            readers: meta_leader.or(newest).map(|it| it.readers.clone()).unwrap_or_default(),
         }
     }
 

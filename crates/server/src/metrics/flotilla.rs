@@ -114,8 +114,10 @@ fn readers(report: &Report, to: &mut Families<'_>) -> fmt::Result {
     let each = |value: fn(&ReaderStatus) -> u64| {
         report.status.readers.iter().map(move |it| (label("reader", &it.name), value(it)))
     };
-    let help = "Age of the oldest change that an archiver or another named reader has not stored";
+    let help = "Age of an archive's newest restorable moment, or of another reader's last change";
     to.gauges("flotilla_reader_lag_seconds", help, each(|it| it.lag_ms / 1_000))?;
+    let help = "Time that an archiver lets pass between two uploads";
+    to.gauges("flotilla_reader_interval_seconds", help, each(|it| it.interval_ms / 1_000))?;
     let help = "Whether the cluster has dropped changes that such a reader lacks";
     to.gauges("flotilla_reader_lost", help, each(|it| it.lost.into()))
 }

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_archive::{Archiver, Base, Catalog, Change, ChangeFilter, ChangeId, Segment, Tick};
+use flotilla_archive::{
+    Archiver, Base, Catalog, Change, ChangeFilter, ChangeId, Point, Segment, Tick,
+};
 use flotilla_kv::changes::Indexes;
 use flotilla_kv::feed::Tag;
 use flotilla_kv::keyspace::DATABASES;
@@ -27,6 +29,7 @@ const AFTER_ALL: ChangeId = ChangeId { tick: u64::MAX, number: 0 };
 pub(super) struct Archive {
     catalog: Catalog,
     segments: BTreeMap<Segment, Vec<u8>>,
+    ticks: BTreeMap<Point, Vec<u8>>,
     backups: BTreeMap<Base, Backup>,
     /// The entries that were committed by some true times.
     commits: Vec<(u64, Indexes)>,
@@ -45,10 +48,13 @@ impl Archive {
     }
 
     pub(super) fn put(&mut self, segment: Segment, file: &[u8]) -> Result<(), String> {
-        let start = Segment { end: 0, ..segment };
-        let next = self.segments.range(start..).next();
-        let twin = next.filter(|(it, _)| (it.chain, it.after) == (start.chain, start.after));
-        if twin.is_some_and(|(_, known)| known != file) {
+        let mut differs = false;
+        segment.read(file, segment.after, &mut |tick| {
+            let place = Point { chain: segment.chain, tick: tick.head.id };
+            differs |=
+                *self.ticks.entry(place).or_insert_with(|| tick.bytes.to_vec()) != tick.bytes;
+        })?;
+        if differs {
             return Err(format!("{} differs from an earlier segment", segment.name()));
         }
         self.catalog.segments.insert(segment, file.len() as u64);
@@ -57,24 +63,31 @@ impl Archive {
     }
 
     pub(super) fn last_segment(&self) -> Option<Segment> {
-        let start = self.catalog.bases.last().map(|base| Segment::start_of(base.chain));
-        self.segments.keys().next_back().copied().max(start)
+        let start =
+            self.catalog.bases.last().map(|it| Segment::between(it.chain, it.after, it.after));
+        self.segments.keys().copied().chain(start).max_by_key(|segment| segment.finish())
+    }
+
+    /// Whether the store has had a tick, or the place is the start of a chain.
+    pub(super) fn has(&self, place: Point) -> bool {
+        place.tick <= place.chain || self.ticks.contains_key(&place)
     }
 
     /// Takes a base if the chain needs one, and now and then. Then deletes old files.
     pub(super) fn keep_up(&mut self, cluster: &mut Cluster, archiver: &mut Archiver) {
-        let Some(head) = archiver.head() else { return };
-        let last = self.catalog.last_base(head.chain).map(|(base, _)| base.after);
-        if last.is_none_or(|after| after < head.end && cluster.random.chance(10)) {
+        let Some(start) = archiver.base_start() else { return };
+        let Point { chain, tick } = start;
+        archiver.on_checked(&self.catalog.restorable());
+        let is_new = self.catalog.bases.iter().all(|base| base.start() != start);
+        if is_new && (!archiver.is_whole() || cluster.random.chance(10)) {
             let Some(backup) = Backup::take(cluster) else { return };
-            let base = Base { chain: head.chain, after: head.end, time_ms: head.end, bytes: 0 };
+            let base = Base { chain, after: tick, time_ms: tick, bytes: 0 };
             self.backups.insert(base, backup);
-            self.catalog.bases = self.backups.keys().cloned().collect();
-            if cluster.random.chance(20) && !self.delete_before(head.end.saturating_sub(KEEP_MS)) {
+            self.catalog.bases = self.backups.keys().copied().collect();
+            if cluster.random.chance(20) && !self.delete_before(tick.saturating_sub(KEEP_MS)) {
                 cluster.fail("the archiver has deleted a time that it must keep".to_owned());
             }
         }
-        archiver.on_base(head.chain);
     }
 
     /// Restores the moment of each base of a chain, and the present, from the first base.
@@ -83,8 +96,10 @@ impl Archive {
         let (base, first) = bases.next().ok_or("there is no base")?;
         let present = Backup::take(cluster).ok_or("no backup succeeds")?;
         let mut ticks = Vec::new();
-        for segment in self.catalog.segments_after(base.chain, base.after) {
-            ticks.extend(segment.decode(&self.segments[&segment])?);
+        let mut from = base.after;
+        for segment in self.catalog.segments_after(base.start()) {
+            segment.read(&self.segments[&segment], from, &mut |tick| ticks.extend(tick.bytes))?;
+            from = segment.end;
         }
         let changes = self.changes_after(first, &ticks, cluster.time_error_ms())?;
         // A restore names the streams that lose their producers. None keeps its count of
@@ -135,14 +150,14 @@ impl Archive {
 
     /// Returns whether `first_ms` can be restored as before.
     fn delete_before(&mut self, first_ms: u64) -> bool {
-        let can_restore = |it: &Catalog| it.bases_for(first_ms, AFTER_ALL).next().is_some();
+        let end = ChangeId::after(first_ms);
+        let can_restore = |it: &Catalog| it.restorable().bases_for(end).next().is_some();
         let could_restore = can_restore(&self.catalog);
-        if let Some(kept) = self.catalog.oldest_kept(first_ms).cloned() {
-            let start = Segment { chain: kept.chain, after: kept.after, end: 0 };
+        if let Some(&kept) = self.catalog.restorable().oldest_kept(first_ms, u64::MAX, 1) {
             self.backups = self.backups.split_off(&kept);
-            self.segments = self.segments.split_off(&start);
+            self.segments.retain(|segment, _| segment.finish() > kept.start());
             self.catalog.bases.retain(|base| *base >= kept);
-            self.catalog.segments = self.catalog.segments.split_off(&start);
+            self.catalog.segments.retain(|segment, _| segment.finish() > kept.start());
         }
         can_restore(&self.catalog) == could_restore
     }

@@ -1,14 +1,14 @@
 //! The archiver (P38), with a spool and a store in memory. The process is killed, the spool is
 //! lost, and the store is down or loses its replies.
 //!
-//! - A segment's name always means the same bytes.
+//! - A tick's id always means the same bytes, and the cluster knows each tick that it has sent.
 //! - The archiver calls only those ticks stored that the store has.
 //! - A chain ends only with a spool that was acknowledged and then lost.
 //! - [`super::archive`] checks the restores.
 
 use std::collections::BTreeMap;
 
-use flotilla_archive::{Archiver, Cutter, Gone, Incoming, Segment, Start, continuation};
+use flotilla_archive::{Archiver, Cutter, Gone, Incoming, Point, Segment, Start, continuation};
 use flotilla_node::PortKind;
 use flotilla_resp::Value;
 
@@ -23,7 +23,7 @@ use crate::network::{Party, Piece};
 const PACE: Micros = 100 * MILLI;
 /// The archiver leaves a node that has been silent for this long.
 const SILENCE_MAX: Micros = 2 * SECOND;
-/// The spool's segments are acknowledged after this time at the earliest.
+/// Below feature level 4, spooled segments are acknowledged after this time at the earliest.
 const TRUSTED_AFTER: Micros = 3 * SECOND - MILLI;
 
 /// The archiver of a run.
@@ -43,6 +43,8 @@ pub(crate) struct ArchiverClient {
     open_starts: u64,
     /// Whether a spool was lost with an old segment in it.
     may_have_hole: bool,
+    /// Whether the archiver counts on the cluster to keep the changes that are only spooled.
+    keeps_spooled: bool,
 }
 
 impl ArchiverClient {
@@ -63,6 +65,7 @@ impl ArchiverClient {
             chain: 0,
             open_starts: 0,
             may_have_hole: false,
+            keeps_spooled: cluster.random.chance(70),
         })
     }
 
@@ -82,9 +85,9 @@ impl ArchiverClient {
         let machine = cluster.random.position(cluster.machines.len());
         self.poller.connect(cluster, machine, PortKind::Plain);
         if self.stream.is_some() {
-            let ack = self.archiver.ack(cluster.now / MILLI);
-            let is_claimed = |it: &Segment| it.chain == self.chain && it.end <= ack.stored;
-            if self.spool.keys().any(is_claimed) {
+            let ack = self.archiver.ack(cluster.now / MILLI, self.keeps_spooled);
+            let is_stored = |head| self.archive.has(Point { tick: ack.stored, ..head });
+            if !self.archiver.head().is_none_or(is_stored) {
                 cluster.fail(format!("the archiver sends {ack}, but has not stored that tick"));
             }
             self.poller.tell(cluster, format!("{ack}\r\n").as_bytes());
@@ -123,7 +126,7 @@ impl ArchiverClient {
         let is_trusted = self.spool.values().any(|(_, since)| since + TRUSTED_AFTER <= cluster.now);
         if cluster.random.chance(if is_trusted { 10 } else { 1 }) {
             self.spool.clear();
-            self.may_have_hole |= is_trusted;
+            self.may_have_hole |= is_trusted && !self.keeps_spooled;
             return self.restart(cluster);
         }
         match cluster.random.between(0, 49) {
@@ -139,21 +142,25 @@ impl ArchiverClient {
         let spooled = self.spool.iter().map(|(segment, (file, _))| (*segment, file.len() as u64));
         (self.stream, self.archiver) =
             (None, Archiver::new(spooled.collect(), cluster.now / MILLI));
-        if self.archiver.head().is_none() {
-            self.archiver.continue_behind(self.archive.last_segment());
+        if let Some(last) = self.archive.last_segment() {
+            self.archiver.continue_after(last);
         }
     }
 
     fn upload(&mut self, cluster: &mut Cluster) {
-        while let Some(segment) = self.archiver.next_upload() {
-            let Some((file, _)) = self.spool.get(&segment) else { return };
-            if let Err(wrong) = self.archive.put(segment, file) {
+        loop {
+            let upload = self.archiver.next_upload();
+            let Some(whole) = upload.iter().copied().reduce(Segment::join) else { return };
+            let blocks = upload.iter().flat_map(|segment| {
+                segment.blocks(&self.spool[segment].0).expect("the spool damages no file")
+            });
+            if let Err(wrong) = self.archive.put(whole, &whole.file_of(&Vec::from_iter(blocks))) {
                 return cluster.fail(format!("the archiver: {wrong}"));
             } else if cluster.is_in_fault_phase() && cluster.random.chance(30) {
                 return;
             }
-            self.spool.remove(&segment);
-            self.archiver.on_stored();
+            self.spool.retain(|segment, _| !upload.contains(segment));
+            self.archiver.on_stored(&upload);
         }
     }
 
@@ -176,10 +183,12 @@ impl ArchiverClient {
         while let Some(tick) = incoming.next_tick().map_err(|it| it.to_string())? {
             if let Some((segment, ticks)) = cutter.push(&tick) {
                 let file = segment.encode(&ticks);
-                let sizes = [file.len(), ticks.len()].map(|len| len as u64);
+                self.archiver.on_spooled(segment, file.len() as u64, cluster.now / MILLI);
                 self.spool.insert(segment, (file, cluster.now));
-                self.archiver.on_spooled(segment, sizes, cluster.now / MILLI);
             }
+        }
+        if incoming.is_start_known() == Some(false) {
+            return Err("the cluster denies a tick that it has sent".to_owned());
         }
         Ok(())
     }
@@ -191,7 +200,8 @@ impl ArchiverClient {
         } else {
             cluster.counters.archives_continued += 1;
         }
-        self.stream = Some((Incoming::default(), self.archiver.on_linked(chain, after)));
+        let cutter = self.archiver.on_linked(Point { chain, tick: after });
+        self.stream = Some((Incoming::after(after), cutter));
     }
 
     /// A start that got no answer may still replace the reader.
@@ -201,7 +211,7 @@ impl ArchiverClient {
             return Err(format!("{gone}, although no acknowledged segment was lost"));
         }
         cluster.counters.chains_ended += 1;
-        self.archiver.continue_behind(self.archive.last_segment());
+        self.archiver.end_chain();
         Ok(())
     }
 }

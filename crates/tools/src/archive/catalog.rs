@@ -1,201 +1,312 @@
-//! Lists the files of an archive, reads its segments, and names its faults.
+//! Lists the files of an archive, reads them, and keeps the damaged ones out of the catalog.
 
-use std::fmt::Write as _;
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use flotilla_archive::{Base, Catalog, Segment, Span, Tick};
+use anyhow::{Context as _, bail};
+use flotilla_archive::{Base, Catalog, Point, Segment, Tick};
 use flotilla_cli::progress::Progress;
 use flotilla_server::utc;
-use serde::{Deserialize, Serialize};
 
-use super::store::Store;
-use crate::backup::{MANIFEST, Manifest};
+use super::record::{self, Record};
+use super::store::{Damaged, Fetched, Listed, REQUESTS_MAX, Store, Versioned};
+use crate::backup::{MANIFEST, Manifest, check};
 
-const IDENTITY: &str = "archive.json";
-const FORMAT: u64 = 1;
-/// The most segments that are fetched at once, and their size unless one is larger.
-const FETCHED_MAX: usize = 32;
+/// The size of the segments that are fetched at once, unless one is larger.
 const FETCHED_BYTES_MAX: u64 = 32 << 20;
+/// A place before all others, and one after all.
+pub(super) const FIRST: Point = Point { chain: 0, tick: 0 };
+pub(super) const LAST: Point = Point { chain: u64::MAX, tick: u64::MAX };
 
-#[derive(Serialize, Deserialize)]
-struct Identity {
-    format: u64,
-    cluster: String,
+/// Takes a tick, and says whether it wants more.
+pub(super) type Visitor<'a> = dyn FnMut(&Tick<'_>) -> anyhow::Result<ControlFlow<()>> + 'a;
+/// The manifests that were read, by their files.
+pub(super) type Manifests = BTreeMap<Listed, Manifest>;
+
+/// An archive as a reader has found it.
+pub(crate) struct Archive<'a> {
+    pub(super) store: &'a Store,
+    pub(super) record: Option<Record>,
+    pub(super) record_file: Option<Versioned>,
+    /// The cluster's id, from the record or else from the newest base.
+    pub(super) cluster: Option<String>,
+    pub(super) catalog: Catalog,
+    /// The files of all bases, also of incomplete ones.
+    pub(super) base_files: BTreeMap<Point, Vec<Listed>>,
+    /// The missing or damaged files of bases, and the damaged segments, a line each.
+    pub(super) damaged_bases: Vec<String>,
+    pub(super) damaged_segments: BTreeMap<Segment, String>,
+    chains: Vec<u64>,
+    /// The time of the process and the time of day at which the look began.
+    pub(super) opened_at: Duration,
+    pub(super) opened_ms: u64,
 }
 
-/// Whether a store holds an archive.
+/// Whether a store holds an archive, or the remains of one.
 pub(crate) fn is_archive(store: &Store) -> anyhow::Result<bool> {
-    Ok(cluster_of(store)?.is_some())
-}
-
-/// Makes an empty store the archive of a cluster, or checks that it is that. The inner error is
-/// final.
-pub(super) fn claim(store: &Store, cluster: &str) -> anyhow::Result<anyhow::Result<()>> {
-    let refusal = match cluster_of(store)? {
-        Some(owner) if owner == cluster => return Ok(Ok(())),
-        Some(owner) => format!("is the archive of another cluster, {owner}"),
-        None if store.get(MANIFEST)?.is_some() => "holds a single backup".to_owned(),
-        None => {
-            let identity = Identity { format: FORMAT, cluster: cluster.to_owned() };
-            return store.put(IDENTITY, serde_json::to_vec(&identity)?).map(Ok);
-        }
-    };
-    Ok(Err(anyhow::anyhow!("{} {refusal}: choose another path", store.shown)))
-}
-
-fn cluster_of(store: &Store) -> anyhow::Result<Option<String>> {
-    let Some(text) = store.get(IDENTITY)? else { return Ok(None) };
-    let damaged = || format!("{} is damaged", store.place_of(IDENTITY));
-    let Identity { format, cluster } = serde_json::from_slice(&text).with_context(damaged)?;
-    ensure!(format == FORMAT, "{} has format {format}; this version knows {FORMAT}", store.shown);
-    Ok(Some(cluster))
-}
-
-/// The last segment of the newest chain, found without listing all files. A base may be stored
-/// before the first segment; the chain then ends at its start.
-pub(super) fn last_segment(store: &Store) -> anyhow::Result<Option<Segment>> {
-    let chains = store.folders("")?.into_iter();
-    let newest = chains.filter_map(|folder| Some((folder.parse().ok()?, folder))).max();
-    let Some((chain, folder)) = newest else { return Ok(None) };
-    for hour in store.folders(&format!("{folder}/log"))?.iter().rev() {
-        let last = store.files(hour)?.iter().filter_map(|(it, _)| Segment::of_name(it)).max();
-        if last.is_some() {
-            return Ok(last);
-        }
+    if store.get(record::FILE)?.is_some() {
+        return Ok(true);
     }
-    Ok(Some(Segment::start_of(chain)))
+    Ok(store.get(MANIFEST)?.is_none() && !chains_in(store)?.is_empty())
 }
 
-/// The chain, the tick and the file's own name, if a file belongs to a base.
-pub(super) fn base_file(name: &str) -> Option<(u64, u64, &str)> {
-    let [chain, "base", after, file] = name.split('/').collect::<Vec<_>>()[..] else { return None };
-    Some((chain.parse().ok()?, after.parse().ok()?, file))
-}
+impl<'a> Archive<'a> {
+    /// Finds the bases of an archive that must exist. Lists no segments yet.
+    pub(super) fn open(store: &'a Store) -> anyhow::Result<Self> {
+        let archive = Self::look(store, &mut Manifests::new())?;
+        if archive.record_file.is_none() && archive.chains.is_empty() {
+            bail!("{} holds no archive: it has no {}", store.shown, record::FILE);
+        }
+        Ok(archive)
+    }
 
-/// The base with this manifest.
-pub(super) fn base_of(chain: u64, after: u64, manifest: &Manifest) -> Base {
-    let least_ms = super::time(&manifest.ended).unwrap_or(0).max(after);
-    let time_ms = manifest.shards.iter().map(|it| it.clock_ms).fold(least_ms, u64::max);
-    Base { chain, after, time_ms, bytes: manifest.copies().map(|it| it.file_bytes).sum() }
-}
-
-impl Store {
-    /// Lists an archive, and reads the manifests.
-    pub(super) fn catalog(&self) -> anyhow::Result<Catalog> {
-        let missing = || format!("{} holds no archive: it has no {IDENTITY}", self.shown);
-        let cluster = cluster_of(self)?.with_context(missing)?;
-        let mut catalog = Catalog::default();
-        for (name, bytes) in self.files("")? {
-            if let Some(segment) = Segment::of_name(&name) {
-                catalog.segments.insert(segment, bytes);
-            } else if let Some((chain, after, MANIFEST)) = base_file(&name) {
-                match self.manifest(&Base::folder_of(chain, after)) {
-                    Ok(manifest) if manifest.cluster != cluster => {
-                        catalog
-                            .damage
-                            .push(format!("{} is of another cluster", self.place_of(&name)));
-                    }
-                    Ok(manifest) => catalog.bases.push(base_of(chain, after, &manifest)),
-                    Err(error) => catalog.damage.push(format!("{error:#}")),
-                }
+    /// Like `open`, also for an empty store. Reads only the manifests that are not `known`.
+    pub(super) fn look(store: &'a Store, known: &mut Manifests) -> anyhow::Result<Self> {
+        // The evidence is read before the segments, so a running archiver causes no gap.
+        let (record_file, record) = Record::read(store)?;
+        let evidence = record.as_ref().map_or(FIRST, Record::end);
+        let mut archive = Self {
+            store,
+            cluster: record.as_ref().map(|record| record.cluster.clone()),
+            record,
+            record_file,
+            catalog: Catalog { evidence, ..Catalog::default() },
+            base_files: BTreeMap::new(),
+            damaged_bases: Vec::new(),
+            damaged_segments: BTreeMap::new(),
+            opened_at: store.host.now(),
+            opened_ms: store.host.wall_ms(),
+            chains: chains_in(store)?,
+        };
+        let folders: Vec<_> = archive.chains.iter().map(|it| format!("{it:013}/base")).collect();
+        for file in store.files(&folders)? {
+            if let Some(start) = place_in(&file.0) {
+                archive.base_files.entry(start).or_default().push(file);
             }
         }
-        Ok(catalog)
+        archive.read_manifests(known)?;
+        Ok(archive)
     }
 
-    /// The damaged files, and the gaps between segments.
-    pub(super) fn faults(&self, catalog: &Catalog) -> Vec<String> {
-        let pairs = catalog.segments.keys().zip(catalog.segments.keys().skip(1));
-        let gaps = pairs.filter(|(one, next)| one.chain == next.chain && one.end < next.after);
-        let gaps = gaps.map(|(one, next)| Segment { after: one.end, end: next.after, ..*one });
-        let names = gaps.map(|gap| (gap, self.place_of(&gap.name())));
-        let missing =
-            names.filter(|(_, name)| !catalog.damage.iter().any(|it| it.starts_with(name)));
-        let missing = missing.map(|(Segment { after, end, .. }, name)| {
-            format!("{name} is missing, or the files of its time: {} to {}", utc(after), utc(end))
-        });
-        catalog.damage.iter().cloned().chain(missing).collect()
-    }
-
-    /// The spans and the faults, a line each.
-    pub(super) fn describe(&self, catalog: &Catalog) -> String {
-        let spans = catalog.spans();
-        let mut text = if spans.is_empty() {
-            "the archive has no complete base, so nothing can be restored".to_owned()
-        } else {
-            "these times can be restored:".to_owned()
-        };
-        for Span { first_ms, last_ms } in spans {
-            _ = write!(text, "\n  {} to {}", utc(first_ms), utc(last_ms));
+    /// Adds the segments between two places to the catalog, and perhaps some more.
+    pub(super) fn list(&mut self, range: RangeInclusive<Point>) -> anyhow::Result<()> {
+        let chains = range.start().chain..=range.end().chain;
+        let chains = self.chains.iter().filter(|chain| chains.contains(chain));
+        let logs: Vec<_> = chains.map(|chain| format!("{chain:013}/log")).collect();
+        let mut hours = self.store.folders(&logs)?;
+        hours.retain(|hour| place_in(hour).is_some_and(|start| start <= *range.end()));
+        // A segment lies in the hour of its start, and may reach far beyond that hour.
+        let begun = hours.partition_point(|hour| place_in(hour) <= Some(*range.start()));
+        let hours = &hours[begun.saturating_sub(2)..];
+        self.list_hours(hours)?;
+        // A listing is no snapshot: of two new files, a directory may show only the second.
+        let newest = &hours[hours.len().saturating_sub(2)..];
+        let recent = newest.first().and_then(|hour| place_in(hour)).unwrap_or(LAST);
+        if self.catalog.restorable().gaps.iter().any(|gap| gap.start() >= recent) {
+            self.list_hours(newest)?;
         }
-        self.faults(catalog).iter().for_each(|fault| _ = write!(text, "\n{fault}"));
-        text
+        Ok(())
     }
 
-    /// Reads segments in this order, and passes on their ticks. A damaged segment leaves the
-    /// catalog, and is a [`Damaged`] error.
+    /// The furthest segment, found without listing all. For a chain with only a base, an empty one.
+    pub(super) fn last_segment(&mut self) -> anyhow::Result<Option<Segment>> {
+        let Some(&chain) = self.chains.last() else { return Ok(None) };
+        self.list(Point { chain, tick: u64::MAX }..=LAST)?;
+        let all = self.catalog.segments.keys().copied().chain([Segment::start_of(chain)]);
+        Ok(all.max_by_key(|segment| segment.finish()))
+    }
+
+    /// Fetches and verifies a base. A damaged one leaves the catalog, and is a [`Damaged`] error.
+    pub(super) fn fetch_base(
+        &mut self,
+        base: Base,
+        progress: &mut Progress,
+    ) -> anyhow::Result<(Fetched, Manifest)> {
+        let place = self.store.place_of(&base.folder());
+        let text = match self.store.fetch_backup(&base.folder(), progress) {
+            Ok(fetched) => match check(&fetched.directory, progress) {
+                Ok(manifest) => return Ok((fetched, manifest)),
+                Err(error) => {
+                    check_readable(&fetched).with_context(|| format!("can't read {place}"))?;
+                    format!("{place}: {error:#}")
+                }
+            },
+            Err(error) => error.downcast::<Damaged>()?.0,
+        };
+        self.catalog.bases.retain(|known| *known != base);
+        self.damaged_bases.push(text.clone());
+        bail!(Damaged(text))
+    }
+
+    /// Reads segments in this order, and passes on each tick after `from` once. A damaged segment
+    /// leaves the catalog, and is a [`Damaged`] error.
     pub(super) fn visit(
-        &self,
-        (catalog, progress): (&mut Catalog, &mut Progress),
+        &mut self,
+        mut from: Point,
         mut segments: &[Segment],
-        visit: &mut dyn FnMut(&Tick<'_>) -> anyhow::Result<ControlFlow<()>>,
+        progress: &mut Progress,
+        visit: &mut Visitor<'_>,
     ) -> anyhow::Result<()> {
         while let Some(first) = segments.first() {
-            progress.show(|| format!("reading the changes of {}", utc(first.after)));
-            let mut bytes = 0;
-            let fit = segments.iter().take(FETCHED_MAX).take_while(|segment| {
-                bytes += catalog.segments.get(segment).unwrap_or(&0);
-                bytes <= FETCHED_BYTES_MAX
-            });
-            let batch = segments.split_off(..fit.count().max(1)).unwrap_or_default();
-            let names: Vec<String> = batch.iter().map(|segment| segment.name()).collect();
-            for (segment, file) in batch.iter().zip(self.get_all(&names)) {
-                let ticks = match file?.ok_or("it has vanished").and_then(|it| segment.decode(&it))
-                {
-                    Ok(ticks) => ticks,
-                    Err(error) => {
-                        catalog.segments.remove(segment);
-                        let text =
-                            format!("{} is damaged: {error}", self.place_of(&segment.name()));
-                        catalog.damage.push(text.clone());
-                        bail!(Damaged(text));
+            progress.show(|| format!("reading the changes of {}", utc(first.time_ms)));
+            let batch = self.next_batch(segments);
+            for (&segment, file) in segments.iter().zip(self.store.get_all(&batch)?) {
+                let Some(file) = file else { bail!(self.discard(segment, "is missing")) };
+                from = from.max(segment.start());
+                let mut flow = Ok(ControlFlow::Continue(()));
+                let read = segment.read(&file, from.tick, &mut |tick| {
+                    if matches!(flow, Ok(ControlFlow::Continue(()))) {
+                        flow = visit(tick);
                     }
-                };
-                let mut rest = &ticks[..];
-                while let Some(tick) = Tick::take(&mut rest) {
-                    if visit(&tick)?.is_break() {
-                        return Ok(());
-                    }
+                });
+                read.map_err(|cause| self.discard(segment, &format!("is damaged: {cause}")))?;
+                if flow?.is_break() {
+                    return Ok(());
                 }
+                from = from.max(segment.finish());
+            }
+            segments = &segments[batch.len()..];
+        }
+        Ok(())
+    }
+
+    /// Reads segments, and takes all damaged ones out of the catalog.
+    pub(super) fn verify(
+        &mut self,
+        mut segments: &[Segment],
+        progress: &mut Progress,
+    ) -> anyhow::Result<()> {
+        let go_on = &mut |_: &Tick<'_>| Ok(ControlFlow::Continue(()));
+        while let Err(error) = self.visit(FIRST, segments, progress, go_on) {
+            error.downcast::<Damaged>()?;
+            let damaged = segments.iter().position(|it| self.damaged_segments.contains_key(it));
+            segments = &segments[damaged.expect("the error is of one of them") + 1..];
+        }
+        Ok(())
+    }
+
+    /// The place of a tick, in the last chain that had begun by then.
+    pub(super) fn place_of_tick(&self, tick: u64) -> Point {
+        let chain = self.chains.iter().rfind(|chain| **chain <= tick);
+        chain.map_or(FIRST, |&chain| Point { chain, tick })
+    }
+
+    /// The time between two uploads of the archiver.
+    pub(super) fn interval_ms(&self) -> u64 {
+        self.record.as_ref().map_or(0, |record| record.interval_ms)
+    }
+
+    fn next_batch(&self, segments: &[Segment]) -> Vec<Listed> {
+        let mut batch = Vec::new();
+        let mut sum = 0;
+        for segment in segments.iter().take(REQUESTS_MAX) {
+            let bytes = self.catalog.segments.get(segment).copied().unwrap_or(0);
+            sum += bytes;
+            if sum > FETCHED_BYTES_MAX && !batch.is_empty() {
+                break;
+            }
+            batch.push((segment.name(), bytes));
+        }
+        batch
+    }
+
+    fn discard(&mut self, segment: Segment, state: &str) -> Damaged {
+        let text = format!("{} {state}", self.store.place_of(&segment.name()));
+        self.catalog.segments.remove(&segment);
+        self.catalog.evidence = self.catalog.evidence.max(segment.finish());
+        self.damaged_segments.insert(segment, text.clone());
+        Damaged(text)
+    }
+
+    fn list_hours(&mut self, hours: &[String]) -> anyhow::Result<()> {
+        for (name, bytes) in self.store.files(hours)? {
+            if let Some(segment) = Segment::of_name(&name)
+                && !self.damaged_segments.contains_key(&segment)
+            {
+                self.catalog.segments.insert(segment, bytes);
             }
         }
         Ok(())
     }
+
+    fn read_manifests(&mut self, known: &mut Manifests) -> anyhow::Result<()> {
+        let files = self.base_files.values().flatten();
+        let mut unread: Vec<_> =
+            files.filter(|(name, _)| name.ends_with(MANIFEST)).cloned().collect();
+        known.retain(|file, _| unread.contains(file));
+        unread.retain(|file| !known.contains_key(file));
+        for (text, file) in self.store.get_all(&unread)?.into_iter().zip(unread) {
+            // Retention has deleted the base since the listing.
+            let Some(text) = text else { continue };
+            match Manifest::parse(&String::from_utf8_lossy(&text)) {
+                Ok(manifest) => _ = known.insert(file, manifest),
+                Err(error) => {
+                    let place = self.store.place_of(&file.0);
+                    self.damaged_bases.push(format!("{place} is damaged: {error:#}"));
+                }
+            }
+        }
+        for ((name, _), manifest) in known.iter().rev() {
+            let start = place_in(name).expect("only such files were kept");
+            self.cluster.get_or_insert_with(|| manifest.cluster.clone());
+            match self.fault_of(start, manifest) {
+                Some(fault) => self.damaged_bases.push(fault),
+                None => self.catalog.bases.push(base_of(start, manifest)),
+            }
+        }
+        self.catalog.bases.sort_unstable();
+        let begun = self.base_files.keys().copied();
+        self.catalog.evidence = begun.fold(self.catalog.evidence, Point::max);
+        Ok(())
+    }
+
+    /// Compares a manifest with the listing.
+    fn fault_of(&self, start: Point, manifest: &Manifest) -> Option<String> {
+        let folder = Base::folder_at(start);
+        if self.cluster.as_ref() != Some(&manifest.cluster) {
+            return Some(format!("{} is of another cluster", self.store.place_of(&folder)));
+        }
+        manifest.copies().find_map(|copy| {
+            let name = format!("{folder}/{}", copy.file);
+            let state = match self.base_files[&start].iter().find(|(found, _)| *found == name) {
+                Some((_, bytes)) if *bytes == copy.file_bytes => return None,
+                Some((_, bytes)) => format!("damaged: it has {bytes} of {} bytes", copy.file_bytes),
+                None => "missing".to_owned(),
+            };
+            Some(format!("{} is {state}", self.store.place_of(&name)))
+        })
+    }
 }
 
-/// A file has proved damaged, and the catalog has changed.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct Damaged(pub(super) String);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_chain_with_only_a_base_is_continued_at_its_start() {
-        let root = tempfile::tempdir().expect("a directory for the test");
-        let store = Store::open(root.path()).expect("it exists");
-        let last_with = |name: &str| {
-            store.put(name, Vec::new()).expect("there is room");
-            last_segment(&store).expect("it can be listed")
-        };
-        let [old, new] = [1, 7].map(|chain| Segment { chain, after: chain, end: chain + 1 });
-        assert_eq!(last_with("lost+found/file"), None);
-        assert_eq!(last_with(&old.name()), Some(old));
-        let base = format!("{}/{MANIFEST}", Base::folder_of(7, 7));
-        assert_eq!(last_with(&base), Some(Segment::start_of(7)));
-        assert_eq!(last_with(&new.name()), Some(new));
+/// The base with this manifest.
+pub(super) fn base_of(start: Point, manifest: &Manifest) -> Base {
+    // Shard 0 is copied last. Only without its clock does that of the archiver count.
+    let ended_ms =
+        if manifest.users.is_some() { 0 } else { super::time(&manifest.ended).unwrap_or(0) };
+    Base {
+        chain: start.chain,
+        after: start.tick,
+        time_ms: manifest.copies().map(|copy| copy.clock_ms).fold(ended_ms, u64::max),
+        bytes: manifest.copies().map(|copy| copy.file_bytes).sum(),
     }
+}
+
+fn chains_in(store: &Store) -> anyhow::Result<Vec<u64>> {
+    let folders = store.folders(&[String::new()])?;
+    Ok(folders.iter().filter(|name| name.len() == 13).filter_map(|it| it.parse().ok()).collect())
+}
+
+/// The two ids in a path that begins with `CHAIN/base/TICK` or `CHAIN/log/HOUR`.
+fn place_in(path: &str) -> Option<Point> {
+    let mut parts = path.split('/');
+    Some(Point { chain: parts.next()?.parse().ok()?, tick: parts.nth(1)?.parse().ok()? })
+}
+
+/// Fails if a base's check has failed for want of rights or of a working disk, which is no damage.
+fn check_readable(base: &Fetched) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(&base.directory).into_iter().flatten() {
+        std::io::copy(&mut std::fs::File::open(entry?.path())?, &mut std::io::sink())?;
+    }
+    Ok(())
 }

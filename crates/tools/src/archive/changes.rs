@@ -17,8 +17,9 @@ use flotilla_kv::keyspace::DATABASES;
 use flotilla_server::utc;
 use serde_json::{Value, json};
 
-use super::archiver::Failures;
-use super::link::{Link, Source, is_final};
+use super::catalog::{Archive, FIRST, LAST};
+use super::host::System;
+use super::link::{Cluster as _, DISCOVER_EVERY, Link, Outage, Source, is_final};
 use super::store::Store;
 use crate::arguments::NODES_OF_UP;
 use crate::restore::Pipe;
@@ -66,6 +67,7 @@ pub struct Changes {
 struct Printer {
     selection: Selection,
     after: Option<ChangeId>,
+    since_ms: u64,
     /// The last change that was printed.
     last: Option<ChangeId>,
     out: BufWriter<std::io::StdoutLock<'static>>,
@@ -77,6 +79,7 @@ pub fn run(changes: &Changes) -> anyhow::Result<ExitCode> {
     let mut printer = Printer {
         selection: Selection::new(&changes.patterns, changes.db)?,
         after: changes.after.or(since),
+        since_ms: changes.since.unwrap_or(0),
         last: None,
         out: BufWriter::new(std::io::stdout().lock()),
     };
@@ -89,8 +92,10 @@ pub fn run(changes: &Changes) -> anyhow::Result<ExitCode> {
         "that name is the archiver's: choose another"
     );
     let source = Source::find(&changes.at, changes.login.read()?, changes.name.clone())?;
+    let is_archiver = source.look()?.reader.is_some_and(|reader| reader.place.is_some());
+    ensure!(!is_archiver, "that name is an archiver's: choose another");
     if let Some(name) = &changes.drop {
-        let reply = Pipe::new(source.addresses, source.login, 0).ask(&[
+        let reply = Pipe::new(source.addresses(), source.login, 0).ask(&[
             b"REPLCONF",
             b"DROP",
             name.as_bytes(),
@@ -103,45 +108,53 @@ pub fn run(changes: &Changes) -> anyhow::Result<ExitCode> {
         writeln!(printer.out, "the cluster keeps no more changes for '{name}'")?;
         return Ok(ExitCode::SUCCESS);
     }
-    Err(printer.follow(source, changes.name.as_deref()))
+    Err(printer.follow(&source, changes.name.as_deref()))
 }
 
 impl Printer {
     /// Stops at a hole. With `is_exact`, also the changes right behind `after` must be there.
     fn print_archive(&mut self, from: &Path, is_exact: bool) -> anyhow::Result<()> {
         let store = Store::open(from)?;
-        let mut catalog = store.catalog()?;
+        let mut archive = Archive::open(&store)?;
         let tick = self.after.map_or(0, |id| id.tick);
-        let all: Vec<_> = catalog.segments.keys().filter(|it| it.end >= tick).copied().collect();
-        let Some(first) = all.first().filter(|first| !is_exact || first.after < tick) else {
-            ensure!(!is_exact, "the archive lacks that change; {}", store.describe(&catalog));
-            return Ok(());
+        archive.list(archive.place_of_tick(tick)..=LAST)?;
+        let first = archive.catalog.segments.keys().find(|it| it.end >= tick).copied();
+        let Some(first) = first.filter(|first| !is_exact || first.after < tick) else {
+            if !is_exact {
+                return Ok(());
+            }
+            archive.list(FIRST..=LAST)?;
+            bail!("the archive lacks that change; {}", archive.describe());
         };
-        let whole: Vec<_> = catalog.segments_after(first.chain, first.after).collect();
+        let whole = archive.catalog.segments_after(first.start());
         let print = &mut |tick: &Tick<'_>| self.print(tick).map(ControlFlow::Continue);
-        store.visit((&mut catalog, &mut Progress::new()), &whole, print)?;
-        if let (Some(last), Some(next)) = (whole.last(), all.get(whole.len())) {
+        archive.visit(first.start(), &whole, &mut Progress::new(), print)?;
+        let last = whole.last().unwrap_or(&first);
+        if let Some(next) = archive.catalog.segments.keys().find(|it| it.finish() > last.finish()) {
             let (from, to) = (utc(last.end), utc(next.after));
             bail!(
                 "the archive has no changes from {from} to {to}; go on with --since {}",
                 utc(next.after + 1)
             );
         }
+        let is_whole = archive.catalog.restorable().end <= last.finish();
+        ensure!(is_whole, "the archive lacks its changes after {}", utc(last.time_ms));
         Ok(())
     }
 
     /// Prints the cluster's changes until something fails for good.
-    fn follow(&mut self, mut source: Source, name: Option<&str>) -> anyhow::Error {
+    fn follow(&mut self, source: &Source, name: Option<&str>) -> anyhow::Error {
         let mut start = match (self.after, name) {
             (Some(id), _) => Start::Change(id),
             (None, Some(_)) => Start::Stored,
             (None, None) => Start::New,
         };
-        let mut failures = Failures::default();
+        let host = System::new();
+        let mut outage = Outage::default();
         loop {
-            let Err(error) = source.link(start).and_then(|link| {
-                failures.end("the cluster sends its changes again");
-                self.print_link(link, &mut start)
+            let Err(error) = source.link(start, None).and_then(|link| {
+                outage.end(&host);
+                self.print_link(source, link, &mut start)
             });
             match (error.downcast_ref(), start, name) {
                 (Some(Gone::Unknown), Start::Stored, _) => start = Start::New,
@@ -153,24 +166,35 @@ impl Printer {
                     return error.context("a reader without --name can't continue");
                 }
                 _ if is_final(&error) || is_of_output(&error) => return error,
-                _ => failures.pause(&error, RETRY_EVERY),
+                _ => match outage.note(&host, &error) {
+                    Ok(()) => std::thread::sleep(RETRY_EVERY),
+                    Err(end) => return end.into(),
+                },
             }
         }
     }
 
     fn print_link(
         &mut self,
+        source: &Source,
         mut link: Link,
         start: &mut Start,
     ) -> anyhow::Result<std::convert::Infallible> {
         let (mut printed, mut safe, mut last) = (VecDeque::new(), (0, None), link.after);
+        let mut looked_at = Instant::now();
         loop {
+            // The nodes of the start may all be replaced while this link lasts.
+            if looked_at.elapsed() >= DISCOVER_EVERY {
+                _ = source.look();
+                looked_at = Instant::now();
+            }
             *start = Start::After { chain: link.chain, tick: last };
             let is_old = |(at, _): &mut (Instant, _)| at.elapsed() >= KEPT_FOR;
             while let Some((_, progress)) = printed.pop_front_if(is_old) {
                 safe = progress;
             }
-            link.acknowledge(Ack { safe: safe.0, change: safe.1, stored: last })?;
+            let ack = Ack { safe: safe.0, change: safe.1, stored: last, ..Ack::default() };
+            link.wire.acknowledge(ack)?;
             if let Some(tick) = link.incoming.next_tick()? {
                 self.print(&tick)?;
                 last = tick.head.id;
@@ -182,12 +206,18 @@ impl Printer {
     }
 
     fn print(&mut self, tick: &Tick<'_>) -> anyhow::Result<()> {
+        // Ids run ahead of the time after clocks were set back.
+        if tick.head.time_ms() < self.since_ms && self.last.is_none() {
+            return Ok(());
+        }
         for change in tick.changes().filter(|change| Some(change.id) > self.after) {
             let commands =
                 change.commands().filter(|command| is_selected(&self.selection, *command));
             let commands: Vec<Value> = commands.map(to_json).collect();
             if !commands.is_empty() {
-                let (id, time, commands) = (change.id, utc(change.id.tick), Value::from(commands));
+                let id = change.id;
+                let time = utc(tick.head.time_ms());
+                let commands = Value::from(commands);
                 writeln!(self.out, r#"{{"id":"{id}","time":"{time}","commands":{commands}}}"#)?;
                 self.last = Some(id);
             }

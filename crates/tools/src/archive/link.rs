@@ -1,84 +1,216 @@
 //! The connection on which a node sends the stream of changes. It moves on to other nodes.
 
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read as _, Write as _};
+use std::path::Path;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_archive::{Ack, Gone, Incoming, Start, continuation};
-use flotilla_cli::client::Stream;
+use flotilla_cli::client::{self, Stream};
 use flotilla_cli::login::{Login, Refused};
+use flotilla_cli::progress::Progress;
+use flotilla_node::ReaderStatus;
 use flotilla_resp::encode_command;
+use flotilla_shard::{Gate, MemberState};
 
-use crate::status::look_at_founded;
+use super::host::{Failures, Host};
+use crate::backup::{self, Manifest, Purpose};
+use crate::restore::lock;
+use crate::status::{ask, look_at_founded};
 
 /// The limit for a node's answer. A new start waits for the locks of all shards.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 /// A node sends something twice a second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const ACK_EVERY: Duration = Duration::from_millis(100);
+/// A reader ends after this time without a stream, so that its supervisor learns of the trouble.
+const OUTAGE_MAX: Duration = Duration::from_mins(5);
+/// A reader asks for new nodes this often.
+pub(super) const DISCOVER_EVERY: Duration = Duration::from_secs(2);
 const READ_BYTES: usize = 256 << 10;
 const LINE_BYTES_MAX: usize = 4 << 10;
 
-/// An error that no other node would mend.
+/// An error that no retry would mend.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Final(pub(super) String);
 
-/// The nodes of a cluster, from which a reader takes its links in turn.
+/// The cluster as a reader needs it. The tests with a misbehaving store bring their own.
+pub(super) trait Cluster: Send + Sync {
+    fn look(&self) -> anyhow::Result<Members>;
+    /// Opens the stream at the next node.
+    fn link(&self, start: Start, new_chain: Option<NewChain>) -> anyhow::Result<Link>;
+    /// Writes a base into a directory.
+    fn back_up(&self, to: &Path) -> anyhow::Result<Manifest>;
+}
+
+/// The connection under a stream.
+pub(super) trait Wire: Send {
+    /// Tells the cluster the reader's progress, now and then.
+    fn acknowledge(&mut self, ack: Ack) -> anyhow::Result<()>;
+    /// Appends the bytes that arrive within a moment.
+    fn receive(&mut self, buffer: &mut Vec<u8>) -> anyhow::Result<()>;
+}
+
+/// The present state of a cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Members {
+    pub(super) id: String,
+    /// The addresses of `--at` and of all members, and the highest number that a node has had.
+    pub(super) addresses: BTreeSet<String>,
+    pub(super) last_node: u32,
+    /// Whether the cluster has feature level 4, and so keeps an archiver's reports.
+    pub(super) keeps_spooled: bool,
+    /// The reader with this reader's name.
+    pub(super) reader: Option<ReaderStatus>,
+}
+
+/// An archiver's terms for a new start: the hash of its URL, and the id that the chain must exceed.
+#[derive(Clone, Copy)]
+pub(super) struct NewChain {
+    pub(super) place: u32,
+    pub(super) above: u64,
+}
+
+/// The nodes of a real cluster, from which a reader takes its links in turn.
 pub(super) struct Source {
     pub(super) login: Login,
-    pub(super) cluster: String,
-    pub(super) addresses: Vec<String>,
+    /// The rate of a base.
+    pub(super) mib_per_second: u64,
+    cluster: String,
+    at: Vec<String>,
+    addresses: Mutex<Vec<String>>,
     name: Option<String>,
 }
 
 /// An open stream.
 pub(super) struct Link {
-    stream: Stream,
+    pub(super) wire: Box<dyn Wire>,
     pub(super) chain: u64,
     /// The tick behind which the stream has begun.
     pub(super) after: u64,
     pub(super) incoming: Incoming,
+}
+
+struct Socket {
+    stream: Stream,
     heard_at: Instant,
     ack_at: Instant,
 }
 
+/// A time without a stream.
+#[derive(Default)]
+pub(super) struct Outage {
+    since: Option<Duration>,
+    failures: Failures,
+}
+
 impl Source {
     pub(super) fn find(at: &str, login: Login, name: Option<String>) -> anyhow::Result<Self> {
-        let view = look_at_founded(at, &login)?;
-        let addresses = at.split(',').map(str::to_owned).collect();
-        let mut source = Self { login, cluster: view.cluster, addresses, name };
-        source.learn(view.nodes.into_iter().map(|node| node.address));
-        Ok(source)
+        let cluster = look_at_founded(at, &login)?.cluster;
+        let at: Vec<String> = at.split(',').map(str::to_owned).collect();
+        let addresses = Mutex::new(at.clone());
+        Ok(Self { login, mib_per_second: 0, cluster, at, addresses, name })
     }
 
-    /// Opens the stream at the next node.
-    pub(super) fn link(&mut self, start: Start) -> anyhow::Result<Link> {
-        let address = self.addresses[0].clone();
-        self.addresses.rotate_left(1);
-        let linked = self.link_at(&address, start);
-        linked.map_err(|it| if it.is::<Gone>() { it } else { it.context(address) })
+    pub(super) fn addresses(&self) -> Vec<String> {
+        lock(&self.addresses).clone()
     }
 
-    fn link_at(&mut self, address: &str, start: Start) -> anyhow::Result<Link> {
+    /// Asks one node, and learns which nodes have joined or left.
+    fn look_at(&self, address: &str) -> anyhow::Result<Members> {
+        let status = ask(address, &self.login)?;
+        ensure!(status.cluster == self.cluster, "{address} now belongs to another cluster");
+        let members = status.nodes.iter().filter(|node| node.state != MemberState::Left);
+        let addresses: BTreeSet<_> = members.map(client::address).chain(self.at.clone()).collect();
+        let mut known = lock(&self.addresses);
+        // A node that is cut off or has left may not know the newest members.
+        if status.ready {
+            known.retain(|address| addresses.contains(address));
+        }
+        let new: Vec<String> = addresses.iter().filter(|it| !known.contains(it)).cloned().collect();
+        known.extend(new);
+        ensure!(status.loaded_percent.is_none(), "{address} is loading its data");
+        Ok(Members {
+            id: status.cluster,
+            addresses,
+            last_node: status.nodes.iter().map(|node| node.id).max().unwrap_or(0),
+            keeps_spooled: Gate::CheckedArchives.is_open(status.level),
+            reader: status.readers.into_iter().find(|it| Some(&it.name) == self.name.as_ref()),
+        })
+    }
+
+    fn link_at(
+        &self,
+        address: &str,
+        start: Start,
+        new_chain: Option<NewChain>,
+    ) -> anyhow::Result<Link> {
+        let members = self.look_at(address)?;
+        let mut options = vec![("capa", "flotilla-changes".to_owned())];
+        options.extend(self.name.clone().map(|name| ("reader", name)));
+        if let Some(NewChain { place, above }) = new_chain
+            && members.keeps_spooled
+        {
+            options.extend([("place", place.to_string()), ("above", above.to_string())]);
+        }
         let mut client = self.login.connect(address, SILENCE_MAX)?;
-        let name = self.name.iter().map(|name| ["reader", name]);
-        for [option, value] in name.chain([["capa", "flotilla-changes"]]) {
+        for (option, value) in options {
             let reply = client.command(&[b"REPLCONF", option.as_bytes(), value.as_bytes()])?;
             reply.as_error().map_or(Ok(()), |text| Err(refusal(text)))?;
         }
-        let view = look_at_founded(address, &self.login)?;
-        ensure!(view.cluster == self.cluster, "the node now belongs to another cluster");
-        self.learn(view.nodes.into_iter().map(|node| node.address));
         let request = start.request();
         client.send(&request.split(' ').map(str::as_bytes).collect::<Vec<_>>())?;
         Link::begin(client.into_stream())
     }
+}
 
-    /// Adds the nodes that have joined.
-    fn learn(&mut self, addresses: impl Iterator<Item = String>) {
-        let new: Vec<String> = addresses.filter(|it| !self.addresses.contains(it)).collect();
-        self.addresses.extend(new);
+impl Cluster for Source {
+    fn look(&self) -> anyhow::Result<Members> {
+        let addresses = self.addresses();
+        let looks = addresses.iter().rev().map(|address| self.look_at(address));
+        client::first_success(looks).context("no address was given")?
+    }
+
+    fn link(&self, start: Start, new_chain: Option<NewChain>) -> anyhow::Result<Link> {
+        let mut addresses = lock(&self.addresses);
+        let address = addresses[0].clone();
+        addresses.rotate_left(1);
+        drop(addresses);
+        let linked = self.link_at(&address, start, new_chain);
+        linked.map_err(|it| if it.is::<Gone>() { it } else { it.context(address) })
+    }
+
+    fn back_up(&self, to: &Path) -> anyhow::Result<Manifest> {
+        // The node of the stream is the last one.
+        let at = self.addresses().into_iter().rev().collect::<Vec<_>>().join(",");
+        let cluster = (&at[..], self.login.clone());
+        let progress = &mut Progress::new();
+        let manifest = backup::take(cluster, to, self.mib_per_second, Purpose::Base, progress)?;
+        ensure!(manifest.cluster == self.cluster, "{at} belongs to another cluster");
+        Ok(manifest)
+    }
+}
+
+impl Outage {
+    /// Warns of a failed attempt. Fails once the outage has lasted too long.
+    pub(super) fn note(&mut self, host: &dyn Host, error: &anyhow::Error) -> Result<(), Final> {
+        if *self.since.get_or_insert(host.now()) + OUTAGE_MAX <= host.now() {
+            return Err(Final(format!(
+                "no node has sent its changes for {} minutes: {error:#}. Start again with --at of \
+                 the present nodes",
+                OUTAGE_MAX.as_secs() / 60
+            )));
+        }
+        self.failures.warn(host, error);
+        Ok(())
+    }
+
+    pub(super) fn end(&mut self, host: &dyn Host) {
+        self.since = None;
+        self.failures.end(host, "the cluster sends its changes again");
     }
 }
 
@@ -95,12 +227,17 @@ impl Link {
             return Err(refusal(line.trim_start_matches('-')));
         };
         stream.set_read_timeout(ACK_EVERY)?;
-        let (incoming, now) = (Incoming::default(), Instant::now());
-        Ok(Self { stream, chain, after, incoming, heard_at: now, ack_at: now })
+        let wire = Box::new(Socket { stream, heard_at: Instant::now(), ack_at: Instant::now() });
+        Ok(Self { wire, chain, after, incoming: Incoming::after(after) })
     }
 
-    /// Tells the cluster the reader's progress, now and then.
-    pub(super) fn acknowledge(&mut self, ack: Ack) -> anyhow::Result<()> {
+    pub(super) fn receive(&mut self) -> anyhow::Result<()> {
+        self.wire.receive(self.incoming.buffer())
+    }
+}
+
+impl Wire for Socket {
+    fn acknowledge(&mut self, ack: Ack) -> anyhow::Result<()> {
         if self.ack_at <= Instant::now() {
             self.ack_at = Instant::now() + ACK_EVERY;
             let (line, mut bytes) = (ack.to_string(), vec![]);
@@ -111,9 +248,7 @@ impl Link {
         Ok(())
     }
 
-    /// Reads from the socket once.
-    pub(super) fn receive(&mut self) -> anyhow::Result<()> {
-        let buffer = self.incoming.buffer();
+    fn receive(&mut self, buffer: &mut Vec<u8>) -> anyhow::Result<()> {
         let len = buffer.len();
         buffer.resize(len + READ_BYTES, 0);
         let read = self.stream.read(&mut buffer[len..]);

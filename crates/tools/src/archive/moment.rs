@@ -3,24 +3,24 @@
 //! The keys that a change names are replayed in partitions, as in the import of an append-only
 //! file, and become temporary snapshots. All other keys come straight from the base.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
-use std::ops::ControlFlow;
-use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use flotilla_archive::{Base, Catalog, Change, ChangeFilter, ChangeId};
+use anyhow::{Context as _, bail};
+use flotilla_archive::{Base, Change, ChangeFilter, ChangeId};
 use flotilla_cli::progress::Progress;
+use flotilla_kv::changes::CLUSTER_SETTINGS;
 use flotilla_kv::command::resolve;
 use flotilla_kv::feed::Tag;
-use flotilla_kv::{Args, Audit, Replay, SnapshotItem};
+use flotilla_kv::{Args, ArgsBuf, Audit, Replay, SnapshotItem};
 use flotilla_rdb::shown;
-use flotilla_server::{utc, wall_ms};
+use flotilla_server::wall_ms;
+use flotilla_shard::sharding::from_json;
 
-use super::catalog::{Damaged, last_segment};
-use super::store::{Fetched, Store};
-use crate::backup::{Manifest, check, read_through};
+use super::catalog::Archive;
+use super::store::Fetched;
+use crate::backup::{Manifest, last_effects, read_through};
 use crate::migrate::buckets::Bucket;
 use crate::migrate::filter::KeyFilter;
 use crate::migrate::replay::{Log, Partition, is_among};
@@ -29,23 +29,27 @@ use crate::migrate::{temporary_file, temporary_trouble};
 
 /// The most keys that are named for their losses.
 const WARNINGS_MAX: usize = 300;
-/// A running archiver has stored a change within this time, and some segment within the other.
-const STORED_WITHIN_MS: u64 = 3_000;
-const IDLE_SEGMENT_MS_MAX: u64 = 15_000;
-const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// The moment that the user asks for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Wanted {
-    End,
-    Time(u64),
-    Before(ChangeId),
-    /// Before the last `FLUSHALL`, or `FLUSHDB` of this database or of any.
-    BeforeFlush(Option<u8>),
+/// A moment, and the base from which it is rebuilt.
+#[derive(Clone, Copy)]
+pub(super) struct Goal {
+    pub(super) base: Base,
+    /// The first id that is left out.
+    pub(super) end: ChangeId,
+    /// Whether later changes in the base are welcome, since the user has asked for no less.
+    pub(super) may_exceed: bool,
+}
+
+/// A verified base, and the later changes. The manifest has the settings of the moment.
+pub(crate) struct Rebuilt {
+    pub(crate) backup: Fetched,
+    pub(crate) manifest: Manifest,
+    pub(crate) moment: Moment,
 }
 
 /// The differences between a base and a later moment.
 pub(crate) struct Moment {
+    pub(crate) base: Base,
     /// Every write that was acknowledged before this time is included.
     pub(crate) reached_ms: u64,
     /// The first id that is left out.
@@ -53,6 +57,10 @@ pub(crate) struct Moment {
     pub(crate) changes: u64,
     /// The function libraries, if they have changed.
     pub(crate) functions: Option<Vec<Vec<u8>>>,
+    /// The users, and the settings of caches and groups, as far as they have changed.
+    pub(crate) documents: Vec<ArgsBuf>,
+    /// Whether the archive has not recorded the changes of users and settings.
+    pub(crate) lacks_settings: bool,
     pub(crate) warnings: BTreeSet<String>,
     /// The base's keys that `replayed` supersedes.
     pub(crate) touched: KeyFilter,
@@ -60,135 +68,53 @@ pub(crate) struct Moment {
     replayed: File,
 }
 
-/// Reads an archive up to a moment. Returns the base with its manifest, and the later changes.
-pub(crate) fn rebuild(
-    store: &Store,
-    wanted: Wanted,
+/// Returns `None` if the base has a change that must be left out, or may have one.
+pub(super) fn rebuild_from(
+    archive: &mut Archive<'_>,
+    goal: Goal,
     progress: &mut Progress,
-) -> anyhow::Result<(Fetched, Manifest, Moment)> {
-    let began_ms = wall_ms();
-    if matches!(wanted, Wanted::BeforeFlush(_)) {
-        progress.begin("waiting for the newest changes");
-        await_segment(store, began_ms)?;
-    }
-    progress.begin("listing the archive");
-    let mut catalog = store.catalog()?;
-    store.faults(&catalog).iter().for_each(|fault| progress.say(&format!("warning: {fault}")));
-    let (time_ms, end) = match wanted {
-        Wanted::End => (catalog.spans().last().map_or(0, |span| span.last_ms), None),
-        Wanted::Time(ms) => (ms, None),
-        Wanted::Before(id) => (id.tick, Some(id)),
-        Wanted::BeforeFlush(database) => {
-            let id = last_flush(store, &mut catalog, database, progress)?;
-            check_no_flush_is_hidden(&catalog, id, began_ms)?;
-            (id.tick, Some(id))
-        }
-    };
-    let end = end.unwrap_or(ChangeId { tick: time_ms + 1, number: 0 });
-    loop {
-        let Some(base) = catalog.bases_for(time_ms, end).next_back().cloned() else {
-            bail!("{} can't be restored; {}", utc(time_ms), store.describe(&catalog));
-        };
-        match rebuild_from(store, &mut catalog, (&base, end), progress) {
-            Ok(Some(rebuilt)) => return Ok(rebuilt),
-            Ok(None) => catalog.bases.retain(|it| *it != base),
-            Err(error) => progress.say(&format!("warning: {}", error.downcast::<Damaged>()?)),
-        }
-    }
-}
-
-/// Returns `None` if the base already has a change that must be left out.
-fn rebuild_from(
-    store: &Store,
-    catalog: &mut Catalog,
-    (base, end): (&Base, ChangeId),
-    progress: &mut Progress,
-) -> anyhow::Result<Option<(Fetched, Manifest, Moment)>> {
-    let fetched = store.fetch_backup(&base.folder(), progress);
-    let checked = fetched.and_then(|it| Ok((check(&it.directory, progress)?, it)));
-    let (manifest, fetched) = checked.map_err(|error| {
-        let text = format!("{}: {error:#}", store.place_of(&base.folder()));
-        catalog.bases.retain(|it| it != base);
-        catalog.damage.push(text.clone());
-        Damaged(text)
-    })?;
+) -> anyhow::Result<Option<Rebuilt>> {
+    let Goal { base, end, may_exceed } = goal;
+    let (backup, mut manifest) = archive.fetch_base(base, progress)?;
     // The manifest has the archiver's clock.
     let reached_ms = super::time(&manifest.began).unwrap_or(0).min(base.time_ms);
     let indexes = manifest.shards.iter().map(|shard| (shard.shard, shard.index)).collect();
-    let (mut filter, mut log) =
-        (ChangeFilter::new(indexes, reached_ms, end), ChangeLog::new(&manifest));
-    let needed = catalog.segments_after(base.chain, base.after);
-    let needed: Vec<_> = needed.take_while(|segment| segment.after < end.tick).collect();
-    store.visit((catalog, progress), &needed, &mut |tick| filter.read(tick, |it| log.add(it)))?;
-    if filter.is_base_too_new {
+    let mut filter = ChangeFilter::new(indexes, reached_ms, end);
+    let mut path = archive.catalog.segments_after(base.start());
+    let reach = path.last().map_or(base.after, |last| last.end);
+    assert!(end.last_tick() <= reach, "the segments have all changes before the moment");
+    if may_exceed {
+        path.retain(|segment| segment.after < end.tick);
+    } else {
+        filter.check_base(last_effects(&backup.directory, &manifest)?);
+    }
+    let mut log = ChangeLog::new(base, &manifest);
+    log.is_below_level_4 = archive.record.as_ref().is_some_and(|record| record.format == 1);
+    archive.visit(base.start(), &path, progress, &mut |tick| {
+        if tick.head.id <= end.last_tick() {
+            log.is_below_level_4 = tick.head.wall_ms.is_none();
+        }
+        filter.read(tick, |change| log.add(change))
+    })?;
+    if filter.is_base_too_new || !filter.has_passed_base() {
         return Ok(None);
     }
-    let moment = log.replay((&fetched, &manifest), &filter, progress)?;
-    Ok(Some((fetched, manifest, moment)))
-}
-
-/// Gives a running archiver the time to store a flush from just before `ms`.
-fn await_segment(store: &Store, ms: u64) -> anyhow::Result<()> {
-    while wall_ms() < ms + STORED_WITHIN_MS && last_segment(store)?.is_none_or(|it| it.end < ms) {
-        std::thread::sleep(LOOK_EVERY);
+    if let Some(item) = log.settings.remove(CLUSTER_SETTINGS) {
+        let settings = item.as_args().get(1).and_then(from_json);
+        manifest.settings = Some(settings.context("the settings are of a later version")?);
     }
-    Ok(())
-}
-
-/// Fails unless the archive has all changes from a flush until about `now_ms`.
-fn check_no_flush_is_hidden(catalog: &Catalog, flush: ChangeId, now_ms: u64) -> anyhow::Result<()> {
-    let first = catalog.segments.keys().rfind(|it| it.after < flush.tick && flush.tick <= it.end);
-    let last = first.and_then(|it| catalog.segments_after(it.chain, it.after).last());
-    let end_ms = last.map_or(0, |it| it.end);
-    ensure!(
-        last.as_ref() == catalog.segments.keys().last() && now_ms <= end_ms + IDLE_SEGMENT_MS_MAX,
-        "the archive lacks changes after {}, and so perhaps a later flush. To restore the moment \
-         before the flush named above, pass --before {flush}",
-        utc(end_ms)
-    );
-    Ok(())
-}
-
-/// Searches the segments from the newest one back.
-fn last_flush(
-    store: &Store,
-    catalog: &mut Catalog,
-    database: Option<u8>,
-    progress: &mut Progress,
-) -> anyhow::Result<ChangeId> {
-    let (segments, mut found) = (catalog.segments.keys().copied().collect::<Vec<_>>(), None);
-    for newest in segments.rchunks(32) {
-        let searched = store.visit((catalog, progress), newest, &mut |tick| {
-            for change in tick.changes() {
-                found =
-                    change.flush(database).map(|it| (change.id, flush_text(it))).or(found.take());
-            }
-            Ok(ControlFlow::Continue(()))
-        });
-        searched.with_context(|| {
-            format!(
-                "the last flush is unknown, so use --time or --before; {}",
-                store.describe(catalog)
-            )
-        })?;
-        if let Some((id, text)) = found {
-            progress.say(&format!("the last flush is the change {id}: {text} at {}", utc(id.tick)));
-            return Ok(id);
-        }
-    }
-    bail!("the archive has no such flush; `flotilla changes --from` shows what it has")
-}
-
-fn flush_text(flush: Args<'_>) -> String {
-    if is_among(flush, &[b"flushall"]) {
-        "FLUSHALL".to_owned()
-    } else {
-        format!("FLUSHDB of database {}", flush.database())
-    }
+    let moment = log.replay(&backup, &manifest, &filter, progress)?;
+    Ok(Some(Rebuilt { backup, manifest, moment }))
 }
 
 /// Collects the changes that a restore replays.
 struct ChangeLog {
+    base: Base,
+    /// The last entry of shard 0 in the base.
+    meta_index: u64,
+    /// The last item of each part of the users and settings.
+    settings: BTreeMap<Vec<u8>, ArgsBuf>,
+    is_below_level_4: bool,
     changes: u64,
     commands: Bucket,
     log: Log,
@@ -197,10 +123,14 @@ struct ChangeLog {
 }
 
 impl ChangeLog {
-    fn new(manifest: &Manifest) -> Self {
+    fn new(base: Base, manifest: &Manifest) -> Self {
         let mut log = Log::new();
         log.add_bytes(manifest.shards.iter().map(|shard| shard.bytes).sum());
         Self {
+            base,
+            meta_index: manifest.users.as_ref().map_or(0, |meta| meta.index),
+            settings: BTreeMap::new(),
+            is_below_level_4: false,
             changes: 0,
             commands: Bucket::new(0),
             log,
@@ -210,10 +140,16 @@ impl ChangeLog {
     }
 
     fn add(&mut self, change: Change<'_>) -> anyhow::Result<()> {
-        self.changes += 1;
+        self.changes += u64::from(change.items().any(|(tag, _)| tag != Tag::Settings));
         for (tag, words) in change.items() {
             let word = |at| words.get(at).unwrap_or_default();
-            if tag == Tag::Loss {
+            if tag == Tag::Settings {
+                // The base's users may be newer than the item, but its manifest's settings are old.
+                if change.index > self.meta_index || word(0) == CLUSTER_SETTINGS {
+                    let item = ArgsBuf::from_slices(&words.iter().collect::<Vec<_>>());
+                    self.settings.insert(word(0).to_vec(), item);
+                }
+            } else if tag == Tag::Loss {
                 let loss =
                     || format!("key {}: {}", shown(word(0)), String::from_utf8_lossy(word(1)));
                 self.warnings.extend((self.warnings.len() < WARNINGS_MAX).then(loss));
@@ -233,8 +169,9 @@ impl ChangeLog {
     }
 
     fn replay(
-        self,
-        (base, manifest): (&Fetched, &Manifest),
+        mut self,
+        base: &Fetched,
+        manifest: &Manifest,
         filter: &ChangeFilter,
         progress: &mut Progress,
     ) -> anyhow::Result<Moment> {
@@ -264,10 +201,20 @@ impl ChangeLog {
                 replay.into_snapshot(&mut |it| if it.is_empty() { Ok(()) } else { write(it) });
             written.and_then(|()| write(&[])).with_context(temporary_trouble)?;
         }
-        let Self { changes, functions, warnings, log, .. } = self;
-        let ChangeFilter { reached_ms, end, .. } = *filter;
-        let replayed = file.into_inner().with_context(temporary_trouble)?;
-        Ok(Moment { reached_ms, end, changes, functions, warnings, touched: log.touched, replayed })
+        // A node sends an empty item to an archiver that may not see the users.
+        let was_withheld = self.settings.remove(&b""[..]).is_some();
+        Ok(Moment {
+            base: self.base,
+            reached_ms: filter.reached_ms,
+            end: filter.end,
+            changes: self.changes,
+            functions: self.functions,
+            documents: self.settings.into_values().collect(),
+            lacks_settings: self.is_below_level_4 || was_withheld,
+            warnings: self.warnings,
+            touched: self.log.touched,
+            replayed: file.into_inner().with_context(temporary_trouble)?,
+        })
     }
 }
 

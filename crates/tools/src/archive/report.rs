@@ -1,33 +1,38 @@
 //! `flotilla backup --list`, and `--verify` of an archive.
 
+use std::fmt::Write as _;
 use std::io::Write as _;
-use std::ops::ControlFlow;
 use std::process::ExitCode;
 
-use flotilla_archive::Catalog;
+use flotilla_archive::{Restorable, Segment};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_server::utc;
 use serde_json::json;
 
-use super::catalog::Damaged;
-use super::store::Store;
-use crate::backup::check;
+use super::catalog::{Archive, FIRST, LAST};
+use super::record;
+use super::store::{Damaged, Store};
 use crate::print::count;
 
 /// Prints the spans and the faults of an archive; with `reads_all`, after checking every file.
 pub(crate) fn report(store: &Store, reads_all: bool, as_json: bool) -> anyhow::Result<ExitCode> {
-    let mut catalog = store.catalog()?;
+    let mut archive = Archive::open(store)?;
+    archive.list(FIRST..=LAST)?;
     if reads_all {
-        verify(store, &mut catalog, &mut Progress::new())?;
+        archive.verify_all(&mut Progress::new())?;
     }
-    let (spans, faults) = (catalog.spans(), store.faults(&catalog));
+    let catalog = &archive.catalog;
+    let found = catalog.restorable();
+    let faults = archive.faults(&found);
     let sizes = catalog.bases.iter().map(|base| &base.bytes).chain(catalog.segments.values());
-    let (bytes, mut out): (u64, _) = (sizes.sum(), std::io::stdout().lock());
+    let bytes: u64 = sizes.sum();
+    let mut out = std::io::stdout().lock();
     if as_json {
-        let spans =
-            spans.iter().map(|it| json!({ "first": utc(it.first_ms), "last": utc(it.last_ms) }));
+        let times = |(first_ms, last_ms)| json!({ "first": utc(first_ms), "last": utc(last_ms) });
+        let spans = found.spans.iter().map(|span| times((span.first_ms, span.last_ms)));
         let report = json!({
             "spans": spans.collect::<Vec<_>>(),
+            "holes": holes(&found).map(times).collect::<Vec<_>>(),
             "bases": catalog.bases.iter().map(|base| utc(base.time_ms)).collect::<Vec<_>>(),
             "segments": catalog.segments.len(),
             "bytes": bytes,
@@ -35,34 +40,82 @@ pub(crate) fn report(store: &Store, reads_all: bool, as_json: bool) -> anyhow::R
         });
         writeln!(out, "{}", serde_json::to_string_pretty(&report)?)?;
     } else {
-        let (bases, segments) =
-            (count(catalog.bases.len(), "base"), count(catalog.segments.len(), "segment"));
+        let bases = count(catalog.bases.len(), "base");
+        let segments = count(catalog.segments.len(), "segment");
         writeln!(out, "{}: {bases} and {segments}, {}", store.shown, mib(bytes))?;
-        writeln!(out, "{}", store.describe(&catalog))?;
+        writeln!(out, "{}", archive.describe())?;
     }
-    let is_sound = faults.is_empty() && !spans.is_empty();
+    let is_sound = faults.is_empty() && found.whole().is_some();
     Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Reads all files, and takes the damaged ones out of the catalog.
-fn verify(store: &Store, catalog: &mut Catalog, progress: &mut Progress) -> anyhow::Result<()> {
-    for base in std::mem::take(&mut catalog.bases) {
-        let fetched = store.fetch_backup(&base.folder(), progress);
-        match fetched.and_then(|it| check(&it.directory, progress)) {
-            Ok(_) => catalog.bases.push(base),
-            Err(error) => {
-                catalog.damage.push(format!("{}: {error:#}", store.place_of(&base.folder())));
+impl Archive<'_> {
+    /// Reads all files, and takes the damaged ones out of the catalog.
+    pub(super) fn verify_all(&mut self, progress: &mut Progress) -> anyhow::Result<()> {
+        for base in self.catalog.bases.clone() {
+            if let Err(error) = self.fetch_base(base, progress) {
+                error.downcast::<Damaged>()?;
             }
         }
+        let segments: Vec<Segment> = self.catalog.segments.keys().copied().collect();
+        self.verify(&segments, progress)?;
+        progress.clear();
+        Ok(())
     }
-    let mut left: Vec<_> = catalog.segments.keys().copied().collect();
-    while let Err(error) =
-        store.visit((catalog, progress), &left, &mut |_| Ok(ControlFlow::Continue(())))
-    {
-        error.downcast::<Damaged>()?;
-        let damaged = left.iter().position(|segment| !catalog.segments.contains_key(segment));
-        left.drain(..damaged.map_or(left.len(), |at| at + 1));
+
+    /// The files that have proved missing or damaged, a line each.
+    pub(super) fn damage(&self) -> Vec<String> {
+        let mut lines = self.damaged_bases.clone();
+        lines.extend(self.damaged_segments.values().cloned());
+        if self.record.is_none() {
+            lines.push(format!(
+                "{} is {}, so the loss of the newest segments would go unnoticed; an archiver \
+                 writes the file anew",
+                self.store.place_of(record::FILE),
+                if self.record_file.is_some() { "damaged" } else { "missing" }
+            ));
+        }
+        lines
     }
-    progress.clear();
-    Ok(())
+
+    /// The damage, and the gaps between segments.
+    pub(super) fn faults(&self, found: &Restorable) -> Vec<String> {
+        let mut lines = self.damage();
+        for gap in &found.gaps {
+            if !self.damaged_segments.keys().any(|damaged| damaged.start() == gap.start()) {
+                let name = self.store.place_of(&gap.name());
+                let times = format!("{} to {}", utc(gap.after), utc(gap.end));
+                lines.push(format!("{name} is missing, or the files of its time: {times}"));
+            }
+        }
+        if found.spans.last().is_some_and(|span| span.end.chain < found.end.chain) {
+            lines.push(format!("the changes since {} have no complete base", utc(found.end.chain)));
+        }
+        lines
+    }
+
+    /// The spans, the holes and the faults, a line each. All segments must be listed.
+    pub(super) fn describe(&self) -> String {
+        let found = self.catalog.restorable();
+        let mut text = if found.spans.is_empty() {
+            "the archive has no complete base, so nothing can be restored".to_owned()
+        } else {
+            "these times can be restored:".to_owned()
+        };
+        for span in &found.spans {
+            _ = write!(text, "\n  {} to {}", utc(span.first_ms), utc(span.last_ms));
+        }
+        for (first_ms, last_ms) in holes(&found) {
+            _ = write!(text, "\nthere is a hole between {} and {}", utc(first_ms), utc(last_ms));
+        }
+        for fault in self.faults(&found) {
+            _ = write!(text, "\n{fault}");
+        }
+        text
+    }
+}
+
+/// The times between the spans.
+fn holes(found: &Restorable) -> impl Iterator<Item = (u64, u64)> {
+    found.spans.windows(2).map(|pair| (pair[0].last_ms, pair[1].first_ms))
 }

@@ -23,7 +23,7 @@ pub(crate) struct Verified {
 
 impl Verified {
     /// Describes the snapshot, which came from `node`.
-    pub(super) fn copy(&self, node: &str) -> ShardCopy {
+    pub(crate) fn copy(&self, node: &str) -> ShardCopy {
         ShardCopy::new(&self.file, &self.audited, node)
     }
 

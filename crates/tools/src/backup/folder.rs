@@ -129,7 +129,7 @@ pub(crate) fn settle(name: &str, file: File) -> anyhow::Result<String> {
     Ok(part(name))
 }
 
-fn part(name: &str) -> String {
+pub(super) fn part(name: &str) -> String {
     format!("{name}{PART}")
 }
 

@@ -12,6 +12,7 @@
 
 mod check;
 mod consistent;
+mod effects;
 mod fetch;
 mod folder;
 mod from_data;
@@ -23,6 +24,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -44,6 +46,7 @@ use crate::status::{IF_MAJORITY_IS_LOST, look_at_founded, table};
 use crate::view::{ClusterView, NodeView, ReplicaView, ShardView};
 
 pub(crate) use self::check::{check, read_through};
+pub(crate) use self::effects::last_effects;
 pub(crate) use self::manifest::{FILE as MANIFEST, Manifest, ShardCopy};
 pub(crate) use self::users::{Documents, User, read_documents};
 
@@ -57,6 +60,8 @@ const ATTEMPT_EVERY: Duration = Duration::from_millis(300);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time by which a node's HTTP port may lag behind an ACL change. A later denial is final.
 const USERS_LAG: Duration = Duration::from_secs(2);
+/// After a signal, the store gets this time to abort an upload.
+const ABORT_WITHIN: Duration = Duration::from_secs(5);
 /// The most warnings that are printed; the manifest has all.
 const WARNINGS_SHOWN: usize = 300;
 /// The advice after a node has refused the user.
@@ -68,6 +73,14 @@ const RIGHTS: &str = "a backup needs a user (--user, --password-file) with these
 /// first. If that shard has no marker, any restore ended before the other shards are copied.
 pub(crate) const RESTORE_MARK: &[u8] = b"{flotilla.restore}:";
 
+/// The use of a backup.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    Single,
+    /// An archive's base always has shard 0, which tells its place in the stream.
+    Base,
+}
+
 /// Runs the subcommand.
 pub fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
@@ -75,7 +88,9 @@ pub fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
         return archive::report(&Store::open(place)?, false, backup.json);
     } else if let Some(place) = &backup.verify {
         let store = Store::open(place)?;
-        if archive::is_archive(&store)? {
+        if backup.drill {
+            return crate::restore::drill(&store, backup.json).map(|()| ExitCode::SUCCESS);
+        } else if archive::is_archive(&store)? {
             return archive::report(&store, true, backup.json);
         }
         let manifest = check(&store.fetch_backup("", &mut progress)?.directory, &mut progress)?;
@@ -83,16 +98,21 @@ pub fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
     }
     let to = backup.to.as_deref().context("--to is missing")?;
     if backup.follow {
-        let Err(error) = archive::follow(backup, to);
-        return Err(error);
+        return archive::follow(backup, to).map(|()| ExitCode::SUCCESS);
     }
     let manifest = if is_url(to) {
-        let store = Store::open(to)?;
+        let store = Arc::new(Store::open(to)?);
         let is_used = archive::is_archive(&store)? || store.get(MANIFEST)?.is_some();
         ensure!(!is_used, "{} holds a backup or an archive: choose another path", store.shown);
         let copy = tempfile::tempdir().with_context(crate::migrate::temporary_trouble)?;
         let manifest = write(backup, copy.path(), &mut progress)?;
         progress.begin("uploading");
+        let interrupted = Arc::clone(&store);
+        let directory = copy.path().to_owned();
+        flotilla_cli::signals::on_end(move || {
+            interrupted.end_within(ABORT_WITHIN);
+            _ = interrupted.abort_upload(&directory);
+        })?;
         store.put_backup(copy.path(), "")?;
         manifest
     } else {
@@ -106,7 +126,8 @@ pub fn run(backup: &Backup) -> anyhow::Result<ExitCode> {
 /// Writes a backup of a cluster, or of data directories, into a directory.
 fn write(backup: &Backup, to: &Path, progress: &mut Progress) -> anyhow::Result<Manifest> {
     if backup.from_data.is_empty() {
-        return take((&backup.at, backup.login.read()?), to, backup.mib_per_second, progress);
+        let cluster = (&backup.at[..], backup.login.read()?);
+        return take(cluster, to, backup.mib_per_second, Purpose::Single, progress);
     }
     let (folder, manifest) = from_data::copy(backup, to, progress)?;
     finish(folder, manifest)
@@ -117,6 +138,7 @@ pub(crate) fn take(
     (at, login): (&str, Login),
     to: &Path,
     mib_per_second: u64,
+    purpose: Purpose,
     progress: &mut Progress,
 ) -> anyhow::Result<Manifest> {
     let view = check_rights(at, &login)?;
@@ -126,7 +148,10 @@ pub(crate) fn take(
     task.copy_functions(&mut manifest)?;
     if Gate::Documents.is_open(view.level) {
         let (meta, _) = task.copy(META.0, &Cut::default(), progress)?;
-        users::keep_if_any(&folder, meta, &mut manifest)?;
+        match purpose {
+            Purpose::Single => users::keep_if_any(&folder, meta, &mut manifest)?,
+            Purpose::Base => manifest.users = Some(meta),
+        }
         manifest.settings = Some(view.settings);
     }
     finish(folder, manifest)
@@ -387,6 +412,7 @@ impl<'a> Task<'a> {
         if let Err(refused) = fetched {
             return Ok(Err(refused));
         }
+        let file = effects::strip(self.folder, &name, file)?;
         let verified = match read_back(self.folder, &name, file, progress)? {
             Ok(read) => read,
             Err(error) => {
@@ -529,7 +555,7 @@ fn leads(shard: &ShardView, node: &NodeView) -> bool {
     shard.leader == Some(node.id)
 }
 
-fn random_id() -> anyhow::Result<String> {
+pub(crate) fn random_id() -> anyhow::Result<String> {
     let mut bytes = [0; 16];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
         .context("can't get random numbers")?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use flotilla_kv::cache_settings::CacheSettings;
-use flotilla_kv::{DocumentKind, Restorer};
+use flotilla_kv::{ArgsBuf, DocumentKind, Restorer};
 use flotilla_shard::sharding::{Sharding, from_json};
 use flotilla_storage::SnapshotReader;
 
@@ -37,7 +37,7 @@ pub(super) fn keep_if_any(
 ) -> anyhow::Result<()> {
     let name = meta.file.clone();
     manifest.users = Some(meta);
-    let Documents { users, cache, sharding } = read_documents(folder.path(), manifest)?;
+    let Documents { users, cache, sharding } = read_documents(folder.path(), manifest, &[])?;
     if users.is_empty() && !cache.evicts() && sharding.is_none() {
         manifest.users = None;
         folder.remove(&name)?;
@@ -45,9 +45,31 @@ pub(super) fn keep_if_any(
     Ok(())
 }
 
-/// Reads the documents of the backup in `directory`.
-pub(crate) fn read_documents(directory: &Path, manifest: &Manifest) -> anyhow::Result<Documents> {
-    let Some(ShardCopy { file, .. }) = &manifest.users else { return Ok(Documents::default()) };
+/// Reads the documents of the backup in `directory`. An archive's `later` items replace them.
+pub(crate) fn read_documents(
+    directory: &Path,
+    manifest: &Manifest,
+    later: &[ArgsBuf],
+) -> anyhow::Result<Documents> {
+    let mut documents = read_meta(directory, manifest)?.unwrap_or_default();
+    for item in later {
+        documents.replace(item.as_args()).map_err(anyhow::Error::msg)?;
+    }
+    let users = documents.iter(DocumentKind::Users);
+    let users = users.map(|(name, rules)| User { name: name.to_vec(), rules: rules.to_vec() });
+    let sharding = documents.sharding().1.map(|it| from_json(it).context("the groups are damaged"));
+    Ok(Documents {
+        users: users.collect(),
+        cache: CacheSettings::of(&documents),
+        sharding: sharding.transpose()?.filter(has_choices),
+    })
+}
+
+fn read_meta(
+    directory: &Path,
+    manifest: &Manifest,
+) -> anyhow::Result<Option<flotilla_kv::Documents>> {
+    let Some(ShardCopy { file, .. }) = &manifest.users else { return Ok(None) };
     let damaged = || format!("{file} is damaged");
     let mut disk = ReadOnly::new(directory);
     let (_, reader) = SnapshotReader::open(&mut disk, file)?;
@@ -56,13 +78,7 @@ pub(crate) fn read_documents(directory: &Path, manifest: &Manifest) -> anyhow::R
         let chunk = reader.read(&mut disk, number)?.with_context(damaged)?;
         restorer.chunk(&chunk).with_context(damaged)?;
     }
-    let meta = restorer.finish().with_context(damaged)?;
-    let users = meta.documents().into_iter().flat_map(|it| it.iter(DocumentKind::Users));
-    let users = users.map(|(name, rules)| User { name: name.to_vec(), rules: rules.to_vec() });
-    let cache = meta.documents().map(CacheSettings::of).unwrap_or_default();
-    let sharding = meta.documents().and_then(|it| it.sharding().1);
-    let sharding = sharding.map(|bytes| from_json(bytes).with_context(damaged)).transpose()?;
-    Ok(Documents { users: users.collect(), cache, sharding: sharding.filter(has_choices) })
+    Ok(restorer.finish().with_context(damaged)?.documents().cloned())
 }
 
 fn has_choices(sharding: &Sharding) -> bool {

@@ -171,6 +171,12 @@ impl Loader {
         (0..connections.all.len()).try_for_each(|at| connections.send(at))?;
         connections.wait_until(0)
     }
+
+    /// After a failure, waits until no write is under way. The loader takes no more keys.
+    pub(crate) fn abandon(&mut self) {
+        self.connections.all.clear();
+        self.connections.completed.iter().for_each(drop);
+    }
 }
 
 impl Connections {

@@ -6,28 +6,28 @@ use flotilla_kv::{KeySums, SnapshotItem};
 use flotilla_server::utc;
 
 use super::pipe::Pipe;
+use crate::archive::choice::{Wanted, rebuild};
 use crate::archive::is_archive;
-use crate::archive::moment::{Moment, Wanted, rebuild};
+use crate::archive::moment::{Moment, Rebuilt};
 use crate::archive::store::{Fetched, Store};
-use crate::arguments::Restore;
-use crate::backup::{Manifest, check, read_through, warnings};
+use crate::backup::{Documents, Manifest, check, read_documents, read_through, warnings};
 
 /// A verified backup, and perhaps the later changes.
-pub(super) struct Contents {
+pub(crate) struct Contents {
     pub(super) backup: Fetched,
     pub(super) manifest: Manifest,
-    pub(super) moment: Option<Moment>,
+    pub(crate) moment: Option<Moment>,
 }
 
 impl Contents {
-    pub(super) fn read(restore: &Restore, progress: &mut Progress) -> anyhow::Result<Self> {
-        let store = Store::open(&restore.from)?;
-        let flush = restore.before_flush.then_some(Wanted::BeforeFlush(restore.db));
-        let wanted =
-            restore.time.map(Wanted::Time).or(restore.before.map(Wanted::Before)).or(flush);
-        if is_archive(&store)? {
-            let (backup, manifest, moment) =
-                rebuild(&store, wanted.unwrap_or(Wanted::End), progress)?;
+    pub(crate) fn read(
+        store: &Store,
+        wanted: Option<Wanted>,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Self> {
+        if is_archive(store)? {
+            let Rebuilt { backup, manifest, moment } =
+                rebuild(store, wanted.unwrap_or(Wanted::End), progress)?;
             return Ok(Self { backup, manifest, moment: Some(moment) });
         }
         let backup = store.fetch_backup("", progress)?;
@@ -44,8 +44,28 @@ impl Contents {
 
     /// Tells these contents from all others.
     pub(super) fn id(&self) -> String {
-        let end = self.moment.as_ref().map(|moment| format!("+{}", moment.end));
+        let end = self.moment.as_ref().map(|it| format!("+{}+{}", it.end, it.base.after));
         self.manifest.id.clone() + &end.unwrap_or_default()
+    }
+
+    /// The moment of the contents with this id, if they are of an archive.
+    pub(super) fn moment_of(id: &str) -> Option<Wanted> {
+        let [_, end, base] = id.split('+').collect::<Vec<_>>()[..] else { return None };
+        Some(Wanted::Again { end: end.parse().ok()?, base: base.parse().ok()? })
+    }
+
+    /// The users and the settings of caches and groups. Adds a warning if they may be outdated.
+    pub(crate) fn documents(&mut self) -> anyhow::Result<Documents> {
+        if let Some(moment) = self.moment.as_mut().filter(|moment| moment.lacks_settings) {
+            moment.warnings.insert(format!(
+                "users, passwords and settings are those of the base of {}: an archive of format \
+                 1, or of a cluster below feature level 4, lacks their later changes. Check ACL \
+                 LIST and `flotilla set`",
+                self.manifest.began
+            ));
+        }
+        let later = self.moment.as_ref().map_or(&[][..], |moment| &moment.documents);
+        read_documents(&self.backup.directory, &self.manifest, later)
     }
 
     /// The sums over all keys, also those that `each_key` leaves out as superseded.
@@ -62,7 +82,7 @@ impl Contents {
     }
 
     /// Reads the keys. Returns the sums of those that a partial move has superseded.
-    pub(super) fn each_key(
+    pub(crate) fn each_key(
         &self,
         visit: &mut dyn FnMut(&SnapshotItem<'_>) -> anyhow::Result<()>,
     ) -> anyhow::Result<KeySums> {
@@ -119,6 +139,6 @@ impl Contents {
             self.manifest.began,
             moment.changes
         );
-        moment.warnings.iter().fold(reached, |text, line| text + "warning: " + line + "\n")
+        self.warnings().into_iter().fold(reached, |text, line| text + "warning: " + line + "\n")
     }
 }

@@ -57,7 +57,11 @@ pub(super) fn run(
     let login = restore.login.read()?;
     let view = look_at_founded(&restore.at, &login)?;
     let loader = Loader::new(&view, &login, Some(restore.connections.into()), false, 0);
-    let pipe = Pipe::new(super::addresses(&restore.at, &login)?, login, 0);
+    let addresses = super::addresses(&restore.at, &login)?;
+    if !restore.dry_run {
+        super::mark::check_no_other(&addresses, &login, None)?;
+    }
+    let pipe = Pipe::new(addresses, login, 0);
     let (mut task, mut round) =
         (Task { restore, pipe, loader, restored: 0, kept: 0, expired: 0 }, Round::default());
     contents.each_key(&mut |item| {
@@ -94,6 +98,7 @@ impl Task<'_> {
         let named = |at: usize| (keys[at].0.database, vec![&b"EXISTS"[..], &keys[at].0.name]);
         let exists = ask_each(&mut self.pipe, keys.len(), named)?;
         let (mut names, mut batch) = (Vec::new(), Batch::default());
+        let mut loaded = Ok(());
         for (((key, dump), check), exists) in keys.into_iter().zip(checks.items).zip(exists) {
             let exists = exists == Value::Integer(1);
             let is_kept = exists && !self.restore.replace;
@@ -109,20 +114,38 @@ impl Task<'_> {
                     },
                 )?;
                 self.restored += u64::from(!is_kept);
-            } else if !is_kept {
-                self.loader
-                    .key(&Key { name: check.key.clone(), ..key }, Serialized::Dump(&dump))?;
+            } else if !is_kept && loaded.is_ok() {
+                let temporary = Key { name: check.key.clone(), ..key };
+                loaded = self.loader.key(&temporary, Serialized::Dump(&dump));
                 names.push(key.name);
                 batch.items.push(check);
             }
             self.kept += u64::from(is_kept);
         }
-        let written = self.loader.finish().and_then(|()| compare(&mut self.pipe, &batch));
+        let loaded = loaded.and_then(|()| self.loader.finish()).map_err(|error| {
+            // A late write would bring a temporary key back after its deletion.
+            self.loader.abandon();
+            self.explain(error)
+        });
+        let written = loaded.and_then(|()| compare(&mut self.pipe, &batch));
         let renamed = written.and_then(|_| self.rename(&batch, &names));
         let delete = |at: usize| {
             (batch.items[at].database.into(), vec![&b"UNLINK"[..], &batch.items[at].key])
         };
         renamed.and(ask_each(&mut self.pipe, names.len(), delete).map(drop))
+    }
+
+    /// Adds the cause and advice to a lack of memory.
+    fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        if !error.to_string().contains(": OOM ") {
+            return error;
+        }
+        error.context(format!(
+            "the cluster lacks memory: {} keys are restored, and all others are unchanged. A key \
+             is written beside the one that it replaces, and so needs room twice. Raise \
+             maxmemory, or UNLINK the large key first, and run this command again",
+            self.restored
+        ))
     }
 
     fn rename(&mut self, batch: &Batch, names: &[Vec<u8>]) -> anyhow::Result<()> {

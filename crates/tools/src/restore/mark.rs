@@ -4,13 +4,21 @@
 //! verifying every key. The marker therefore identifies an incomplete cluster and allows an
 //! interrupted restore to be repeated. Without a marker, any key in the cluster prevents a restore.
 
+use std::time::Duration;
+
 use anyhow::bail;
+use flotilla_cli::login::Login;
 use flotilla_kv::keyspace::DATABASES;
 use flotilla_resp::Value;
 use flotilla_server::{utc, wall_ms};
+use flotilla_shard::slot_of;
 
 use super::pipe::Pipe;
 use crate::backup::RESTORE_MARK;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// The marker is looked for among so many keys of its slot.
+const SLOT_KEYS_MAX: &[u8] = b"100000";
 
 /// This process's marker key and value.
 #[derive(Debug)]
@@ -82,6 +90,41 @@ impl Mark {
             Value::Bulk(value) => Ok(Some(value)),
             other => bail!("unexpected reply to GET: {}", crate::print::for_people(&other)),
         }
+    }
+}
+
+/// The id in the marker of an unfinished restore, if a node shows one. Only the marker's slot is
+/// listed, since the cluster may be in use.
+pub(super) fn unfinished(addresses: &[String], login: &Login) -> Option<String> {
+    let slot = slot_of(RESTORE_MARK).0.to_string();
+    addresses.iter().find_map(|address| {
+        let mut client = login.connect(address, ANSWER_WITHIN).ok()?;
+        let listed =
+            client.command(&[b"CLUSTER", b"GETKEYSINSLOT", slot.as_bytes(), SLOT_KEYS_MAX]);
+        let Ok(Value::Array(keys)) = listed else { return None };
+        let key =
+            keys.iter().filter_map(Value::as_bytes).find(|it| it.starts_with(RESTORE_MARK))?;
+        // The list is that of the node's own replica, which may lag.
+        let exists = client.command(&[b"EXISTS", key]).ok()? == Value::Integer(1);
+        exists.then(|| String::from_utf8_lossy(&key[RESTORE_MARK.len()..]).into_owned())
+    })
+}
+
+/// Fails if the cluster holds a part of another restore than `own`, with keys that may be half
+/// written.
+pub(super) fn check_no_other(
+    addresses: &[String],
+    login: &Login,
+    own: Option<&str>,
+) -> anyhow::Result<()> {
+    match unfinished(addresses, login) {
+        Some(id) if Some(id.as_str()) != own => bail!(
+            "the cluster holds keys of a restore that has not finished. Repeat the command of that \
+             restore with --again, or begin anew in an empty cluster. If the data is right as it \
+             is, delete the key '{}{id}'",
+            RESTORE_MARK.escape_ascii()
+        ),
+        _ => Ok(()),
     }
 }
 

@@ -6,8 +6,10 @@
 //! settings and groups come before the keys, and eviction and the users after them. Some keys can
 //! also go into a cluster that is in use (`live`).
 
+mod advice;
 mod batch;
 mod contents;
+mod drill;
 mod groups;
 mod live;
 mod mark;
@@ -32,14 +34,17 @@ use flotilla_server::wall_ms;
 use serde_json::json;
 
 use self::batch::Batch;
-use self::contents::Contents;
+pub(crate) use self::contents::Contents;
+pub(crate) use self::drill::drill;
 use self::mark::Mark;
 pub(crate) use self::mark::key_count;
 pub(crate) use self::pipe::{Pipe, Requests};
 use self::users::Users;
 use self::verify::{CLOCK_SKEW_MS, Tally, compare};
+use crate::archive::choice::Wanted;
+use crate::archive::store::Store;
 use crate::arguments::Restore;
-use crate::backup::{Documents, read_documents};
+use crate::backup::Documents;
 use crate::migrate::load::Loader;
 use crate::migrate::serialized::Serialized;
 use crate::selection::Selection;
@@ -52,18 +57,20 @@ const KEY_BYTES: u64 = 12;
 pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
     let selection = Selection::new(&restore.patterns, restore.db)?;
-    let contents = Contents::read(restore, &mut progress)?;
+    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let mut contents =
+        Contents::read(&Store::open(&restore.from)?, wanted(restore)?, &mut progress)
+            .map_err(|error| advice::with_commands(error, words))?;
     if !restore.patterns.is_empty() || restore.db.is_some() || restore.replace || restore.dry_run {
         return live::run(restore, (&contents, &selection), &mut progress)
             .map(|()| ExitCode::SUCCESS);
     }
+    let Documents { users, cache, sharding } = contents.documents()?;
     let (manifest, totals) = (&contents.manifest, contents.totals()?);
     progress.say(&format!("the backup is intact: {} keys", totals.keys));
     let login = restore.login.read()?;
     let addresses = addresses(&restore.at, &login)?;
     let mut pipe = Pipe::new(addresses.clone(), login.clone(), 0);
-    let Documents { users, cache, sharding } =
-        read_documents(&contents.backup.directory, manifest)?;
     let users = if restore.without_users { Vec::new() } else { users };
     let users = Users::check(users, &login, &mut pipe)?;
     if manifest.settings.as_ref().is_some_and(|saved| !settings::has_no_planner(saved)) {
@@ -77,6 +84,7 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         (totals.bytes + totals.keys * KEY_BYTES, shards),
         &mut progress,
     )?;
+    mark::check_no_other(&addresses, &login, Some(&contents.id()))?;
     let mark = Mark::set(&mut pipe, &contents.id(), restore.again)?;
     if let Some(saved) = &manifest.settings {
         settings::restore(saved, &addresses.join(","), &login, &mut progress)?;
@@ -124,6 +132,21 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
     )?;
     write!(out, "{}", contents.remarks())?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The moment that the flags name. With `--again`, one that moves stays where it first was.
+fn wanted(restore: &Restore) -> anyhow::Result<Option<Wanted>> {
+    let is_fixed = restore.before.is_some() || restore.time.is_some_and(|time| !time.is_relative);
+    if restore.again && !is_fixed {
+        let login = restore.login.read()?;
+        let id = mark::unfinished(&addresses(&restore.at, &login)?, &login);
+        if let Some(moment) = id.as_deref().and_then(Contents::moment_of) {
+            return Ok(Some(moment));
+        }
+    }
+    let time = restore.time.map(|time| Wanted::Time(time.ms));
+    let flush = restore.before_flush.then_some(Wanted::BeforeFlush(restore.db));
+    Ok(time.or(restore.before.map(Wanted::Before)).or(flush))
 }
 
 /// The addresses of the cluster's reachable nodes.
@@ -242,6 +265,7 @@ impl Task<'_> {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+/// Locks a mutex, also after another thread has panicked.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

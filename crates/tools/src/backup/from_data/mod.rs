@@ -49,6 +49,8 @@ pub(super) fn copy(
         progress.show(|| format!("shard {shard}: writing its snapshot"));
         let table = salvage.table(shard, &mut directories);
         let (end, mut table) = table.map_err(|reason| anyhow!("shard {shard}: {reason}"))?;
+        // No reader continues from a backup.
+        table.drop_longest_feed(usize::MAX);
         let (writer, _) = SnapshotWriter::new(shard, end, began_ms);
         let source = salvage.shards()[&shard].directory.map(|it| directories.name(it));
         let name = format!("shard-{shard}.snap");

@@ -1,0 +1,143 @@
+//! The lease that makes an archiver its archive's only writer.
+//!
+//! The holder rewrites `archive.json` every few seconds, on the condition that nobody else has. So
+//! the file also outlasts a bucket's rule that deletes old objects. The holder ends when it finds
+//! another writer there, and uploads nothing while it can't look.
+
+use std::time::Duration;
+
+use anyhow::bail;
+
+use super::admission::Admission;
+use super::{Shared, Task};
+use crate::archive::link::{Final, is_final};
+use crate::archive::record::{self, Record, Writer};
+use crate::archive::store::Versioned;
+
+const RENEW_EVERY_MIN: Duration = Duration::from_secs(5);
+/// The time that a renewal's requests may take.
+const RENEWED_WITHIN: Duration = Duration::from_secs(2);
+
+/// The task that gets and renews the lease.
+#[derive(Default)]
+pub(super) struct Lease {
+    admission: Admission,
+}
+
+impl Task for Lease {
+    fn step(&mut self, shared: &Shared) -> anyhow::Result<Duration> {
+        if !shared.is_admitted() {
+            return self.admission.step(shared).map_err(|error| {
+                // With a stream or a spool, there is useful work while the store is down.
+                let has_work = shared.state().archiver.head().is_some();
+                if has_work || is_final(&error) {
+                    error
+                } else {
+                    Final(format!("{error:#}")).into()
+                }
+            });
+        }
+        let due_at = shared.now() + renew_every(shared.options.interval);
+        let (file, record) = read_own(shared)?;
+        // A full store refuses the write, and retention needs the lease in order to make room.
+        extend(shared);
+        if write(shared, file.as_ref(), record.as_ref(), Some(own(shared)))? {
+            extend(shared);
+        }
+        Ok(due_at.saturating_sub(shared.now()))
+    }
+}
+
+/// The time after which a lease that was not renewed is free. One renewal may fail.
+pub(super) fn duration(interval: Duration) -> Duration {
+    2 * renew_every(interval) + RENEWED_WITHIN
+}
+
+/// Takes the lease, unless the record has changed since it was read.
+pub(super) fn acquire(
+    shared: &Shared,
+    file: Option<&Versioned>,
+    old: Option<&Record>,
+) -> anyhow::Result<()> {
+    write(shared, file, old, Some(own(shared)))?;
+    // The answer proves little: it may be lost, and some stores ignore conditions.
+    let writer = Record::read(&shared.store)?.1.and_then(|record| record.writer);
+    if writer.is_some_and(|writer| writer.lock == shared.spool.lock) {
+        extend(shared);
+    }
+    Ok(())
+}
+
+/// Records the archive's end, and lets the next archiver begin without a wait.
+pub(super) fn release(shared: &Shared) -> anyhow::Result<()> {
+    let (file, record) = read_own(shared)?;
+    shared.state().lease_until = Some(Duration::ZERO);
+    write(shared, file.as_ref(), record.as_ref(), None).map(drop)
+}
+
+/// Fails if another archiver has written the record.
+pub(super) fn check(shared: &Shared, record: Option<&Record>) -> anyhow::Result<()> {
+    let Some(record) = record else { return Ok(()) };
+    let rival = match &record.writer {
+        Some(writer) if writer.lock == shared.spool.lock => return Ok(()),
+        Some(writer) => format!(" ({})", writer.process),
+        None => String::new(),
+    };
+    shared.state().lease_until = Some(Duration::ZERO);
+    bail!(Final(format!(
+        "another archiver{rival} has taken over {}: run only one for each archive",
+        shared.store.shown
+    )))
+}
+
+fn read_own(shared: &Shared) -> anyhow::Result<(Option<Versioned>, Option<Record>)> {
+    let (file, record) = Record::read(&shared.store)?;
+    check(shared, record.as_ref())?;
+    Ok((file, record))
+}
+
+fn extend(shared: &Shared) {
+    shared.state().lease_until = Some(shared.now() + duration(shared.options.interval));
+}
+
+fn write(
+    shared: &Shared,
+    file: Option<&Versioned>,
+    old: Option<&Record>,
+    writer: Option<Writer>,
+) -> anyhow::Result<bool> {
+    let state = shared.state();
+    let stored = state.archiver.stored().map(flotilla_archive::Segment::finish);
+    // Evidence never shrinks, or the loss of the newest segments would be forgotten.
+    let end = stored.max(old.map(Record::end)).unwrap_or_default();
+    let record = Record {
+        format: record::FORMAT,
+        cluster: state.members.id.clone(),
+        name: Some(shared.options.name.clone()),
+        addresses: state.members.addresses.clone(),
+        last_node: state.members.last_node,
+        interval_ms: shared.options.interval.as_millis() as u64,
+        chain: end.chain,
+        tick: end.tick,
+        writer,
+    };
+    drop(state);
+    shared.note_write(shared.store.replace(record::FILE, file, serde_json::to_vec(&record)?))
+}
+
+fn own(shared: &Shared) -> Writer {
+    let system = rustix::system::uname();
+    Writer {
+        lock: shared.spool.lock.clone(),
+        process: format!(
+            "process {} on {}",
+            std::process::id(),
+            system.nodename().to_string_lossy()
+        ),
+        renewed_ms: shared.store.host.wall_ms(),
+    }
+}
+
+fn renew_every(interval: Duration) -> Duration {
+    interval.max(RENEW_EVERY_MIN)
+}

@@ -1,0 +1,227 @@
+//! `flotilla backup --follow`: keeps an archive up to date. The process may be killed at any time.
+//!
+//! Each task takes steps on a thread of its own, and tries again after a failure.
+//!
+//! | task | module |
+//! |---|---|
+//! | cuts the cluster's stream into segments | `recorder` |
+//! | syncs them to a local directory; moves them from there into the store | `spool`, `uploader` |
+//! | becomes the archive's only writer, and stays it | `admission`, `lease` |
+//! | checks the store, takes bases, and deletes old files | `bases`, `retention` |
+//! | learns the addresses of new nodes | this one |
+
+mod admission;
+mod bases;
+mod lease;
+mod process;
+mod recorder;
+mod retention;
+mod spool;
+mod uploader;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use flotilla_archive::{Archiver, Gone, Point, Segment};
+
+pub(crate) use self::process::follow;
+use self::spool::Spool;
+use super::host::Failures;
+use super::link::{Cluster, DISCOVER_EVERY, Members, is_final};
+use super::store::Store;
+use crate::restore::lock;
+
+/// The pause of a task that waits for another one, and the pause after a failure.
+const IDLE: Duration = Duration::from_millis(25);
+const RETRY_EVERY: Duration = Duration::from_millis(300);
+
+/// The choices of the operator.
+#[derive(Clone, Debug)]
+pub(super) struct Options {
+    pub(super) name: String,
+    /// A hash of the archive's URL.
+    pub(super) place: u32,
+    /// `None` if nothing may be deleted.
+    pub(super) keep_ms: Option<u64>,
+    pub(super) interval: Duration,
+    pub(super) spool_bytes: u64,
+    pub(super) takes_over: bool,
+}
+
+/// All that the tasks share.
+pub(super) struct Shared {
+    options: Options,
+    pub(super) store: Store,
+    cluster: Box<dyn Cluster>,
+    /// The cluster before this process has read anything from it.
+    at_start: Members,
+    spool: Spool,
+    state: Mutex<State>,
+}
+
+struct State {
+    archiver: Archiver,
+    /// The segments on their way to the spool, with their ticks.
+    unspooled: VecDeque<(Segment, Vec<u8>)>,
+    /// Rises when the head is moved, which makes the open stream useless.
+    epoch: u64,
+    continuity: Continuity,
+    /// The end of the lease; `None` until the admission.
+    lease_until: Option<Duration>,
+    /// The furthest place of the archive, above which a new chain must begin.
+    highest: Point,
+    /// The time of the archive's end, as the admission has found it.
+    found_ms: Option<u64>,
+    /// The uncompressed bytes that this process has spooled.
+    changed_bytes: u64,
+    /// The files since the last base that this process has written or read, with their sizes.
+    verified: BTreeMap<Segment, u64>,
+    /// Whether the store has refused a write since the last retention, perhaps for want of space.
+    is_store_refusing: bool,
+    members: Members,
+}
+
+/// The cluster's answer to the request to continue at the head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Continuity {
+    Unknown,
+    Proven,
+    Gone(Gone),
+    /// The cluster has never had the head's tick.
+    Foreign,
+}
+
+/// A part of the archiver.
+trait Task: Send {
+    /// Does the work that is due, and returns the pause until the next step.
+    fn step(&mut self, shared: &Shared) -> anyhow::Result<Duration>;
+}
+
+/// A task with the state of its retries.
+pub(super) struct Worker {
+    task: Box<dyn Task>,
+    failures: Failures,
+}
+
+struct Discovery;
+
+impl Shared {
+    /// Takes over the spool in a directory. Does not touch the store yet.
+    pub(super) fn new(
+        options: Options,
+        store: Store,
+        cluster: Box<dyn Cluster>,
+        spools: &Path,
+    ) -> anyhow::Result<Self> {
+        let at_start = cluster.look()?;
+        let (spool, waiting) =
+            Spool::open(&spools.join(format!("{}-{}", at_start.id, options.name)))?;
+        let state = Mutex::new(State {
+            archiver: Archiver::new(waiting, store.host.now().as_millis() as u64),
+            unspooled: VecDeque::new(),
+            epoch: 0,
+            continuity: Continuity::Unknown,
+            lease_until: None,
+            highest: Point::default(),
+            found_ms: None,
+            changed_bytes: 0,
+            verified: BTreeMap::new(),
+            is_store_refusing: false,
+            members: at_start.clone(),
+        });
+        Ok(Self { options, store, cluster, at_start, spool, state })
+    }
+
+    /// Stores the rest of the spool, and frees the lease. The writing workers must have ended.
+    pub(super) fn finish(&self) -> anyhow::Result<()> {
+        if !self.is_admitted() {
+            return Ok(());
+        }
+        let aborted = self.store.abort_upload(&self.spool.base_directory());
+        while self.holds_lease() && uploader::upload_next(self)? {}
+        lease::release(self).and(aborted)
+    }
+
+    pub(super) fn is_admitted(&self) -> bool {
+        self.state().lease_until.is_some()
+    }
+
+    fn holds_lease(&self) -> bool {
+        self.state().lease_until.is_some_and(|until| self.now() < until)
+    }
+
+    /// Passes on the outcome of a write, and lets retention know of a failure.
+    fn note_write<T>(&self, outcome: anyhow::Result<T>) -> anyhow::Result<T> {
+        self.state().is_store_refusing |= outcome.is_err();
+        outcome
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    fn now(&self) -> Duration {
+        self.store.host.now()
+    }
+
+    fn say(&self, line: &str) {
+        self.store.host.say(line);
+    }
+}
+
+impl State {
+    /// Makes the recorder begin anew at the head.
+    fn restart_stream(&mut self) {
+        self.unspooled.clear();
+        self.epoch += 1;
+        self.continuity = Continuity::Unknown;
+    }
+}
+
+impl Worker {
+    /// The workers that write segments or the lease. They end soon after the store does.
+    pub(super) fn writing() -> Vec<Self> {
+        vec![
+            Self::of(lease::Lease::default()),
+            Self::of(spool::Spooler),
+            Self::of(uploader::Uploader::default()),
+        ]
+    }
+
+    /// The workers that may wait long for the cluster.
+    pub(super) fn reading() -> Vec<Self> {
+        vec![
+            Self::of(recorder::Recorder::default()),
+            Self::of(bases::Bases::default()),
+            Self::of(Discovery),
+        ]
+    }
+
+    fn of(task: impl Task + 'static) -> Self {
+        Self { task: Box::new(task), failures: Failures::default() }
+    }
+
+    /// Takes a step, and returns the pause until the next one. An error ends the archiver.
+    pub(super) fn step(&mut self, shared: &Shared) -> anyhow::Result<Duration> {
+        match self.task.step(shared) {
+            Err(_) if shared.store.is_ending() => Ok(Duration::ZERO),
+            Err(error) if !is_final(&error) => {
+                self.failures.warn(&*shared.store.host, &error);
+                Ok(RETRY_EVERY)
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+impl Task for Discovery {
+    fn step(&mut self, shared: &Shared) -> anyhow::Result<Duration> {
+        // The recorder reports a cluster that is away.
+        if let Ok(members) = shared.cluster.look() {
+            shared.state().members = members;
+        }
+        Ok(DISCOVER_EVERY)
+    }
+}

@@ -1,0 +1,191 @@
+//! Reads the cluster's stream, cuts it into segments, and acknowledges the progress. It waits for
+//! neither the disk nor the store, since a node near its memory limit keeps only moments of
+//! changes.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use flotilla_archive::{Ack, Cutter, Gone, Point, Start};
+use flotilla_cli::progress::mib;
+use flotilla_kv::changes::ArchiveState;
+use flotilla_server::utc;
+
+use super::{Continuity, IDLE, RETRY_EVERY, Shared, Task, admission};
+use crate::archive::link::{Final, Link, NewChain, Outage, is_final};
+
+/// The most changes that wait in memory for the spool's disk.
+const UNSPOOLED_BYTES_MAX: usize = 64 << 20;
+/// The length of a block has 32 bits, also after a compression that gains nothing.
+const TICK_BYTES_MAX: usize = 3 << 30;
+
+#[derive(Default)]
+pub(super) struct Recorder {
+    stream: Option<Stream>,
+    outage: Outage,
+}
+
+struct Stream {
+    link: Link,
+    cutter: Cutter,
+    epoch: u64,
+    is_announced: bool,
+}
+
+impl Task for Recorder {
+    fn step(&mut self, shared: &Shared) -> anyhow::Result<Duration> {
+        let limit = shared.options.spool_bytes;
+        if shared.state().archiver.spooled_bytes() >= limit && shared.is_admitted() {
+            self.stream = None;
+            bail!(
+                "the spool has reached its {}; the cluster keeps further changes while it has room",
+                mib(limit)
+            );
+        }
+        let had_stream = self.stream.is_some();
+        let outcome = match self.stream.take() {
+            Some(stream) => self.read(shared, stream),
+            None => self.connect(shared),
+        };
+        match outcome {
+            Err(error) if !is_final(&error) => {
+                self.outage.note(&*shared.store.host, &error)?;
+                Ok(if had_stream { IDLE } else { RETRY_EVERY })
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+impl Recorder {
+    fn connect(&mut self, shared: &Shared) -> anyhow::Result<Duration> {
+        let state = shared.state();
+        let start = state.archiver.start();
+        let epoch = state.epoch;
+        let continuity = state.continuity;
+        let new_chain = NewChain { place: shared.options.place, above: state.highest.tick };
+        let is_broken = matches!(continuity, Continuity::Gone(_) | Continuity::Foreign);
+        // A new start replaces the cluster's reader, which may be that of a rival or a successor.
+        let holds_lease = state.lease_until.is_some_and(|until| shared.now() < until);
+        let needs_lease = is_broken || matches!(start, Start::New);
+        if !state.unspooled.is_empty() || (needs_lease && !holds_lease) {
+            return Ok(IDLE);
+        }
+        drop(state);
+        if is_broken {
+            return end_chain(shared, continuity).map(|()| Duration::ZERO);
+        }
+        let linked = shared.cluster.link(start, Some(new_chain));
+        let mut state = shared.state();
+        match linked {
+            _ if state.epoch != epoch => {}
+            Ok(link) => {
+                let at = Point { chain: link.chain, tick: link.after };
+                match state.archiver.head() {
+                    Some(head) => ensure!(at == head, "the node continues at another tick"),
+                    None => ensure!(
+                        at.chain > state.highest.chain,
+                        "the cluster's clock is behind the archive's last chain"
+                    ),
+                }
+                state.highest = state.highest.max(at);
+                let cutter = state.archiver.on_linked(at);
+                self.stream = Some(Stream { link, cutter, epoch, is_announced: false });
+            }
+            Err(error) => state.continuity = Continuity::Gone(error.downcast::<Gone>()?),
+        }
+        Ok(Duration::ZERO)
+    }
+
+    fn read(&mut self, shared: &Shared, mut stream: Stream) -> anyhow::Result<Duration> {
+        let has_room = stream.has_room(shared);
+        stream.link.wire.acknowledge(stream.ack(shared))?;
+        if has_room {
+            stream.link.receive()?;
+        }
+        let mut cut = Vec::new();
+        while let Some(tick) = stream.link.incoming.next_tick()? {
+            let is_short = tick.bytes.len() <= TICK_BYTES_MAX;
+            ensure!(is_short, Final("one tick has more than 3 GiB of changes".to_owned()));
+            cut.extend(stream.cutter.push(&tick));
+        }
+        let mut state = shared.state();
+        if state.epoch != stream.epoch {
+            return Ok(Duration::ZERO);
+        }
+        match stream.link.incoming.is_start_known() {
+            Some(false) => {
+                state.continuity = Continuity::Foreign;
+                return Ok(Duration::ZERO);
+            }
+            Some(true) => state.continuity = Continuity::Proven,
+            None => {}
+        }
+        state.unspooled.extend(cut);
+        let is_proven = state.continuity == Continuity::Proven;
+        let is_in_admission = state.found_ms.is_some() && state.lease_until.is_none();
+        drop(state);
+        if is_proven {
+            self.outage.end(&*shared.store.host);
+        }
+        if is_proven && !is_in_admission && !stream.is_announced {
+            stream.is_announced = true;
+            shared.say(&format!("archiving the changes after {}", utc(stream.link.after)));
+        }
+        self.stream = Some(stream);
+        Ok(if has_room { Duration::ZERO } else { IDLE })
+    }
+}
+
+impl Stream {
+    fn has_room(&self, shared: &Shared) -> bool {
+        let state = shared.state();
+        let unspooled: usize = state.unspooled.iter().map(|(_, ticks)| ticks.len()).sum();
+        // The admission needs the cluster's first answer, and only then can the spool shrink.
+        let is_full = state.archiver.spooled_bytes() >= shared.options.spool_bytes
+            && self.link.incoming.is_start_known().is_some();
+        unspooled < UNSPOOLED_BYTES_MAX && !is_full
+    }
+
+    fn ack(&self, shared: &Shared) -> Ack {
+        let state = shared.state();
+        // The ids of this archive mean nothing to a copy of its cluster.
+        if state.epoch != self.epoch || self.link.incoming.is_start_known() != Some(true) {
+            return Ack::default();
+        }
+        let archive = state.archiver.restorable_ms().map(|restorable_ms| ArchiveState {
+            place: shared.options.place,
+            interval_ms: shared.options.interval.as_millis() as u64,
+            restorable_ms,
+        });
+        let now_ms = shared.now().as_millis() as u64;
+        Ack { archive, ..state.archiver.ack(now_ms, state.members.keeps_spooled) }
+    }
+}
+
+/// Gives up the head, so that the next stream begins a new chain.
+fn end_chain(shared: &Shared, continuity: Continuity) -> anyhow::Result<()> {
+    let cause = match continuity {
+        Continuity::Gone(gone) => gone.to_string(),
+        _ if shared.options.takes_over => "the archive has changes of another history".to_owned(),
+        _ => bail!(admission::foreign_history(shared)),
+    };
+    let members = shared.cluster.look()?;
+    let head = shared.state().archiver.head().unwrap_or_default();
+    // The admission has judged the reader of the start. Any other one is of a rival.
+    let chains = [Some(head.chain), shared.at_start.reader.as_ref().map(|reader| reader.chain)];
+    if let Some(reader) = members.reader
+        && !chains.contains(&Some(reader.chain))
+        && reader.place != Some(shared.options.place)
+    {
+        bail!(admission::name_in_use(shared));
+    }
+    let mut state = shared.state();
+    state.highest = state.highest.max(head);
+    state.archiver.end_chain();
+    state.restart_stream();
+    drop(state);
+    let end = utc(head.tick);
+    shared
+        .say(&format!("warning: {cause}. The time from {end} to the next base can't be restored"));
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Deletes the files that `--keep` no longer needs, and the remains of unfinished bases.
+
+use std::time::Duration;
+
+use flotilla_archive::{Base, Point};
+use flotilla_cli::progress::mib;
+use flotilla_server::utc;
+
+use super::Shared;
+use crate::archive::catalog::{Archive, FIRST};
+use crate::archive::store::Listed;
+use crate::backup::MANIFEST;
+use crate::print::count;
+
+/// Clocks that leap ahead count only after this time, so a passing error deletes no history.
+const LEAP_TRUSTED_AFTER: Duration = Duration::from_hours(1);
+const LEAP_MS_MIN: u64 = 60_000;
+
+#[derive(Default)]
+pub(super) struct Retention {
+    /// The last plausible time of day, and the time of the process back then.
+    trusted: Option<(u64, Duration)>,
+    /// All files before this place are deleted.
+    deleted: Point,
+}
+
+impl Retention {
+    /// No base must be on its way to the store.
+    pub(super) fn apply(
+        &mut self,
+        shared: &Shared,
+        archive: &mut Archive<'_>,
+    ) -> anyhow::Result<()> {
+        let is_refusing = std::mem::take(&mut shared.state().is_store_refusing);
+        delete_unfinished(shared, archive, is_refusing)?;
+        let Some(keep_ms) = shared.options.keep_ms else { return Ok(()) };
+        let now_ms = self.now_ms(shared);
+        let found = archive.catalog.restorable();
+        // A full store needs the room of the spare base.
+        let spare = usize::from(!is_refusing);
+        let Some(kept) = found.oldest_kept(now_ms.saturating_sub(keep_ms), now_ms, spare) else {
+            return Ok(());
+        };
+        if self.deleted < kept.start() {
+            delete_before(shared, archive, *kept)?;
+            self.deleted = kept.start();
+        }
+        Ok(())
+    }
+
+    /// The time of day, unless that has leapt ahead of the archive or of this process.
+    fn now_ms(&mut self, shared: &Shared) -> u64 {
+        let wall_ms = shared.store.host.wall_ms();
+        let first = || (shared.state().found_ms.unwrap_or(wall_ms), shared.now());
+        let (trusted_ms, trusted_at) = *self.trusted.get_or_insert_with(first);
+        let elapsed = shared.now().saturating_sub(trusted_at);
+        let expected_ms = trusted_ms + elapsed.as_millis() as u64;
+        if wall_ms.abs_diff(expected_ms) >= LEAP_MS_MIN && elapsed < LEAP_TRUSTED_AFTER {
+            return expected_ms.min(wall_ms);
+        }
+        self.trusted = Some((wall_ms, shared.now()));
+        wall_ms
+    }
+}
+
+fn delete_before(shared: &Shared, archive: &mut Archive<'_>, kept: Base) -> anyhow::Result<()> {
+    archive.list(FIRST..=kept.start())?;
+    let bases = archive.base_files.range(..kept.start());
+    let segments = archive.catalog.segments.iter().filter(|(it, _)| it.finish() <= kept.start());
+    let what = format!(
+        "{} and {} from before {}, as --keep says",
+        count(bases.clone().count(), "base"),
+        count(segments.clone().count(), "segment"),
+        utc(kept.time_ms)
+    );
+    let mut files: Vec<Listed> = bases.flat_map(|(_, files)| files.clone()).collect();
+    files.extend(segments.map(|(segment, bytes)| (segment.name(), *bytes)));
+    delete(shared, files, &what)
+}
+
+/// A base without a manifest stays until a later one exists, unless the store needs its room.
+fn delete_unfinished(
+    shared: &Shared,
+    archive: &mut Archive<'_>,
+    needs_room: bool,
+) -> anyhow::Result<()> {
+    let newest = archive.catalog.bases.last().map(Base::start);
+    let unfinished = archive.base_files.extract_if(.., |start, files| {
+        (needs_room || Some(*start) < newest) && !files.iter().any(|(it, _)| it.ends_with(MANIFEST))
+    });
+    for (start, files) in unfinished {
+        delete(shared, files, &format!("the unfinished base {}", Base::folder_at(start)))?;
+    }
+    Ok(())
+}
+
+/// Deletes the manifests first, so that no base is ever listed without its files.
+fn delete(shared: &Shared, files: Vec<Listed>, what: &str) -> anyhow::Result<()> {
+    if files.is_empty() {
+        return Ok(());
+    }
+    shared.say(&format!("deleting {what}: {}", mib(files.iter().map(|(_, bytes)| bytes).sum())));
+    let names = files.into_iter().map(|(name, _)| name);
+    let (manifests, others): (Vec<_>, Vec<_>) = names.partition(|name| name.ends_with(MANIFEST));
+    shared.store.delete(&manifests)?;
+    shared.store.delete(&others)
+}

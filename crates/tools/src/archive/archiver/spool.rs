@@ -1,0 +1,141 @@
+//! The archiver's local directory, in which segments wait for the store, and bases are made.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use flotilla_archive::Segment;
+use rustix::fs::{FlockOperation, flock};
+
+use super::{IDLE, Shared, Task};
+
+/// The name of the file that is being written.
+const PART: &str = "segment.part";
+
+/// The locked directory.
+pub(super) struct Spool {
+    path: PathBuf,
+    directory: File,
+    /// Names the lock among those of all machines. Its holder knows that each earlier holder has
+    /// ended. A copy of the directory has another lock.
+    pub(super) lock: String,
+}
+
+/// The task that writes the recorder's segments to the spool.
+pub(super) struct Spooler;
+
+impl Spool {
+    /// Takes over a directory. Returns the segments that an earlier process has left, with sizes.
+    pub(super) fn open(path: &Path) -> anyhow::Result<(Self, Vec<(Segment, u64)>)> {
+        let shown = path.display();
+        let unusable = || format!("can't use {shown}: name a writable directory with --spool");
+        std::fs::create_dir_all(path).with_context(unusable)?;
+        let directory = File::open(path).with_context(unusable)?;
+        flock(&directory, FlockOperation::NonBlockingLockExclusive).with_context(|| {
+            format!(
+                "another archiver is running in {shown}: stop it first, or give a second archive \
+                 its own --name"
+            )
+        })?;
+        let mut waiting = Vec::new();
+        for entry in std::fs::read_dir(path).with_context(unusable)? {
+            let entry = entry?;
+            let segment = Segment::of_name(&entry.file_name().to_string_lossy().replace('_', "/"));
+            let len = entry.metadata()?.len();
+            waiting.extend(segment.map(|segment| (segment, len)));
+        }
+        let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+        let boot = boot.or_else(|_| crate::backup::random_id())?;
+        let metadata = directory.metadata()?;
+        let lock = format!("{}-{}-{}", boot.trim(), metadata.dev(), metadata.ino());
+        Ok((Self { path: path.to_owned(), directory, lock }, waiting))
+    }
+
+    /// The directory for a base.
+    pub(super) fn base_directory(&self) -> PathBuf {
+        self.path.join("base")
+    }
+
+    /// A segment's file. An unreadable one comes back empty, and so counts as damaged.
+    pub(super) fn read(&self, segment: Segment) -> Vec<u8> {
+        std::fs::read(self.path_of(segment)).unwrap_or_default()
+    }
+
+    /// A file that stays is merely uploaded again after the next start.
+    pub(super) fn remove(&self, segments: &[Segment]) {
+        for segment in segments {
+            _ = std::fs::remove_file(self.path_of(*segment));
+        }
+    }
+
+    /// Adds a segment's file, and syncs it.
+    fn add(&self, segment: Segment, file: &[u8]) -> anyhow::Result<()> {
+        let write = || {
+            // A cleaner of temporary files may have taken the empty directory.
+            std::fs::create_dir_all(&self.path)?;
+            let mut part = File::create(self.path.join(PART))?;
+            part.write_all(file).and_then(|()| part.sync_data())?;
+            std::fs::rename(self.path.join(PART), self.path_of(segment))?;
+            self.directory.sync_all()
+        };
+        write().with_context(|| format!("can't write to {}", self.path.display()))
+    }
+
+    fn path_of(&self, segment: Segment) -> PathBuf {
+        self.path.join(segment.name().replace('/', "_"))
+    }
+}
+
+impl Task for Spooler {
+    fn step(&mut self, shared: &Shared) -> anyhow::Result<Duration> {
+        let state = shared.state();
+        // The segment stays in the queue, so that no new stream begins before it.
+        let Some((segment, ticks)) = state.unspooled.front().cloned() else { return Ok(IDLE) };
+        let epoch = state.epoch;
+        drop(state);
+        let file = segment.encode(&ticks);
+        shared.spool.add(segment, &file)?;
+        let mut state = shared.state();
+        if state.epoch == epoch {
+            state.unspooled.pop_front();
+            state.changed_bytes += ticks.len() as u64;
+            state.archiver.on_spooled(segment, file.len() as u64, shared.now().as_millis() as u64);
+        } else {
+            shared.spool.remove(&[segment]);
+        }
+        Ok(Duration::ZERO)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The null device takes writes, and refuses syncs.
+    #[test]
+    fn a_segment_that_cannot_be_synced_is_not_spooled() {
+        let root = tempfile::tempdir().expect("a directory for the test");
+        let (spool, _) = Spool::open(root.path()).expect("it exists");
+        std::os::unix::fs::symlink("/dev/null", root.path().join(PART)).expect("room");
+        assert!(spool.add(Segment::between(1, 1, 2), b"bytes").is_err());
+    }
+
+    #[test]
+    fn segments_and_the_id_of_the_lock_outlast_a_restart() {
+        let root = tempfile::tempdir().expect("a directory for the test");
+        let segment = Segment { time_ms: 1, ..Segment::between(1, 1, 2) };
+        let (spool, _) = Spool::open(root.path()).expect("it exists");
+        spool.add(segment, b"bytes").expect("room");
+        assert!(
+            Spool::open(root.path()).is_err_and(|it| it.to_string().contains("another archiver"))
+        );
+        let lock = spool.lock.clone();
+        drop(spool);
+        let (spool, waiting) = Spool::open(root.path()).expect("the lock is free");
+        assert_eq!((waiting, spool.read(segment)), (vec![(segment, 5)], b"bytes".to_vec()));
+        assert_eq!(spool.lock, lock);
+    }
+}

@@ -1,0 +1,155 @@
+//! Copies whole backups into a store and out of it.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use flotilla_cli::progress::{Progress, mib};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::multipart::MultipartStore;
+use object_store::{MultipartId, ObjectStoreExt as _, PutPayload};
+use tempfile::TempDir;
+
+use super::{Damaged, Kind, Store, if_found};
+use crate::backup::{MANIFEST, Manifest};
+use crate::migrate::temporary_trouble;
+
+/// The size of one request for a large file. S3 takes 10,000 parts.
+const PART_BYTES: u64 = 16 << 20;
+const PARTS_AT_ONCE: usize = 3;
+/// This file beside a backup names its open multipart upload. A store charges for the parts until
+/// somebody aborts the upload.
+const OPEN_UPLOAD: &str = "upload.json";
+
+/// The files of a backup on a local disk.
+pub(crate) struct Fetched {
+    pub(crate) directory: PathBuf,
+    _copy: Option<TempDir>,
+}
+
+impl Store {
+    /// Copies the backup in a directory into a folder, the manifest last.
+    pub(crate) fn put_backup(&self, from: &Path, folder: &str) -> anyhow::Result<()> {
+        let manifest = Manifest::read(from)?;
+        for file in manifest.copies().map(|copy| &copy.file[..]).chain([MANIFEST]) {
+            let name = format!("{folder}/{file}");
+            let path = from.join(file);
+            match &self.kind {
+                _ if path.metadata()?.len() <= PART_BYTES => {
+                    self.put(&name, std::fs::read(path)?)?
+                }
+                Kind::Directory(root) => copy_durably(&path, root, &name)
+                    .with_context(|| format!("can't write {}", self.place_of(&name)))?,
+                Kind::Bucket { parts, .. } => {
+                    let uploaded = self.upload_in_parts(&**parts, &path, &name);
+                    uploaded.and(self.abort_upload(from))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Aborts the upload that `put_backup` has left open for this directory, also in a killed
+    /// process.
+    pub(crate) fn abort_upload(&self, from: &Path) -> anyhow::Result<()> {
+        let note = std::fs::read(from.join(OPEN_UPLOAD)).unwrap_or_default();
+        let Ok((name, id)) = serde_json::from_slice::<(String, MultipartId)>(&note) else {
+            return Ok(());
+        };
+        let Kind::Bucket { parts, .. } = &self.kind else { return Ok(()) };
+        let abort = async || if_found(parts.abort_multipart(&name.as_str().into(), &id).await);
+        self.runtime.block_on(self.request("abort the upload of", &name, 0, abort))?;
+        _ = std::fs::remove_file(from.join(OPEN_UPLOAD));
+        Ok(())
+    }
+
+    /// Makes the backup in a folder readable: in its place, or as a temporary copy.
+    pub(crate) fn fetch_backup(
+        &self,
+        folder: &str,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Fetched> {
+        if let Kind::Directory(root) = &self.kind {
+            let directory = if folder.is_empty() { root.clone() } else { root.join(folder) };
+            return Ok(Fetched { directory, _copy: None });
+        }
+        let name = format!("{folder}/{MANIFEST}");
+        let Some(text) = self.get(&name)? else {
+            bail!(Damaged(format!("{} holds no complete backup", self.place_of(folder))));
+        };
+        let manifest = Manifest::parse(&String::from_utf8_lossy(&text))
+            .map_err(|error| Damaged(format!("{} is damaged: {error:#}", self.place_of(&name))))?;
+        let copy = tempfile::tempdir().with_context(temporary_trouble)?;
+        std::fs::write(copy.path().join(MANIFEST), text).with_context(temporary_trouble)?;
+        for shard in manifest.copies() {
+            let file =
+                File::create(copy.path().join(&shard.file)).with_context(temporary_trouble)?;
+            let name = format!("{folder}/{}", shard.file);
+            self.runtime.block_on(self.download(&name, file, progress))?;
+        }
+        Ok(Fetched { directory: copy.path().to_owned(), _copy: Some(copy) })
+    }
+
+    async fn download(
+        &self,
+        name: &str,
+        mut to: File,
+        progress: &mut Progress,
+    ) -> anyhow::Result<()> {
+        let path = &name.into();
+        let missing = || Damaged(format!("{} is missing", self.place_of(name)));
+        let head = self.request("read", name, 0, async || if_found(self.objects.head(path).await));
+        let len = head.await?.ok_or_else(missing)?.size;
+        for start in (0..len).step_by(PART_BYTES as usize) {
+            progress.show(|| format!("fetching {name}: {} of {}", mib(start), mib(len)));
+            let end = len.min(start + PART_BYTES);
+            let read = async || if_found(self.objects.get_range(path, start..end).await);
+            let part = self.request("read", name, end - start, read).await?.ok_or_else(missing)?;
+            to.write_all(&part).with_context(temporary_trouble)?;
+        }
+        Ok(())
+    }
+
+    fn upload_in_parts(
+        &self,
+        parts: &dyn MultipartStore,
+        from: &Path,
+        name: &str,
+    ) -> anyhow::Result<()> {
+        let path = name.into();
+        let file = File::open(from)?;
+        let len = file.metadata()?.len();
+        let note = from.with_file_name(OPEN_UPLOAD);
+        // All requests get the time of the parts, since a hedged start would leave an upload open.
+        let bytes = PARTS_AT_ONCE as u64 * PART_BYTES;
+        self.runtime.block_on(async {
+            let create = async || parts.create_multipart(&path).await;
+            let id = self.request("write", name, bytes, create).await?;
+            std::fs::write(&note, serde_json::to_vec(&(name, &id))?)?;
+            let upload_part = async |number: u64| {
+                ensure!(!self.is_ending(), "the upload was interrupted");
+                let mut part = vec![0; PART_BYTES.min(len - number * PART_BYTES) as usize];
+                file.read_exact_at(&mut part, number * PART_BYTES)?;
+                let part = PutPayload::from(part);
+                let put = async || parts.put_part(&path, &id, number as usize, part.clone()).await;
+                self.request("write", name, bytes, put).await
+            };
+            let uploads = stream::iter(0..len.div_ceil(PART_BYTES)).map(|it| upload_part(it));
+            let uploaded: Vec<_> = uploads.buffered(PARTS_AT_ONCE).try_collect().await?;
+            let complete = async || parts.complete_multipart(&path, &id, uploaded.clone()).await;
+            self.request("write", name, bytes, complete).await?;
+            Ok(std::fs::remove_file(&note)?)
+        })
+    }
+}
+
+/// The copy needs no temporary name, since a backup counts only with its manifest.
+fn copy_durably(from: &Path, root: &Path, name: &str) -> std::io::Result<()> {
+    let to = root.join(name.trim_start_matches('/'));
+    to.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    std::fs::copy(from, &to)?;
+    let mut created = to.ancestors().take_while(|path| path.starts_with(root));
+    created.try_for_each(|path| File::open(path)?.sync_all())
+}

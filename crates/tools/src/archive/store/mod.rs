@@ -1,0 +1,266 @@
+//! A directory or a prefix in an S3 bucket, with blocking calls.
+//!
+//! A missing file is a value, and never an error. An error says that the store is unreachable now,
+//! and tells nothing about its files.
+
+mod backups;
+mod bucket;
+mod retry;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::local::LocalFileSystem;
+use object_store::multipart::MultipartStore;
+use object_store::path::Path as Name;
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload, UpdateVersion};
+use rustix::fs::{FlockOperation, flock};
+use tokio::runtime::Runtime;
+
+pub(crate) use self::backups::Fetched;
+use self::retry::Retries;
+use super::host::{Host, System};
+
+/// The most requests of one call that are under way at once.
+pub(super) const REQUESTS_MAX: usize = 32;
+/// The files of one deletion.
+const DELETED_MAX: usize = 500;
+/// A listing or a deletion takes several requests, and gets the time of so many bytes.
+const BATCH_BYTES: u64 = 8 << 20;
+
+/// An open store.
+pub(crate) struct Store {
+    objects: Arc<dyn ObjectStore>,
+    kind: Kind,
+    runtime: Runtime,
+    retries: Mutex<Retries>,
+    lacks_conditions: AtomicBool,
+    pub(super) host: Arc<dyn Host>,
+    /// The place as the user has named it.
+    pub(crate) shown: String,
+}
+
+/// The abilities in which stores differ.
+pub(super) enum Kind {
+    Directory(PathBuf),
+    Bucket {
+        parts: Arc<dyn MultipartStore>,
+        /// The same objects, with one request for each deletion.
+        without_bulk: Arc<dyn ObjectStore>,
+    },
+}
+
+/// A file's name and size.
+pub(super) type Listed = (String, u64);
+
+/// A file as it was read, for a conditional write.
+#[derive(Clone, Debug)]
+pub(super) struct Versioned {
+    pub(super) bytes: Vec<u8>,
+    e_tag: Option<String>,
+}
+
+/// A file is missing or damaged, as opposed to unreachable now.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Damaged(pub(super) String);
+
+/// Whether a place is no directory.
+pub(crate) fn is_url(place: &Path) -> bool {
+    place.to_str().is_some_and(|text| text.contains("://"))
+}
+
+impl Store {
+    /// Opens a directory, which must exist, or `s3://BUCKET/PREFIX`.
+    pub(crate) fn open(place: &Path) -> anyhow::Result<Self> {
+        let shown = place.display().to_string().trim_end_matches('/').to_owned();
+        let host = Arc::new(System::new());
+        if is_url(place) {
+            let (objects, kind) = bucket::open(&shown)?;
+            return Self::new(objects, kind, host, shown);
+        }
+        let files = LocalFileSystem::new_with_prefix(place).with_context(|| shown.clone())?;
+        let objects = Arc::new(files.with_fsync(true).with_automatic_cleanup(true));
+        Self::new(objects, Kind::Directory(place.to_owned()), host, shown)
+    }
+
+    pub(super) fn new(
+        objects: Arc<dyn ObjectStore>,
+        kind: Kind,
+        host: Arc<dyn Host>,
+        shown: String,
+    ) -> anyhow::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let lacks_conditions = AtomicBool::new(false);
+        Ok(Self {
+            objects,
+            kind,
+            runtime,
+            retries: Mutex::default(),
+            lacks_conditions,
+            host,
+            shown,
+        })
+    }
+
+    /// Writes a whole file, or nothing.
+    pub(super) fn put(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
+        let len = bytes.len() as u64;
+        let payload = PutPayload::from(bytes);
+        let put = async || self.objects.put(&name.into(), payload.clone()).await.map(drop);
+        self.runtime.block_on(self.request("write", name, len, put))
+    }
+
+    /// Writes a file unless it has changed since it was read as `old`. Returns false if it has,
+    /// which may also be the work of an attempt whose answer was lost.
+    pub(super) fn replace(
+        &self,
+        name: &str,
+        old: Option<&Versioned>,
+        bytes: Vec<u8>,
+    ) -> anyhow::Result<bool> {
+        let mut _locked = None;
+        if let Kind::Directory(path) = &self.kind {
+            let directory = File::open(path).with_context(|| self.shown.clone())?;
+            // Some network file systems have no locks. The comparison below still holds.
+            _locked = flock(&directory, FlockOperation::LockExclusive).map(|()| directory).ok();
+        } else if let Some(is_written) = self.put_conditionally(name, old, &bytes)? {
+            return Ok(is_written);
+        }
+        if self.get(name)?.as_ref() != old.map(|old| &old.bytes) {
+            return Ok(false);
+        }
+        self.put(name, bytes).map(|()| true)
+    }
+
+    /// Reads a file; `None` if there is none.
+    pub(crate) fn get(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
+        Ok(self.get_versioned(name)?.map(|file| file.bytes))
+    }
+
+    pub(super) fn get_versioned(&self, name: &str) -> anyhow::Result<Option<Versioned>> {
+        self.runtime.block_on(self.read(name, 0))
+    }
+
+    /// Reads files at the same time.
+    pub(super) fn get_all(&self, files: &[Listed]) -> anyhow::Result<Vec<Option<Vec<u8>>>> {
+        // The files share the bandwidth.
+        let bytes = files.iter().map(|(_, bytes)| bytes).sum();
+        let read = self.all(files.iter().map(|(name, _)| self.read(name, bytes)))?;
+        Ok(read.into_iter().map(|file| Some(file?.bytes)).collect())
+    }
+
+    /// All files below these folders, sorted.
+    pub(super) fn files(&self, folders: &[String]) -> anyhow::Result<Vec<Listed>> {
+        let lists = folders.iter().map(|folder| {
+            self.request("list", folder, BATCH_BYTES, async || {
+                let all = self.objects.list(Some(&folder.as_str().into()));
+                all.map_ok(|it| (it.location.into(), it.size)).try_collect::<Vec<Listed>>().await
+            })
+        });
+        let mut files = self.all(lists)?.concat();
+        files.sort_unstable();
+        Ok(files)
+    }
+
+    /// The folders in these folders, sorted.
+    pub(super) fn folders(&self, parents: &[String]) -> anyhow::Result<Vec<String>> {
+        let lists = parents.iter().map(|parent| {
+            self.request("list", parent, 0, async || {
+                self.objects.list_with_delimiter(Some(&parent.as_str().into())).await
+            })
+        });
+        let listed = self.all(lists)?.into_iter().flat_map(|list| list.common_prefixes);
+        let mut folders: Vec<String> = listed.map(Into::into).collect();
+        folders.sort_unstable();
+        Ok(folders)
+    }
+
+    /// Deletes files, which need not exist.
+    pub(super) fn delete(&self, names: &[String]) -> anyhow::Result<()> {
+        for names in names.chunks(DELETED_MAX) {
+            self.runtime.block_on(self.request("delete", &names[0], BATCH_BYTES, async || {
+                match (delete_in(&*self.objects, names).await, &self.kind) {
+                    // Stores without bulk deletes refuse them in many different ways.
+                    (Err(_), Kind::Bucket { without_bulk, .. }) => {
+                        delete_in(&**without_bulk, names).await
+                    }
+                    (outcome, _) => outcome,
+                }
+            }))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn pause(&self, duration: Duration) {
+        self.runtime.block_on(self.host.timer(duration));
+    }
+
+    /// A file's name for messages.
+    pub(super) fn place_of(&self, name: &str) -> String {
+        format!("{}/{}", self.shown, name.trim_start_matches('/')).trim_end_matches('/').to_owned()
+    }
+
+    /// Returns `None` if the store has no conditional writes.
+    fn put_conditionally(
+        &self,
+        name: &str,
+        old: Option<&Versioned>,
+        bytes: &[u8],
+    ) -> anyhow::Result<Option<bool>> {
+        let mode = match old.map(|old| old.e_tag.clone()) {
+            _ if self.lacks_conditions.load(Ordering::Relaxed) => return Ok(None),
+            Some(None) => return Ok(None),
+            Some(e_tag) => PutMode::Update(UpdateVersion { e_tag, version: None }),
+            None => PutMode::Create,
+        };
+        self.runtime.block_on(self.request("write", name, 0, async || {
+            let payload = bytes.to_vec().into();
+            match self.objects.put_opts(&name.into(), payload, mode.clone().into()).await {
+                Ok(_) => Ok(Some(true)),
+                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(Some(false)),
+                Err(error) if retry::is_unsupported(&error) => {
+                    self.lacks_conditions.store(true, Ordering::Relaxed);
+                    Ok(None)
+                }
+                Err(error) => Err(error),
+            }
+        }))
+    }
+
+    async fn read(&self, name: &str, bytes: u64) -> anyhow::Result<Option<Versioned>> {
+        let read = async || {
+            let Some(file) = if_found(self.objects.get(&name.into()).await)? else {
+                return Ok(None);
+            };
+            let e_tag = file.meta.e_tag.clone();
+            Ok(Some(Versioned { bytes: file.bytes().await?.into(), e_tag }))
+        };
+        self.request("read", name, bytes, read).await
+    }
+
+    fn all<T>(
+        &self,
+        requests: impl Iterator<Item = impl Future<Output = anyhow::Result<T>>>,
+    ) -> anyhow::Result<Vec<T>> {
+        self.runtime.block_on(stream::iter(requests).buffered(REQUESTS_MAX).try_collect())
+    }
+}
+
+async fn delete_in(objects: &dyn ObjectStore, names: &[String]) -> Result<(), Error> {
+    let paths: Vec<_> = names.iter().map(|name| Ok(Name::from(name.as_str()))).collect();
+    let outcomes: Vec<_> = objects.delete_stream(stream::iter(paths).boxed()).collect().await;
+    outcomes.into_iter().try_for_each(|outcome| if_found(outcome).map(drop))
+}
+
+fn if_found<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
+    match outcome {
+        Err(Error::NotFound { .. }) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
