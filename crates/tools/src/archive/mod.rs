@@ -23,6 +23,8 @@ mod keep;
 mod link;
 mod record;
 mod report;
+#[cfg(test)]
+mod tests;
 mod times;
 
 pub(crate) use self::archiver::follow;

@@ -1,6 +1,7 @@
 //! Continuous backup into a directory: the manual's page, damage, holes, and readers that return.
 
 mod moments;
+mod refusals;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -70,6 +71,16 @@ impl Scene {
         assert!(found == Some(code) && expected.iter().all(|it| printed.contains(it)), "{printed}");
     }
 
+    /// Runs `backup` with flags of which the last takes the archive.
+    fn check(&self, flags: &[&str]) -> (Option<i32>, String) {
+        let output =
+            flotilla().arg("backup").args(flags).arg(&self.archive).output().expect("it starts");
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
+        )
+    }
+
     fn segments(&self) -> Vec<PathBuf> {
         let inside =
             |path: PathBuf| path.read_dir().into_iter().flatten().flatten().map(|it| it.path());
@@ -122,11 +133,81 @@ fn the_manuals_commands_bring_flushed_keys_back() {
 fn an_archive_of_format_1_restores() {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/archive-format-1").into();
     let scene = Scene { archive, ..Scene::new(&[]) };
-    scene.restore(&[], 0, &["5 keys, each read back", "and 5 later changes"]);
+    scene.restore(&[], 0, &["5 keys, each read back", "and 5 later changes", "those of the base"]);
     let mut wire = scene.nodes.wire(1);
     let asked =
         ["GET a", "GET b", "LLEN moved", "XLEN s", "FCALL f 0", "SELECT 3", "PEXPIRETIME c"];
     assert_eq!(asked.map(|it| wire.say(it)), ["2", "3", "2", "1", "7", "OK", "4102444800000"]);
+}
+
+#[test]
+fn an_archive_of_format_2_restores() {
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/archive-format-2").into();
+    let scene = Scene { archive, ..Scene::new(&[]) };
+    scene.restore(&[], 0, &["1 keys, each read back", "setting replace-after: 77"]);
+    let mut wire = scene.nodes.wire(1);
+    assert_eq!(["GET n", "AUTH ann new"].map(|line| wire.say(line)), ["9", "OK"]);
+}
+
+#[test]
+fn users_and_settings_are_those_of_the_moment() {
+    let scene = Scene::new(&[]);
+    let mut wire = scene.nodes.wire(1);
+    wire.say("ACL SETUSER ann on >old +@all");
+    wire.say("ACL SETUSER bob on >old +@all");
+    let rights = "+flotilla|status +dump %R~* +function|list +function|dump +psync +replconf";
+    wire.say(&format!("ACL SETUSER backup on >secret {rights}"));
+    let backup = ["backup", "--to", &scene.archive, "--user", "backup", "--pass", "secret"];
+    let _archiver = archiver(scene.nodes.verb(&backup), &scene.nodes.file(""));
+    scene.write(&[]);
+    for setting in [["set", "replace-after", "77s"], ["set", "sentinel-name", "shop"]] {
+        assert_eq!(scene.nodes.run(&setting).0, Some(0));
+    }
+    scene.write(&["ACL SETUSER ann resetpass >new", "ACL DELUSER bob"]);
+    let moment = utc(wall_ms());
+    scene.write(&["ACL DELUSER ann"]);
+    let new = Scene { archive: scene.archive.clone(), ..Scene::new(&[]) };
+    new.restore(
+        &["--time", &moment],
+        0,
+        &["setting replace-after: 77", "setting sentinel-name: shop"],
+    );
+    let logins = ["AUTH ann old", "AUTH bob old", "AUTH ann new"];
+    assert_eq!(logins.map(|line| new.nodes.wire(1).say(line) == "OK"), [false, false, true]);
+}
+
+#[test]
+fn the_check_and_the_drill_pass_only_with_a_recent_archive() {
+    let scene = Scene::new(&[]);
+    let check =
+        |flags: &[&str]| scene.nodes.run(&[&["status", "--check", "archive"], flags].concat());
+    assert_eq!(check(&[]).0, Some(1));
+    let archiver = scene.archiver();
+    scene.write(&["MSET a 1 b 2"]);
+    let (code, printed) = check(&["--wait", "30"]);
+    assert!(code == Some(0) && printed.contains("the newest restorable moment"), "{printed}");
+    let (code, printed) = scene.check(&["--drill", "--verify"]);
+    assert!(code == Some(0) && printed.contains("rebuilt 2 keys"), "{printed}");
+    drop(archiver);
+    wait_for("the archive is old", || (check(&["--max-age", "1s"]).0 == Some(1)).then_some(()));
+    assert_eq!(scene.nodes.run(&["status"]).0, Some(0));
+}
+
+#[test]
+fn a_backup_has_none_of_the_changes_that_wait_for_the_archiver() {
+    let mut scene = Scene::new(&["--shards=1"]);
+    drop(scene.archiver());
+    let mut wire = scene.nodes.wire(1);
+    for number in 0..100 {
+        wire.say(&format!("SET a {}", number.to_string().repeat(10_000)));
+    }
+    scene.archive = scene.nodes.file("backup").display().to_string();
+    wait_for("a backup", || {
+        scene.nodes.run(&["backup", "--to", &scene.archive]).0.filter(|it| *it == 0)
+    });
+    let file = scene.nodes.file("backup/shard-1.snap").metadata().expect("it exists");
+    assert!(file.len() < 40_000, "{} bytes", file.len());
+    scene.restore(&["--replace"], 0, &["restored 1 keys"]);
 }
 
 #[test]

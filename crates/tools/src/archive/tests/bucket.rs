@@ -1,0 +1,193 @@
+//! An object store that misbehaves.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use fastrand::Rng;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt as _, PutMode, PutMultipartOptions, PutOptions, PutPayload,
+    PutResult, Result,
+};
+
+use super::machine::Machine;
+use crate::archive::host::Host as _;
+use crate::archive::store::{Kind, Listed, Store};
+use crate::restore::lock;
+
+#[derive(Clone, Debug)]
+pub(super) struct Bucket {
+    files: Arc<InMemory>,
+    machine: Machine,
+    faults: Arc<Mutex<Faults>>,
+    random: Arc<Mutex<Rng>>,
+    deletes_in_bulk: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Faults {
+    pub(super) latency: Duration,
+    /// The share of requests that fail, take long or never end, before or after their effect.
+    pub(super) percent: u32,
+    /// So many further writes of segments get no answer.
+    pub(super) unanswered: u32,
+    pub(super) down_until: Duration,
+    pub(super) bytes_max: Option<u64>,
+    pub(super) lacks_bulk_delete: bool,
+    pub(super) lacks_conditions: bool,
+    pub(super) requests: u64,
+}
+
+impl Bucket {
+    pub(super) fn new(machine: Machine, seed: u64) -> Self {
+        let random = Arc::new(Mutex::new(Rng::with_seed(seed)));
+        Self {
+            files: Arc::default(),
+            machine,
+            faults: Arc::default(),
+            random,
+            deletes_in_bulk: true,
+        }
+    }
+
+    pub(super) fn store(&self) -> Store {
+        let without_bulk = Arc::new(Self { deletes_in_bulk: false, ..self.clone() });
+        let kind = Kind::Bucket { parts: self.files.clone(), without_bulk };
+        let host = Arc::new(self.machine.clone());
+        Store::new(Arc::new(self.clone()), kind, host, "s3://b".to_owned()).expect("a runtime")
+    }
+
+    pub(super) fn faults(&self) -> MutexGuard<'_, Faults> {
+        lock(&self.faults)
+    }
+
+    /// The files whose names contain `part`.
+    pub(super) fn files(&self, part: &str) -> Vec<Listed> {
+        let all = self.files.list(None).map_ok(|it| (it.location.to_string(), it.size));
+        let all: Vec<Listed> = at_once(all.try_collect());
+        all.into_iter().filter(|(name, _)| name.contains(part)).collect()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.files("").iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    pub(super) fn remove(&self, name: &str) {
+        at_once(self.files.delete(&name.into()));
+    }
+
+    pub(super) fn cut(&self, name: &str) {
+        let bytes = at_once(at_once(self.files.get(&name.into())).bytes());
+        at_once(self.files.put(&name.into(), bytes.slice(..bytes.len() / 2).into()));
+    }
+
+    async fn serve<T>(&self, effect: impl Future<Output = Result<T>>) -> Result<T> {
+        self.faults().requests += 1;
+        self.travel().await?;
+        let outcome = effect.await;
+        self.travel().await?;
+        outcome
+    }
+
+    /// The way of a request, or of its answer.
+    async fn travel(&self) -> Result<()> {
+        let latency = self.faults().latency / 2;
+        self.machine.timer(latency).await;
+        let is_struck = lock(&self.random).u32(..200) < self.faults().percent;
+        let kind = lock(&self.random).u64(..4);
+        if self.machine.now() < self.faults().down_until || (is_struck && kind < 2) {
+            return Err(status(503));
+        } else if is_struck {
+            self.machine.timer(Duration::from_secs(if kind == 2 { 5 } else { 10_000 })).await;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Bucket {
+    async fn put_opts(
+        &self,
+        path: &Path,
+        bytes: PutPayload,
+        options: PutOptions,
+    ) -> Result<PutResult> {
+        if path.as_ref().contains("/log/") && self.faults().unanswered > 0 {
+            self.faults().unanswered -= 1;
+            std::future::pending::<()>().await;
+        }
+        self.serve(async {
+            let len = bytes.content_length() as u64;
+            if self.faults().lacks_conditions && options.mode != PutMode::Overwrite {
+                return Err(status(501));
+            } else if self.faults().bytes_max.is_some_and(|max| self.bytes() + len > max) {
+                return Err(status(507));
+            }
+            self.files.put_opts(path, bytes, options).await
+        })
+        .await
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        path: &Path,
+        options: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        self.serve(self.files.put_multipart_opts(path, options)).await
+    }
+
+    async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        self.serve(self.files.get_opts(path, options)).await
+    }
+
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        if self.deletes_in_bulk && self.faults().lacks_bulk_delete {
+            return stream::iter([Err(status(501))]).boxed();
+        }
+        let bucket = self.clone();
+        let delete = move |path: Path| {
+            let bucket = bucket.clone();
+            async move { bucket.serve(bucket.files.delete(&path)).await.map(|()| path) }
+        };
+        paths.map_ok(delete).try_buffered(20).boxed()
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let bucket = self.clone();
+        let prefix = prefix.cloned();
+        let list =
+            async move { bucket.serve(async { Ok(bucket.files.list(prefix.as_ref())) }).await };
+        stream::once(list).try_flatten().boxed()
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.serve(self.files.list_with_delimiter(prefix)).await
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
+        self.serve(self.files.copy_opts(from, to, options)).await
+    }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a bucket with faults")
+    }
+}
+
+fn status(code: u16) -> Error {
+    Error::Generic { store: "S3", source: format!("status code: {code}").into() }
+}
+
+fn at_once<T>(request: impl Future<Output = Result<T>>) -> T {
+    request.now_or_never().expect("memory never waits").expect("the file exists")
+}
