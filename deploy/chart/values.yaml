@@ -38,7 +38,17 @@ archive:
   enabled: false
   # s3://BUCKET/PATH
   url: ""
+  # With a unit: a bare number means seconds.
   keep: 7d
+  # The time between two uploads (1s), and the archiver's name in the cluster (archive).
+  interval: ""
+  name: ""
+  # Further flags, such as --take-over.
+  args: []
+  # An existing volume claim for the spool, in place of an emptyDir.
+  spoolClaim: ""
+  # A schedule such as "0 4 * * *" on which the archive's end is replayed.
+  drillSchedule: ""
   # An existing secret with variables such as AWS_ACCESS_KEY_ID, or an account with a role.
   secretName: ""
   serviceAccountName: ""

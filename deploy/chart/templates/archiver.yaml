@@ -1,3 +1,37 @@
+{{- /* The pod of the archiver and of the drill, up to its container's arguments. */}}
+{{- define "flotilla.archivePod" }}
+{{- with .Values.archive.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+enableServiceLinks: false
+automountServiceAccountToken: false
+# The archiver stores its spool and frees its lease, but may be killed at any time.
+terminationGracePeriodSeconds: 10
+imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  fsGroup: 65532
+  seccompProfile: {type: RuntimeDefault}
+containers:
+  - name: archiver
+    image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+    securityContext:
+      allowPrivilegeEscalation: false
+      readOnlyRootFilesystem: true
+      capabilities: {drop: [ALL]}
+    {{- with .Values.archive.secretName }}
+    envFrom:
+      - secretRef: {name: {{ quote . }}}
+    {{- end }}
+    resources: {{ .Values.archive.resources | default dict | toJson }}
+{{- end }}
 {{- $archive := .Values.archive | default dict }}
 {{- if $archive.enabled }}
 {{- $name := tpl (.Values.fullnameOverride | default .Release.Name) . }}
@@ -15,32 +49,7 @@ spec:
     metadata:
       labels: {app: "{{ $name }}-archiver"}
     spec:
-      {{- with $archive.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{ toJson . }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{ toJson . }}
-      {{- end }}
-      enableServiceLinks: false
-      automountServiceAccountToken: false
-      # It may be killed at any time.
-      terminationGracePeriodSeconds: 1
-      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
-      containers:
-        - name: archiver
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+      {{- include "flotilla.archivePod" . | trim | nindent 6 }}
           args:
             - backup
             - --follow
@@ -49,14 +58,18 @@ spec:
             - --at={{ $name }}-0.{{ $domain }}:7000,{{ $name }}-1.{{ $domain }}:7000,{{ $name }}-2.{{ $domain }}:7000
             - --password-file=/secrets/password
             - --spool=/tmp/spool
+            {{- with $archive.interval }}
+            - --interval={{ . }}
+            {{- end }}
+            {{- with $archive.name }}
+            - --name={{ . }}
+            {{- end }}
+            {{- range $archive.args }}
+            - {{ quote . }}
+            {{- end }}
             {{- if .Values.tlsSecretName }}
             - --tls-ca=/tls/ca.crt
             {{- end }}
-          {{- with $archive.secretName }}
-          envFrom:
-            - secretRef: {name: {{ quote . }}}
-          {{- end }}
-          resources: {{ $archive.resources | default dict | toJson }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             - {name: secrets, mountPath: /secrets, readOnly: true}
@@ -64,7 +77,11 @@ spec:
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
       volumes:
+        {{- with $archive.spoolClaim }}
+        - {name: tmp, persistentVolumeClaim: {claimName: {{ quote . }}}}
+        {{- else }}
         - {name: tmp, emptyDir: {}}
+        {{- end }}
         - name: secrets
           secret:
             secretName: {{ .Values.secretName | default $name | quote }}
@@ -75,4 +92,26 @@ spec:
             secretName: {{ quote .Values.tlsSecretName }}
             items: [{key: ca.crt, path: ca.crt}]
         {{- end }}
+{{- if $archive.drillSchedule }}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-drill
+spec:
+  schedule: {{ quote $archive.drillSchedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 0
+      template:
+        spec:
+          restartPolicy: Never
+          {{- include "flotilla.archivePod" . | trim | nindent 10 }}
+              args: [backup, {{ printf "--verify=%s" $archive.url | quote }}, --drill]
+              volumeMounts:
+                - {name: tmp, mountPath: /tmp}
+          volumes:
+            - {name: tmp, emptyDir: {}}
+{{- end }}
 {{- end }}
