@@ -144,7 +144,11 @@ groups:
           runbook_url: docs/runbooks.md#flotillacertificateexpires
           description: Replace the files. The node reads them again by itself.
       - alert: FlotillaArchiveBehind
-        expr: max by (job, reader) (flotilla_reader_lag_seconds > 30 or flotilla_reader_lost > 0)
+        expr: >-
+          max by (job, reader) (
+            (flotilla_reader_lag_seconds - flotilla_reader_interval_seconds
+              or flotilla_reader_lag_seconds) > 30
+            or flotilla_reader_lost > 0)
         for: 1m
         labels: {severity: warning}
         annotations:
