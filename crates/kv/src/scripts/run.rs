@@ -445,7 +445,7 @@ impl<'a, 'b> Runner<'a, 'b> {
 
     /// The error for a command that the user may not run; `is_question` marks a mere check.
     fn denial(&mut self, spec: &Spec, args: Args<'_>, is_question: bool) -> Option<String> {
-        let level = self.host.level;
+        let level = self.entry_level();
         let denied = match self.permissions.as_ref().map(|it| it.authorize_at(spec, args, level)) {
             Some(Err(Refusal::Denied(denied))) => denied,
             Some(Err(Refusal::Sort(error))) if !is_question => return Some(error),
@@ -457,13 +457,18 @@ impl<'a, 'b> Runner<'a, 'b> {
         Some(format!("ERR {}", denied.error_of_script()))
     }
 
+    /// The level at which commands find their keys. A cross-shard script has a lower one itself.
+    fn entry_level(&self) -> u8 {
+        self.host.state.context.level
+    }
+
     /// Requests access to all keys that a command uses.
     fn admit_keys(&mut self, spec: &Spec, args: Args<'_>) {
         let database = args.database();
-        for (_, key) in spec.keys_at(args, self.host.level).into_iter().flatten() {
+        for (_, key) in spec.keys_at(args, self.entry_level()).into_iter().flatten() {
             self.admit(database, key);
         }
-        if let Some((database, key)) = key_in_other_database_at(args, self.host.level) {
+        if let Some((database, key)) = key_in_other_database_at(args, self.entry_level()) {
             self.admit(database, key);
         }
         if spec.reads_pattern_keys(args) {

@@ -70,3 +70,26 @@ fn cluster_port_of_a_node_that_leads_no_shard_lists_no_keys() -> Result<(), Stri
     assert_eq!(replies, [Value::Integer(0), Value::Array(Vec::new()), Value::Null]);
     Ok(())
 }
+
+#[test]
+fn destination_behind_misleading_options_lands_in_its_shard() -> Result<(), String> {
+    const SCRIPT: &str = "return(redis.call(unpack(ARGV)))";
+    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 3)?;
+    let client = Conversation::open(world, 0)?;
+    let keys = [1, 2, 3].map(|shard| key_in(world, ShardId(shard), "key"));
+    for (source, other) in keys.iter().zip(keys.iter().cycle().skip(1)) {
+        client.ask(world, &[&["GEOADD", source, "1", "1", "shop"]])?;
+        let commands: [&[&str]; 3] = [
+            &["GEORADIUS", source, "1", "1", "9", "km", "STORE", "store", "ASC"],
+            &["SORT", source, "STORE", "store", "ALPHA"],
+            &["COPY", source, "store", "DB", "1", "DB", "0"],
+        ];
+        let wrappers: [&[&str]; 3] =
+            [&[], &["EVAL", SCRIPT, "0"], &["EVAL", SCRIPT, "2", source, other]];
+        for call in wrappers.iter().flat_map(|it| commands.map(|command| [*it, command].concat())) {
+            let replies = client.ask(world, &[&call, &["DEL", "store"]])?;
+            assert_eq!(replies, [Value::Integer(1), Value::Integer(1)], "{call:?}");
+        }
+    }
+    Ok(())
+}

@@ -33,7 +33,7 @@ impl Verified {
         let line = |(database, key): &(u8, Vec<u8>)| {
             format!(
                 "shard {shard}: the key {} of database {database} is LEFT OUT: before feature \
-                 level 4, SORT or GEORADIUS has stored the key where no client can read it; \
+                 level 4, SORT, GEORADIUS or COPY has stored it where no client can read it; \
                  repeat that command if you need its result",
                 shown(key)
             )
