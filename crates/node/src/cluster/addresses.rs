@@ -28,8 +28,9 @@ use crate::transport::codec::{Announced, Control, Directory, Hello};
 
 /// The interval between introductions while a link is missing, microseconds.
 const INTRODUCE_EVERY: u64 = 1_000_000;
-/// An introduction is closed after this time, microseconds. A blank node keeps it open that long.
-const INTRODUCTION_MICROS: u64 = 5_000_000;
+/// An introduction is closed after this time at the earliest, microseconds. A blank node keeps it
+/// open that long.
+pub(super) const INTRODUCTION_MICROS: u64 = 5_000_000;
 /// The time that a copy of a running node's disk stays passive after a peer last reported the
 /// duplicate, microseconds: longer than the time between two introductions.
 const DUPLICATE_WAIT_MICROS: u64 = 3 * INTRODUCE_EVERY;
@@ -82,9 +83,11 @@ impl Cluster {
             open.extract_if(.., |_, (conn, until)| *until <= now || cx.links.get(*conn).is_none());
         let late = ended.map(|(_, (conn, _))| conn).filter(|it| cx.links.get(*it).is_some());
         let late = late.collect();
+        // Long election timeouts mean slow links, and an introduction takes several round trips.
+        let until = now + INTRODUCTION_MICROS.max(2 * cx.peer_wait_micros());
         for address in self.unlinked_addresses(cx) {
             let open = self.introductions.open.entry(address.clone());
-            open.or_insert_with(|| (cx.introduce_at(address), now + INTRODUCTION_MICROS));
+            open.or_insert_with(|| (cx.introduce_at(address), until));
         }
         late
     }

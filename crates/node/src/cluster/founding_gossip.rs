@@ -9,6 +9,7 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use crate::cluster::Cluster;
+use crate::cluster::addresses::INTRODUCTION_MICROS;
 use crate::cluster::founding::{FoundingMessage, is_name};
 use crate::context::Context;
 use crate::event::{ConnId, Now};
@@ -16,6 +17,10 @@ use crate::transport::codec::{Control, PacketKind};
 
 /// A shard is reported as leaderless if it proves no quorum within this time, microseconds.
 const PROOF_MICROS: u64 = 400_000;
+/// The longest wait for a member that has only moved, which calls every second; microseconds.
+const WAIT_MICROS_MAX: u64 = 3_000_000;
+// Otherwise a blank node with shorter timeouts would hang up before each answer, and never join.
+const _: () = assert!(WAIT_MICROS_MAX + PROOF_MICROS < INTRODUCTION_MICROS);
 
 /// A disk at the other end of a link that the cluster does not know.
 #[derive(Debug)]
@@ -63,7 +68,7 @@ impl Cluster {
             && hello.cluster.is_none()
             && record.node_of(hello.storage_id).is_none()
         {
-            let counts_from = now.time + cx.peer_wait_micros();
+            let counts_from = now.time + cx.peer_wait_micros().min(WAIT_MICROS_MAX);
             self.unknown_disks.insert(conn, UnknownDisk { counts_from, told: None });
             return;
         }
@@ -81,7 +86,7 @@ impl Cluster {
             if let Some(reason) = name_is_taken(cx, conn) {
                 cx.send_control(conn, &Control::Refused(reason), now);
                 if let Some(disk) = self.unknown_disks.get_mut(&conn) {
-                    disk.counts_from = now.time + cx.peer_wait_micros();
+                    disk.counts_from = now.time + cx.peer_wait_micros().min(WAIT_MICROS_MAX);
                 }
                 continue;
             }
