@@ -178,7 +178,7 @@ impl Budget {
 
     /// The longest request that the node has room for.
     pub(crate) fn request_max(&self) -> usize {
-        ((self.room + self.headroom) / REQUEST_COPIES) as usize
+        (self.room.saturating_add(self.headroom) / REQUEST_COPIES) as usize
     }
 
     /// The longest string that a short command may pad. It may exist already, so the room only
