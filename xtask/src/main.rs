@@ -19,6 +19,7 @@ mod sectors;
 mod sim_many;
 mod soak;
 mod spec;
+mod sweeps;
 
 use std::env;
 use std::num::NonZeroUsize;
@@ -86,6 +87,10 @@ enum Verb {
     Soak(soak::Options),
     /// Check the TLA+ specifications with TLC; by default, every short model
     Spec(spec::Options),
+    /// Simulate every command on every kind of node, and every setting at its ends
+    Sweeps(sweeps::Options),
+    #[command(hide = true)]
+    SweepsWorker(sweeps::Options),
     /// Test the threads of a node in thousands of interleavings
     Threads,
     /// Regenerate the golden scripts, docs/COMPAT.md and docs/limits.md
@@ -128,6 +133,8 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         }
         Verb::Soak(options) => soak::run(options),
         Verb::Spec(options) => spec::run(&options),
+        Verb::Sweeps(options) => sweeps::run(&options),
+        Verb::SweepsWorker(options) => sweeps::worker(&options),
         Verb::Threads => threads(),
         Verb::Update => update(),
     }
@@ -233,6 +240,7 @@ mod tests {
             "spec --long",
             "spec --mutants two words",
             "spec --traces --spoil",
+            "sweeps-worker --jobs 2 --largest -- lanes",
         ] {
             Verb::try_parse_from(["xtask"].into_iter().chain(line.split(' '))).expect(line);
         }

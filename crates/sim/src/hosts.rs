@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_node::Options;
 use flotilla_shard::{Layout, NodeId};
 
 use crate::layout::PLAIN_PORT;
@@ -24,7 +25,8 @@ pub(crate) struct Hosts {
     pub(crate) have_left: BTreeSet<usize>,
     /// The seeds with which each machine was last started.
     pub(crate) seeds: BTreeMap<usize, Vec<String>>,
-
+    /// The machines that start with a layout, id and options of their own.
+    pub(crate) command_lines: BTreeMap<usize, (Layout, NodeId, Options)>,
     /// The id of the cluster that was founded first.
     pub(crate) cluster: Option<String>,
     /// The machines that have lost a link, each with the node at its other end.
@@ -43,7 +45,7 @@ impl Hosts {
             spare: (founders..all).collect(),
             have_left: BTreeSet::new(),
             seeds: BTreeMap::new(),
-
+            command_lines: BTreeMap::new(),
             cluster: None,
             links_lost: BTreeSet::new(),
             gave_up_a_copy: false,

@@ -68,6 +68,7 @@ mod scenarios;
 mod script;
 mod sectors;
 mod shrink;
+mod sweeps;
 
 mod trace;
 
@@ -94,5 +95,6 @@ pub use scenario::Scenario;
 pub use script::Script;
 pub use sectors::{Change, Healing, Scattered, Sector, sectors, try_scattered, try_sector};
 pub use shrink::shrink;
+pub use sweeps::{Depth, START_FLAGS, StartFlag, Sweep, numeric_ends};
 pub use trace::Listener;
 pub use world::World;

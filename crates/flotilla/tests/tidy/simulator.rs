@@ -17,7 +17,7 @@ const LAYERS: [&str; 10] = [
     "wait",
     "scenarios",
     "phases",
-    "chart evidence families groups lanes lib packets replay run script sectors shrink",
+    "chart evidence families groups lanes lib packets replay run script sectors shrink sweeps",
 ];
 
 /// Types with shared fields, and the paths that may add methods to them. The family `packets` has

@@ -19,6 +19,8 @@ struct Client {
     replies: Vec<Value>,
     /// The number of commands without a reply.
     missing: usize,
+    /// Whether all received bytes stay in `unread`.
+    is_raw: bool,
 }
 
 impl ScriptedClients {
@@ -26,23 +28,41 @@ impl ScriptedClients {
     pub(crate) fn dial(&mut self, cluster: &mut Cluster, machine: usize, port: PortKind) -> usize {
         let at = self.0.len();
         let (unread, replies) = (Vec::new(), Vec::new());
-        self.0.push(Client { link: Link::Dialing, unread, replies, missing: 0 });
+        self.0.push(Client { link: Link::Dialing, unread, replies, missing: 0, is_raw: false });
         cluster.dial(Party::Scripted { at }, 0, machine, port);
         at
     }
 
     /// Sends commands as one pipeline.
-    pub(crate) fn send(&mut self, cluster: &mut Cluster, at: usize, commands: &[&[&str]]) {
+    pub(crate) fn send(
+        &mut self,
+        cluster: &mut Cluster,
+        at: usize,
+        commands: &[&[impl AsRef<[u8]>]],
+    ) {
         let (client, mut bytes) = (&mut self.0[at], Vec::new());
         let Link::Up(id) = client.link else {
             return cluster.fail(format!("scripted client {at} has no connection"));
         };
         for command in commands {
-            let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
+            let words: Vec<&[u8]> = command.iter().map(AsRef::as_ref).collect();
             encode_command(&words, &mut bytes);
         }
         client.missing += commands.len();
         cluster.send(id, 0, bytes);
+    }
+
+    /// Sends bytes that may get any number of replies, in any format.
+    pub(crate) fn send_raw(&mut self, cluster: &mut Cluster, at: usize, bytes: Vec<u8>) {
+        self.0[at].is_raw = true;
+        if let Link::Up(id) = self.0[at].link {
+            cluster.send(id, 0, bytes);
+        }
+    }
+
+    /// All bytes that a client has received since `send_raw`.
+    pub(crate) fn raw_bytes(&self, at: usize) -> &[u8] {
+        &self.0[at].unread
     }
 
     /// Closes a client's connection.
@@ -71,6 +91,9 @@ impl ScriptedClients {
         let client = &mut self.0[at];
         let Piece::Bytes(bytes) = piece else { return client.link = Link::None };
         client.unread.extend(bytes);
+        if client.is_raw {
+            return;
+        }
         while let Some((reply, length)) = parse_value(&client.unread).expect("a node sends RESP") {
             client.unread.drain(..length);
             let confirms = |kind: &Value| kind.as_bytes().is_some_and(|it| it.ends_with(b"scribe"));

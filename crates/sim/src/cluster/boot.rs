@@ -151,6 +151,9 @@ impl Cluster {
     /// The layout, id and options of a machine's process: those of `run`, or of `serve` if machines
     /// can join.
     fn command_line(&self, at: usize, options: Options) -> (Layout, NodeId, Options) {
+        if let Some(given) = self.hosts.command_lines.get(&at) {
+            return given.clone();
+        }
         // The simulator's caches hold a few keys.
         let options = Options { cache_bytes_min: 0, ..options };
         let (founders, own) = (self.config.layout.nodes.len(), &self.hosts.addresses[at]);

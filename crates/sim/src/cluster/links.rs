@@ -244,6 +244,10 @@ impl Cluster {
             Party::Node { at, .. } => format!("10.0.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Client { at } => format!("10.1.0.{}:{}", at + 1, 40_000 + id % 20_000),
             Party::Worker { at } => format!("10.2.0.{}:{}", at + 1, 40_000 + id % 20_000),
+            // Protected mode admits only the clients on the node's own machine.
+            Party::Scripted { .. } if process.node.is_protected() => {
+                format!("127.0.0.1:{}", 40_000 + id % 20_000)
+            }
             Party::Scripted { .. } => format!("10.4.0.1:{}", 40_000 + id % 20_000),
             Party::Cacher { .. }
             | Party::Listener { .. }

@@ -1,6 +1,6 @@
 //! The simulator measures no memory. A node gets its own count, and a limit.
 
-use flotilla_node::MemoryUse;
+use flotilla_node::{MemoryUse, memory_bytes};
 
 use super::Cluster;
 use crate::check::budget;
@@ -23,7 +23,9 @@ impl Cluster {
         // Far above its limit, a node refuses writes also if it can evict.
         let low =
             if self.config.features.has(Feature::Eviction) { OVERHEAD_BYTES / 8 * 7 } else { 1 };
-        let max_bytes = process.memory_full_since.map_or(MAX_BYTES, |_| low);
+        let given = process.node.options().startup.setting("maxmemory");
+        let ample = given.and_then(|bytes| memory_bytes(bytes).ok()).unwrap_or(MAX_BYTES);
+        let max_bytes = process.memory_full_since.map_or(ample, |_| low);
         let used_bytes = OVERHEAD_BYTES + share.tables + share.buffers;
         let memory = MemoryUse { used_bytes, max_bytes, ..MemoryUse::default() };
         self.notify_node(at, self.machines[at].boots, Incoming::Memory(memory));

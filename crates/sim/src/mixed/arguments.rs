@@ -45,7 +45,7 @@ static PAYLOADS: LazyLock<[(&str, Vec<u8>); 6]> = LazyLock::new(|| {
 
 /// Draws the arguments of commands.
 #[derive(Debug)]
-pub(super) struct Arguments {
+pub(crate) struct Arguments {
     pub(super) random: Random,
     features: Features,
     /// The most bytes that pad a value.
@@ -95,7 +95,7 @@ impl Draft<'_> {
 }
 
 impl Arguments {
-    pub(super) fn new(random: Random, features: Features, filler: usize) -> Self {
+    pub(crate) fn new(random: Random, features: Features, filler: usize) -> Self {
         Self {
             random,
             features,
@@ -149,6 +149,19 @@ impl Arguments {
         }
         let is_valid = used != 0 || !spec.has_keys();
         is_valid.then(|| Step { spec, args: encode(&filled), keys: used, lives_ms: draft.lives_ms })
+    }
+
+    /// Fills an expanded syntax whose lists have this `width`. The caller names the keys.
+    pub(crate) fn fill_placeholders(
+        &mut self,
+        spec: &'static Spec,
+        words: &[&'static str],
+        width: u64,
+    ) -> Vec<Vec<u8>> {
+        let keys = &Keys::new(0, false);
+        let mut draft =
+            Draft { spec, words, keys, group: spec.group, width, is_large: false, lives_ms: None };
+        (0..words.len()).map(|at| self.argument(&mut draft, at)).collect()
     }
 
     /// The position of a command's next key, behind the keys `used`.

@@ -25,7 +25,7 @@ mod focus;
 pub(crate) mod model;
 mod races;
 pub(crate) mod replies;
-mod syntax;
+pub(crate) mod syntax;
 pub(crate) mod vocabulary;
 
 use flotilla_kv::ArgsBuf;

@@ -13,6 +13,8 @@ use crate::random::Random;
 
 /// The chance of an optional part, percent.
 const OPTIONAL_PERCENT: u64 = 30;
+/// The most options in a row when their order is free. More would nearly always contradict.
+const OPTIONS_MAX: u64 = 3;
 
 #[derive(Debug)]
 enum Part {
@@ -26,10 +28,10 @@ type Alternatives = Vec<Vec<Part>>;
 
 /// A parsed syntax.
 #[derive(Debug)]
-pub(super) struct Syntax(Alternatives);
+pub(crate) struct Syntax(Alternatives);
 
 impl Syntax {
-    pub(super) fn parse(mut text: &'static str) -> Self {
+    pub(crate) fn parse(mut text: &'static str) -> Self {
         let (mut alternatives, _) = parse_alternatives(&mut text);
         // In `AND | OR destkey key`, the arguments follow each of the keywords.
         if let [first @ .., last] = alternatives.as_mut_slice()
@@ -49,10 +51,28 @@ impl Syntax {
         expand(&self.0, width, random, &mut words);
         words
     }
+
+    /// Like `expand`, but neighbouring options come in any order, and may repeat.
+    pub(crate) fn expand_in_any_order(&self, width: u64, random: &mut Random) -> Vec<&'static str> {
+        let mut words = Vec::new();
+        let is_option = |part: &Part| matches!(part, Part::Optional(_));
+        for run in random.pick(&self.0).chunk_by(|one, next| is_option(one) && is_option(next)) {
+            if !is_option(&run[0]) {
+                expand_part(&run[0], width, random, &mut words);
+                continue;
+            }
+            for _ in 0..random.between(0, OPTIONS_MAX.min(run.len() as u64 + 1)) {
+                if let Part::Optional(inner) = random.pick(run) {
+                    expand(inner, width, random, &mut words);
+                }
+            }
+        }
+        words
+    }
 }
 
 /// Whether a word stands for itself.
-pub(super) fn is_keyword(word: &str) -> bool {
+pub(crate) fn is_keyword(word: &str) -> bool {
     !word.contains(|letter: char| letter.is_ascii_lowercase())
 }
 
@@ -89,12 +109,16 @@ fn next_token(text: &mut &'static str) -> Option<&'static str> {
 
 fn expand(from: &Alternatives, width: u64, random: &mut Random, words: &mut Vec<&'static str>) {
     for part in random.pick(from) {
-        match part {
-            Part::Word(word) => words.push(word),
-            Part::Optional(_) if !random.chance(OPTIONAL_PERCENT) => {}
-            Part::Group(inner) | Part::Optional(inner) => expand(inner, width, random, words),
-            Part::Repeated(inner) => (1..width).for_each(|_| expand(inner, width, random, words)),
-        }
+        expand_part(part, width, random, words);
+    }
+}
+
+fn expand_part(part: &Part, width: u64, random: &mut Random, words: &mut Vec<&'static str>) {
+    match part {
+        Part::Word(word) => words.push(word),
+        Part::Optional(_) if !random.chance(OPTIONAL_PERCENT) => {}
+        Part::Group(inner) | Part::Optional(inner) => expand(inner, width, random, words),
+        Part::Repeated(inner) => (1..width).for_each(|_| expand(inner, width, random, words)),
     }
 }
 
