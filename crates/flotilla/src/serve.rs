@@ -1,7 +1,7 @@
 //! `flotilla serve`: a node that creates or joins a cluster through seed nodes.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use flotilla_server::{Config, is_local, resolve};
 use flotilla_shard::sharding::ShardCount;
-use flotilla_shard::{Layout, partitions};
+use flotilla_shard::{Layout, MAX_NODES, partitions};
 use flotilla_tools::address::host_and_port;
 
 use crate::arguments::{NodeFlags, Serve};
@@ -59,7 +59,7 @@ pub(crate) fn configs(serve: &Serve) -> anyhow::Result<Vec<Config>> {
         ));
     }
     let data = PathBuf::from(format!("flotilla-data/serve-{first_port}"));
-    let node = |lane| {
+    let node = |lane| -> anyhow::Result<Config> {
         let address = format!("{host}:{}", port_of_lane(first_port, lane)?);
         let mut config: Config = flags.config(&layout, &address, lane, &data)?;
         let is_foreign = address.parse().is_ok_and(|it: SocketAddr| !is_local(it.ip()));
@@ -79,7 +79,27 @@ pub(crate) fn configs(serve: &Serve) -> anyhow::Result<Vec<Config>> {
         }
         Ok(config)
     };
+    // A cluster that an earlier release has founded with more nodes must still start.
+    if layout.nodes.len() > MAX_NODES && !has_files(&node(flags.lanes - 1)?.data) {
+        bail!(too_many_nodes(founders.len(), flags.lanes));
+    }
     (0..flags.lanes).map(node).collect()
+}
+
+fn has_files(directory: &Path) -> bool {
+    directory.read_dir().into_iter().flatten().flatten().any(|entry| entry.path().is_file())
+}
+
+fn too_many_nodes(machines: usize, lanes: u16) -> String {
+    let nodes = machines * usize::from(lanes);
+    let advice = match MAX_NODES / machines {
+        0 => "name fewer seeds".to_owned(),
+        most => format!("use --lanes {most} at most, and fewer if further machines are to join"),
+    };
+    format!(
+        "--seeds and --lanes {lanes} make {nodes} nodes, and a cluster has at most {MAX_NODES}: \
+         {advice}"
+    )
 }
 
 /// Parses the addresses of `--seeds`.
@@ -149,7 +169,74 @@ fn own_address(seeds: &[String], port: Option<u16>) -> anyhow::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_server::Setting;
+    use flotilla_sim::{START_FLAGS, numeric_ends};
+
     use super::*;
+    use crate::arguments::Verb;
+
+    /// Configures the first of three seeds with one further flag.
+    fn configure(data: &Path, flag: &str) -> anyhow::Result<Vec<Config>> {
+        let line = "flotilla serve --seeds a:7000,b:7000,c:7000 --advertise a:7000 --data";
+        let words = line.split(' ').map(Into::into).chain([data.into(), flag.into()]);
+        match crate::settings::arguments(words, |_| None)?.verb {
+            Verb::Serve(serve) => configs(&serve),
+            other => bail!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn seeds_with_too_many_lanes_found_no_cluster_but_restart_one() -> anyhow::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let data = directory.path().join("data");
+        let refusal = configure(&data, "--lanes=22").err().context("66 nodes are too many")?;
+        assert!(refusal.to_string().contains("use --lanes 21 at most"), "{refusal}");
+        let of_last_lane = directory.path().join("data-7021");
+        std::fs::create_dir(&of_last_lane)?;
+        std::fs::write(of_last_lane.join("segment"), "")?;
+        assert_eq!(configure(&data, "--lanes=22")?.len(), 22);
+        Ok(())
+    }
+
+    #[test]
+    fn simulator_sweeps_every_flag_with_a_range_to_its_ends() -> anyhow::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let command = crate::settings::command();
+        let serve = command.find_subcommand("serve").context("a verb")?;
+        let mut swept = 0;
+        for arg in serve.get_arguments().filter(|it| !it.is_hide_set()) {
+            let name = arg.get_long().context("serve has only flags")?;
+            // The table's rows have a sweep of their own. The simulator has no ports or signals.
+            if Setting::find(name).is_some() || name.ends_with("port") || name == "stop-wait" {
+                continue;
+            }
+            let mut parser = clap::Command::new("serve").arg(
+                clap::Arg::new("flag").long("flag").value_parser(arg.get_value_parser().clone()),
+            );
+            let mut parses = |value: &str| {
+                parser.try_get_matches_from_mut(["serve", &format!("--flag={value}")]).is_ok()
+            };
+            if parses("anything") {
+                continue;
+            }
+            let ends = ["", "ms"].into_iter().find_map(|unit| {
+                numeric_ends(|number| {
+                    let value = format!("{number}{unit}");
+                    parses(&value)
+                        && configure(directory.path(), &format!("--{name}={value}")).is_ok()
+                })
+            });
+            let listed = START_FLAGS.iter().find(|flag| flag.name == name);
+            assert_eq!(
+                listed.map(|flag| flag.ends.map(i128::from)),
+                ends,
+                "--{name} in START_FLAGS"
+            );
+            swept += usize::from(listed.is_some());
+        }
+        assert_eq!(swept, START_FLAGS.len());
+        Ok(())
+    }
 
     #[test]
     fn seeds_are_read_from_flags_and_from_lists_of_a_file() {

@@ -17,7 +17,7 @@ use anyhow::{Context as _, bail};
 use flotilla_cli::login::{Login, Refused};
 use flotilla_cli::signals;
 use flotilla_server::Status;
-use flotilla_shard::NodeId;
+use flotilla_shard::{MAX_NODES, NodeId};
 use flotilla_tools::status::ask;
 use rustix::fs::{FlockOperation, flock};
 use signal_hook::consts::SIGCONT;
@@ -44,7 +44,7 @@ pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
     let locked = found.as_ref().map(|_| lock(&up.data)).transpose()?;
     let file = match found {
         Some(found) => found.checked_against(up)?,
-        None => ClusterFile::new(asked(up), up.spread_leaders)?,
+        None => ClusterFile::new(asked(up)?, up.spread_leaders)?,
     };
     // Wrong flags fail here, before anything is created.
     up.operation.options(&up.password)?;
@@ -77,18 +77,21 @@ pub(crate) fn run(up: &Up) -> anyhow::Result<ExitCode> {
 }
 
 /// The options of a new cluster, with defaults filled in.
-fn asked(up: &Up) -> Numbers {
+fn asked(up: &Up) -> anyhow::Result<Numbers> {
     let lanes = up.lanes.map_or(1, usize::from);
     let nodes = up.nodes.unwrap_or(DEFAULT_PROCESSES * lanes);
+    if nodes > MAX_NODES {
+        bail!("a cluster has at most {MAX_NODES} nodes, not {nodes}: lower --nodes or --lanes");
+    }
     let processes = nodes / lanes;
-    Numbers {
+    Ok(Numbers {
         nodes,
         lanes,
         shards: up.shards.unwrap_or(DEFAULT_SHARDS),
         auto_shards: up.shards.is_none(),
         replicas: up.replicas.unwrap_or(DEFAULT_REPLICAS.min(processes)),
         port: up.port.unwrap_or(DEFAULT_PORT),
-    }
+    })
 }
 
 impl ClusterFile {

@@ -137,3 +137,11 @@ fn the_version_is_told() {
     assert!(output.status.success());
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("flotilla "));
 }
+
+#[test]
+fn up_founds_no_cluster_above_the_limit_of_nodes() {
+    let directory = tempfile::tempdir().expect("a directory for the test");
+    let data = directory.path().to_str().expect("a plain path");
+    let text = error_of(&["up", "--lanes", "22", "--data", data]);
+    assert!(text.contains("at most 64 nodes, not 66"), "{text}");
+}
