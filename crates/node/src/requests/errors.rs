@@ -94,8 +94,3 @@ pub(crate) fn needs_level(what: &str, needed: u8, level: u8) -> String {
          upgrade --finish\" when all nodes run this version"
     )
 }
-
-/// An error reply without its type byte.
-pub(crate) fn error_text(reply: &[u8]) -> &[u8] {
-    reply.strip_prefix(b"-").unwrap_or(reply)
-}

@@ -203,6 +203,11 @@ pub(crate) fn is_error(reply: &[u8]) -> bool {
     reply.first() == Some(&b'-')
 }
 
+/// An error reply without its type byte.
+pub(crate) fn error_text(reply: &[u8]) -> &[u8] {
+    reply.strip_prefix(b"-").unwrap_or(reply)
+}
+
 /// Splits an error reply before the space that ends its code.
 pub(crate) fn split_code(error: &[u8]) -> (&[u8], &[u8]) {
     error.split_at(error.iter().position(|byte| *byte == b' ').unwrap_or(error.len()))

@@ -25,9 +25,9 @@ use crate::coordinator::gather::{Gather, Member};
 use crate::coordinator::scan::count_of;
 use crate::coordinator::shards_of;
 use crate::event::PortKind;
-use crate::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS, error_text};
+use crate::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
 use crate::requests::plan::{Plan, Planner};
-use crate::requests::shard_reply::{ErrorCode, is_refusal};
+use crate::requests::shard_reply::{ErrorCode, error_text, is_refusal};
 use crate::requests::{Request, RequestList, WatchChecks, commands, positions_of};
 use crate::shards::Shards;
 

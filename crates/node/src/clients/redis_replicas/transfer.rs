@@ -21,8 +21,9 @@ use super::stream::{Stream, progress_of};
 use super::{RedisReplicaStatus, TransferIo};
 use crate::clients::connection::Client;
 use crate::context::Context;
-use crate::requests::errors::error_text;
-use crate::requests::shard_reply::{ReplyKind, ShardReply, bulk_in, is_error, split_code};
+use crate::requests::shard_reply::{
+    ReplyKind, ShardReply, bulk_in, error_text, is_error, split_code,
+};
 use crate::requests::{FeedRequest, Request, RequestKind, RequestList, Requests};
 
 /// The time limit for a silent reader, and for a shard that others wait for: `repl-timeout`.

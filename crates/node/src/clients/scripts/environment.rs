@@ -17,7 +17,7 @@ use crate::clients::pubsub::PubSub;
 use crate::clients::stats::Stats;
 use crate::context::Context;
 use crate::coordinator::Answers;
-use crate::requests::errors::error_text;
+use crate::requests::shard_reply::error_text;
 use crate::sharding::{Sampled, Samples};
 use crate::shards::Shards;
 use crate::transport::codec::Topic;

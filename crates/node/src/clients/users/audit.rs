@@ -11,8 +11,7 @@ use super::UserChange;
 use crate::clients::connection::Client;
 use crate::clients::stats::timing::shortened;
 use crate::log_line::{LogLine, LogTopic};
-use crate::requests::errors::error_text;
-use crate::requests::shard_reply::{is_error, split_code};
+use crate::requests::shard_reply::{error_text, is_error, split_code};
 
 /// Longer arguments of a command for shards may be code, data or hashes.
 const WORD_BYTES_MAX: usize = 16;
