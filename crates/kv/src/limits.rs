@@ -35,7 +35,8 @@ pub const MAX_REPLY_BYTES: usize = 64 << 20;
 
 /// Replies to writes such as `GETDEL` that a node has yet to fetch from a shard.
 ///
-/// Further such writes fail and change nothing; a single reply may be longer. Every replica keeps
+/// From half of this size on, further such writes wait (level 4). Beyond the limit, as within one
+/// transaction, they fail and change nothing; a single reply may be longer. Every replica keeps
 /// these replies for retries.
 pub const UNSETTLED_REPLY_BYTES_MAX: usize = 64 << 20;
 

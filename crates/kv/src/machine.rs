@@ -21,6 +21,7 @@ mod history;
 mod home;
 mod locks;
 pub(crate) mod moves;
+mod postponed;
 mod reads;
 mod scripts;
 mod state_hash;

@@ -134,7 +134,7 @@ points! {
         FeedAckBytes,
         /// The memory budget.
         Budget,
-        /// Bytes from which a reply may be postponed.
+        /// Bytes of replies from which a read or a write may be postponed.
         LongReplyBytes,
         /// Bytes of a value from which nodes expect long turns.
         LongValueBytes,

@@ -11,6 +11,7 @@
 //! | the current incarnation with another boot nonce | refused |
 //! | a higher incarnation | the node's sessions are dropped, then as below |
 //! | an older epoch, or a new one without the list of pending positions | skipped |
+//! | an epoch that the shard has closed | skipped |
 //! | a new epoch | only records of pending positions stay, then as below |
 //! | a position that has a record | answered from the record |
 //! | a position that was acked | skipped |
@@ -37,6 +38,9 @@ use crate::transactions::TransactionId;
 /// A reply up to this length needs no allocation of its own.
 const SHORT_MAX: usize = 22;
 
+/// The bit of an epoch whose rest the shard skips, since it has postponed a write.
+const CLOSED: u64 = 1 << 63;
+
 /// The sessions of all nodes with one shard.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sessions {
@@ -55,6 +59,7 @@ pub(crate) struct NodeSession {
 /// The session of one origin.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Session {
+    /// The epoch's number, perhaps with the bit [`CLOSED`].
     pub(crate) epoch: u64,
     pub(crate) acked: u64,
     pub(crate) floor: u64,
@@ -220,15 +225,26 @@ impl Session {
         Self { epoch, acked, floor, ..Self::default() }
     }
 
+    /// Skips the rest of the current epoch, and returns its number.
+    pub(crate) fn close_epoch(&mut self) -> u64 {
+        self.epoch |= CLOSED;
+        self.epoch & !CLOSED
+    }
+
     /// Applies a batch's header; returns whether the batch belongs to the current epoch.
     fn apply_head(&mut self, head: &ChunkHead) -> bool {
-        if head.epoch < self.epoch {
+        let number = self.epoch & !CLOSED;
+        if head.epoch < number {
             return false;
         }
-        if head.epoch > self.epoch {
+        if head.epoch > number {
             let Some(unsettled) = &head.unsettled else { return false };
             self.epoch = head.epoch;
             self.drop_records(|seq| unsettled.binary_search(&seq).is_err());
+        }
+        // A later batch would overtake the postponed write.
+        if self.epoch & CLOSED != 0 {
+            return false;
         }
         self.acked = self.acked.max(head.acked);
         self.floor = self.floor.max(head.floor);
@@ -258,6 +274,13 @@ impl Session {
     /// Bytes of the cached replies.
     pub(crate) fn reply_bytes(&self) -> usize {
         self.reply_bytes
+    }
+
+    /// Bytes of the cached replies before a position; `None` unless the position is new.
+    pub(crate) fn reply_bytes_before(&self, seq: u64) -> Option<usize> {
+        let Position::New(place) = self.position(seq) else { return None };
+        let later: usize = self.records.range(place..).map(|(_, it)| it.reply.len()).sum();
+        Some(self.reply_bytes - later)
     }
 
     /// Caches the reply of an executed command. Panics if the position has a record or was acked.

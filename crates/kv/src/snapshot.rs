@@ -16,7 +16,7 @@
 //! | 2 | 2 + 2 | slots owned: first, last |
 //! | 4 | 8 + 8 | checkpoint: index, state hash; or 0 and the clock offset |
 //! | 5 | 4 + 8 + 8 + 8 | node: id, lowest incarnation allowed, incarnation, boot nonce |
-//! | 6 | 2 + 8 + 8 + 8 | session of that node: lane, epoch, acked, low-water mark |
+//! | 6 | 2 + 8 + 8 + 8 | session of that node: lane, epoch (bit 63: closed), acked, low-water mark |
 //! | 7 | 8 + 2 + 4 | record of that session: position, slot, length of the reply; bodies follow |
 //! | 8 | 2 + 8 + 4 + 4 | key: slot, expiry or 0, length of key, of value; bodies follow |
 //! | 9 | 4 + … | body: length, next bytes of a reply or of key and value |

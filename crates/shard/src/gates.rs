@@ -120,6 +120,10 @@ gates! {
     OwnedWrites = 4,
     /// The stream of changes has the time of day, users and settings; archivers report to shard 0.
     CheckedArchives = 4,
+    /// A write with a long reply waits until its node has fetched the earlier replies.
+    PostponedWrites = 4,
+    /// Nodes report that cluster clients are scanning.
+    ScanReports = 4,
 }
 
 impl Gate {

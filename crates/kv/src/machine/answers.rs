@@ -9,6 +9,7 @@ use crate::entry::{ChunkHead, Origin};
 pub struct Answers {
     answers: Vec<Answer>,
     pub(super) bytes: Vec<u8>,
+    closed_epochs: Vec<(Origin, u64)>,
 }
 
 /// The outcome of one command, with the command's identity.
@@ -59,6 +60,12 @@ impl Answers {
         &self.bytes
     }
 
+    /// The epochs that the shard has closed because their replies pile up. Each origin must resend
+    /// its unanswered commands in a new epoch.
+    pub fn closed_epochs(&self) -> &[(Origin, u64)] {
+        &self.closed_epochs
+    }
+
     /// Number of answers.
     pub fn len(&self) -> usize {
         self.answers.len()
@@ -73,6 +80,7 @@ impl Answers {
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 1 << 20;
         self.answers.clear();
+        self.closed_epochs.clear();
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);
     }
@@ -108,6 +116,12 @@ impl<'a> AnswerSink<'a> {
             self.answers.answers.push(Answer { origin, epoch, seq, outcome });
         } else {
             self.answers.bytes.truncate(self.start);
+        }
+    }
+
+    pub(super) fn report_closed(&mut self, epoch: u64) {
+        if self.is_answered {
+            self.answers.closed_epochs.push((self.head.origin, epoch));
         }
     }
 }

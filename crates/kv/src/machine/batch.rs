@@ -7,6 +7,7 @@ use flotilla_shard::Slot;
 use super::Machine;
 use super::answers::{AnswerSink, Answers, Outcome};
 use super::moves::Moves;
+use super::postponed;
 use crate::args::Args;
 use crate::entry::{Chunk, ChunkCommand, EntryView, Origin, WHOLE_SHARD};
 use crate::execute;
@@ -50,6 +51,8 @@ impl Machine {
                 let mut commands = chunk.commands_with_sender();
                 // A run of scripts or transactions would look at the same commands again and again.
                 let mut follows_group = false;
+                let mut is_within_group = false;
+                let reply_bytes_max = postponed::threshold_bytes();
                 while commands.len() > 0 {
                     let prefetches = commands.len() >= PREFETCH_MIN
                         && at.state.lock_queue().is_none()
@@ -61,11 +64,19 @@ impl Machine {
                     });
                     for number in 0..LOOKED_AT {
                         let Some((command, sender)) = commands.next() else { break };
+                        if at.session.reply_bytes() >= reply_bytes_max
+                            && !is_within_group
+                            && at.postpones_rest(command, commands.clone(), &mut sink)
+                        {
+                            return chunk.count();
+                        }
                         if command.slot == WHOLE_SHARD || at.state.lock_queue().is_some() {
                             at.execute_joined(command, sender, &mut commands, &mut sink);
                             follows_group = true;
+                            is_within_group = false;
                             break;
                         }
+                        is_within_group = command.joined;
                         let hash = hashes.as_ref().map(|hashes| hashes[number]);
                         at.set_writer(&command, command.joined, &sink);
                         let outcome = at.execute(&command, hash, &mut sink.answers.bytes);

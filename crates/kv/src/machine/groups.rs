@@ -42,13 +42,7 @@ impl Execution<'_> {
         others: &mut impl Iterator<Item = (ChunkCommand<'a>, u8)>,
         sink: &mut AnswerSink<'_>,
     ) {
-        let mut group: Group<'a> = smallvec![first];
-        while group.last().is_some_and(|last| last.joined)
-            && let Some((next, _)) = others.next()
-        {
-            group.push(next);
-        }
-        self.execute_group(&group, sender, sink);
+        self.execute_group(&group_of(first, others), sender, sink);
     }
 
     /// Executes a group, or queues it if it has to wait for locks.
@@ -227,7 +221,7 @@ impl Machine {
                 if at.is_deferred(&group) || awaits_verdict(&group) {
                     drop(group);
                     self.state.transactions.lock_queue_mut().defer(number, place);
-                } else {
+                } else if !at.postpones_waiting(&group, &place, &mut sink) {
                     at.set_writer(&group[0], false, &sink);
                     at.run_group(
                         &group,
@@ -247,6 +241,21 @@ pub(super) const BUSY: &[u8] = b"BUSY its keys are locked";
 
 /// Nodes never send such a request: the scripts of a cross-shard transaction are in a `HomeCall`.
 const NO_SCRIPTS: &[u8] = b"ERR a transaction over several shards has no scripts in a shard";
+
+/// Takes a command and the commands joined to it.
+#[inline]
+pub(super) fn group_of<'a>(
+    first: ChunkCommand<'a>,
+    others: &mut impl Iterator<Item = (ChunkCommand<'a>, u8)>,
+) -> Group<'a> {
+    let mut group: Group<'a> = smallvec![first];
+    while group.last().is_some_and(|last| last.joined)
+        && let Some((next, _)) = others.next()
+    {
+        group.push(next);
+    }
+    group
+}
 
 /// Prefetches the keys of a group's next commands, once for each [`LOOKED_AT`] commands.
 pub(super) fn prefetch(keyspace: &Keyspace, group: &Group<'_>, at: usize) {

@@ -279,6 +279,11 @@ impl LockQueue {
         self.waiting.contains_key(&(origin, seq))
     }
 
+    /// The numbers of an origin's waiting places.
+    pub(crate) fn waiting_of(&self, origin: Origin) -> impl Iterator<Item = u64> {
+        self.waiting.range((origin, 0)..=(origin, u64::MAX)).map(|(_, number)| *number)
+    }
+
     /// When an epoch begins, removes the origin's waiting groups from earlier epochs whose
     /// positions the origin no longer lists as pending.
     pub(crate) fn remove_abandoned(&mut self, head: &ChunkHead) {

@@ -98,6 +98,10 @@ impl Requests {
         let pause = if is_loading { LOADING_PAUSE_MICROS } else { REFUSED_PAUSE_MICROS };
         let pause = pause + cx.jitter(pause);
         let Some(queue) = self.queues.get_mut(shard) else { return Vec::new() };
+        if reason == RefusalReason::Behind {
+            // The shard serves the queue, in rounds of long replies.
+            queue.postpone_timeouts(cx.request_deadline());
+        }
         let mut failed = Vec::new();
         if reason == RefusalReason::DiskFull {
             queue.on_disk_full(epoch, from_seq, now, pause);

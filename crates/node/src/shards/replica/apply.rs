@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::probe::{self, Step};
 use crate::shards::leader::trial::Trials;
 use crate::shards::replies::{Answer, Replies};
+use crate::transport::codec::RefusalReason;
 
 /// The fixed cost of applying an entry, in bytes of payload.
 const ENTRY_COST_BYTES: usize = 64;
@@ -224,6 +225,13 @@ fn queue_replies(
             Outcome::Void => continue,
         };
         replies.push(shard, answer.origin, result);
+    }
+    // The refusal precedes the replies to the epoch's later reads, which miss the skipped writes.
+    for &(origin, epoch) in answers.closed_epochs() {
+        if is_answered(origin) {
+            let reason = RefusalReason::Behind;
+            replies.push(shard, origin, Answer::Refused { epoch, from_seq: u64::MAX, reason });
+        }
     }
 }
 

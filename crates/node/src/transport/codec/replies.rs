@@ -152,7 +152,7 @@ pub(crate) enum RefusalReason {
     NotLeader,
     /// The leader tries a script; try again later.
     Busy,
-    /// The leader lacks earlier requests of the queue: begin a new epoch.
+    /// The shard has skipped requests of the queue: begin a new epoch.
     Behind,
     /// The leader's disk is full: the leader accepts no writes until space is free.
     DiskFull,

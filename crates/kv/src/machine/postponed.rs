@@ -1,0 +1,93 @@
+//! Back pressure for writes with long replies, such as `GETEX` or `LPOP` (P7).
+//!
+//! Every replica keeps a reply until the origin has it. When the replies pile up, the shard
+//! *closes* the origin's epoch: the shard skips the next such write and all that follow it. The
+//! origin takes its replies, and resends the rest in a new epoch, which frees those replies.
+
+use flotilla_shard::Gate;
+
+use super::answers::{AnswerSink, Outcome};
+use super::batch::Execution;
+use super::groups::{Group, group_of};
+use super::trial::awaits_verdict;
+use crate::entry::{Chunk, ChunkCommand};
+use crate::execute::may_have_long_reply;
+use crate::limits::UNSETTLED_REPLY_BYTES_MAX;
+use crate::rare::Limit;
+use crate::transactions::{Place, State};
+
+/// The size of a session's replies from which writes are postponed. The other half of the limit is
+/// for the replies of one group, which can't stop halfway.
+#[inline]
+pub(super) fn threshold_bytes() -> usize {
+    Limit::LongReplyBytes.of(UNSETTLED_REPLY_BYTES_MAX / 2, 256)
+}
+
+impl Execution<'_> {
+    /// Skips the rest of a batch if the group that `first` begins has no room for its replies.
+    /// Returns whether so.
+    #[cold]
+    pub(super) fn postpones_rest<'a>(
+        &mut self,
+        first: ChunkCommand<'a>,
+        mut others: impl Iterator<Item = (ChunkCommand<'a>, u8)>,
+        sink: &mut AnswerSink<'_>,
+    ) -> bool {
+        let group = group_of(first, &mut others);
+        if !self.lacks_reply_room(&group) {
+            return false;
+        }
+        for command in group.into_iter().chain(others.map(|(command, _)| command)) {
+            sink.report(command.seq, Outcome::Void);
+        }
+        sink.report_closed(self.session.close_epoch());
+        true
+    }
+
+    /// Skips a group that leaves the lock queue if it has no room for its replies. Returns whether
+    /// so. The origin's other waiting groups are skipped too, since they would overtake this one.
+    pub(super) fn postpones_waiting(
+        &mut self,
+        group: &Group<'_>,
+        place: &Place,
+        sink: &mut AnswerSink<'_>,
+    ) -> bool {
+        if !self.lacks_reply_room(group) || !may_queue_again(place) {
+            return false;
+        }
+        let lock_queue = self.state.transactions.lock_queue_mut();
+        let origin = sink.head.origin;
+        if !lock_queue.waiting_of(origin).filter_map(|it| lock_queue.place(it)).all(may_queue_again)
+        {
+            return false;
+        }
+        for number in lock_queue.waiting_of(origin).collect::<Vec<_>>() {
+            lock_queue.remove(number);
+        }
+        sink.report_closed(self.session.close_epoch());
+        true
+    }
+
+    fn lacks_reply_room(&self, group: &Group<'_>) -> bool {
+        if self.session.reply_bytes() < threshold_bytes() {
+            return false;
+        }
+        if !Gate::PostponedWrites.is_open(self.state.context.level) {
+            return false;
+        }
+        // Later replies don't count. If the origin has lost them, it gets them only behind this
+        // group, which would then wait for ever.
+        group.iter().any(|command| may_have_long_reply(command.args))
+            && self.session.reply_bytes_before(group[0].seq) >= Some(threshold_bytes())
+    }
+}
+
+/// Whether a waiting group may lose its place. A transaction may have read the keys that its place
+/// locks, and the verdict on a script names the place.
+fn may_queue_again(place: &Place) -> bool {
+    place.state == State::Waits(None)
+        && !awaits_verdict(&Chunk::validated(&place.group).commands().collect())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,63 @@
+//! Closed epochs in a machine of its own.
+
+use flotilla_shard::{Gate, SLOTS, Slot, slot_of};
+
+use crate::rare::{Limit, simulate};
+use crate::{Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Machine, Origin, Restorer};
+
+const ORIGIN: Origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
+const LEVEL: u8 = Gate::PostponedWrites.level();
+/// The commands by position, from 1.
+const COMMANDS: [&str; 5] = ["SETRANGE k 300 x", "GETEX k", "GETEX k", "INCR n", "INCR n"];
+
+fn machine() -> Machine {
+    simulate(None, &[Limit::LongReplyBytes]);
+    Machine::new(1, &[(Slot(0), Slot(SLOTS - 1))])
+}
+
+/// Applies a batch of the commands at these positions. Returns the positions that get a reply.
+fn answered(machine: &mut Machine, level: u8, epoch: u64, positions: &[u64]) -> Vec<u64> {
+    let unsettled = Some(positions.to_vec());
+    let head = ChunkHead { origin: ORIGIN, epoch, acked: 0, floor: 0, unsettled };
+    let mut chunk = ChunkWriter::begin(&head);
+    for &seq in positions {
+        let words: Vec<_> = COMMANDS[seq as usize - 1].split(' ').map(str::as_bytes).collect();
+        chunk.push(seq, slot_of(words[1]).0, 0, false, ArgsBuf::from_slices(&words).as_args());
+    }
+    let mut entry = EntryWriter::new((level + 1).into(), 1, None);
+    entry.push_chunk(&chunk.finish());
+    let mut answers = Answers::default();
+    let index = machine.applied_index() + 1;
+    machine.apply(index, &entry.finish(), &mut answers).expect("no checkpoint is named");
+    answers.iter().filter(|it| !answers.reply(it).is_empty()).map(|it| it.seq).collect()
+}
+
+#[test]
+fn a_closed_epoch_stays_closed_in_a_snapshot() {
+    let mut original = machine();
+    assert_eq!(answered(&mut original, LEVEL, 1, &[1, 2, 3, 4]), [1, 2]);
+    original.start_snapshot();
+    let mut restorer = Restorer::new(1);
+    let mut is_complete = false;
+    while !is_complete {
+        let mut chunk = Vec::new();
+        is_complete = original.walk_snapshot(4_096, &mut chunk).complete;
+        restorer.chunk(&chunk).expect("a machine wrote the chunk");
+    }
+    for mut machine in [original, restorer.finish().expect("the snapshot is complete")] {
+        assert!(answered(&mut machine, LEVEL, 1, &[5]).is_empty());
+        assert_eq!(answered(&mut machine, LEVEL, 2, &[3, 4, 5]), [3, 4, 5]);
+    }
+}
+
+#[test]
+fn a_write_does_not_wait_for_later_replies() {
+    let mut machine = machine();
+    answered(&mut machine, LEVEL, 1, &[1, 3]);
+    assert_eq!(answered(&mut machine, LEVEL, 2, &[2, 3]), [2, 3]);
+}
+
+#[test]
+fn an_entry_of_an_earlier_level_postpones_nothing() {
+    assert_eq!(answered(&mut machine(), LEVEL - 1, 1, &[1, 2, 3, 4]), [1, 2, 3, 4]);
+}
