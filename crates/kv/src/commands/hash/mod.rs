@@ -245,6 +245,7 @@ fn expire_fields(call: &mut WriteCall<'_>, unit: Unit, out: &mut Vec<u8>) -> Res
     let has_condition = matches!(condition, b"nx" | b"xx" | b"gt" | b"lt");
     let fields = Fields::parse(call.args, if has_condition { 4 } else { 3 })?;
     let now_ms = call.scope.now_ms;
+    let mut has_changed = false;
     edit_fields(call, &fields, out, |hash, field| {
         let present = hash.view(now_ms).expires_at_ms(field);
         let is_admitted = match condition {
@@ -257,13 +258,26 @@ fn expire_fields(call: &mut WriteCall<'_>, unit: Unit, out: &mut Vec<u8>) -> Res
         if !is_admitted {
             return 0;
         }
+        has_changed = true;
         if at_ms <= now_ms {
             hash.remove(field);
             return 2;
         }
         hash.expire(field, at_ms);
         1
-    })
+    })?;
+    if has_changed {
+        report_fields(call, if at_ms <= now_ms { "hdel" } else { "hexpire" });
+    }
+    Ok(())
+}
+
+/// Reports a change of fields, and the removal of a hash that has lost its last field.
+fn report_fields(call: &mut WriteCall<'_>, event: &'static str) {
+    call.report(event);
+    if call.entry(call.arg(1)).is_none() {
+        call.report("del");
+    }
 }
 
 /// Converts the expiry of fields, which may be in the past, to the shard's clock.

@@ -90,7 +90,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "hexpire",
         syntax: "key seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets the time to live of hash fields in seconds.",
-        events: Events::Each(Event::Change("hexpire")),
+        events: Events::Reported,
         effect: Effect::Fields,
         ..SET_EXPIRY
     },
@@ -98,7 +98,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "hexpireat",
         syntax: "key unix-seconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets hash fields to expire at a Unix time in seconds.",
-        events: Events::Each(Event::Change("hexpire")),
+        events: Events::Reported,
         effect: Effect::Fields,
         run: Run::Write(hash::hexpireat),
         ..SET_EXPIRY
@@ -226,7 +226,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "hpexpire",
         syntax: "key milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets the time to live of hash fields in milliseconds.",
-        events: Events::Each(Event::Change("hexpire")),
+        events: Events::Reported,
         effect: Effect::Fields,
         run: Run::Write(hash::hpexpire),
         ..SET_EXPIRY
@@ -235,7 +235,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "hpexpireat",
         syntax: "key unix-milliseconds [NX | XX | GT | LT] FIELDS count field [field ...]",
         summary: "Sets hash fields to expire at a Unix time in milliseconds.",
-        events: Events::Each(Event::Change("hexpire")),
+        events: Events::Reported,
         effect: Effect::Fields,
         run: Run::Write(hash::hpexpireat),
         ..SET_EXPIRY

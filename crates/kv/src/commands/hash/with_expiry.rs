@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use flotilla_resp::encode;
 
-use super::{Fields, field_expiry_ms, value_or_null};
+use super::{Fields, field_expiry_ms, report_fields, value_or_null};
 use crate::args::ArgsIter;
 use crate::execute::options::{Condition, Keyword, Unit};
 use crate::execute::{Failure, Lookup, WriteCall, reply_max};
@@ -115,10 +115,7 @@ fn change_expiry<'a>(
         fields.filter(changes).count()
     })?;
     if changed > 0 {
-        call.report(event);
-        if call.entry(call.arg(1)).is_none() {
-            call.report("del");
-        }
+        report_fields(call, event);
     }
     Ok(())
 }
