@@ -225,7 +225,7 @@ impl Clients {
 
     /// The number of clients that are blocked on a key.
     pub(crate) fn blocked_count(&self) -> u64 {
-        self.blocked.count() as u64
+        (self.blocked.count() + self.connections.paused().len()) as u64
     }
 
     /// The ACL users.

@@ -83,6 +83,10 @@ impl View for Overview<'_> {
         self.clients.connections.get(ConnId(id)).is_some()
     }
 
+    fn is_client_paused(&self, id: u64) -> bool {
+        self.clients.connections.paused().contains(&ConnId(id))
+    }
+
     fn blocked_clients(&self) -> Vec<u64> {
         self.clients.blocked.clients().collect()
     }

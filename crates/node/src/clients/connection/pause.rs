@@ -97,4 +97,20 @@ mod tests {
         assert_eq!(host.take_answer_of(OTHER), "*1\r\n:1\r\n");
         assert!(!host.node.clients.connections.schedule.pause.is_on());
     }
+
+    #[test]
+    fn a_paused_client_counts_as_blocked() {
+        let mut host = Host::start(None, BTreeMap::new());
+        host.ask("CLIENT PAUSE 1000 WRITE");
+        host.ask_as(OTHER, "SET k 1");
+        for (command, expected) in [
+            ("INFO clients", "blocked_clients:1\r\n"),
+            ("CLIENT LIST", " flags=b "),
+            ("CLIENT UNPAUSE", "+OK"),
+            ("INFO clients", "blocked_clients:0\r\n"),
+        ] {
+            host.ask(command);
+            assert!(host.take_answer().contains(expected), "{command}");
+        }
+    }
 }

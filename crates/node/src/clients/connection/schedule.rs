@@ -196,6 +196,11 @@ impl Connections {
         self.schedule.pause.is_on()
     }
 
+    /// The clients whose next command waits for the end of a pause.
+    pub(crate) fn paused(&self) -> &BTreeSet<ConnId> {
+        &self.schedule.paused
+    }
+
     /// Whether this turn may answer more node-local commands.
     pub(crate) fn has_local_budget(&self) -> bool {
         self.schedule.local_bytes < LOCAL_BYTES_PER_TURN

@@ -25,6 +25,7 @@ pub(super) fn list(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
                     let listed = match other.id() {
                         id if id == client.id() => Listed::Asking,
                         id if blocked.binary_search(&id).is_ok() => Listed::Blocked,
+                        id if view.is_client_paused(id) => Listed::Blocked,
                         _ => Listed::Other,
                     };
                     lines.push((other.id(), other.description(listed, now)));

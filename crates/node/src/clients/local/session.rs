@@ -193,14 +193,10 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError
             return Err(text.to_vec().into());
         }
     };
+    let mut login = None;
     while let Some(option) = args.next() {
-        if option.eq_ignore_ascii_case(b"auth")
-            && let Some(name) = args.next()
-            && let Some(password) = args.next()
-        {
-            let user = view.users().authenticate(name, password);
-            let user = user.ok_or_else(|| HelloError::WrongPassword(name.to_vec()))?;
-            session.identity = Identity::logged_in(user, password, view.are_users_current());
+        if option.eq_ignore_ascii_case(b"auth") && args.len() >= 2 {
+            login = args.next().zip(args.next());
         } else if option.eq_ignore_ascii_case(b"setname")
             && let Some(value) = args.next()
         {
@@ -209,6 +205,11 @@ fn hello_options(client: &Client, view: &dyn View) -> Result<Session, HelloError
         } else {
             return Err(error_about("ERR Syntax error in HELLO option '", option, "'").into());
         }
+    }
+    if let Some((name, password)) = login {
+        let user = view.users().authenticate(name, password);
+        let user = user.ok_or_else(|| HelloError::WrongPassword(name.to_vec()))?;
+        session.identity = Identity::logged_in(user, password, view.are_users_current());
     }
     if !session.identity.is_authenticated() {
         return Err(HELLO_NEEDS_PASSWORD.to_vec().into());

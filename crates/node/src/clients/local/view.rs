@@ -66,6 +66,9 @@ pub(crate) trait View {
     /// The ids of the blocked clients, as in `CLIENT ID`.
     fn blocked_clients(&self) -> Vec<u64>;
 
+    /// Whether a client waits for the end of `CLIENT PAUSE`.
+    fn is_client_paused(&self, id: u64) -> bool;
+
     /// The number of keys in a slot; `None` if this node has no replica of the slot's shard.
     fn keys_in_slot(&self, slot: Slot) -> Option<u64>;
 

@@ -149,6 +149,12 @@ fn any_password_is_right_where_there_is_none() {
 }
 
 #[test]
+fn hello_checks_only_its_last_login() {
+    let request = "HELLO 3 AUTH other secret AUTH default any";
+    assert!(ask(&mut client(1, PortKind::Plain), &world(), request).starts_with("%7"));
+}
+
+#[test]
 fn a_wrong_hello_changes_nothing() {
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
     let bad_name = "-ERR Client names cannot contain spaces, newlines or special characters.\r\n";
@@ -161,7 +167,8 @@ fn a_wrong_hello_changes_nothing() {
         ("HELLO 3 SETNAME", "-ERR Syntax error in HELLO option 'SETNAME'\r\n"),
         ("HELLO 3 AUTH default", "-ERR Syntax error in HELLO option 'AUTH'\r\n"),
         ("HELLO 3 SETNAME a AUTH other secret", wrong),
-        ("HELLO 3 AUTH other secret FOO", wrong),
+        ("HELLO 3 AUTH other secret FOO", "-ERR Syntax error in HELLO option 'FOO'\r\n"),
+        ("HELLO 3 AUTH default any AUTH other secret", wrong),
         ("HELLO 3 SETNAME \"a b\"", bad_name),
     ] {
         let mut client = client(1, PortKind::Plain);

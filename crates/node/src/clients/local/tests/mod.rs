@@ -108,6 +108,10 @@ impl View for World {
         (Census::of(&self.others), 0)
     }
 
+    fn is_client_paused(&self, _: u64) -> bool {
+        false
+    }
+
     fn blocked_clients(&self) -> Vec<u64> {
         Vec::new()
     }
