@@ -95,6 +95,7 @@ impl Tracking {
             self.clients.remove(&conn);
             self.script_keys.remove(&conn);
             self.outbox.remove(conn);
+            self.table.on_left(conn);
             for prefix in before.iter().flat_map(TrackingMode::prefixes) {
                 self.prefixes.get_mut(prefix).map(|conns| conns.remove(&conn));
                 if self.prefixes.get(prefix).is_some_and(BTreeSet::is_empty) {
@@ -257,6 +258,9 @@ impl Tracking {
         shards: &mut Shards,
         clients: &mut Connections,
     ) {
+        if self.table.needs_sweep() {
+            self.table.sweep(|conn| self.clients.contains(&conn));
+        }
         self.register(cx, shards, clients);
         self.send(cx, clients);
     }
@@ -272,13 +276,15 @@ impl Tracking {
         !self.clients.is_empty()
     }
 
-    /// The time of the next renewal, or of the end of a message's wait.
+    /// The time of the next renewal or sweep, or of the end of a message's wait.
     #[inline]
     pub(crate) fn deadline(&self) -> Time {
-        if self.is_used() {
-            self.subscriptions.deadline().min(self.outbox.deadline())
-        } else {
+        if !self.is_used() {
             Time::NEVER
+        } else if self.table.needs_sweep() {
+            Time(0)
+        } else {
+            self.subscriptions.deadline().min(self.outbox.deadline())
         }
     }
 

@@ -1,7 +1,7 @@
 //! The keys that a node's clients have read and may have cached, in any database.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use smallvec::SmallVec;
 
@@ -13,13 +13,18 @@ use crate::transport::codec::TrackingMessage;
 /// The memory of a key in the table and at its leader, without the name, bytes.
 const KEY_BYTES: usize = 96;
 
+/// A sweep begins once the clients that have left may own this part of the readers.
+const STALE_PART: usize = 4;
+/// One step of a sweep examines about this many readers.
+const SWEPT_READERS: usize = 4_096;
+
 /// A change of the table, for the leader of this slot.
 pub(super) type TableChange = (Vec<u8>, TrackingMessage<'static>);
 
 /// A client that has read a key, and the place behind the reply to its last such read.
 pub(super) type Reader = (ConnId, u64);
 
-/// The readers of each key. A closed client stays among them until the key changes.
+/// The readers of each key. A closed client stays among them until the next sweep.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     /// The readers are in ascending order.
@@ -31,6 +36,12 @@ pub(super) struct Table {
     changes: Vec<TableChange>,
     /// The last key that a full table has dropped; the next one follows it.
     last_dropped: Box<[u8]>,
+    /// The number of keys that each present client has added.
+    added: BTreeMap<ConnId, usize>,
+    /// The same for all clients that have left since the last sweep began.
+    stale_items: usize,
+    /// The key at which the running sweep goes on.
+    sweep_from: Option<Box<[u8]>>,
 }
 
 impl Table {
@@ -51,7 +62,39 @@ impl Table {
             self.changes.push((key.to_vec(), TrackingMessage::Track(tracked_hash(key))));
         }
         self.items += 1;
+        *self.added.entry(reader.0).or_default() += 1;
         true
+    }
+
+    /// Records that a client has closed, or has turned tracking off.
+    pub(super) fn on_left(&mut self, conn: ConnId) {
+        self.stale_items += self.added.remove(&conn).unwrap_or(0);
+    }
+
+    /// Whether a sweep runs or is due.
+    pub(super) fn needs_sweep(&self) -> bool {
+        self.sweep_from.is_some() || self.stale_items > self.items / STALE_PART
+    }
+
+    /// Removes the clients that have left from the readers of the next keys.
+    pub(super) fn sweep(&mut self, is_present: impl Fn(ConnId) -> bool) {
+        if self.sweep_from.is_none() {
+            self.stale_items = 0;
+        }
+        let from = self.sweep_from.take().unwrap_or_default();
+        let mut keys = Vec::new();
+        let mut examined = 0;
+        for (key, readers) in self.readers.range::<[u8], _>((Included(&*from), Unbounded)) {
+            if examined >= SWEPT_READERS {
+                self.sweep_from = Some(key.clone());
+                break;
+            }
+            examined += readers.len();
+            keys.push(key.clone());
+        }
+        for key in keys {
+            self.retain(&key, |(conn, _)| is_present(conn));
+        }
     }
 
     /// Keeps those readers of a key that `stays` accepts.
@@ -64,6 +107,8 @@ impl Table {
             self.readers.remove(key);
             self.key_bytes -= key.len() + KEY_BYTES;
             self.changes.push((key.to_vec(), TrackingMessage::Untrack(tracked_hash(key))));
+        } else if readers.len() < readers.capacity() / 2 {
+            readers.shrink_to_fit();
         }
     }
 

@@ -124,3 +124,23 @@ fn move_invalidates_only_the_keys_that_it_takes() {
         assert_eq!(after(&mut host, &format!("SET {key} 1")), invalidation(key));
     }
 }
+
+#[test]
+fn clients_that_have_left_are_removed_from_the_table() {
+    let mut host = tracking("");
+    ask(&mut host, "GET {k}0");
+    let keys: Vec<String> = (0..500).map(|number| format!("{{k}}{number}")).collect();
+    let others = (2..32).map(ConnId);
+    for conn in others.clone() {
+        for command in ["HELLO 3", "CLIENT TRACKING ON", &format!("MGET {}", keys.join(" "))] {
+            host.ask_as(conn, command);
+        }
+    }
+    assert_eq!(host.node.clients.tracking_status().items, 15_001);
+    for (conn, way) in others.zip(["QUIT", "CLIENT TRACKING OFF", "RESET"].iter().cycle()) {
+        host.ask_as(conn, way);
+    }
+    let status = host.node.clients.tracking_status();
+    assert_eq!((status.keys, status.items), (1, 1));
+    assert_eq!(after(&mut host, "SET {k}0 1"), invalidation("{k}0"));
+}
