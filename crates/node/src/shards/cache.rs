@@ -138,9 +138,12 @@ impl Shards {
         // A table that loads has unknown keys.
         let is_above = data >= memory.max_bytes && !is_loading;
         cache.above_limit = is_above.then(|| unshrunk.unwrap_or((now, data)));
-        (is_loading || cache.evictable_bytes() > 0)
-            && data / 3 * 2 < memory.max_bytes
-            && cache.above_limit.is_none_or(|(since, _)| now.since(since) < PATIENCE_MICROS)
+        // A limit may drop far below the data. Only data that stays or grows shows that the leaders
+        // don't evict for this node.
+        let is_shrinking = |(since, before): (Time, u64)| {
+            now.since(since) < PATIENCE_MICROS && data.saturating_sub(before) < memory.max_bytes / 2
+        };
+        (is_loading || cache.evictable_bytes() > 0) && cache.above_limit.is_none_or(is_shrinking)
     }
 
     /// Keeps the leaders' records of uses, and sends the allowances to the leaders, if a plan is

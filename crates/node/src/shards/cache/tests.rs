@@ -155,3 +155,14 @@ fn a_write_that_changes_nothing_counts_as_a_use() {
         assert!(matches!(&*ask(&mut host, "OBJECT FREQ k"), ":4\r\n" | ":8\r\n"), "{again}");
     }
 }
+
+#[test]
+fn writes_succeed_while_a_cache_shrinks_to_a_lower_limit() {
+    for (max_bytes, kept) in [(90_000, 60..90), (20_000, 5..20)] {
+        let mut host = host_at_limit("allkeys-lru");
+        fill(&mut host, 180, "");
+        host.tell(Event::Memory(MemoryUse { max_bytes, ..MemoryUse::default() }));
+        fill(&mut host, 20, "");
+        assert!(kept.contains(&count(&mut host)), "{max_bytes}");
+    }
+}
