@@ -221,6 +221,7 @@ fn etcd_version(server: SocketAddr) -> anyhow::Result<String> {
 fn flotilla_status(address: &str, login: &Login) -> anyhow::Result<Option<Status>> {
     let mut client = connect(address, login)?;
     let reply = client.command(&[b"FLOTILLA", b"STATUS"]).with_context(|| address.to_owned())?;
+    flotilla_cli::login::check_client_limit(address, reply.as_error().unwrap_or_default())?;
     match reply.as_bytes() {
         Some(json) => serde_json::from_slice(json)
             .map(Some)

@@ -193,6 +193,17 @@ impl Refused {
     }
 }
 
+/// Fails with advice if an error reply says that a node takes no more clients. Unlike a [`Refused`]
+/// login, a later attempt may succeed.
+pub fn check_client_limit(address: &str, error: &str) -> anyhow::Result<()> {
+    ensure!(
+        error != "ERR max number of clients reached",
+        "{address} has reached its limit of clients: ask another node, close idle clients, or \
+         raise the node's `ulimit -n` and any `maxclients` ({error})"
+    );
+    Ok(())
+}
+
 /// This user may not ask for a relay.
 #[derive(Debug, thiserror::Error)]
 #[error("to reach the other nodes through this one, the user '{0}' needs +flotilla|relay")]
@@ -303,6 +314,7 @@ impl Login {
         if let Some(refused) = Refused::in_reply(node, error) {
             return Err(refused.into());
         }
+        check_client_limit(node, error)?;
         ensure!(error.starts_with("WRONGPASS"), "cannot log in to {node}: {error}");
         let cause = match self.password.as_ref().map(Password::invisible_part) {
             None => format!("no password was given; use --password-file or {VARIABLE}"),

@@ -128,6 +128,11 @@ impl SlotSet {
         self.pins.is_none() && self.words.iter().all(|&word| word == u64::MAX)
     }
 
+    /// Whether the two sets have a slot in common.
+    pub fn intersects(&self, other: &Self) -> bool {
+        self.words.iter().zip(other.words.iter()).any(|(one, other)| one & other != 0)
+    }
+
     /// Whether no slot is in the set.
     pub fn is_empty(&self) -> bool {
         self.words.iter().all(|&word| word == 0)

@@ -5,6 +5,8 @@
 //! borrows the lower ones for a call and knows none above it. A part leaves notifications for
 //! higher parts here, and the node dispatches them after the call.
 
+pub(crate) mod led_slots;
+
 use std::collections::VecDeque;
 
 use flotilla_access::Secrets;
@@ -15,6 +17,7 @@ use flotilla_shard::{
     ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, SlotMap,
 };
 
+use self::led_slots::LedSlots;
 use crate::budget::Budget;
 use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
@@ -83,6 +86,8 @@ pub(crate) struct Context {
     pub(crate) sentinel_name: String,
     /// Whether the setting `reads` is `lease`; `None` until shard 0 is loaded.
     pub(crate) has_read_leases: Option<bool>,
+    /// The slots that the scans of cluster clients cover.
+    pub(crate) led_slots: LedSlots,
     /// At the leader of shard 0: a shard that stays far above its share, with the cause.
     pub(crate) heavy_shard: Option<(ShardId, String)>,
 
@@ -179,6 +184,7 @@ impl Context {
             leader_zone: None,
             sentinel_name: crate::options::SENTINEL_MASTER_NAME.to_owned(),
             has_read_leases: None,
+            led_slots: LedSlots::default(),
             heavy_shard: None,
             links: Links::default(),
             health: Monitor::new(boot.seed, now.time),

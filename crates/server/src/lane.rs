@@ -599,6 +599,7 @@ impl Lane {
         let free = disk.free_bytes;
         let now = self.clock.now();
         self.node.handle(now, Event::Disk(disk));
+        self.node.note_connections(self.network.accepted_sockets(), self.network.accepted_max());
         if let Some(memory) = &self.memory {
             let memory = memory.measure(&mut self.node, self.frames.bytes());
             self.node.handle(now, Event::Memory(memory));

@@ -176,6 +176,11 @@ impl Network {
         self.accepted_max
     }
 
+    /// The open sockets that count against that limit.
+    pub(crate) fn accepted_sockets(&self) -> usize {
+        self.accepted_open + self.relayed_sockets()
+    }
+
     /// Returns the waker with which other threads interrupt [`Network::poll`].
     pub(crate) fn waker(&self) -> Arc<Waker> {
         Arc::clone(&self.waker)

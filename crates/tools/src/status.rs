@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow, bail};
 use comfy_table::Table;
 use comfy_table::presets::NOTHING;
 use flotilla_cli::client::{address, first_success, is_late};
-use flotilla_cli::login::{Login, NoRelay, Refused};
+use flotilla_cli::login::{Login, NoRelay, Refused, check_client_limit};
 use flotilla_cli::progress::Progress;
 use flotilla_cli::routes::Route;
 use flotilla_server::{Health, MoveStatus, NodeStatus, Status as NodeSays};
@@ -307,6 +307,11 @@ pub fn ask(address: &str, login: &Login) -> anyhow::Result<NodeSays> {
         if text.starts_with("NOPERM") {
             let text = format!("{address} denied FLOTILLA STATUS: {text}; try another --user");
             return Err(Refused(text).into());
+        }
+        check_client_limit(address, text)?;
+        // Any other error, as that of protected mode, may well come from a node.
+        if reply.as_error().is_some() && !text.starts_with("ERR unknown") {
+            bail!("{address} refused FLOTILLA STATUS: {text}");
         }
         bail!("{address} is not a Flotilla node: it answered FLOTILLA STATUS with '{text}'");
     };

@@ -57,8 +57,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (
         "SCAN",
         "A cursor stays valid on every node and after a failover. A key that exists throughout the \
-         scan is returned at least once. On the cluster port, this guarantee holds only if no \
-         leader changes during the scan.",
+         scan is returned at least once. On the cluster port, this guarantee has \
+         [time limits](sharding.md#scans-of-cluster-clients) when slots or leaders move.",
     ),
     (
         "Expiration",
@@ -85,6 +85,8 @@ const PORTS: &str = "\
 | keys | all | keys in shards that the node leads or, after `READONLY`, replicates; other keys \
 return `MOVED` |
 | `KEYS`, `SCAN`, `DBSIZE` | the whole keyspace | the shards that the node leads |
+| `FLUSHALL`, `FLUSHDB` | the whole keyspace | the whole keyspace, also at a node whose `ROLE` is \
+`slave`, where Redis answers `READONLY` |
 | databases | 16 | 1 |
 ";
 

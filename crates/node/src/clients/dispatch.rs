@@ -230,7 +230,7 @@ impl Clients {
             Route::Local(Local::Script(verb))
                 if verb != ScriptVerb::Exists && cx.has(Gate::KillableScripts) =>
             {
-                self.start_kill(cx, conn, spec)
+                self.start_kill(cx, shards, conn, spec)
             }
             Route::Local(_) | Route::Exec => {
                 self.execute_local(cx, shards, cluster, conn, spec, now)

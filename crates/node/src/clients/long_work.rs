@@ -15,7 +15,13 @@ use crate::transport::codec::{Activity, BusyReport, Reply, ReplyEncoder};
 
 impl Clients {
     /// Starts a client's `SCRIPT KILL` or `FUNCTION KILL`.
-    pub(super) fn start_kill(&mut self, cx: &mut Context, conn: ConnId, spec: &Spec) -> Start {
+    pub(super) fn start_kill(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        conn: ConnId,
+        spec: &Spec,
+    ) -> Start {
         if self.kills.is_full() {
             return Start::Wait(Wait::Capacity);
         }
@@ -23,7 +29,7 @@ impl Clients {
             cx.log(audit::action(&caller.client, spec, "requested"));
             let is_function = spec.route == Route::Local(Local::Script(ScriptVerb::KillFunction));
             let place = caller.client.defer();
-            self.kills.send(cx, ReplyTo::Client { conn, place }, is_function);
+            self.kills.send(cx, shards, ReplyTo::Client { conn, place }, is_function);
         }
         Start::Done
     }

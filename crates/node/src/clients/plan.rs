@@ -15,7 +15,7 @@ use crate::clients::connection::Client;
 use crate::context::Context;
 use crate::event::PortKind;
 use crate::requests::errors::{NOT_FOUNDED, NOT_SERVED, SEVERAL_SLOTS};
-use crate::requests::plan::{Plan, Planner};
+use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::{Request, RequestList};
 use crate::shards::Shards;
 use crate::shards::cache::tiny_sizes::refusal_of_change;
@@ -37,12 +37,24 @@ pub(crate) fn plan_command(
     client: &Client,
     spec: &'static Spec,
 ) -> Plan {
+    if spec.route == Route::Scan && client.port_kind() == PortKind::Cluster {
+        shards.note_led_slots(cx);
+        cx.led_slots.on_scan(cx.last_now.time);
+    }
     let mut pool = std::mem::take(&mut cx.pool);
     let plan = Planner::of(cx, shards).plan(client, spec, client.args(), &mut pool);
     cx.pool = pool;
     let Plan::Requests(requests, _) = &plan else { return plan };
     let concerned = requests.iter().map(|request| request.shard);
     shards.growth.refusal(spec, concerned).map_or(plan, Plan::Reply)
+}
+
+/// The slots that a client's `SCAN` covers.
+pub(crate) fn scan_scope(client: &Client) -> ScanScope {
+    match client.port_kind() {
+        PortKind::Plain | PortKind::Sentinel => ScanScope::All,
+        PortKind::Cluster => ScanScope::OfNode { connected_at: client.connected_at() },
+    }
 }
 
 impl Planner<'_> {
@@ -73,7 +85,7 @@ impl Planner<'_> {
                 let port_kind = if spec.is_write() { PortKind::Plain } else { port_kind };
                 Plan::Requests(self.to_every_shard(args, port_kind), Some(merge))
             }
-            Route::Scan => self.plan_scan(args, port_kind, map),
+            Route::Scan => self.plan_scan(args, scan_scope(client), map),
             // The node itself executes all other commands.
             _ => Plan::Reply(Vec::new()),
         }

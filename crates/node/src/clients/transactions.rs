@@ -6,6 +6,7 @@ use crate::clients::Clients;
 use crate::clients::batch::Batch;
 use crate::clients::connection::{Caller, Next, Start, Wait};
 use crate::clients::plan::plan_command;
+use crate::clients::plan::scan_scope;
 use crate::clients::scripts::{NodeCalls, Suspended};
 use crate::context::Context;
 use crate::coordinator::scan::Scan;
@@ -146,7 +147,7 @@ impl Clients {
         }
         let client = &mut caller.client;
         let (args, places) = (client.args().into(), vec![client.defer_with_command()]);
-        let scan = Scan::new(client.wait_for(conn, places, false), client.port_kind(), args, merge);
+        let scan = Scan::new(client.wait_for(conn, places, false), scan_scope(client), args, merge);
         self.coordinate(cx, |coordinator, io| coordinator.begin_scan_round(io, scan, requests));
         Start::Done
     }

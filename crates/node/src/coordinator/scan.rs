@@ -15,8 +15,7 @@ use flotilla_shard::{Gate, ShardId};
 use super::{Coordinator, CoordinatorIo, Effect};
 use crate::context::Context;
 use crate::coordinator::WaitingClient;
-use crate::event::PortKind;
-use crate::requests::plan::{Plan, Planner};
+use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::{CoordinatorRequest, RequestKind, RequestList, ShardReply};
 use crate::shards::Shards;
 
@@ -29,8 +28,7 @@ const COUNT: usize = 10;
 #[derive(Debug)]
 pub(crate) struct Scan {
     client: WaitingClient,
-    port_kind: PortKind,
-
+    scope: ScanScope,
     /// The command, with the cursor to continue from.
     args: ArgsBuf,
     wanted: usize,
@@ -49,13 +47,13 @@ impl Scan {
     /// Begins a page for a client's `SCAN`.
     pub(crate) fn new(
         client: WaitingClient,
-        port_kind: PortKind,
+        scope: ScanScope,
         args: ArgsBuf,
         merge: Option<Merge>,
     ) -> Self {
         Self {
             client,
-            port_kind,
+            scope,
             wanted: count_of(args.as_args()).unwrap_or(COUNT),
             args,
             found: Vec::new(),
@@ -93,13 +91,13 @@ impl Scan {
         let (planner, args) = (Planner::of(cx, shards), self.args.as_args());
         let are_ranges_rich = self.share == 0 && added >= missing.div_ceil(4);
         // On the cluster port, the pinned keys of a node's slots may be in any shard.
-        let follows_slots = self.port_kind == PortKind::Cluster && map.has_pins();
+        let follows_slots = self.scope != ScanScope::All && map.has_pins();
         if are_ranges_rich || follows_slots || !cx.has(Gate::WideScans) {
-            return Some(planner.plan_scan(args, self.port_kind, map));
+            return Some(planner.plan_scan(args, self.scope, map));
         }
         let share = self.share.max(missing.div_ceil(cx.data_shards.len()));
         self.share = share.saturating_mul(2).min(self.wanted);
-        Some(planner.plan_wide_scan(args, self.port_kind, self.share, missing))
+        Some(planner.plan_wide_scan(args, self.scope, self.share, missing))
     }
 
     /// Sends the client its page, or an error.

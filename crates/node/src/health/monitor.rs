@@ -66,6 +66,8 @@ pub(crate) struct Monitor {
     /// microseconds; `None` until it has done so once.
     unserved_micros: Option<u64>,
     lonely_micros: Option<u64>,
+    /// The limit of clients, while the node has reached it.
+    reached_clients_max: Option<usize>,
 }
 
 impl Monitor {
@@ -85,6 +87,7 @@ impl Monitor {
             changes: Changes::default(),
             unserved_micros: None,
             lonely_micros: None,
+            reached_clients_max: None,
         }
     }
 
@@ -109,6 +112,12 @@ impl Node {
     /// calls this every few milliseconds, and before a late [`Event::Wake`](crate::Event::Wake).
     pub fn note_cpu_time(&mut self, now: Now, micros: u64) {
         self.cx.health.event_loop.note_cpu(micros, self.cx.health.tick_at <= now.time);
+    }
+
+    /// Records the number of accepted connections, and the number at which the driver refuses
+    /// clients.
+    pub fn note_connections(&mut self, open: usize, max: usize) {
+        self.cx.health.reached_clients_max = (open >= max).then_some(max);
     }
 
     /// Whether the driver should now sync one block to the idle disk, outside the log, and then
@@ -144,6 +153,7 @@ impl Node {
             return;
         }
         self.cx.broadcast(&Control::Probe(now.time.0));
+        self.shards.note_led_slots(&mut self.cx);
         self.send_report(ends_period, now);
         self.watch_own_service(passed, now);
         if ends_period {
@@ -156,6 +166,7 @@ impl Node {
         let new = Overview::of(self, now).vitals();
         let old = &self.cx.health.own;
         let has_news = new.unfit != old.unfit
+            || new.is_scanned != old.is_scanned
             || new.shortages.len() != old.shortages.len()
             || !new.links.keys().eq(old.links.keys())
             || !new.leads.values().map(|it| &it.behind).eq(old.leads.values().map(|it| &it.behind));
@@ -268,8 +279,15 @@ impl Overview<'_> {
             shortages: shards.shortages(cx, shards.growth.own),
             is_resting: cx.health.handover.is_resting(now),
             links: heard.map(|(node, peer)| (*node, peer.meter.vitals())).collect(),
+            is_scanned: Gate::ScanReports.is_open(cx.level) && cx.led_slots.is_scanned(now),
             ..Vitals::default()
         };
+        if let Some(max) = cx.health.reached_clients_max {
+            vitals.shortages.push(format!(
+                "the limit of {max} clients is reached, and new ones are refused; close idle \
+                 clients, or raise `ulimit -n` and any `maxclients`"
+            ));
+        }
         if shards.replicas.get(flotilla_shard::META).is_some_and(|meta| meta.lead.is_some()) {
             let readers = crate::ReaderStatus::all(shards, cx.last_now.wall_ms);
             vitals.stopped_readers.extend(readers.iter().filter_map(crate::ReaderStatus::trouble));
@@ -301,6 +319,9 @@ impl Context {
 
     /// Handles a peer's report.
     pub(crate) fn on_vitals(&mut self, node: NodeId, vitals: Box<Vitals>, now: Time) {
+        if vitals.is_scanned {
+            self.led_slots.on_any_scan(now);
+        }
         if let Some(peer) = self.peers.map.get_mut(&node) {
             peer.vitals = Some((now, vitals));
         }
@@ -322,6 +343,11 @@ impl Context {
                 || now.since(peer.heard_at) < self.silence_max();
             peer.link.is_some() && speaks
         })
+    }
+
+    /// Whether a recent report says that its sender hears a node.
+    pub(crate) fn is_heard_by_any(&self, node: NodeId) -> bool {
+        self.reports(self.last_now.time).values().any(|it| it.links.contains_key(&node))
     }
 
     /// Whether this node hears a majority of the voters of any shard.

@@ -33,6 +33,9 @@ pub(crate) struct Vitals {
     pub(super) stopped_readers: Vec<String>,
     /// Whether the node has handed over for slowness, and wants no leadership yet.
     pub(super) is_resting: bool,
+    /// Whether a cluster client has lately sent `SCAN` to the node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_scanned: bool,
     /// The peers that the node hears.
     pub(super) links: BTreeMap<NodeId, LinkVitals>,
     /// The replicas that should vote on the node, and are not up to date.

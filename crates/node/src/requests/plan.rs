@@ -6,7 +6,8 @@ use flotilla_kv::command::Merge;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::cursor as parse_cursor;
 use flotilla_kv::keyspace::ScanPosition;
-use flotilla_shard::{SLOTS, Slot, SlotMap};
+use flotilla_raft::Time;
+use flotilla_shard::{SLOTS, ShardId, Slot, SlotMap};
 use smallvec::smallvec;
 
 use super::{Request, RequestList};
@@ -20,6 +21,16 @@ pub(crate) enum Plan {
     Requests(RequestList, Option<Merge>),
     /// An immediate reply.
     Reply(Vec<u8>),
+}
+
+/// The slots that a `SCAN` covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ScanScope {
+    All,
+    /// The slots that a cluster client [may expect](crate::context::led_slots) at this node.
+    OfNode {
+        connected_at: Time,
+    },
 }
 
 /// Plans commands from the node's view of the cluster.
@@ -41,15 +52,24 @@ impl<'a> Planner<'a> {
             PortKind::Plain | PortKind::Sentinel => self.cx.data_shards.clone(),
             PortKind::Cluster => self.shards.shards_led_here(),
         };
-        shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, args.into())).collect()
+        to_each(shards, args)
     }
 
-    /// Plans a `SCAN` that asks all shards of the port for `share` keys each, for a page of `count`
+    fn shards_to_scan(self, scope: ScanScope) -> Vec<ShardId> {
+        let (ScanScope::OfNode { connected_at }, Some(map)) = (scope, &self.cx.map) else {
+            return self.cx.data_shards.clone();
+        };
+        let mut shards = self.cx.led_slots.owners(map, connected_at, self.cx.last_now.time);
+        shards.extend(self.shards.shards_led_here());
+        shards.into_iter().collect()
+    }
+
+    /// Plans a `SCAN` that asks all shards in scope for `share` keys each, for a page of `count`
     /// keys. Needs feature level 2.
     pub(crate) fn plan_wide_scan(
         self,
         args: Args<'_>,
-        port_kind: PortKind,
+        scope: ScanScope,
         share: usize,
         count: usize,
     ) -> Plan {
@@ -58,18 +78,21 @@ impl<'a> Planner<'a> {
         words.extend([b"COUNT", share.as_bytes(), b"SLOTS", b"all"]);
         let args = ArgsBuf::from_slices(&words).with_context_of(args);
         let count = u32::try_from(count).unwrap_or(u32::MAX);
-        Plan::Requests(self.to_every_shard(args.as_args(), port_kind), Some(Merge::Pages { count }))
+        Plan::Requests(
+            to_each(self.shards_to_scan(scope), args.as_args()),
+            Some(Merge::Pages { count }),
+        )
     }
 
     /// Sends `SCAN` to the shard that owns the cursor's slot, or the next slot served here.
-    pub(crate) fn plan_scan(self, args: Args<'_>, port_kind: PortKind, map: &SlotMap) -> Plan {
+    pub(crate) fn plan_scan(self, args: Args<'_>, scope: ScanScope, map: &SlotMap) -> Plan {
         let cursor = args.get(1).and_then(parse_cursor);
         let position = cursor.and_then(|cursor| ScanPosition::of_cursor(cursor, self.cx.level));
         let from = position.map_or(Slot(0), ScanPosition::slot);
-        let led = self.shards.shards_led_here();
+        let shards = self.shards_to_scan(scope);
         let owner = |slot: u16| {
             let shard = map.owner(Slot(slot))?;
-            (port_kind == PortKind::Plain || led.contains(&shard)).then_some((Slot(slot), shard))
+            shards.contains(&shard).then_some((Slot(slot), shard))
         };
         let Some((slot, shard)) = (from.0..SLOTS).find_map(owner) else {
             return Plan::Reply(b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
@@ -105,4 +128,8 @@ impl<'a> Planner<'a> {
             Some(Merge::Pages { count: u32::MAX }),
         )
     }
+}
+
+fn to_each(shards: Vec<ShardId>, args: Args<'_>) -> RequestList {
+    shards.into_iter().map(|shard| Request::whole(shard, WHOLE_SHARD, args.into())).collect()
 }

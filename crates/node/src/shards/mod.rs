@@ -253,6 +253,17 @@ impl Shards {
         led.map(|replica| replica.shard).filter(|shard| *shard != META).collect()
     }
 
+    /// Records the slots that this node leads.
+    pub(crate) fn note_led_slots(&self, cx: &mut Context) {
+        let Some(map) = &cx.map else { return };
+        let mut led = self.shards_led_here();
+        // A scan can miss nothing in an empty shard, unless keys of its slots are pinned elsewhere.
+        if !map.has_pins() {
+            led.retain(|shard| self.replicas.get(*shard).and_then(Replica::known_bytes) != Some(0));
+        }
+        cx.led_slots.update(map, led, cx.last_now.time);
+    }
+
     /// Frees a slice of the memory that tables no longer use (P15).
     pub(crate) fn free_memory(&mut self) {
         self.freeing = !self.garbage.is_empty();

@@ -161,11 +161,14 @@ impl Network {
 
     /// Rejects a client beyond the limit with an error reply.
     pub(super) fn reject_client(&mut self, at: usize) {
-        // TLS can send nothing before the handshake.
-        if let Some(connection) = self.connections[at].as_mut()
-            && !matches!(connection.encryption, Encryption::Tls(_))
-        {
-            let _ = io::Write::write(&mut connection.socket, TOO_MANY_CLIENTS);
+        if let Some(Connection { encryption, socket, .. }) = self.connections[at].as_mut() {
+            // Before the end of its handshake, TLS sends nothing.
+            let _ = match encryption {
+                Encryption::Tls(session) => {
+                    io::Write::write(&mut session.over(socket), TOO_MANY_CLIENTS)
+                }
+                _ => io::Write::write(socket, TOO_MANY_CLIENTS),
+            };
         }
         self.on_broken(at);
     }
@@ -264,7 +267,7 @@ impl Network {
         let port_kind = self.listeners[listener].port_kind;
         // Nodes dial the plain port.
         let nodes_max = if port_kind == PortKind::Plain { NODES_MAX } else { 0 };
-        let open = self.accepted_open + self.relayed_sockets();
+        let open = self.accepted_sockets();
         if open >= self.accepted_max + nodes_max {
             let _ = io::Write::write(&mut socket, TOO_MANY_CLIENTS);
             return;

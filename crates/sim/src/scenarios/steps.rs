@@ -1,5 +1,6 @@
 //! Steps that several scenarios share.
 
+use flotilla_shard::sharding::Edit;
 use flotilla_shard::{META, Membership, NodeId, Request, Setting};
 
 use crate::clock::{MILLI, Micros, SECOND};
@@ -30,6 +31,32 @@ pub(super) fn try_to_leave(world: &mut World, node: NodeId) -> Result<bool, Stri
         is_granted || it.now >= until
     })?;
     Ok(is_granted)
+}
+
+/// Asks the leader of shard 0 to change the placement of keys.
+pub(super) fn edit_sharding(world: &mut World, edit: &Edit) -> Result<(), String> {
+    let mut answer = Ok(false);
+    // A leader that has just been elected says `TRYAGAIN`.
+    await_step(world, "the leader of shard 0 answers an edit", |cluster| {
+        let Some(at) = cluster.leader_of(META) else { return false };
+        let process = cluster.machines[at].process.as_mut().expect("a leader runs");
+        answer = process.node.edit_sharding(edit.clone());
+        cluster.schedule_turn(at);
+        !answer.as_ref().is_err_and(|why| why.starts_with("TRYAGAIN"))
+    })?;
+    answer.map(drop).map_err(|why| format!("an edit is refused: {why:?}"))
+}
+
+/// Waits until the first three nodes know that no keys have to move.
+pub(super) fn await_placement(world: &mut World) -> Result<(), String> {
+    await_step(world, "the keys are in their places", |cluster| {
+        (0..3).all(|at| {
+            cluster
+                .node_at(at)
+                .and_then(flotilla_node::Node::sharding)
+                .is_some_and(|it| it.sharding.is_settled())
+        })
+    })
 }
 
 pub(super) fn resize(world: &mut World, count: u8) -> Result<(), String> {

@@ -150,3 +150,24 @@ fn one_client_too_many_is_told_so() {
         (reply == pong).then_some(())
     });
 }
+
+#[test]
+fn tools_and_the_health_name_the_limit_of_clients() {
+    let mut nodes = Cluster::of_run(1);
+    nodes.descriptors_max = Some(150);
+    nodes.start_node(1);
+    nodes.wait_until_ready();
+    let mut early = nodes.wire(1);
+    let mut crowd = Vec::new();
+    wait_for("the health names the limit", || {
+        crowd.push(nodes.wire(1));
+        early.say("FLOTILLA STATUS").contains("clients is reached").then_some(())
+    });
+    let copy = nodes.file("copy").display().to_string();
+    for verb in [&["status"][..], &["backup", "--to", &copy]] {
+        let (code, text) = nodes.run(verb);
+        assert!(code != Some(0) && text.contains("has reached its limit of clients"), "{text}");
+    }
+    drop(crowd);
+    nodes.wait_until_well();
+}

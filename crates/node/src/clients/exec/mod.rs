@@ -26,7 +26,7 @@ use crate::coordinator::scan::count_of;
 use crate::coordinator::shards_of;
 use crate::event::PortKind;
 use crate::requests::errors::{MIXED_KEYSPACE_COMMANDS, SEVERAL_SLOTS};
-use crate::requests::plan::{Plan, Planner};
+use crate::requests::plan::{Plan, Planner, ScanScope};
 use crate::requests::shard_reply::{ErrorCode, error_text, is_refusal};
 use crate::requests::{Request, RequestList, WatchChecks, commands, positions_of};
 use crate::shards::Shards;
@@ -249,7 +249,7 @@ impl ExecPlanner<'_> {
         let is_wide = spec.route == Route::Scan
             && *draft.scans_all.get_or_insert_with(|| may_scan_all_shards(self.cx, self.client));
         match is_wide.then(|| count_of(args)).flatten() {
-            Some(count) => planner.plan_wide_scan(args, PortKind::Plain, count, count),
+            Some(count) => planner.plan_wide_scan(args, ScanScope::All, count, count),
             None => planner.plan(self.client, spec, args, self.pool),
         }
     }

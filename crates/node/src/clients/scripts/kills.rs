@@ -5,7 +5,7 @@
 
 use flotilla_kv::Origin;
 use flotilla_raft::Time;
-use flotilla_shard::ShardId;
+use flotilla_shard::{NodeId, ShardId};
 
 use crate::context::Context;
 use crate::requests::busy::report_interval;
@@ -40,6 +40,8 @@ struct Sent {
     reply_to: ReplyTo,
     /// The number of nodes that have not answered.
     unanswered: usize,
+    /// A node that may run a script, and that the kill could not be sent to.
+    unreached: Option<NodeId>,
     outcome: KillOutcome,
     deadline: Time,
 }
@@ -56,7 +58,13 @@ pub(crate) struct Received {
 
 impl Kills {
     /// Sends a client's kill to all nodes.
-    pub(crate) fn send(&mut self, cx: &mut Context, reply_to: ReplyTo, is_function: bool) {
+    pub(crate) fn send(
+        &mut self,
+        cx: &mut Context,
+        shards: &Shards,
+        reply_to: ReplyTo,
+        is_function: bool,
+    ) {
         self.last_number += 1;
         let (kill, mut unanswered) = (Kill { number: self.last_number, is_function }, 1);
         cx.notifications.kills.push((cx.origin, kill));
@@ -65,7 +73,8 @@ impl Kills {
             unanswered += 1;
         }
         let (outcome, deadline) = (KillOutcome::NotBusy, cx.request_deadline());
-        self.sent.push(Sent { kill, reply_to, unanswered, outcome, deadline });
+        let unreached = unreached_node(cx, shards);
+        self.sent.push(Sent { kill, reply_to, unanswered, unreached, outcome, deadline });
     }
 
     /// Aims a kill at the long scripts of this node's leaders. `outcome` is the result so far.
@@ -110,7 +119,7 @@ impl Kills {
     /// Removes the clients' kills that have ended, and returns their replies.
     pub(crate) fn take_replies(&mut self, cx: &Context) -> Vec<(ReplyTo, Vec<u8>)> {
         let ended = self.sent.extract_if(.., |sent| sent.ends_at(cx) <= cx.last_now.time);
-        ended.map(|sent| (sent.reply_to, sent.reply())).collect()
+        ended.map(|sent| (sent.reply_to, sent.reply(cx))).collect()
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -138,13 +147,29 @@ impl Sent {
         }
     }
 
-    fn reply(&self) -> Vec<u8> {
+    fn reply(&self, cx: &Context) -> Vec<u8> {
         match self.outcome {
             KillOutcome::Killed => flotilla_resp::encode::OK.to_vec(),
             KillOutcome::OtherKind => errors::busy(!self.kill.is_function).into_bytes(),
             KillOutcome::TooLate => TOO_LATE.to_vec(),
             KillOutcome::NotBusy if self.unanswered > 0 => UNANSWERED.to_vec(),
-            KillOutcome::NotBusy => NOT_BUSY.to_vec(),
+            KillOutcome::NotBusy => match self.unreached {
+                None => NOT_BUSY.to_vec(),
+                Some(node) => format!(
+                    "-UNCERTAIN this node has no link to node {node}, which may have a busy \
+                     script: send the kill to {}\r\n",
+                    cx.address_of(node)
+                )
+                .into_bytes(),
+            },
         }
     }
+}
+
+/// A node without a link that still runs, as far as this node knows.
+fn unreached_node(cx: &Context, shards: &Shards) -> Option<NodeId> {
+    let leads =
+        |node| cx.data_shards.iter().any(|shard| shards.leaders.get(*shard).1 == Some(node));
+    let mut unlinked = cx.peers.map.keys().copied().filter(|node| !cx.peers.is_linked(*node));
+    unlinked.find(|node| leads(*node) || cx.is_heard_by_any(*node))
 }

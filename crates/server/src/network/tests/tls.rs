@@ -211,3 +211,17 @@ fn many_handshakes_at_once_are_done_one_after_the_other() {
         world.serve(client).expect("the socket is open");
     }
 }
+
+#[test]
+fn a_tls_client_beyond_the_limit_is_told_so() {
+    let files = Files::new();
+    let mut world = World::with_tls(files.config());
+    world.network.accepted_max = 0;
+    let mut client = world.tls_client(&files, None);
+    let asking = std::thread::spawn(move || {
+        client.write_all(b"PING")?;
+        let mut got = vec![0; TOO_MANY_CLIENTS.len()];
+        client.read_exact(&mut got).map(|()| got)
+    });
+    assert_eq!(world.serve(asking).expect("an error reply"), TOO_MANY_CLIENTS);
+}

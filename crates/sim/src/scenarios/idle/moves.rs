@@ -1,11 +1,10 @@
 //! Keys move while requests for them are on their way (P14).
 
 use flotilla_resp::Value;
-use flotilla_shard::META;
 use flotilla_shard::sharding::{Edit, Group, GroupReason, Members};
 
 use super::{Conversation, LOWER, MOMENT, Stage, ask};
-use crate::wait::await_step;
+use crate::scenarios::steps::{await_placement, edit_sharding};
 use crate::world::World;
 
 /// A node learns of a move before the former shard gets its requests. Writes must keep their order,
@@ -26,7 +25,7 @@ pub(super) fn overtake_requests(world: &mut World, stage: &Stage) -> Result<(), 
     let members = Members { pins: [key.clone().into()].into(), ..Members::default() };
     let group = Group { shard: Some(LOWER), ..Group::new(members, GroupReason::Operator, 0) };
     let name = group.name.clone();
-    edit(world, Edit::Add(group))?;
+    edit(world, &Edit::Add(group))?;
     writer.send(world, &[&["INCR", key]]);
     world.run_for(MOMENT)?;
     world.cluster.set_cut([]);
@@ -36,28 +35,12 @@ pub(super) fn overtake_requests(world: &mut World, stage: &Stage) -> Result<(), 
     }
     ask(world, *origin, &["RPUSH", list, "x"])?;
     super::wakeups::expect_element(world, worker)?;
-    edit(world, Edit::Remove(name))?;
-    await_step(world, "the keys are back", |cluster| {
-        (0..3).all(|at| {
-            cluster
-                .node_at(at)
-                .and_then(flotilla_node::Node::sharding)
-                .is_some_and(|it| it.sharding.is_settled())
-        })
-    })
+    edit(world, &Edit::Remove(name))?;
+    await_placement(world)
 }
 
 /// Changes the placement, and leaves the time that a small move usually takes.
-fn edit(world: &mut World, edit: Edit) -> Result<(), String> {
-    let mut answer = Ok(false);
-    // A leader that has just been elected says `TRYAGAIN`.
-    await_step(world, "the leader of shard 0 answers an edit", |cluster| {
-        let Some(at) = cluster.leader_of(META) else { return false };
-        let process = cluster.machines[at].process.as_mut().expect("a leader runs");
-        answer = process.node.edit_sharding(edit.clone());
-        cluster.schedule_turn(at);
-        !answer.as_ref().is_err_and(|why| why.starts_with("TRYAGAIN"))
-    })?;
-    answer.map_err(|why| format!("an edit is refused: {why:?}"))?;
+fn edit(world: &mut World, edit: &Edit) -> Result<(), String> {
+    edit_sharding(world, edit)?;
     world.run_for(15 * MOMENT)
 }

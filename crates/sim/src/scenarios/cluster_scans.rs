@@ -1,0 +1,106 @@
+//! A cluster client scans the leaders that it knows, while slots move between them.
+
+use std::collections::BTreeSet;
+
+use flotilla_node::PortKind;
+use flotilla_resp::Value;
+use flotilla_shard::ShardId;
+use flotilla_shard::sharding::{Edit, ShardCount};
+
+use super::conversation::Conversation;
+use super::costs::quiet_world;
+use super::steps::{await_placement, edit_sharding};
+use crate::clock::SECOND;
+use crate::families::family_with;
+use crate::family::LOCKS;
+use crate::features::Features;
+use crate::wait::await_leader;
+use crate::world::World;
+
+const KEYS: usize = 90;
+
+/// The progress of a client, which opens a new connection for each page.
+#[derive(Default)]
+struct Scanner {
+    cursor: u64,
+    keys: Vec<Vec<u8>>,
+}
+
+impl Scanner {
+    fn read_page(&mut self, world: &mut World, at: usize) -> Result<(), String> {
+        let client = Conversation::open_port(world, at, PortKind::Cluster)?;
+        let replies = client.ask(world, &[&["SCAN", &self.cursor.to_string()]])?;
+        let [Value::Array(page)] = &replies[..] else { panic!("{replies:?}") };
+        let [Value::Bulk(cursor), Value::Array(keys)] = &page[..] else { panic!("{page:?}") };
+        self.cursor = String::from_utf8_lossy(cursor).parse().expect("a cursor is a number");
+        self.keys.extend(keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec));
+        Ok(())
+    }
+
+    fn finish(&mut self, world: &mut World, at: usize) -> Result<(), String> {
+        self.read_page(world, at)?;
+        while self.cursor != 0 {
+            self.read_page(world, at)?;
+        }
+        Ok(())
+    }
+
+    fn distinct_keys(&self) -> usize {
+        self.keys.iter().collect::<BTreeSet<_>>().len()
+    }
+}
+
+/// A cluster of one shard with keys, and that shard's leader.
+fn filled_world() -> Result<(World, usize), String> {
+    let mut world = quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)?;
+    let leader = await_leader(&mut world, ShardId(1))?;
+    let writer = Conversation::open(&mut world, leader)?;
+    for number in 0..KEYS {
+        writer.send(&mut world, &[&["SET", &format!("k{number}"), "v"]]);
+    }
+    writer.replies(&mut world)?;
+    Ok((world, leader))
+}
+
+fn split(world: &mut World) -> Result<(), String> {
+    edit_sharding(world, &Edit::Shards(ShardCount::Fixed(3)))?;
+    world.run_for(SECOND)?;
+    await_placement(world)?;
+    world.run_for(5 * SECOND)
+}
+
+#[test]
+fn a_scan_of_the_only_leader_misses_no_key_across_a_split() -> Result<(), String> {
+    let (mut world, leader) = filled_world()?;
+    let mut scanner = Scanner::default();
+    scanner.read_page(&mut world, leader)?;
+    split(&mut world)?;
+    scanner.finish(&mut world, leader)?;
+    assert_eq!((scanner.distinct_keys(), scanner.keys.len()), (KEYS, KEYS));
+    Ok(())
+}
+
+#[test]
+fn a_scan_misses_no_key_that_moves_to_a_finished_node() -> Result<(), String> {
+    let (mut world, leader) = filled_world()?;
+    let mut scanner = Scanner::default();
+    scanner.finish(&mut world, (leader + 1) % 3)?;
+    scanner.finish(&mut world, (leader + 2) % 3)?;
+    split(&mut world)?;
+    scanner.finish(&mut world, leader)?;
+    assert_eq!(scanner.distinct_keys(), KEYS);
+    Ok(())
+}
+
+#[test]
+fn a_scan_after_a_split_lists_each_key_once() -> Result<(), String> {
+    let (mut world, leader) = filled_world()?;
+    split(&mut world)?;
+    let mut scanner = Scanner::default();
+    scanner.finish(&mut world, leader)?;
+    assert!(scanner.keys.len() < KEYS, "other nodes lead the new shards");
+    scanner.finish(&mut world, (leader + 1) % 3)?;
+    scanner.finish(&mut world, (leader + 2) % 3)?;
+    assert_eq!((scanner.distinct_keys(), scanner.keys.len()), (KEYS, KEYS));
+    Ok(())
+}

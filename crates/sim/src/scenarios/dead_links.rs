@@ -1,0 +1,37 @@
+//! The replies of a node that has no link to a running leader.
+
+use flotilla_shard::ShardId;
+
+use super::conversation::Conversation;
+use super::costs::quiet_world;
+use crate::clock::SECOND;
+use crate::families::family_with;
+use crate::family::LOCKS;
+use crate::faults::network::reset_link;
+use crate::features::Features;
+use crate::wait::await_leader;
+
+#[test]
+fn a_kill_is_uncertain_while_the_leader_is_out_of_reach() -> Result<(), String> {
+    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)?;
+    let leader = await_leader(world, ShardId(1))?;
+    let follower = (leader + 1) % 3;
+    for (cut, expected) in [
+        (vec![(leader, follower), (follower, leader)], "UNCERTAIN this node has no link to node"),
+        (Vec::new(), "NOTBUSY"),
+    ] {
+        world.cluster.set_cut(cut);
+        reset_link(&mut world.cluster, leader, follower);
+        world.run_for(8 * SECOND)?;
+        for family in ["SCRIPT", "FUNCTION"] {
+            let killer = Conversation::open(world, follower)?;
+            killer.send(world, &[&[family, "KILL"]]);
+            let replies = killer.replies(world)?;
+            assert!(
+                replies[0].as_error().is_some_and(|it| it.starts_with(expected)),
+                "{replies:?}"
+            );
+        }
+    }
+    Ok(())
+}
