@@ -2,6 +2,8 @@
 //!
 //! - The region begins at a multiple of 4 GiB. Lua hashes tables and functions by the low 32 bits
 //!   of their addresses, so these hashes are the same in every process.
+//! - Under a limit of the address space (`ulimit -v`), only the used part of the region is mapped.
+//!   The region keeps its size, so a script has the same result as on any other replica.
 //! - Allocations are rounded up to a size class, and each class has a free list.
 //! - [`Heap::image`] copies the used part, and [`Heap::restore`] writes such a copy back. After a
 //!   restore, the same allocations return the same addresses, whatever ran in between.
@@ -11,6 +13,7 @@
 
 mod poison;
 
+use std::alloc::{Layout, handle_alloc_error};
 use std::io;
 use std::ops::Range;
 use std::ptr::{self, NonNull};
@@ -19,6 +22,7 @@ use std::sync::Arc;
 use rustix::mm::{
     Advice, MapFlags, MprotectFlags, ProtFlags, madvise, mmap_anonymous, mprotect, munmap,
 };
+use rustix::process::{Resource, getrlimit};
 
 /// The alignment of a region's address.
 const ALIGNMENT: usize = 4 << 30;
@@ -64,6 +68,8 @@ const QUARANTINE_BYTES: usize = 16 << 20;
 pub(crate) struct Heap {
     base: NonNull<u8>,
     region_bytes: usize,
+    /// The size of the part that is always mapped: the whole region, or its first step.
+    reserved_bytes: usize,
     /// The size of the region's writable part.
     writable_bytes: usize,
     state: State,
@@ -128,10 +134,13 @@ impl Heap {
             allocated_bytes: 0,
             allocated_blocks: 0,
         };
-        let base = reserve(region_bytes)?;
+        let is_limited = getrlimit(Resource::As).current.is_some();
+        let reserved_bytes = if is_limited { WRITABLE_STEP_BYTES } else { region_bytes };
+        let base = reserve(reserved_bytes, is_limited)?;
         Ok(Self {
             base,
             region_bytes,
+            reserved_bytes,
             writable_bytes: 0,
             state,
             high_bytes: 0,
@@ -262,11 +271,41 @@ impl Heap {
     #[cold]
     fn make_writable(&mut self) {
         let bytes = self.state.end_bytes.next_multiple_of(WRITABLE_STEP_BYTES);
-        self.writable_bytes = bytes.min(self.region_bytes);
+        let bytes = bytes.min(self.region_bytes);
+        if self.extend_to(bytes).is_err() {
+            handle_alloc_error(Layout::array::<u8>(bytes).expect("a region has at most 4 GiB"));
+        }
+        self.writable_bytes = bytes;
+    }
+
+    fn extend_to(&mut self, bytes: usize) -> io::Result<()> {
+        let mapped = self.mapped_bytes();
+        if bytes > mapped {
+            let end = self.base.addr().get() + mapped;
+            if map_near(end, bytes - mapped)?.addr() != end {
+                return Err(io::Error::other("another mapping lies within the region"));
+            }
+        }
         let access = MprotectFlags::READ | MprotectFlags::WRITE;
         // SAFETY: the pages belong to the region.
-        let changed = unsafe { mprotect(self.base.as_ptr().cast(), self.writable_bytes, access) };
-        changed.expect("the system has memory for the script");
+        Ok(unsafe { mprotect(self.base.as_ptr().cast(), bytes, access) }?)
+    }
+
+    fn mapped_bytes(&self) -> usize {
+        self.reserved_bytes.max(self.writable_bytes)
+    }
+
+    /// Unmaps the pages from this offset on, unless they are reserved.
+    fn unmap_from(&mut self, offset: usize) {
+        let start = offset.max(self.reserved_bytes);
+        if start < self.writable_bytes {
+            // SAFETY: the pages belong to the region, and their blocks are invalid.
+            let unmapped = unsafe {
+                munmap(self.base.as_ptr().add(start).cast(), self.writable_bytes - start)
+            };
+            unmapped.expect("the writable part is mapped");
+            self.writable_bytes = start;
+        }
     }
 
     /// Copies the current heap for [`Self::restore`]. Each of the `constants` is a range of
@@ -313,6 +352,9 @@ impl Heap {
         let Image { parts, constants, bytes, forbidden, state } = image;
         poison::allow(self.base.as_ptr(), self.state.end_bytes);
         self.state.clone_from(state);
+        if state.end_bytes > self.writable_bytes {
+            self.make_writable();
+        }
         let mut rest = &bytes[..];
         let resident = self.resident.replace(Arc::clone(constants));
         let missing = if resident.is_some_and(|it| Arc::ptr_eq(&it, constants)) {
@@ -333,7 +375,8 @@ impl Heap {
     /// Returns the memory above the last restored image to the system. Blocks there become invalid.
     pub(crate) fn release(&mut self) {
         if self.high_bytes > self.kept_bytes {
-            self.give_back(self.kept_bytes..self.region_bytes);
+            self.give_back(self.kept_bytes..self.mapped_bytes());
+            self.unmap_from(self.kept_bytes);
             self.high_bytes = self.kept_bytes;
         }
     }
@@ -343,7 +386,7 @@ impl Drop for Heap {
     fn drop(&mut self) {
         poison::allow(self.base.as_ptr(), self.state.end_bytes);
         // SAFETY: the region was mapped with this length, and the state in it is gone.
-        unsafe { munmap(self.base.as_ptr().cast(), self.region_bytes) }.expect("it is mapped");
+        unsafe { munmap(self.base.as_ptr().cast(), self.mapped_bytes()) }.expect("it is mapped");
     }
 }
 
@@ -351,26 +394,34 @@ impl Drop for Heap {
 ///
 /// Tries one aligned address after another, near the address that the system would choose. Cutting
 /// the region out of a larger mapping might exceed the process's address space limit.
-fn reserve(bytes: usize) -> io::Result<NonNull<u8>> {
-    let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+///
+/// A region that `grows` needs free addresses behind it. The system puts mappings side by side, so
+/// such a region lies halfway to address 0.
+fn reserve(bytes: usize, grows: bool) -> io::Result<NonNull<u8>> {
     let (mut wanted, mut near) = (0, None);
     for attempt in 0..ATTEMPTS_MAX {
-        // SAFETY: the address is only a hint, so the system replaces no mapping.
-        let start = unsafe {
-            mmap_anonymous(ptr::without_provenance_mut(wanted), bytes, ProtFlags::empty(), flags)
-        }?;
-        if start.addr().is_multiple_of(ALIGNMENT) {
-            return Ok(NonNull::new(start.cast()).expect("mapped memory is not at null"));
+        let start = map_near(wanted, bytes)?;
+        if start.addr() == wanted {
+            return Ok(NonNull::new(start).expect("mapped memory is not at null"));
         }
         // SAFETY: nothing else refers to this mapping.
-        unsafe { munmap(start, bytes) }?;
-        let near = *near.get_or_insert(start.addr() / ALIGNMENT);
+        unsafe { munmap(start.cast(), bytes) }?;
+        let address = if grows { start.addr() / 2 } else { start.addr() };
+        let near = *near.get_or_insert(address / ALIGNMENT);
         let distance = attempt / 2;
         let place =
             if attempt % 2 == 0 { near.saturating_sub(distance) } else { near + 1 + distance };
         wanted = place * ALIGNMENT;
     }
     Err(io::Error::other("no free range of addresses begins at a multiple of 4 GiB"))
+}
+
+/// Maps inaccessible pages at an address, or elsewhere if that one is taken.
+fn map_near(address: usize, bytes: usize) -> io::Result<*mut u8> {
+    let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+    let hint = ptr::without_provenance_mut(address);
+    // SAFETY: the address is only a hint, so the system replaces no mapping.
+    Ok(unsafe { mmap_anonymous(hint, bytes, ProtFlags::empty(), flags) }?.cast())
 }
 
 /// The size class for a block of `bytes` bytes.

@@ -33,7 +33,8 @@
 //!   log entries are replayed. Only security fixes change a released level.
 //!
 //! A script uses up to 1.5 MiB of the calling thread's stack. With the default limits an engine
-//! reserves 4.6 GiB of address space, and touches only the pages that a script uses.
+//! reserves 4.6 GiB of address space, or 32 MiB if that space is limited, and touches only the
+//! pages that a script uses.
 //!
 //! # Differences from Redis
 //!

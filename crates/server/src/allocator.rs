@@ -43,6 +43,14 @@ pub(crate) fn purge() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
+/// Keeps glibc's own allocator, which is hardly used, from reserving 64 MiB for each thread.
+#[cfg(target_env = "gnu")]
+#[expect(unsafe_code, reason = "the interface of a C library")]
+pub(crate) fn share_glibc_arenas() {
+    // SAFETY: the function only stores the number, under the allocator's lock.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+}
+
 /// Starts or stops returning each long block to the system when it is freed. The allocator returns
 /// only whole pages, so one buffer in use keeps up to 4 MiB of freed ones resident.
 pub(crate) fn set_returns_blocks(returns: bool) {

@@ -84,6 +84,7 @@ pub use flotilla_node::{
     Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit, setting,
 };
 pub use flotilla_storage::Options as StorageOptions;
+pub use memory::default_limit as default_memory_limit;
 pub use own_address::{is_local, resolve};
 pub use ports::{
     CLUSTER_PORT_DISTANCE, HTTP_PORT_DISTANCE, SENTINEL_PORT_DISTANCE, connect, listen,

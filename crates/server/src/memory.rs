@@ -15,7 +15,7 @@ use flotilla_shard::Layout;
 use rustix::process::{Resource, getrlimit};
 
 use crate::allocator::used_memory;
-use crate::config::Config;
+use crate::config::{Config, ServerError};
 
 /// The default share of a machine's memory for all nodes there, percent. Other programs run too.
 const MACHINE_PERCENT: u64 = 60;
@@ -24,6 +24,8 @@ const CONTAINER_PERCENT: u64 = 80;
 const HEADROOM_BYTES_MIN: u64 = 64 << 20;
 /// The limits of the container are read this often, since they may change.
 const READ_EVERY: Duration = Duration::from_secs(2);
+/// The address space for the stacks of a node's threads, and for their Lua engines.
+const NODE_ADDRESS_BYTES: u64 = 160 << 20;
 /// A cgroup without a limit reports a number at least this large.
 const NO_LIMIT: u64 = 1 << 60;
 
@@ -109,7 +111,7 @@ fn nodes_on_host(layout: &Layout, me: flotilla_shard::NodeId) -> usize {
 }
 
 /// The default limit, by the machine's memory, the rlimits and the container's limits.
-fn default_limit() -> u64 {
+pub fn default_limit() -> u64 {
     let machine = read_to_string("/proc/meminfo").ok().and_then(|text| total_of(&text));
     let own = [Resource::As, Resource::Data].map(|what| getrlimit(what).current);
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -134,25 +136,53 @@ fn limits_of_groups(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Vec
         let (root, files): (_, &[&str]) = match kinds {
             "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             _ if kinds.split(',').any(|kind| kind == "memory") => {
-                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes", "memory.stat"])
             }
             _ => continue,
         };
         for above in Path::new(group.trim_start_matches('/')).ancestors() {
             let texts =
                 files.iter().filter_map(|file| read(&Path::new(root).join(above).join(file)));
-            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
+            limits.extend(texts.filter_map(|text| limit_in(&text)));
         }
     }
     limits.retain(|limit| *limit < NO_LIMIT);
     limits
 }
 
+/// Parses a file with one limit, or `memory.stat`. Only that file tells a container of the limits
+/// of the cgroups above its own.
+fn limit_in(text: &str) -> Option<u64> {
+    let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(text).trim().parse().ok()
+}
+
+/// Fails if `ulimit -v` leaves these nodes no room for scripts: a shard would halt at the first.
+pub(crate) fn fit_address_space(nodes: usize) -> Result<(), ServerError> {
+    let Some(limit) = getrlimit(Resource::As).current else { return Ok(()) };
+    #[cfg(target_env = "gnu")]
+    crate::allocator::share_glibc_arenas();
+    let needed = statm_bytes(0) + nodes as u64 * NODE_ADDRESS_BYTES;
+    if limit < needed {
+        return Err(ServerError::Node(format!(
+            "the address space is limited to {} MiB, and the start needs {} MiB: raise `ulimit -v`",
+            limit >> 20,
+            needed >> 20
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the resident set size of this process, bytes.
 pub(crate) fn resident_memory() -> u64 {
+    statm_bytes(1)
+}
+
+/// Returns a column of `/proc/self/statm` in bytes: 0 is the mapped size, and 1 the resident one.
+fn statm_bytes(column: usize) -> u64 {
     let pages = read_to_string("/proc/self/statm")
         .ok()
-        .and_then(|text| text.split(' ').nth(1).and_then(|resident| resident.parse::<u64>().ok()));
+        .and_then(|text| text.split(' ').nth(column).and_then(|pages| pages.parse::<u64>().ok()));
     pages.unwrap_or(0) * rustix::param::page_size() as u64
 }
 
@@ -182,6 +212,14 @@ mod tests {
             read(&[("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1000000\n")]),
         );
         assert_eq!(first, [1_000_000], "a container sees its own group as the topmost");
+        let inherited = limits_of_groups(
+            "4:memory:/pod/1234\n",
+            read(&[
+                ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+                ("/sys/fs/cgroup/memory/memory.stat", "rss 7\nhierarchical_memory_limit 3000\n"),
+            ]),
+        );
+        assert_eq!(inherited, [3_000], "the limit is on a group that the container can't see");
         let none = limits_of_groups("4:memory:/\n", |_| Some("9223372036854771712\n".to_owned()));
         assert!(none.is_empty());
     }

@@ -46,6 +46,7 @@ fn reexec() -> ServerError {
 }
 
 fn run_once(nodes: Vec<Config>) -> Result<(), ServerError> {
+    crate::memory::fit_address_space(nodes.len())?;
     let clients_max = process_setup::raise_descriptors(nodes.len());
     process_setup::disable_huge_pages();
     process_setup::set_process_name();
