@@ -140,6 +140,9 @@ pub struct Startup {
     pub settings: BTreeMap<String, String>,
     /// The users that replace the cluster's stored ones.
     pub users: Option<FirstUsers>,
+    /// Whether the operator expects, as of Redis, that only these settings and users are in force.
+    /// The log then names the others that the cluster has stored.
+    pub is_exhaustive: bool,
     /// The path of the file that `CONFIG REWRITE` writes.
     pub config_file: Option<String>,
 }

@@ -16,13 +16,17 @@ pub(crate) struct UnixSocket {
 }
 
 impl UnixSocket {
-    /// Listens at a path. Replaces the socket of a process that has died, but no other file.
+    /// Listens at a path. Replaces the socket of a process that has died, and an empty file, as
+    /// `mktemp` makes one, but no other file.
     pub(crate) fn open(path: &Path, mode: u32) -> Result<Self, ServerError> {
         let open = || -> io::Result<Self> {
-            if fs::symlink_metadata(path).is_ok_and(|it| it.file_type().is_socket())
-                && UnixStream::connect(path)
-                    .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
-            {
+            let is_dead = || {
+                UnixStream::connect(path).is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
+            };
+            let is_unused = |file: fs::Metadata| {
+                (file.file_type().is_socket() && is_dead()) || (file.is_file() && file.len() == 0)
+            };
+            if fs::symlink_metadata(path).is_ok_and(is_unused) {
                 fs::remove_file(path)?;
             }
             let listener = UnixListener::bind(path)?;

@@ -20,7 +20,7 @@ use flotilla_server::{
 };
 use rustix::fs::{FlockOperation, flock};
 
-use super::plan::{Plan, evicts};
+use super::plan::Plan;
 use super::random_secret;
 use crate::arguments::{Arguments, Verb};
 
@@ -33,6 +33,14 @@ pub(super) fn run(plan: &Plan, config: &Config) -> anyhow::Result<()> {
     let source = source(plan)?;
     let is_due = marker.exists() || (source.is_some() && own_files(data).is_empty());
     if !is_due {
+        if let Some(source) = source.filter(|source| is_newer(source, data)) {
+            flotilla_server::warn(format_args!(
+                "{} is newer than {}, and is not loaded: move that directory away to start from \
+                 the file, or add its keys with `flotilla import`",
+                source.display(),
+                data.display()
+            ));
+        }
         return Ok(());
     }
     let seeds = config.options.serve.as_ref().map(|serve| serve.seeds.as_slice());
@@ -69,13 +77,24 @@ pub(super) fn run(plan: &Plan, config: &Config) -> anyhow::Result<()> {
 fn source(plan: &Plan) -> anyhow::Result<Option<PathBuf>> {
     let name = plan.text("appendfilename").unwrap_or_else(|| "appendonly.aof".to_owned());
     let parts = plan.path("appenddirname").unwrap_or_else(|| plan.directory.join("appendonlydir"));
-    let mut files =
-        [plan.rdb_file(), parts.join(format!("{name}.manifest")), plan.directory.join(name)];
+    let log = plan.directory.join(&name);
+    let mut files = [plan.rdb_file(), parts.join(format!("{name}.manifest")), log.clone()];
     if plan.is_on("appendonly")? {
         files.rotate_left(1);
     }
+    // An empty append-only file is a log without writes, but an empty RDB file is damaged.
+    let is_empty_log =
+        |file: &PathBuf| *file == log && file.metadata().is_ok_and(|it| it.len() == 0);
     // A file that can't be examined must fail the import, and not count as missing.
-    Ok(files.into_iter().find(|file| file.try_exists().unwrap_or(true)))
+    Ok(files.into_iter().find(|file| file.try_exists().unwrap_or(true) && !is_empty_log(file)))
+}
+
+/// Whether a file has changed since the creation of a data directory. Where the file system lacks
+/// that time, the directory's oldest file stands in.
+fn is_newer(source: &Path, data: &Path) -> bool {
+    let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
+    let created = data.metadata().and_then(|it| it.created()).ok();
+    modified(source) > own_files(data).iter().filter_map(|it| modified(it)).chain(created).min()
 }
 
 /// The segments and snapshots in a directory.
@@ -136,8 +155,11 @@ fn private(config: &Config, address: &str, password: &str) -> anyhow::Result<Con
         tls: None,
         listening: Listening::default(),
         files: None,
-        // A cache loads all its keys, and evicts some afterwards.
-        max_memory: config.max_memory.filter(|_| !evicts(config)),
+        // As in Redis, `maxmemory` does not limit the load: the importer shares the process, and a
+        // cache evicts afterwards.
+        max_memory: config
+            .max_memory
+            .map(|limit| limit.saturating_mul(2).max(flotilla_server::default_memory_limit())),
         ..config.clone()
     };
     node.layout.nodes = vec![address.to_owned()];

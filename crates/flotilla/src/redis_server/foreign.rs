@@ -24,6 +24,27 @@ const NAMES: &str = "always-show-logo aof_rewrite_cpulist bgsave-cpulist bgsave_
     tls-dh-params-file tls-key-file-pass tls-prefer-server-ciphers tls-protocols tls-replication \
     unixsocketgroup";
 
+/// The variables with which other images restrict access, without `REDIS_` or `VALKEY_` in front,
+/// and the way to do the same here.
+const VARIABLES: [(&str, &str); 8] = [
+    ("PASSWORD", "--requirepass or FLOTILLA_PASSWORD"),
+    ("PASSWORD_FILE", "--password-file"),
+    ("ARGS", "the command line"),
+    ("EXTRA_FLAGS", "the command line"),
+    ("ACLFILE", "--aclfile"),
+    ("DISABLE_COMMANDS", "the rules of --user"),
+    ("TLS_ENABLED", "--tls-port"),
+    ("ALLOW_REMOTE_CONNECTIONS", "--bind"),
+];
+
+/// The full names of those variables. A command line often passes the password's variable on.
+pub(super) fn variables(has_password: bool) -> impl Iterator<Item = (String, &'static str)> {
+    let unused =
+        VARIABLES.iter().filter(move |(name, _)| !(has_password && name.starts_with("PASSWORD")));
+    unused
+        .flat_map(|(name, way)| ["REDIS", "VALKEY"].map(|image| (format!("{image}_{name}"), *way)))
+}
+
 /// Whether Redis or Valkey knows a directive. A name with a dot belongs to a module.
 pub(super) fn is_known(name: &str) -> bool {
     name.contains('.')

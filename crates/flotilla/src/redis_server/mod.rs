@@ -6,6 +6,7 @@
 
 mod first_import;
 mod foreign;
+mod neighbours;
 mod plan;
 mod rewrite;
 mod shapes;
@@ -28,6 +29,7 @@ use flotilla_server::{
 };
 use rustix::rand::{GetRandomFlags, getrandom};
 
+use self::neighbours::Claim;
 use self::plan::Plan;
 use self::syntax::Configuration;
 use crate::arguments::{Serve, Verb};
@@ -39,8 +41,10 @@ const LINKS: [&str; 2] = [VERB, "valkey-server"];
 const USAGE: &str = "\
 Start one durable node from the configuration file and the flags of redis-server
 
-Usage: redis-server [redis.conf] [--DIRECTIVE VALUE ...]
+Usage: redis-server [redis.conf] [--DIRECTIVE VALUE ...] [-]
        redis-server --port 6379 --requirepass PASSWORD --dir /var/lib/redis
+
+With -, directives are also read from standard input.
 
 The flags of `flotilla serve` work too. Other directives of Redis and Valkey are named in the log
 and have no effect, or are refused if they would restrict access.
@@ -75,14 +79,16 @@ pub(crate) fn run(words: &[OsString]) -> anyhow::Result<ExitCode> {
         std::io::stdout().lock().write_all(text.as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let plan = Plan::new(Configuration::read(words)?)?;
+    let mut configuration = Configuration::read(words)?;
+    let input = std::mem::take(&mut configuration.input);
+    let plan = Plan::new(configuration)?;
     let serve = plan.serve(|name| env::var_os(name))?;
     let is_supervised = match plan.text("supervised").as_deref() {
         Some("auto") => env::var_os(supervision::NOTIFY_SOCKET).is_some(),
         mode => mode.is_some_and(|mode| mode != "no"),
     };
     if plan.is_on("daemonize")? && !is_supervised {
-        return supervision::daemonize(words);
+        return supervision::daemonize(words, &input);
     }
     let verb = Verb::Serve(serve);
     crate::prepare_process(&verb);
@@ -100,8 +106,15 @@ pub(crate) fn run(words: &[OsString]) -> anyhow::Result<ExitCode> {
     outcome
 }
 
-fn start(plan: &Plan, serve: Serve) -> anyhow::Result<ExitCode> {
+fn start(plan: &Plan, mut serve: Serve) -> anyhow::Result<ExitCode> {
+    let _claim = claim_data(plan, &mut serve)?;
     let config = plan.config(serve)?;
+    let has_password = config.options.password.is_some();
+    for (variable, directive) in foreign::variables(has_password) {
+        if env::var_os(&variable).is_some_and(|value| !value.is_empty()) {
+            warn(format_args!("the variable {variable} has no effect here: use {directive}"));
+        }
+    }
     if !plan.ignored.is_empty() {
         let names = plan.ignored.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         warn(format_args!("these directives have no effect, and every write is synced: {names}"));
@@ -110,6 +123,23 @@ fn start(plan: &Plan, serve: Serve) -> anyhow::Result<ExitCode> {
     let kind = if config.listening.has_no_plain_port { "unix" } else { "tcp" };
     let started = Some(announcer(kind, plan.path("pidfile")));
     crate::node::start(vec![Config { started, ..config }])
+}
+
+/// Chooses the data directory, unless the start names one.
+fn claim_data(plan: &Plan, serve: &mut Serve) -> anyhow::Result<Option<Claim>> {
+    if serve.node.data.is_some() {
+        return Ok(None);
+    }
+    let default = plan.default_data();
+    let shown = default.display();
+    let claim = Claim::new(&default, &plan.listener(serve));
+    let claim = claim.with_context(|| format!("can't use the data directory {shown}"))?;
+    if claim.data != default {
+        let own = claim.data.display();
+        warn(format_args!("{shown} belongs to another server: this one keeps its data in {own}"));
+    }
+    serve.node.data = Some(claim.data.clone());
+    Ok(Some(claim))
 }
 
 /// Starts the thread that announces the node, and returns the way to wake that thread.

@@ -167,6 +167,19 @@ impl Plan {
         self.path("dbfilename").unwrap_or_else(|| self.directory.join("dump.rdb"))
     }
 
+    /// The data directory of a server that is alone in its directory.
+    pub(super) fn default_data(&self) -> PathBuf {
+        self.rdb_file().with_extension("flotilla")
+    }
+
+    /// The server's port, or the name of its Unix socket if the start names no port.
+    pub(super) fn listener(&self, serve: &Serve) -> String {
+        match (serve.port, self.text("unixsocket")) {
+            (None, Some(socket)) => socket.replace('/', "_"),
+            (port, _) => port.unwrap_or(DEFAULT_PORT).to_string(),
+        }
+    }
+
     fn port(&self, name: &str) -> anyhow::Result<Option<u16>> {
         self.parsed(name, "a port", |text| text.parse().ok())
     }
@@ -270,7 +283,7 @@ impl Plan {
             "other nodes need a TCP port: set port and bind"
         );
         serve.node.bind = Some(ip);
-        serve.node.data.get_or_insert_with(|| self.rdb_file().with_extension("flotilla"));
+        serve.node.data.get_or_insert_with(|| self.default_data());
         if !has_peers {
             // No earlier cluster can call a node that accepts no links.
             serve.founding_delay_ms = Some(0);
@@ -320,6 +333,7 @@ impl Plan {
     fn add_settings(&self, config: &mut Config, bind: String) -> anyhow::Result<()> {
         let seeds = config.options.serve.as_ref().map(|serve| serve.seeds.join(","));
         let startup = &mut config.options.startup;
+        startup.is_exhaustive = true;
         let of_start = SETTINGS.iter().filter(|it| it.scope == SettingScope::Start);
         let of_start = of_start.filter_map(|it| Some((it.name, self.text(it.name)?)));
         let rdb_file = self.text("dbfilename").unwrap_or_else(|| "dump.rdb".to_owned());
@@ -381,7 +395,7 @@ impl Plan {
 }
 
 /// Whether a node starts with a policy that evicts keys.
-pub(super) fn evicts(config: &Config) -> bool {
+fn evicts(config: &Config) -> bool {
     config.options.startup.setting("maxmemory-policy").is_some_and(|it| it != "noeviction")
 }
 

@@ -14,6 +14,7 @@ use std::{env, fs};
 
 use anyhow::Context as _;
 
+use super::syntax::without_dash;
 use super::{VERB, random_secret};
 
 /// The variable with the socket on which a supervisor waits for readiness.
@@ -22,17 +23,21 @@ pub(super) const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 const START_WAIT: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Starts the node in the background, and waits until it is ready or has failed.
-pub(super) fn daemonize(words: &[OsString]) -> anyhow::Result<ExitCode> {
+/// Starts the node in the background, and waits until it is ready or has failed. `input` is the
+/// configuration from standard input.
+pub(super) fn daemonize(words: &[OsString], input: &[u8]) -> anyhow::Result<ExitCode> {
     let name = format!("flotilla-{}", random_secret()?);
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
     socket.set_read_timeout(Some(LOOK_EVERY))?;
     let program = env::current_exe().context("can't find the flotilla executable")?;
     let mut command = Command::new(program);
+    let (words, reads_input) = without_dash(words);
     command.arg0("flotilla").arg(VERB).args(words).args(["--daemonize", "no"]);
+    command.args(reads_input.then_some("-"));
     command.env(NOTIFY_SOCKET, format!("@{name}")).process_group(0);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().context("can't start the node in the background")?;
+    child.stdin.take().expect("it is piped").write_all(input)?;
     let until = Instant::now() + START_WAIT;
     while socket.recv(&mut [0; 16]).is_err() && Instant::now() < until {
         if child.try_wait()?.is_some() {

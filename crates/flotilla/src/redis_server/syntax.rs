@@ -4,6 +4,7 @@
 
 use std::ffi::OsString;
 use std::fs;
+use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -70,18 +71,24 @@ pub(super) struct Configuration {
     /// The file that the command line names.
     pub(super) file: Option<PathBuf>,
     pub(super) directives: Vec<Directive>,
+    /// The bytes of standard input, if the command line asks for them.
+    pub(super) input: Vec<u8>,
 }
 
 impl Configuration {
-    /// Reads the file that the first word may name, then the flags.
+    /// Reads the file that the first word may name, then standard input, then the flags.
     pub(super) fn read(words: &[OsString]) -> anyhow::Result<Self> {
         let mut all = Self::default();
+        let (words, reads_input) = without_dash(words);
         let mut flags = words;
         if let Some((file, rest)) = words.split_first().filter(|(first, _)| !is_flag(first)) {
-            ensure!(file != "-", "standard input is not supported: name a configuration file");
             let file = absolute(Path::new(file));
             all.add_file(&file, 0)?;
             (all.file, flags) = (Some(file), rest);
+        }
+        if reads_input {
+            io::stdin().read_to_end(&mut all.input).context("can't read standard input")?;
+            all.add_text("standard input", &decoded(&all.input), 0)?;
         }
         of_flags(flags)?.into_iter().try_for_each(|directive| all.add(directive, 0))?;
         Ok(all)
@@ -98,8 +105,12 @@ impl Configuration {
     }
 
     fn add_file(&mut self, path: &Path, depth: usize) -> anyhow::Result<()> {
-        for (at, line) in read_text(path)?.split(|byte| *byte == b'\n').enumerate() {
-            let place = format!("{}, line {}", path.display(), at + 1);
+        self.add_text(&path.display().to_string(), &read_text(path)?, depth)
+    }
+
+    fn add_text(&mut self, source: &str, text: &[u8], depth: usize) -> anyhow::Result<()> {
+        for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
+            let place = format!("{source}, line {}", at + 1);
             let words = words_of(line).with_context(|| place.clone())?;
             if let Some(directive) = Directive::new(words, Some(place)) {
                 self.add(directive, depth)?;
@@ -174,6 +185,14 @@ pub(super) fn line_of<'a>(name: &str, words: impl IntoIterator<Item = &'a [u8]>)
     line
 }
 
+/// Removes a `-` from either end of a command line. Also returns whether there was one.
+pub(super) fn without_dash(words: &[OsString]) -> (&[OsString], bool) {
+    match words {
+        [dash, rest @ ..] | [rest @ .., dash] if dash == "-" => (rest, true),
+        _ => (words, false),
+    }
+}
+
 fn is_flag(word: &OsString) -> bool {
     word.as_bytes().starts_with(b"--")
 }
@@ -210,14 +229,19 @@ fn of_flags(words: &[OsString]) -> anyhow::Result<Vec<Directive>> {
 /// The files whose names match the last part of a path, in order. A plain name matches itself.
 fn matching(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let name = pattern.file_name().unwrap_or_default().as_bytes();
-    let is_pattern = name.iter().any(|byte| b"*?[".contains(byte));
+    let has_wildcard = |text: &[u8]| text.iter().any(|byte| b"*?[".contains(byte));
     let (Some(glob), Some(directory), true) =
-        (Glob::new(name, NAME_BYTES_MAX), pattern.parent(), is_pattern)
+        (Glob::new(name, NAME_BYTES_MAX), pattern.parent(), has_wildcard(name))
     else {
         return Ok(vec![pattern.to_owned()]);
     };
     let mut files = Vec::new();
     let entries = fs::read_dir(directory);
+    // A pattern among the folders is not expanded, and must not pass for one without matches.
+    let is_plain = !has_wildcard(directory.as_os_str().as_bytes());
+    if is_plain && entries.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        return Ok(files);
+    }
     for entry in entries.with_context(|| format!("can't read {}", directory.display()))? {
         let name = entry?.file_name();
         if glob.matches(name.as_bytes()) && !name.as_bytes().starts_with(b".") {

@@ -231,6 +231,79 @@ fn a_failed_import_leaves_no_data_and_is_repeated() {
     assert_eq!(machine.start("").1.say("KEYS *"), "whole");
 }
 
+#[test]
+fn the_log_names_stored_settings_and_a_newer_dump() {
+    let machine = Machine::new();
+    let warnings = ["stay in force: ann.", "allkeys-lru stays in force", "dump.rdb is newer"];
+    let first = machine.start("--user ann on >hers --maxmemory-policy allkeys-lru");
+    assert!(!warnings.iter().any(|it| first.0.printed().contains(it)));
+    shut_down(first);
+    machine.write("dump.rdb", "REDIS0011");
+    let (node, _) = machine.start("");
+    for warning in warnings {
+        wait_for(warning, || node.printed().contains(warning).then_some(()));
+    }
+}
+
+#[test]
+fn a_daemon_reads_standard_input_and_names_the_variables_of_other_images() {
+    let machine = Machine::new();
+    let port = machine.ports.first();
+    machine.write("input", format!("port {port}\ntimeout 77\ndaemonize yes\nlogfile log\n"));
+    let variables = ["REDIS_PASSWORD", "REDIS_ARGS", "VALKEY_EXTRA_FLAGS"];
+    let mut command = Command::new(machine.file("redis-server"));
+    command.current_dir(&machine.directory).args(["-", "--bind", "127.0.0.1"]);
+    command.stdin(fs::File::open(machine.file("input")).expect("the file exists"));
+    command.envs(variables.map(|name| (name, "hush")));
+    assert!(command.status().expect("it starts").success());
+    let mut wire = machine.wire();
+    let timeout = wire.say("CONFIG GET timeout");
+    assert!(wire.ask(&[b"SHUTDOWN"]).is_err());
+    assert_eq!(timeout, "timeout 77");
+    let log = String::from_utf8(machine.read("log")).expect("the log is text");
+    assert!(variables.iter().all(|name| log.contains(name)) && !log.contains("hush"), "{log}");
+}
+
+#[test]
+fn empty_files_and_a_missing_folder_of_includes_do_not_end_the_start() {
+    let machine = Machine::new();
+    machine.write("appendonly.aof", "");
+    machine.write("socket", "");
+    let _node = machine.start("--appendonly yes --unixsocket socket --include conf.d/*.conf");
+    assert!(UnixStream::connect(machine.file("socket")).is_ok());
+}
+
+#[test]
+fn two_servers_in_one_directory_keep_their_own_data() {
+    let machines = [Machine::new(), Machine::new()];
+    let flags = format!("--dir {}", machines[0].directory.path().display());
+    let mut servers = [0, 1].map(|at| machines[at].start(&flags));
+    assert_eq!([servers[0].1.say("SET k 0"), servers[1].1.say("SET k 1")], ["OK", "OK"]);
+    assert!(!machines[0].launch(&flags).wait().success(), "that server runs already");
+    drop(servers);
+    let mut servers = [1, 0].map(|at| machines[at].start(&flags));
+    assert_eq!(servers.each_mut().map(|(_, wire)| wire.say("GET k")), ["1", "0"]);
+}
+
+#[test]
+fn the_first_import_may_exceed_maxmemory() {
+    let machine = Machine::new();
+    let set = |key: u8| request(&[b"SET", &[key], &vec![key; 20_000]]);
+    machine.write("appendonly.aof", (0..200).flat_map(set).collect::<Vec<_>>());
+    assert_eq!(machine.start("--maxmemory 2mb").1.say("DBSIZE"), "200");
+}
+
+#[test]
+fn scripts_run_in_a_limited_address_space() {
+    let machine = Machine::new();
+    let port = machine.ports.first();
+    let line = format!("ulimit -v 2000000 && exec ./redis-server --bind 127.0.0.1 --port {port}");
+    let mut command = Command::new("sh");
+    command.current_dir(&machine.directory).args(["-c", &line]);
+    let _node = Process::start(command, &machine.file("log"));
+    assert_eq!(machine.wire().say("EVAL return#('x'):rep(2e7) 0"), "20000000");
+}
+
 /// The steps of the manual.
 #[test]
 fn a_node_imports_once_and_grows_into_three() {
@@ -299,17 +372,18 @@ fn takes_over(server: &str, stock: Option<&Path>) {
     }
 }
 
-/// Flags without values for the names in a reply of `CONFIG GET` that have no meaning here.
+/// Flags for the names in a reply of `CONFIG GET` that have no meaning here, each with the first
+/// word of its value.
 fn unknown_to_the_table(reply: &flotilla_resp::Value) -> String {
     let flotilla_resp::Value::Array(words) = reply else { panic!("the reply is a list") };
-    let flag = |word: &flotilla_resp::Value| {
-        let flotilla_resp::Value::Bulk(name) = word else { return None };
-        let name = String::from_utf8_lossy(name);
+    let flag = |pair: &[flotilla_resp::Value]| {
+        let name = String::from_utf8_lossy(pair[0].as_bytes()?);
+        let value = str::from_utf8(pair[1].as_bytes()?).ok()?.split(' ').next()?;
         let is_of_serve = ["cluster-port", "log-format"].contains(&&*name);
         (flotilla_server::Setting::find(&name).is_none() && !is_of_serve)
-            .then(|| format!("--{name}"))
+            .then(|| format!("--{name}={value}"))
     };
-    words.iter().step_by(2).filter_map(flag).collect::<Vec<_>>().join(" ")
+    words.chunks(2).filter_map(flag).collect::<Vec<_>>().join(" ")
 }
 
 fn named(variable: &str) -> String {

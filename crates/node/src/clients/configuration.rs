@@ -1,5 +1,6 @@
 //! Puts the settings of a node's start in force, and has the driver save the present ones.
 
+use flotilla_access::{Users, line};
 use flotilla_kv::Internal;
 use flotilla_kv::command::Spec;
 use flotilla_raft::Time;
@@ -13,6 +14,7 @@ use crate::clients::users::audit;
 use crate::context::Context;
 use crate::event::{ConnId, FileTask, Notice, Now};
 use crate::log_line::{LogLine, LogTopic};
+use crate::options::FirstUsers;
 use crate::requests::shard_reply::is_error;
 use crate::requests::{ReplyTo, RequestKind, ShardReply};
 use crate::shards::Shards;
@@ -59,6 +61,10 @@ impl Clients {
             self.pubsub.share_event_classes(cx, &self.settings);
         }
         let stored = shards.cache.settings.policy.name();
+        if cx.options.startup.is_exhaustive {
+            self.warn_of_stored_users(cx);
+            warn_of_stored_policy(cx, stored);
+        }
         let Some(policy) = cx.options.startup.setting(POLICY).filter(|it| *it != stored) else {
             return;
         };
@@ -70,6 +76,24 @@ impl Clients {
         let number = self.requests.next_number();
         self.requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
         self.first_settings = FirstSettings::Storing(number);
+    }
+
+    /// Names the stored users that the start neither defines nor replaces.
+    fn warn_of_stored_users(&self, cx: &mut Context) {
+        if matches!(cx.options.startup.users, Some(FirstUsers::All(_))) {
+            return;
+        }
+        let configured = line(Users::new(cx.options.password).default_user());
+        let others = self.acl.users().iter().filter(|user| line(user) != configured);
+        let names: Vec<_> = others.map(|user| String::from_utf8_lossy(user.name())).collect();
+        if !names.is_empty() {
+            let text = format!(
+                "the configuration does not define these stored users, whose rules stay in force: \
+                 {}. Change them with ACL SETUSER or ACL DELUSER",
+                names.join(", ")
+            );
+            cx.log(LogLine::warning(LogTopic::Node, text));
+        }
     }
 
     /// Handles the reply of shard 0, if it answers the request that stores the policy.
@@ -123,5 +147,16 @@ impl Clients {
             Err(reason) => encode::error(&mut reply, format!("ERR {reason}")),
         }
         self.answer_waiting(cx, &client, &[reply]);
+    }
+}
+
+/// Names a stored eviction policy that the start does not set.
+fn warn_of_stored_policy(cx: &mut Context, stored: &str) {
+    if stored != "noeviction" && cx.options.startup.setting(POLICY).is_none() {
+        let text = format!(
+            "the configuration has no {POLICY}, and the stored {stored} stays in force: set it to \
+             noeviction to keep all keys"
+        );
+        cx.log(LogLine::warning(LogTopic::Node, text));
     }
 }
