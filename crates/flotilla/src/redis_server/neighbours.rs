@@ -1,8 +1,8 @@
 //! Several servers in one directory, as test suites start them.
 //!
-//! The first server takes the default data directory, and notes its port there. A server that starts
-//! beside it on another port gets a directory with that port in its name, and finds that directory
-//! at every later start.
+//! The first server takes the default data directory, and notes its port there. A server that
+//! starts beside it on another port gets a directory with that port in its name, and finds that
+//! directory at every later start.
 
 use std::fs::{self, File, TryLockError};
 use std::io;

@@ -2,13 +2,9 @@
 //! fault happens. A scenario is a function that drives the [`World`].
 
 mod addresses;
-#[cfg(test)]
-mod cluster_scans;
 mod conversation;
 mod copies;
 mod costs;
-#[cfg(test)]
-mod dead_links;
 mod delays;
 mod idle;
 mod locks;

@@ -1,5 +1,8 @@
 //! Runs the scenarios about zones, and about calls over several shards, by themselves.
 
+mod cluster_scans;
+mod dead_links;
+
 use flotilla_node::PortKind;
 use flotilla_resp::Value;
 use flotilla_shard::ShardId;
@@ -92,4 +95,8 @@ fn destination_behind_misleading_options_lands_in_its_shard() -> Result<(), Stri
         }
     }
     Ok(())
+}
+
+fn world_of_one_shard() -> Result<crate::world::World, String> {
+    quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)
 }

@@ -7,13 +7,10 @@ use flotilla_resp::Value;
 use flotilla_shard::ShardId;
 use flotilla_shard::sharding::{Edit, ShardCount};
 
-use super::conversation::Conversation;
-use super::costs::quiet_world;
-use super::steps::{await_placement, edit_sharding};
+use super::world_of_one_shard;
 use crate::clock::SECOND;
-use crate::families::family_with;
-use crate::family::LOCKS;
-use crate::features::Features;
+use crate::scenarios::conversation::Conversation;
+use crate::scenarios::steps::{await_placement, edit_sharding};
 use crate::wait::await_leader;
 use crate::world::World;
 
@@ -52,7 +49,7 @@ impl Scanner {
 
 /// A cluster of one shard with keys, and that shard's leader.
 fn filled_world() -> Result<(World, usize), String> {
-    let mut world = quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)?;
+    let mut world = world_of_one_shard()?;
     let leader = await_leader(&mut world, ShardId(1))?;
     let writer = Conversation::open(&mut world, leader)?;
     for number in 0..KEYS {

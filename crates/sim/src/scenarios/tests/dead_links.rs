@@ -2,18 +2,15 @@
 
 use flotilla_shard::ShardId;
 
-use super::conversation::Conversation;
-use super::costs::quiet_world;
+use super::world_of_one_shard;
 use crate::clock::SECOND;
-use crate::families::family_with;
-use crate::family::LOCKS;
 use crate::faults::network::reset_link;
-use crate::features::Features;
+use crate::scenarios::conversation::Conversation;
 use crate::wait::await_leader;
 
 #[test]
 fn a_kill_is_uncertain_while_the_leader_is_out_of_reach() -> Result<(), String> {
-    let world = &mut quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)?;
+    let world = &mut world_of_one_shard()?;
     let leader = await_leader(world, ShardId(1))?;
     let follower = (leader + 1) % 3;
     for (cut, expected) in [
