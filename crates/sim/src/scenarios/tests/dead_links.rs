@@ -13,10 +13,10 @@ fn a_kill_is_uncertain_while_the_leader_is_out_of_reach() -> Result<(), String> 
     let world = &mut world_of_one_shard()?;
     let leader = await_leader(world, ShardId(1))?;
     let follower = (leader + 1) % 3;
-    for (cut, expected) in [
-        (vec![(leader, follower), (follower, leader)], "UNCERTAIN this node has no link to node"),
-        (Vec::new(), "NOTBUSY"),
-    ] {
+    // The cut has one direction, so that the reset reaches the follower.
+    for (cut, expected) in
+        [(Some((follower, leader)), "UNCERTAIN this node has no link to node"), (None, "NOTBUSY")]
+    {
         world.cluster.set_cut(cut);
         reset_link(&mut world.cluster, leader, follower);
         world.run_for(8 * SECOND)?;
