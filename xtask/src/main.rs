@@ -149,7 +149,7 @@ fn explore(options: &[String]) -> anyhow::Result<()> {
 
 /// Runs the server's thread tests, in which Shuttle replaces the threads.
 fn threads() -> anyhow::Result<()> {
-    let arguments = "--workspace --features flotilla-server/threads --lib --";
+    let arguments = "--package flotilla-server --features threads --lib --";
     succeed(checks::filtered_tests(arguments, &["threads::"])?)
 }
 
