@@ -50,7 +50,7 @@ pub(crate) struct Vitals {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct LinkVitals {
-    /// The shortest round trip to the peer's address since this boot: the distance.
+    /// The shortest round trip to the peer's address since this boot, plus the steady jitter.
     pub(super) baseline: u64,
     /// The shortest, the usual and the longest round trip of the last seconds.
     pub(super) min: u64,
