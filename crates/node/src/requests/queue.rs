@@ -348,7 +348,8 @@ impl RequestQueue {
         let write =
             self.writes.get(self.untimed_prefix_len()).map_or(Time::NEVER, |write| write.deadline);
         let read = self.reads.first().map_or(Time::NEVER, |(_, read)| read.deadline);
-        let resend = if self.target.is_none() {
+        // A new queue has not looked for its leader yet, and needs a turn for that.
+        let resend = if self.target.is_none() && self.is_lost {
             Time::NEVER
         } else if !self.unsent_reads.is_empty() {
             self.not_before
