@@ -12,6 +12,8 @@ mod listings;
 pub(crate) mod reads;
 mod renaming;
 mod shipping;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -7,6 +7,8 @@
 mod backlog;
 mod frozen;
 mod outgoing;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;

@@ -239,6 +239,36 @@ mod tests {
     }
 
     #[test]
+    fn trim_frees_whole_blocks_and_keeps_its_first_entry() {
+        const ENTRY_BYTES: usize = 1_000 + NUMBERS_ITEM_BYTES;
+        let mut backlog = filled();
+        // The first block ends with entry 128, and the tail has the last eight entries.
+        for (first, entries) in [(128, 200), (129, 136), (100, 136), (400, 8), (401, 0)] {
+            backlog.trim(first);
+            assert_eq!(backlog.bytes(), entries * ENTRY_BYTES, "{first}");
+        }
+        assert_eq!(backlog.span(), Span { first: 401, last: 400 });
+        let mut backlog = filled();
+        backlog.shrink_to(128 * ENTRY_BYTES);
+        assert_eq!(backlog.span().first, 129);
+    }
+
+    #[test]
+    fn page_has_exactly_its_size_and_names_the_next_byte() {
+        let next = |from, size| filled().read(from, size, &mut |_| ());
+        assert_eq!(next(Cursor::in_entry(2, 29), 1_010), Some(Cursor::in_entry(4, 10)));
+        assert_eq!(next(Cursor::in_entry(128, 0), 5), Some(Cursor::in_entry(128, 5)));
+        assert_eq!(next(Cursor::in_entry(400, 29), 1_000), Some(Cursor::in_entry(401, 0)));
+    }
+
+    #[test]
+    fn entry_above_the_limit_leaves_a_gap_that_readers_notice() {
+        let mut backlog = filled();
+        backlog.append(402, &vec![0; BACKLOG_BYTES_MAX + 1]);
+        assert_eq!((backlog.span(), backlog.bytes()), (Span { first: 403, last: 402 }, 0));
+    }
+
+    #[test]
     fn a_read_of_dropped_effects_fails_also_after_a_snapshot() {
         let (mut backlog, mut restored) = (filled(), None);
         backlog.shrink_to(100_000);
@@ -247,6 +277,7 @@ mod tests {
         assert!(first > 100 && backlog.bytes() < 100_000);
         assert_eq!(read(&restored, first - 1, 5_000), None);
         assert_eq!(read(&restored, first, 5_000), Some((first + 1..=400).step_by(2).collect()));
+        assert_eq!(restored.block_bytes, backlog.block_bytes);
         assert!(restored.bodies().eq(backlog.bodies()));
     }
 }
