@@ -141,6 +141,7 @@ impl Copy {
                 return Ok((out, progress));
             }
             Framing::Sized(left) => {
+                // With a wrong size, the replica would mix up the file and the stream.
                 let rest = left.checked_sub(len).filter(|rest| (*rest == 0) == is_copied);
                 *left = rest.ok_or(SIZE_CHANGED)?;
             }
@@ -185,6 +186,7 @@ impl Copy {
         if self.ack_at <= io.now() || self.unacknowledged > bytes_max {
             (self.ack_at, self.unacknowledged) = (io.now() + ACK_EVERY, 0);
             for (shard, pager) in &self.pagers {
+                // The second pass needs the whole copy again.
                 let copied = if self.is_counting() { self.from } else { pager.cursor };
                 io.requests.tell(io.cx, *shard, feed.ack(copied, effects_of(shard)));
             }

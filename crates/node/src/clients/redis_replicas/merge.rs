@@ -62,11 +62,13 @@ impl Merge {
     pub(super) fn admit(&mut self, shard: ShardId, end: u64) -> Option<Tick> {
         let queue = self.shards.get_mut(&shard)?;
         while let Some((len, tag, words)) = first_unit(&queue.bytes[queue.admitted.end..]) {
+            // Another node may not have read further, and must get the same order.
             if tag == Tag::Entry && numbers_in(words)?[0] > end {
                 break;
             }
             let (unit, id) = (queue.admitted.end..queue.admitted.end + len, words.name()?);
             queue.admitted.end = unit.end;
+            // The reader's copy has all effects before its mark.
             if !queue.place.has_begun {
                 queue.place.has_begun = tag == Tag::Mark && is_start(words, &self.start);
                 pass(&mut queue.place, len, tag, words);
@@ -130,6 +132,7 @@ impl Merge {
         let mut parts = vec![&bytes[..len]];
         for other in &others {
             let it = self.shards.get(other)?;
+            // A part must not overtake the writes before its prepare, which may have the same keys.
             let part = it.finished.get(&id).filter(|_| !it.prepares.contains_key(&id))?;
             parts.push(&it.bytes[part.clone()]);
         }
@@ -137,7 +140,8 @@ impl Merge {
         for other in others {
             let it = self.shards.get_mut(&other)?;
             it.finished.remove(&id);
-            it.place.early.insert(id.clone());
+            let is_new = it.place.early.insert(id.clone());
+            assert!(is_new, "each part of a transaction enters the stream once");
         }
         let queue = self.shards.get_mut(&shard)?;
         queue.admitted.start += len;
@@ -155,6 +159,7 @@ impl Queue {
             let is_written = match tag {
                 Tag::Entry | Tag::Mark | Tag::Tick => true,
                 _ if shard == META => false,
+                // A reader must never see one part of a transaction without the others.
                 Tag::Committed => return,
                 Tag::Finished if self.finished.contains_key(id()) => return,
                 Tag::Finished => self.place.early.remove(id()),
@@ -178,6 +183,7 @@ impl Queue {
         if passed > 0 && 2 * passed >= self.bytes.len() {
             self.bytes = self.bytes[passed..].to_vec();
             for range in self.finished.values_mut().chain([&mut self.admitted]) {
+                assert!(range.start >= passed, "no unit is freed before it is in the stream");
                 *range = range.start - passed..range.end - passed;
             }
         }

@@ -43,6 +43,7 @@ impl Pager {
         if now < due_at {
             return due_at;
         }
+        assert!(!self.is_reading(), "two reads from one cursor would bring the same bytes twice");
         let is_sent = io.ask(shard, RequestKind::Read, request(self.cursor), FeedRequest::Page);
         (self.read_at, self.pause) = (now, (!is_sent).then_some(PAUSE_MAX));
         Time::NEVER
