@@ -7,6 +7,12 @@ use crate::event::ConnId;
 
 const OK: &str = "+OK";
 const DOWN: &str = "-CLUSTERDOWN no leader";
+const LATE: &str = "-UNCERTAIN late";
+/// The request timeout, and the time within it after which no commit begins.
+const TIMEOUT_MICROS: u64 = 4_500_000;
+const LAST_COMMIT_MICROS: u64 = TIMEOUT_MICROS - TIMEOUT_MICROS / 8;
+/// The reply of a shard that lends no value.
+const EMPTY_LOAN: &str = "$0\r\n";
 
 /// Begins a write of client 7 to both shards, and lets the secondary prepare.
 fn prepared() -> Rig {
@@ -116,4 +122,107 @@ fn of_reads_that_share_their_rounds_only_the_one_with_unchanged_marks_is_answere
     assert_eq!(rig.answers(), "");
     rig.peek(2, &["mark-b-2", "mark-c-1"]);
     assert_eq!(rig.answers(), "8 :2");
+}
+
+#[test]
+fn locks_that_arrive_shortly_before_the_deadline_are_released_without_a_commit() {
+    for (line, requests, reply) in [
+        ("MSET a 1 b 2", "HOLD 2 WAIT 0, MSET a 1", OK),
+        ("RENAME a b", "HOLD 2 WAIT 0, lend", EMPTY_LOAN),
+    ] {
+        for (micros, commits) in [(LAST_COMMIT_MICROS, true), (LAST_COMMIT_MICROS + 1, false)] {
+            let mut rig = Rig::new();
+            rig.begin(7, line);
+            rig.wait(micros);
+            assert!(rig.lowest().is_some(), "{line}");
+            rig.exchange(1, requests, &[OK, reply]);
+            assert_eq!(rig.answers().is_empty(), commits, "{line}");
+            assert_eq!(rig.fail_all(2, DOWN) > 0, commits, "{line}");
+            rig.exchange(1, "FINISH ABORT", &[OK]);
+        }
+    }
+}
+
+#[test]
+fn call_with_an_unknown_outcome_asks_its_home_before_it_unlocks() {
+    let mut rig = Rig::new();
+    rig.begin(7, "RENAME a b");
+    rig.exchange(1, "HOLD 2 WAIT 0, lend", &[OK, EMPTY_LOAN]);
+    assert_eq!(rig.fail_all(2, LATE), 1);
+    assert_eq!(rig.answers(), format!("7 {LATE}"));
+    rig.exchange(1, "", &[]);
+    rig.exchange(2, "RESOLVE", &[":1"]);
+    rig.exchange(1, "FINISH COMMIT", &[OK]);
+}
+
+#[test]
+fn failed_loan_ends_the_call_with_a_certain_error() {
+    for (reply, code) in [(LATE, "7 -CLUSTERDOWN within"), ("-OOM full", "7 -OOM full")] {
+        let mut rig = Rig::new();
+        rig.begin(7, "RENAME a b");
+        rig.exchange(1, "HOLD 2 WAIT 0, lend", &[OK, reply]);
+        let answer = rig.answers();
+        assert!(answer.starts_with(code), "{answer}");
+        rig.exchange(1, "FINISH ABORT", &[OK]);
+        rig.finish();
+    }
+}
+
+#[test]
+fn failed_query_ends_a_move_of_an_element() {
+    let mut rig = Rig::new();
+    rig.begin(7, "SMOVE b a x");
+    rig.exchange(2, "HOLD 2 TRY 0, TYPE b, SISMEMBER b x", &[OK, "+set", "-OOM full"]);
+    assert_eq!(rig.answers(), "7 -OOM full");
+    rig.exchange(2, "FINISH ABORT", &[OK]);
+}
+
+#[test]
+fn command_behind_a_stuck_transaction_times_out_at_its_own_deadline() {
+    let mut rig = prepared();
+    rig.wait(100);
+    rig.begin(8, "MSET a 3 b 4");
+    rig.wait(TIMEOUT_MICROS - 1);
+    assert_eq!(rig.answers(), "");
+    rig.wait(1);
+    assert!(rig.answers().starts_with("8 -"));
+}
+
+#[test]
+fn pop_whose_key_has_expired_under_its_lock_tries_the_next_key() {
+    let mut rig = Rig::new();
+    rig.begin(7, "BLPOP b a 0");
+    rig.exchange(1, "HOLD 2 TRY 0, TYPE a, LLEN a", &[OK, "+list", ":1"]);
+    rig.exchange(2, "HOLD 2 TRY 0, TYPE b, LLEN b", &[OK, "+list", ":1"]);
+    rig.exchange(2, "RUN 0 1, BLPOP b 0", &[OK, "_"]);
+    assert_eq!(rig.answers(), "");
+    rig.exchange(1, "FINISH COMMIT, HOLD 2 WAIT 0, TYPE a, LLEN a", &[OK, OK, "+list", ":1"]);
+}
+
+#[test]
+fn refused_shared_read_goes_on_alone_until_its_own_deadline() {
+    for (micros, refusals) in [(TIMEOUT_MICROS - 1, 2), (TIMEOUT_MICROS, 1)] {
+        let mut rig = Rig::new();
+        rig.begin(7, "EXISTS a b");
+        rig.wait(micros);
+        for _ in 0..refusals {
+            assert_eq!(rig.answers(), "");
+            rig.fail_reads(1, DOWN);
+        }
+        assert_eq!(rig.answers(), format!("7 {DOWN}"));
+    }
+}
+
+#[test]
+fn above_a_thousand_undelivered_decisions_only_aborts_are_given_up() {
+    let mut rig = prepared();
+    for client in 8..1_010 {
+        rig.begin(client, &format!("MSET a 1 b{client} 2"));
+    }
+    rig.fail_all(1, LATE);
+    rig.exchange(2, "RUN 0 1, MSET b 2", &[OK, OK]);
+    assert!(rig.fail_all(1, DOWN) > 1_000);
+    rig.await_retry();
+    assert_eq!(rig.fail_all(1, OK), 1_000);
+    rig.exchange(2, "CLOSE", &[OK]);
 }

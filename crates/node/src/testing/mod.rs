@@ -1,6 +1,9 @@
 //! A test harness: a one-node cluster with an in-memory disk and a clock that the test advances.
 //! Disk operations complete at once, except snapshot reads, which wait for the test.
 
+mod dialogues;
+mod transcript;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flotilla_raft::{Entry, HardState, Index, Recovered, SnapshotMeta, Time};
@@ -87,6 +90,7 @@ pub(crate) struct Host {
     pub(crate) may_warn: bool,
     /// The warnings reported to the operator.
     pub(crate) warnings: Vec<String>,
+    log_lines: Vec<crate::LogLine>,
 }
 
 impl Host {
@@ -146,6 +150,7 @@ impl Host {
             loading_percents: Vec::new(),
             may_warn: false,
             warnings: Vec::new(),
+            log_lines: Vec::new(),
         };
         host.turn();
         let (remote, local) = ("127.0.0.1:5".to_owned(), "127.0.0.1:7001".to_owned());
@@ -297,6 +302,7 @@ impl Host {
             Output::Send { conn, bytes } => *self.sent.entry(conn).or_default() += bytes.len(),
             Output::Dial { conn, .. } => self.dialed.push(conn),
             Output::Close { conn } | Output::Abort { conn } => self.closed.push(conn),
+            Output::Notice(Notice::Log(line)) => self.log_lines.push(*line),
             Output::Notice(Notice::Loading { percent }) => self.loading_percents.push(percent),
             Output::Notice(Notice::Warning(text)) if self.may_warn => self.warnings.push(text),
             Output::Notice(Notice::Warning(text) | Notice::Fatal(text)) => panic!("{text}"),

@@ -116,6 +116,37 @@ impl Rig {
         self.drive(|coordinator, io, _| coordinator.retry_second_phases(io, time));
     }
 
+    /// Lets so many microseconds pass.
+    pub(super) fn wait(&mut self, micros: u64) {
+        let time = self.cx.last_now.time + micros;
+        self.cx.last_now.time = time;
+        if self.coordinator.next_expiry_at(&self.cx) <= time {
+            self.drive(|coordinator, io, _| coordinator.expire_waiting(io, time));
+        }
+    }
+
+    /// The low-water mark of the undecided work.
+    pub(super) fn lowest(&self) -> Option<u64> {
+        self.coordinator.lowest()
+    }
+
+    /// Fails all new writes to a shard with one error, and returns their number.
+    pub(super) fn fail_all(&mut self, shard: u32, error: &str) -> usize {
+        let writes = self.requests.fail_writes(ShardId(shard));
+        for write in &writes {
+            self.reply(shard, write.request.reply_to, error);
+        }
+        writes.len()
+    }
+
+    /// Fails all new reads of a shard with one error.
+    pub(super) fn fail_reads(&mut self, shard: u32, error: &str) {
+        self.drive(|coordinator, io, _| coordinator.send_shared(io));
+        for read in self.requests.take_reads(ShardId(shard)) {
+            self.reply(shard, read.reply_to, error);
+        }
+    }
+
     /// Takes the replies for clients, each behind its client's id.
     pub(super) fn answers(&mut self) -> String {
         std::mem::take(&mut self.answers).join(", ")
@@ -154,7 +185,7 @@ impl Rig {
 fn line_of(args: &ArgsBuf) -> String {
     let mut words: Vec<_> = args.as_args().iter().map(String::from_utf8_lossy).collect();
     if words[0] == "FLOTILLA" {
-        words.drain(2..5);
+        words.drain(2..words.len().min(5));
         words.remove(0);
     }
     words.join(" ")
