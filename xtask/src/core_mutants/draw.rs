@@ -33,7 +33,7 @@ const AREAS: [Area; 5] = [
     Area {
         name: "coordinator",
         files: &["node/src/coordinator/**"],
-        tests: &[("node/flotilla_node", &["coordinator::", "over_shards::", "five_shards"])],
+        tests: &[("node/flotilla_node", &["coordinator", "over_shards::", "five_shards"])],
     },
     Area {
         name: "leases",
@@ -44,13 +44,16 @@ const AREAS: [Area; 5] = [
         tests: &[
             ("raft/distant", &[]),
             ("raft/random", &[]),
-            ("node/flotilla_node", &["leased_reads::"]),
+            ("node/flotilla_node", &["leased_reads::", "dialogues::leases"]),
         ],
     },
     Area {
         name: "exclusive calls",
         files: &["kv/src/exclusive.rs", "kv/src/exclusive/**"],
-        tests: &[("node/flotilla_node", &["twins::"])],
+        tests: &[
+            ("kv/flotilla_kv", &["exclusive::"]),
+            ("node/flotilla_node", &["twins::", "dialogues::exclusive"]),
+        ],
     },
     Area {
         name: "trials",
@@ -58,7 +61,10 @@ const AREAS: [Area; 5] = [
             "kv/src/machine/trial.rs",
             "node/src/{shards/leader/trial,clients/scripts/kills}.rs",
         ],
-        tests: &[("kv/lua", &["trials::"]), ("node/flotilla_node", &["scripts::", "offload::"])],
+        tests: &[
+            ("kv/lua", &["trials::"]),
+            ("node/flotilla_node", &["scripts::", "offload::", "long_work::", "dialogues::trials"]),
+        ],
     },
     Area {
         name: "stream of changes",
@@ -68,7 +74,7 @@ const AREAS: [Area; 5] = [
         ],
         tests: &[
             ("kv/flotilla_kv", &["changes::", "feeds::"]),
-            ("node/flotilla_node", &["redis_replicas::"]),
+            ("node/flotilla_node", &["redis_replicas::", "dialogues::changes"]),
         ],
     },
 ];
