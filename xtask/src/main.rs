@@ -158,6 +158,7 @@ fn update() -> anyhow::Result<()> {
     for arguments in [
         "test --package flotilla-raft --package flotilla-kv --tests",
         "test --package flotilla --lib --test limits",
+        "test --package flotilla-node --lib dialogues::",
     ] {
         let mut tests = cargo(arguments);
         let kinds = ["SCRIPTS", "COMPAT", "LIMITS", "SETTINGS"];
