@@ -36,25 +36,25 @@ impl RollbackCheck {
     #[inline]
     pub(super) fn begin(keyspace: &Keyspace) -> Self {
         let reads_values = || keyspace.bytes() <= READ_BYTES_MAX;
-        Self(is_simulated().then(|| Summary::of(keyspace, reads_values())))
+        Self(is_simulated().then(|| Box::new(Summary::of(keyspace, reads_values()))))
     }
 
     /// Panics unless the keyspace is as it was.
     pub(super) fn finish(self, keyspace: &Keyspace) {
         if let Some(before) = self.0 {
             let after = Summary::of(keyspace, before.values.is_some());
-            assert_eq!(after, before, "a rollback restores the state before its commands");
+            assert_eq!(after, *before, "a rollback restores the state before its commands");
         }
     }
 }
 
 impl Summary {
     #[cold]
-    fn of(keyspace: &Keyspace, reads_values: bool) -> Box<Self> {
+    fn of(keyspace: &Keyspace, reads_values: bool) -> Self {
         let observers = keyspace.observers.as_deref();
         let events = observers.and_then(|observers| observers.events.as_ref());
         let changed_keys = observers.and_then(|observers| observers.changed_keys.as_ref());
-        Box::new(Self {
+        Self {
             keys: keyspace.len(),
             expiring_keys: keyspace.expiring(),
             next_expiry_ms: keyspace.next_expiry_ms(),
@@ -65,7 +65,7 @@ impl Summary {
             events: events.map_or(0, Vec::len),
             changed_keys: changed_keys.map_or(0, ChangedKeys::len),
             effect_bytes: keyspace.feeds().map_or(0, Feeds::len),
-        })
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use crate::entry::{ChunkHead, Origin};
 /// The outcomes and replies of the commands of applied entries.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
-    answers: Vec<Answer>,
+    list: Vec<Answer>,
     pub(super) bytes: Vec<u8>,
     closed_epochs: Vec<(Origin, u64)>,
 }
@@ -44,7 +44,7 @@ pub enum Outcome {
 impl Answers {
     /// The answers, in the order of the commands.
     pub fn iter(&self) -> std::slice::Iter<'_, Answer> {
-        self.answers.iter()
+        self.list.iter()
     }
 
     /// The reply of one of these answers, as RESP3 bytes; empty if its command has none.
@@ -68,18 +68,18 @@ impl Answers {
 
     /// Number of answers.
     pub fn len(&self) -> usize {
-        self.answers.len()
+        self.list.len()
     }
 
     /// Whether there are no answers.
     pub fn is_empty(&self) -> bool {
-        self.answers.is_empty()
+        self.list.is_empty()
     }
 
     /// Removes all answers and keeps the allocation, up to a limit.
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 1 << 20;
-        self.answers.clear();
+        self.list.clear();
         self.closed_epochs.clear();
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);
@@ -113,7 +113,7 @@ impl<'a> AnswerSink<'a> {
     pub(super) fn report(&mut self, seq: u64, outcome: Outcome) {
         if self.is_answered {
             let ChunkHead { origin, epoch, .. } = *self.head;
-            self.answers.answers.push(Answer { origin, epoch, seq, outcome });
+            self.answers.list.push(Answer { origin, epoch, seq, outcome });
         } else {
             self.answers.bytes.truncate(self.start);
         }

@@ -154,7 +154,8 @@ impl ArchiverClient {
             let blocks = upload.iter().flat_map(|segment| {
                 segment.blocks(&self.spool[segment].0).expect("the spool damages no file")
             });
-            if let Err(wrong) = self.archive.put(whole, &whole.file_of(&Vec::from_iter(blocks))) {
+            if let Err(wrong) = self.archive.put(whole, &whole.file_of(&blocks.collect::<Vec<_>>()))
+            {
                 return cluster.fail(format!("the archiver: {wrong}"));
             } else if cluster.is_in_fault_phase() && cluster.random.chance(30) {
                 return;
@@ -170,7 +171,7 @@ impl ArchiverClient {
                 Some(Received::Reply((), Value::Simple(text))) => self.on_answer(cluster, &text),
                 Some(Received::Reply((), Value::Error(text))) => {
                     self.poller.hang_up(cluster);
-                    Gone::of(&text).map_or(Ok(()), |gone| self.give_up_chain(cluster, &gone))?;
+                    Gone::of(&text).map_or(Ok(()), |gone| self.give_up_chain(cluster, gone))?;
                 }
                 _ => return Ok(()),
             }
@@ -205,7 +206,7 @@ impl ArchiverClient {
     }
 
     /// A start that got no answer may still replace the reader.
-    fn give_up_chain(&mut self, cluster: &mut Cluster, gone: &Gone) -> Result<(), String> {
+    fn give_up_chain(&mut self, cluster: &mut Cluster, gone: Gone) -> Result<(), String> {
         let is_latest = self.archiver.head().is_some_and(|head| head.chain == self.chain);
         if is_latest && !self.may_have_hole && self.open_starts == 0 {
             return Err(format!("{gone}, although no acknowledged segment was lost"));

@@ -67,21 +67,21 @@ pub const START_FLAGS: [StartFlag; 6] = [
         name: "max-memory",
         ends: [32 << 20, u64::MAX],
         apply: |it, bytes| {
-            _ = it.options.startup.settings.insert("maxmemory".to_owned(), bytes.to_string())
+            it.options.startup.settings.insert("maxmemory".to_owned(), bytes.to_string());
         },
     },
     StartFlag {
         name: "election-timeout",
         ends: [200, 10_000],
         apply: |it, millis| {
-            it.options = Timeouts::new(Some(millis), None).expect("in range").options()
+            it.options = Timeouts::new(Some(millis), None).expect("in range").options();
         },
     },
     StartFlag {
         name: "request-timeout",
         ends: [800, 30_000],
         apply: |it, millis| {
-            it.options = Timeouts::new(None, Some(millis)).expect("in range").options()
+            it.options = Timeouts::new(None, Some(millis)).expect("in range").options();
         },
     },
 ];
@@ -255,7 +255,9 @@ fn fail_over(
     }
     if has_sole_replicas {
         // No other node can take over, so the machine has to come back.
-        lost.iter().for_each(|at| world.cluster.power_on(*at));
+        for at in lost {
+            world.cluster.power_on(*at);
+        }
         return Ok(());
     }
     retry(world, survivor, &["SET after 1"])?;

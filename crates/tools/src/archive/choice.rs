@@ -111,9 +111,8 @@ impl Archive<'_> {
             let may_exceed = match wanted {
                 // Two chains have the same ids only if a clock was set back between them.
                 Wanted::End if base.chain != found.end.chain => return None,
-                Wanted::End => true,
                 Wanted::Again { base: after, .. } if after != base.after => return None,
-                Wanted::Again { .. } => true,
+                Wanted::End | Wanted::Again { .. } => true,
                 // A base whose time precedes its own start has met a step of the clock.
                 Wanted::Time(ms) => base.time_ms == ms || (base.after..ms).contains(&base.time_ms),
                 Wanted::Before(_) | Wanted::BeforeFlush(_) => false,

@@ -20,7 +20,7 @@ use crate::migrate::replay::is_among;
 /// Flushes with less than this time between them may belong to one mistake.
 const RELATED_WITHIN_MS: u64 = 3_600_000;
 /// The search ends with so many flushes, which is one for each shard of the largest cluster.
-const FLUSHES_MAX: usize = flotilla_shard::MAX_SHARDS as usize;
+const FLUSHES_MAX: usize = flotilla_shard::MAX_SHARDS;
 /// Besides its interval, a running archiver mostly stores a change within the first time. It stores
 /// some segment within the second, also if the cluster is idle or the store is slow.
 const STORED_WITHIN_MS: u64 = 3_000;

@@ -139,7 +139,7 @@ fn check_record(shared: &Shared, record: &Record) -> anyhow::Result<()> {
     // Nodes that have replaced others have higher numbers.
     let members = &shared.at_start;
     if members.last_node <= record.last_node && members.addresses.is_disjoint(&record.addresses) {
-        let addresses = Vec::from_iter(record.addresses.iter().map(String::as_str)).join(", ");
+        let addresses = record.addresses.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
         bail!(copied_cluster(shared, &format!("is the archive of the nodes at {addresses}")));
     }
     Ok(())

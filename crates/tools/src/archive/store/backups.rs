@@ -38,7 +38,7 @@ impl Store {
             let path = from.join(file);
             match &self.kind {
                 _ if path.metadata()?.len() <= PART_BYTES => {
-                    self.put(&name, std::fs::read(path)?)?
+                    self.put(&name, std::fs::read(path)?)?;
                 }
                 Kind::Directory(root) => copy_durably(&path, root, &name)
                     .with_context(|| format!("can't write {}", self.place_of(&name)))?,
@@ -136,7 +136,7 @@ impl Store {
                 let put = async || parts.put_part(&path, &id, number as usize, part.clone()).await;
                 self.request("write", name, bytes, put).await
             };
-            let uploads = stream::iter(0..len.div_ceil(PART_BYTES)).map(|it| upload_part(it));
+            let uploads = stream::iter(0..len.div_ceil(PART_BYTES)).map(upload_part);
             let uploaded: Vec<_> = uploads.buffered(PARTS_AT_ONCE).try_collect().await?;
             let complete = async || parts.complete_multipart(&path, &id, uploaded.clone()).await;
             self.request("write", name, bytes, complete).await?;

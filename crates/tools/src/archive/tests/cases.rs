@@ -50,9 +50,9 @@ fn without_any_one_segment_the_end_is_refused_and_the_nearest_moment_restores() 
         let (name, _) = world.bucket.files("/log/").remove(number);
         let state = if number % 2 == 0 { "is missing" } else { "is damaged" };
         if number % 2 == 0 {
-            world.bucket.remove(&name)
+            world.bucket.remove(&name);
         } else {
-            world.bucket.cut(&name)
+            world.bucket.cut(&name);
         }
         let refusal = world.refusal(Wanted::End);
         assert!(refusal.reason.contains(&format!("{name} {state}")), "{refusal}");
