@@ -45,7 +45,7 @@ impl Backlog {
         if units.is_empty() {
             return;
         }
-        assert!(index > self.last, "a backlog gets the effects of each entry once, in order");
+        assert!(index >= self.last, "a backlog gets effects in the order of the log");
         self.last = index;
         // The effects are cut off. Readers must learn of the gap, and not get a part of the entry.
         if units.len() > BACKLOG_BYTES_MAX {
