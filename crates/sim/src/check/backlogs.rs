@@ -11,7 +11,7 @@ use flotilla_kv::feed::{Cursor, Tag, take_item};
 use flotilla_kv::{Machine, Replay};
 use flotilla_shard::Slot;
 
-use super::copies::{apply, contents, contents_of_file, difference, file_of, load};
+use super::copies::{Contents, apply, contents, contents_of_file, difference, file_of, load};
 use crate::trace::digest_of;
 
 /// Each entry pays for the comparison of this many bytes. So a small table is compared after each
@@ -110,7 +110,7 @@ impl Replayed {
         let mut has_changed = self.digest != table.keys_digest();
         while let Some((tag, words)) = take_item(&mut effects) {
             match tag {
-                Tag::Command | Tag::FieldExpiry | Tag::Databases => {
+                Tag::Command | Tag::FieldExpiry | Tag::Databases | Tag::Producers => {
                     apply(&mut self.keys, words.database(), &words.iter().collect::<Vec<_>>())?;
                     has_changed = true;
                 }
@@ -129,13 +129,23 @@ impl Replayed {
         self.changes = 0;
         self.digest = table.keys_digest();
         let expected = contents_of_file(&file_of(|file| table.write_to(file)));
-        match difference(&contents(&self.keys), &expected, 0) {
+        match difference(&without_producers(contents(&self.keys)), &without_producers(expected), 0)
+        {
             None => Ok(true),
             Some(wrong) => {
                 Err(format!("by the effects up to entry {}, {wrong}", table.applied_index()))
             }
         }
     }
+}
+
+/// Leaves out the state of `XADD IDMP`: its records lapse and its duplicates count without effects.
+fn without_producers(mut contents: Contents) -> Contents {
+    const STARTS: [&str; 3] = ["Window {", "Record(", "Messages {"];
+    for (parts, _) in contents.values_mut() {
+        parts.retain(|part| !STARTS.iter().any(|start| part.starts_with(start)));
+    }
+    contents
 }
 
 /// The bytes of a backlog from an entry on.
