@@ -7,7 +7,7 @@ use flotilla_kv::{
     Answers, ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, LOOKED_AT, Machine, Origin, Outcome,
     ReadOutcome, Readiness, Slot, TABLE_VERSION, WHOLE_SHARD,
 };
-use flotilla_shard::slot_of;
+use flotilla_shard::{Gate, slot_of};
 
 mod schedule;
 
@@ -533,9 +533,11 @@ fn only_commands_with_long_replies_are_refused_for_those_that_are_not_taken() {
         (8, &[b"INCR", b"key"]),
         (9, &[b"SET", b"key", b"3", b"GET"]),
     ];
-    let entry = entry_of(1_000, &[chunk_of(&head(1, 1, 0), &commands)]);
+    // Later levels postpone these commands instead.
+    let mut entry = EntryWriter::new(Gate::PostponedWrites.level() - 1, 1_000, None);
+    entry.push_chunk(&chunk_of(&head(1, 1, 0), &commands));
     let mut answers = Answers::default();
-    machine.apply(1, &entry, &mut answers).expect("no checkpoint is named");
+    machine.apply(1, &entry.finish(), &mut answers).expect("no checkpoint is named");
     let starts: Vec<&[u8]> = answers.iter().map(|answer| &answers.reply(answer)[..4]).collect();
     let (long, refused) = (&b"$167"[..], &b"-ERR"[..]);
     let expected = [b"+OK\r", long, long, long, long, refused, b"+OK\r", b":2\r\n", refused];
