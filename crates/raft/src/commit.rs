@@ -32,6 +32,7 @@ impl Raft {
             if has_holders {
                 self.tell_holders(before);
             }
+            self.release_rounds(before, effects);
             self.start_round(effects);
             self.advance_change(effects);
         }

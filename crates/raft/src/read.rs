@@ -330,6 +330,15 @@ impl Raft {
         self.start_round(effects);
     }
 
+    /// Ends the rounds that have waited for a commit above `before`, since no reply may follow.
+    pub(crate) fn release_rounds(&mut self, before: Index, effects: &mut Vec<Effect>) {
+        if let Role::Leader(leader) = &self.role
+            && leader.reads.open.front().is_some_and(|round| round.awaits_commit(before))
+        {
+            self.finish_round(effects);
+        }
+    }
+
     fn answer_round(&mut self, round: OpenRound, effects: &mut Vec<Effect>) {
         let index = round.index;
         for reader in round.readers {

@@ -60,6 +60,11 @@ fn a_removed_replica_that_wins_an_election_hands_over_in_time() {
 }
 
 #[test]
+fn read_that_waits_for_a_commit_ends_without_another_reply() {
+    run(6_464_191_751_036_384_472);
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in 0..5 {
         let (one, other) = (run(seed), run(seed));
