@@ -66,7 +66,12 @@ impl<'a> ScriptCall<'a> {
 
     fn encode(&self, how: &[u8]) -> ArgsBuf {
         let count = self.keys.len().to_string();
-        let (text, function) = (self.text.unwrap_or_default(), self.function.unwrap_or_default());
+        let text: &[u8] = match self.text {
+            // An empty word stands for a cached text, for which the shard would ask without end.
+            Some([]) => b" ",
+            text => text.unwrap_or_default(),
+        };
+        let function = self.function.unwrap_or_default();
         let head: [&[u8]; KEYS_AT - 2] =
             [how, &self.sha1, text, function.as_bytes(), count.as_bytes()];
         Internal::Eval.encode(head.iter().chain(&self.keys).chain(&self.args).copied())
@@ -129,6 +134,12 @@ pub(crate) fn is_script(args: Args<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn empty_script_does_not_count_as_cached() {
+        let encoded = ScriptCall::new(b"").to_args();
+        assert!(ScriptCall::of(encoded.as_args()).is_some_and(|call| call.text.is_some()));
+    }
 
     #[test]
     fn a_call_is_read_as_it_was_written() {
