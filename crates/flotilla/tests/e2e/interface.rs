@@ -70,6 +70,7 @@ fn released_commands_fields_and_routes_are_served() {
     let fields = info.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned()));
     assert_offered("INFO", &fields.collect());
 
+    wait_for("the health lists a shard", || status(nodes.port(1))?.health.shards.pop());
     let at = format!("127.0.0.1:{}", nodes.port(1));
     for words in [&["status"][..], &["plan"], &["where", "key"]] {
         let json = output_of(&[words, &["--at", &at, "--json"]].concat());
