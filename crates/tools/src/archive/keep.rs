@@ -9,7 +9,7 @@ const HOUR_SECONDS: u32 = 3_600;
 /// Up to this number, the unit `m` may have been meant as months.
 const MONTHS_MAX: u32 = 24;
 
-/// How far back an archive reaches.
+/// The time for which an archive keeps its moments.
 #[derive(Clone, Debug)]
 pub(crate) struct Keep {
     text: String,
