@@ -22,6 +22,7 @@ pub(super) struct Retention {
     trusted: Option<(u64, Duration)>,
     /// All files before this place are deleted.
     deleted: Point,
+    has_advised: bool,
 }
 
 impl Retention {
@@ -33,6 +34,16 @@ impl Retention {
     ) -> anyhow::Result<()> {
         let is_refusing = std::mem::take(&mut shared.state().is_store_refusing);
         delete_unfinished(shared, archive, is_refusing)?;
+        if is_refusing
+            && let [only] = archive.catalog.bases[..]
+            && !std::mem::replace(&mut self.has_advised, true)
+        {
+            shared.say(&format!(
+                "warning: the store refuses writes, and no --keep deletes the only base or its \
+                 changes. If the store is full, give it room for another base of about {}",
+                mib(only.bytes)
+            ));
+        }
         let Some(keep_ms) = shared.options.keep_ms else { return Ok(()) };
         let now_ms = self.now_ms(shared);
         let found = archive.catalog.restorable();

@@ -9,15 +9,13 @@ use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::progress::{Progress, mib};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::multipart::MultipartStore;
-use object_store::{MultipartId, ObjectStoreExt as _, PutPayload};
+use object_store::{Error, MultipartId, ObjectStoreExt as _, PutPayload};
 use tempfile::TempDir;
 
 use super::{Damaged, Kind, Store, if_found};
 use crate::backup::{MANIFEST, Manifest};
 use crate::migrate::temporary_trouble;
 
-/// The size of one request for a large file. S3 takes 10,000 parts.
-const PART_BYTES: u64 = 16 << 20;
 const PARTS_AT_ONCE: usize = 3;
 /// This file beside a backup names its open multipart upload. A store charges for the parts until
 /// somebody aborts the upload.
@@ -37,7 +35,7 @@ impl Store {
             let name = format!("{folder}/{file}");
             let path = from.join(file);
             match &self.kind {
-                _ if path.metadata()?.len() <= PART_BYTES => {
+                _ if path.metadata()?.len() <= self.part_bytes => {
                     self.put(&name, std::fs::read(path)?)?;
                 }
                 Kind::Directory(root) => copy_durably(&path, root, &name)
@@ -102,9 +100,9 @@ impl Store {
         let missing = || Damaged(format!("{} is missing", self.place_of(name)));
         let head = self.request("read", name, 0, async || if_found(self.objects.head(path).await));
         let len = head.await?.ok_or_else(missing)?.size;
-        for start in (0..len).step_by(PART_BYTES as usize) {
+        for start in (0..len).step_by(self.part_bytes as usize) {
             progress.show(|| format!("fetching {name}: {} of {}", mib(start), mib(len)));
-            let end = len.min(start + PART_BYTES);
+            let end = len.min(start + self.part_bytes);
             let read = async || if_found(self.objects.get_range(path, start..end).await);
             let part = self.request("read", name, end - start, read).await?.ok_or_else(missing)?;
             to.write_all(&part).with_context(temporary_trouble)?;
@@ -123,22 +121,31 @@ impl Store {
         let len = file.metadata()?.len();
         let note = from.with_file_name(OPEN_UPLOAD);
         // All requests get the time of the parts, since a hedged start would leave an upload open.
-        let bytes = PARTS_AT_ONCE as u64 * PART_BYTES;
+        let bytes = PARTS_AT_ONCE as u64 * self.part_bytes;
         self.runtime.block_on(async {
             let create = async || parts.create_multipart(&path).await;
             let id = self.request("write", name, bytes, create).await?;
             std::fs::write(&note, serde_json::to_vec(&(name, &id))?)?;
             let upload_part = async |number: u64| {
                 ensure!(!self.is_ending(), "the upload was interrupted");
-                let mut part = vec![0; PART_BYTES.min(len - number * PART_BYTES) as usize];
-                file.read_exact_at(&mut part, number * PART_BYTES)?;
+                let mut part =
+                    vec![0; self.part_bytes.min(len - number * self.part_bytes) as usize];
+                file.read_exact_at(&mut part, number * self.part_bytes)?;
                 let part = PutPayload::from(part);
                 let put = async || parts.put_part(&path, &id, number as usize, part.clone()).await;
                 self.request("write", name, bytes, put).await
             };
-            let uploads = stream::iter(0..len.div_ceil(PART_BYTES)).map(upload_part);
+            let uploads = stream::iter(0..len.div_ceil(self.part_bytes)).map(upload_part);
             let uploaded: Vec<_> = uploads.buffered(PARTS_AT_ONCE).try_collect().await?;
-            let complete = async || parts.complete_multipart(&path, &id, uploaded.clone()).await;
+            let complete = async || {
+                match parts.complete_multipart(&path, &id, uploaded.clone()).await {
+                    // An attempt whose answer was lost has completed the upload.
+                    Err(Error::NotFound { .. }) if self.objects.head(&path).await?.size == len => {
+                        Ok(())
+                    }
+                    outcome => outcome.map(drop),
+                }
+            };
             self.request("write", name, bytes, complete).await?;
             Ok(std::fs::remove_file(&note)?)
         })

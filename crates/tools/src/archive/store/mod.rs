@@ -28,6 +28,8 @@ use super::host::{Host, System};
 
 /// The most requests of one call that are under way at once.
 pub(super) const REQUESTS_MAX: usize = 32;
+/// S3 takes 10,000 parts of a file.
+const PART_BYTES: u64 = 16 << 20;
 /// The files of one deletion.
 const DELETED_MAX: usize = 500;
 /// A listing or a deletion takes several requests, and gets the time of so many bytes.
@@ -40,6 +42,8 @@ pub(crate) struct Store {
     runtime: Runtime,
     retries: Mutex<Retries>,
     lacks_conditions: AtomicBool,
+    /// The size of one request for a large file.
+    pub(super) part_bytes: u64,
     pub(super) host: Arc<dyn Host>,
     /// The place as the user has named it.
     pub(crate) shown: String,
@@ -103,6 +107,7 @@ impl Store {
             runtime,
             retries: Mutex::default(),
             lacks_conditions,
+            part_bytes: PART_BYTES,
             host,
             shown,
         })

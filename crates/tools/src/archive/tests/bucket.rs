@@ -1,5 +1,6 @@
 //! An object store that misbehaves.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -9,11 +10,12 @@ use fastrand::Rng;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
+use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, ObjectStoreExt as _, PutMode, PutMultipartOptions, PutOptions, PutPayload,
-    PutResult, Result,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartId, MultipartUpload,
+    ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode, PutMultipartOptions, PutOptions,
+    PutPayload, PutResult, Result,
 };
 
 use super::machine::Machine;
@@ -24,6 +26,8 @@ use crate::restore::lock;
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
     files: Arc<InMemory>,
+    /// The open multipart uploads, with the bytes of their parts.
+    uploads: Arc<Mutex<BTreeMap<MultipartId, u64>>>,
     machine: Machine,
     faults: Arc<Mutex<Faults>>,
     random: Arc<Mutex<Rng>>,
@@ -41,6 +45,9 @@ pub(super) struct Faults {
     pub(super) bytes_max: Option<u64>,
     pub(super) lacks_bulk_delete: bool,
     pub(super) lacks_conditions: bool,
+    /// Whether files of more than a few bytes travel in parts.
+    pub(super) has_small_parts: bool,
+    pub(super) loses_completions: bool,
     pub(super) requests: u64,
 }
 
@@ -49,6 +56,7 @@ impl Bucket {
         let random = Arc::new(Mutex::new(Rng::with_seed(seed)));
         Self {
             files: Arc::default(),
+            uploads: Arc::default(),
             machine,
             faults: Arc::default(),
             random,
@@ -58,9 +66,14 @@ impl Bucket {
 
     pub(super) fn store(&self) -> Store {
         let without_bulk = Arc::new(Self { deletes_in_bulk: false, ..self.clone() });
-        let kind = Kind::Bucket { parts: self.files.clone(), without_bulk };
+        let kind = Kind::Bucket { parts: Arc::new(self.clone()), without_bulk };
         let host = Arc::new(self.machine.clone());
-        Store::new(Arc::new(self.clone()), kind, host, "s3://b".to_owned()).expect("a runtime")
+        let mut store =
+            Store::new(Arc::new(self.clone()), kind, host, "s3://b".to_owned()).expect("a runtime");
+        if self.faults().has_small_parts {
+            store.part_bytes = 300;
+        }
+        store
     }
 
     pub(super) fn faults(&self) -> MutexGuard<'_, Faults> {
@@ -75,7 +88,11 @@ impl Bucket {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.files("").iter().map(|(_, bytes)| bytes).sum()
+        self.files("").iter().map(|(_, bytes)| bytes).sum::<u64>() + self.bytes_of_parts()
+    }
+
+    pub(super) fn bytes_of_parts(&self) -> u64 {
+        lock(&self.uploads).values().sum()
     }
 
     pub(super) fn remove(&self, name: &str) {
@@ -85,6 +102,13 @@ impl Bucket {
     pub(super) fn cut(&self, name: &str) {
         let bytes = at_once(at_once(self.files.get(&name.into())).bytes());
         at_once(self.files.put(&name.into(), bytes.slice(..bytes.len() / 2).into()));
+    }
+
+    fn check_room(&self, bytes: &PutPayload) -> Result<()> {
+        match self.faults().bytes_max {
+            Some(max) if self.bytes() + bytes.content_length() as u64 > max => Err(status(507)),
+            _ => Ok(()),
+        }
     }
 
     async fn serve<T>(&self, effect: impl Future<Output = Result<T>>) -> Result<T> {
@@ -123,12 +147,10 @@ impl ObjectStore for Bucket {
             std::future::pending::<()>().await;
         }
         self.serve(async {
-            let len = bytes.content_length() as u64;
             if self.faults().lacks_conditions && options.mode != PutMode::Overwrite {
                 return Err(status(501));
-            } else if self.faults().bytes_max.is_some_and(|max| self.bytes() + len > max) {
-                return Err(status(507));
             }
+            self.check_room(&bytes)?;
             self.files.put_opts(path, bytes, options).await
         })
         .await
@@ -178,10 +200,61 @@ impl ObjectStore for Bucket {
     }
 }
 
+#[async_trait]
+impl MultipartStore for Bucket {
+    async fn create_multipart(&self, path: &Path) -> Result<MultipartId> {
+        let id = self.serve(self.files.create_multipart(path)).await?;
+        lock(&self.uploads).insert(id.clone(), 0);
+        Ok(id)
+    }
+
+    async fn put_part(
+        &self,
+        path: &Path,
+        id: &MultipartId,
+        number: usize,
+        bytes: PutPayload,
+    ) -> Result<PartId> {
+        self.serve(async {
+            self.check_room(&bytes)?;
+            *lock(&self.uploads).get_mut(id).ok_or_else(no_upload)? +=
+                bytes.content_length() as u64;
+            self.files.put_part(path, id, number, bytes).await
+        })
+        .await
+    }
+
+    async fn complete_multipart(
+        &self,
+        path: &Path,
+        id: &MultipartId,
+        parts: Vec<PartId>,
+    ) -> Result<PutResult> {
+        self.serve(async {
+            lock(&self.uploads).remove(id).ok_or_else(no_upload)?;
+            let completed = self.files.complete_multipart(path, id, parts).await;
+            if self.faults().loses_completions { Err(status(503)) } else { completed }
+        })
+        .await
+    }
+
+    async fn abort_multipart(&self, path: &Path, id: &MultipartId) -> Result<()> {
+        self.serve(async {
+            lock(&self.uploads).remove(id).ok_or_else(no_upload)?;
+            self.files.abort_multipart(path, id).await
+        })
+        .await
+    }
+}
+
 impl fmt::Display for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a bucket with faults")
     }
+}
+
+fn no_upload() -> Error {
+    Error::NotFound { path: String::new(), source: "NoSuchUpload".into() }
 }
 
 fn status(code: u16) -> Error {

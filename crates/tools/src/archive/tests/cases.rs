@@ -289,3 +289,76 @@ fn a_clone_is_refused_also_while_the_archiver_is_away() {
     world.assert_current();
     world.kill(process);
 }
+
+#[test]
+fn a_base_in_parts_is_stored_once_although_its_last_answer_is_lost() {
+    let world = World::new(0);
+    world.bucket.faults().has_small_parts = true;
+    world.bucket.faults().loses_completions = true;
+    let process = world.start(0);
+    world.wait(8);
+    assert!(world.machine.log().contains("503") && !world.machine.log().contains("has failed"));
+    assert_has_no_hole(&world, process);
+}
+
+#[test]
+fn the_parts_of_a_killed_archiver_are_removed_by_the_next_one() {
+    let world = World::new(0);
+    world.bucket.faults().has_small_parts = true;
+    world.bucket.faults().latency = Duration::from_secs(2);
+    let process = world.start(0);
+    while world.bucket.bytes_of_parts() == 0 {
+        assert!(world.machine.now() < Duration::from_mins(1), "no upload begins");
+        world.wait(1);
+    }
+    world.kill(process);
+    assert!(world.bucket.bytes_of_parts() > 0);
+    world.bucket.faults().latency = Duration::ZERO;
+    let process = world.start(0);
+    world.wait(10);
+    assert_eq!(world.bucket.bytes_of_parts(), 0);
+    assert_has_no_hole(&world, process);
+}
+
+#[test]
+fn a_chain_with_only_a_base_is_continued_at_its_start() {
+    let world = World::new(0);
+    world.bucket.faults().unanswered = u32::MAX;
+    let process = world.start(0);
+    world.wait(8);
+    world.kill(process);
+    assert_eq!((world.bucket.files("manifest").len(), world.last_segment()), (1, None));
+    world.bucket.faults().unanswered = 0;
+    let process = world.start(1);
+    world.wait(25);
+    assert_has_no_hole(&world, process);
+}
+
+#[test]
+fn an_archiver_without_a_node_warns_and_exits_after_five_minutes() {
+    let (world, process) = running();
+    world.cluster.history().is_away = true;
+    world.wait(295);
+    assert_eq!(process.exit.get(), None);
+    assert_eq!(world.machine.log().matches("trying again").count(), 5);
+    world.wait(10);
+    assert!(process.exit.get().is_some_and(|text| text.contains("Start again with --at")));
+    world.kill(process);
+}
+
+#[test]
+fn a_full_store_keeps_its_only_base_and_the_archiver_says_what_to_do() {
+    let mut world = stopped();
+    let files = world.bucket.files("");
+    world.bucket.faults().bytes_max = Some(world.bucket.bytes());
+    world.options.keep_ms = Some(1_000);
+    let process = world.start(0);
+    world.wait(10);
+    assert!(world.machine.log().contains("give it room for another base"));
+    assert_eq!(world.bucket.files(""), files);
+    world.bucket.faults().bytes_max = None;
+    world.wait(20);
+    assert!(world.machine.log().contains("deleting 1 base and"));
+    world.assert_current();
+    world.kill(process);
+}

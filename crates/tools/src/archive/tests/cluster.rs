@@ -39,6 +39,7 @@ pub(super) struct History {
     pub(super) writes: Vec<Write>,
     pub(super) reader: Option<ReaderStatus>,
     pub(super) address: &'static str,
+    pub(super) is_away: bool,
     /// The cluster has forgotten the changes up to this tick.
     forgotten: u64,
     last_id: u64,
@@ -117,6 +118,7 @@ impl Cluster for Model {
 
     fn link(&self, start: Start, new_chain: Option<NewChain>) -> anyhow::Result<Link> {
         let mut history = self.history();
+        ensure!(!history.is_away, "connection refused");
         let (chain, after) = if let Start::After { chain, tick } = start {
             ensure!(history.reader_of(chain).is_some() && history.forgotten <= tick, Gone::Lost);
             (chain, tick)
@@ -163,6 +165,7 @@ impl Wire for Stream {
     fn receive(&mut self, buffer: &mut Vec<u8>) -> anyhow::Result<()> {
         self.model.machine.sleep(TICK_EVERY);
         let history = self.model.history();
+        ensure!(!history.is_away, "the connection broke");
         let known = history.writes.partition_point(|write| write.id <= self.sent);
         if history.last_id >= self.sent && std::mem::take(&mut self.owes_proof) {
             let is_known = self.sent == self.chain || history.writes[known - 1].id == self.sent;

@@ -62,6 +62,7 @@ impl Run {
         faults.latency = Duration::from_millis([0, 400][random.usize(..2)]);
         faults.lacks_bulk_delete = random.bool();
         faults.lacks_conditions = random.bool();
+        faults.has_small_parts = random.bool();
         drop(faults);
         Self { running: vec![(0, world.start(0))], world, random, spools: 0, may_have_hole: false }
     }
