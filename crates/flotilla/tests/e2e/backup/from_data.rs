@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
@@ -41,17 +42,20 @@ fn lose_the_majority(shards: &'static str) {
     let [one, two, unused] = ["one", "two", "unused"].map(|name| old.file(name));
     assert!(failed(from_data(&[old.data(1)], &unused)).contains("a running node uses"));
 
-    let acknowledged = &AtomicU64::new(0);
-    thread::scope(|scope| {
-        for seed in 0..6 {
-            let client = connect(&old, &tls, 1 + seed as usize % 3, LATER_PASSWORD);
-            scope.spawn(move || transfer(client, seed, acknowledged));
-        }
-        wait_for("transfers", || (acknowledged.load(Ordering::Relaxed) > 100).then_some(()));
-        for place in [2, 3, 1] {
-            old.kill(place);
-        }
+    let acknowledged = Arc::new(AtomicU64::new(0));
+    // No scope, which after a failure would wait for clients whose nodes still run.
+    let clients = [0, 1, 2, 3, 4, 5].map(|seed| {
+        let client = connect(&old, &tls, 1 + seed as usize % 3, LATER_PASSWORD);
+        let acknowledged = Arc::clone(&acknowledged);
+        thread::spawn(move || transfer(client, seed, &acknowledged))
     });
+    wait_for("transfers", || (acknowledged.load(Ordering::Relaxed) > 100).then_some(()));
+    for place in [2, 3, 1] {
+        old.kill(place);
+    }
+    for client in clients {
+        client.join().expect("the transfers succeed");
+    }
 
     let before = files(&old.data(1));
     let said = succeeded(from_data(&[old.data(1)], &one));

@@ -168,13 +168,17 @@ fn every_kind_survives_every_way_in_and_out() {
 #[test]
 #[ignore = "needs a release build in FLOTILLA"]
 fn restore_of_more_pending_entries_than_one_command_holds_warns() {
-    const FILL: &str = "for i = 1, 250000 do
+    const FILL: &str = "for i = ARGV[1] + 1, ARGV[1] + 1000 do
         redis.call('XADD', 's', 'IDMP', i % 5000, i, '*', 'n', i)
         redis.call('XREADGROUP', 'GROUP', 'g', i % 7, 'STREAMS', 's', '>')
     end";
     let (source, target) = (Scene::new(1, 1), Scene::new(1, 1));
     run(&mut source.wire(), "s", "XGROUP CREATE key g 0 MKSTREAM;XCFGSET key IDMP-DURATION 9000");
-    source.wire().ask(&[b"EVAL", FILL.as_bytes(), b"0"]).expect("the node answers");
+    for filled in (0..250_000).step_by(1_000) {
+        let filled = filled.to_string();
+        let words = [b"EVAL", FILL.as_bytes(), b"0", filled.as_bytes()];
+        source.wire().ask(&words).expect("the node answers");
+    }
     source.run("backup --to backup", true, &[]);
     let restore = format!("restore --from {}/backup", source.directory.path().display());
     target.run(&restore, true, &["key 's' in database 0: the stream has over 200,000"]);
