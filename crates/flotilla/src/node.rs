@@ -10,7 +10,7 @@ use flotilla_server::{
     Config, ConfigFiles, LinkSecrets, Listening, NodeOptions, PortSetting, StorageOptions,
 };
 use flotilla_shard::sharding::ShardCount;
-use flotilla_shard::{Layout, NodeId, Site, partitions};
+use flotilla_shard::{Layout, MAX_NODES, NodeId, Site, partitions};
 use flotilla_tools::address::host_and_port;
 
 use crate::arguments::{NodeFlags, NodeOfUp, Run, Sizes};
@@ -39,6 +39,12 @@ pub(crate) fn run_listed(run: &Run) -> anyhow::Result<ExitCode> {
         Ok(config)
     };
     let nodes: Vec<Config> = (0..run.node.lanes).map(node).collect::<anyhow::Result<_>>()?;
+    // A cluster that an earlier release has founded with more nodes must still start.
+    ensure!(
+        layout.nodes.len() <= MAX_NODES || has_files(&nodes[0].data),
+        "the partitions name {} nodes, and a cluster has at most {MAX_NODES}: name fewer",
+        layout.nodes.len()
+    );
     for shard in layout.shard_ids() {
         let replicas = layout.replicas(shard);
         let here = nodes.iter().filter(|node| replicas.contains(&node.me)).count();
@@ -103,6 +109,11 @@ impl NodeFlags {
             started: None,
         })
     }
+}
+
+/// Whether a node has used this data directory.
+pub(crate) fn has_files(directory: &Path) -> bool {
+    directory.read_dir().into_iter().flatten().flatten().any(|entry| entry.path().is_file())
 }
 
 /// Reads the secrets in a file, one per line.

@@ -1,7 +1,7 @@
 //! `flotilla serve`: a node that creates or joins a cluster through seed nodes.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use flotilla_shard::{Layout, MAX_NODES, partitions};
 use flotilla_tools::address::host_and_port;
 
 use crate::arguments::{NodeFlags, Serve};
-use crate::node::{port_of_lane, start};
+use crate::node::{has_files, port_of_lane, start};
 use crate::settings::items;
 
 const DEFAULT_SHARDS: u16 = 1;
@@ -84,10 +84,6 @@ pub(crate) fn configs(serve: &Serve) -> anyhow::Result<Vec<Config>> {
         bail!(too_many_nodes(founders.len(), flags.lanes));
     }
     (0..flags.lanes).map(node).collect()
-}
-
-fn has_files(directory: &Path) -> bool {
-    directory.read_dir().into_iter().flatten().flatten().any(|entry| entry.path().is_file())
 }
 
 fn too_many_nodes(machines: usize, lanes: u16) -> String {
@@ -169,6 +165,8 @@ fn own_address(seeds: &[String], port: Option<u16>) -> anyhow::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use flotilla_server::Setting;
     use flotilla_sim::{START_FLAGS, numeric_ends};
 
@@ -206,7 +204,7 @@ mod tests {
         let mut swept = 0;
         for arg in serve.get_arguments().filter(|it| !it.is_hide_set()) {
             let name = arg.get_long().context("serve has only flags")?;
-            // The table's rows have a sweep of their own. The simulator has no ports or signals.
+            // The table's rows have a sweep of their own. Ports and signals need real processes.
             if Setting::find(name).is_some() || name.ends_with("port") || name == "stop-wait" {
                 continue;
             }
