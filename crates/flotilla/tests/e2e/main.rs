@@ -33,6 +33,7 @@ mod mistakes;
 mod operating;
 mod passwords;
 mod placing;
+mod ranges;
 mod redis_server;
 mod released;
 mod resending;

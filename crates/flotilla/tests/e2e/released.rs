@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::archive::wait_until_printed;
 use crate::backup::{from_data, manifest, manifest_keys, restore, succeeded};
 use crate::sharding::verb;
-use crate::support::{Cluster, PortRange, Process, Wire, program, wait_for};
+use crate::support::{Cluster, Network, PortRange, Process, Wire, program, wait_for};
 
 const ADDRESSES: &str = "[['127.0.0.1:5951','127.0.0.1:5952','127.0.0.1:5953']]";
 
@@ -44,6 +44,10 @@ const DIGEST: &str = "local key, parts = KEYS[1], {}
 /// The keys of commit `708b51f`, and their digest as that program computes it.
 const CONTENTS_OF_708B51F: (usize, u64) = (1_104, 153_794_173_538_620_691);
 
+/// The archive of 0.3.0, as that program restores it. Unlike the backup, it has an extra consumer
+/// for the entries that `XNACK` has released.
+const CONTENTS_OF_ARCHIVE: (usize, u64) = (1_488, 203_422_662_563_455_139);
+
 const ZONES: [&str; 3] = [" --zone a", " --zone b", " --zone c"];
 
 /// A release whose fixtures have zones, groups and caches.
@@ -69,36 +73,7 @@ const VERSION_0_3: Release = Release {
     settings: &["reads: lease", "leader-zone: b"],
 };
 
-/// A network namespace with a loopback of its own; gone when the test ends, with all that runs in
-/// it.
-struct Network {
-    name: String,
-    nodes: Vec<Process>,
-}
-
 impl Network {
-    fn new(name: &str) -> Self {
-        let name = format!("flotilla-{name}-{}", std::process::id());
-        let network = Self { name, nodes: Vec::new() };
-        let made = Command::new("ip").args(["netns", "add", &network.name]).status();
-        assert!(made.expect("there is `ip`").success(), "a network namespace");
-        network.ask("ip", &["link", "set", "lo", "up"]);
-        network
-    }
-
-    fn command(&self, program: &str) -> Command {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.name, program]);
-        command
-    }
-
-    /// Runs a program there, and returns its output.
-    fn ask(&self, program: &str, args: &[&str]) -> String {
-        let output = self.command(program).args(args).output().expect("it is there");
-        assert!(output.status.success(), "{program} {args:?}: {output:?}");
-        String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
-    }
-
     /// The reply of a node to a command.
     fn redis(&self, port: u16, words: &[&str]) -> String {
         let port = port.to_string();
@@ -167,17 +142,6 @@ impl Network {
             }
         }
         (count, sum)
-    }
-
-    fn stop(&mut self) {
-        self.nodes.clear();
-    }
-}
-
-impl Drop for Network {
-    fn drop(&mut self) {
-        self.stop();
-        let _ = Command::new("ip").args(["netns", "del", &self.name]).status();
     }
 }
 
@@ -330,8 +294,8 @@ fn a_backup_of_level_3_is_restored_in_namespaces() {
 #[test]
 #[ignore = "needs root, ip, tar, xz and redis-cli"]
 fn an_archive_of_level_3_is_restored_in_namespaces() {
-    restore_and_check(&VERSION_0_3, "archive", |release, network, port| {
-        assert_eq!(network.digest(port), release.contents);
+    restore_and_check(&VERSION_0_3, "archive", |_, network, port| {
+        assert_eq!(network.digest(port), CONTENTS_OF_ARCHIVE);
     });
 }
 

@@ -1,6 +1,7 @@
 //! The test kit, and the helpers that need the product's types or the `redis` crate.
 
 mod counter;
+mod network;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,6 +11,7 @@ use flotilla_server::{Authority, Status, TlsClient};
 
 pub(crate) use counter::Counter;
 pub(crate) use flotilla_testkit::*;
+pub(crate) use network::Network;
 
 /// The methods of a [`Cluster`] that need the server's crate. The kit lacks that dependency, which
 /// would lengthen each build of the simulator.
