@@ -359,10 +359,12 @@ impl Composer {
         let declared = if hides { used & self.random().below(ALL_KEYS.into()) as u8 } else { used };
         let fails = self.random().chance(theme.foci.percent(Focus::Failures, 8));
         let needs_trial = self.uses(Feature::Kills, theme.foci.percent(Focus::Trials, 7));
+        // Level 1 has no long scripts, and its estimate of their work exceeds its limit.
+        let may_be_long = Gate::ScriptBudgets.is_open(theme.level);
         let ending = match self.random().below(100) {
-            99 if self.uses(Feature::Jobs, 50) => Ending::Long,
+            99 if self.uses(Feature::Jobs, 50) && may_be_long => Ending::Long,
             0..30 if needs_trial && Gate::KillableScripts.is_open(theme.level) => Ending::Runaway,
-            _ if needs_trial => Ending::Long,
+            _ if needs_trial && may_be_long => Ending::Long,
             _ if role != Role::Default || steps.iter().any(Step::has_random_effect) => {
                 Ending::Return
             }
