@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use flotilla_kv::changes::{NUMBERS_ITEM_BYTES, numbers_in};
 use flotilla_kv::feed::{Cursor, Tag, take_item};
 use flotilla_kv::{Machine, Replay};
+use flotilla_rdb::Piece;
 use flotilla_shard::Slot;
 
-use super::copies::{Contents, apply, contents, contents_of_file, difference, file_of, load};
+use super::copies::{apply, contents_of_file, difference, file_of, load};
 use crate::trace::digest_of;
 
 /// Each entry pays for the comparison of this many bytes. So a small table is compared after each
@@ -128,9 +129,9 @@ impl Replayed {
         }
         self.changes = 0;
         self.digest = table.keys_digest();
-        let expected = contents_of_file(&file_of(|file| table.write_to(file)));
-        match difference(&without_producers(contents(&self.keys)), &without_producers(expected), 0)
-        {
+        let expected = contents_of_file(&file_of(|file| table.write_to(file)), has_effects);
+        let replayed = contents_of_file(&file_of(|file| self.keys.write_to(file)), has_effects);
+        match difference(&replayed, &expected, 0) {
             None => Ok(true),
             Some(wrong) => {
                 Err(format!("by the effects up to entry {}, {wrong}", table.applied_index()))
@@ -139,13 +140,9 @@ impl Replayed {
     }
 }
 
-/// Leaves out the state of `XADD IDMP`: its records lapse and its duplicates count without effects.
-fn without_producers(mut contents: Contents) -> Contents {
-    const STARTS: [&str; 3] = ["Window {", "Record(", "Messages {"];
-    for (parts, _) in contents.values_mut() {
-        parts.retain(|part| !STARTS.iter().any(|start| part.starts_with(start)));
-    }
-    contents
+/// The records of `XADD IDMP` lapse, and its duplicates are counted, without any effect.
+fn has_effects(piece: &Piece<'_>) -> bool {
+    !matches!(piece, Piece::Window { .. } | Piece::Record(..) | Piece::Messages { .. })
 }
 
 /// The bytes of a backlog from an entry on.

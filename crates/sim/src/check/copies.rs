@@ -51,11 +51,11 @@ pub(crate) fn file_of(write: impl FnOnce(&mut Writer<Vec<u8>>) -> std::io::Resul
 }
 
 pub(crate) fn contents(keys: &Replay) -> Contents {
-    contents_of_file(&file_of(|file| keys.write_to(file)))
+    contents_of_file(&file_of(|file| keys.write_to(file)), |_| true)
 }
 
 /// The texts leave out times: a wall clock that is set changes the time of day of every expiry.
-pub(crate) fn contents_of_file(file: &[u8]) -> Contents {
+pub(crate) fn contents_of_file(file: &[u8], is_compared: fn(&Part<'_>) -> bool) -> Contents {
     let mut reader = Reader::open(Box::new(file)).expect(VALID);
     let mut all = Contents::new();
     while let Some(record) = reader.next_record().expect(VALID) {
@@ -64,7 +64,12 @@ pub(crate) fn contents_of_file(file: &[u8]) -> Contents {
             continue;
         };
         let mut parts = vec![format!("{:?}, expires: {}", key.kind, key.expires_at_ms.is_some())];
-        reader.value(&mut |part| parts.push(text(part))).expect(VALID);
+        let mut add = |part: Part<'_>| {
+            if is_compared(&part) {
+                parts.push(text(part));
+            }
+        };
+        reader.value(&mut add).expect(VALID);
         if matches!(key.kind, Kind::Set | Kind::Hash) {
             parts.sort_unstable();
         }
