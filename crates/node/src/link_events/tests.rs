@@ -104,6 +104,19 @@ fn a_new_link_gets_the_announcement_again() {
     assert!(peer.has_output(&announcement));
 }
 
+/// A peer ignores announcements until it is founded.
+#[test]
+fn a_peer_gets_the_announcement_again_after_a_step_of_its_founding() {
+    let (mut host, conn) = with_leader();
+    let Host { node, now, .. } = &mut host;
+    let hello = node.cluster.hello(&node.cx, (node.cx.me, Purpose::Main), *now);
+    let link = node.cx.links.get_mut(conn).expect("the link is open");
+    link.hello = Some(Hello { from: PEER, ..hello });
+    node.cx.peers.map.get_mut(&PEER).expect("the peer was added").announcement_sent = 7;
+    node.cluster.on_founding(&mut node.cx, conn, &[], *now).expect("a founded node reads no body");
+    assert_eq!(node.cx.peers.map.get(&PEER).map(|peer| peer.announcement_sent), Some(0));
+}
+
 /// A node with a peer that is linked and leads all shards.
 fn with_leader() -> (Host, ConnId) {
     let (mut host, conn) = Host::with_peer();

@@ -283,3 +283,23 @@ impl Shards {
         lead.is_delayed = now < delay.until;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use crate::testing::Host;
+
+    /// Otherwise each snapshot is replaced by the next one before it has arrived.
+    #[test]
+    fn a_snapshot_is_sent_at_full_speed_once_the_next_one_is_due() {
+        let mut host = Host::start(None, BTreeMap::new());
+        for _ in 0..100 {
+            host.ask(&format!("SET key {}", "x".repeat(1_000)));
+        }
+        let node = &mut host.node;
+        assert_eq!(node.shards.sending_rate(&node.cx), node.cx.options.snapshot_bytes_per_second);
+        node.cx.options.snapshot_log_bytes = 90_000;
+        assert_eq!(node.shards.sending_rate(&node.cx), u64::MAX);
+    }
+}
