@@ -91,9 +91,11 @@ impl ShardState {
         if keyspace.records_commands() || self.documents.is_some() {
             return self.write_recorded(scope, args, hash, out);
         }
-        if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set())
-            && scope.owned.has_key(slot, key)
-        {
+        if let (Some(slot), Some([key, value])) = (scope.slot, args.plain_set()) {
+            if !scope.owned.has_key(slot, key) {
+                std::hint::cold_path();
+                return self.write_without_events(scope, args, out);
+            }
             let hash = hash.unwrap_or_else(|| keyspace.hasher().hash(key));
             keyspace.set_hashed(keyspace.table(slot, 0), hash, key, value, None);
             encode::ok(out);

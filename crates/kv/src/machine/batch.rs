@@ -1,6 +1,8 @@
 //! Applies a batch: checks each command against its origin's session (P7) and against slot
 //! ownership, and executes the commands that pass.
 
+use std::hint::cold_path;
+
 use flotilla_resp::encode;
 use flotilla_shard::Slot;
 
@@ -151,14 +153,26 @@ impl Execution<'_> {
         out: &mut Vec<u8>,
     ) -> Outcome {
         let start = out.len();
+        // Without the hints, the compiler takes a `SET` behind so many guards for rare, and stops
+        // inlining its steps.
         match self.session.position(command.seq) {
-            Position::Void => return Outcome::Void,
-            Position::Recorded(reply) => out.extend_from_slice(reply),
+            Position::Void => {
+                cold_path();
+                return Outcome::Void;
+            }
+            Position::Recorded(reply) => {
+                cold_path();
+                out.extend_from_slice(reply);
+            }
             Position::New(place) => {
                 let (slot, generation) = (command.slot, command.generation);
                 let scope = scope_of(self.ownership, slot, generation, self.clock_ms);
-                let Some(scope) = scope else { return Outcome::NotOwner };
+                let Some(scope) = scope else {
+                    cold_path();
+                    return Outcome::NotOwner;
+                };
                 if self.is_reply_cache_full(command) {
+                    cold_path();
                     // Long replies of short commands must not fill the memory of every replica.
                     encode::error(out, REPLY_CACHE_FULL);
                 } else {
