@@ -21,7 +21,7 @@ use crate::{FoundingRecord, Membership};
 /// | 1 | collections, databases, the cluster map itself, and nodes that join and leave |
 /// | 2 | scripts that carry their user's rules, run as jobs and are undone at a limit |
 /// | 3 | scripts that can be killed |
-/// | 4 | shards that refuse to write a key of another shard |
+/// | 4 | shards that refuse to write a key of another shard, and archives with users and settings |
 pub const FEATURE_LEVEL: u8 = 4;
 
 /// The metadata that all nodes of a cluster agree on. A new field requires a higher feature level.

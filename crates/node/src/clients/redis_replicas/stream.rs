@@ -109,6 +109,7 @@ impl Stream {
         }
         self.has_news |= self.archive != archive;
         self.archive = archive;
+        // The shards drop the effects before the acknowledged position, so only the reader moves it.
         let is_passed = |it: &mut Position| progress_of(self.server, it) <= progress;
         while let Some(position) = self.spooled.pop_front_if(is_passed) {
             let last_change = last_change.clone().or(self.acknowledged.0.last_change.take());
@@ -126,7 +127,9 @@ impl Stream {
         let has_read = |(shard, end): (&u32, &u64)| {
             self.pagers.get(&ShardId(*shard)).is_some_and(|it| it.cursor.is_behind_entry(*end))
         };
+        // A step with a part of its effects would differ from the same step at another node.
         let tick = self.next.take_if(|tick| tick.ends.iter().all(has_read))?;
+        assert!(tick.id > self.tick, "a stream passes each tick once, and in order");
         for (shard, end) in &tick.ends {
             self.merge.admit(ShardId(*shard), *end);
         }
@@ -145,6 +148,7 @@ impl Stream {
             Some(_) => self.skipped.saturating_sub(self.offset).min(len),
             None => len * u64::from(tick.id <= self.skipped),
         };
+        // A reader that continues would apply these effects twice.
         out.bytes.drain(..known as usize);
         (self.tick, self.offset) = (tick.id, self.offset + len);
         self.unacknowledged.truncate(POSITIONS_MAX - 1);

@@ -71,6 +71,7 @@ impl Ticker {
         };
         match std::mem::take(&mut self.phase) {
             Phase::Polling { began, began_ms, awaited } => {
+                // A silent shard may have acknowledged writes that the tick lacks.
                 let complete_ms = if awaited.is_empty() { began_ms } else { 0 };
                 let spans = std::mem::take(&mut self.spans);
                 // A time from before the clock was set back would later pass for a recent one.
@@ -79,6 +80,7 @@ impl Ticker {
                 }
                 let settings = unrecorded_settings(cx, readers);
                 let poll = Poll { spans, complete_ms, quiet_ms: self.quiet_ms, settings };
+                assert!(!poll.spans.contains_key(&META.0), "a tick names the ends of data shards");
                 self.due_at = began + ROUND_EVERY;
                 if self.needs_tick(&poll, (meta, readers), now) {
                     self.idle_at = now + IDLE_EVERY;
@@ -115,6 +117,7 @@ impl Ticker {
             self.due_at = if self.due_at == Time::NEVER { now } else { self.due_at };
             return;
         }
+        // The answer to an earlier round may lack writes from before the start of this one.
         let is_of_round = self.asked.remove(&reply.shard) == Some(true);
         let Some(span) = bulk.and_then(from_json::<Option<Span>>) else { return };
         self.spans.extend(span.map(|span| (reply.shard.0, span)));

@@ -163,6 +163,7 @@ impl Transfer {
         let is_passing = matches!(reply.kind, ReplyKind::Refused | ReplyKind::Uncertain);
         match to {
             _ if matches!(self.phase, Phase::Lost(_)) => {}
+            // The shard lacks the effects or the copy. Another try would get the same error.
             _ if reply.is_error() && !is_passing => {
                 let text = String::from_utf8_lossy(split_code(reply.bytes).1.trim_ascii());
                 self.phase = Phase::Lost(format!("shard {}: {text}", reply.shard));
@@ -298,6 +299,7 @@ impl Transfer {
             Effects::Backlogs(Some(stream)) => stream.bytes(),
             _ => 0,
         };
+        // A step is sent whole, so one that has no room now would never be sent.
         if waiting as u64 > self.feed.bytes_max.min(io.cx.budget.for_feeds()) {
             self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
         }
@@ -338,7 +340,10 @@ impl Transfer {
         }
         while matches!(self.phase, Phase::Streaming) && io.client.unsent() < UNSENT_BYTES_MAX {
             let step = match &mut self.effects {
-                Effects::Backlogs(Some(stream)) => stream.step(),
+                Effects::Backlogs(Some(stream)) => {
+                    assert!(self.copy.is_none(), "the stream follows the whole file");
+                    stream.step()
+                }
                 Effects::Feeds(stream) => Some(stream.step(self.feed.server, documents, io.now())),
                 _ => None,
             };
