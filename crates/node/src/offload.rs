@@ -5,6 +5,7 @@
 //! that it needs, and runs the same code as the event loop would.
 
 use flotilla_kv::snapshot::DetachedPart;
+use flotilla_lua::Interrupt;
 use flotilla_shard::ShardId;
 
 use crate::clients::connection::Conversion;
@@ -39,10 +40,19 @@ impl Job {
 
     /// Whether the job may run until a client kills it. Other jobs should not wait for such a job.
     pub fn is_killable(&self) -> bool {
+        self.interrupt().is_some()
+    }
+
+    /// Whether the job's script was told to stop.
+    pub fn is_killed(&self) -> bool {
+        self.interrupt().is_some_and(Interrupt::is_raised)
+    }
+
+    fn interrupt(&self) -> Option<&Interrupt> {
         match &self.0 {
-            Work::Table(job) => job.is_trial(),
-            Work::Computation(job) => job.is_killable(),
-            Work::Load(..) | Work::Conversion(..) => false,
+            Work::Table(job) => job.interrupt(),
+            Work::Computation(job) => job.interrupt(),
+            Work::Load(..) | Work::Conversion(..) => None,
         }
     }
 }

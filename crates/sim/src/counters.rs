@@ -267,6 +267,10 @@ counters! {
     lagging_replies_checked,
     /// Tables that were compared with a replay of their backlog.
     backlogs_replayed,
+    /// Replies to kills that were sent while a script ran.
+    kills_checked,
+    /// Calls with a trial that ended while some session watched keys.
+    trials_beside_watches,
     /// Entries that a follower committed before its leader.
     early_commits,
     /// Writes to a log that began before the previous one was durable.
@@ -308,6 +312,8 @@ impl Counters {
             lagging_replies_checked: self.lagging_replies_checked,
             backlogs_replayed: self.backlogs_replayed,
             entries_loaded_to_send: self.entries_loaded_to_send,
+            kills_checked: self.kills_checked,
+            trials_beside_watches: self.trials_beside_watches,
             key_events_checked: self.key_events_checked,
             ..Self::default()
         }

@@ -27,7 +27,13 @@ const STAGED: [(Fault, u64); 8] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 85] = [
+const FLOORS: [(&str, u64); 91] = [
+    ("read_indexes_checked", 800_000),
+    ("replies_checked", 800_000),
+    ("idle_replies_checked", 19_000),
+    ("lagging_replies_checked", 400),
+    ("backlogs_replayed", 33_000),
+    ("entries_loaded_to_send", 39_000),
     ("early_commits", 40_000),
     ("overlapping_writes", 60_000),
     ("crashes_in_overlap", 50),

@@ -40,6 +40,13 @@ impl<T> Queue<T> {
         self.heap.push(Scheduled { at, sequence: self.sequence, place });
     }
 
+    /// All scheduled events in no order, each with a number that no other event has had.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
+        self.heap
+            .iter()
+            .filter_map(|it| Some((it.sequence, self.slab[it.place as usize].as_ref()?)))
+    }
+
     /// Removes the next event and returns it with its time, unless it is later than `until`.
     pub(crate) fn pop_until(&mut self, until: Micros) -> Option<(Micros, T)> {
         if self.heap.peek()?.at > until {

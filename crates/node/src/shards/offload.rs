@@ -8,6 +8,7 @@
 
 use flotilla_kv::machine::{Answers, Verdict};
 use flotilla_kv::{AwaitedKey, Machine, SlotSet};
+use flotilla_lua::Interrupt;
 use flotilla_raft::Entry;
 use flotilla_shard::ShardId;
 
@@ -88,8 +89,12 @@ impl TableJob {
         }
     }
 
-    pub(crate) fn is_trial(&self) -> bool {
-        matches!(self.task, Task::Trial(..))
+    /// The means to stop the job, which only a trial has.
+    pub(crate) fn interrupt(&self) -> Option<&Interrupt> {
+        match &self.task {
+            Task::Trial(trial, _) => Some(&trial.interrupt),
+            Task::Apply { .. } | Task::Read(_) => None,
+        }
     }
 }
 

@@ -1,14 +1,16 @@
 //! The operator who lowers `busy-reply-threshold` and kills scripts, at any node (P34).
 //!
-//! The other clients' checkers show that a killed script, or a command with the reply `BUSY`, has
-//! no effect.
+//! Each reply must fit the scripts that have really run since the kill was sent. The other clients'
+//! checkers show that a killed script, or a command with the reply `BUSY`, has no effect.
 
 use flotilla_node::PortKind;
+use flotilla_resp::Value;
 
 use super::poller::{Poller, Received};
 use crate::clock::{MILLI, Micros};
 use crate::cluster::Cluster;
 use crate::features::Feature;
+use crate::mixed::replies::code;
 use crate::network::{Party, Piece};
 
 /// The usual time between two steps of the operator, and the longest time of a trial.
@@ -25,7 +27,16 @@ const COMMANDS: [&str; 5] = [
 /// The operator.
 #[derive(Debug)]
 pub(crate) struct Killer {
-    pub(super) poller: Poller<()>,
+    pub(super) poller: Poller<Sent>,
+}
+
+/// A command that awaits its reply.
+#[derive(Debug)]
+pub(super) struct Sent {
+    command: &'static str,
+    at: Micros,
+    /// The scripts that a client could kill at that moment.
+    scripts: Vec<u64>,
 }
 
 impl Killer {
@@ -46,16 +57,47 @@ impl Killer {
         cluster.trial_micros = cluster.random.below(PACE);
         let machine = cluster.random.position(cluster.machines.len());
         if self.poller.connect(cluster, machine, PortKind::Plain) {
-            let command = (*cluster.random.pick(&COMMANDS)).to_owned();
-            self.poller.send(cluster, [(command, ())]);
+            let command = *cluster.random.pick(&COMMANDS);
+            let scripts =
+                if cluster.is_upgraded() { cluster.running_scripts() } else { Vec::new() };
+            let sent = Sent { command, at: cluster.now, scripts };
+            self.poller.send(cluster, [(command.to_owned(), sent)]);
         }
     }
 
     /// Takes a reply, and now and then goes to another node.
     pub(super) fn receive(&mut self, cluster: &mut Cluster, id: u64, piece: Piece) {
         self.poller.receive(id, piece);
-        if matches!(self.poller.take(), Some(Received::Reply(..))) && cluster.random.chance(20) {
+        let Some(Received::Reply(sent, reply)) = self.poller.take() else { return };
+        cluster.counters.kills_checked += u64::from(sent.is_kill() && !sent.scripts.is_empty());
+        if !sent.allows(cluster, &reply) {
+            cluster.fail(format!("the operator gets {reply:?} for {sent:?}"));
+        }
+        if cluster.random.chance(20) {
             self.poller.hang_up(cluster);
+        }
+    }
+}
+
+impl Sent {
+    fn is_kill(&self) -> bool {
+        self.command.ends_with("KILL")
+    }
+
+    fn allows(&self, cluster: &Cluster, reply: &Value) -> bool {
+        let is_calm = cluster.is_calm_at(self.at);
+        match reply.as_error().map(code) {
+            None if !self.is_kill() => true,
+            // These replies say that a script has run.
+            None | Some("BUSY" | "UNKILLABLE") => cluster.may_be_busy(self.at),
+            Some("NOTBUSY") => {
+                let still_running = cluster.running_scripts();
+                !is_calm || !self.scripts.iter().any(|script| still_running.contains(script))
+            }
+            Some("UNCERTAIN" | "CLUSTERDOWN" | "UNAVAILABLE" | "LOADING" | "MISCONF") => !is_calm,
+            Some("NOAUTH") => cluster.config.features.has(Feature::Password),
+            // An old program lacks functions.
+            Some(_) => cluster.config.old_percent > 0,
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::event::ClientEvent;
 use crate::family::RACES;
 use crate::features::Feature;
-use crate::mixed::call::Call;
+use crate::mixed::call::{Call, Item};
 use crate::mixed::composer::{Composer, Role, timeout_ms};
 use crate::mixed::replies::canonical;
 use crate::network::{Link, Party, Piece};
@@ -370,6 +370,12 @@ impl Sessions {
         first.replies.push(reply);
         let is_complete = |it: &mut Pending| it.replies.len() == it.call.replies();
         let Some(pending) = waiting.pop_front_if(is_complete) else { return Ok(()) };
+        if cluster.config.features.has(Feature::Kills)
+            && pending.call.items().iter().any(Item::is_long)
+        {
+            let is_watched = self.all.iter().any(|session| session.connection.watch.is_some());
+            cluster.counters.trials_beside_watches += u64::from(is_watched);
+        }
         let has_failed = pending.replies.iter().any(|reply| reply.as_error().is_some());
         self.judge_replies(cluster, at, id, &pending).map_err(|wrong| {
             let replies = brief(&Value::Array(pending.replies.clone()));

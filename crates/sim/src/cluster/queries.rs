@@ -5,11 +5,23 @@ use flotilla_raft::{Raft, Term};
 use flotilla_shard::{FEATURE_LEVEL, META, Membership, NodeId, ShardId};
 
 use super::Cluster;
+use crate::event::{ClusterEvent, Event};
 use crate::random::Random;
 
 impl Cluster {
     pub(crate) fn node_at(&self, at: usize) -> Option<&Node> {
         self.machines[at].process.as_ref().map(|process| &process.node)
+    }
+
+    /// Identifies the jobs that run a script which a client could kill now.
+    pub(crate) fn running_scripts(&self) -> Vec<u64> {
+        let running = self.queue.iter().filter(|(_, event)| match event {
+            Event::Cluster(ClusterEvent::JobDone { job, .. }) => {
+                job.is_killable() && !job.is_killed()
+            }
+            _ => false,
+        });
+        running.map(|(number, _)| number).collect()
     }
 
     pub(crate) fn id_of(&self, at: usize) -> NodeId {

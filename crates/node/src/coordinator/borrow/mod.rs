@@ -99,8 +99,8 @@ impl ComputationJob {
         );
     }
 
-    pub(crate) fn is_killable(&self) -> bool {
-        self.interrupt.is_some()
+    pub(crate) fn interrupt(&self) -> Option<&Interrupt> {
+        self.interrupt.as_ref()
     }
 }
 

@@ -73,7 +73,7 @@ pub(crate) struct TrialRun {
     place: u64,
     level: u8,
     instructions: u64,
-    interrupt: Interrupt,
+    pub(crate) interrupt: Interrupt,
 }
 
 impl Trials {
