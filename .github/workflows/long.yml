@@ -22,6 +22,9 @@ jobs:
           - api
           - optimized
           - seeds
+          - sweeps
+          - threads
+          - models
           - long_soak
           - long_lua
           - long_models
