@@ -261,7 +261,11 @@ fn errors(messages: &[Value]) -> Vec<((String, usize), String)> {
     let mut errors = Vec::new();
     for message in messages.iter().filter(|message| message["message"]["level"] == "error") {
         let words = message["message"]["message"].as_str().unwrap_or_default();
-        for span in message["message"]["spans"].as_array().into_iter().flatten() {
+        for mut span in message["message"]["spans"].as_array().into_iter().flatten() {
+            // An error within a macro belongs to the macro's call.
+            while span["expansion"].is_object() {
+                span = &span["expansion"]["span"];
+            }
             let file = span["file_name"].as_str().unwrap_or_default().to_owned();
             let line = span["line_start"].as_u64().unwrap_or_default();
             errors.push(((file, line as usize), words.to_owned()));
@@ -330,6 +334,15 @@ mod tests {
         let at = SOURCE.find(old).expect("the text is there");
         let (file, span) = ("src/lib.rs".to_owned(), at..at + old.len());
         Edit { id, file, span, replacement: new.to_owned() }
+    }
+
+    #[test]
+    fn error_within_a_macro_has_the_place_of_its_call() {
+        let call = serde_json::json!({"file_name": "a.rs", "line_start": 7, "expansion": null});
+        let message = serde_json::json!({"message": {"level": "error", "message": "no", "spans": [
+            {"file_name": "macros.rs", "line_start": 58, "expansion": {"span": call}}
+        ]}});
+        assert_eq!(errors(&[message]), [(("a.rs".to_owned(), 7), "no".to_owned())]);
     }
 
     #[test]
