@@ -32,19 +32,21 @@ fn answered(machine: &mut Machine, level: u8, epoch: u64, positions: &[u64]) -> 
     answers.iter().filter(|it| !answers.reply(it).is_empty()).map(|it| it.seq).collect()
 }
 
+fn restored(snapshot: &[u8]) -> Machine {
+    let mut restorer = Restorer::new(1);
+    restorer.chunk(snapshot).expect("a machine wrote the snapshot");
+    restorer.finish().expect("the snapshot is complete")
+}
+
 #[test]
 fn a_closed_epoch_stays_closed_in_a_snapshot() {
     let mut original = machine();
     assert_eq!(answered(&mut original, LEVEL, 1, &[1, 2, 3, 4]), [1, 2]);
     original.start_snapshot();
-    let mut restorer = Restorer::new(1);
-    let mut is_complete = false;
-    while !is_complete {
-        let mut chunk = Vec::new();
-        is_complete = original.walk_snapshot(4_096, &mut chunk).complete;
-        restorer.chunk(&chunk).expect("a machine wrote the chunk");
-    }
-    for mut machine in [original, restorer.finish().expect("the snapshot is complete")] {
+    let mut snapshot = Vec::new();
+    while !original.walk_snapshot(4_096, &mut snapshot).complete {}
+    let fixture = include_bytes!("../../../tests/fixtures/closed-epoch-of-level-4.snap");
+    for mut machine in [original, restored(&snapshot), restored(fixture)] {
         assert!(answered(&mut machine, LEVEL, 1, &[5]).is_empty());
         assert_eq!(answered(&mut machine, LEVEL, 2, &[3, 4, 5]), [3, 4, 5]);
     }
