@@ -420,3 +420,15 @@ fn new_leader_waits_for_nobody_while_leases_are_off() {
     leader.hear(2, term, matched(1));
     assert!(leader.raft.has_commit_of_term());
 }
+
+#[test]
+fn new_leader_commits_as_soon_as_the_last_voter_answers_in_its_term() {
+    let mut leader = replica(LEASE);
+    leader.raft.enable_read_leases();
+    let term = leader.lead();
+    leader.written();
+    leader.hear(2, term, matched(1));
+    assert!(!leader.raft.has_commit_of_term());
+    leader.hear(3, term, matched(0));
+    assert!(leader.raft.has_commit_of_term());
+}

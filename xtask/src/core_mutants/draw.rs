@@ -45,6 +45,7 @@ const AREAS: [Area; 5] = [
             ("raft/distant", &[]),
             ("raft/random", &[]),
             ("node/flotilla_node", &["leased_reads::", "dialogues::leases"]),
+            ("sim/flotilla_sim", &["round_trips::"]),
         ],
     },
     Area {
@@ -202,7 +203,7 @@ fn candidates(count: usize, options: &Options) -> anyhow::Result<Vec<Vec<Mutant>
 
 /// The arguments of cargo that build the areas' tests, and no others.
 fn build_of_tests() -> String {
-    let mut words = vec!["test", "--no-run", "--lib"];
+    let mut words = vec!["test", "--no-run", "--lib", "--package", "flotilla-sim"];
     words.extend(PACKAGES.iter().flat_map(|package| ["--package", package]));
     for (name, _) in AREAS.iter().flat_map(|area| area.tests) {
         let (_, target) = name.split_once('/').expect("a name has its crate's folder");

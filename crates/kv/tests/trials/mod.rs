@@ -91,6 +91,15 @@ fn the_scripts_of_a_transaction_share_one_budget() {
     assert_eq!(shard.decide(place, &verdict), ":1 :1 ");
 }
 
+#[test]
+fn a_verdict_has_the_seed_of_the_next_entry_and_twice_the_work_of_its_trial() {
+    let mut shard = Shard::whole();
+    let place = shard.suspend(&[long_call("for i = 1, 1e6 do end")]);
+    let Verdict::Run { seed, instructions } = shard.trial(place) else { panic!("the script ends") };
+    assert_eq!(seed, shard.machines[0].applied_index() + 1);
+    assert!((2_900_000..3_100_000).contains(&instructions), "{instructions}");
+}
+
 /// The snapshot has [`CAPRICIOUS`], suspended in entry 1.
 #[test]
 fn the_snapshot_and_the_verdicts_of_level_3_replay() {

@@ -196,6 +196,23 @@ mod tests {
     }
 
     #[test]
+    fn a_trial_is_reported_once_holds_its_leader_and_ends_with_its_node() {
+        let mut host = host();
+        let held = |host: &Host| {
+            host.node.shards.replicas.values().find(|it| it.leads_long_script()).map(|it| it.shard)
+        };
+        assert_eq!(held(&host), None);
+        host.ask_args(&["EVAL", LONG, "1", "a"]);
+        begin_trial(&mut host);
+        let shard = held(&host).expect("a shard tries the script");
+        assert!(!host.node.shards.advance_trial(&mut host.node.cx, shard, host.now));
+        let job = host.jobs.remove(0);
+        assert!(!job.is_killed());
+        drop(host);
+        assert!(job.is_killed());
+    }
+
+    #[test]
     fn a_long_script_and_its_pipeline_outlast_the_request_timeout() {
         let flushing = format!("redis.call('FLUSHALL') {LONG}");
         for call in [

@@ -200,6 +200,49 @@ mod tests {
     use flotilla_kv::{ArgsBuf, ChunkHead, ChunkWriter, EntryWriter, Origin, TABLE_VERSION};
 
     use super::*;
+    use crate::testing::Host;
+
+    const SHARD: ShardId = ShardId(1);
+
+    /// A node that holds the lease of [`SHARD`], which has the key `c`.
+    fn holder() -> Host {
+        let mut host = Host::start(None, <_>::default());
+        host.wait(100_000);
+        host.ask("FLOTILLA CHANGE SET reads lease");
+        host.wait(1_000_000);
+        assert!(is_leased(&host));
+        host
+    }
+
+    fn is_leased(host: &Host) -> bool {
+        let args = ArgsBuf::from_slices(&[b"LLEN", b"c"]);
+        let read = (resolve(args.as_args()).expect("a known command"), args.as_args());
+        let place = (SHARD, flotilla_shard::slot_of(b"c").0);
+        host.node.shards.read_by_lease(&host.node.cx, place, read, &mut Vec::new()).is_some()
+    }
+
+    #[test]
+    fn a_peers_warning_leaves_the_queues_of_its_shard_to_the_leader() {
+        let mut host = holder();
+        host.node.shards.on_waking(|shard| shard != SHARD, host.now.time);
+        assert!(is_leased(&host));
+        host.node.shards.on_waking(|shard| shard == SHARD, host.now.time);
+        assert!(!is_leased(&host));
+    }
+
+    #[test]
+    fn a_holder_that_is_far_behind_leaves_all_reads_to_the_leader() {
+        let mut host = holder();
+        for _ in 0..UNAPPLIED_MAX + 2 {
+            host.ask("INCR {c}other");
+        }
+        let end = host.node.shards.replicas.get(SHARD).expect("it exists").applied;
+        for behind in UNAPPLIED_MAX..=UNAPPLIED_MAX + 2 {
+            let replica = host.node.shards.replicas.get_mut(SHARD).expect("it exists");
+            replica.applied = Index(end.0 - behind);
+            assert_eq!(is_leased(&host), behind == UNAPPLIED_MAX);
+        }
+    }
 
     #[test]
     fn an_unapplied_command_without_keys_may_change_any_key() {

@@ -11,6 +11,7 @@
 //! | `wait MS` | time passes, and the node wakes only at its deadlines |
 //! | `show all`, `show counts`, `show nothing`, `show VERB…` | selects the requests to show |
 //! | `show … mute`, `show … ~TEXT` | shows no replies, or only their lines with this text |
+//! | `clock MS` | the wall clock is this far ahead from now on |
 //! | `stall SHARD MS` | the shard applies nothing for this time |
 //! | `hold`, `job`, `release` | jobs wait; the first one runs; all run again |
 //! | `force BRANCH TIMES [after=N]`, `shrink LIMIT…` | as the simulator does |
@@ -81,6 +82,7 @@ impl Dialogue {
                 let until = host.now.time + 1_000 * command.parsed::<u64>(1)?;
                 replica.ok_or("no such shard")?.deferred_until = Some(until);
             }
+            "clock" => host.wall_ahead_ms = command.parsed(0)?,
             "hold" => host.holds_jobs = true,
             "release" => host.holds_jobs = false,
             "job" if host.jobs.is_empty() => return Ok("no job waits".to_owned()),

@@ -138,3 +138,33 @@ fn late_stop_spares_a_backlog_that_a_new_reader_has_opened() {
     keyspace.stop_backlog(5);
     assert!(keyspace.feeds().is_none());
 }
+
+#[test]
+fn removal_is_recorded_only_for_a_key_of_this_shard() {
+    for (owned, is_recorded) in [(SlotSet::all(), true), (&SlotSet::new(), false)] {
+        let mut keyspace = Keyspace::new(1);
+        keyspace.open_feed(Lease { owned, ..lease(b"a", 100) }, 100);
+        keyspace.feed_removal(keyspace.table(flotilla_shard::slot_of(b"k"), 0), b"k");
+        assert_eq!(keyspace.feeds().is_some_and(|feeds| feeds.len() > 0), is_recorded);
+    }
+}
+
+#[test]
+fn only_the_expired_fields_that_are_removed_are_recorded() {
+    for (now_ms, at_most, recorded) in [(199, 9, 0), (200, 9, 3), (200, 2, 2)] {
+        let mut state = crate::ShardState::new(1);
+        state.set_level(flotilla_shard::FEATURE_LEVEL);
+        for line in ["HSET h a 1 b 1 c 1 d 1", "HPEXPIREAT h 200 FIELDS 3 a b c"] {
+            let args =
+                ArgsBuf::from_slices(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+            let scope = crate::exclusive::scope_of(args.as_args(), 100);
+            state.write(&scope, args.as_args(), &mut Vec::new());
+        }
+        let keyspace = &mut state.keyspace;
+        keyspace.open_feed(lease(b"a", 100), 100);
+        let table = keyspace.table(flotilla_shard::slot_of(b"h"), 0);
+        keyspace.feed_expired_fields((table, b"h"), now_ms, at_most);
+        let items = &keyspace.feeds().expect("a feed is open").items;
+        assert_eq!(items.windows(4).filter(|word| word == b"HDEL").count(), recorded);
+    }
+}

@@ -210,3 +210,55 @@ fn others_in(words: Args<'_>) -> Vec<ShardId> {
     let numbers = words.get(1).unwrap_or_default().as_chunks().0.iter();
     numbers.map(|number| ShardId(u32::from_le_bytes(*number))).filter(|it| *it != META).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_kv::feed::push_item;
+
+    use super::*;
+
+    /// A merge of shards 1 and 2, whose copies have ended.
+    fn merge() -> Merge {
+        let places = [1, 2].map(|it| (ShardId(it), Place { has_begun: true, ..Place::default() }));
+        Merge::new(Default::default(), places.into_iter())
+    }
+
+    /// Adds a unit that deletes a key, and ends with this item.
+    fn add(merge: &mut Merge, shard: u32, key: &str, end: Tag, words: &[&[u8]]) {
+        let mut bytes = Vec::new();
+        push_item(Tag::Command, 0, &[b"DEL", key.as_bytes()], &mut bytes);
+        push_item(end, 0, words, &mut bytes);
+        merge.push(ShardId(shard), &bytes);
+        merge.admit(ShardId(shard), u64::MAX);
+    }
+
+    /// The keys of the units that enter the stream.
+    fn drained(merge: &mut Merge) -> String {
+        let mut out = Output::new(Some(flotilla_kv::Server::Redis8));
+        merge.drain(&mut out);
+        out.bytes.into_iter().filter(u8::is_ascii_lowercase).map(char::from).collect()
+    }
+
+    #[test]
+    fn passed_units_are_freed_once_they_fill_half_of_their_buffer() {
+        let mut merge = merge();
+        add(&mut merge, 1, "a", Tag::End, &[b""]);
+        let unit_bytes = merge.bytes();
+        for _ in 0..9 {
+            assert_eq!(drained(&mut merge), "a");
+            add(&mut merge, 1, "a", Tag::End, &[b""]);
+            assert_eq!(merge.shards[&ShardId(1)].bytes.len(), unit_bytes);
+        }
+    }
+
+    #[test]
+    fn a_transaction_waits_for_the_writes_before_its_last_prepare() {
+        let mut merge = merge();
+        add(&mut merge, 2, "a", Tag::Prepared, &[b"1"]);
+        add(&mut merge, 2, "b", Tag::Committed, &[b"2", b""]);
+        add(&mut merge, 2, "c", Tag::Prepared, &[b"1"]);
+        add(&mut merge, 2, "e", Tag::Finished, &[b"1"]);
+        add(&mut merge, 1, "d", Tag::Committed, &[b"1", &2_u32.to_le_bytes()]);
+        assert_eq!(drained(&mut merge), "abcde");
+    }
+}

@@ -228,3 +228,23 @@ impl Stream {
 pub(super) fn progress_of(server: Option<Server>, position: &Position) -> u64 {
     if server.is_some() { position.offset } else { position.tick }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_positions_have_a_limit_and_include_the_newest() {
+        let mut stream = Stream::new("reader", Reader::default(), None, 0);
+        let last = POSITIONS_MAX as u64 + 9;
+        for id in 1..=2 * last {
+            stream.next = Some(Tick { id, ..Tick::default() });
+            stream.step().expect("the tick waits for no shard");
+            stream.on_ack(Ack { spooled: Some(last), ..Ack::default() });
+        }
+        for (waiting, newest) in [(stream.spooled, last), (stream.unacknowledged, 2 * last)] {
+            assert_eq!(waiting.len(), POSITIONS_MAX);
+            assert_eq!(waiting.back().map(|position| position.tick), Some(newest));
+        }
+    }
+}

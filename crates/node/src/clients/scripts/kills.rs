@@ -173,3 +173,6 @@ fn unreached_node(cx: &Context, shards: &Shards) -> Option<NodeId> {
     let mut unlinked = cx.peers.map.keys().copied().filter(|node| !cx.peers.is_linked(*node));
     unlinked.find(|node| leads(*node) || cx.is_heard_by_any(*node))
 }
+
+#[cfg(test)]
+mod tests;
