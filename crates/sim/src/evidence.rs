@@ -27,7 +27,9 @@ const STAGED: [(Fault, u64); 8] = [
 const UNDECIDED_ONE_OF: u64 = 10;
 
 /// The floors of counters per thousand long runs: a third of the usual count, rounded down.
-const FLOORS: [(&str, u64); 91] = [
+const FLOORS: [(&str, u64); 93] = [
+    ("kills_checked", 900),
+    ("trials_beside_watches", 1_300),
     ("read_indexes_checked", 800_000),
     ("replies_checked", 800_000),
     ("idle_replies_checked", 19_000),

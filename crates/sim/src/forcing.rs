@@ -56,6 +56,10 @@ impl Forcing {
         if forcing.branches.iter().any(|it| it.0 == Branch::OrphanRecovered) {
             forcing.limits.push(Limit::RecoveryMicros);
         }
+        // Otherwise hardly any value is large enough to stay in its shard during such a call.
+        if forcing.branches.iter().any(|it| it.0 == Branch::CallIsExclusive) {
+            forcing.limits.push(Limit::FetchedBytes);
+        }
         if forcing.limits.contains(&Limit::LongReplyBytes) {
             forcing.branches.push((Branch::ReplyPostponed, 300));
         }

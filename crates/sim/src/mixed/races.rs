@@ -32,6 +32,10 @@ pub(super) fn draw(features: Features, random: &mut Random) -> (&'static str, Ve
     names.extend(GENERIC.split(' ').filter(|_| random.chance(25)));
     names.extend(features.has(Feature::Expiry).then_some(["pexpire"; 3]).into_iter().flatten());
     names.extend(features.has(Feature::Flushes).then_some("flushdb"));
+    // A script that lists keys is an exclusive call, which renames a large value in its shard.
+    if features.has(Feature::Scripts) && names.contains(&"dbsize") {
+        names.extend(["rename", "copy"]);
+    }
     let entry = |name| DRAWN.iter().find(|it| it.spec.name == name).expect("sessions draw it");
     (group, names.into_iter().map(entry).filter(|it| is_enabled(it.spec, features)).collect())
 }
