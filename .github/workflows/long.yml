@@ -22,7 +22,7 @@ jobs:
           - api
           - optimized
           - seeds
-          - sweeps
+          - largest
           - threads
           - models
           - long_soak
