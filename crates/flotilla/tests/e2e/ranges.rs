@@ -84,7 +84,7 @@ fn run_refuses_more_nodes_than_a_cluster_may_have() {
     assert!(!node.wait().success() && node.printed().contains("at most 64: name fewer"));
 }
 
-/// Repeats a command until it gets this reply. An error is the output of a first node that has ended.
+/// Repeats a command until it gets this reply. If the first node ends, its output is the error.
 fn await_reply(
     network: &mut Network,
     address: &str,

@@ -12,13 +12,15 @@ use super::costs::{check_costs, quiet_world};
 use super::delays::run_delays;
 use crate::check::locks::locked;
 use crate::clock::{MILLI, SECOND};
+use crate::cluster::Loss;
 use crate::families::family_with;
-use crate::family::{IDLE, LOCKS, PLANNING};
+use crate::family::{IDLE, LOCKS, LOST_SEED, PLANNING};
 use crate::features::Features;
 use crate::layout::local;
 use crate::run::run;
 use crate::scenario::Scenario;
-use crate::wait::{await_leader, await_unlocked};
+use crate::wait::{await_balance, await_leader, await_unlocked};
+use crate::world::World;
 
 #[test]
 fn bytes_between_nodes_do_not_grow_with_a_value_nor_commits_with_the_shards() {
@@ -97,6 +99,25 @@ fn destination_behind_misleading_options_lands_in_its_shard() -> Result<(), Stri
     Ok(())
 }
 
-fn world_of_one_shard() -> Result<crate::world::World, String> {
+fn world_of_one_shard() -> Result<World, String> {
     quiet_world(1, &family_with(LOCKS, 1, Features::NONE), 1)
+}
+
+/// All machines move, and the only seed moves again before the last machine has reached it.
+#[test]
+fn a_stranded_member_returns_after_a_restart_with_the_present_seeds() -> Result<(), String> {
+    let mut config = family_with(LOST_SEED, 1, Features::NONE);
+    config.workload.plain_clients = 0;
+    config.workload.cluster_clients = 0;
+    let world = &mut World::new(1, config, None);
+    world.run_for(SECOND)?;
+    await_balance(world)?;
+    let machines = world.cluster.machines.len();
+    for at in 0..machines {
+        world.cluster.process_ends(at, Loss::Nothing);
+        world.cluster.hosts.rename(at);
+    }
+    world.cluster.power_on(machines - 1);
+    world.cluster.hosts.rename(0);
+    await_balance(world)
 }

@@ -109,7 +109,7 @@ impl Stream {
         }
         self.has_news |= self.archive != archive;
         self.archive = archive;
-        // The shards drop the effects before the acknowledged position, so only the reader moves it.
+        // Shards drop the effects before the acknowledged position, so only the reader moves it.
         let is_passed = |it: &mut Position| progress_of(self.server, it) <= progress;
         while let Some(position) = self.spooled.pop_front_if(is_passed) {
             let last_change = last_change.clone().or(self.acknowledged.0.last_change.take());

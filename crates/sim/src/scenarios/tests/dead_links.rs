@@ -4,14 +4,9 @@ use flotilla_shard::ShardId;
 
 use super::world_of_one_shard;
 use crate::clock::{MILLI, SECOND};
-use crate::cluster::Loss;
-use crate::families::family_with;
-use crate::family::LOST_SEED;
 use crate::faults::network::reset_link;
-use crate::features::Features;
 use crate::scenarios::conversation::Conversation;
-use crate::wait::{await_balance, await_leader};
-use crate::world::World;
+use crate::wait::await_leader;
 
 #[test]
 fn a_kill_is_uncertain_while_the_leader_is_out_of_reach() -> Result<(), String> {
@@ -53,23 +48,4 @@ fn a_full_peer_stops_writes_only_until_its_link_closes() -> Result<(), String> {
     reset_link(&mut world.cluster, leader, full);
     world.run_for(20 * MILLI)?;
     writer.ask(world, &[&["SET", "a", "1"]]).map(drop)
-}
-
-/// All machines move, and the only seed moves again before the last machine has reached it.
-#[test]
-fn a_stranded_member_returns_after_a_restart_with_the_present_seeds() -> Result<(), String> {
-    let mut config = family_with(LOST_SEED, 1, Features::NONE);
-    config.workload.plain_clients = 0;
-    config.workload.cluster_clients = 0;
-    let world = &mut World::new(1, config, None);
-    world.run_for(SECOND)?;
-    await_balance(world)?;
-    let machines = world.cluster.machines.len();
-    for at in 0..machines {
-        world.cluster.process_ends(at, Loss::Nothing);
-        world.cluster.hosts.rename(at);
-    }
-    world.cluster.power_on(machines - 1);
-    world.cluster.hosts.rename(0);
-    await_balance(world)
 }
