@@ -58,7 +58,8 @@ fn live_through(network: &mut Network, root: &Path, flag: &str, end: u32) -> Res
 #[ignore = "needs root, ip and redis-cli"]
 fn redis_server_works_or_advises_with_any_number_in_a_start_setting_in_namespaces() {
     let mut network = Network::new("start");
-    let rows = SETTINGS.iter().filter(|row| row.scope == SettingScope::Start);
+    // In `bind` a number is an address, at which the client would not look for the node.
+    let rows = SETTINGS.iter().filter(|row| row.scope == SettingScope::Start && row.name != "bind");
     for (name, end) in rows.flat_map(|row| [0, 1, 65_535, u32::MAX].map(|end| (row.name, end))) {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let mut command = network.command(program());
