@@ -15,6 +15,8 @@ jobs:
       matrix:
         # `.ci/run` fails if one of its long sections is missing here.
         section:
+          - upgrades
+          - costs
           - full_load
           - memory
           - growth
