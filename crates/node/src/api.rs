@@ -13,23 +13,22 @@ use crate::event::Now;
 use crate::node::Node;
 use crate::sharding::ShardingReport;
 use crate::shards::snapshots::on_request::SnapshotAnswer;
-use crate::status::report::Overview;
 use crate::{Options, Process, Status};
 
 impl Node {
     /// This node's view of itself and the cluster.
     pub fn status(&self, now: Now) -> Status {
-        Overview::of(self, now).report()
+        self.overview(now).report()
     }
 
     /// Like [`Status::ready`], and cheaper than the whole status.
     pub fn is_ready(&self, now: Now) -> bool {
-        Overview::of(self, now).is_ready()
+        self.overview(now).is_ready()
     }
 
     /// Whether the node serves clients, with the settings and users of its start in force.
     pub fn has_started(&self, now: Now) -> bool {
-        self.clients.is_configured() && Overview::of(self, now).is_serving()
+        self.clients.is_configured() && self.overview(now).is_serving()
     }
 
     /// Whether the node is a member of a founded cluster.

@@ -9,6 +9,8 @@
 //! 3. It cuts off the reader that lags: a client, or the feed of a Redis replica. That can't be
 //!    undone, so readers may first use a part of the room that the data leaves.
 
+pub(crate) mod overhead;
+
 use std::ops::{Index, IndexMut};
 
 use flotilla_kv::limits::{LONG_REPLY_BYTES_MAX, MAX_REPLY_BYTES};

@@ -5,31 +5,36 @@
 //! borrows the lower ones for a call and knows none above it. A part leaves notifications for
 //! higher parts here, and the node dispatches them after the call.
 
+mod health;
 pub(crate) mod led_slots;
+mod patience;
+mod quorum_checks;
 
 use std::collections::VecDeque;
 
 use flotilla_access::Secrets;
 use flotilla_kv::KeyEvent;
 use flotilla_kv::entry::Origin;
+use flotilla_kv::limits::MAX_REPLY_BYTES;
 use flotilla_raft::{SplitMix64, Time};
 use flotilla_shard::{
     ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, SlotMap,
 };
 
 use self::led_slots::LedSlots;
+use self::patience::Patience;
+use self::quorum_checks::QuorumChecks;
+use crate::boot::{Boot, Durability};
 use crate::budget::Budget;
 use crate::buffer_pool::BufferPool;
 use crate::event::{ConnId, Notice, Now, Output};
 use crate::health::monitor::Monitor;
+use crate::log_line::{LogLevel, LogLine};
 use crate::log_writes::LogWrites;
 use crate::options::Options;
-use crate::patience::Patience;
-use crate::quorum_checks::QuorumChecks;
 use crate::transport::codec::{Announcement, BlockedId, Kill};
 use crate::transport::links::Links;
 use crate::transport::peers::Peers;
-use crate::{Boot, Durability};
 
 /// The state that all parts of a node share.
 #[derive(Debug)]
@@ -149,7 +154,9 @@ impl Context {
     /// Creates the context of a starting node, which is `me` in `layout`.
     pub(crate) fn new(
         boot: &Boot,
-        (layout, me, address): (Layout, NodeId, String),
+        layout: Layout,
+        me: NodeId,
+        address: String,
         origin: Origin,
         log_writes: LogWrites,
         now: Now,
@@ -211,6 +218,16 @@ impl Context {
         self.outputs.push(Output::Notice(notice));
     }
 
+    /// Asks the driver to log a line.
+    pub(crate) fn log(&mut self, line: LogLine) {
+        self.notice(Notice::Log(Box::new(line)));
+    }
+
+    /// Whether debug lines are wanted. Frequent events ask before they build a line.
+    pub(crate) fn logs_details(&self) -> bool {
+        self.options.log_level == LogLevel::Debug
+    }
+
     /// Whether the cluster's feature level has this behaviour.
     #[inline]
     pub(crate) fn has(&self, gate: Gate) -> bool {
@@ -262,6 +279,11 @@ impl Context {
     /// The log bytes that a leader keeps for lagging followers that get no snapshot.
     pub(crate) fn held_bytes_per_shard(&self) -> usize {
         self.options.catch_up_bytes as usize / self.data_shards.len().max(1)
+    }
+
+    /// The longest reply to a read.
+    pub(crate) fn reply_max(&self) -> usize {
+        if self.has(Gate::LargeValues) { self.budget.reply_max() } else { MAX_REPLY_BYTES }
     }
 
     /// The time at which a request that arrives now times out.

@@ -5,9 +5,6 @@
 
 use std::fmt::Display;
 
-use crate::context::Context;
-use crate::event::Notice;
-
 /// One event for the operator's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
@@ -41,18 +38,6 @@ impl LogLine {
     pub fn with(mut self, name: &'static str, value: impl Display) -> Self {
         self.fields.push((name, value.to_string()));
         self
-    }
-}
-
-impl Context {
-    /// Asks the driver to log a line.
-    pub(crate) fn log(&mut self, line: LogLine) {
-        self.notice(Notice::Log(Box::new(line)));
-    }
-
-    /// Whether debug lines are wanted. Frequent events ask before they build a line.
-    pub(crate) fn logs_details(&self) -> bool {
-        self.options.log_level == LogLevel::Debug
     }
 }
 

@@ -20,6 +20,7 @@ use crate::event::{Event, Now, Output, WriteBatch};
 use crate::options::SERVED_BYTES_PER_TURN;
 use crate::shards::Shards;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
+use crate::status::report::Overview;
 
 /// The maximum number of passes in a turn. Further work waits, so that sockets are not starved.
 const PASSES_MAX: usize = 32;
@@ -152,6 +153,12 @@ impl Node {
                 break;
             }
         }
+    }
+
+    /// Returns a read-only view of all parts at `now`.
+    pub(crate) fn overview(&self, now: Now) -> Overview<'_> {
+        let Self { cx, shards, cluster, clients } = self;
+        Overview { cx, shards, cluster, clients, now }
     }
 
     /// Whether another pass has work to do now.

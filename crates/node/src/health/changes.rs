@@ -9,7 +9,7 @@ const UNLOGGED_PERIODS_MAX: u32 = 10;
 
 /// The last verdicts, without their evidence.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(crate) struct Changes {
     logged: String,
     last: String,
     steady_periods: u32,
@@ -18,7 +18,7 @@ pub(super) struct Changes {
 
 impl Changes {
     /// Records the verdict of a period. Returns a line for the log if one is due.
-    pub(super) fn line_for(&mut self, health: &Health) -> Option<String> {
+    pub(crate) fn line_for(&mut self, health: &Health) -> Option<String> {
         let tolerance = match &health.tolerance {
             Some(tolerance) => tolerance.lines.join("; "),
             None => Health::UNKNOWN_TOLERANCE.to_owned(),

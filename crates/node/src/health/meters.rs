@@ -60,10 +60,10 @@ pub enum TcpState {
 
 /// The values of the last periods, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Window<T>(VecDeque<T>);
+pub(crate) struct Window<T>(VecDeque<T>);
 
 impl<T: Copy> Window<T> {
-    pub(super) fn push(&mut self, value: T) {
+    pub(crate) fn push(&mut self, value: T) {
         if self.0.len() == PERIODS {
             self.0.pop_front();
         }
@@ -71,7 +71,7 @@ impl<T: Copy> Window<T> {
     }
 
     /// The value of so many periods before the last one.
-    pub(super) fn ago(&self, periods: usize) -> Option<T> {
+    pub(crate) fn ago(&self, periods: usize) -> Option<T> {
         self.newest_first().nth(periods)
     }
 
@@ -133,36 +133,36 @@ pub(crate) struct LoopMeter {
 }
 
 impl LoopMeter {
-    pub(super) fn note_cpu(&mut self, cpu: u64, is_timer_due: bool) {
+    pub(crate) fn note_cpu(&mut self, cpu: u64, is_timer_due: bool) {
         self.cpu = cpu;
         if !is_timer_due {
             self.cpu_before_due = cpu;
         }
     }
 
-    pub(super) fn on_timer(&mut self, delay: u64) {
+    pub(crate) fn on_timer(&mut self, delay: u64) {
         let wait = delay.saturating_sub(TIMER_SLACK);
         let work = self.cpu.saturating_sub(std::mem::replace(&mut self.cpu_before_due, self.cpu));
         self.waits.add(wait);
         self.pauses.add(wait.saturating_sub(CPU_PARTS * work));
     }
 
-    pub(super) fn end_period(&mut self, now: Time) {
+    pub(crate) fn end_period(&mut self, now: Time) {
         self.waits.end_period();
         self.pauses.end_period();
         self.cpu_at_periods.push((now, self.cpu));
     }
 
-    pub(super) fn wait(&self) -> u64 {
+    pub(crate) fn wait(&self) -> u64 {
         self.waits.usual()
     }
 
-    pub(super) fn pause(&self) -> u64 {
+    pub(crate) fn pause(&self) -> u64 {
         self.pauses.usual()
     }
 
     /// The share of a processor that the loop has used lately.
-    pub(super) fn cpu_percent(&self, now: Time) -> u64 {
+    pub(crate) fn cpu_percent(&self, now: Time) -> u64 {
         let (since, cpu) = self.cpu_at_periods.ago(PERIODS / 2).unwrap_or((now, self.cpu));
         self.cpu.saturating_sub(cpu) * 100 / now.since(since).max(1)
     }
@@ -191,7 +191,7 @@ impl DiskMeter {
     }
 
     /// Begins a probe if one is due, and returns whether it has.
-    pub(super) fn begin_probe(&mut self, now: Time) -> bool {
+    pub(crate) fn begin_probe(&mut self, now: Time) -> bool {
         let is_due = self.open_since().is_none() && now >= self.measured_at + DISK_PROBE_INTERVAL;
         if is_due {
             self.probe_began_at = Some(now);
@@ -199,25 +199,25 @@ impl DiskMeter {
         is_due
     }
 
-    pub(super) fn end_probe(&mut self, now: Time) {
+    pub(crate) fn end_probe(&mut self, now: Time) {
         if let Some(began_at) = self.probe_began_at.take() {
             self.syncs.add(now.since(began_at));
             self.measured_at = self.measured_at.max(began_at);
         }
     }
 
-    pub(super) fn end_period(&mut self) {
+    pub(crate) fn end_period(&mut self) {
         self.syncs.end_period();
     }
 
-    pub(super) fn sync(&self) -> u64 {
+    pub(crate) fn sync(&self) -> u64 {
         // An idle disk has few samples, so its recovery must not wait for a whole window.
         let latest = self.syncs.closed.newest_first().take(IGNORED_PERIODS + 1);
         self.syncs.usual().min(latest.map(|it| it.max).max().unwrap_or(0))
     }
 
     /// The age of a sync that hangs, while no other one ends.
-    pub(super) fn hung_sync(&self, now: Time) -> Option<u64> {
+    pub(crate) fn hung_sync(&self, now: Time) -> Option<u64> {
         Some(now.since(self.open_since()?.max(self.measured_at))).filter(|age| *age >= HUNG_SYNC)
     }
 
@@ -279,7 +279,7 @@ pub(crate) struct LinkMeter {
 impl LinkMeter {
     /// Records the echo of the probe that was sent at `sent_at`. Of the probes that one stall has
     /// held, only the first counts.
-    pub(super) fn on_echo(&mut self, sent_at: Time, now: Time) {
+    pub(crate) fn on_echo(&mut self, sent_at: Time, now: Time) {
         if sent_at >= self.echoed_at {
             let round_trip = now.since(sent_at).max(1);
             self.round_trips.add(round_trip);
@@ -289,20 +289,20 @@ impl LinkMeter {
         }
     }
 
-    pub(super) fn on_tcp(&mut self, state: TcpState, is_main_link: bool, now: Time) {
+    pub(crate) fn on_tcp(&mut self, state: TcpState, is_main_link: bool, now: Time) {
         self.host = Some((now, state));
         if let (TcpState::Answers { sent, lost }, true) = (state, is_main_link) {
             self.packets.push((sent, lost));
         }
     }
 
-    pub(super) fn end_period(&mut self) {
+    pub(crate) fn end_period(&mut self) {
         self.round_trips.end_period();
         self.jitter.end_period();
         self.was_busy.push(std::mem::take(&mut self.received_bytes) >= BUSY_LINK_BYTES);
     }
 
-    pub(super) fn vitals(&self) -> LinkVitals {
+    pub(crate) fn vitals(&self) -> LinkVitals {
         let (periods, mean) = (self.round_trips.closed.newest_first(), self.round_trips.usual());
         let latest = periods.clone().take(IGNORED_PERIODS + 1);
         let loss = self.loss_permille();
@@ -330,7 +330,7 @@ impl LinkMeter {
     }
 
     /// The cause of the peer's silence, which was certain from `certain_at` on.
-    pub(super) fn cause_of_silence(&self, certain_at: Time, now: Time) -> Cause {
+    pub(crate) fn cause_of_silence(&self, certain_at: Time, now: Time) -> Cause {
         match self.host.filter(|(at, _)| now.since(*at) < HOST_AGE_MAX) {
             Some((_, TcpState::Refused)) => Cause::Down,
             Some((_, TcpState::Silent)) => Cause::CutOff,

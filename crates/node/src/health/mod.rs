@@ -3,7 +3,7 @@
 //! | step | file | result |
 //! |---|---|---|
 //! | each node measures its links, its disk and its pauses | [`meters`] | figures that ignore a hiccup |
-//! | the nodes exchange these figures and their replicas' [`progress`] | [`monitor`] | [`vitals`] |
+//! | the nodes exchange these figures and their replicas' progress | [`monitor`] | [`vitals`] |
 //! | a pure function finds the slow nodes and links | [`slowness`] | findings; better leaders |
 //! | a pure function adds the silent nodes and the majorities | [`verdict`], [`tolerance`] | [`Health`] |
 //! | a slow leader hands over, and a cut-off node closes its clients | [`handover`], [`monitor`] | |
@@ -11,16 +11,15 @@
 //!
 //! Health decides only who leads and where clients connect. Safety never depends on it.
 
-mod changes;
-mod handover;
+pub(crate) mod changes;
+pub(crate) mod handover;
 pub(crate) mod meters;
 pub(crate) mod monitor;
-mod progress;
-mod slowness;
+pub(crate) mod slowness;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tolerance;
-mod verdict;
+pub(crate) mod verdict;
 pub(crate) mod vitals;
 
 use std::fmt::Display;
@@ -130,7 +129,7 @@ impl Finding {
     }
 
     /// Whether the finding is about a node or one of its links.
-    fn concerns(&self, node: NodeId) -> bool {
+    pub(crate) fn concerns(&self, node: NodeId) -> bool {
         self.node == node.0 || self.peer == Some(node.0)
     }
 

@@ -34,15 +34,15 @@ const SICKER: u64 = 3;
 
 /// A link by the reports of its ends.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Link {
+pub(crate) struct Link {
     baseline: u64,
     round_trip: u64,
-    pub(super) loss_permille: u64,
+    pub(crate) loss_permille: u64,
 }
 
 impl Link {
     /// Returns `None` unless the nodes hear each other, as far as they have reported.
-    pub(super) fn between(reports: &Reports<'_>, one: NodeId, other: NodeId) -> Option<Self> {
+    pub(crate) fn between(reports: &Reports<'_>, one: NodeId, other: NodeId) -> Option<Self> {
         let near = reports.get(&one)?;
         let there = near.links.get(&other)?;
         let (far, back) = match reports.get(&other) {
@@ -80,7 +80,7 @@ impl Link {
 }
 
 /// Finds the starved nodes, the slow disks and the slow links.
-pub(super) fn find(reports: &Reports<'_>) -> Vec<Finding> {
+pub(crate) fn find(reports: &Reports<'_>) -> Vec<Finding> {
     let mut findings = slow_links(reports);
     let fastest = reports.values().map(|it| it.sync).filter(|sync| *sync > 0).min().unwrap_or(0);
     for (&node, vitals) in reports {
@@ -121,16 +121,16 @@ fn slow_links(reports: &Reports<'_>) -> Vec<Finding> {
 }
 
 /// Compares the voters of one shard as leaders.
-pub(super) struct Voters<'a> {
-    pub(super) nodes: &'a [NodeId],
-    pub(super) reports: &'a Reports<'a>,
+pub(crate) struct Voters<'a> {
+    pub(crate) nodes: &'a [NodeId],
+    pub(crate) reports: &'a Reports<'a>,
     /// The slow nodes and links.
-    pub(super) findings: &'a [Finding],
+    pub(crate) findings: &'a [Finding],
 }
 
 impl Voters<'_> {
     /// Whether writes would be much faster under `rival` than under `leader`.
-    pub(super) fn is_better(&self, rival: NodeId, leader: NodeId) -> bool {
+    pub(crate) fn is_better(&self, rival: NodeId, leader: NodeId) -> bool {
         let is_alike = self.causes(rival).any(|cause| self.causes(leader).any(|it| it == cause));
         let times = self.write_time(leader, rival).zip(self.write_time(rival, leader));
         let factor = if is_alike { SICKER } else { 1 };

@@ -12,29 +12,29 @@ use super::{
 };
 
 /// All that one node knows about the cluster's health.
-pub(super) struct Observations<'a> {
-    pub(super) me: NodeId,
-    pub(super) members: &'a Membership,
+pub(crate) struct Observations<'a> {
+    pub(crate) me: NodeId,
+    pub(crate) members: &'a Membership,
     /// The reports of this node and of the peers that it hears.
-    pub(super) reports: Reports<'a>,
+    pub(crate) reports: Reports<'a>,
     /// The peers that this node does not hear.
-    pub(super) silent: BTreeMap<NodeId, Silence>,
+    pub(crate) silent: BTreeMap<NodeId, Silence>,
     /// The leaders that this node hears.
-    pub(super) leaders: BTreeMap<ShardId, NodeId>,
+    pub(crate) leaders: BTreeMap<ShardId, NodeId>,
     /// The slow nodes and the slow or dead links of the last seconds.
-    pub(super) lasting: &'a [Finding],
+    pub(crate) lasting: &'a [Finding],
 }
 
 /// A peer's silence.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Silence {
-    pub(super) cause: Cause,
-    pub(super) micros: u64,
+pub(crate) struct Silence {
+    pub(crate) cause: Cause,
+    pub(crate) micros: u64,
 }
 
 impl Observations<'_> {
     /// Returns the verdict.
-    pub(super) fn verdict(&self) -> Health {
+    pub(crate) fn verdict(&self) -> Health {
         let is_cut_off = self.is_cut_off();
         let findings = self.findings(is_cut_off);
         let is_known = |node| self.reports.contains_key(&node) || self.is_gone(node);
@@ -208,7 +208,7 @@ impl Silence {
 }
 
 /// Finds the links that are dead although some node hears both ends.
-pub(super) fn dead_links(reports: &Reports<'_>, members: &Membership) -> Vec<Finding> {
+pub(crate) fn dead_links(reports: &Reports<'_>, members: &Membership) -> Vec<Finding> {
     let is_heard = |node: &NodeId| reports.values().any(|it| it.links.contains_key(node));
     let misses = |one, other| reports.get(one).is_some_and(|it| !it.links.contains_key(other));
     let heard: Vec<NodeId> = members.node_ids().filter(is_heard).collect();
@@ -220,6 +220,6 @@ pub(super) fn dead_links(reports: &Reports<'_>, members: &Membership) -> Vec<Fin
 }
 
 /// The finding that two nodes run, and at least one does not hear the other.
-pub(super) fn dead_link(one: NodeId, other: NodeId) -> Finding {
+pub(crate) fn dead_link(one: NodeId, other: NodeId) -> Finding {
     Finding::of_link(one.min(other), one.max(other), Cause::CutOff, "both nodes run")
 }

@@ -25,9 +25,9 @@ use flotilla_kv::command::{Flag, Spec};
 use flotilla_raft::{ReplicaId, Time};
 use flotilla_shard::{Gate, NodeId, ShardId};
 
+use crate::budget::overhead::Overhead;
 use crate::context::Context;
 use crate::event::{DiskSpace, MemoryUse, Notice, Now};
-use crate::memory::Overhead;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::small_map::SmallMap;

@@ -12,6 +12,7 @@ pub(crate) mod leased_reads;
 pub(crate) mod max_memory;
 pub(crate) mod offload;
 pub(crate) mod peer_messages;
+mod progress;
 pub(crate) mod raft_driver;
 pub(crate) mod read_index;
 pub(crate) mod repair;
@@ -20,6 +21,7 @@ pub(crate) mod replicas;
 pub(crate) mod replies;
 pub(crate) mod retired;
 mod round_trips;
+mod slow_leader;
 pub(crate) mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,7 @@ use crate::shards::leader::clock::Clock;
 use crate::shards::leader::idle_entry::next_idle_check;
 use crate::shards::leader::preferred::Handbacks;
 use crate::shards::leader_table::Leaders;
+use crate::shards::progress::Progress;
 use crate::shards::raft_driver::APPLIED_PER_TURN;
 use crate::shards::replica::{Member, Replica, node_in};
 use crate::shards::replicas::Replicas;
@@ -103,6 +106,8 @@ pub(crate) struct Shards {
     pub(crate) snapshots: Snapshots,
     pub(crate) catch_up: CatchUp,
     snapshot_pace: SnapshotPace,
+    /// The replicas' recent counters, for the health report.
+    pub(crate) progress: Progress,
     pub(crate) loading: Loading,
 
     /// The disk and memory capacity of this node and its peers.
@@ -151,6 +156,7 @@ impl Shards {
             snapshots: Snapshots::default(),
             catch_up: CatchUp::default(),
             snapshot_pace: SnapshotPace::default(),
+            progress: Progress::default(),
             loading: Loading::default(),
             growth: Growth::default(),
             cache: Cache::default(),

@@ -1,6 +1,7 @@
 //! A node's status of itself and the cluster: for INFO, CLUSTER, `flotilla status`.
 
 pub(crate) mod figures;
+mod health;
 pub(crate) mod inspect;
 pub(crate) mod readers;
 pub(crate) mod report;

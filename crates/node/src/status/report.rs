@@ -8,7 +8,6 @@ use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::event::Now;
-use crate::node::Node;
 use crate::shards::Shards;
 use crate::shards::offload::TableFigures;
 use crate::shards::replica::{Replica, State};
@@ -35,13 +34,7 @@ pub(crate) struct Overview<'a> {
     pub(crate) now: Now,
 }
 
-impl<'a> Overview<'a> {
-    /// Returns the view of a node at `now`.
-    pub(crate) fn of(node: &'a Node, now: Now) -> Self {
-        let Node { cx, shards, cluster, clients } = node;
-        Self { cx, shards, cluster, clients, now }
-    }
-
+impl Overview<'_> {
     /// Returns the reply of `FLOTILLA STATUS`.
     pub(crate) fn report(&self) -> Status {
         let now = self.now;

@@ -35,8 +35,9 @@ impl Rig {
     pub(super) fn new() -> Self {
         let (boot, now) = (first_boot(2, FEATURE_LEVEL), Now { time: Time(1), wall_ms: 1 });
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
-        let identity = (boot.layout.clone(), boot.me, String::new());
-        let mut cx = Context::new(&boot, identity, origin, LogWrites::new(vec![], vec![]), now);
+        let layout = boot.layout.clone();
+        let writes = LogWrites::new(vec![], vec![]);
+        let mut cx = Context::new(&boot, layout, boot.me, String::new(), origin, writes, now);
         let owner = |slot| Some(ShardId(if slot == slot_of(b"a") { 1 } else { 2 }));
         cx.map = Some(SlotMap::from_owners(1, owner));
         (cx.data_shards, cx.level) = (vec![ShardId(1), ShardId(2)], FEATURE_LEVEL);

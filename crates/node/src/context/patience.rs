@@ -5,14 +5,11 @@
 //! value, they count a silent peer as alive, and neither resend nor fail requests. A peer whose
 //! connection closes is still dead at once. Only liveness depends on this.
 
-use flotilla_kv::limits::MAX_REPLY_BYTES;
 use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, NodeId};
 
 use crate::context::Context;
-use crate::event::Now;
-use crate::node::Node;
 use crate::transport::codec::Control;
 
 /// A shorter value needs no patience.
@@ -20,8 +17,6 @@ const LONG_BYTES: usize = 14 << 20;
 /// A slow machine gets through this many bytes in a microsecond, with all copies and the disk.
 const BYTES_PER_MICRO: usize = 16;
 const MICROS_MAX: u64 = 10_000_000;
-/// The usual time after which a leader with a slow disk hands over, microseconds.
-const STALL_MICROS: u64 = 1_000_000;
 
 /// The silence that a node bears from its peers.
 #[derive(Debug, Default)]
@@ -29,9 +24,9 @@ pub(crate) struct Patience {
     micros: u64,
     until: Time,
     /// The part of `micros` that the Raft cores know.
-    granted: u64,
+    pub(crate) granted: u64,
     /// Whether the next turn only announces, and whether the last one has.
-    announces: bool,
+    pub(crate) announces: bool,
     pub(crate) has_skipped_turn: bool,
 }
 
@@ -73,46 +68,9 @@ impl Context {
         }
     }
 
-    /// The longest reply to a read.
-    pub(crate) fn reply_max(&self) -> usize {
-        if self.has(Gate::LargeValues) { self.budget.reply_max() } else { MAX_REPLY_BYTES }
-    }
-
     /// Whether a long turn would explain a peer's silence.
     pub(crate) fn may_be_busy(&self, node: NodeId, now: Time) -> bool {
         let peer = self.peers.map.get(&node).filter(|peer| peer.link.is_some());
         peer.is_some_and(|peer| now.since(peer.heard_at) < self.patience.micros(now))
-    }
-}
-
-impl Node {
-    /// Sends a new announcement ahead of the long turn. Returns whether that ends this turn.
-    #[inline]
-    pub(crate) fn announce_long_turns(&mut self, now: Now) -> bool {
-        let patience = &mut self.cx.patience;
-        let skips = std::mem::take(&mut patience.announces) && !patience.has_skipped_turn;
-        patience.has_skipped_turn = skips;
-        if skips {
-            self.shards.flush_peers(&mut self.cx, now);
-        }
-        skips
-    }
-
-    /// Puts off the timeouts that a long turn would cause. Runs before all timers.
-    pub(crate) fn be_patient(&mut self, now: Now) {
-        let Self { cx, shards, clients, .. } = self;
-        let micros = cx.patience.micros(now.time);
-        if std::mem::replace(&mut cx.patience.granted, micros) != micros {
-            let timeout = cx.options.beyond_election_micros(STALL_MICROS) + micros;
-            shards.replicas.values_mut().for_each(|it| it.raft.set_stall_timeout(timeout));
-        }
-        if micros > 0 {
-            clients.be_patient(cx, now.time);
-            for node in cx.linked_nodes() {
-                if cx.may_be_busy(node, now.time) {
-                    shards.on_partial_packet(cx, node, now);
-                }
-            }
-        }
     }
 }

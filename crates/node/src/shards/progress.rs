@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use flotilla_raft::{FollowerState, Index, Term, Time};
 use flotilla_shard::ShardId;
 
-use super::meters::Window;
-use super::vitals::{LeadVitals, Unfit, Vitals};
-use crate::shards::Shards;
-use crate::shards::replica::Replica;
-use crate::status::report::Overview;
+use super::replica::Replica;
+use super::replicas::Replicas;
+use crate::context::Context;
+use crate::health::meters::Window;
+use crate::health::vitals::{LeadVitals, Unfit, Vitals};
 
 /// A replica is behind if it lacks an entry that was committed this many periods ago.
 const BEHIND_PERIODS: usize = 7;
@@ -18,7 +18,7 @@ const RATE_PERIODS: usize = 2;
 
 /// The counters of each replica at the ends of the last periods.
 #[derive(Debug, Default)]
-pub(super) struct Progress(BTreeMap<ShardId, Window<Counters>>);
+pub(crate) struct Progress(BTreeMap<ShardId, Window<Counters>>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Counters {
@@ -32,9 +32,9 @@ struct Counters {
 }
 
 impl Progress {
-    pub(super) fn end_period(&mut self, shards: &Shards, now: Time) {
-        self.0.retain(|shard, _| shards.replicas.get(*shard).is_some());
-        for replica in shards.replicas.values() {
+    pub(crate) fn end_period(&mut self, replicas: &Replicas, now: Time) {
+        self.0.retain(|shard, _| replicas.get(*shard).is_some());
+        for replica in replicas.values() {
             self.0.entry(replica.shard).or_default().push(Counters {
                 at: now,
                 term: replica.raft.term(),
@@ -47,19 +47,16 @@ impl Progress {
     }
 
     /// Adds the replicas' part to a node's report.
-    pub(super) fn describe(&self, node: Overview<'_>, vitals: &mut Vitals) {
-        let Overview { cx, shards, cluster, .. } = node;
+    pub(crate) fn describe(&self, cx: &Context, replicas: &Replicas, vitals: &mut Vitals) {
         for shard in cx.members.votes_of(cx.me) {
-            let unfit = match shards.replicas.get(shard) {
+            let unfit = match replicas.get(shard) {
                 Some(replica) if replica.is_halted() => Unfit::Halted,
                 Some(replica) if replica.is_loaded() && !self.applies_late(replica) => continue,
                 _ => Unfit::CatchingUp,
             };
             vitals.unfit.insert(shard, unfit);
         }
-        let lost = cluster.pending_replicas(cx, shards).map(|(shard, _)| (shard, Unfit::Lost));
-        vitals.unfit.extend(lost);
-        for replica in shards.replicas.values() {
+        for replica in replicas.values() {
             let reads = self.rate(replica.shard, |it| it.reads);
             vitals.reads.extend((reads > 0).then_some((replica.shard, reads)));
             if replica.lead.is_some() {

@@ -1,0 +1,101 @@
+//! Starts a node: validates its parameters against the state on disk, and builds its parts.
+
+use flotilla_kv::entry::Origin;
+use flotilla_shard::{FoundingRecord, MemberState, StorageId};
+
+use crate::boot::{Boot, BootError};
+use crate::clients::Clients;
+use crate::clients::users::Acl;
+use crate::cluster::Cluster;
+use crate::cluster::founding::{Founding, NodeState, Start};
+use crate::context::Context;
+use crate::event::Now;
+use crate::log_writes::LogWrites;
+use crate::node::Node;
+use crate::shards::Shards;
+
+impl Node {
+    /// Starts a node.
+    pub fn new(boot: Boot, now: Now) -> Result<Self, BootError> {
+        let missing = || BootError::Refused(format!("node {} is not in the layout", boot.me));
+        let address = boot.layout.address(boot.me).ok_or_else(missing)?.to_owned();
+        let mut state = state_of(&boot, &address).map_err(BootError::Refused)?;
+        if state.members().is_some_and(|it| it.state_of(state.me) == MemberState::Left) {
+            return Err(BootError::Left(state.me));
+        }
+        let is_new = boot.node_state.is_none();
+        let (unused, found) = (is_new || state.clears, boot.shards.keys().chain(boot.lost.keys()));
+        state.clears = false;
+        let removed = found.copied().filter(|_| unused).collect();
+        // Once the disk has agreed to a layout, node numbers follow that layout.
+        if state.proposed.is_none() {
+            state.me = boot.me;
+        }
+        let me = state.me;
+        state.incarnation += 1;
+        let origin =
+            Origin { node: me.0, incarnation: state.incarnation, nonce: boot.nonce, lane: 0 };
+        state.mark_lost_replicas(&boot);
+        let has_moved = state.announce(&address);
+        let log_writes = LogWrites::new(state.encode(), removed);
+        let layout = state.layout_in_force(&boot.layout).clone();
+        if !state.founded && layout.address(me) != Some(&state.address) {
+            let reason = format!("node {me} of the requested list is not {}", state.address);
+            return Err(BootError::Refused(reason));
+        }
+        let start = Start::of(&boot.options, &address);
+        let founding = Founding::new(&boot.layout, me, state, boot.options.known_level).at(start);
+        let access = Acl::new(boot.options.password, boot.secrets.clone())
+            .with_first_users(boot.options.startup.users.clone());
+        let cx = Context::new(&boot, layout, me, address, origin, log_writes, now);
+        let mut node = Self {
+            cluster: Cluster::new(founding, &boot, has_moved, now.time),
+            shards: Shards::new(boot, !unused, now),
+            clients: Clients::new(&cx, access),
+            cx,
+        };
+        let Self { cx, shards, clients, .. } = &mut node;
+        clients.apply_first_settings(cx, shards, now).map_err(BootError::Refused)?;
+        if let Some(record) = node.cluster.founding.record().cloned() {
+            node.join(record, now);
+        }
+        node.dispatch_notifications(now);
+        Ok(node)
+    }
+}
+
+/// Whether a node may change its address: its cluster is founded, and the node uses seeds or a list
+/// of the same shape. With any other list the directory is most likely the wrong one.
+fn may_move(state: &NodeState, boot: &Boot) -> bool {
+    let fits = |record: &FoundingRecord| record.layout.shards == boot.layout.shards;
+    state.record().is_some_and(|record| boot.options.serve.is_some() || fits(record))
+}
+
+/// Returns the node state on disk, or an error if this node must not use that state.
+fn state_of(boot: &Boot, address: &str) -> Result<NodeState, String> {
+    let mut state = match &boot.node_state {
+        Some(bytes) => {
+            NodeState::decode(bytes, boot.options.known_level).map_err(|error| error.to_string())?
+        }
+        // A disk without node state counts as blank; its shards are discarded.
+        None => NodeState::new(StorageId(boot.storage_id), boot.me, address.to_owned()),
+    };
+    let is_new = boot.node_state.is_none();
+    state.forgot |= is_new && boot.has_past();
+    state.check_sole_replicas(boot)?;
+    if boot.incomplete && !is_new && !state.founded {
+        return Err("the log has lost what this node agreed to while the cluster was founded: \
+                    empty its data directory and start it again"
+            .to_string());
+    }
+    if state.proposed.is_none() {
+        address.clone_into(&mut state.address);
+    } else if state.address != address && !may_move(&state, boot) {
+        return Err(format!(
+            "the data directory belongs to node {} at {}, and this is {address}: start it with a \
+             directory of its own",
+            state.me, state.address
+        ));
+    }
+    Ok(state)
+}
