@@ -174,7 +174,7 @@ impl Budget {
     }
 
     /// Each of these: unread replies, long requests that arrive, and tracked keys.
-    pub(crate) fn for_readers(&self) -> u64 {
+    pub(crate) fn readers_share(&self) -> u64 {
         self.for_readers
     }
 
@@ -190,7 +190,7 @@ impl Budget {
     }
 
     /// The feeds and backlogs. A full cache still has room for a long value in one.
-    pub(crate) fn for_feeds(&self) -> u64 {
+    pub(crate) fn feeds_share(&self) -> u64 {
         self.for_readers + self.headroom.max(BYTES_MIN)
     }
 

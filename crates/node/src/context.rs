@@ -5,9 +5,9 @@
 //! borrows the lower ones for a call and knows none above it. A part leaves notifications for
 //! higher parts here, and the node dispatches them after the call.
 
+mod grace_period;
 mod health;
 pub(crate) mod led_slots;
-mod patience;
 mod quorum_checks;
 
 use std::collections::VecDeque;
@@ -21,8 +21,8 @@ use flotilla_shard::{
     ClusterMap, FoundingRecord, Gate, Layout, Membership, NodeId, ShardId, SlotMap,
 };
 
+use self::grace_period::GracePeriod;
 use self::led_slots::LedSlots;
-use self::patience::Patience;
 use self::quorum_checks::QuorumChecks;
 use crate::boot::{Boot, Durability};
 use crate::budget::Budget;
@@ -115,7 +115,7 @@ pub(crate) struct Context {
     pub(crate) budget: Budget,
     /// The option `max_pending_bytes`, before the budget has lowered it.
     pub(crate) pending_bytes_at_start: usize,
-    pub(crate) patience: Patience,
+    pub(crate) grace_period: GracePeriod,
     /// Reusable buffers for commands and outgoing bytes.
     pub(crate) pool: BufferPool,
     /// The state of the jitter's generator.
@@ -205,7 +205,7 @@ impl Context {
             pool: BufferPool::default(),
             budget: Budget::default(),
             pending_bytes_at_start: boot.options.max_pending_bytes,
-            patience: Patience::default(),
+            grace_period: GracePeriod::default(),
             random: SplitMix64::new(boot.seed),
             outputs: Vec::new(),
             notifications: Notifications::default(),

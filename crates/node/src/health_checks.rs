@@ -10,8 +10,8 @@
 
 use crate::clients::documents::Freshness;
 use crate::event::Now;
+use crate::health::assessment::dead_links;
 use crate::health::monitor::TICK_MICROS;
-use crate::health::verdict::dead_links;
 use crate::health::{HealthState, slowness};
 use crate::log_line::{LogLine, LogTopic};
 use crate::node::Node;
@@ -75,7 +75,7 @@ impl Node {
         }
     }
 
-    /// Renews this node's report, and sends it if it is due or has news for the verdict.
+    /// Renews this node's report, and sends it if it is due or has news for the assessment.
     fn send_report(&mut self, is_due: bool, now: Now) {
         let new = self.overview(now).vitals();
         let old = &self.cx.health.own;
@@ -99,8 +99,10 @@ impl Node {
         let serves = self.overview(now).serves_a_key();
         let Self { cx, clients, .. } = self;
         cx.health.unserved_micros = count(cx.health.unserved_micros, serves);
-        cx.health.lonely_micros = count(cx.health.lonely_micros, cx.hears_a_majority(now.time));
-        let is_cut_off = cx.health.lonely_micros >= Some(cx.timeouts(CUT_OFF_TIMEOUTS))
+        cx.health.without_majority_micros =
+            count(cx.health.without_majority_micros, cx.hears_a_majority(now.time));
+        let is_cut_off = cx.health.without_majority_micros
+            >= Some(cx.election_timeouts_micros(CUT_OFF_TIMEOUTS))
             && clients.documents().freshness() == Freshness::CutOff;
         if is_cut_off && !cx.is_cut_off {
             let text = "this node reaches no majority: closing its clients, so that they use \

@@ -270,7 +270,7 @@ impl Node {
                 }
                 cx.queue_control(node, &Control::StopSeen);
             }
-            (Control::LongTurns(micros), Some(_)) => cx.patience.extend(micros, now.time),
+            (Control::LongTurns(micros), Some(_)) => cx.grace_period.extend(micros, now.time),
             (Control::Waking(shard), Some(_)) => shards.on_waking(|it| it == shard, now.time),
             (Control::StopSeen, Some(node)) => cluster.on_stop_seen(node),
             (Control::Found(groups), Some(node)) => {

@@ -10,9 +10,9 @@ impl Node {
     /// Sends a new announcement ahead of the long turn. Returns whether that ends this turn.
     #[inline]
     pub(crate) fn announce_long_turns(&mut self, now: Now) -> bool {
-        let patience = &mut self.cx.patience;
-        let skips = std::mem::take(&mut patience.announces) && !patience.has_skipped_turn;
-        patience.has_skipped_turn = skips;
+        let grace_period = &mut self.cx.grace_period;
+        let skips = std::mem::take(&mut grace_period.announces) && !grace_period.has_skipped_turn;
+        grace_period.has_skipped_turn = skips;
         if skips {
             self.shards.flush_peers(&mut self.cx, now);
         }
@@ -20,15 +20,15 @@ impl Node {
     }
 
     /// Puts off the timeouts that a long turn would cause. Runs before all timers.
-    pub(crate) fn be_patient(&mut self, now: Now) {
+    pub(crate) fn apply_grace_period(&mut self, now: Now) {
         let Self { cx, shards, clients, .. } = self;
-        let micros = cx.patience.micros(now.time);
-        if std::mem::replace(&mut cx.patience.granted, micros) != micros {
+        let micros = cx.grace_period.micros(now.time);
+        if std::mem::replace(&mut cx.grace_period.granted, micros) != micros {
             let timeout = cx.options.beyond_election_micros(STALL_MICROS) + micros;
             shards.replicas.values_mut().for_each(|it| it.raft.set_stall_timeout(timeout));
         }
         if micros > 0 {
-            clients.be_patient(cx, now.time);
+            clients.extend_request_timeouts(cx, now.time);
             for node in cx.linked_nodes() {
                 if cx.may_be_busy(node, now.time) {
                     shards.on_partial_packet(cx, node, now);

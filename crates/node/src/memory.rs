@@ -41,8 +41,8 @@ impl Node {
         let tables = shards.tables_memory() + memory.others.tables;
         let known = tables + used.total() + memory.others.buffers;
         let measured = Overhead { bytes: memory.used_bytes.saturating_sub(known), tables };
-        let is_noisy =
-            cx.patience.lasts(now.time) || shards.replicas.values().any(Replica::is_offloaded);
+        let is_noisy = cx.grace_period.is_active(now.time)
+            || shards.replicas.values().any(Replica::is_offloaded);
         let follow = |old: Overhead| {
             let old = Overhead { bytes: old.bytes.min(memory.used_bytes), ..old };
             old.follow(measured, memory.max_bytes, is_noisy)

@@ -82,9 +82,9 @@ pub struct Options {
     /// The largest request, bytes.
     pub max_request_bytes: usize,
     /// The longest request that the free memory has room for, bytes. The node keeps this current.
-    pub request_room_bytes: usize,
+    pub affordable_request_bytes: usize,
     /// The longest string that `SETRANGE` and `SETBIT` have room for; the node lowers it likewise.
-    pub padding_room_bytes: usize,
+    pub affordable_padding_bytes: usize,
     /// The maximum number of uncompleted commands per shard and origin; beyond, clients wait.
     pub max_pending_commands: usize,
     /// The maximum bytes of uncompleted requests per shard and origin; beyond, clients wait.
@@ -181,7 +181,7 @@ pub struct Serve {
 impl Options {
     /// The longest argument and the longest request at present, bytes.
     pub(crate) fn size_limits(&self, level: u8) -> (usize, usize) {
-        let room = if Gate::LargeValues.is_open(level) { self.request_room_bytes } else { 0 };
+        let room = if Gate::LargeValues.is_open(level) { self.affordable_request_bytes } else { 0 };
         (
             self.max_value_bytes.min(room.max(VALUE_BYTES_MAX)),
             self.max_request_bytes.min(room.max(REQUEST_BYTES_MAX)),
@@ -226,8 +226,8 @@ impl Default for Options {
             max_script_instructions: flotilla_kv::limits::LONG_INSTRUCTIONS_MAX,
             max_value_bytes: LARGE_VALUE_BYTES_MAX,
             max_request_bytes: LARGE_WRITE_BYTES_MAX,
-            request_room_bytes: usize::MAX,
-            padding_room_bytes: usize::MAX,
+            affordable_request_bytes: usize::MAX,
+            affordable_padding_bytes: usize::MAX,
             max_pending_commands: 4_096,
             max_pending_bytes: 64 << 20,
             max_unread_bytes: 64 << 20,

@@ -14,7 +14,7 @@ impl Node {
         }
         let replicas = shards.replicas.summary();
         let work = if shards.freeing
-            || cx.patience.has_skipped_turn
+            || cx.grace_period.has_skipped_turn
             || self.has_work()
             || replicas.has_backlog
         {
@@ -51,7 +51,7 @@ impl Node {
 
     /// Runs all timers that are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
-        self.be_patient(now);
+        self.apply_grace_period(now);
         let Self { cx, shards, .. } = self;
         for shard in shards.replicas.shards_of(|it| it.due <= now.time) {
             shards.step(cx, shard, Input::Wake, now);

@@ -22,18 +22,18 @@ impl Clients {
 
     pub(crate) fn spend_budget(&mut self, cx: &mut Context, shards: &mut Shards) {
         let (budget, queues) = (cx.budget, cx.data_shards.len().clamp(1, 8));
-        let for_readers = budget.for_readers() as usize;
+        let for_readers = budget.readers_share() as usize;
         cx.options.max_pending_bytes =
             cx.pending_bytes_at_start.min(budget.in_flight() as usize / queues);
-        cx.options.request_room_bytes = budget.request_max();
-        cx.options.padding_room_bytes = budget.padding_max();
+        cx.options.affordable_request_bytes = budget.request_max();
+        cx.options.affordable_padding_bytes = budget.padding_max();
         self.scripts.shrink_cache(budget.quarter() as usize);
         self.tracking.set_bytes_max(for_readers);
         self.connections.limit_long_requests(for_readers);
         if budget.is_exceeded() {
             self.connections.release_long_buffers();
         }
-        if budget.used[Buffer::Feeds] > budget.for_readers() / 2 {
+        if budget.used[Buffer::Feeds] > budget.readers_share() / 2 {
             self.forget_departed_readers(cx, shards);
         }
         if let Some(conn) = self.connections.take_largest_transaction(for_readers) {
@@ -52,8 +52,8 @@ impl Clients {
     }
 
     /// Gives the requests to busy leaders more time.
-    pub(crate) fn be_patient(&mut self, cx: &Context, now: Time) {
-        self.requests.be_patient(cx, now);
+    pub(crate) fn extend_request_timeouts(&mut self, cx: &Context, now: Time) {
+        self.requests.extend_request_timeouts(cx, now);
     }
 
     /// Sends postponed reads again, as far as their replies have room.

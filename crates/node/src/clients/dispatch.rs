@@ -106,7 +106,7 @@ impl Clients {
             self.tracking.on_command(&mut caller.client, spec);
             let stale = (!is_current).then_some(&mut self.documents);
             let start = match check_node(cx, stale, &mut caller, spec) {
-                Verdict::Run
+                NodeCheck::Run
                     if is_current
                         && cx.has_read_leases == Some(true)
                         && read_by_lease(cx, shards, &mut self.stats, &mut caller, spec)
@@ -114,13 +114,13 @@ impl Clients {
                 {
                     continue;
                 }
-                Verdict::Run if is_current => {
+                NodeCheck::Run if is_current => {
                     fast_path.start(cx, &mut self.requests, &mut caller, spec)
                 }
-                Verdict::Run => None,
-                Verdict::Wait(why) => Some(Start::Wait(why)),
-                Verdict::Rejected => continue,
-                Verdict::WatchEnded => {
+                NodeCheck::Run => None,
+                NodeCheck::Wait(why) => Some(Start::Wait(why)),
+                NodeCheck::Rejected => continue,
+                NodeCheck::WatchEnded => {
                     self.end_watch(cx, conn);
                     return self.run_fast_path(cx, shards, conn, now);
                 }
@@ -240,7 +240,7 @@ impl Clients {
 }
 
 /// The decision on a decoded command.
-enum Verdict {
+enum NodeCheck {
     Run,
     Wait(Wait),
     /// The command has been answered with an error.
@@ -257,34 +257,34 @@ fn check_node(
     stale: Option<&mut DocumentState>,
     caller: &mut Connection<'_>,
     spec: &'static Spec,
-) -> Verdict {
+) -> NodeCheck {
     if caller.is_paused(spec) {
-        return Verdict::Wait(Wait::Pause);
+        return NodeCheck::Wait(Wait::Pause);
     }
     if cx.is_draining && needs_cluster(spec) && !caller.client.has_started(spec) {
         caller.note_refusal();
         caller.client.reject(spec, LEAVING);
-        return Verdict::Rejected;
+        return NodeCheck::Rejected;
     }
     let Some(documents) = stale else {
         let may_write = cx.importer == caller.client.session().importer;
         if !may_write && changes_data(&caller.client, spec) {
             return reject(caller, spec, format!("-{READ_ONLY}\r\n").as_bytes());
         }
-        return Verdict::Run;
+        return NodeCheck::Run;
     };
     match documents.decide(cx, ConnId(caller.client.id()), caller, spec) {
-        Decision::Run => Verdict::Run,
-        Decision::Wait => Verdict::Wait(Wait::Documents),
+        Decision::Run => NodeCheck::Run,
+        Decision::Wait => NodeCheck::Wait(Wait::Documents),
         Decision::Reject(error) => reject(caller, spec, &error),
     }
 }
 
 #[cold]
-fn reject(caller: &mut Caller, spec: &'static Spec, error: &[u8]) -> Verdict {
+fn reject(caller: &mut Caller, spec: &'static Spec, error: &[u8]) -> NodeCheck {
     caller.client.reject(spec, error);
     let ends_watch = spec.route == Route::Exec && caller.client.watch.keys() > 0;
-    if ends_watch { Verdict::WatchEnded } else { Verdict::Rejected }
+    if ends_watch { NodeCheck::WatchEnded } else { NodeCheck::Rejected }
 }
 
 /// The path of a command with one key, and the values that all commands of a pipeline share.

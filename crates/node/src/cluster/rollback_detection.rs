@@ -15,7 +15,7 @@ use flotilla_raft::Time;
 use flotilla_shard::{Gate, NodeId, ShardId};
 
 use crate::cluster::Cluster;
-use crate::cluster::founding::{Founding, Verdict};
+use crate::cluster::founding::{DiskStatus, Founding};
 use crate::context::Context;
 use crate::event::{Notice, Now};
 use crate::options::FORMER_DISK_IS_LOST;
@@ -135,27 +135,27 @@ impl Cluster {
             return Ok(());
         }
         let from = hello.from;
-        let mut verdict = self.founding.judge(known);
-        if verdict == Verdict::NewerDiskNeeded && cx.options.former_disk_is_lost {
-            verdict = Verdict::Renew(known.number);
+        let mut status = self.founding.judge(known);
+        if status == DiskStatus::NewerDiskNeeded && cx.options.former_disk_is_lost {
+            status = DiskStatus::Renew(known.number);
         }
         // A sole replica survives a renewal, but by a newer map it may not be alone any more.
         let is_older = known.seen.is_some_and(|seen| cx.is_behind(&seen));
-        let needs_map = (is_older || matches!(verdict, Verdict::Renew(_)))
+        let needs_map = (is_older || matches!(status, DiskStatus::Renew(_)))
             && hello.map_version > cx.map_version()
             && !self.founding.sole_replicas().is_empty();
         if needs_map {
-            verdict = Verdict::Superseded;
+            status = DiskStatus::Superseded;
         }
-        match verdict {
-            Verdict::Superseded if self.may_join_anew(cx, known) => {
+        match status {
+            DiskStatus::Superseded if self.may_join_anew(cx, known) => {
                 shards.replicas.clear();
                 self.votes_allowed_at = None;
                 self.founding.leave_to_newer_disk(from);
                 Ok(())
             }
-            Verdict::Superseded | Verdict::NewerDiskNeeded => {
-                let reason = if verdict == Verdict::NewerDiskNeeded {
+            DiskStatus::Superseded | DiskStatus::NewerDiskNeeded => {
+                let reason = if status == DiskStatus::NewerDiskNeeded {
                     newer_disk_needed(from)
                 } else if needs_map {
                     format!("node {from} knows a newer state of this disk, and a newer cluster map")
@@ -174,13 +174,13 @@ impl Cluster {
                 self.wait_reason = Some(reason.clone());
                 Err(reason)
             }
-            Verdict::Renew(above) => {
+            DiskStatus::Renew(above) => {
                 let reason = format!("node {from} knows another disk of this node");
                 let incarnation = known.seen.map_or(0, |seen| seen.incarnation);
                 self.renew(shards, above, incarnation, &reason);
                 Ok(())
             }
-            Verdict::Fine => {
+            DiskStatus::Fine => {
                 if known.number == self.founding.own_disk().0
                     && let Some(seen) = known.seen.filter(|seen| cx.is_behind(seen))
                 {

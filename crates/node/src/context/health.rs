@@ -6,14 +6,14 @@ use flotilla_shard::{Gate, META, NodeId, ShardId};
 use super::Context;
 use crate::event::ConnId;
 use crate::health::Finding;
+use crate::health::assessment::dead_link;
 use crate::health::meters::TcpState;
 use crate::health::slowness::Voters;
-use crate::health::verdict::dead_link;
 use crate::health::vitals::{Reports, Vitals};
 use crate::transport::codec::Control;
 
 /// A report counts for this long, microseconds.
-const REPORT_AGE_MAX: u64 = 5_000_000;
+const REPORT_AGE_MICROS_MAX: u64 = 5_000_000;
 
 impl Context {
     /// The links to peers that speak but send no reports, since they don't hear this node. Such a
@@ -21,7 +21,7 @@ impl Context {
     pub(crate) fn one_way_links(&self, now: Time) -> Vec<Finding> {
         let dead = self.peers.map.iter().filter_map(|(node, peer)| {
             let is_late =
-                peer.vitals.as_ref().is_none_or(|it| now.since(it.0) > REPORT_AGE_MAX / 2);
+                peer.vitals.as_ref().is_none_or(|it| now.since(it.0) > REPORT_AGE_MICROS_MAX / 2);
             let is_deaf = is_late && self.hears(*node, now) && self.has(Gate::HealthReports);
             is_deaf.then(|| dead_link(self.me, *node))
         });
@@ -58,7 +58,7 @@ impl Context {
     pub(crate) fn hears(&self, node: NodeId, now: Time) -> bool {
         self.peers.map.get(&node).map_or(node == self.me, |peer| {
             let speaks = !Gate::DocumentLeases.is_open(self.level)
-                || now.since(peer.heard_at) < self.silence_max();
+                || now.since(peer.heard_at) < self.silence_micros_max();
             peer.link.is_some() && speaks
         })
     }
@@ -111,19 +111,20 @@ impl Context {
     pub(crate) fn reports(&self, now: Time) -> Reports<'_> {
         let of_peers = self.peers.map.iter().filter_map(|(node, peer)| {
             let (at, vitals) = peer.vitals.as_ref()?;
-            (self.hears(*node, now) && now.since(*at) < REPORT_AGE_MAX)
+            (self.hears(*node, now) && now.since(*at) < REPORT_AGE_MICROS_MAX)
                 .then_some((*node, &**vitals))
         });
         of_peers.chain([(self.me, &self.health.own)]).collect()
     }
 
     /// The longest silence of a running peer: five requests for a lease (P19), a second by default.
-    pub(crate) fn silence_max(&self) -> u64 {
-        5 * (self.timeouts(1) / 2).max(self.options.lease_tick_ms.unwrap_or(0) * 1_000)
+    pub(crate) fn silence_micros_max(&self) -> u64 {
+        5 * (self.election_timeouts_micros(1) / 2)
+            .max(self.options.lease_tick_ms.unwrap_or(0) * 1_000)
     }
 
     /// The length of so many election timeouts, microseconds.
-    pub(crate) fn timeouts(&self, count: u64) -> u64 {
+    pub(crate) fn election_timeouts_micros(&self, count: u64) -> u64 {
         count * self.options.election_timeout_ms * 1_000
     }
 
@@ -138,11 +139,11 @@ impl Context {
 
     /// Whether this node may hand a shard to its preferred leader on `node`.
     pub(crate) fn may_hand_back(&self, shard: ShardId, node: NodeId, now: Time) -> bool {
-        !self.rests(node) && !self.better_leaders(shard, node, now).contains(&self.me)
+        !self.is_in_cooldown(node) && !self.better_leaders(shard, node, now).contains(&self.me)
     }
 
-    pub(crate) fn rests(&self, node: NodeId) -> bool {
-        self.report_of(node).is_some_and(|vitals| vitals.is_resting)
+    pub(crate) fn is_in_cooldown(&self, node: NodeId) -> bool {
+        self.report_of(node).is_some_and(|vitals| vitals.is_in_cooldown)
     }
 
     /// The voters of a shard under which writes would be much faster than under `leader`. A leader

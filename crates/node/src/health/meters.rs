@@ -1,6 +1,6 @@
 //! The measurements of a node: its event loop, its disk and its links. Times are microseconds.
 //!
-//! Samples are averaged per *period* of about half a second. A figure is the third worst of the
+//! Samples are averaged per *period* of about half a second. A measurement is the third worst of the
 //! last eight periods, so it ignores a hiccup and follows a lasting change within two seconds.
 
 use std::collections::VecDeque;
@@ -10,22 +10,22 @@ use flotilla_raft::Time;
 use super::Cause;
 use super::vitals::LinkVitals;
 
-/// The number of periods behind a figure.
+/// The number of periods behind a measurement.
 const PERIODS: usize = 8;
-/// A figure ignores this many of the worst periods.
+/// A measurement ignores this many of the worst periods.
 const IGNORED_PERIODS: usize = 2;
 
 /// A timer may be this late on an idle machine.
-const TIMER_SLACK: u64 = 1_000;
+const TIMER_SLACK_MICROS: u64 = 1_000;
 /// A busy event loop is not starved while it gets one in this many parts of a processor.
 const CPU_PARTS: u64 = 3;
 
 /// A healthy disk writes at least this many bytes per microsecond.
 const DISK_BYTES_PER_MICRO: u64 = 20;
 /// A sync of this age hangs.
-const HUNG_SYNC: u64 = 3_000_000;
+const HUNG_SYNC_MICROS: u64 = 3_000_000;
 /// A disk without writes is probed at this interval.
-const DISK_PROBE_INTERVAL: u64 = 1_500_000;
+const DISK_PROBE_INTERVAL_MICROS: u64 = 1_500_000;
 
 /// A link is busy if it delivers this many bytes in a period.
 const BUSY_LINK_BYTES: u64 = 4 << 20;
@@ -40,7 +40,7 @@ const JITTER_EXCESS_PERCENT: u64 = 250;
 /// From this loss on, retransmissions may change most differences between round trips.
 const HEAVY_LOSS_PERMILLE: u64 = 50;
 /// TCP's word on a silent peer's machine counts for this long.
-const HOST_AGE_MAX: u64 = 5_000_000;
+const TCP_STATE_AGE_MICROS_MAX: u64 = 5_000_000;
 
 /// A driver's report of what TCP knows about a connection to another node, or about a dial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl Series {
         }
     }
 
-    /// The figure; 0 until there are enough periods.
+    /// The measurement; 0 until there are enough periods.
     fn usual(&self) -> u64 {
         let mut means = [0; PERIODS];
         for (mean, period) in means.iter_mut().zip(self.closed.newest_first()) {
@@ -141,7 +141,7 @@ impl LoopMeter {
     }
 
     pub(crate) fn on_timer(&mut self, delay: u64) {
-        let wait = delay.saturating_sub(TIMER_SLACK);
+        let wait = delay.saturating_sub(TIMER_SLACK_MICROS);
         let work = self.cpu.saturating_sub(std::mem::replace(&mut self.cpu_before_due, self.cpu));
         self.waits.add(wait);
         self.pauses.add(wait.saturating_sub(CPU_PARTS * work));
@@ -192,7 +192,8 @@ impl DiskMeter {
 
     /// Begins a probe if one is due, and returns whether it has.
     pub(crate) fn begin_probe(&mut self, now: Time) -> bool {
-        let is_due = self.open_since().is_none() && now >= self.measured_at + DISK_PROBE_INTERVAL;
+        let is_due =
+            self.open_since().is_none() && now >= self.measured_at + DISK_PROBE_INTERVAL_MICROS;
         if is_due {
             self.probe_began_at = Some(now);
         }
@@ -218,7 +219,8 @@ impl DiskMeter {
 
     /// The age of a sync that hangs, while no other one ends.
     pub(crate) fn hung_sync(&self, now: Time) -> Option<u64> {
-        Some(now.since(self.open_since()?.max(self.measured_at))).filter(|age| *age >= HUNG_SYNC)
+        Some(now.since(self.open_since()?.max(self.measured_at)))
+            .filter(|age| *age >= HUNG_SYNC_MICROS)
     }
 
     fn open_since(&self) -> Option<Time> {
@@ -250,7 +252,7 @@ impl Jitter {
         // Jitter that has ended must not hide a new delay.
         let median = self.median(JITTER_SAMPLES).min(CALMER * self.median(RECENT_JITTER_SAMPLES));
         // The schedulers of two idle machines cause some jitter too.
-        self.excess = (median * JITTER_EXCESS_PERCENT / 100).saturating_sub(2 * TIMER_SLACK);
+        self.excess = (median * JITTER_EXCESS_PERCENT / 100).saturating_sub(2 * TIMER_SLACK_MICROS);
     }
 
     /// The median of so many of the latest differences.
@@ -331,7 +333,7 @@ impl LinkMeter {
 
     /// The cause of the peer's silence, which was certain from `certain_at` on.
     pub(crate) fn cause_of_silence(&self, certain_at: Time, now: Time) -> Cause {
-        match self.host.filter(|(at, _)| now.since(*at) < HOST_AGE_MAX) {
+        match self.host.filter(|(at, _)| now.since(*at) < TCP_STATE_AGE_MICROS_MAX) {
             Some((_, TcpState::Refused)) => Cause::Down,
             Some((_, TcpState::Silent)) => Cause::CutOff,
             Some((at, TcpState::Answers { .. })) if at >= certain_at => Cause::Hung,

@@ -2,15 +2,16 @@
 //!
 //! | step | file | result |
 //! |---|---|---|
-//! | each node measures its links, its disk and its pauses | [`meters`] | figures that ignore a hiccup |
-//! | the nodes exchange these figures and their replicas' progress | [`monitor`] | [`vitals`] |
+//! | each node measures its links, its disk and its pauses | [`meters`] | measurements that ignore a hiccup |
+//! | the nodes exchange these measurements and their replicas' progress | [`monitor`] | [`vitals`] |
 //! | a pure function finds the slow nodes and links | [`slowness`] | findings; better leaders |
-//! | a pure function adds the silent nodes and the majorities | [`verdict`], [`tolerance`] | [`Health`] |
+//! | a pure function adds the silent nodes and the majorities | [`assessment`], [`tolerance`] | [`Health`] |
 //! | a slow leader hands over, and a cut-off node closes its clients | [`handover`], [`monitor`] | |
 //! | the log tells of each lasting change | [`changes`] | |
 //!
 //! Health decides only who leads and where clients connect. Safety never depends on it.
 
+pub(crate) mod assessment;
 pub(crate) mod changes;
 pub(crate) mod handover;
 pub(crate) mod meters;
@@ -19,7 +20,6 @@ pub(crate) mod slowness;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tolerance;
-pub(crate) mod verdict;
 pub(crate) mod vitals;
 
 use std::fmt::Display;
@@ -29,11 +29,11 @@ use serde::{Deserialize, Serialize};
 
 use tolerance::Tolerance;
 
-/// One node's verdict on the whole cluster. Every output about health shows this value.
+/// One node's assessment on the whole cluster. Every output about health shows this value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
-    /// The verdict in one word.
+    /// The assessment in one word.
     pub state: HealthState,
     /// The sick nodes with their causes, by node.
     pub findings: Vec<Finding>,
@@ -41,9 +41,9 @@ pub struct Health {
     pub tolerance: Option<Tolerance>,
     /// The shards whose leader the node does not hear.
     pub leaderless_shards: Vec<u32>,
-    /// The figures of the nodes that have reported lately.
+    /// The measurements of the nodes that have reported lately.
     pub nodes: Vec<NodeHealth>,
-    /// The figures of the shards whose leaders have reported lately.
+    /// The measurements of the shards whose leaders have reported lately.
     pub shards: Vec<ShardHealth>,
 }
 
@@ -69,7 +69,7 @@ impl Health {
     }
 }
 
-/// The verdict in one word.
+/// The assessment in one word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthState {
@@ -197,7 +197,7 @@ impl Cause {
     }
 }
 
-/// A node's figures of the last seconds.
+/// A node's measurements of the last seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeHealth {

@@ -39,7 +39,7 @@ pub(crate) struct Monitor {
     /// The time for which the node has run without serving a key, and without hearing a majority,
     /// microseconds; `None` until it has done so once.
     pub(crate) unserved_micros: Option<u64>,
-    pub(crate) lonely_micros: Option<u64>,
+    pub(crate) without_majority_micros: Option<u64>,
     /// The limit of clients, while the node has reached it.
     pub(crate) reached_clients_max: Option<usize>,
 }
@@ -59,7 +59,7 @@ impl Monitor {
             handover: Handover::default(),
             changes: Changes::default(),
             unserved_micros: None,
-            lonely_micros: None,
+            without_majority_micros: None,
             reached_clients_max: None,
         }
     }

@@ -12,22 +12,22 @@ use super::{Cause, Finding, duration};
 /// A measurement may include this many mean waits for an event loop.
 const WAITS: u64 = 4;
 /// A node whose events wait this long for a processor is starved.
-const STARVED_PAUSE: u64 = 8_000;
+const STARVED_PAUSE_MICROS: u64 = 8_000;
 /// A sync is slow from this time on, whatever the other disks take.
-const SLOW_SYNC: u64 = 80_000;
+const SLOW_SYNC_MICROS: u64 = 80_000;
 /// A shorter sync is slow from this time on, if it takes `SLOWER_DISK` times as long as another's.
-const NOTABLE_SYNC: u64 = 15_000;
+const NOTABLE_SYNC_MICROS: u64 = 15_000;
 const SLOWER_DISK: u64 = 5;
 /// A link is slow if it exceeds its baseline by this much, and by half.
-const SLOW_LINK_EXCESS: u64 = 5_000;
+const SLOW_LINK_EXCESS_MICROS: u64 = 5_000;
 /// A healthy link's mean round trip may exceed its baseline by this much.
-const JITTER: u64 = 10_000;
+const JITTER_MICROS: u64 = 10_000;
 /// A lost packet costs TCP's least retransmission timeout.
-const RETRANSMISSION: u64 = 200_000;
+const RETRANSMISSION_MICROS: u64 = 200_000;
 /// The round trip that stands for a dead link.
-const DEAD_LINK: u64 = 1_000_000;
+const DEAD_LINK_ROUND_TRIP_MICROS: u64 = 1_000_000;
 /// A better leader saves a write this much, and one in `GAIN_PARTS` parts of its time.
-const GAIN_MIN: u64 = 2_500;
+const GAIN_MICROS_MIN: u64 = 2_500;
 const GAIN_PARTS: u64 = 4;
 /// The time under a rival with the leader's own sickness counts this many times.
 const SICKER: u64 = 3;
@@ -56,18 +56,18 @@ impl Link {
         if there.is_busy || back.is_busy {
             return Some(Self { baseline, round_trip: baseline, loss_permille: 0 });
         }
-        let measured = |end: &LinkVitals| end.min.max(end.mean.saturating_sub(JITTER));
+        let measured = |end: &LinkVitals| end.min.max(end.mean.saturating_sub(JITTER_MICROS));
         let round_trip = measured(there).min(measured(back)).saturating_sub(waits).max(baseline);
         Some(Self { baseline, round_trip, loss_permille: (there.loss + back.loss).min(1_000) })
     }
 
     /// The expected time of a round trip.
     fn delay(self) -> u64 {
-        self.round_trip.max(self.baseline + self.loss_permille * RETRANSMISSION / 1_000)
+        self.round_trip.max(self.baseline + self.loss_permille * RETRANSMISSION_MICROS / 1_000)
     }
 
     fn is_slow(self) -> bool {
-        self.delay() - self.baseline >= SLOW_LINK_EXCESS.max(self.baseline / 2)
+        self.delay() - self.baseline >= SLOW_LINK_EXCESS_MICROS.max(self.baseline / 2)
     }
 
     fn evidence(self) -> String {
@@ -84,11 +84,12 @@ pub(crate) fn find(reports: &Reports<'_>) -> Vec<Finding> {
     let mut findings = slow_links(reports);
     let fastest = reports.values().map(|it| it.sync).filter(|sync| *sync > 0).min().unwrap_or(0);
     for (&node, vitals) in reports {
-        if vitals.pause >= STARVED_PAUSE {
+        if vitals.pause >= STARVED_PAUSE_MICROS {
             let evidence = format!("its events wait {} for a processor", duration(vitals.pause));
             findings.push(Finding::new(node, Cause::StarvedOfCpu, evidence));
         }
-        if own_sync(vitals) >= (SLOWER_DISK * fastest).clamp(NOTABLE_SYNC, SLOW_SYNC) {
+        if own_sync(vitals) >= (SLOWER_DISK * fastest).clamp(NOTABLE_SYNC_MICROS, SLOW_SYNC_MICROS)
+        {
             let evidence = format!("a sync takes {}", duration(vitals.sync));
             findings.push(Finding::new(node, Cause::SlowDisk, evidence));
         }
@@ -134,7 +135,8 @@ impl Voters<'_> {
         let is_alike = self.causes(rival).any(|cause| self.causes(leader).any(|it| it == cause));
         let times = self.write_time(leader, rival).zip(self.write_time(rival, leader));
         let factor = if is_alike { SICKER } else { 1 };
-        times.is_some_and(|(now, then)| now >= factor * then + GAIN_MIN.max(now / GAIN_PARTS))
+        times
+            .is_some_and(|(now, then)| now >= factor * then + GAIN_MICROS_MIN.max(now / GAIN_PARTS))
     }
 
     /// The causes that lie with a node itself.
@@ -153,7 +155,8 @@ impl Voters<'_> {
             let is_heard = link(leader, **it).or(link(rival, **it)).is_some();
             **it == rival || (**it != leader && is_heard && self.causes(**it).next().is_none())
         };
-        let delay = |it: &NodeId| link(leader, *it).map_or(DEAD_LINK, Link::delay);
+        let delay =
+            |it: &NodeId| link(leader, *it).map_or(DEAD_LINK_ROUND_TRIP_MICROS, Link::delay);
         let mut delays: Vec<u64> = self.nodes.iter().filter(counts).map(delay).collect();
         delays.sort_unstable();
         delays.first().filter(|shortest| **shortest > 0)?;

@@ -4,11 +4,11 @@ use std::ops::Range;
 use flotilla_raft::{SplitMix64, Time};
 use flotilla_shard::{FoundingRecord, Layout, Membership, ShardId, StorageId};
 
+use super::assessment::{Observations, Silence, dead_links};
 use super::changes::Changes;
 use super::handover::Handover;
 use super::meters::{LinkMeter, LoopMeter};
 use super::slowness::{Voters, find};
-use super::verdict::{Observations, Silence, dead_links};
 use super::vitals::{LeadVitals, LinkVitals, Reports, Vitals};
 use super::*;
 
@@ -46,7 +46,7 @@ impl Three {
         self
     }
 
-    /// The first node's verdict, and the nodes that would lead better.
+    /// The first node's assessment, and the nodes that would lead better.
     fn judge(&self, cause_of_silence: Cause) -> (Health, Vec<u32>) {
         self.judge_with([cause_of_silence; 2])
     }
@@ -68,7 +68,7 @@ impl Three {
         let leaders = BTreeMap::from([0, 1].map(|shard| (ShardId(shard), NODES[0])));
         let seen =
             Observations { me: NODES[0], members: &members, reports, silent, leaders, lasting };
-        (seen.verdict(), better)
+        (seen.assess(), better)
     }
 
     #[track_caller]
@@ -147,7 +147,7 @@ fn hung_disk_leaves_no_spare() {
 }
 
 #[test]
-fn figures_ignore_a_hiccup_and_follow_a_lasting_change() {
+fn measurements_ignore_a_hiccup_and_follow_a_lasting_change() {
     let (mut meter, mut now) = (LinkMeter::default(), Time(0));
     let means = [1, 1, 1, 900, 1, 1, 1, 1, 1, 1, 1, 1, 80, 80, 80].map(|round_trip| {
         now = now + SECOND;
@@ -218,24 +218,24 @@ fn own_work_is_no_pause() {
 }
 
 #[test]
-fn rest_counts_from_recovery_and_grows() {
+fn cooldown_counts_from_recovery_and_grows() {
     let (mut handover, mut now) = (Handover::default(), Time(0));
-    let mut rest = |was_busy, slow_seconds| {
-        handover.begin_rest(was_busy, now);
+    let mut cooldown = |was_busy, slow_seconds| {
+        handover.begin_cooldown(was_busy, now);
         let seconds = (1..10_000).find(|second| {
             now = now + SECOND;
             handover.end_period(*second <= slow_seconds, false, now);
-            !handover.is_resting(now)
+            !handover.is_in_cooldown(now)
         });
-        seconds.expect("a rest ends") - slow_seconds
+        seconds.expect("a cooldown ends") - slow_seconds
     };
-    assert_eq!(rest(true, 100), 30);
-    assert_eq!(rest(true, 3), 600, "the load had made the node slow");
-    assert_eq!([rest(false, 3), rest(false, 3)], [2_400, 3_600]);
+    assert_eq!(cooldown(true, 100), 30);
+    assert_eq!(cooldown(true, 3), 600, "the load had made the node slow");
+    assert_eq!([cooldown(false, 3), cooldown(false, 3)], [2_400, 3_600]);
 }
 
 #[test]
-fn log_skips_a_passing_verdict() {
+fn log_skips_a_passing_assess() {
     let (well, _) = near().judge(Cause::Hung);
     let electing = Health { state: HealthState::Failing, ..well.clone() };
     let mut changes = Changes::default();

@@ -32,7 +32,8 @@ pub(crate) struct Vitals {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) stopped_readers: Vec<String>,
     /// Whether the node has handed over for slowness, and wants no leadership yet.
-    pub(crate) is_resting: bool,
+    #[serde(rename = "is_resting")]
+    pub(crate) is_in_cooldown: bool,
     /// Whether a cluster client has lately sent `SCAN` to the node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_scanned: bool,

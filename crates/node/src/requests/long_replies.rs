@@ -72,7 +72,7 @@ impl Requests {
     }
 
     /// Neither resends nor fails the requests to leaders that may be in a long turn.
-    pub(crate) fn be_patient(&mut self, cx: &Context, now: Time) {
+    pub(crate) fn extend_request_timeouts(&mut self, cx: &Context, now: Time) {
         for queue in self.queues.values_mut() {
             if queue.target().is_some_and(|(_, node)| node == cx.me || cx.may_be_busy(node, now)) {
                 queue.postpone_resend(now);

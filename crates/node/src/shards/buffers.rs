@@ -57,7 +57,7 @@ impl Shards {
 
     pub(crate) fn spend_budget(&mut self, cx: &mut Context) {
         self.share_among_logs(cx);
-        let excess = cx.budget.used[Buffer::Feeds].saturating_sub(cx.budget.for_feeds());
+        let excess = cx.budget.used[Buffer::Feeds].saturating_sub(cx.budget.feeds_share());
         if excess > 0 {
             // The reader learns of its loss when it reads on, and the node then logs a warning.
             let machines = self.replicas.values_mut().filter_map(Replica::machine_mut);

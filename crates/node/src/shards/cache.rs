@@ -27,7 +27,7 @@ use crate::transport::codec::Control;
 const PLANS_PER_PERIOD: u64 = 8;
 /// A node above its limit refuses growth after all if its data has not shrunk for this long,
 /// microseconds.
-const PATIENCE_MICROS: u64 = 5_000_000;
+const EVICTION_GRACE_MICROS: u64 = 5_000_000;
 
 /// The settings of caches, and this node's memory plan.
 #[derive(Debug, Default)]
@@ -141,7 +141,8 @@ impl Shards {
         // A limit may drop far below the data. Only data that stays or grows shows that the leaders
         // don't evict for this node.
         let is_shrinking = |(since, before): (Time, u64)| {
-            now.since(since) < PATIENCE_MICROS && data.saturating_sub(before) < memory.max_bytes / 2
+            now.since(since) < EVICTION_GRACE_MICROS
+                && data.saturating_sub(before) < memory.max_bytes / 2
         };
         (is_loading || cache.evictable_bytes() > 0) && cache.above_limit.is_none_or(is_shrinking)
     }

@@ -60,7 +60,7 @@ enum Shortage {
 
 /// Whether a shard may grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum GrowthDecision {
     Grows,
     /// The shard grows, and a node with a full disk falls behind.
     GrowsWithout,
@@ -68,13 +68,13 @@ enum Verdict {
 }
 
 /// Decides whether a shard may grow, from the known capacity of its voters' nodes.
-fn verdict(members: impl Iterator<Item = (NodeId, Option<Capacities>)>) -> Verdict {
+fn decide_growth(members: impl Iterator<Item = (NodeId, Option<Capacities>)>) -> GrowthDecision {
     let (mut voters, mut ample, mut full) = (0, 0, None);
     for (node, capacities) in members {
         voters += 1;
         let Some(Capacities { disk, memory }) = capacities else { continue };
         if memory == Capacity::Full {
-            return Verdict::Short(Shortage::Memory);
+            return GrowthDecision::Short(Shortage::Memory);
         }
         ample += usize::from(disk == Capacity::Ample);
         if disk == Capacity::Full {
@@ -82,9 +82,9 @@ fn verdict(members: impl Iterator<Item = (NodeId, Option<Capacities>)>) -> Verdi
         }
     }
     match full {
-        None => Verdict::Grows,
-        Some(_) if 2 * ample > voters => Verdict::GrowsWithout,
-        Some(node) => Verdict::Short(Shortage::Disk(node)),
+        None => GrowthDecision::Grows,
+        Some(_) if 2 * ample > voters => GrowthDecision::GrowsWithout,
+        Some(node) => GrowthDecision::Short(Shortage::Disk(node)),
     }
 }
 
@@ -343,10 +343,10 @@ impl Shards {
         for &shard in &cx.data_shards {
             let voters = cx.members.voters_of(shard).iter();
             let capacities = voters.map(|node| (*node, self.capacity_of(cx, *node, now.time)));
-            match verdict(capacities) {
-                Verdict::Grows => {}
-                Verdict::GrowsWithout => leave.push(shard),
-                Verdict::Short(shortage) => {
+            match decide_growth(capacities) {
+                GrowthDecision::Grows => {}
+                GrowthDecision::GrowsWithout => leave.push(shard),
+                GrowthDecision::Short(shortage) => {
                     short.insert(shard, shortage);
                 }
             }

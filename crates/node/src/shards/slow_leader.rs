@@ -11,18 +11,18 @@ const BUSY_PERCENT: u64 = 10;
 impl Shards {
     /// Hands over the shards for which this node has been a slow leader for some seconds.
     pub(crate) fn hand_over_if_slow(&mut self, cx: &mut Context, now: Now) {
-        if cx.options.keeps_slow_leaders || cx.patience.lasts(now.time) {
+        if cx.options.keeps_slow_leaders || cx.grace_period.is_active(now.time) {
             return;
         }
         let (mut is_slow, mut handovers) = (false, Vec::new());
-        let is_resting = cx.health.handover.is_resting(now.time);
-        // A sick link or disk is worse than the load for which the others may rest.
+        let is_in_cooldown = cx.health.handover.is_in_cooldown(now.time);
+        // A sick link or disk is worse than the load for which the others may cooldown.
         let is_broken = |it: &Finding| it.concerns(cx.me) && it.cause != Cause::StarvedOfCpu;
-        let is_urgent = !is_resting && cx.health.lasting.iter().any(is_broken);
-        for replica in self.replicas.values().filter(|it| is_resting || it.lead.is_some()) {
+        let is_urgent = !is_in_cooldown && cx.health.lasting.iter().any(is_broken);
+        for replica in self.replicas.values().filter(|it| is_in_cooldown || it.lead.is_some()) {
             let better = cx.better_leaders(replica.shard, cx.me, now.time);
             is_slow |= !better.is_empty();
-            let willing = better.into_iter().filter(|node| is_urgent || !cx.rests(*node));
+            let willing = better.into_iter().filter(|node| is_urgent || !cx.is_in_cooldown(*node));
             let successors: Vec<_> = willing.flat_map(|node| replica.on_node(node)).collect();
             if replica.lead.is_some() && !replica.leads_long_script() && !successors.is_empty() {
                 handovers.push((replica.shard, successors));
@@ -37,7 +37,7 @@ impl Shards {
         let was_busy = cx.health.event_loop.cpu_percent(now.time) >= BUSY_PERCENT;
         for (shard, successors) in handovers {
             if self.transfer_leadership(cx, shard, |id| successors.contains(&id), now) {
-                cx.health.handover.begin_rest(was_busy, now.time);
+                cx.health.handover.begin_cooldown(was_busy, now.time);
                 cx.notice(Notice::HandsOver { shard, reason: reason.clone() });
             }
         }

@@ -4,7 +4,7 @@ use flotilla_shard::{Gate, NodeId, ShardId};
 
 use crate::clients::documents::Freshness;
 use crate::health::Health;
-use crate::health::verdict::{Observations, Silence};
+use crate::health::assessment::{Observations, Silence};
 use crate::health::vitals::{Unfit, Vitals};
 use crate::status::report::Overview;
 
@@ -12,13 +12,13 @@ use crate::status::report::Overview;
 const UNREADY_TIMEOUTS: u64 = 3;
 
 impl Overview<'_> {
-    /// Returns this node's verdict.
+    /// Returns this node's assessment.
     pub(crate) fn health(&self) -> Health {
         let (cx, now) = (self.cx, self.now.time);
         let unheard = cx.peers.map.iter().filter(|(node, _)| !cx.hears(**node, now));
         let silent = unheard.map(|(node, peer)| {
             let since = peer.heard_at.max(cx.started.time);
-            let cause = peer.meter.cause_of_silence(since + cx.silence_max(), now);
+            let cause = peer.meter.cause_of_silence(since + cx.silence_micros_max(), now);
             (*node, Silence { cause, micros: now.since(since) })
         });
         let leaders = cx.all_shards().filter_map(|it| Some((it, self.leader_in_reach(it)?)));
@@ -30,7 +30,7 @@ impl Overview<'_> {
             leaders: leaders.collect(),
             lasting: &cx.health.lasting,
         }
-        .verdict()
+        .assess()
     }
 
     /// The leader of a shard, if this node hears it.
@@ -43,7 +43,7 @@ impl Overview<'_> {
     /// election is none: all nodes would be unready at once.
     pub(crate) fn unfit_for_clients(&self) -> Option<&'static str> {
         let monitor = &self.cx.health;
-        let patience = self.cx.timeouts(UNREADY_TIMEOUTS);
+        let patience = self.cx.election_timeouts_micros(UNREADY_TIMEOUTS);
         if monitor.own.hung_sync.is_some() {
             Some("this node's disk hangs")
         } else if self.serves_a_key() {
@@ -74,7 +74,7 @@ impl Overview<'_> {
             max_memory: shards.growth.memory.map_or(0, |memory| memory.max_bytes),
             heavy_shard: cx.heavy_shard.clone(),
             shortages: shards.shortages(cx, shards.growth.own),
-            is_resting: cx.health.handover.is_resting(now),
+            is_in_cooldown: cx.health.handover.is_in_cooldown(now),
             links: heard.map(|(node, peer)| (*node, peer.meter.vitals())).collect(),
             is_scanned: Gate::ScanReports.is_open(cx.level) && cx.led_slots.is_scanned(now),
             ..Vitals::default()

@@ -36,7 +36,7 @@ impl Client {
         match resolve(args) {
             Ok(spec)
                 if !is_long
-                    && spec.padding_of(args) <= options.padding_room_bytes
+                    && spec.padding_of(args) <= options.affordable_padding_bytes
                     && (level >= FEATURE_LEVEL || spec.level_of(args) <= level)
                     && !self.transaction.is_open()
                     && !self.is_resp2_subscriber()
@@ -222,7 +222,7 @@ fn size_refusal(args: Args<'_>, options: &Options, level: u8) -> Option<String> 
     if longest <= value_max && bytes <= request_max {
         // A shard refuses a string beyond the fixed limit.
         let padding = resolve(args).map_or(0, |spec| spec.padding_of(args));
-        let lacks_room = padding > options.padding_room_bytes
+        let lacks_room = padding > options.affordable_padding_bytes
             && padding < LARGE_VALUE_BYTES_MAX
             && Gate::LargeValues.is_open(level);
         return lacks_room.then(|| no_room(padding));

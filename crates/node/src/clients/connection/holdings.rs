@@ -67,7 +67,7 @@ impl Connections {
     /// The bytes that further replies of this size may take. One reply may exceed that. Slow
     /// readers of huge replies hold up only other huge replies.
     pub(crate) fn reply_room(&self, cx: &Context, bytes: usize) -> usize {
-        let (room, buffers) = (cx.budget.for_readers() as usize, &self.output_buffers);
+        let (room, buffers) = (cx.budget.readers_share() as usize, &self.output_buffers);
         let is_small = buffers.bytes() >= room && bytes <= WAITING_BYTES_MAX / 2;
         room.saturating_sub(if is_small {
             buffers.bytes_up_to(2 * WAITING_BYTES_MAX)

@@ -172,7 +172,7 @@ impl Connections {
             buffers.checked_at = now;
             excess.clients = self.take_over_soft_limit(settings, now);
         }
-        let of_budget = (cx.budget.for_readers() - 1, BUDGET_STUCK_MICROS);
+        let of_budget = (cx.budget.readers_share() - 1, BUDGET_STUCK_MICROS);
         for limit in settings
             .clients_memory(max_memory)
             .map(|bytes| (bytes, STUCK_MICROS))
@@ -238,7 +238,7 @@ impl Connections {
         for (conn, backlog) in self.output_buffers.links.clone() {
             if let Some(peer) = cx.peers.map.values().find(|peer| peer.link == Some(conn)) {
                 let idle = now.since(backlog.progress_at.max(peer.heard_at));
-                if idle < SILENT_MICROS + cx.patience.micros(now)
+                if idle < SILENT_MICROS + cx.grace_period.micros(now)
                     && backlog.bytes <= LINK_MESSAGE_BYTES_MAX
                 {
                     continue;

@@ -300,7 +300,7 @@ impl Transfer {
             _ => 0,
         };
         // A step is sent whole, so one that has no room now would never be sent.
-        if waiting as u64 > self.feed.bytes_max.min(io.cx.budget.for_feeds()) {
+        if waiting as u64 > self.feed.bytes_max.min(io.cx.budget.feeds_share()) {
             self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
         }
         Err(match &self.phase {

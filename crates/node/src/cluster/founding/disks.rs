@@ -29,7 +29,7 @@ const BOOTS_BITS: u32 = 32;
 
 /// The status of this disk according to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum DiskStatus {
     /// This disk is the current one.
     Fine,
     /// Another disk is current and connected: this disk must wait.
@@ -176,14 +176,14 @@ impl Founding {
     }
 
     /// Checks this disk against the newest disk of this node that a peer's hello reports.
-    pub(crate) fn judge(&self, known: &KnownDisk) -> Verdict {
+    pub(crate) fn judge(&self, known: &KnownDisk) -> DiskStatus {
         let (number, id) = self.own_disk();
         match known.number.cmp(&number) {
-            std::cmp::Ordering::Less => Verdict::Fine,
-            std::cmp::Ordering::Equal if known.storage_id == id => Verdict::Fine,
-            _ if known.alive => Verdict::Superseded,
-            std::cmp::Ordering::Greater if known.needed => Verdict::NewerDiskNeeded,
-            _ => Verdict::Renew(known.number),
+            std::cmp::Ordering::Less => DiskStatus::Fine,
+            std::cmp::Ordering::Equal if known.storage_id == id => DiskStatus::Fine,
+            _ if known.alive => DiskStatus::Superseded,
+            std::cmp::Ordering::Greater if known.needed => DiskStatus::NewerDiskNeeded,
+            _ => DiskStatus::Renew(known.number),
         }
     }
 

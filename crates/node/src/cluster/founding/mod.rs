@@ -46,7 +46,7 @@ use crate::small_map::SmallMap;
 use crate::transport::codec::{DiskPosition, Hello, Purpose};
 
 pub(crate) use crate::transport::codec::FoundingMessage;
-pub(crate) use disks::{LocalReplica, Verdict};
+pub(crate) use disks::{DiskStatus, LocalReplica};
 pub(crate) use start::{Start, Witness, is_name};
 pub(crate) use state::NodeState;
 

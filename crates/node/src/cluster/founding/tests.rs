@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::state::NodeState;
-use super::{FoundingMessage, LocalReplica, PeerRole, Verdict, Witness};
+use super::{DiskStatus, FoundingMessage, LocalReplica, PeerRole, Witness};
 use crate::transport::codec::{KnownDisk, LinkError};
 use world::{Step, World, layout};
 
@@ -276,12 +276,12 @@ fn what_peers_know_of_a_disk_judges_it() {
     let known =
         |number, id, alive| KnownDisk { number, storage_id: id, alive, needed: false, seen: None };
     let other = StorageId([9; 16]);
-    assert_eq!(node.judge(&known(0, own, false)), Verdict::Fine);
-    assert_eq!(node.judge(&known(0, other, false)), Verdict::Renew(0), "two with one number");
-    assert_eq!(node.judge(&known(3, other, false)), Verdict::Renew(3), "the disk was replaced");
-    assert_eq!(node.judge(&known(3, other, true)), Verdict::Superseded, "the newer disk is up");
+    assert_eq!(node.judge(&known(0, own, false)), DiskStatus::Fine);
+    assert_eq!(node.judge(&known(0, other, false)), DiskStatus::Renew(0), "two with one number");
+    assert_eq!(node.judge(&known(3, other, false)), DiskStatus::Renew(3), "the disk was replaced");
+    assert_eq!(node.judge(&known(3, other, true)), DiskStatus::Superseded, "the newer disk is up");
     let needed = KnownDisk { needed: true, ..known(3, other, false) };
-    assert_eq!(node.judge(&needed), Verdict::NewerDiskNeeded, "the newer disk may be unmounted");
+    assert_eq!(node.judge(&needed), DiskStatus::NewerDiskNeeded, "the newer disk may be unmounted");
 }
 
 #[test]

@@ -123,15 +123,16 @@ fn a_disk_that_others_can_do_without_bars_nobody_and_memory_always_does() {
     let ample = capacities(Capacity::Ample, Capacity::Ample);
     let tight = capacities(Capacity::Tight, Capacity::Ample);
     let full = capacities(Capacity::Full, Capacity::Ample);
-    let told = |capacities: [Option<Capacities>; 3]| verdict((1..).map(NodeId).zip(capacities));
-    let short = Verdict::Short(Shortage::Disk(NodeId(2)));
-    assert_eq!(told([ample, tight, tight]), Verdict::Grows);
-    assert_eq!(told([ample, full, ample]), Verdict::GrowsWithout);
+    let told =
+        |capacities: [Option<Capacities>; 3]| decide_growth((1..).map(NodeId).zip(capacities));
+    let short = GrowthDecision::Short(Shortage::Disk(NodeId(2)));
+    assert_eq!(told([ample, tight, tight]), GrowthDecision::Grows);
+    assert_eq!(told([ample, full, ample]), GrowthDecision::GrowsWithout);
     assert_eq!(told([ample, full, tight]), short, "the next disk is full soon");
     assert_eq!(told([ample, full, None]), short, "no majority is known to have space");
-    assert_eq!(told([None, None, ample]), Verdict::Grows);
+    assert_eq!(told([None, None, ample]), GrowthDecision::Grows);
     let out_of_memory = capacities(Capacity::Ample, Capacity::Full);
-    assert_eq!(told([ample, ample, out_of_memory]), Verdict::Short(Shortage::Memory));
+    assert_eq!(told([ample, ample, out_of_memory]), GrowthDecision::Short(Shortage::Memory));
 }
 
 #[test]

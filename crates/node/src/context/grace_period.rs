@@ -12,7 +12,7 @@ use flotilla_shard::{Gate, NodeId};
 use crate::context::Context;
 use crate::transport::codec::Control;
 
-/// A shorter value needs no patience.
+/// A shorter value needs no grace_period.
 const LONG_BYTES: usize = 14 << 20;
 /// A slow machine gets through this many bytes in a microsecond, with all copies and the disk.
 const BYTES_PER_MICRO: usize = 16;
@@ -20,7 +20,7 @@ const MICROS_MAX: u64 = 10_000_000;
 
 /// The silence that a node bears from its peers.
 #[derive(Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct GracePeriod {
     micros: u64,
     until: Time,
     /// The part of `micros` that the Raft cores know.
@@ -30,7 +30,7 @@ pub(crate) struct Patience {
     pub(crate) has_skipped_turn: bool,
 }
 
-impl Patience {
+impl GracePeriod {
     pub(crate) fn extend(&mut self, micros: u64, now: Time) {
         let micros = micros.min(MICROS_MAX);
         if now + micros > self.until {
@@ -38,13 +38,13 @@ impl Patience {
         }
     }
 
-    pub(crate) fn lasts(&self, now: Time) -> bool {
+    pub(crate) fn is_active(&self, now: Time) -> bool {
         now < self.until
     }
 
     /// The further silence that is borne at present.
     pub(crate) fn micros(&self, now: Time) -> u64 {
-        if self.lasts(now) { self.micros } else { 0 }
+        if self.is_active(now) { self.micros } else { 0 }
     }
 }
 
@@ -53,15 +53,15 @@ impl Context {
     #[inline]
     pub(crate) fn expect_long_turns(&mut self, bytes: usize, now: Time) {
         if bytes >= Limit::LongValueBytes.of(LONG_BYTES, 64) {
-            self.ask_for_patience(((bytes / BYTES_PER_MICRO) as u64).min(MICROS_MAX), now);
+            self.request_grace_period(((bytes / BYTES_PER_MICRO) as u64).min(MICROS_MAX), now);
         }
     }
 
     #[cold]
-    fn ask_for_patience(&mut self, micros: u64, now: Time) {
-        if self.has(Gate::LargeValues) && self.patience.until < now + micros / 8 * 7 {
-            self.patience.extend(micros, now);
-            self.patience.announces = true;
+    fn request_grace_period(&mut self, micros: u64, now: Time) {
+        if self.has(Gate::LargeValues) && self.grace_period.until < now + micros / 8 * 7 {
+            self.grace_period.extend(micros, now);
+            self.grace_period.announces = true;
             for node in self.linked_nodes() {
                 self.queue_control(node, &Control::LongTurns(micros));
             }
@@ -71,6 +71,6 @@ impl Context {
     /// Whether a long turn would explain a peer's silence.
     pub(crate) fn may_be_busy(&self, node: NodeId, now: Time) -> bool {
         let peer = self.peers.map.get(&node).filter(|peer| peer.link.is_some());
-        peer.is_some_and(|peer| now.since(peer.heard_at) < self.patience.micros(now))
+        peer.is_some_and(|peer| now.since(peer.heard_at) < self.grace_period.micros(now))
     }
 }

@@ -33,8 +33,8 @@ pub(crate) struct Silence {
 }
 
 impl Observations<'_> {
-    /// Returns the verdict.
-    pub(crate) fn verdict(&self) -> Health {
+    /// Returns the assessment.
+    pub(crate) fn assess(&self) -> Health {
         let is_cut_off = self.is_cut_off();
         let findings = self.findings(is_cut_off);
         let is_known = |node| self.reports.contains_key(&node) || self.is_gone(node);
@@ -50,8 +50,8 @@ impl Observations<'_> {
             Some(_) => HealthState::Well,
             None => HealthState::Unknown,
         };
-        let nodes = self.reports.iter().map(|(node, it)| self.node_figures(*node, it)).collect();
-        let shards = shards().filter_map(|shard| self.shard_figures(shard)).collect();
+        let nodes = self.reports.iter().map(|(node, it)| self.node_health(*node, it)).collect();
+        let shards = shards().filter_map(|shard| self.shard_health(shard)).collect();
         Health { state, findings, tolerance, leaderless_shards, nodes, shards }
     }
 
@@ -161,7 +161,7 @@ impl Observations<'_> {
         Tolerance::of(&shards.collect::<Vec<_>>())
     }
 
-    fn node_figures(&self, node: NodeId, vitals: &Vitals) -> NodeHealth {
+    fn node_health(&self, node: NodeId, vitals: &Vitals) -> NodeHealth {
         let own = self.reports.get(&self.me).and_then(|it| it.links.get(&node));
         let (own, link) =
             (own.filter(|it| it.mean > 0), Link::between(&self.reports, self.me, node));
@@ -179,7 +179,7 @@ impl Observations<'_> {
         }
     }
 
-    fn shard_figures(&self, shard: ShardId) -> Option<ShardHealth> {
+    fn shard_health(&self, shard: ShardId) -> Option<ShardHealth> {
         let &LeadVitals { keys, bytes, writes, ref details, .. } = self.lead(shard)?;
         let reads_per_second = self.reports.values().filter_map(|it| it.reads.get(&shard)).sum();
         Some(ShardHealth {
