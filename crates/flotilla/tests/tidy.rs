@@ -9,6 +9,8 @@ mod clients;
 mod command_table;
 #[path = "tidy/layers.rs"]
 mod layers;
+#[path = "tidy/node_layers.rs"]
+mod node_layers;
 #[path = "tidy/simulator.rs"]
 mod simulator;
 
@@ -158,10 +160,6 @@ const UNSAFE: [&str; 8] = [
     "crates/lua/src/vm/stack.rs",
 ];
 
-/// The parts of a node, each above those before it: none may know a later one.
-const PARTS: [&str; 7] =
-    ["transport", "shards", "cluster", "requests", "coordinator", "sharding", "clients"];
-
 /// A file that is longer holds more than one idea.
 const LINES_MAX: usize = 900;
 /// A line that is longer is not read to its end.
@@ -186,22 +184,6 @@ fn crates_know_only_what_is_below_them() {
             let ours = dependency.starts_with("flotilla") || dependency == "xtask";
             if ours && !allowed.contains(&dependency.as_str()) {
                 wrong.push(format!("{} must not know {dependency}", package.name));
-            }
-        }
-    }
-    none(&wrong);
-}
-
-#[test]
-fn parts_of_a_node_know_only_what_is_below_them() {
-    let (source, mut wrong) = (root().join("crates/node/src"), Vec::new());
-    for (number, part) in PARTS.iter().enumerate() {
-        for file in rust_files(&source.join(part)).into_iter().filter(|it| !clients::is_test(it)) {
-            let text = text(&file);
-            let code = text.split("\nmod tests {").next().unwrap_or_default();
-            let above = PARTS[number + 1..].iter().chain(&["node"]);
-            for other in above.filter(|other| code.contains(&format!("crate::{other}::"))) {
-                wrong.push(format!("{}: {part} must not know {other}", shown(&file)));
             }
         }
     }

@@ -4,6 +4,9 @@
 //! The parts are layered: clients, cluster, shards, and the context at the bottom. Each part
 //! borrows the lower ones for a call and knows none above it. A part leaves notifications for
 //! higher parts here, and the node dispatches them after the call.
+//!
+//! The context also holds the results that several parts read: the memory budget, the peers'
+//! [`health`], the [`grace_period`] and the [`quorum_checks`]. The node keeps these current.
 
 mod grace_period;
 mod health;

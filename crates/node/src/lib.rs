@@ -16,7 +16,8 @@
 //! | `context`, `transport` | shared state: options, links to other nodes, outputs |
 //!
 //! A part borrows the lower parts for a call. Results for a higher part are returned, or left as
-//! notifications for [`Node`], which knows all parts (`node`, `link_events`).
+//! notifications for [`Node`], which knows all parts (`node`, `link_events`). `ARCHITECTURE.md`
+//! gives the layer of every module.
 //!
 //! # The path of a write
 //! a client's bytes → its front end (`clients/connection`) → per-shard requests
