@@ -1,13 +1,30 @@
-//! The memory budget (P35): one allowance for all that grows with clients, peers or load.
+//! The memory budget (P35): one allowance for all memory that grows with clients, peers or load.
 //!
-//! Data may fill 15/16 of the limit. The [`Buffer`]s never count as data, so they cause neither
-//! eviction nor `OOM`. Under pressure a node acts in this order:
+//! A node divides its memory into *data* (the tables and their [`overhead`]) and [`Buffer`]s. Only
+//! data causes eviction or `OOM`, so a stalled follower or a slow client can't empty a cache. The
+//! buffers share a *budget* instead.
 //!
-//! 1. It drops what it can rebuild: the log's tail, pools, cached scripts, tracked keys.
-//! 2. It slows the producer: requests stay in their sockets, long replies are postponed, and writes
-//!    wait for a snapshot.
-//! 3. It cuts off the reader that lags: a client, or the feed of a Redis replica. That can't be
-//!    undone, so readers may first use a part of the room that the data leaves.
+//! ```text
+//! 0                                     15/16    limit
+//! ├─────────── data, at most ─────────────┼─ budget ─┼─ headroom ─┤
+//! ├──── data now ────┼───────── free memory ─────────┤
+//! ```
+//!
+//! This module only computes the shares, anew after each measurement ([`crate::memory`]). The owner
+//! of each buffer enforces its share. The shares are ceilings, not reservations: their sum exceeds
+//! the budget. Under pressure a node acts in this order:
+//!
+//! 1. The node drops what it can rebuild: the log's tail, pools, cached scripts, tracked keys.
+//! 2. The node applies back pressure: requests stay in their sockets, long replies are postponed,
+//!    and writes wait for a snapshot.
+//! 3. The node disconnects the reader that lags: a client, or a Redis replica. That can't be
+//!    undone, so readers may first use a part of the free memory, even beyond the budget.
+//!
+//! # Invariants
+//! - No buffer's share is 0, so a node at its limit still replicates, answers and deletes.
+//! - `budget / 2 <= the share of writes <= budget`.
+//!
+//! All sizes are bytes.
 
 pub(crate) mod overhead;
 
@@ -16,17 +33,173 @@ use std::ops::{Index, IndexMut};
 use flotilla_kv::limits::{LONG_REPLY_BYTES_MAX, MAX_REPLY_BYTES};
 use flotilla_kv::rare::Limit;
 
-/// The budget is this part of the limit.
-const PART: u64 = 16;
+/// The part of the limit that data may not fill, so that a full node still has its buffers.
+const BUDGET_OF_LIMIT: Fraction = Fraction(1, 16);
 /// The least budget, since chunks and packets have fixed sizes.
-const BYTES_MIN: u64 = 16 << 20;
-/// More than this gains speed only with much data, so the budget then stays within an eighth of it.
-const AMPLE_BYTES: u64 = 64 << 20;
+const BUDGET_BYTES_MIN: u64 = 16 << 20;
+/// A larger budget gains speed only with much data, so it then stays within [`BUDGET_OF_DATA`].
+const AMPLE_BUDGET_BYTES: u64 = 64 << 20;
+const BUDGET_OF_DATA: Fraction = Fraction(1, 8);
+/// The budget with which the simulator causes back pressure in short runs.
+const TINY_BUDGET_BYTES: u64 = 8 << 10;
+/// One short-lived need may exceed the limit by this much: about half of the 15 % that the resident
+/// size may exceed it by.
+const HEADROOM_OF_LIMIT: Fraction = Fraction(1, 12);
+
+/// Replies, arriving requests, tracked keys and feeds may each take this much at the same time.
+const READERS_OF_FREE: Fraction = Fraction(1, 4);
+/// A full cache has little free memory, and must still serve its readers.
+const READERS_OF_BUDGET_MIN: Fraction = Fraction(1, 2);
+/// Near the limit, writes get only this much. The rest absorbs a burst between two measurements.
+const WRITES_OF_BUDGET_MIN: Fraction = Fraction(1, 2);
+/// A move and the cached scripts together fit into the half that writes leave on a full node.
+const MOVE_OF_BUDGET: Fraction = Fraction(1, 4);
+const SCRIPTS_OF_BUDGET: Fraction = Fraction(1, 4);
+
+/// A write passes four stages, which together take half of the share of writes.
+const STAGE_OF_WRITES: Fraction = Fraction(1, 8);
+const STAGE_BYTES_MAX: u64 = 16 << 20;
+/// Several reads from the log fit into one stage.
+const LOG_READ_OF_STAGE: Fraction = Fraction(1, 4);
+/// With shorter reads, a replica on a slow disk never catches up.
+const LOG_READ_BYTES_MIN: u64 = 2 << 10;
+
+/// The log's tail only saves reads from disk, so it yields first, and almost entirely.
+const LOG_TAIL: ElasticShare =
+    ElasticShare { with_others: Fraction(1, 2), min: Fraction(1, 32), max: Fraction(1, 4) };
+/// Writes wait when old values exceed their share, so that share yields less than the log's tail.
+const OLD_VALUES: ElasticShare =
+    ElasticShare { with_others: Fraction(5, 8), min: Fraction(1, 4), max: Fraction(1, 2) };
+/// A snapshot hurries at half of the least [`OLD_VALUES`], well before writes have to wait.
+const HURRY_OF_WRITES: Fraction = Fraction(1, 8);
+
+/// One short command must not take all free memory.
+const PADDING_OF_FREE: Fraction = Fraction(1, 2);
+/// Even a full node with a small limit can pad a string, or feed a value, of this size.
+const LONG_VALUE_BYTES: u64 = 16 << 20;
 /// A long request exists this many times on its way: in the queue, the entry, the links to two
 /// followers, the log's frame, and the table.
 const REQUEST_COPIES: u64 = 6;
 /// A long reply exists in a packet and in both protocols.
 const REPLY_COPIES: u64 = 3;
+
+/// A node's budget and its shares, as of the last measurement.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget {
+    bytes: u64,
+    /// The limit less the data.
+    free: u64,
+    /// The memory above the limit that one short-lived need may take.
+    headroom: u64,
+    readers_share: u64,
+    /// The part of the budget for writes in flight, the log's tail and the old values of snapshots.
+    writes_share: u64,
+    pub(crate) used: Buffers,
+}
+
+impl Default for Budget {
+    /// The budget before the first measurement: that of an empty node without a limit.
+    fn default() -> Self {
+        Self::new(u64::MAX / 2, 0, Buffers::default())
+    }
+}
+
+impl Budget {
+    /// Computes the budget of a node that holds `data` bytes under a memory limit.
+    pub(crate) fn new(limit: u64, data: u64, used: Buffers) -> Self {
+        let useful = AMPLE_BUDGET_BYTES.max(BUDGET_OF_DATA.of(data));
+        let bytes = BUDGET_OF_LIMIT.of(limit).clamp(BUDGET_BYTES_MIN, useful);
+        let free = limit.saturating_sub(data);
+        let headroom = HEADROOM_OF_LIMIT.of(limit);
+        let readers_share = READERS_OF_FREE.of(free).max(READERS_OF_BUDGET_MIN.of(bytes));
+        // The simulator's tiny budget spares the readers, which would be disconnected.
+        let bytes = Limit::Budget.of(bytes, TINY_BUDGET_BYTES);
+        let writes_share = free.clamp(WRITES_OF_BUDGET_MIN.of(bytes), bytes);
+        Self { bytes, free, headroom, readers_share, writes_share, used }
+    }
+
+    /// The most data within a limit.
+    pub(crate) fn data_max(limit: u64) -> u64 {
+        limit - BUDGET_OF_LIMIT.of(limit)
+    }
+
+    /// The size of the whole budget.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Whether the buffers together were larger than the budget at the last measurement.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.used.total() > self.bytes
+    }
+
+    /// The applied entries that all logs together keep in memory, for followers that lag.
+    pub(crate) fn log_tail(&self) -> u64 {
+        let others = self.used.total() - self.used[Buffer::Log];
+        LOG_TAIL.of(self.writes_share, others).min(AMPLE_BUDGET_BYTES)
+    }
+
+    /// The writes at each stage: queued, uncommitted, sent to one follower, unapplied. Also the
+    /// long replies on one link.
+    pub(crate) fn in_flight(&self) -> u64 {
+        STAGE_OF_WRITES.of(self.writes_share).min(STAGE_BYTES_MAX)
+    }
+
+    /// The size of one read of entries from disk.
+    pub(crate) fn log_read(&self) -> u64 {
+        LOG_READ_OF_STAGE.of(self.in_flight()).max(LOG_READ_BYTES_MIN)
+    }
+
+    /// The old values (kept by copy on write) beyond which an unfinished snapshot hurries.
+    pub(crate) fn old_values_soft_limit(&self) -> u64 {
+        HURRY_OF_WRITES.of(self.writes_share)
+    }
+
+    /// The old values beyond which writes wait for the snapshot.
+    pub(crate) fn old_values_hard_limit(&self) -> u64 {
+        // The log's tail does not count, since it yields to old values.
+        let others = self.used.total() - self.used[Buffer::Log] - self.used[Buffer::Snapshots];
+        OLD_VALUES.of(self.writes_share, others)
+    }
+
+    /// The keys and values of one move between shards.
+    pub(crate) fn move_share(&self) -> u64 {
+        MOVE_OF_BUDGET.of(self.bytes)
+    }
+
+    /// The cached scripts from `EVAL`.
+    pub(crate) fn scripts_share(&self) -> u64 {
+        SCRIPTS_OF_BUDGET.of(self.bytes)
+    }
+
+    /// The limit for each of these: unread replies, long requests that arrive, commands queued
+    /// after `MULTI`, and tracked keys.
+    pub(crate) fn readers_share(&self) -> u64 {
+        self.readers_share
+    }
+
+    /// The changes that the shards keep for Redis replicas and archivers.
+    pub(crate) fn feeds_share(&self) -> u64 {
+        // Without the headroom, one long value would disconnect the replica of a full cache.
+        self.readers_share + self.headroom.max(LONG_VALUE_BYTES)
+    }
+
+    /// The longest request whose copies fit into the memory.
+    pub(crate) fn request_max(&self) -> usize {
+        (self.free.saturating_add(self.headroom) / REQUEST_COPIES) as usize
+    }
+
+    /// The longest string that `SETRANGE` or `SETBIT` may create by padding.
+    pub(crate) fn padding_max(&self) -> usize {
+        // The string may exist already and need no memory, so a full node allows some length too.
+        (PADDING_OF_FREE.of(self.free) + self.headroom).max(LONG_VALUE_BYTES) as usize
+    }
+
+    /// The longest reply to a read. Only a reply above [`MAX_REPLY_BYTES`] needs free memory.
+    pub(crate) fn reply_max(&self) -> usize {
+        ((self.free / REPLY_COPIES) as usize).clamp(MAX_REPLY_BYTES, LONG_REPLY_BYTES_MAX)
+    }
+}
 
 /// Memory besides data, by its use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,104 +271,58 @@ impl IndexMut<Buffer> for Buffers {
     }
 }
 
-/// A node's budget and its shares, as of the last measurement. All sizes are bytes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Budget {
-    bytes: u64,
-    /// The part of the limit that the data leaves.
-    room: u64,
-    /// The part of that room for readers that lag.
-    for_readers: u64,
-    /// The part of the resident size above the limit that one passing need may take.
-    headroom: u64,
-    /// The part of the budget for the flow of writes. It shrinks with the room, down to a half, so
-    /// that the rest absorbs a burst between two measurements.
-    for_writes: u64,
-    pub(crate) used: Buffers,
+/// A share that shrinks as other buffers grow. Each field is a part of the share of writes.
+struct ElasticShare {
+    /// The target for this buffer and the others together.
+    with_others: Fraction,
+    min: Fraction,
+    max: Fraction,
 }
 
-impl Default for Budget {
-    fn default() -> Self {
-        Self::new(u64::MAX / 2, 0, Buffers::default())
+impl ElasticShare {
+    fn of(&self, writes_share: u64, others: u64) -> u64 {
+        let left = self.with_others.of(writes_share).saturating_sub(others);
+        left.clamp(self.min.of(writes_share), self.max.of(writes_share))
     }
 }
 
-impl Budget {
-    pub(crate) fn new(limit: u64, data: u64, used: Buffers) -> Self {
-        let bytes = (limit / PART).clamp(BYTES_MIN, AMPLE_BYTES.max(data / 8));
-        let room = limit.saturating_sub(data);
-        let for_readers = (room / 4).max(bytes / 2);
-        let bytes = Limit::Budget.of(bytes, 8 << 10);
-        let for_writes = room.clamp(bytes / 2, bytes);
-        Self { bytes, room, for_readers, headroom: limit / 12, for_writes, used }
+/// A numerator and a denominator.
+#[derive(Clone, Copy)]
+struct Fraction(u64, u64);
+
+impl Fraction {
+    #[inline]
+    fn of(self, bytes: u64) -> u64 {
+        let Self(numerator, denominator) = self;
+        // Dividing first avoids an overflow with the largest limits.
+        bytes / denominator * numerator
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// The example of P35 in `protocols.md`.
+    #[test]
+    fn shares_follow_limit_and_data() {
+        let budget = Budget::new(1_024 * MIB, 512 * MIB, Buffers::default());
+        assert_eq!(Budget::data_max(1_024 * MIB), 960 * MIB);
+        assert_eq!(budget.bytes(), 64 * MIB);
+        assert_eq!(budget.readers_share(), 128 * MIB);
+        assert_eq!(budget.in_flight(), 8 * MIB);
     }
 
-    /// The most data within a limit.
-    pub(crate) fn data_max(limit: u64) -> u64 {
-        limit - limit / PART
-    }
-
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    pub(crate) fn is_exceeded(&self) -> bool {
-        self.used.total() > self.bytes
-    }
-
-    /// Applied entries of all logs. They get what the other buffers leave.
-    pub(crate) fn log_tail(&self) -> u64 {
-        let (all, others) = (self.for_writes, self.used.total() - self.used[Buffer::Log]);
-        (all / 2).saturating_sub(others).clamp(all / 32, all / 4).min(AMPLE_BYTES)
-    }
-
-    /// Writes at each stage: queued, uncommitted, sent to one follower, unapplied. Also the long
-    /// replies on one link.
-    pub(crate) fn in_flight(&self) -> u64 {
-        (self.for_writes / 8).min(AMPLE_BYTES / 4)
-    }
-
-    /// One read of entries from disk. With much less, a replica on a slow disk never catches up.
-    pub(crate) fn log_read(&self) -> u64 {
-        (self.in_flight() / 4).max(2 << 10)
-    }
-
-    /// Old values beyond which a snapshot hurries, and beyond which writes wait. They get what the
-    /// other buffers leave, not counting the log's tail.
-    pub(crate) fn old_values(&self) -> (u64, u64) {
-        let others = self.used.total() - self.used[Buffer::Log] - self.used[Buffer::Snapshots];
-        let all = self.for_writes;
-        (all / 8, (all / 8 * 5).saturating_sub(others).clamp(all / 4, all / 2))
-    }
-
-    /// The keys of one move, or the cached scripts.
-    pub(crate) fn quarter(&self) -> u64 {
-        self.bytes / 4
-    }
-
-    /// Each of these: unread replies, long requests that arrive, and tracked keys.
-    pub(crate) fn readers_share(&self) -> u64 {
-        self.for_readers
-    }
-
-    /// The longest request that the node has room for.
-    pub(crate) fn request_max(&self) -> usize {
-        (self.room.saturating_add(self.headroom) / REQUEST_COPIES) as usize
-    }
-
-    /// The longest string that a short command may pad. It may exist already, so the room only
-    /// adds.
-    pub(crate) fn padding_max(&self) -> usize {
-        (self.room / 2 + self.headroom).max(BYTES_MIN) as usize
-    }
-
-    /// The feeds and backlogs. A full cache still has room for a long value in one.
-    pub(crate) fn feeds_share(&self) -> u64 {
-        self.for_readers + self.headroom.max(BYTES_MIN)
-    }
-
-    /// The longest reply to a read that the node has room for.
-    pub(crate) fn reply_max(&self) -> usize {
-        ((self.room / REPLY_COPIES) as usize).clamp(MAX_REPLY_BYTES, LONG_REPLY_BYTES_MAX)
+    #[test]
+    fn node_above_its_limit_keeps_the_least_shares() {
+        let mut used = Buffers::default();
+        used[Buffer::Replies] = 100 * MIB;
+        let budget = Budget::new(1_024 * MIB, 2_048 * MIB, used);
+        assert_eq!(budget.readers_share(), 32 * MIB);
+        assert_eq!(budget.log_tail(), MIB);
+        assert_eq!(budget.old_values_soft_limit(), 4 * MIB);
+        assert_eq!(budget.old_values_hard_limit(), 8 * MIB);
     }
 }

@@ -1,4 +1,8 @@
 //! Measures a node's memory, tells data from buffers, and hands out the [budget](crate::budget).
+//!
+//! The driver reports the allocated bytes of the whole process several times a second. The nodes
+//! of one process share one limit: each estimates the data of all, and takes an equal part of the
+//! limit and of that data for its own budget.
 
 use flotilla_kv::Relocation;
 
@@ -28,7 +32,27 @@ impl Node {
         Some(machine.is_some_and(|machine| machine.relocate(cursor, relocate)))
     }
 
+    /// Handles a measurement: computes a new budget, and has all parts keep to it.
     pub(crate) fn on_memory_use(&mut self, memory: MemoryUse, now: Now) {
+        let used = self.count_buffers(memory, now);
+        let overhead = self.estimate_overhead(memory, used.total(), now);
+        let data_bytes = overhead.table_bytes + overhead.data_bytes(memory);
+        let Self { cx, shards, clients, .. } = self;
+        shards.growth.overhead = Some(overhead);
+        shards.growth.data_bytes = data_bytes;
+
+        let nodes = u64::from(memory.other_nodes) + 1;
+        cx.budget = Budget::new(memory.max_bytes / nodes, data_bytes / nodes, used);
+        // Empty buffers are the cheapest memory to give up.
+        if cx.budget.is_exceeded() {
+            cx.pool = BufferPool::default();
+        }
+        shards.spend_budget(cx);
+        clients.spend_budget(cx, shards);
+        shards.on_memory_use(cx, memory, now);
+    }
+
+    fn count_buffers(&mut self, memory: MemoryUse, now: Now) -> Buffers {
         let Self { cx, shards, clients, .. } = self;
         let mut used = Buffers::default();
         shards.count_buffers(&mut used);
@@ -37,27 +61,21 @@ impl Node {
         used[Buffer::Pool] = cx.pool.capacity() as u64;
         let unsent: usize = cx.peers.map.values().map(|peer| peer.unsent).sum();
         used[Buffer::Links] = (unsent + cx.links.unfinished_bytes()) as u64;
+        used
+    }
 
-        let tables = shards.tables_memory() + memory.others.tables;
-        let known = tables + used.total() + memory.others.buffers;
-        let measured = Overhead { bytes: memory.used_bytes.saturating_sub(known), tables };
-        let is_noisy = cx.grace_period.is_active(now.time)
-            || shards.replicas.values().any(Replica::is_offloaded);
-        let follow = |old: Overhead| {
-            let old = Overhead { bytes: old.bytes.min(memory.used_bytes), ..old };
-            old.follow(measured, memory.max_bytes, is_noisy)
-        };
-        let overhead =
-            *shards.growth.overhead.insert(shards.growth.overhead.map_or(measured, follow));
-        shards.growth.data_bytes = tables + overhead.of_data(memory);
-
-        let nodes = u64::from(memory.other_nodes) + 1;
-        cx.budget = Budget::new(memory.max_bytes / nodes, shards.growth.data_bytes / nodes, used);
-        if cx.budget.is_exceeded() {
-            cx.pool = BufferPool::default();
-        }
-        shards.spend_budget(cx);
-        clients.spend_budget(cx, shards);
-        shards.on_memory_use(cx, memory, now);
+    /// Estimates the overhead of the whole process, given the size of this node's buffers.
+    fn estimate_overhead(&self, memory: MemoryUse, buffer_bytes: u64, now: Now) -> Overhead {
+        let Self { cx, shards, .. } = self;
+        let table_bytes = shards.tables_memory() + memory.others.tables;
+        let explained = table_bytes + buffer_bytes + memory.others.buffers;
+        let measured = Overhead { bytes: memory.used_bytes.saturating_sub(explained), table_bytes };
+        let Some(mut estimate) = shards.growth.overhead else { return measured };
+        // The estimate falls slowly, but overhead can't exceed all allocated memory.
+        estimate.bytes = estimate.bytes.min(memory.used_bytes);
+        // A long value in transit and a background job hold copies that no buffer counts.
+        let has_long_value = cx.grace_period.is_active(now.time);
+        let is_noisy = has_long_value || shards.replicas.values().any(Replica::is_offloaded);
+        estimate.follow(measured, memory.max_bytes, is_noisy)
     }
 }

@@ -81,9 +81,9 @@ pub struct Options {
     pub max_value_bytes: usize,
     /// The largest request, bytes.
     pub max_request_bytes: usize,
-    /// The longest request that the free memory has room for, bytes. The node keeps this current.
+    /// The longest request that fits into the free memory, bytes. The node keeps this current.
     pub affordable_request_bytes: usize,
-    /// The longest string that `SETRANGE` and `SETBIT` have room for; the node lowers it likewise.
+    /// The longest string that `SETRANGE` and `SETBIT` may create; the node lowers it likewise.
     pub affordable_padding_bytes: usize,
     /// The maximum number of uncompleted commands per shard and origin; beyond, clients wait.
     pub max_pending_commands: usize,

@@ -1,43 +1,65 @@
-//! Estimates the overhead of the tables.
+//! Estimates the *overhead* of the tables: hash tables, the allocator's rounding, connections.
 //!
-//! *Data* is the size of the tables and their *overhead*: hash tables, the allocator's rounding,
-//! connections. The overhead is the rest of the allocated bytes, so a measurement also holds the
-//! passing copies of the driver and of jobs. The estimate therefore rises quickly only with the
-//! tables.
+//! Overhead counts as data, so too high an estimate evicts keys or refuses writes, and too low an
+//! estimate lets the process outgrow its limit. A node can measure overhead only as a remainder:
+//!
+//! ```text
+//! measured overhead = allocated bytes - tables - buffers
+//! ```
+//!
+//! That remainder also holds the short-lived copies of the driver and of jobs. So the estimate
+//! follows the measurements at a limited rate: quickly as far as a change of the tables explains
+//! the difference, and otherwise slowly.
 
+use super::Fraction;
 use crate::event::MemoryUse;
 
-/// Beside tables that keep their size, one measurement adds at most this part of the limit.
-const DRIFT_PART: u64 = 4_096;
+/// The unexplained rise per measurement. A short-lived copy is gone before it has added much.
+const RISE_OF_LIMIT: Fraction = Fraction(1, 4_096);
+/// The part of that rise which a noisy measurement may cause. Lasting noise must not hide growth.
+const NOISY_RISE: Fraction = Fraction(1, 16);
+/// The unexplained fall per measurement. Buffers that share their bytes are counted twice, and then
+/// hide overhead for a moment.
+const FALL_OF_ESTIMATE: Fraction = Fraction(1, 32);
+/// Each byte by which the tables change explains up to this many bytes of overhead.
+const OVERHEAD_PER_TABLE_BYTE: u64 = 2;
+/// Overhead up to this size is plausible for the tables, and always counts as data.
+const PLAUSIBLE_OF_TABLES: Fraction = Fraction(1, 2);
+/// At most this much overhead is exempt, so that a tiny limit still bounds the process.
+const EXEMPT_OF_LIMIT_MAX: Fraction = Fraction(1, 2);
 
-/// The estimate of the overhead.
+/// A measurement or an estimate of the overhead.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Overhead {
     pub(crate) bytes: u64,
-    /// The size of the tables at the last measurement.
-    pub(crate) tables: u64,
+    /// The size of the tables at that time.
+    pub(crate) table_bytes: u64,
 }
 
 impl Overhead {
-    /// The part that counts as data. Beside small tables most overhead is memory that the process
-    /// keeps for reuse, which the headroom above the limit covers.
-    pub(crate) fn of_data(self, memory: MemoryUse) -> u64 {
-        let kept = memory.kept_bytes_max.min(memory.max_bytes / 2);
-        self.bytes.saturating_sub(kept).max(self.bytes.min(self.tables / 2))
+    /// The part of the overhead that counts as data.
+    pub(crate) fn data_bytes(self, memory: MemoryUse) -> u64 {
+        // Beside small tables, most overhead is memory that the process keeps for reuse. Eviction
+        // would not free that memory, and the headroom above the limit covers it.
+        let exempt = memory.kept_bytes_max.min(EXEMPT_OF_LIMIT_MAX.of(memory.max_bytes));
+        let plausible = self.bytes.min(PLAUSIBLE_OF_TABLES.of(self.table_bytes));
+        self.bytes.saturating_sub(exempt).max(plausible)
     }
 
-    /// The next estimate. Long values and jobs make a measurement `is_noisy`.
-    pub(crate) fn follow(self, measured: Self, limit: u64, is_noisy: bool) -> Self {
-        let drift = limit / DRIFT_PART;
-        let grown = measured.tables.saturating_sub(self.tables);
-        let most = self.bytes.saturating_add(if is_noisy { drift / 16 } else { drift + 2 * grown });
-        // Buffers may share their bytes, and then hide overhead.
-        let shrunk = self.tables.saturating_sub(measured.tables);
-        let least = (self.bytes - self.bytes / 32).saturating_sub(2 * shrunk);
-        Self {
-            bytes: measured.bytes.clamp(if is_noisy { self.bytes } else { least }, most),
-            ..measured
+    /// Returns the next estimate. A measurement `is_noisy` while large copies are known to exist.
+    pub(crate) fn follow(self, measured: Self, limit_bytes: u64, is_noisy: bool) -> Self {
+        let unexplained_rise = RISE_OF_LIMIT.of(limit_bytes);
+        if is_noisy {
+            // A long value grows the tables too, which must not turn its copies into overhead.
+            let highest = self.bytes.saturating_add(NOISY_RISE.of(unexplained_rise));
+            return Self { bytes: measured.bytes.clamp(self.bytes, highest), ..measured };
         }
+        let grown = measured.table_bytes.saturating_sub(self.table_bytes);
+        let highest = self.bytes.saturating_add(unexplained_rise + OVERHEAD_PER_TABLE_BYTE * grown);
+        let shrunk = self.table_bytes.saturating_sub(measured.table_bytes);
+        let decayed = self.bytes - FALL_OF_ESTIMATE.of(self.bytes);
+        let lowest = decayed.saturating_sub(OVERHEAD_PER_TABLE_BYTE * shrunk);
+        Self { bytes: measured.bytes.clamp(lowest, highest), ..measured }
     }
 }
 

@@ -11,7 +11,11 @@ use crate::context::Context;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 
+/// At most this many request queues divide one stage of writes, so that no queue gets too little.
+const SHARING_QUEUES_MAX: usize = 8;
+
 impl Clients {
+    /// Adds the clients' buffers to a measurement.
     pub(crate) fn count_buffers(&mut self, used: &mut Buffers, now: Time) {
         let (requests, replies) = self.connections.buffered_bytes(now);
         used[Buffer::Requests] += (requests + self.requests.bytes()) as u64;
@@ -20,23 +24,26 @@ impl Clients {
         used[Buffer::Scripts] = self.scripts.cached_bytes() as u64;
     }
 
+    /// Applies the shares of a new budget, and frees the buffers that exceed them.
     pub(crate) fn spend_budget(&mut self, cx: &mut Context, shards: &mut Shards) {
-        let (budget, queues) = (cx.budget, cx.data_shards.len().clamp(1, 8));
-        let for_readers = budget.readers_share() as usize;
+        let budget = cx.budget;
+        let queues = cx.data_shards.len().clamp(1, SHARING_QUEUES_MAX);
+        let readers_share = budget.readers_share() as usize;
         cx.options.max_pending_bytes =
             cx.pending_bytes_at_start.min(budget.in_flight() as usize / queues);
         cx.options.affordable_request_bytes = budget.request_max();
         cx.options.affordable_padding_bytes = budget.padding_max();
-        self.scripts.shrink_cache(budget.quarter() as usize);
-        self.tracking.set_bytes_max(for_readers);
-        self.connections.limit_long_requests(for_readers);
+        self.scripts.shrink_cache(budget.scripts_share() as usize);
+        self.tracking.set_bytes_max(readers_share);
+        self.connections.limit_long_requests(readers_share);
         if budget.is_exceeded() {
             self.connections.release_long_buffers();
         }
+        // Departed readers go early, before the shards must drop changes that others still need.
         if budget.used[Buffer::Feeds] > budget.readers_share() / 2 {
             self.forget_departed_readers(cx, shards);
         }
-        if let Some(conn) = self.connections.take_largest_transaction(for_readers) {
+        if let Some(conn) = self.connections.take_largest_transaction(readers_share) {
             let why = "the commands that clients have queued behind MULTI exceed the free memory";
             self.close(cx, shards, conn, Closing::Abort(why));
         }
@@ -56,17 +63,16 @@ impl Clients {
         self.requests.extend_request_timeouts(cx, now);
     }
 
-    /// Sends postponed reads again, as far as their replies have room.
+    /// Sends postponed reads again, as far as their replies fit into the memory.
     #[inline]
     pub(crate) fn resume_reads(&mut self, cx: &mut Context, shards: &mut Shards) {
         if self.requests.has_postponed() {
-            let (room, clients) = (
-                [0, usize::MAX].map(|bytes| self.connections.reply_room(cx, bytes)),
-                &self.connections,
-            );
-            for (shard, failures) in
-                self.requests.resume_reads(cx, room, |to| clients.takes_long_reply(cx, to))
-            {
+            let clients = &self.connections;
+            // The free bytes for long replies, and for huge ones.
+            let free = [0, usize::MAX].map(|bytes| clients.reply_room(cx, bytes));
+            let failed =
+                self.requests.resume_reads(cx, free, |to| clients.takes_long_reply(cx, to));
+            for (shard, failures) in failed {
                 self.fail_all(cx, shards, shard, failures);
             }
         }

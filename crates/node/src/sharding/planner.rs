@@ -309,7 +309,7 @@ impl Planner {
             env,
             whole.from,
             number,
-            moves::measure_within(&whole, env.cx.options.move_keys, env.cx.budget.quarter()),
+            moves::measure_within(&whole, env.cx.options.move_keys, env.cx.budget.move_share()),
         );
         Stage::Measuring(number, whole)
     }

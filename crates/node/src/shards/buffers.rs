@@ -13,6 +13,12 @@ use crate::context::Context;
 
 /// Shares of the logs' budget are multiples of one in this many, so that they seldom change.
 const STEPS: u64 = 64;
+/// An idle shard may have this many steps of writes in flight, so that a new load starts quickly.
+const IN_FLIGHT_STEPS_MIN: u64 = STEPS / 8;
+/// Each measurement forgets one in this many of a log's recent bytes (a moving average).
+const DECAY_PARTS: u64 = 8;
+/// After a wait has timed out, old values may grow by this part of their limit before the next one.
+const REGROWTH_PARTS: u64 = 16;
 /// Writes wait for a snapshot at most this long at a time, microseconds. One large old value would
 /// else stop them until the snapshot reaches its key.
 const HELD_MICROS_MAX: u64 = 250_000;
@@ -22,10 +28,13 @@ const DEFERRED_MICROS: u64 = 5_000;
 /// One replica's share of the logs' budget, which follows its share of the writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogShare {
+    /// The bytes that the log had appended at the last measurement.
     appended: u64,
     /// The appended bytes, of which older ones count less.
     recent: u64,
+    /// The bytes of applied entries that the log keeps in memory.
     tail: u64,
+    /// The bytes of entries at each stage before they are applied.
     in_flight: u64,
 }
 
@@ -43,8 +52,9 @@ impl Shards {
         self.replicas.values().map(Replica::memory).sum()
     }
 
+    /// Begins a measurement with the shards' buffers.
     pub(crate) fn count_buffers(&self, used: &mut Buffers) {
-        used[Buffer::Log] = self.replicas.values().map(|it| it.raft.memory_bytes()).sum();
+        used[Buffer::Log] = self.replicas.values().map(|replica| replica.raft.memory_bytes()).sum();
         used[Buffer::Replies] = self.replies.bytes.capacity() as u64;
         used[Buffer::Disk] = self.snapshots.creating.as_ref().map_or(0, Creating::chunk_bytes);
         for machine in self.replicas.values().filter_map(Replica::machine) {
@@ -55,13 +65,14 @@ impl Shards {
         }
     }
 
+    /// Applies the shares of a new budget, and drops the changes that exceed theirs.
     pub(crate) fn spend_budget(&mut self, cx: &mut Context) {
         self.share_among_logs(cx);
         let excess = cx.budget.used[Buffer::Feeds].saturating_sub(cx.budget.feeds_share());
         if excess > 0 {
             // The reader learns of its loss when it reads on, and the node then logs a warning.
             let machines = self.replicas.values_mut().filter_map(Replica::machine_mut);
-            if let Some(largest) = machines.max_by_key(|it| it.feed_bytes()) {
+            if let Some(largest) = machines.max_by_key(|machine| machine.feed_bytes()) {
                 largest.drop_longest_feed(excess as usize);
             }
         }
@@ -72,28 +83,36 @@ impl Shards {
         self.replicas.get(META)?.machine()?.readers()
     }
 
+    /// Divides the logs' budget among the data shards, in proportion to their recent writes.
     fn share_among_logs(&mut self, cx: &Context) {
-        let data = || self.replicas.values().filter(|replica| replica.shard != META);
-        let added = |it: &Replica| it.raft.appended_bytes().saturating_sub(it.log_share.appended);
-        let is_idle = data().all(|it| added(it) == 0);
-        let recent =
-            |it: &Replica| it.log_share.recent / 8 * if is_idle { 8 } else { 7 } + added(it);
-        let all: u64 = data().map(|it| recent(it) + 1).sum();
-        let share_of = |it: &Replica| {
-            let steps = ((recent(it) + 1) * STEPS).div_ceil(all);
-            let (tail, in_flight) = (
-                cx.budget.log_tail() * steps / STEPS,
-                cx.budget.in_flight() * steps.max(STEPS / 8) / STEPS,
-            );
-            let share = LogShare {
-                appended: it.raft.appended_bytes(),
-                recent: recent(it),
-                tail,
-                in_flight,
-            };
-            (share != it.log_share).then_some((it.shard, share))
+        let replicas = || self.replicas.values().filter(|replica| replica.shard != META);
+        let added_bytes = |replica: &Replica| {
+            replica.raft.appended_bytes().saturating_sub(replica.log_share.appended)
         };
-        for (shard, share) in data().filter_map(share_of).collect::<Vec<_>>() {
+        // An idle node keeps the proportions of its last load.
+        let is_idle = replicas().all(|replica| added_bytes(replica) == 0);
+        let kept_parts = if is_idle { DECAY_PARTS } else { DECAY_PARTS - 1 };
+        let recent_bytes = |replica: &Replica| {
+            replica.log_share.recent / DECAY_PARTS * kept_parts + added_bytes(replica)
+        };
+        // A shard without writes has a weight too, and so gets at least one step.
+        let weight = |replica: &Replica| recent_bytes(replica) + 1;
+        let total_weight: u64 = replicas().map(weight).sum();
+
+        let mut changed = Vec::new();
+        for replica in replicas() {
+            let steps = (weight(replica) * STEPS).div_ceil(total_weight);
+            let share = LogShare {
+                appended: replica.raft.appended_bytes(),
+                recent: recent_bytes(replica),
+                tail: cx.budget.log_tail() * steps / STEPS,
+                in_flight: cx.budget.in_flight() * steps.max(IN_FLIGHT_STEPS_MIN) / STEPS,
+            };
+            if share != replica.log_share {
+                changed.push((replica.shard, share));
+            }
+        }
+        for (shard, share) in changed {
             let Some(Replica { raft, log_share, .. }) = self.replicas.get_mut(shard) else {
                 continue;
             };
@@ -119,18 +138,23 @@ impl Shards {
     }
 
     fn hold_writes(&mut self, cx: &Context, now: Time) {
-        let (old, (_, most)) = (self.old_value_bytes(), cx.budget.old_values());
+        let old = self.old_value_bytes();
+        let limit = cx.budget.old_values_hard_limit();
         let pace = &mut self.snapshot_pace;
         let is_overdue = pace.held_since.is_some_and(|since| now.since(since) >= HELD_MICROS_MAX);
         pace.forgiven = if is_overdue { old } else { pace.forgiven.min(old) };
-        let holds = self.snapshots.is_creating() && old > most.max(pace.forgiven + most / 16);
+        let allowed = limit.max(pace.forgiven + limit / REGROWTH_PARTS);
+        let holds = self.snapshots.is_creating() && old > allowed;
         let since = pace.held_since.take();
         pace.held_since = holds.then(|| since.unwrap_or(now));
+        // No replica waits, and none has to be released.
         if !holds && since.is_none() {
             return;
         }
         for replica in self.replicas.values_mut() {
-            let waits = holds && replica.machine().is_some_and(|it| it.copied_bytes() > 0);
+            // A shard without old values is not the cause, and goes on.
+            let waits =
+                holds && replica.machine().is_some_and(|machine| machine.copied_bytes() > 0);
             match &mut replica.lead {
                 Some(lead) => lead.awaits_snapshot = waits,
                 None if waits => replica.deferred_until = Some(now + DEFERRED_MICROS),

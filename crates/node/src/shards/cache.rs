@@ -3,7 +3,7 @@
 //! Eviction counts the [data](crate::memory), not the process: a delete adds to the log and to an
 //! unfinished snapshot, so eviction by the process's size would feed itself.
 //!
-//! The shards share the room for data evenly, and one that needs less leaves its room to the
+//! The shards share the memory for data evenly, and one that needs less leaves the rest to the
 //! others. Each leader gets the node's *allowance* for its shard, and evicts for the lowest one.
 
 pub(crate) mod tiny_sizes;
@@ -166,11 +166,11 @@ impl Shards {
         if !settings.evicts() {
             self.cache.search_at = Time::NEVER;
         }
-        // The receiver grows at once by the keys of a move, before the sender's room is passed on.
+        // The receiver grows at once by the keys of a move, before the sender's share moves on.
         if cx.next_map.is_some() || cx.budget.used[Buffer::Moves] > 0 {
             self.cache.moves_until = now + cx.options.planning_micros();
         }
-        let for_move = if now < self.cache.moves_until { cx.budget.quarter() } else { 0 };
+        let for_move = if now < self.cache.moves_until { cx.budget.move_share() } else { 0 };
         let mut by_leader = BTreeMap::<NodeId, Vec<_>>::new();
         for (shard, bytes) in self.cache.allowances() {
             if let Some((_, leader)) = self.target_of(cx, shard) {

@@ -4,7 +4,7 @@ const MIB: u64 = 1 << 20;
 const LIMIT: u64 = 512 * MIB;
 
 fn mib(bytes: u64, tables: u64) -> Overhead {
-    Overhead { bytes: bytes * MIB, tables: tables * MIB }
+    Overhead { bytes: bytes * MIB, table_bytes: tables * MIB }
 }
 
 fn after(times: usize, from: Overhead, measured: Overhead) -> u64 {
@@ -12,7 +12,7 @@ fn after(times: usize, from: Overhead, measured: Overhead) -> u64 {
 }
 
 #[test]
-fn passing_copy_is_no_data_but_lasting_overhead_is() {
+fn short_lived_copy_is_no_data_but_lasting_overhead_is() {
     assert_eq!(after(5, mib(20, 300), mib(120, 300)), 20);
     assert_eq!(after(1_000, mib(20, 300), mib(120, 300)), 120);
 }

@@ -21,7 +21,7 @@ pub(super) struct Holdings {
     next_at: Time,
     requests: usize,
     replies: usize,
-    /// The commands behind `MULTI`, and the client with the most of them.
+    /// The commands after `MULTI`, and the client with the most of them.
     queued: usize,
     largest: Option<(usize, ConnId)>,
     /// The clients with large buffers.
@@ -81,7 +81,7 @@ impl Connections {
             return Some(true);
         }
         let client = &self.get(to.conn())?.client;
-        // Held replies leave only behind the first one.
+        // Held replies leave only after the first one.
         let first = client.replies.open_places().start;
         let is_later = matches!(to, ReplyTo::Client { place, .. } if place > first);
         let waiting = if is_later { client.reply_bytes() } else { client.replies.ready_bytes() };

@@ -75,7 +75,7 @@ impl Shards {
         // The log grows during a pause between two parts, too.
         creating.is_unthrottled |= size.is_some_and(|size| size.is_times(UNTHROTTLE_FACTOR));
         for _ in 0..HURRIED_SLICES {
-            let is_hurried = self.old_value_bytes() > cx.budget.old_values().0;
+            let is_hurried = self.old_value_bytes() > cx.budget.old_values_soft_limit();
             let Some(creating) = &mut self.snapshots.creating else { return };
             creating.is_unthrottled |= is_hurried;
             creating.appends_max = if is_hurried { HURRIED_SLICES } else { APPENDS_OPEN_MAX };
