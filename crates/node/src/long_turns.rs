@@ -1,38 +1,54 @@
-//! Announces long turns, and puts off the timeouts that they would cause (P35).
+//! Announces long turns of the event loop, and puts off the timeouts that they would cause (P35).
+//!
+//! A long value blocks each node that copies it. The context holds the *grace period* that the
+//! nodes grant each other for such a value (`context/grace_period.rs`). This module makes sure that
+//! the request for a period leaves before the long work begins, and applies the period to Raft and
+//! to the clients' requests. Only liveness depends on either.
 
 use crate::event::Now;
 use crate::node::Node;
 
-/// The usual time after which a leader with a slow disk hands over, microseconds.
+/// The usual time after which a leader with a stalled disk hands over.
 const STALL_MICROS: u64 = 1_000_000;
 
 impl Node {
-    /// Sends a new announcement ahead of the long turn. Returns whether that ends this turn.
+    /// Sends a new request for a grace period. Returns whether the caller must end the turn: the
+    /// driver sends packets only between turns, and after the long work they would be too late.
     #[inline]
     pub(crate) fn announce_long_turns(&mut self, now: Now) -> bool {
-        let grace_period = &mut self.cx.grace_period;
-        let skips = std::mem::take(&mut grace_period.announces) && !grace_period.has_skipped_turn;
-        grace_period.has_skipped_turn = skips;
-        if skips {
+        let grace = &mut self.cx.grace_period;
+        let has_request = std::mem::take(&mut grace.has_unsent_request);
+        // A series of requests must not starve the work, so no two turns in a row are skipped.
+        let skips_turn = has_request && !grace.has_skipped_turn;
+        grace.has_skipped_turn = skips_turn;
+        if skips_turn {
             self.shards.flush_peers(&mut self.cx, now);
         }
-        skips
+        skips_turn
     }
 
     /// Puts off the timeouts that a long turn would cause. Runs before all timers.
     pub(crate) fn apply_grace_period(&mut self, now: Now) {
         let Self { cx, shards, clients, .. } = self;
-        let micros = cx.grace_period.micros(now.time);
-        if std::mem::replace(&mut cx.grace_period.granted, micros) != micros {
-            let timeout = cx.options.beyond_election_micros(STALL_MICROS) + micros;
-            shards.replicas.values_mut().for_each(|it| it.raft.set_stall_timeout(timeout));
+        let grace_micros = cx.grace_period.micros(now.time);
+        // A leader must not take the write of a long entry for a stalled disk. After the period,
+        // this restores the usual timeout.
+        if cx.grace_period.applied_micros != grace_micros {
+            cx.grace_period.applied_micros = grace_micros;
+            let timeout_micros = cx.options.beyond_election_micros(STALL_MICROS) + grace_micros;
+            for replica in shards.replicas.values_mut() {
+                replica.raft.set_stall_timeout(timeout_micros);
+            }
         }
-        if micros > 0 {
-            clients.extend_request_timeouts(cx, now.time);
-            for node in cx.linked_nodes() {
-                if cx.may_be_busy(node, now.time) {
-                    shards.on_partial_packet(cx, node, now);
-                }
+        if grace_micros == 0 {
+            return;
+        }
+        clients.extend_request_timeouts(cx, now.time);
+        for node in cx.linked_nodes() {
+            // Raft counts this as contact, like a packet that is still arriving: a follower starts
+            // no election, and a leader does not step down.
+            if cx.may_be_busy(node, now.time) {
+                shards.on_partial_packet(cx, node, now);
             }
         }
     }

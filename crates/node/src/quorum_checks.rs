@@ -1,10 +1,15 @@
 //! Quorum reads that prove that a shard can do without a disk (P4).
 //!
+//! A member may come back with a blank or an older disk, perhaps only because its volume is not
+//! mounted. Accepting that disk retires the former one, with its votes and entries. A shard that
+//! needs the former disk for its majority would never recover. So the new disk waits until the
+//! member's shards have shown a quorum without the former one.
+//!
 //! A known leader proves nothing: the leader may be paused, or may just have woken and read old
-//! acknowledgements. A shard answers a read only if a quorum confirms the leader after the read was
-//! sent (P6). So while another disk waits for a member's place, this node reads from every shard.
-//! The member's former disk is away from the moment at which the other disk runs, and is no part of
-//! a later quorum.
+//! acknowledgements. But a shard answers a read only if a quorum confirms the leader after the read
+//! was sent (P6). The former disk is away from the moment at which the new disk runs, and is no
+//! part of a later quorum. So while a disk waits, this node reads from every shard. The context
+//! keeps the results, and `cluster` decides by them.
 
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_raft::Time;
@@ -13,15 +18,20 @@ use crate::node::Node;
 use crate::requests::queue::Submission;
 use crate::requests::{ReplyTo, RequestKind, commands};
 
-/// The interval between two reads of a shard, microseconds.
-const CHECK_EVERY: u64 = 100_000;
+/// The interval between two reads of a shard.
+const CHECK_INTERVAL_MICROS: u64 = 100_000;
 
 impl Node {
     /// Returns the time of the next reads.
     pub(crate) fn next_quorum_check_at(&self) -> Time {
-        // A stopping node waits for its pending requests.
-        let is_wanted = self.cluster.has_waiting_disks() && !self.cx.is_stopping;
-        if is_wanted { self.cx.quorum_checks.due } else { Time::NEVER }
+        if !self.cluster.has_waiting_disks() {
+            return Time::NEVER;
+        }
+        // A stopping node waits for its pending requests, so new reads would delay the stop.
+        if self.cx.is_stopping {
+            return Time::NEVER;
+        }
+        self.cx.quorum_checks.due
     }
 
     /// Sends a read to each shard that has none pending, if that is due.
@@ -30,17 +40,19 @@ impl Node {
             return;
         }
         let Self { cx, cluster, clients, .. } = self;
+        // An older disk that no longer dials this node must not keep the reads going.
         cluster.forget_older_disks(now);
-        cx.quorum_checks.due = now + CHECK_EVERY;
+        cx.quorum_checks.due = now + CHECK_INTERVAL_MICROS;
         let deadline = now + cx.options.request_timeout_ms * 1_000;
         for (shard, _) in cx.members.placements() {
-            if cx.quorum_checks.pending.contains_key(&shard) {
+            // With two reads, the reply to the first would count for the second's later time.
+            if cx.quorum_checks.is_pending(shard) {
                 continue;
             }
             let args = commands::quorum_read();
             let read = Submission::single(WHOLE_SHARD, args, ReplyTo::QuorumCheck, deadline);
             if clients.requests_mut().submit_own(shard, RequestKind::Read, read) {
-                cx.quorum_checks.pending.insert(shard, now);
+                cx.quorum_checks.on_sent(shard, now);
             }
         }
     }

@@ -1,9 +1,14 @@
-//! Long values cause no election (P35).
+//! A grace period keeps a long value from causing an election (P35).
 //!
-//! A node copies a value in one piece, so a hundred megabytes make turns that outlast an election
-//! timeout. The node that first meets such a value tells all nodes. For a time that grows with the
-//! value, they count a silent peer as alive, and neither resend nor fail requests. A peer whose
-//! connection closes is still dead at once. Only liveness depends on this.
+//! A node copies a value in one piece, so a hundred megabytes block its event loop for longer than
+//! an election timeout. The node that first meets such a value asks all nodes for a grace period,
+//! which grows with the value. During that period the nodes count a silent peer as alive, and
+//! neither resend nor fail requests. [`crate::long_turns`] puts off those timeouts.
+//!
+//! # Invariants
+//! - A request never shortens the period, and extends it by at most [`LENGTH_MICROS_MAX`].
+//! - A peer whose connection closes gets no grace, so a crashed process is still noticed at once.
+//! - Only liveness depends on the period.
 
 use flotilla_kv::rare::Limit;
 use flotilla_raft::Time;
@@ -12,29 +17,39 @@ use flotilla_shard::{Gate, NodeId};
 use crate::context::Context;
 use crate::transport::codec::Control;
 
-/// A shorter value needs no grace_period.
-const LONG_BYTES: usize = 14 << 20;
+/// A shorter value needs no grace period.
+const LONG_VALUE_BYTES: usize = 14 << 20;
+/// The simulator's substitute, which its short values reach.
+const TINY_LONG_VALUE_BYTES: usize = 64;
 /// A slow machine gets through this many bytes in a microsecond, with all copies and the disk.
 const BYTES_PER_MICRO: usize = 16;
-const MICROS_MAX: u64 = 10_000_000;
+/// The longest period, and so the longest silence of a hung peer that is excused.
+const LENGTH_MICROS_MAX: u64 = 10_000_000;
+/// A period is renewed only when it falls short by more than one in this many parts. A value that
+/// arrives in pieces would otherwise cause a message to all peers for each piece.
+const RENEWAL_PARTS: u64 = 8;
 
-/// The silence that a node bears from its peers.
+/// The additional silence that a node tolerates from its peers.
 #[derive(Debug, Default)]
 pub(crate) struct GracePeriod {
-    micros: u64,
+    length_micros: u64,
     until: Time,
-    /// The part of `micros` that the Raft cores know.
-    pub(crate) granted: u64,
-    /// Whether the next turn only announces, and whether the last one has.
-    pub(crate) announces: bool,
+    /// The length by which the stall timeouts of the Raft cores are extended at present.
+    pub(crate) applied_micros: u64,
+    /// Whether this node's request for a period waits to be sent to the peers.
+    pub(crate) has_unsent_request: bool,
+    /// Whether the last turn has only sent that request, and left its work for the next turn.
     pub(crate) has_skipped_turn: bool,
 }
 
 impl GracePeriod {
+    /// Begins a period of this length, unless the present one ends later.
     pub(crate) fn extend(&mut self, micros: u64, now: Time) {
-        let micros = micros.min(MICROS_MAX);
+        // The length may come from a peer.
+        let micros = micros.min(LENGTH_MICROS_MAX);
         if now + micros > self.until {
-            (self.micros, self.until) = (micros, now + micros);
+            self.length_micros = micros;
+            self.until = now + micros;
         }
     }
 
@@ -42,35 +57,47 @@ impl GracePeriod {
         now < self.until
     }
 
-    /// The further silence that is borne at present.
+    /// The whole length of the active period; 0 if there is none.
     pub(crate) fn micros(&self, now: Time) -> u64 {
-        if self.is_active(now) { self.micros } else { 0 }
+        if self.is_active(now) { self.length_micros } else { 0 }
     }
 }
 
 impl Context {
-    /// Tells all nodes that a value of this size is on its way, if that is long.
+    /// Asks all nodes for a grace period, if a value of this size needs one.
     #[inline]
     pub(crate) fn expect_long_turns(&mut self, bytes: usize, now: Time) {
-        if bytes >= Limit::LongValueBytes.of(LONG_BYTES, 64) {
-            self.request_grace_period(((bytes / BYTES_PER_MICRO) as u64).min(MICROS_MAX), now);
+        if bytes >= Limit::LongValueBytes.of(LONG_VALUE_BYTES, TINY_LONG_VALUE_BYTES) {
+            let micros = (bytes / BYTES_PER_MICRO) as u64;
+            self.request_grace_period(micros.min(LENGTH_MICROS_MAX), now);
         }
     }
 
     #[cold]
     fn request_grace_period(&mut self, micros: u64, now: Time) {
-        if self.has(Gate::LargeValues) && self.grace_period.until < now + micros / 8 * 7 {
-            self.grace_period.extend(micros, now);
-            self.grace_period.announces = true;
-            for node in self.linked_nodes() {
-                self.queue_control(node, &Control::LongTurns(micros));
-            }
+        // A node of an older release does not know the message.
+        if !self.has(Gate::LargeValues) {
+            return;
+        }
+        let sufficient_micros = micros / RENEWAL_PARTS * (RENEWAL_PARTS - 1);
+        if self.grace_period.until >= now + sufficient_micros {
+            return;
+        }
+        self.grace_period.extend(micros, now);
+        self.grace_period.has_unsent_request = true;
+        for node in self.linked_nodes() {
+            self.queue_control(node, &Control::LongTurns(micros));
         }
     }
 
     /// Whether a long turn would explain a peer's silence.
     pub(crate) fn may_be_busy(&self, node: NodeId, now: Time) -> bool {
-        let peer = self.peers.map.get(&node).filter(|peer| peer.link.is_some());
-        peer.is_some_and(|peer| now.since(peer.heard_at) < self.grace_period.micros(now))
+        let Some(peer) = self.peers.map.get(&node) else { return false };
+        // A busy process keeps its connections.
+        if peer.link.is_none() {
+            return false;
+        }
+        // The silence itself is bounded, so a series of long values can't hide a hung peer.
+        now.since(peer.heard_at) < self.grace_period.micros(now)
     }
 }
