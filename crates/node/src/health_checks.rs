@@ -1,4 +1,4 @@
-//! Drives a node's measurements, exchanges the reports, and acts on them.
+//! Drives a node's measurements, exchanges the reports, and acts on them (P33).
 //!
 //! | message | sent | says |
 //! |---|---|---|
@@ -7,17 +7,19 @@
 //! | `Vitals` | after each period of four ticks, and when a replica's state changes | the report |
 //!
 //! The messages begin at feature level 3. Below that level a node sees only who is silent.
+//!
+//! A node acts only on itself: it hands over if it is a slow leader, and closes its clients if it
+//! is cut off. Neither affects safety. [`crate::health`] has the state and the pure functions.
 
 use crate::clients::documents::Freshness;
 use crate::event::Now;
 use crate::health::assessment::dead_links;
-use crate::health::monitor::TICK_MICROS;
+use crate::health::monitor::Tick;
 use crate::health::{HealthState, slowness};
 use crate::log_line::{LogLine, LogTopic};
 use crate::node::Node;
 use crate::transport::codec::Control;
 
-const TICKS_PER_PERIOD: u64 = 4;
 /// A node that has heard no majority for this many election timeouts sends its clients away.
 const CUT_OFF_TIMEOUTS: u64 = 10;
 
@@ -25,7 +27,8 @@ impl Node {
     /// Records the CPU time that the event loop's thread has used so far, microseconds. The driver
     /// calls this every few milliseconds, and before a late [`Event::Wake`](crate::Event::Wake).
     pub fn note_cpu_time(&mut self, now: Now, micros: u64) {
-        self.cx.health.event_loop.note_cpu(micros, self.cx.health.tick_at <= now.time);
+        let is_timer_due = self.cx.health.tick_at <= now.time;
+        self.cx.health.event_loop.note_cpu(micros, is_timer_due);
     }
 
     /// Records the number of accepted connections, and the number at which the driver refuses
@@ -47,63 +50,65 @@ impl Node {
 
     /// Runs the tick, if it is due.
     pub(crate) fn watch_health(&mut self, now: Now) {
-        let monitor = &mut self.cx.health;
-        if now.time < monitor.tick_at {
-            return;
+        let Some(tick) = self.cx.health.tick(now.time) else { return };
+        if tick.ends_period {
+            self.end_measuring_period(now);
         }
-        monitor.event_loop.on_timer(now.time.since(monitor.tick_at));
-        let pause = TICK_MICROS / 2 + monitor.random.below(TICK_MICROS);
-        let passed = std::mem::replace(&mut monitor.pause_micros, pause);
-        monitor.tick_at = now.time + pause;
-        monitor.ticks += 1;
-        let ends_period = monitor.ticks.is_multiple_of(TICKS_PER_PERIOD);
-        if ends_period {
-            monitor.event_loop.end_period(now.time);
-            monitor.disk.end_period();
-            self.shards.progress.end_period(&self.shards.replicas, now.time);
-            self.cx.peers.map.values_mut().for_each(|peer| peer.meter.end_period());
-        }
+        // Before the founding there is no cluster to assess.
         if self.cx.map.is_none() {
             return;
         }
-        self.cx.broadcast(&Control::Probe(now.time.0));
+        self.cx.send_to_heard_peers(&Control::Probe(now.time.0));
         self.shards.note_led_slots(&mut self.cx);
-        self.send_report(ends_period, now);
-        self.watch_own_service(passed, now);
-        if ends_period {
-            self.judge_period(now);
+        self.send_report(tick.ends_period, now);
+        self.count_outages(tick, now);
+        self.close_clients_if_cut_off();
+        if tick.ends_period {
+            self.update_findings(now);
+            self.shards.hand_over_if_slow(&mut self.cx, now);
+            self.shards.tune_replicas(&mut self.cx, now);
+            self.log_health_change(now);
         }
     }
 
-    /// Renews this node's report, and sends it if it is due or has news for the assessment.
+    fn end_measuring_period(&mut self, now: Now) {
+        let Self { cx, shards, .. } = self;
+        cx.health.event_loop.end_period(now.time);
+        cx.health.disk.end_period();
+        shards.progress.end_period(&shards.replicas, now.time);
+        for peer in cx.peers.map.values_mut() {
+            peer.meter.end_period();
+        }
+    }
+
+    /// Renews this node's report, and sends it if it is due or has news.
     fn send_report(&mut self, is_due: bool, now: Now) {
-        let new = self.overview(now).vitals();
-        let old = &self.cx.health.own;
-        let has_news = new.unfit != old.unfit
-            || new.is_scanned != old.is_scanned
-            || new.shortages.len() != old.shortages.len()
-            || !new.links.keys().eq(old.links.keys())
-            || !new.leads.values().map(|it| &it.behind).eq(old.leads.values().map(|it| &it.behind));
-        if is_due || has_news {
-            self.cx.broadcast(&Control::Vitals(Box::new(new.clone())));
+        let report = self.overview(now).vitals();
+        if is_due || report.has_news_since(&self.cx.health.own_report) {
+            self.cx.send_to_heard_peers(&Control::Vitals(Box::new(report.clone())));
         }
-        self.cx.health.own = new;
+        self.cx.health.own_report = report;
     }
 
-    /// Counts the time in which the node is of no use to its clients, and then sends them away.
-    /// `passed` is the planned time since the last tick, so a stall of the node does not count.
-    fn watch_own_service(&mut self, passed: u64, now: Now) {
-        let count = |micros: Option<u64>, is_well: bool| {
-            if is_well { Some(0) } else { micros.map(|it| it + passed) }
-        };
-        let serves = self.overview(now).serves_a_key();
+    /// Counts the time in which the node is of no use to its clients.
+    fn count_outages(&mut self, tick: Tick, now: Now) {
+        let serves_a_key = self.overview(now).serves_a_key();
+        let hears_a_majority = self.cx.hears_a_majority(now.time);
+        self.cx.health.without_service.on_tick(tick, serves_a_key);
+        self.cx.health.without_majority.on_tick(tick, hears_a_majority);
+    }
+
+    /// Closes the clients of a node that has lost the majority. Subscribers and blocked clients
+    /// send nothing, so no error would ever make them try another node.
+    fn close_clients_if_cut_off(&mut self) {
         let Self { cx, clients, .. } = self;
-        cx.health.unserved_micros = count(cx.health.unserved_micros, serves);
-        cx.health.without_majority_micros =
-            count(cx.health.without_majority_micros, cx.hears_a_majority(now.time));
-        let is_cut_off = cx.health.without_majority_micros
-            >= Some(cx.election_timeouts_micros(CUT_OFF_TIMEOUTS))
-            && clients.documents().freshness() == Freshness::CutOff;
+        let limit_micros = cx.election_timeouts_micros(CUT_OFF_TIMEOUTS);
+        // A node that has never heard a majority is still starting, and keeps its clients.
+        let has_lost_majority =
+            cx.health.without_majority.micros.is_some_and(|micros| micros >= limit_micros);
+        // The node must also have failed for a while to renew its lease from shard 0 (P19).
+        let is_cut_off = has_lost_majority && clients.documents().freshness() == Freshness::CutOff;
+        // Clients are closed once, so that an operator can connect afterwards for the status.
         if is_cut_off && !cx.is_cut_off {
             let text = "this node reaches no majority: closing its clients, so that they use \
                         another node";
@@ -113,14 +118,17 @@ impl Node {
         cx.is_cut_off = is_cut_off;
     }
 
-    fn judge_period(&mut self, now: Now) {
-        let Self { cx, shards, .. } = self;
+    /// Finds the slow nodes, and the slow or dead links, in the current reports.
+    fn update_findings(&mut self, now: Now) {
+        let cx = &mut self.cx;
         let reports = cx.reports(now.time);
-        let links = [dead_links(&reports, &cx.members), cx.one_way_links(now.time)].concat();
-        let findings = [slowness::find(&reports), links].concat();
+        let mut findings = slowness::find(&reports);
+        findings.extend(dead_links(&reports, &cx.members));
+        findings.extend(cx.one_way_links(now.time));
         cx.health.note_findings(findings, now.time);
-        shards.hand_over_if_slow(cx, now);
-        shards.tune_replicas(cx, now);
+    }
+
+    fn log_health_change(&mut self, now: Now) {
         let health = self.overview(now).health();
         if let Some(text) = self.cx.health.changes.line_for(&health) {
             let is_alarm = matches!(health.state, HealthState::Degraded | HealthState::Failing);

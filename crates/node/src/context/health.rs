@@ -1,4 +1,8 @@
 //! The health of the peers, as all parts of a node see it (P33).
+//!
+//! A node *hears* a peer that has a link and has sent something lately. An open connection alone
+//! proves nothing, since the kernel keeps it open for a hung process. All answers here are hints
+//! from timeouts and reports: they may be stale, and no rule of safety may depend on them.
 
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, NodeId, ShardId};
@@ -12,22 +16,14 @@ use crate::health::slowness::Voters;
 use crate::health::vitals::{Reports, Vitals};
 use crate::transport::codec::Control;
 
-/// A report counts for this long, microseconds.
+/// A report counts for this long. A peer sends about ten in that time.
 const REPORT_AGE_MICROS_MAX: u64 = 5_000_000;
+/// A report is overdue early enough for a dead link to be confirmed before the last report expires.
+const REPORT_OVERDUE_MICROS: u64 = REPORT_AGE_MICROS_MAX / 2;
+/// A peer is silent after it has missed this many of its regular requests for a lease (P19).
+const MISSED_LEASE_REQUESTS: u64 = 5;
 
 impl Context {
-    /// The links to peers that speak but send no reports, since they don't hear this node. Such a
-    /// finding begins early enough to count before the last report ends.
-    pub(crate) fn one_way_links(&self, now: Time) -> Vec<Finding> {
-        let dead = self.peers.map.iter().filter_map(|(node, peer)| {
-            let is_late =
-                peer.vitals.as_ref().is_none_or(|it| now.since(it.0) > REPORT_AGE_MICROS_MAX / 2);
-            let is_deaf = is_late && self.hears(*node, now) && self.has(Gate::HealthReports);
-            is_deaf.then(|| dead_link(self.me, *node))
-        });
-        dead.collect()
-    }
-
     /// Handles the echo of this node's probe.
     pub(crate) fn on_echo(&mut self, node: NodeId, sent_at: u64, now: Time) {
         if let Some(peer) = self.peers.map.get_mut(&node) {
@@ -45,7 +41,7 @@ impl Context {
         }
     }
 
-    /// Handles TCP's word on a link or a dial.
+    /// Handles the driver's report of the TCP state of a link or a dial.
     pub(crate) fn on_tcp(&mut self, conn: ConnId, state: TcpState, now: Time) {
         let node = self.links.get(conn).and_then(|link| link.node.or(link.expected));
         if let Some(peer) = node.and_then(|node| self.peers.map.get_mut(&node)) {
@@ -53,109 +49,156 @@ impl Context {
         }
     }
 
-    /// Whether a node is this one, or has a link on which it has spoken lately. Below feature level
-    /// 2, two followers have nothing to say to each other.
-    pub(crate) fn hears(&self, node: NodeId, now: Time) -> bool {
-        self.peers.map.get(&node).map_or(node == self.me, |peer| {
-            let speaks = !Gate::DocumentLeases.is_open(self.level)
-                || now.since(peer.heard_at) < self.silence_micros_max();
-            peer.link.is_some() && speaks
-        })
-    }
-
-    /// Whether a recent report says that its sender hears a node.
-    pub(crate) fn is_heard_by_any(&self, node: NodeId) -> bool {
-        self.reports(self.last_now.time).values().any(|it| it.links.contains_key(&node))
-    }
-
-    /// Whether this node hears a majority of the voters of any shard.
-    pub(crate) fn hears_a_majority(&self, now: Time) -> bool {
-        self.members.placements().any(|(_, it)| {
-            2 * it.voters.iter().filter(|node| self.hears(**node, now)).count() > it.voters.len()
-        })
-    }
-
-    /// Whether no report speaks against a follower of a shard that this node leads.
-    pub(crate) fn keeps_up(&self, shard: ShardId, node: NodeId) -> bool {
-        let is_fit = |it: &Vitals| it.hung_sync.is_none() && !it.unfit.contains_key(&shard);
-        let lead = self.health.own.leads.get(&shard);
-        self.report_of(node).is_none_or(is_fit) && lead.is_none_or(|it| !it.behind.contains(&node))
-    }
-
-    /// The time for which a shard's leader may defer entries to a follower. Deferral saves the
-    /// processors of a shared machine, but makes each commit depend on the other follower. So the
-    /// voters must be well, and in one place. A change of documents waits for all nodes, so meta
-    /// defers nothing.
-    pub(crate) fn reserve_micros(&self, shard: ShardId) -> u64 {
-        let names_machine = !self.options.site.machine.is_empty();
-        let place = |node| {
-            let host = self.address_of(node).rsplit_once(':').filter(|_| names_machine);
-            (host.map(|(host, _)| host), self.members.member(node).map(|it| &it.site.zone))
-        };
-        let may_wait = |&node: &NodeId| place(node) == place(self.me) && !self.is_sick(node);
-        let defers = shard != META && self.members.voters_of(shard).iter().all(may_wait);
-        if defers { self.options.reserve_micros.min(self.options.heartbeat_ms * 1_000) } else { 0 }
-    }
-
-    /// Whether a lasting finding concerns a node.
-    pub(crate) fn is_sick(&self, node: NodeId) -> bool {
-        self.health.lasting.iter().any(|it| it.concerns(node))
-    }
-
-    /// A peer's last report.
-    pub(crate) fn report_of(&self, node: NodeId) -> Option<&Vitals> {
-        Some(&self.peers.map.get(&node)?.vitals.as_ref()?.1)
-    }
-
-    /// The recent reports of this node and the peers that it hears.
-    pub(crate) fn reports(&self, now: Time) -> Reports<'_> {
-        let of_peers = self.peers.map.iter().filter_map(|(node, peer)| {
-            let (at, vitals) = peer.vitals.as_ref()?;
-            (self.hears(*node, now) && now.since(*at) < REPORT_AGE_MICROS_MAX)
-                .then_some((*node, &**vitals))
-        });
-        of_peers.chain([(self.me, &self.health.own)]).collect()
-    }
-
-    /// The longest silence of a running peer: five requests for a lease (P19), a second by default.
-    pub(crate) fn silence_micros_max(&self) -> u64 {
-        5 * (self.election_timeouts_micros(1) / 2)
-            .max(self.options.lease_tick_ms.unwrap_or(0) * 1_000)
-    }
-
-    /// The length of so many election timeouts, microseconds.
-    pub(crate) fn election_timeouts_micros(&self, count: u64) -> u64 {
-        count * self.options.election_timeout_ms * 1_000
-    }
-
-    /// Sends a message to the peers. A silent peer gets none, since they would only pile up.
-    pub(crate) fn broadcast(&mut self, message: &Control) {
+    /// Sends a probe or a report to the peers.
+    pub(crate) fn send_to_heard_peers(&mut self, message: &Control) {
+        // A node of an older release does not know these messages.
+        if !self.has(Gate::HealthReports) {
+            return;
+        }
         for node in self.linked_nodes() {
-            if Gate::HealthReports.is_open(self.level) && self.hears(node, self.last_now.time) {
+            // Messages to a silent peer would only pile up.
+            if self.hears(node, self.last_now.time) {
                 self.queue_control(node, message);
             }
         }
     }
 
-    /// Whether this node may hand a shard to its preferred leader on `node`.
-    pub(crate) fn may_hand_back(&self, shard: ShardId, node: NodeId, now: Time) -> bool {
-        !self.is_in_cooldown(node) && !self.better_leaders(shard, node, now).contains(&self.me)
+    /// Whether a node is this one, or has a link on which it has spoken lately.
+    pub(crate) fn hears(&self, node: NodeId, now: Time) -> bool {
+        let Some(peer) = self.peers.map.get(&node) else { return node == self.me };
+        // Without leases, two followers have nothing to say to each other, so silence is normal.
+        let speaks =
+            !self.has(Gate::DocumentLeases) || now.since(peer.heard_at) < self.silence_micros_max();
+        peer.link.is_some() && speaks
     }
 
-    pub(crate) fn is_in_cooldown(&self, node: NodeId) -> bool {
-        self.report_of(node).is_some_and(|vitals| vitals.is_in_cooldown)
+    /// Whether a recent report says that its sender hears a node.
+    pub(crate) fn is_heard_by_any(&self, node: NodeId) -> bool {
+        self.reports(self.last_now.time).values().any(|report| report.links.contains_key(&node))
     }
 
-    /// The voters of a shard under which writes would be much faster than under `leader`. A leader
-    /// in the operator's chosen zone gives way only if it is sick, and not for its distance.
-    pub(crate) fn better_leaders(&self, shard: ShardId, leader: NodeId, now: Time) -> Vec<NodeId> {
-        let zone = self.members.member(leader).map(|member| &member.site.zone);
-        let is_sick = self.health.lasting.iter().any(|it| it.concerns(leader));
-        if zone == self.leader_zone.as_ref() && !is_sick {
+    /// Whether this node hears a majority of the voters of any shard.
+    pub(crate) fn hears_a_majority(&self, now: Time) -> bool {
+        self.members.placements().any(|(_, placement)| {
+            let heard = placement.voters.iter().filter(|node| self.hears(**node, now)).count();
+            2 * heard > placement.voters.len()
+        })
+    }
+
+    /// The links on which this node hears a peer, but the peer does not hear this node.
+    pub(crate) fn one_way_links(&self, now: Time) -> Vec<Finding> {
+        if !self.has(Gate::HealthReports) {
             return Vec::new();
         }
-        let (nodes, reports) = (self.members.voters_of(shard), self.reports(now));
+        let dead = self.peers.map.iter().filter(|(node, peer)| {
+            // A peer reports to every node that it hears.
+            let is_overdue = peer
+                .vitals
+                .as_ref()
+                .is_none_or(|(received_at, _)| now.since(*received_at) > REPORT_OVERDUE_MICROS);
+            is_overdue && self.hears(**node, now)
+        });
+        dead.map(|(node, _)| dead_link(self.me, *node)).collect()
+    }
+
+    /// Whether no report speaks against a follower of a shard that this node leads.
+    pub(crate) fn keeps_up(&self, shard: ShardId, node: NodeId) -> bool {
+        // Only the follower knows the state of its disk and its table.
+        if let Some(report) = self.report_of(node)
+            && (report.hung_sync_micros.is_some() || report.unfit.contains_key(&shard))
+        {
+            return false;
+        }
+        // Only the leader knows which entries the follower lacks.
+        let lead = self.health.own_report.leads.get(&shard);
+        lead.is_none_or(|lead| !lead.behind.contains(&node))
+    }
+
+    /// The time for which a shard's leader may defer entries to a follower that the quorum does not
+    /// need. Deferral saves the processors of a shared machine.
+    pub(crate) fn reserve_micros(&self, shard: ShardId) -> u64 {
+        // A change of users or functions waits for all nodes, not for a quorum.
+        if shard == META {
+            return 0;
+        }
+        // Each commit would depend on the other follower, which must be neither distant nor sick.
+        let voters = self.members.voters_of(shard);
+        if voters.iter().any(|node| !self.is_colocated(*node) || self.is_sick(*node)) {
+            return 0;
+        }
+        self.options.reserve_micros.min(self.options.heartbeat_ms * 1_000)
+    }
+
+    /// Whether a node shares this node's zone and, if this node names its machine, its host.
+    fn is_colocated(&self, node: NodeId) -> bool {
+        let zone = |node| self.members.member(node).map(|member| &member.site.zone);
+        let host = |node| self.address_of(node).rsplit_once(':').map(|(host, _)| host);
+        let shares_host = self.options.site.machine.is_empty() || host(node) == host(self.me);
+        shares_host && zone(node) == zone(self.me)
+    }
+
+    /// Whether a node is slow, or has a slow or dead link.
+    pub(crate) fn is_sick(&self, node: NodeId) -> bool {
+        self.health.findings_about(node).next().is_some()
+    }
+
+    /// Whether this node may hand a shard to its preferred leader on `node`.
+    pub(crate) fn may_hand_back(&self, shard: ShardId, node: NodeId, now: Time) -> bool {
+        if self.is_in_cooldown(node) {
+            return false;
+        }
+        // A much slower node would only return the leadership.
+        !self.better_leaders(shard, node, now).contains(&self.me)
+    }
+
+    /// Whether a peer has handed over for slowness, and wants no leadership yet.
+    pub(crate) fn is_in_cooldown(&self, node: NodeId) -> bool {
+        self.report_of(node).is_some_and(|report| report.is_in_cooldown)
+    }
+
+    /// The voters of a shard under which writes would be much faster than under `leader`.
+    pub(crate) fn better_leaders(&self, shard: ShardId, leader: NodeId, now: Time) -> Vec<NodeId> {
+        // A leader in the operator's chosen zone yields only if it is sick, not for its distance.
+        let zone = self.members.member(leader).map(|member| &member.site.zone);
+        if zone == self.leader_zone.as_ref() && !self.is_sick(leader) {
+            return Vec::new();
+        }
+        let nodes = self.members.voters_of(shard);
+        let reports = self.reports(now);
         let voters = Voters { nodes, reports: &reports, findings: &self.health.lasting };
-        nodes.iter().copied().filter(|it| *it != leader && voters.is_better(*it, leader)).collect()
+        let rivals = nodes.iter().copied().filter(|node| *node != leader);
+        rivals.filter(|rival| voters.is_better(*rival, leader)).collect()
+    }
+
+    /// A peer's last report, however old.
+    fn report_of(&self, node: NodeId) -> Option<&Vitals> {
+        let (_, report) = self.peers.map.get(&node)?.vitals.as_ref()?;
+        Some(report)
+    }
+
+    /// The recent reports of this node and the peers that it hears.
+    pub(crate) fn reports(&self, now: Time) -> Reports<'_> {
+        let of_peers = self.peers.map.iter().filter_map(|(node, peer)| {
+            let (received_at, report) = peer.vitals.as_ref()?;
+            // The last report of a peer that has since failed would show that peer as healthy.
+            if !self.hears(*node, now) || now.since(*received_at) >= REPORT_AGE_MICROS_MAX {
+                return None;
+            }
+            Some((*node, &**report))
+        });
+        of_peers.chain([(self.me, &self.health.own_report)]).collect()
+    }
+
+    /// The longest silence of a running peer; a second by default.
+    pub(crate) fn silence_micros_max(&self) -> u64 {
+        // A node asks for its lease twice per election timeout, or at a configured interval.
+        let usual_micros = self.election_timeouts_micros(1) / 2;
+        let configured_micros = self.options.lease_tick_ms.unwrap_or(0) * 1_000;
+        MISSED_LEASE_REQUESTS * usual_micros.max(configured_micros)
+    }
+
+    /// The length of so many election timeouts.
+    pub(crate) fn election_timeouts_micros(&self, count: u64) -> u64 {
+        count * self.options.election_timeout_ms * 1_000
     }
 }

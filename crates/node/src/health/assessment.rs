@@ -1,4 +1,13 @@
 //! The pure function from a node's observations to the cluster's health.
+//!
+//! The observer has the reports of the peers that it hears, and TCP's view of the silent ones. A
+//! silence has three explanations: the peer is *gone*, only the link to the peer is dead, or the
+//! observer itself is *cut off*. The observer claims no more than it can see:
+//!
+//! - The state is `well` only if every node has reported, and every shard has a leader in reach.
+//! - The [`Tolerance`] is known only if each node has reported or is gone, and the observer is not
+//!   cut off. An operator stops nodes by that value, so it must not be a guess.
+//! - A finding that follows from a wider one is left out.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +17,8 @@ use super::slowness::Link;
 use super::tolerance::{Tolerance, Voter};
 use super::vitals::{LeadVitals, Reports, Unfit, Vitals};
 use super::{
-    Cause, Finding, Health, HealthState, NodeHealth, ShardHealth, duration, joined, shard_names,
+    Cause, Finding, FindingKey, Health, HealthState, NodeHealth, ShardHealth, duration, joined,
+    shard_names,
 };
 
 /// All that one node knows about the cluster's health.
@@ -39,94 +49,135 @@ impl Observations<'_> {
         let findings = self.findings(is_cut_off);
         let is_known = |node| self.reports.contains_key(&node) || self.is_gone(node);
         let sees_all = !is_cut_off && self.members.node_ids().all(is_known);
-        let tolerance = (sees_all && !self.members.shards.is_empty()).then(|| self.tolerance());
+        let is_founded = !self.members.shards.is_empty();
+        let tolerance = if sees_all && is_founded { Some(self.tolerance()) } else { None };
+
         let shards = || self.members.placements().map(|(shard, _)| shard);
         let leaderless = shards().filter(|shard| !self.leaders.contains_key(shard));
         let leaderless_shards: Vec<u32> = leaderless.map(|shard| shard.0).collect();
-        let state = match &tolerance {
-            _ if is_cut_off || !leaderless_shards.is_empty() => HealthState::Failing,
-            Some(tolerance) if !tolerance.stopped_shards.is_empty() => HealthState::Failing,
-            _ if !findings.is_empty() => HealthState::Degraded,
-            Some(_) => HealthState::Well,
-            None => HealthState::Unknown,
+        let lacks_majority =
+            tolerance.as_ref().is_some_and(|tolerance| !tolerance.stopped_shards.is_empty());
+        let state = if is_cut_off || lacks_majority || !leaderless_shards.is_empty() {
+            HealthState::Failing
+        } else if !findings.is_empty() {
+            HealthState::Degraded
+        } else if tolerance.is_some() {
+            HealthState::Well
+        } else {
+            HealthState::Unknown
         };
-        let nodes = self.reports.iter().map(|(node, it)| self.node_health(*node, it)).collect();
+        let nodes =
+            self.reports.iter().map(|(node, vitals)| self.node_health(*node, vitals)).collect();
         let shards = shards().filter_map(|shard| self.shard_health(shard)).collect();
         Health { state, findings, tolerance, leaderless_shards, nodes, shards }
     }
 
     /// Whether the network hides so many nodes that they may be serving without this one.
     fn is_cut_off(&self) -> bool {
-        let gone = self.silent.iter().filter(|(node, _)| self.is_gone(**node));
-        let count = |cause| gone.clone().filter(|(_, silence)| silence.cause == cause).count();
-        let (cut_off, unknown) = (count(Cause::CutOff), count(Cause::Unknown));
-        cut_off > 0 && 2 * (cut_off + unknown) > self.members.node_ids().count()
+        let count = |cause| self.gone().filter(|(_, silence)| silence.cause == cause).count();
+        let unreachable = count(Cause::CutOff);
+        // Without a silent machine, nothing points at the network.
+        if unreachable == 0 {
+            return false;
+        }
+        // Nodes that are down or hung serve nobody, so they can't be part of such a majority.
+        let hidden = unreachable + count(Cause::Unknown);
+        2 * hidden > self.members.node_ids().count()
     }
 
-    /// Whether a node is silent, and not just behind one dead link.
+    fn gone(&self) -> impl Iterator<Item = (&NodeId, &Silence)> {
+        self.silent.iter().filter(|(node, _)| self.is_gone(**node))
+    }
+
+    /// Whether a node is silent, and one dead link does not explain that.
     fn is_gone(&self, node: NodeId) -> bool {
-        let link = (self.me.min(node).0, Cause::CutOff, Some(self.me.max(node).0));
-        self.silent.contains_key(&node) && !self.lasting.iter().any(|it| it.key() == link)
+        // A finding names a link by its lower end.
+        let lower = self.me.min(node);
+        let higher = self.me.max(node);
+        let link = FindingKey { node: lower.0, cause: Cause::CutOff, peer: Some(higher.0) };
+        self.silent.contains_key(&node) && !self.is_lasting(link)
     }
 
+    fn is_lasting(&self, key: FindingKey) -> bool {
+        self.lasting.iter().any(|finding| finding.key() == key)
+    }
+
+    /// All findings, sorted by node.
     fn findings(&self, is_cut_off: bool) -> Vec<Finding> {
-        let gone = || self.silent.iter().filter(|(node, _)| self.is_gone(**node));
         let mut findings: Vec<Finding> =
-            gone().map(|(node, silence)| silence.finding(*node, is_cut_off)).collect();
+            self.gone().map(|(node, silence)| silence.finding(*node, is_cut_off)).collect();
         if is_cut_off {
-            let nodes = joined(gone().map(|(node, _)| node), ", ");
+            let nodes = joined(self.gone().map(|(node, _)| node), ", ");
             let evidence = format!("nodes {nodes} don't answer; check the network and their power");
             findings.push(Finding::new(self.me, Cause::CutOff, evidence));
         }
         for (&node, vitals) in &self.reports {
-            findings.extend(vitals.hung_sync.map(|age| {
-                let evidence = format!("a sync has hung for {}", duration(age));
-                Finding::new(node, Cause::SlowDisk, evidence)
-            }));
-            findings.extend(self.behind(node));
-            if let Some((shard, why)) = &vitals.heavy_shard {
-                findings.push(Finding::new(
-                    *self.leaders.get(shard).unwrap_or(&node),
-                    Cause::Unbalanced,
-                    why,
-                ));
-            }
-            if !vitals.stopped_readers.is_empty() {
-                let evidence = vitals.stopped_readers.join("; ");
-                findings.push(Finding::new(node, Cause::ArchiveBehind, evidence));
-            }
-            if !vitals.shortages.is_empty() {
-                findings.push(Finding::new(node, Cause::ShortOfRoom, vitals.shortages.join("; ")));
-            }
+            self.add_reported(node, vitals, &mut findings);
         }
-        findings.extend(self.lasting.iter().filter(|it| !self.is_explained(it)).cloned());
+        findings.extend(self.lasting.iter().filter(|finding| !self.is_explained(finding)).cloned());
+        // The sort is stable and the first duplicate stays, so a hung sync hides a slow one.
         findings.sort_by_key(Finding::key);
         findings.dedup_by_key(|finding| finding.key());
         findings
     }
 
-    /// Whether a finding follows from a wider one: a node is gone, or all its links are at fault.
-    fn is_explained(&self, finding: &Finding) -> bool {
-        let is_blamed =
-            |node| self.lasting.iter().any(|it| it.key() == (node, finding.cause, None));
-        let mut ends = finding.peer.into_iter().chain([finding.node]);
-        ends.any(|node| self.is_gone(NodeId(node)) || (finding.peer.is_some() && is_blamed(node)))
+    /// Adds the troubles that reports state outright, and that need no comparison of nodes.
+    fn add_reported(&self, node: NodeId, vitals: &Vitals, findings: &mut Vec<Finding>) {
+        if let Some(age_micros) = vitals.hung_sync_micros {
+            let evidence = format!("a sync has hung for {}", duration(age_micros));
+            findings.push(Finding::new(node, Cause::SlowDisk, evidence));
+        }
+        findings.extend(self.unfit_replicas(node));
+        if let Some((shard, evidence)) = &vitals.heavy_shard {
+            // The leader of shard 0 reports the shard, but the shard's own leader has the load.
+            let leader = self.leaders.get(shard).copied().unwrap_or(node);
+            findings.push(Finding::new(leader, Cause::Unbalanced, evidence));
+        }
+        if !vitals.stopped_readers.is_empty() {
+            let evidence = vitals.stopped_readers.join("; ");
+            findings.push(Finding::new(node, Cause::ArchiveBehind, evidence));
+        }
+        if !vitals.shortages.is_empty() {
+            findings.push(Finding::new(node, Cause::ShortOfRoom, vitals.shortages.join("; ")));
+        }
     }
 
-    fn behind(&self, node: NodeId) -> Option<Finding> {
-        let clause = |(kind, words): (Unfit, &str)| {
-            let shards =
-                self.members.votes_of(node).filter(|it| self.unfit(*it, node) == Some(kind));
-            let shards: Vec<u32> = shards.map(|shard| shard.0).collect();
-            (!shards.is_empty()).then(|| format!("it {words} {}", shard_names(&shards)))
+    /// Whether a finding follows from a wider one.
+    fn is_explained(&self, finding: &Finding) -> bool {
+        let Some(peer) = finding.peer else {
+            // The former slowness of a node that is gone no longer matters.
+            return self.is_gone(NodeId(finding.node));
         };
-        self.members.votes_of(node).find_map(|shard| self.unfit(shard, node))?;
+        // A link is not at fault if one end is gone, or has the same trouble on most of its links.
+        [finding.node, peer].into_iter().any(|node| {
+            let of_whole_node = FindingKey { node, cause: finding.cause, peer: None };
+            self.is_gone(NodeId(node)) || self.is_lasting(of_whole_node)
+        })
+    }
+
+    /// One finding for all voters on a node that are not up to date, if there are any.
+    fn unfit_replicas(&self, node: NodeId) -> Option<Finding> {
+        if self.members.votes_of(node).all(|shard| self.unfit(shard, node).is_none()) {
+            return None;
+        }
         let kinds = [
             (Unfit::CatchingUp, "has to catch up in"),
             (Unfit::Lost, "needs a new replica of"),
             (Unfit::Halted, "has halted in"),
         ];
-        Some(Finding::new(node, Cause::Behind, joined(kinds.into_iter().filter_map(clause), "; ")))
+        let mut clauses = Vec::new();
+        for (kind, words) in kinds {
+            let shards: Vec<u32> = self
+                .members
+                .votes_of(node)
+                .filter(|shard| self.unfit(*shard, node) == Some(kind))
+                .map(|shard| shard.0)
+                .collect();
+            if !shards.is_empty() {
+                clauses.push(format!("it {words} {}", shard_names(&shards)));
+            }
+        }
+        Some(Finding::new(node, Cause::Behind, clauses.join("; ")))
     }
 
     /// The state of a voter that is not up to date, by its own report or its leader's.
@@ -135,44 +186,52 @@ impl Observations<'_> {
         own.or_else(|| self.lead(shard)?.behind.contains(&node).then_some(Unfit::CatchingUp))
     }
 
+    /// The report on a shard from its present leader.
     fn lead(&self, shard: ShardId) -> Option<&LeadVitals> {
         self.reports.get(self.leaders.get(&shard)?)?.leads.get(&shard)
     }
 
     fn tolerance(&self) -> Tolerance {
-        let voter = |shard, node: NodeId| {
-            let unfit = self.unfit(shard, node);
-            let can_write = self.reports.get(&node).is_some_and(|it| it.hung_sync.is_none());
-            // Two voters behind a dead link are no majority, so only one of them counts.
-            let is_parted = self.lasting.iter().any(|it| {
-                let has_both = self.members.voters_of(shard).contains(&NodeId(it.node));
-                it.cause == Cause::CutOff && it.peer == Some(node.0) && has_both
-            });
-            Voter {
-                node: node.0,
-                zone: self.members.member(node).map_or("", |member| &member.site.zone),
-                is_live: can_write && unfit.is_none_or(|it| it == Unfit::CatchingUp),
-                is_behind: unfit.is_some() || is_parted,
-            }
-        };
         let shards = self.members.placements().map(|(shard, placement)| {
-            (shard.0, placement.voters.iter().map(|node| voter(shard, *node)).collect())
+            (shard.0, placement.voters.iter().map(|node| self.voter(shard, *node)).collect())
         });
         Tolerance::of(&shards.collect::<Vec<_>>())
     }
 
+    /// Decides how a node counts for the majority of a shard.
+    fn voter(&self, shard: ShardId, node: NodeId) -> Voter<'_> {
+        // A node with a hung disk answers, but acknowledges no entry.
+        let can_write =
+            self.reports.get(&node).is_some_and(|vitals| vitals.hung_sync_micros.is_none());
+        // A lagging replica still votes; a lost or halted one does not count.
+        let unfit = self.unfit(shard, node);
+        let can_vote = matches!(unfit, None | Some(Unfit::CatchingUp));
+        // Two voters with a dead link between them are no majority, so only the lower one counts.
+        let is_partitioned = self.lasting.iter().any(|finding| {
+            let other_end_votes = self.members.voters_of(shard).contains(&NodeId(finding.node));
+            finding.cause == Cause::CutOff && finding.peer == Some(node.0) && other_end_votes
+        });
+        Voter {
+            node: node.0,
+            zone: self.members.member(node).map_or("", |member| &member.site.zone),
+            is_live: can_write && can_vote,
+            is_behind: unfit.is_some() || is_partitioned,
+        }
+    }
+
     fn node_health(&self, node: NodeId, vitals: &Vitals) -> NodeHealth {
-        let own = self.reports.get(&self.me).and_then(|it| it.links.get(&node));
-        let (own, link) =
-            (own.filter(|it| it.mean > 0), Link::between(&self.reports, self.me, node));
-        let lags = self.leaders.keys().filter_map(|shard| self.lead(*shard)?.lag.get(&node));
+        let own_end = self.reports.get(&self.me).and_then(|own| own.links.get(&node));
+        let measured_end = own_end.filter(|end| end.mean_micros > 0);
+        let link = Link::between(&self.reports, self.me, node);
+        let lags =
+            self.leaders.keys().filter_map(|shard| self.lead(*shard)?.lag_entries.get(&node));
         NodeHealth {
             id: node.0,
-            round_trip_micros: own.map(|it| it.mean),
-            round_trip_max_micros: own.map(|it| it.max),
-            loss_permille: link.map_or(0, |it| it.loss_permille),
-            sync_micros: vitals.hung_sync.unwrap_or(vitals.sync),
-            pause_micros: vitals.pause,
+            round_trip_micros: measured_end.map(|end| end.mean_micros),
+            round_trip_max_micros: measured_end.map(|end| end.max_micros),
+            loss_permille: link.map_or(0, |link| link.loss_permille),
+            sync_micros: vitals.hung_sync_micros.unwrap_or(vitals.sync_micros),
+            pause_micros: vitals.pause_micros,
             lag_entries: lags.copied().max().unwrap_or(0),
             used_memory: vitals.used_memory,
             max_memory: vitals.max_memory,
@@ -180,21 +239,22 @@ impl Observations<'_> {
     }
 
     fn shard_health(&self, shard: ShardId) -> Option<ShardHealth> {
-        let &LeadVitals { keys, bytes, writes, ref details, .. } = self.lead(shard)?;
-        let reads_per_second = self.reports.values().filter_map(|it| it.reads.get(&shard)).sum();
+        let lead = self.lead(shard)?;
+        // Followers serve reads too.
+        let reads = self.reports.values().filter_map(|vitals| vitals.reads_per_second.get(&shard));
         Some(ShardHealth {
             id: shard.0,
-            keys,
-            bytes,
-            writes_per_second: writes,
-            reads_per_second,
-            details: details.clone().unwrap_or_default(),
+            keys: lead.keys,
+            bytes: lead.bytes,
+            writes_per_second: lead.writes_per_second,
+            reads_per_second: reads.sum(),
+            details: lead.details.clone().unwrap_or_default(),
         })
     }
 }
 
 impl Silence {
-    /// An observer that is cut off itself can't tell how the nodes behind the cut are.
+    /// An observer that is cut off itself can't tell the state of the nodes on the other side.
     fn finding(self, node: NodeId, is_observer_cut_off: bool) -> Finding {
         let (cause, evidence) = match self.cause {
             Cause::Down => (self.cause, "its machine refuses connections"),
@@ -207,10 +267,11 @@ impl Silence {
     }
 }
 
-/// Finds the links that are dead although some node hears both ends.
+/// Finds the links that are dead although each end is heard by some node.
 pub(crate) fn dead_links(reports: &Reports<'_>, members: &Membership) -> Vec<Finding> {
-    let is_heard = |node: &NodeId| reports.values().any(|it| it.links.contains_key(node));
-    let misses = |one, other| reports.get(one).is_some_and(|it| !it.links.contains_key(other));
+    let is_heard = |node: &NodeId| reports.values().any(|vitals| vitals.links.contains_key(node));
+    let misses =
+        |one, other| reports.get(one).is_some_and(|vitals| !vitals.links.contains_key(other));
     let heard: Vec<NodeId> = members.node_ids().filter(is_heard).collect();
     let pairs = heard.iter().flat_map(|one| heard.iter().map(move |other| (one, other)));
     pairs

@@ -1,10 +1,14 @@
 //! Finds the changes of the assessment that belong in the log.
+//!
+//! The log gets a line when the assessment has changed and settled, so an ordinary election leaves
+//! no alarm. An assessment that never settles is logged too, at a limited rate. A period lasts
+//! about half a second.
 
 use super::{Health, joined};
 
-/// A assessment is logged once it has held for this many periods, which an election does not last.
+/// An assessment has settled after this many periods, which is longer than an election.
 const STEADY_PERIODS: u32 = 3;
-/// A assessment that keeps changing is logged after this many periods.
+/// An assessment that keeps changing is logged after this many periods.
 const UNLOGGED_PERIODS_MAX: u32 = 10;
 
 /// The last assessments, without their evidence.
@@ -12,7 +16,9 @@ const UNLOGGED_PERIODS_MAX: u32 = 10;
 pub(crate) struct Changes {
     logged: String,
     last: String,
+    /// The periods in a row in which the assessment was `last`.
     steady_periods: u32,
+    /// The periods in a row in which the assessment differed from `logged`.
     unlogged_periods: u32,
 }
 
@@ -23,13 +29,15 @@ impl Changes {
             Some(tolerance) => tolerance.lines.join("; "),
             None => Health::UNKNOWN_TOLERANCE.to_owned(),
         };
+        // The summary omits the measured times, which differ in every period.
         let assessment = format!("{}; {tolerance}", health.summary());
         self.steady_periods = if assessment == self.last { self.steady_periods + 1 } else { 1 };
         self.unlogged_periods =
             if assessment == self.logged { 0 } else { self.unlogged_periods + 1 };
         self.last = assessment;
-        let is_due = self.steady_periods == STEADY_PERIODS && self.unlogged_periods > 0;
-        if !is_due && self.unlogged_periods < UNLOGGED_PERIODS_MAX {
+        let has_settled = self.steady_periods == STEADY_PERIODS && self.unlogged_periods > 0;
+        let is_overdue = self.unlogged_periods >= UNLOGGED_PERIODS_MAX;
+        if !has_settled && !is_overdue {
             return None;
         }
         self.logged.clone_from(&self.last);
@@ -37,7 +45,7 @@ impl Changes {
         if health.findings.is_empty() {
             return Some(format!("health: {}", self.last));
         }
-        let findings = joined(health.findings.iter().map(|it| &it.text), "; ");
+        let findings = joined(health.findings.iter().map(|finding| &finding.text), "; ");
         Some(format!("health: {}: {findings}; {tolerance}", health.state.name()))
     }
 }

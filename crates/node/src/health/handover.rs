@@ -1,27 +1,76 @@
-//! A leader that is much slower than one of its followers hands over, and then *rests*: no other
-//! node hands it a leadership until it has been well for a while.
+//! Times the leadership transfers of a slow node, so that leadership does not flap.
 //!
-//! Leadership does not circle: each handover takes one node out of the choice, and each further
-//! cooldown of a node is four times as long. A busy node that is well as soon as it no longer leads
-//! was slow from the load, which would make it slow again, and so rests long at once.
+//! A leader that is much slower than a follower for some periods (of half a second) hands over, and
+//! begins a *cooldown*. The node reports its cooldown, and its peers then avoid it as a successor
+//! (`shards/slow_leader.rs`). Three rules keep the leadership from circling:
+//!
+//! - A cooldown counts from the last moment at which the node was slow, not from the transfer.
+//! - Each further cooldown is longer (exponential backoff).
+//! - A busy node that recovers as soon as it no longer leads was slow from the load. That load
+//!   would return with the leadership, so such a node gets a long cooldown at once.
 
 use flotilla_raft::Time;
 
 /// A leader hands over after it has been slow for this many periods in a row.
 const SLOW_PERIODS: u32 = 4;
-/// The first cooldown, the cooldown after slowness from the load, and the longest one, microseconds.
-const COOLDOWN_MICROS: u64 = 30_000_000;
-const LONG_COOLDOWN_MICROS: u64 = 600_000_000;
+const FIRST_COOLDOWN_MICROS: u64 = 30_000_000;
+/// The least cooldown of a node that was slow from its load.
+const OVERLOAD_COOLDOWN_MICROS: u64 = 600_000_000;
 const COOLDOWN_MICROS_MAX: u64 = 3_600_000_000;
-/// The measurements of a node are well again this long after their cause has ended, microseconds.
+/// Each cooldown is this many times as long as the last one, so the fifth reaches the maximum.
+const BACKOFF_FACTOR: u64 = 4;
+/// The backoff starts over after this long without slowness, which must outlast any cooldown.
+const BACKOFF_RESET_MICROS: u64 = 2 * COOLDOWN_MICROS_MAX;
+/// The smoothed measurements show slowness for up to this long after its cause has ended.
 const RECOVERY_MICROS: u64 = 6_000_000;
 
 /// A node's record of its own slowness.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
-    /// The periods in a row in which the node was a slow leader.
+    /// The periods in a row in which the node was a slow leader, since its last attempt.
     slow_periods: u32,
+    /// The last cooldown, which is kept after its end for the backoff.
     cooldown: Option<Cooldown>,
+}
+
+impl Handover {
+    /// Records a period, and returns whether to hand over now. The node `is_slow` if another node
+    /// would lead better, and `has_successor` if such a node could take a leadership from it now.
+    pub(crate) fn end_period(&mut self, is_slow: bool, has_successor: bool, now: Time) -> bool {
+        // Slowness prolongs a running cooldown, but only a transfer begins one.
+        if is_slow
+            && self.is_in_cooldown(now)
+            && let Some(cooldown) = &mut self.cooldown
+        {
+            cooldown.slow_at = now;
+        }
+        if !has_successor {
+            self.slow_periods = 0;
+            return false;
+        }
+        // The count wraps, so that a failed transfer is tried again.
+        self.slow_periods = self.slow_periods % SLOW_PERIODS + 1;
+        self.slow_periods == SLOW_PERIODS
+    }
+
+    /// Records the start of a transfer, at which the node's event loop `was_busy` or not.
+    pub(crate) fn begin_cooldown(&mut self, was_busy: bool, now: Time) {
+        // The transfers of several shards, and their retries, are one step of the backoff.
+        if self.is_in_cooldown(now) {
+            return;
+        }
+        let backoff_micros = match self.cooldown {
+            Some(last) if now.since(last.slow_at) < BACKOFF_RESET_MICROS => {
+                (BACKOFF_FACTOR * last.length_micros()).min(COOLDOWN_MICROS_MAX)
+            }
+            _ => FIRST_COOLDOWN_MICROS,
+        };
+        self.cooldown = Some(Cooldown { began_at: now, was_busy, slow_at: now, backoff_micros });
+    }
+
+    pub(crate) fn is_in_cooldown(&self, now: Time) -> bool {
+        self.cooldown.is_some_and(|cooldown| now < cooldown.slow_at + cooldown.length_micros())
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -30,38 +79,17 @@ struct Cooldown {
     was_busy: bool,
     /// The last time at which the node was slow.
     slow_at: Time,
-    micros: u64,
+    backoff_micros: u64,
 }
 
 impl Cooldown {
-    fn micros(self) -> u64 {
-        let is_from_load = self.was_busy && self.slow_at.since(self.began_at) < RECOVERY_MICROS;
-        if is_from_load { self.micros.max(LONG_COOLDOWN_MICROS) } else { self.micros }
-    }
-}
-
-impl Handover {
-    /// Records a period in which the node was slow or not. Returns whether to hand over now.
-    pub(crate) fn end_period(&mut self, is_slow: bool, has_successor: bool, now: Time) -> bool {
-        let is_in_cooldown = self.is_in_cooldown(now);
-        if let Some(cooldown) = self.cooldown.as_mut().filter(|_| is_slow && is_in_cooldown) {
-            cooldown.slow_at = now;
+    /// The time from `slow_at` to the end.
+    fn length_micros(self) -> u64 {
+        let recovered_at_once = self.slow_at.since(self.began_at) < RECOVERY_MICROS;
+        if self.was_busy && recovered_at_once {
+            self.backoff_micros.max(OVERLOAD_COOLDOWN_MICROS)
+        } else {
+            self.backoff_micros
         }
-        self.slow_periods = if has_successor { self.slow_periods % SLOW_PERIODS + 1 } else { 0 };
-        self.slow_periods == SLOW_PERIODS
-    }
-
-    /// Begins a cooldown, unless the node rests already.
-    pub(crate) fn begin_cooldown(&mut self, was_busy: bool, now: Time) {
-        if !self.is_in_cooldown(now) {
-            let last = self.cooldown.filter(|it| now.since(it.slow_at) < 2 * COOLDOWN_MICROS_MAX);
-            let micros =
-                last.map_or(COOLDOWN_MICROS, |it| (4 * it.micros()).min(COOLDOWN_MICROS_MAX));
-            self.cooldown = Some(Cooldown { began_at: now, was_busy, slow_at: now, micros });
-        }
-    }
-
-    pub(crate) fn is_in_cooldown(&self, now: Time) -> bool {
-        self.cooldown.is_some_and(|cooldown| now < cooldown.slow_at + cooldown.micros())
     }
 }

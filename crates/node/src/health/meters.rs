@@ -1,7 +1,16 @@
-//! The measurements of a node: its event loop, its disk and its links. Times are microseconds.
+//! The meters of a node: for its event loop, its disk and its links.
 //!
-//! Samples are averaged per *period* of about half a second. A measurement is the third worst of the
-//! last eight periods, so it ignores a hiccup and follows a lasting change within two seconds.
+//! Samples are averaged per *period* of about half a second. A meter reports the third worst mean
+//! of the last eight periods. So one stall, even across the end of a period, raises no alarm, and a
+//! lasting change shows within two seconds. A meter reports 0 until it has three periods.
+//!
+//! Load is no sickness, so each meter discounts the delay that the load explains:
+//!
+//! | meter | samples | discounts |
+//! |---|---|---|
+//! | [`LoopMeter`] | the delay of a timer | the loop's own CPU time |
+//! | [`DiskMeter`] | the time of a write with its sync | the time for the write's bytes |
+//! | [`LinkMeter`] | the round trip of a probe; lost packets | steady jitter; marks a busy link |
 
 use std::collections::VecDeque;
 
@@ -10,10 +19,14 @@ use flotilla_raft::Time;
 use super::Cause;
 use super::vitals::LinkVitals;
 
-/// The number of periods behind a measurement.
+/// The number of periods that a meter remembers.
 const PERIODS: usize = 8;
 /// A measurement ignores this many of the worst periods.
 const IGNORED_PERIODS: usize = 2;
+/// The fewest periods that show a lasting change.
+const LASTING_PERIODS: usize = IGNORED_PERIODS + 1;
+/// The use of the processor is averaged over this many periods.
+const CPU_PERIODS: usize = PERIODS / 2;
 
 /// A timer may be this late on an idle machine.
 const TIMER_SLACK_MICROS: u64 = 1_000;
@@ -31,15 +44,15 @@ const DISK_PROBE_INTERVAL_MICROS: u64 = 1_500_000;
 const BUSY_LINK_BYTES: u64 = 4 << 20;
 /// A link's jitter is learned from the round trips of about half a minute.
 const JITTER_SAMPLES: usize = 256;
-/// Jitter has ended if it is `CALMER` times lower in this many of the latest round trips.
+/// Jitter has ended if it is `CALM_FACTOR` times lower in this many of the latest round trips.
 const RECENT_JITTER_SAMPLES: usize = 16;
-const CALMER: u64 = 4;
+const CALM_FACTOR: u64 = 4;
 /// With even jitter each way, the mean round trip exceeds the shortest by this percentage of the
 /// median difference between successive round trips.
 const JITTER_EXCESS_PERCENT: u64 = 250;
 /// From this loss on, retransmissions may change most differences between round trips.
 const HEAVY_LOSS_PERMILLE: u64 = 50;
-/// TCP's word on a silent peer's machine counts for this long.
+/// The TCP state of a silent peer's machine counts for this long.
 const TCP_STATE_AGE_MICROS_MAX: u64 = 5_000_000;
 
 /// A driver's report of what TCP knows about a connection to another node, or about a dial.
@@ -80,7 +93,7 @@ impl<T: Copy> Window<T> {
     }
 }
 
-/// The samples of one quantity.
+/// The samples of one duration, in microseconds.
 #[derive(Debug, Default)]
 struct Series {
     open: Period,
@@ -109,7 +122,7 @@ impl Series {
         }
     }
 
-    /// The measurement; 0 until there are enough periods.
+    /// The worst mean apart from the ignored periods; 0 until there are enough periods.
     fn usual(&self) -> u64 {
         let mut means = [0; PERIODS];
         for (mean, period) in means.iter_mut().zip(self.closed.newest_first()) {
@@ -124,47 +137,56 @@ impl Series {
 /// is that of any event.
 #[derive(Debug, Default)]
 pub(crate) struct LoopMeter {
+    /// The delays for any reason.
     waits: Series,
+    /// The parts of the delays that the loop's own work does not explain.
     pauses: Series,
-    /// The loop's CPU time at the last reading, and at the last one before the timer was due.
-    cpu: u64,
-    cpu_before_due: u64,
+    /// The loop's CPU time at the last reading.
+    cpu_micros: u64,
+    /// The same at the last reading before the timer was due.
+    cpu_before_due_micros: u64,
+    /// The end of each period, with `cpu_micros` at that time.
     cpu_at_periods: Window<(Time, u64)>,
 }
 
 impl LoopMeter {
-    pub(crate) fn note_cpu(&mut self, cpu: u64, is_timer_due: bool) {
-        self.cpu = cpu;
+    /// Records the CPU time that the loop has used since its start.
+    pub(crate) fn note_cpu(&mut self, cpu_micros: u64, is_timer_due: bool) {
+        self.cpu_micros = cpu_micros;
+        // Only work after the timer was due can explain its delay.
         if !is_timer_due {
-            self.cpu_before_due = cpu;
+            self.cpu_before_due_micros = cpu_micros;
         }
     }
 
-    pub(crate) fn on_timer(&mut self, delay: u64) {
-        let wait = delay.saturating_sub(TIMER_SLACK_MICROS);
-        let work = self.cpu.saturating_sub(std::mem::replace(&mut self.cpu_before_due, self.cpu));
-        self.waits.add(wait);
-        self.pauses.add(wait.saturating_sub(CPU_PARTS * work));
+    pub(super) fn on_timer(&mut self, delay_micros: u64) {
+        let wait_micros = delay_micros.saturating_sub(TIMER_SLACK_MICROS);
+        let work_micros = self.cpu_micros.saturating_sub(self.cpu_before_due_micros);
+        self.cpu_before_due_micros = self.cpu_micros;
+        self.waits.add(wait_micros);
+        self.pauses.add(wait_micros.saturating_sub(CPU_PARTS * work_micros));
     }
 
     pub(crate) fn end_period(&mut self, now: Time) {
         self.waits.end_period();
         self.pauses.end_period();
-        self.cpu_at_periods.push((now, self.cpu));
+        self.cpu_at_periods.push((now, self.cpu_micros));
     }
 
-    pub(crate) fn wait(&self) -> u64 {
+    /// The usual time for which an event waits for the loop.
+    pub(crate) fn wait_micros(&self) -> u64 {
         self.waits.usual()
     }
 
-    pub(crate) fn pause(&self) -> u64 {
+    /// The usual time for which an event waits because the loop has no processor.
+    pub(crate) fn pause_micros(&self) -> u64 {
         self.pauses.usual()
     }
 
     /// The share of a processor that the loop has used lately.
     pub(crate) fn cpu_percent(&self, now: Time) -> u64 {
-        let (since, cpu) = self.cpu_at_periods.ago(PERIODS / 2).unwrap_or((now, self.cpu));
-        self.cpu.saturating_sub(cpu) * 100 / now.since(since).max(1)
+        let Some((since, earlier_micros)) = self.cpu_at_periods.ago(CPU_PERIODS) else { return 0 };
+        self.cpu_micros.saturating_sub(earlier_micros) * 100 / now.since(since).max(1)
     }
 }
 
@@ -175,6 +197,7 @@ pub(crate) struct DiskMeter {
     /// The start and the bytes of the write in flight.
     write: Option<(Time, u64)>,
     probe_began_at: Option<Time>,
+    /// The end of the last write, or the start of the last finished probe if that is later.
     measured_at: Time,
 }
 
@@ -185,24 +208,30 @@ impl DiskMeter {
 
     pub(crate) fn end_write(&mut self, now: Time) {
         if let Some((began_at, bytes)) = self.write.take() {
-            self.syncs.add(now.since(began_at).saturating_sub(bytes / DISK_BYTES_PER_MICRO));
+            // A long write takes time on a healthy disk too.
+            let transfer_micros = bytes / DISK_BYTES_PER_MICRO;
+            self.syncs.add(now.since(began_at).saturating_sub(transfer_micros));
             self.measured_at = now;
         }
     }
 
     /// Begins a probe if one is due, and returns whether it has.
     pub(crate) fn begin_probe(&mut self, now: Time) -> bool {
-        let is_due =
-            self.open_since().is_none() && now >= self.measured_at + DISK_PROBE_INTERVAL_MICROS;
-        if is_due {
-            self.probe_began_at = Some(now);
+        // An unfinished write or probe measures the disk already.
+        if self.open_since().is_some() {
+            return false;
         }
-        is_due
+        if now < self.measured_at + DISK_PROBE_INTERVAL_MICROS {
+            return false;
+        }
+        self.probe_began_at = Some(now);
+        true
     }
 
     pub(crate) fn end_probe(&mut self, now: Time) {
         if let Some(began_at) = self.probe_began_at.take() {
             self.syncs.add(now.since(began_at));
+            // The interval counts from the start, so that a slow disk is not probed less often.
             self.measured_at = self.measured_at.max(began_at);
         }
     }
@@ -211,18 +240,22 @@ impl DiskMeter {
         self.syncs.end_period();
     }
 
-    pub(crate) fn sync(&self) -> u64 {
+    /// The usual time of a sync.
+    pub(crate) fn sync_micros(&self) -> u64 {
         // An idle disk has few samples, so its recovery must not wait for a whole window.
-        let latest = self.syncs.closed.newest_first().take(IGNORED_PERIODS + 1);
-        self.syncs.usual().min(latest.map(|it| it.max).max().unwrap_or(0))
+        let latest = self.syncs.closed.newest_first().take(LASTING_PERIODS);
+        self.syncs.usual().min(latest.map(|period| period.max).max().unwrap_or(0))
     }
 
-    /// The age of a sync that hangs, while no other one ends.
-    pub(crate) fn hung_sync(&self, now: Time) -> Option<u64> {
-        Some(now.since(self.open_since()?.max(self.measured_at)))
-            .filter(|age| *age >= HUNG_SYNC_MICROS)
+    /// The age of a sync that hangs.
+    pub(crate) fn hung_sync_micros(&self, now: Time) -> Option<u64> {
+        // A disk that finishes other syncs meanwhile does not hang.
+        let stalled_since = self.open_since()?.max(self.measured_at);
+        let age_micros = now.since(stalled_since);
+        (age_micros >= HUNG_SYNC_MICROS).then_some(age_micros)
     }
 
+    /// The start of the oldest unfinished write or probe.
     fn open_since(&self) -> Option<Time> {
         self.write.map(|(began_at, _)| began_at).into_iter().chain(self.probe_began_at).min()
     }
@@ -234,25 +267,28 @@ impl DiskMeter {
 /// only one difference, and a lost packet two, so neither comes to count as usual.
 #[derive(Debug, Default)]
 struct Jitter {
-    last_round_trip: Option<u64>,
+    last_round_trip_micros: Option<u64>,
     /// Newest first.
     differences: VecDeque<u64>,
-    excess: u64,
+    /// The amount by which jitter lifts the mean round trip above the shortest.
+    excess_micros: u64,
 }
 
 impl Jitter {
-    fn add(&mut self, round_trip: u64) {
-        if let Some(last) = self.last_round_trip.replace(round_trip) {
+    fn add(&mut self, round_trip_micros: u64) {
+        if let Some(last) = self.last_round_trip_micros.replace(round_trip_micros) {
             self.differences.truncate(JITTER_SAMPLES - 1);
-            self.differences.push_front(round_trip.abs_diff(last));
+            self.differences.push_front(round_trip_micros.abs_diff(last));
         }
     }
 
     fn end_period(&mut self) {
         // Jitter that has ended must not hide a new delay.
-        let median = self.median(JITTER_SAMPLES).min(CALMER * self.median(RECENT_JITTER_SAMPLES));
+        let median =
+            self.median(JITTER_SAMPLES).min(CALM_FACTOR * self.median(RECENT_JITTER_SAMPLES));
         // The schedulers of two idle machines cause some jitter too.
-        self.excess = (median * JITTER_EXCESS_PERCENT / 100).saturating_sub(2 * TIMER_SLACK_MICROS);
+        self.excess_micros =
+            (median * JITTER_EXCESS_PERCENT / 100).saturating_sub(2 * TIMER_SLACK_MICROS);
     }
 
     /// The median of so many of the latest differences.
@@ -267,15 +303,17 @@ impl Jitter {
 #[derive(Debug, Default)]
 pub(crate) struct LinkMeter {
     round_trips: Series,
-    shortest: Option<u64>,
+    shortest_micros: Option<u64>,
     jitter: Jitter,
+    /// The arrival of the last echo that counted.
     echoed_at: Time,
     /// The bytes received from the peer in this period.
     pub(crate) received_bytes: u64,
     was_busy: Window<bool>,
     /// The sent and the lost packets, by TCP's reports.
     packets: Window<(u32, u32)>,
-    host: Option<(Time, TcpState)>,
+    /// The last TCP state of any connection to the peer, with its time.
+    tcp: Option<(Time, TcpState)>,
 }
 
 impl LinkMeter {
@@ -283,17 +321,21 @@ impl LinkMeter {
     /// held, only the first counts.
     pub(crate) fn on_echo(&mut self, sent_at: Time, now: Time) {
         if sent_at >= self.echoed_at {
-            let round_trip = now.since(sent_at).max(1);
-            self.round_trips.add(round_trip);
-            self.shortest = Some(self.shortest.map_or(round_trip, |it| it.min(round_trip)));
-            self.jitter.add(round_trip);
+            let round_trip_micros = now.since(sent_at).max(1);
+            self.round_trips.add(round_trip_micros);
+            self.shortest_micros = Some(
+                self.shortest_micros
+                    .map_or(round_trip_micros, |shortest| shortest.min(round_trip_micros)),
+            );
+            self.jitter.add(round_trip_micros);
             self.echoed_at = now;
         }
     }
 
     pub(crate) fn on_tcp(&mut self, state: TcpState, is_main_link: bool, now: Time) {
-        self.host = Some((now, state));
-        if let (TcpState::Answers { sent, lost }, true) = (state, is_main_link) {
+        self.tcp = Some((now, state));
+        // Any connection shows whether the machine answers, but Raft uses only the main link.
+        if is_main_link && let TcpState::Answers { sent, lost } = state {
             self.packets.push((sent, lost));
         }
     }
@@ -304,19 +346,24 @@ impl LinkMeter {
         self.was_busy.push(std::mem::take(&mut self.received_bytes) >= BUSY_LINK_BYTES);
     }
 
+    /// This end's report of the link.
     pub(crate) fn vitals(&self) -> LinkVitals {
-        let (periods, mean) = (self.round_trips.closed.newest_first(), self.round_trips.usual());
-        let latest = periods.clone().take(IGNORED_PERIODS + 1);
-        let loss = self.loss_permille();
-        let is_busy = self.was_busy.newest_first().filter(|it| *it).count() > IGNORED_PERIODS;
+        let periods = self.round_trips.closed.newest_first();
+        let latest = periods.clone().take(LASTING_PERIODS);
+        let mean_micros = self.round_trips.usual();
+        let loss_permille = self.loss_permille();
+        let busy_periods = self.was_busy.newest_first().filter(|was_busy| *was_busy).count();
+        let is_busy = busy_periods >= LASTING_PERIODS;
         // Retransmissions and full queues are no property of the route.
-        let jitter = if loss >= HEAVY_LOSS_PERMILLE || is_busy { 0 } else { self.jitter.excess };
+        let is_disturbed = loss_permille >= HEAVY_LOSS_PERMILLE || is_busy;
+        let jitter_micros = if is_disturbed { 0 } else { self.jitter.excess_micros };
+        // The mean caps the baseline and the minimum, so all three are 0 until the mean is known.
         LinkVitals {
-            baseline: (self.shortest.unwrap_or(0) + jitter).min(mean),
-            min: latest.map(|it| it.min).min().unwrap_or(0).min(mean),
-            mean,
-            max: periods.map(|it| it.max).max().unwrap_or(0),
-            loss,
+            baseline_micros: (self.shortest_micros.unwrap_or(0) + jitter_micros).min(mean_micros),
+            min_micros: latest.map(|period| period.min).min().unwrap_or(0).min(mean_micros),
+            mean_micros,
+            max_micros: periods.map(|period| period.max).max().unwrap_or(0),
+            loss_permille,
             is_busy,
         }
     }
@@ -324,7 +371,8 @@ impl LinkMeter {
     /// The share of lost packets. Each report has the same weight, since loss lowers the traffic.
     fn loss_permille(&self) -> u64 {
         let lossy = self.packets.newest_first().filter(|(_, lost)| *lost > 0);
-        if lossy.clone().count() <= IGNORED_PERIODS {
+        // One burst of loss raises no alarm.
+        if lossy.clone().count() < LASTING_PERIODS {
             return 0;
         }
         let shares = lossy.map(|(sent, lost)| u64::from(lost) * 1_000 / u64::from(sent.max(lost)));
@@ -333,11 +381,16 @@ impl LinkMeter {
 
     /// The cause of the peer's silence, which was certain from `certain_at` on.
     pub(crate) fn cause_of_silence(&self, certain_at: Time, now: Time) -> Cause {
-        match self.host.filter(|(at, _)| now.since(*at) < TCP_STATE_AGE_MICROS_MAX) {
-            Some((_, TcpState::Refused)) => Cause::Down,
-            Some((_, TcpState::Silent)) => Cause::CutOff,
-            Some((at, TcpState::Answers { .. })) if at >= certain_at => Cause::Hung,
-            _ => Cause::Unknown,
+        let Some((reported_at, state)) = self.tcp else { return Cause::Unknown };
+        if now.since(reported_at) >= TCP_STATE_AGE_MICROS_MAX {
+            return Cause::Unknown;
+        }
+        match state {
+            TcpState::Refused => Cause::Down,
+            TcpState::Silent => Cause::CutOff,
+            TcpState::Answers { .. } if reported_at >= certain_at => Cause::Hung,
+            // The machine may have failed after this acknowledgement.
+            TcpState::Answers { .. } => Cause::Unknown,
         }
     }
 }

@@ -1,15 +1,21 @@
 //! The cluster's health, from measured progress (P33).
 //!
-//! | step | file | result |
-//! |---|---|---|
-//! | each node measures its links, its disk and its pauses | [`meters`] | measurements that ignore a hiccup |
-//! | the nodes exchange these measurements and their replicas' progress | [`monitor`] | [`vitals`] |
-//! | a pure function finds the slow nodes and links | [`slowness`] | findings; better leaders |
-//! | a pure function adds the silent nodes and the majorities | [`assessment`], [`tolerance`] | [`Health`] |
-//! | a slow leader hands over, and a cut-off node closes its clients | [`handover`], [`monitor`] | |
-//! | the log tells of each lasting change | [`changes`] | |
+//! Raft replaces a leader that is dead, but keeps one that is merely slow (a *gray failure*). So
+//! each node measures itself and its links, and reports to all peers. From these reports every node
+//! computes its own *assessment* of the cluster, a [`Health`]. The nodes need not agree.
 //!
-//! Health decides only who leads and where clients connect. Safety never depends on it.
+//! This module has the state and the pure functions; [`crate::health_checks`] drives them.
+//!
+//! | step | module | result |
+//! |---|---|---|
+//! | measure the links, the disk and the event loop | [`meters`] | a report: [`vitals`] |
+//! | compare the reports | [`slowness`] | a [`Finding`] for each slow node or link; better leaders |
+//! | debounce the findings | [`monitor`] | the lasting findings |
+//! | add the silent nodes, and count majorities | [`assessment`], [`tolerance`] | [`Health`] |
+//! | time the leadership transfers of a slow node | [`handover`] | a cooldown |
+//! | pick the changes for the operator's log | [`changes`] | log lines |
+//!
+//! Health steers choices such as who leads and where clients connect. Safety never depends on it.
 
 pub(crate) mod assessment;
 pub(crate) mod changes;
@@ -29,7 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use tolerance::Tolerance;
 
-/// One node's assessment on the whole cluster. Every output about health shows this value.
+/// One node's assessment of the whole cluster. Every output about health shows this value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
@@ -53,12 +59,13 @@ impl Health {
 
     /// The findings about one node.
     pub fn findings_of(&self, node: u32) -> impl Iterator<Item = &Finding> {
-        self.findings.iter().filter(move |it| it.node == node)
+        self.findings.iter().filter(move |finding| finding.node == node)
     }
 
     /// The state with the nodes and their causes, in one short line.
     pub fn summary(&self) -> String {
-        let claim = |it: &Finding| it.text.split(':').next().unwrap_or_default().to_owned();
+        let claim =
+            |finding: &Finding| finding.text.split(':').next().unwrap_or_default().to_owned();
         let mut claims: Vec<String> = self.findings.iter().map(claim).collect();
         claims.dedup();
         if !self.leaderless_shards.is_empty() {
@@ -113,29 +120,34 @@ pub struct Finding {
     pub text: String,
 }
 
-/// A finding's node, cause and peer.
-type FindingKey = (u32, Cause, Option<u32>);
+/// A finding without its text. Findings are sorted by these fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct FindingKey {
+    node: u32,
+    cause: Cause,
+    peer: Option<u32>,
+}
 
 impl Finding {
     fn new(node: NodeId, cause: Cause, evidence: impl Display) -> Self {
-        let text = format!("node {node} {}: {evidence}", cause.words().1);
+        let text = format!("node {node} {}: {evidence}", cause.claim());
         Self { node: node.0, cause, peer: None, text }
     }
 
     fn of_link(node: NodeId, peer: NodeId, cause: Cause, evidence: impl Display) -> Self {
         let preposition = if cause == Cause::CutOff { "from" } else { "to" };
-        let text = format!("node {node} {} {preposition} node {peer}: {evidence}", cause.words().1);
+        let text = format!("node {node} {} {preposition} node {peer}: {evidence}", cause.claim());
         Self { node: node.0, cause, peer: Some(peer.0), text }
     }
 
     /// Whether the finding is about a node or one of its links.
-    pub(crate) fn concerns(&self, node: NodeId) -> bool {
+    fn concerns(&self, node: NodeId) -> bool {
         self.node == node.0 || self.peer == Some(node.0)
     }
 
     /// Identifies a finding while its evidence changes.
     fn key(&self) -> FindingKey {
-        (self.node, self.cause, self.peer)
+        FindingKey { node: self.node, cause: self.cause, peer: self.peer }
     }
 }
 
@@ -177,6 +189,11 @@ impl Cause {
     /// Whether the cause is one of a node that does not answer.
     pub fn is_silence(self) -> bool {
         matches!(self, Self::Down | Self::Hung | Self::CutOff | Self::Unknown)
+    }
+
+    /// The words after "node 1" in a finding.
+    fn claim(self) -> &'static str {
+        self.words().1
     }
 
     /// The name, and the claim about a node.
@@ -251,7 +268,7 @@ fn shard_names(shards: &[u32]) -> String {
 }
 
 fn joined(items: impl IntoIterator<Item = impl Display>, separator: &str) -> String {
-    items.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(separator)
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(separator)
 }
 
 /// Formats a duration for people.

@@ -1,8 +1,17 @@
 //! A node's own measurements, and its conclusions from all reports.
+//!
+//! A timer *ticks* about eight times a second, and four ticks make a *period*. The findings of each
+//! period are debounced here, and only the *lasting* findings are shown or acted on:
+//!
+//! | finding | begins to count | stops counting |
+//! |---|---|---|
+//! | a slow node or link | at once, since the meters ignore outliers | after [`SLOWNESS_STAYS_MICROS`] |
+//! | a dead link | after [`DEAD_LINK_MICROS`] | at once |
 
 use std::collections::BTreeMap;
 
 use flotilla_raft::{SplitMix64, Time};
+use flotilla_shard::NodeId;
 
 use super::changes::Changes;
 use super::handover::Handover;
@@ -10,9 +19,9 @@ use super::meters::{DiskMeter, LoopMeter};
 use super::vitals::Vitals;
 use super::{Cause, Finding, FindingKey};
 
-/// The mean time between ticks, microseconds. The time is random, so that no rhythm of a CPU quota
-/// hides from the ticks.
-pub(crate) const TICK_MICROS: u64 = 125_000;
+/// The mean time between ticks.
+const TICK_MICROS: u64 = 125_000;
+const TICKS_PER_PERIOD: u64 = 4;
 /// A finding of slowness stays this long after it was last made, so that it does not flicker.
 const SLOWNESS_STAYS_MICROS: u64 = 2_000_000;
 /// A link counts as dead after this long, by when all nodes have noticed a node that is gone.
@@ -21,25 +30,26 @@ const DEAD_LINK_MICROS: u64 = 1_500_000;
 /// The state of a node's own measurements, and what it has concluded from all reports.
 #[derive(Debug)]
 pub(crate) struct Monitor {
+    /// The time of the next tick.
     pub(crate) tick_at: Time,
     /// The planned time from the last tick to the next.
-    pub(crate) pause_micros: u64,
-    pub(crate) ticks: u64,
-    pub(crate) random: SplitMix64,
+    interval_micros: u64,
+    ticks: u64,
+    random: SplitMix64,
     pub(crate) event_loop: LoopMeter,
     pub(crate) disk: DiskMeter,
     /// This node's last report.
-    pub(crate) own: Vitals,
-    /// The recent findings from the reports, with the first and the last time of each.
-    seen: BTreeMap<FindingKey, (Time, Time, Finding)>,
+    pub(crate) own_report: Vitals,
+    /// The recent findings from the reports.
+    seen: BTreeMap<FindingKey, Sighting>,
     /// The findings among them that count.
     pub(crate) lasting: Vec<Finding>,
     pub(crate) handover: Handover,
     pub(crate) changes: Changes,
-    /// The time for which the node has run without serving a key, and without hearing a majority,
-    /// microseconds; `None` until it has done so once.
-    pub(crate) unserved_micros: Option<u64>,
-    pub(crate) without_majority_micros: Option<u64>,
+    /// The time for which the node could serve no key.
+    pub(crate) without_service: Outage,
+    /// The time for which the node has heard no majority.
+    pub(crate) without_majority: Outage,
     /// The limit of clients, while the node has reached it.
     pub(crate) reached_clients_max: Option<usize>,
 }
@@ -48,34 +58,100 @@ impl Monitor {
     pub(crate) fn new(seed: u64, now: Time) -> Self {
         Self {
             tick_at: now + TICK_MICROS,
-            pause_micros: TICK_MICROS,
+            interval_micros: TICK_MICROS,
             ticks: 0,
+            // The node's other jitter uses the seed itself.
             random: SplitMix64::new(!seed),
             event_loop: LoopMeter::default(),
             disk: DiskMeter::default(),
-            own: Vitals::default(),
+            own_report: Vitals::default(),
             seen: BTreeMap::new(),
             lasting: Vec::new(),
             handover: Handover::default(),
             changes: Changes::default(),
-            unserved_micros: None,
-            without_majority_micros: None,
+            without_service: Outage::default(),
+            without_majority: Outage::default(),
             reached_clients_max: None,
         }
     }
 
-    /// Takes the findings of a period. Slowness counts at once and stays; a dead link must last.
+    /// Runs the timer if it is due: measures its delay, and plans the next tick.
+    pub(crate) fn tick(&mut self, now: Time) -> Option<Tick> {
+        if now < self.tick_at {
+            return None;
+        }
+        self.event_loop.on_timer(now.since(self.tick_at));
+        let planned_micros = self.interval_micros;
+        // A fixed interval could fall into step with a CPU quota, and miss all its pauses.
+        self.interval_micros = TICK_MICROS / 2 + self.random.below(TICK_MICROS);
+        self.tick_at = now + self.interval_micros;
+        self.ticks += 1;
+        Some(Tick { planned_micros, ends_period: self.ticks.is_multiple_of(TICKS_PER_PERIOD) })
+    }
+
+    /// Records the findings of a period, and updates the lasting ones.
     pub(crate) fn note_findings(&mut self, findings: Vec<Finding>, now: Time) {
         for finding in findings {
-            let first = self.seen.get(&finding.key()).map_or(now, |(first, ..)| *first);
-            self.seen.insert(finding.key(), (first, now, finding));
+            let key = finding.key();
+            let first_at = self.seen.get(&key).map_or(now, |seen| seen.first_at);
+            self.seen.insert(key, Sighting { finding, first_at, last_at: now });
         }
-        self.seen.retain(|_, (_, last, it)| {
-            now.since(*last) <= if it.cause == Cause::CutOff { 0 } else { SLOWNESS_STAYS_MICROS }
-        });
-        let lasting = self.seen.values().filter(|(first, _, it)| {
-            it.cause != Cause::CutOff || now.since(*first) >= DEAD_LINK_MICROS
-        });
-        self.lasting = lasting.map(|(.., finding)| finding.clone()).collect();
+        self.seen.retain(|_, seen| !seen.has_ended(now));
+        let lasting = self.seen.values().filter(|seen| seen.is_confirmed(now));
+        self.lasting = lasting.map(|seen| seen.finding.clone()).collect();
+    }
+
+    /// The lasting findings about a node or one of its links.
+    pub(crate) fn findings_about(&self, node: NodeId) -> impl Iterator<Item = &Finding> {
+        self.lasting.iter().filter(move |finding| finding.concerns(node))
+    }
+}
+
+/// One run of the timer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tick {
+    /// The planned time since the last tick, which leaves out any stall of this node.
+    pub(crate) planned_micros: u64,
+    pub(crate) ends_period: bool,
+}
+
+/// Measures for how long a node has lacked something.
+#[derive(Debug, Default)]
+pub(crate) struct Outage {
+    /// `None` while the node has lacked it ever since its start.
+    pub(crate) micros: Option<u64>,
+}
+
+impl Outage {
+    pub(crate) fn on_tick(&mut self, tick: Tick, is_available: bool) {
+        if is_available {
+            self.micros = Some(0);
+        } else if let Some(micros) = &mut self.micros {
+            // A node that wakes from a stall has heard nobody, through no fault of the network.
+            *micros += tick.planned_micros;
+        }
+    }
+}
+
+/// A finding, with the first and the last time at which it was made.
+#[derive(Debug)]
+struct Sighting {
+    finding: Finding,
+    first_at: Time,
+    last_at: Time,
+}
+
+impl Sighting {
+    fn is_dead_link(&self) -> bool {
+        self.finding.cause == Cause::CutOff
+    }
+
+    fn is_confirmed(&self, now: Time) -> bool {
+        !self.is_dead_link() || now.since(self.first_at) >= DEAD_LINK_MICROS
+    }
+
+    fn has_ended(&self, now: Time) -> bool {
+        let stays_micros = if self.is_dead_link() { 0 } else { SLOWNESS_STAYS_MICROS };
+        now.since(self.last_at) > stays_micros
     }
 }

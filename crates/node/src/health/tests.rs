@@ -20,10 +20,15 @@ struct Three([Vitals; 3]);
 
 impl Three {
     fn apart(micros: u64) -> Self {
-        let link = LinkVitals { baseline: micros, min: micros, mean: micros, ..Default::default() };
+        let link = LinkVitals {
+            baseline_micros: micros,
+            min_micros: micros,
+            mean_micros: micros,
+            ..Default::default()
+        };
         Self(NODES.map(|me| {
             let links = NODES.into_iter().filter(|it| *it != me).map(|it| (it, link)).collect();
-            Vitals { sync: 1_000, links, ..Vitals::default() }
+            Vitals { sync_micros: 1_000, links, ..Vitals::default() }
         }))
     }
 
@@ -36,7 +41,7 @@ impl Three {
     }
 
     fn delayed(self, pairs: &[(usize, usize)], micros: u64) -> Self {
-        self.with_links(pairs, |link| (link.min, link.mean) = (micros, micros))
+        self.with_links(pairs, |link| (link.min_micros, link.mean_micros) = (micros, micros))
     }
 
     fn with(mut self, positions: &[usize], change: impl Fn(&mut Vitals)) -> Self {
@@ -89,7 +94,7 @@ fn slow_links_are_blamed_on_their_common_node() {
     let first = "degraded: node 1 has a slow link";
     near().delayed(OF_FIRST, 81_000).expect(first, &[2, 3]);
     Three::apart(80_000).delayed(OF_FIRST, 160_000).expect(first, &[2, 3]);
-    near().with_links(OF_FIRST, |it| it.loss = 30).expect(first, &[2, 3]);
+    near().with_links(OF_FIRST, |it| it.loss_permille = 30).expect(first, &[2, 3]);
     near().delayed(&[(2, 0), (2, 1)], 81_000).expect("degraded: node 3 has a slow link", &[]);
     near().delayed(&[(0, 1)], 81_000).expect("degraded: node 1 has a slow link to node 2", &[3]);
 }
@@ -98,20 +103,22 @@ fn slow_links_are_blamed_on_their_common_node() {
 fn distance_and_load_raise_no_alarm() {
     Three::apart(80_000).expect("well", &[]);
     let late = || near().delayed(OF_FIRST, 30_000);
-    late().with(&[0], |it| (it.wait, it.sync) = (10_000, 30_000)).expect("well", &[]);
+    late().with(&[0], |it| (it.wait_micros, it.sync_micros) = (10_000, 30_000)).expect("well", &[]);
     late().with_links(OF_FIRST, |it| it.is_busy = true).expect("well", &[]);
-    late().with_links(OF_FIRST, |it| it.baseline = 30_000).expect("well", &[2, 3]);
+    late().with_links(OF_FIRST, |it| it.baseline_micros = 30_000).expect("well", &[2, 3]);
 }
 
 #[test]
 fn leader_stays_where_all_are_slow_alike() {
-    let starved = |it: &mut Vitals| (it.wait, it.pause) = (it.wait + 20_000, it.pause + 20_000);
+    let starved = |it: &mut Vitals| {
+        (it.wait_micros, it.pause_micros) = (it.wait_micros + 20_000, it.pause_micros + 20_000)
+    };
     near().with(&[0], starved).expect("degraded: node 1 is starved of CPU", &[2, 3]);
     assert_eq!(near().with(&[0, 0, 1, 2], starved).judge(Cause::Hung).1, [0; 0]);
     assert_eq!(near().with(&[0, 0, 0, 0, 0, 1, 2], starved).judge(Cause::Hung).1, [2, 3]);
     let both = "degraded: node 1 has a slow disk; node 2 has a slow disk";
-    near().with(&[0, 1], |it| it.sync = 300_000).expect(both, &[3]);
-    near().with(&[0, 1, 2], |it| it.sync = 20_000).expect("well", &[]);
+    near().with(&[0, 1], |it| it.sync_micros = 300_000).expect(both, &[3]);
+    near().with(&[0, 1, 2], |it| it.sync_micros = 20_000).expect("well", &[]);
 }
 
 #[test]
@@ -142,18 +149,19 @@ fn replica_that_is_behind_leaves_no_spare() {
 
 #[test]
 fn hung_disk_leaves_no_spare() {
-    let (health, _) = near().with(&[2], |it| it.hung_sync = Some(4 * SECOND)).judge(Cause::Hung);
+    let (health, _) =
+        near().with(&[2], |it| it.hung_sync_micros = Some(4 * SECOND)).judge(Cause::Hung);
     assert_eq!(health.tolerance.expect("all have reported").nodes, 0);
 }
 
 #[test]
-fn measurements_ignore_a_hiccup_and_follow_a_lasting_change() {
+fn measurements_ignore_an_outlier_and_follow_a_lasting_change() {
     let (mut meter, mut now) = (LinkMeter::default(), Time(0));
     let means = [1, 1, 1, 900, 1, 1, 1, 1, 1, 1, 1, 1, 80, 80, 80].map(|round_trip| {
         now = now + SECOND;
         meter.on_echo(now, now + round_trip);
         meter.end_period();
-        meter.vitals().mean
+        meter.vitals().mean_micros
     });
     assert_eq!(means, [0, 0, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 80]);
 }
@@ -200,8 +208,9 @@ fn longer_delay_is_named_despite_jitter_and_never_becomes_usual() {
 
 #[test]
 fn jitter_from_a_busy_event_loop_is_no_distance() {
-    let uneven = near().with_links(OF_FIRST, |it| (it.baseline, it.mean) = (9_000, 9_000));
-    uneven.with(&[0], |it| it.wait = 7_000).expect("well", &[]);
+    let uneven =
+        near().with_links(OF_FIRST, |it| (it.baseline_micros, it.mean_micros) = (9_000, 9_000));
+    uneven.with(&[0], |it| it.wait_micros = 7_000).expect("well", &[]);
 }
 
 #[test]
@@ -213,7 +222,7 @@ fn own_work_is_no_pause() {
             meter.on_timer(51_000);
             meter.end_period(Time(period * SECOND));
         }
-        assert_eq!((meter.wait(), meter.pause()), (50_000, pause));
+        assert_eq!((meter.wait_micros(), meter.pause_micros()), (50_000, pause));
     }
 }
 
@@ -235,11 +244,24 @@ fn cooldown_counts_from_recovery_and_grows() {
 }
 
 #[test]
-fn log_skips_a_passing_assess() {
+fn log_skips_a_transient_assess() {
     let (well, _) = near().judge(Cause::Hung);
     let electing = Health { state: HealthState::Failing, ..well.clone() };
     let mut changes = Changes::default();
     let mut lines = |health, periods| (0..periods).filter_map(|_| changes.line_for(health)).count();
     let counts = [lines(&well, 30), lines(&electing, 2), lines(&well, 30), lines(&electing, 30)];
     assert_eq!(counts, [1, 0, 0, 1]);
+}
+
+#[test]
+fn report_keeps_its_released_field_names() {
+    let json = concat!(
+        r#"{"wait":1,"pause":2,"sync":3,"hung_sync":4,"used_memory":5,"max_memory":6,"#,
+        r#""shortages":[],"is_resting":true,"#,
+        r#""links":{"2":{"baseline":1,"min":2,"mean":3,"max":4,"loss":5,"is_busy":true}},"#,
+        r#""unfit":{"1":"Lost"},"reads":{"1":7},"#,
+        r#""leads":{"1":{"keys":1,"bytes":2,"writes":3,"lag":{"2":4},"behind":[2]}}}"#,
+    );
+    let report: Vitals = serde_json::from_str(json).expect("the report is valid");
+    assert_eq!(serde_json::to_string(&report).expect("a report can be encoded"), json);
 }

@@ -1,4 +1,8 @@
 //! The nodes and zones that may fail while every shard keeps its majority.
+//!
+//! A shard runs while a majority of its voters is *live*. But a shard survives a further failure
+//! without a pause only if a majority remains that is also *current*: a lagging voter must catch up
+//! before it helps to commit. The cluster tolerates as much as its weakest shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,17 +40,17 @@ pub struct Tolerance {
 impl Tolerance {
     /// Computes the tolerance from the voters of each shard.
     pub fn of(shards: &[(u32, Vec<Voter<'_>>)]) -> Self {
-        let lacking = |counts: &dyn Fn(&Voter<'_>) -> bool| -> Vec<u32> {
-            let lacking = shards.iter().filter(|(_, voters)| spare(voters, counts).is_none());
-            lacking.map(|(shard, _)| *shard).collect()
-        };
-        let stopped_shards = lacking(&|voter| voter.is_live);
+        let stopped_shards = without_majority(shards, is_live);
         let spares = shards.iter().map(|(_, voters)| spare(voters, is_current).unwrap_or(0));
         let nodes = spares.min().unwrap_or(0) as u32;
-        let all = shards.iter().flat_map(|(_, voters)| voters).map(|voter| voter.zone);
-        let names: BTreeSet<&str> = all.filter(|zone| !zone.is_empty()).collect();
-        let stop_without = |zone| (zone, lacking(&|it| is_current(it) && it.zone != zone));
-        let zones: BTreeMap<&str, Vec<u32>> = names.into_iter().map(stop_without).collect();
+
+        // For each zone, the shards that would stop without that zone.
+        let mut zones = BTreeMap::new();
+        let voters = shards.iter().flat_map(|(_, voters)| voters);
+        for zone in voters.map(|voter| voter.zone).filter(|zone| !zone.is_empty()) {
+            let remains = |voter: &Voter<'_>| is_current(voter) && voter.zone != zone;
+            zones.entry(zone).or_insert_with(|| without_majority(shards, remains));
+        }
         let lines = if stopped_shards.is_empty() {
             [node_lines(shards, nodes), zone_lines(&zones)].concat()
         } else {
@@ -57,35 +61,54 @@ impl Tolerance {
     }
 }
 
+/// The shards in which the counted voters are no majority.
+fn without_majority(
+    shards: &[(u32, Vec<Voter<'_>>)],
+    counts: impl Fn(&Voter<'_>) -> bool,
+) -> Vec<u32> {
+    let lacking = shards.iter().filter(|(_, voters)| spare(voters, &counts).is_none());
+    lacking.map(|(shard, _)| *shard).collect()
+}
+
+fn is_live(voter: &Voter<'_>) -> bool {
+    voter.is_live
+}
+
 fn is_current(voter: &Voter<'_>) -> bool {
     voter.is_live && !voter.is_behind
 }
 
 /// The number of counted voters beyond a majority; `None` if they are no majority.
 fn spare(voters: &[Voter<'_>], counts: impl Fn(&Voter<'_>) -> bool) -> Option<usize> {
-    voters.iter().filter(|voter| counts(voter)).count().checked_sub(voters.len() / 2 + 1)
+    let majority = voters.len() / 2 + 1;
+    voters.iter().filter(|voter| counts(voter)).count().checked_sub(majority)
 }
 
+/// Says how many nodes may fail or, if none may, which nodes each shard depends on.
 fn node_lines(shards: &[(u32, Vec<Voter<'_>>)], nodes: u32) -> Vec<String> {
     if nodes > 0 {
         let count = if nodes == 1 { "one node".to_owned() } else { format!("{nodes} nodes") };
         return vec![format!("any {count} may fail: every shard keeps its majority")];
     }
+    // Shards that depend on the same nodes share a line.
     let mut by_needed = BTreeMap::<BTreeSet<u32>, Vec<u32>>::new();
     for (shard, voters) in shards {
         let is_needed = match spare(voters, is_current) {
             Some(0) => is_current,
             Some(_) => continue,
-            None => |voter: &Voter<'_>| voter.is_live,
+            // The current voters are no majority, so the shard depends on the lagging ones too.
+            None => is_live,
         };
         let needed = voters.iter().filter(|voter| is_needed(voter)).map(|voter| voter.node);
         by_needed.entry(needed.collect()).or_default().push(*shard);
     }
-    let line = |(nodes, shards): (BTreeSet<u32>, Vec<u32>)| {
-        let (shards, nodes) = (shard_names(&shards), joined(nodes, " or "));
-        format!("at risk: {shards} would stop without node {nodes}")
-    };
-    by_needed.into_iter().map(line).collect()
+    let mut lines = Vec::new();
+    for (nodes, shards) in by_needed {
+        let shards = shard_names(&shards);
+        let nodes = joined(nodes, " or ");
+        lines.push(format!("at risk: {shards} would stop without node {nodes}"));
+    }
+    lines
 }
 
 /// Describes the zones, given the shards that would stop without each.

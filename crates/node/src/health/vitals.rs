@@ -1,4 +1,7 @@
-//! The report in which a node tells its peers what it has measured. Times are microseconds.
+//! The report in which a node tells its peers what it has measured.
+//!
+//! Reports travel as JSON, also between releases. So the names on the wire are fixed, and a missing
+//! field has its default. [`super::meters`] says how the times are measured and smoothed.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +18,23 @@ pub(crate) type Reports<'a> = BTreeMap<NodeId, &'a Vitals>;
 #[serde(default)]
 pub(crate) struct Vitals {
     /// The mean time for which an event waits for the event loop, for any reason.
-    pub(crate) wait: u64,
+    #[serde(rename = "wait")]
+    pub(crate) wait_micros: u64,
     /// The part of that wait which the node's own work does not explain.
-    pub(crate) pause: u64,
+    #[serde(rename = "pause")]
+    pub(crate) pause_micros: u64,
     /// The time of a sync, without the time that its bytes explain.
-    pub(crate) sync: u64,
+    #[serde(rename = "sync")]
+    pub(crate) sync_micros: u64,
     /// The age of a sync that hangs.
-    pub(crate) hung_sync: Option<u64>,
+    #[serde(rename = "hung_sync")]
+    pub(crate) hung_sync_micros: Option<u64>,
+    /// The memory of the process and its limit, bytes; 0 if unknown.
     pub(crate) used_memory: u64,
     pub(crate) max_memory: u64,
     /// The resources that are low or exhausted, as text.
     pub(crate) shortages: Vec<String>,
+    /// At the leader of shard 0: a shard that stays far above its share, with the cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) heavy_shard: Option<(ShardId, String)>,
     /// At the leader of shard 0: the named readers of changes that have stopped, as text.
@@ -42,9 +51,24 @@ pub(crate) struct Vitals {
     /// The replicas that should vote on the node, and are not up to date.
     pub(crate) unfit: BTreeMap<ShardId, Unfit>,
     /// The key lookups per second of the replicas that have any.
-    pub(crate) reads: BTreeMap<ShardId, u64>,
+    #[serde(rename = "reads")]
+    pub(crate) reads_per_second: BTreeMap<ShardId, u64>,
     /// The shards that the node leads.
     pub(crate) leads: BTreeMap<ShardId, LeadVitals>,
+}
+
+impl Vitals {
+    /// Whether a state has changed that peers should learn at once. Measured times and the numbers
+    /// in texts change all the time, and wait for the regular report.
+    pub(crate) fn has_news_since(&self, old: &Self) -> bool {
+        let lagging_now = self.leads.values().map(|lead| &lead.behind);
+        let lagging_before = old.leads.values().map(|lead| &lead.behind);
+        self.unfit != old.unfit
+            || self.is_scanned != old.is_scanned
+            || self.shortages.len() != old.shortages.len()
+            || !self.links.keys().eq(old.links.keys())
+            || !lagging_now.eq(lagging_before)
+    }
 }
 
 /// One end's measurements of a link. The round trips are 0 until they are measured.
@@ -52,13 +76,18 @@ pub(crate) struct Vitals {
 #[serde(default)]
 pub(crate) struct LinkVitals {
     /// The shortest round trip to the peer's address since this boot, plus the steady jitter.
-    pub(crate) baseline: u64,
+    #[serde(rename = "baseline")]
+    pub(crate) baseline_micros: u64,
     /// The shortest, the usual and the longest round trip of the last seconds.
-    pub(crate) min: u64,
-    pub(crate) mean: u64,
-    pub(crate) max: u64,
-    /// The share of the sent packets that were lost, per mille.
-    pub(crate) loss: u64,
+    #[serde(rename = "min")]
+    pub(crate) min_micros: u64,
+    #[serde(rename = "mean")]
+    pub(crate) mean_micros: u64,
+    #[serde(rename = "max")]
+    pub(crate) max_micros: u64,
+    /// The share of the sent packets that were lost.
+    #[serde(rename = "loss")]
+    pub(crate) loss_permille: u64,
     /// Whether so many bytes arrive that they explain delay and loss.
     pub(crate) is_busy: bool,
 }
@@ -84,9 +113,11 @@ pub(crate) struct LeadVitals {
     pub(crate) details: Option<KeyDetails>,
     pub(crate) bytes: u64,
     /// The commands logged per second.
-    pub(crate) writes: u64,
+    #[serde(rename = "writes")]
+    pub(crate) writes_per_second: u64,
     /// The entries by which followers trail, where that is any.
-    pub(crate) lag: BTreeMap<NodeId, u64>,
+    #[serde(rename = "lag")]
+    pub(crate) lag_entries: BTreeMap<NodeId, u64>,
     /// The voters that lack entries which were committed seconds ago.
     pub(crate) behind: Vec<NodeId>,
 }

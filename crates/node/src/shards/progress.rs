@@ -1,4 +1,9 @@
-//! The progress and the load of a node's replicas, for its report.
+//! The progress and the load of a node's replicas, for its health report (P33).
+//!
+//! A number of missing entries says little, since it grows with the load. So lag is judged by time:
+//! the node samples each commit index once a *period* (about half a second), and a replica is
+//! *behind* if it lacks an entry that was committed some seconds ago. A leader judges its
+//! followers' logs, and each replica judges what it has applied itself.
 
 use std::collections::BTreeMap;
 
@@ -57,23 +62,27 @@ impl Progress {
             vitals.unfit.insert(shard, unfit);
         }
         for replica in replicas.values() {
-            let reads = self.rate(replica.shard, |it| it.reads);
-            vitals.reads.extend((reads > 0).then_some((replica.shard, reads)));
+            let reads = self.rate(replica.shard, |counters| counters.reads);
+            if reads > 0 {
+                vitals.reads_per_second.insert(replica.shard, reads);
+            }
             if replica.lead.is_some() {
                 vitals.leads.insert(replica.shard, self.lead(replica));
             }
         }
     }
 
+    /// A leader's view of its shard's size, load and followers.
     fn lead(&self, replica: &Replica) -> LeadVitals {
-        let (table, raft) = (replica.table_figures(), replica.raft.status());
-        let writes = self.rate(replica.shard, |it| it.writes);
+        let table = replica.table_figures();
+        let raft = replica.raft.status();
+        let writes_per_second = self.rate(replica.shard, |counters| counters.writes);
         let details = (table.expiring_keys > 0 || !table.databases.is_empty())
             .then_some((table.expiring_keys, table.databases));
         let mut lead = LeadVitals {
             keys: table.keys,
             bytes: table.bytes,
-            writes,
+            writes_per_second,
             details,
             ..LeadVitals::default()
         };
@@ -83,9 +92,12 @@ impl Progress {
             // A new leader knows nothing about a follower until the follower has acknowledged.
             let is_known = follower.matched.0 > 0 || self.has_led_long(replica);
             let lag = raft.commit.0.saturating_sub(follower.matched.0);
-            lead.lag.extend((is_known && lag > 0).then_some((node, lag)));
+            if is_known && lag > 0 {
+                lead.lag_entries.insert(node, lag);
+            }
             let is_behind = follower.state == FollowerState::Snapshot
                 || (is_known && follower.matched < overdue);
+            // A learner is expected to lag, and counts for no majority.
             if is_behind && replica.raft.configuration().is_voter(follower.id) {
                 lead.behind.push(node);
             }
@@ -93,12 +105,15 @@ impl Progress {
         lead
     }
 
+    /// Whether the term is so old that every healthy follower has acknowledged.
     fn has_led_long(&self, replica: &Replica) -> bool {
-        self.ago(replica.shard, BEHIND_PERIODS).is_some_and(|it| it.term == replica.raft.term())
+        self.ago(replica.shard, BEHIND_PERIODS)
+            .is_some_and(|counters| counters.term == replica.raft.term())
     }
 
+    /// Whether a replica has not applied an overdue entry, and no recent job explains that.
     fn applies_late(&self, replica: &Replica) -> bool {
-        let had_job = |ago| self.ago(replica.shard, ago).is_some_and(|it| it.has_job);
+        let had_job = |ago| self.ago(replica.shard, ago).is_some_and(|counters| counters.has_job);
         replica.applied < self.overdue(replica.shard) && !(0..=BEHIND_PERIODS).any(had_job)
     }
 
@@ -109,10 +124,11 @@ impl Progress {
 
     /// The growth of a counter per second.
     fn rate(&self, shard: ShardId, counter: fn(Counters) -> u64) -> u64 {
-        self.ago(shard, 0).zip(self.ago(shard, RATE_PERIODS)).map_or(0, |(last, first)| {
-            let growth = counter(last).saturating_sub(counter(first));
-            growth * 1_000_000 / last.at.since(first.at).max(1)
-        })
+        let Some(last) = self.ago(shard, 0) else { return 0 };
+        let Some(first) = self.ago(shard, RATE_PERIODS) else { return 0 };
+        // The count of writes starts over with each leadership.
+        let growth = counter(last).saturating_sub(counter(first));
+        growth * 1_000_000 / last.at.since(first.at).max(1)
     }
 
     fn ago(&self, shard: ShardId, periods: usize) -> Option<Counters> {

@@ -1,11 +1,15 @@
 //! A node's own report, and its view of the cluster's health (P33).
+//!
+//! This module collects the inputs from all parts of the node, and changes nothing. The pure
+//! functions of [`crate::health`] judge them.
 
-use flotilla_shard::{Gate, NodeId, ShardId};
+use flotilla_shard::{Gate, META, NodeId, ShardId};
 
 use crate::clients::documents::Freshness;
 use crate::health::Health;
 use crate::health::assessment::{Observations, Silence};
 use crate::health::vitals::{Unfit, Vitals};
+use crate::status::readers::ReaderStatus;
 use crate::status::report::Overview;
 
 /// A node that has served no key for this many election timeouts is not ready.
@@ -14,14 +18,17 @@ const UNREADY_TIMEOUTS: u64 = 3;
 impl Overview<'_> {
     /// Returns this node's assessment.
     pub(crate) fn health(&self) -> Health {
-        let (cx, now) = (self.cx, self.now.time);
+        let cx = self.cx;
+        let now = self.now.time;
         let unheard = cx.peers.map.iter().filter(|(node, _)| !cx.hears(**node, now));
         let silent = unheard.map(|(node, peer)| {
+            // A peer that was never heard is silent since this node's start.
             let since = peer.heard_at.max(cx.started.time);
             let cause = peer.meter.cause_of_silence(since + cx.silence_micros_max(), now);
             (*node, Silence { cause, micros: now.since(since) })
         });
-        let leaders = cx.all_shards().filter_map(|it| Some((it, self.leader_in_reach(it)?)));
+        let leaders =
+            cx.all_shards().filter_map(|shard| Some((shard, self.leader_in_reach(shard)?)));
         Observations {
             me: cx.me,
             members: &cx.members,
@@ -39,37 +46,46 @@ impl Overview<'_> {
         self.cx.hears(leader, self.now.time).then_some(leader)
     }
 
-    /// The reason from the measurements why this node should get no clients, if there is one. An
-    /// election is none: all nodes would be unready at once.
+    /// The reason why a load balancer should send this node no clients, if there is one.
     pub(crate) fn unfit_for_clients(&self) -> Option<&'static str> {
         let monitor = &self.cx.health;
-        let patience = self.cx.election_timeouts_micros(UNREADY_TIMEOUTS);
-        if monitor.own.hung_sync.is_some() {
-            Some("this node's disk hangs")
-        } else if self.serves_a_key() {
-            None
-        } else if self.cx.is_isolated() {
-            Some("this node reaches no other node")
-        } else {
-            let is_lasting = monitor.unserved_micros.is_none_or(|micros| micros >= patience);
-            is_lasting.then_some("this node can serve no key")
+        if monitor.own_report.hung_sync_micros.is_some() {
+            return Some("this node's disk hangs");
         }
+        if self.serves_a_key() {
+            return None;
+        }
+        // No election can help a node without links, so such a node gets no grace period.
+        if self.cx.is_isolated() {
+            return Some("this node reaches no other node");
+        }
+        // During an election no node serves, and all would be unready at once.
+        let grace_micros = self.cx.election_timeouts_micros(UNREADY_TIMEOUTS);
+        if monitor.without_service.micros.is_some_and(|micros| micros < grace_micros) {
+            return None;
+        }
+        Some("this node can serve no key")
     }
 
+    /// Whether the node hears the leader of any data shard, and can check its clients' rights.
     pub(crate) fn serves_a_key(&self) -> bool {
         self.clients.documents().freshness() != Freshness::CutOff
             && self.cx.data_shards.iter().any(|shard| self.leader_in_reach(*shard).is_some())
     }
 
+    /// Returns this node's report for its peers.
     pub(crate) fn vitals(&self) -> Vitals {
-        let (cx, shards, now) = (self.cx, self.shards, self.now.time);
+        let Self { cx, shards, .. } = *self;
+        let now = self.now.time;
         let heard = cx.peers.map.iter().filter(|(node, _)| cx.hears(**node, now));
+        // A write to a full disk waits for free space, which is reported as a shortage.
+        let hung_sync_micros =
+            if shards.is_disk_full { None } else { cx.health.disk.hung_sync_micros(now) };
         let mut vitals = Vitals {
-            wait: cx.health.event_loop.wait(),
-            pause: cx.health.event_loop.pause(),
-            sync: cx.health.disk.sync(),
-            // A write to a full disk waits for room.
-            hung_sync: cx.health.disk.hung_sync(now).filter(|_| !shards.is_disk_full),
+            wait_micros: cx.health.event_loop.wait_micros(),
+            pause_micros: cx.health.event_loop.pause_micros(),
+            sync_micros: cx.health.disk.sync_micros(),
+            hung_sync_micros,
             used_memory: shards.growth.memory.map_or(0, |memory| memory.used_bytes),
             max_memory: shards.growth.memory.map_or(0, |memory| memory.max_bytes),
             heavy_shard: cx.heavy_shard.clone(),
@@ -85,9 +101,10 @@ impl Overview<'_> {
                  clients, or raise `ulimit -n` and any `maxclients`"
             ));
         }
-        if shards.replicas.get(flotilla_shard::META).is_some_and(|meta| meta.lead.is_some()) {
-            let readers = crate::ReaderStatus::all(shards, cx.last_now.wall_ms);
-            vitals.stopped_readers.extend(readers.iter().filter_map(crate::ReaderStatus::trouble));
+        // All nodes know the readers, but one stopped reader should make only one finding.
+        if shards.replicas.get(META).is_some_and(|meta| meta.lead.is_some()) {
+            let readers = ReaderStatus::all(shards, cx.last_now.wall_ms);
+            vitals.stopped_readers.extend(readers.iter().filter_map(ReaderStatus::trouble));
         }
         shards.progress.describe(cx, &shards.replicas, &mut vitals);
         let lost = self.cluster.pending_replicas(cx, shards).map(|(shard, _)| (shard, Unfit::Lost));

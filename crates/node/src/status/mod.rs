@@ -36,7 +36,7 @@ pub struct Status {
     /// The subset of these reasons that concern this node itself, which should then get no clients.
     #[serde(default)]
     pub unready: Vec<String>,
-    /// This node's verdict on the cluster.
+    /// This node's assessment of the cluster.
     #[serde(default)]
     pub health: crate::Health,
     /// The version of the cluster map.
