@@ -176,7 +176,7 @@ async fn healthz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
 }
 
 /// Responds with 200 if this node has loaded its replicas, can serve keys and is not stopping;
-/// otherwise with the reasons. The verdict's findings follow in further lines. They alone fail no
+/// otherwise with the reasons. The health findings follow in further lines. They alone fail no
 /// check: another node would serve no better, and a full node accepts deletes to free space.
 async fn readyz(State(shared): State<Arc<SharedState>>) -> impl IntoResponse {
     match shared.status() {

@@ -27,7 +27,7 @@ pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0
 /// Encodes all metrics of a node; `is_up` is whether the lane is responsive.
 pub(crate) fn text(mut report: Report, is_up: bool) -> String {
     if !is_up {
-        // The report is old, and its verdict would hide that the node is stuck.
+        // The report is old, and its assessment would hide that the node is stuck.
         (report.status.health, report.status.ready) = (flotilla_node::Health::default(), false);
     }
     let mut registry = Registry::default();

@@ -131,7 +131,7 @@ pub(crate) fn progress(view: &ClusterView) -> Vec<String> {
     view.moves.iter().map(line).chain(view.planner_notes.iter().cloned()).collect()
 }
 
-/// The sick nodes, the failures that the cluster would survive, and the verdict, a line each.
+/// The sick nodes, the failures that the cluster would survive, and the health, a line each.
 fn health(view: &ClusterView) -> String {
     let mut lines: Vec<String> = view.health.findings.iter().map(|it| it.text.clone()).collect();
     lines.extend(archive::health::lines(&view.readers));

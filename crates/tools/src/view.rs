@@ -20,7 +20,7 @@ pub(crate) struct ClusterView {
     pub(crate) epoch: u64,
     /// The highest feature level that any node reports for the cluster.
     pub(crate) level: u8,
-    /// The verdict of the node that sees most.
+    /// The assessment of the node that sees most.
     pub(crate) health: Health,
     /// The nodes, ascending.
     pub(crate) nodes: Vec<NodeView>,
@@ -218,7 +218,7 @@ impl ClusterView {
             .then_some(tolerance)
     }
 
-    /// Whether the verdict has no node that is silent or behind. Slow nodes count for majorities.
+    /// Whether no node is silent or behind. Slow nodes count for majorities.
     pub(crate) fn counts_on_all(&self) -> bool {
         !self.health.findings.iter().any(|it| it.cause.is_silence() || it.cause == Cause::Behind)
     }
@@ -289,7 +289,7 @@ fn newest(said: &BTreeMap<u32, Status>) -> Option<&Status> {
     said.values().max_by_key(|status| (status.epoch > 0, status.map_version, status.nodes.len()))
 }
 
-/// The verdict that rests on the most reports.
+/// The assessment that is based on the most reports.
 fn best_verdict(said: &BTreeMap<u32, Status>) -> Health {
     let sight =
         |it: &&Status| (it.health.nodes.len(), it.health.tolerance.is_some(), it.map_version);

@@ -1,4 +1,4 @@
-//! The metrics of the node's verdict on the cluster. Each node reports all nodes and shards, so
+//! The metrics of the node's assessment of the cluster. Each node reports all nodes and shards, so
 //! queries take the `max` over instances, and no sum.
 
 use std::collections::BTreeSet;
