@@ -60,6 +60,10 @@ pub(super) struct Stream {
     stored_at: Time,
 }
 
+/// A tick's id does not exceed that of the previous tick, so the tick belongs to another backlog.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct BacklogReplaced;
+
 impl Stream {
     /// Continues at a reader's position, and sends only what follows `after`.
     pub(super) fn new(name: &str, reader: Reader, server: Option<Server>, after: u64) -> Self {
@@ -120,7 +124,7 @@ impl Stream {
     }
 
     /// Takes the next step, if its units have arrived. Also returns whether no shard is stuck.
-    pub(super) fn step(&mut self) -> Option<(Output, bool)> {
+    pub(super) fn step(&mut self) -> Result<Option<(Output, bool)>, BacklogReplaced> {
         if self.next.is_none() {
             self.next = self.merge.admit(META, u64::MAX);
         }
@@ -128,8 +132,14 @@ impl Stream {
             self.pagers.get(&ShardId(*shard)).is_some_and(|it| it.cursor.is_behind_entry(*end))
         };
         // A step with a part of its effects would differ from the same step at another node.
-        let tick = self.next.take_if(|tick| tick.ends.iter().all(has_read))?;
-        assert!(tick.id > self.tick, "a stream passes each tick once, and in order");
+        let Some(tick) = self.next.take_if(|tick| tick.ends.iter().all(has_read)) else {
+            return Ok(None);
+        };
+        // Ids rise only within one backlog of shard 0. A congested stream can outlive its dropped
+        // reader and that backlog, and the next backlog takes its first id from the clock.
+        if tick.id <= self.tick {
+            return Err(BacklogReplaced);
+        }
         for (shard, end) in &tick.ends {
             self.merge.admit(ShardId(*shard), *end);
         }
@@ -155,7 +165,7 @@ impl Stream {
         let position = Position { tick: tick.id, offset: self.offset, last_change: None, places };
         self.unacknowledged.push_back(position);
         out.bytes.splice(..0, self.take_proof());
-        Some((out, has_advanced))
+        Ok(Some((out, has_advanced)))
     }
 
     /// Once the stream has come to the reader's last tick: the item that says whether it exists.
@@ -234,12 +244,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_tick_of_a_later_backlog_with_a_lower_id_ends_the_stream() {
+        for id in [100, 900] {
+            let mut stream = Stream::new("reader", Reader::default(), None, 0);
+            stream.next = Some(Tick { id: 900, ..Tick::default() });
+            assert!(matches!(stream.step(), Ok(Some(_))));
+            stream.next = Some(Tick { id, ..Tick::default() });
+            assert_eq!(stream.step().err(), Some(BacklogReplaced));
+            assert_eq!(stream.unacknowledged.len(), 1, "the tick yields no position");
+        }
+    }
+
+    #[test]
     fn waiting_positions_have_a_limit_and_include_the_newest() {
         let mut stream = Stream::new("reader", Reader::default(), None, 0);
         let last = POSITIONS_MAX as u64 + 9;
         for id in 1..=2 * last {
             stream.next = Some(Tick { id, ..Tick::default() });
-            stream.step().expect("the tick waits for no shard");
+            stream.step().expect("the ids rise").expect("the tick waits for no shard");
             stream.on_ack(Ack { spooled: Some(last), ..Ack::default() });
         }
         for (waiting, newest) in [(stream.spooled, last), (stream.unacknowledged, 2 * last)] {

@@ -17,7 +17,7 @@ use super::greeting::{Ack, Extent, Greeting, Resume};
 use super::losses::Losses;
 use super::output::Output;
 use super::pager::{PAUSE_MAX, PAUSE_MIN};
-use super::stream::{Stream, progress_of};
+use super::stream::{BacklogReplaced, Stream, progress_of};
 use super::{RedisReplicaStatus, TransferIo};
 use crate::clients::connection::Client;
 use crate::context::Context;
@@ -34,6 +34,7 @@ const HEARTBEAT_EVERY: u64 = 500_000;
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 const ABOVE_LIMIT: &str =
     "the writes of one step exceed the node's memory budget, or client-output-buffer-limit";
+const REPLACED: &str = "the reader was dropped, and the stream of changes has begun anew";
 const TOO_MANY: &str = "ERR the cluster has too many readers of changes: drop one of them";
 
 /// The state of one reader.
@@ -342,7 +343,13 @@ impl Transfer {
             let step = match &mut self.effects {
                 Effects::Backlogs(Some(stream)) => {
                     assert!(self.copy.is_none(), "the stream follows the whole file");
-                    stream.step()
+                    match stream.step() {
+                        Ok(step) => step,
+                        Err(BacklogReplaced) => {
+                            self.phase = Phase::Lost(REPLACED.to_owned());
+                            return;
+                        }
+                    }
                 }
                 Effects::Feeds(stream) => Some(stream.step(self.feed.server, documents, io.now())),
                 _ => None,
