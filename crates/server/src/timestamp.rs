@@ -1,13 +1,16 @@
 //! Timestamps for people, in log lines and backups.
 
-use time::UtcDateTime;
+use chrono::DateTime;
+
+/// The last second of the year 9999. RFC 3339 has four digits for the year.
+const SECONDS_MAX: u64 = 253_402_300_799;
 
 /// Formats milliseconds since 1970 as an RFC 3339 timestamp in UTC. Times after the year 9999 show
 /// as that year's last second.
 pub fn utc(ms: u64) -> String {
-    let at = UtcDateTime::from_unix_timestamp((ms / 1_000) as i64).unwrap_or(UtcDateTime::MAX);
-    let ((hour, minute, second), millis) = (at.as_hms(), ms % 1_000);
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z", at.date())
+    let seconds = (ms / 1_000).min(SECONDS_MAX);
+    let at = DateTime::from_timestamp(seconds as i64, 0).unwrap_or_default();
+    format!("{}T{}.{:03}Z", at.date_naive(), at.time(), ms % 1_000)
 }
 
 #[cfg(test)]
