@@ -222,7 +222,7 @@ mod tests {
         let Ok(Arguments { verb: Verb::Status(status) }) = parsed("--wait status -p 7002") else {
             panic!("it is status");
         };
-        assert_eq!((status.at.as_str(), status.wait), ("127.0.0.1:7002", Some(60)));
+        assert_eq!((status.contact.at.as_str(), status.wait), ("127.0.0.1:7002", Some(60)));
     }
 
     #[test]

@@ -10,14 +10,22 @@ use flotilla_kv::keyspace::DATABASES;
 use crate::{archive, units};
 
 /// The addresses of the first three nodes of `flotilla up`, since any one node may be down.
-pub(crate) const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
+const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
+
+/// The flag `--at`. `backup` and `restore` declare their own, with another default
+#[derive(Debug, Args)]
+pub struct Contact {
+    /// Nodes to contact; the first reachable one is used to discover the rest
+    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
+    pub at: String,
+}
 
 /// `flotilla status`
 #[derive(Debug, Args)]
 pub struct Status {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub at: String,
+    /// The flag `--at`
+    #[command(flatten)]
+    pub contact: Contact,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
     /// Wait up to this long for the cluster to become healthy (exit code 0) [default: 60]
@@ -52,9 +60,8 @@ pub struct Nodes {
     /// Node numbers or addresses, as shown by `flotilla status`
     #[arg(required = true, value_name = "NODE")]
     pub(crate) names: Vec<String>,
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
+    #[command(flatten)]
+    pub(crate) contact: Contact,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
 }
@@ -89,9 +96,8 @@ pub struct Set {
     /// Don't ask on a terminal before keys become evictable, or lose their other replicas
     #[arg(short, long, requires = "name")]
     pub(crate) yes: bool,
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
+    #[command(flatten)]
+    pub(crate) contact: Contact,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
 }
@@ -99,9 +105,8 @@ pub struct Set {
 /// `flotilla upgrade`
 #[derive(Debug, Args)]
 pub struct Upgrade {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
+    #[command(flatten)]
+    pub(crate) contact: Contact,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
     /// Enable the new version's features, once all nodes run it; rollback becomes impossible
@@ -112,9 +117,8 @@ pub struct Upgrade {
 /// `flotilla plan`
 #[derive(Debug, Args)]
 pub struct Plan {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
+    #[command(flatten)]
+    pub(crate) contact: Contact,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
     /// Plan for a new cluster with K shards; needs no running cluster
@@ -139,9 +143,8 @@ pub struct Where {
     /// Keys to locate; they need not exist
     #[arg(required = true, value_name = "KEY")]
     pub(crate) keys: Vec<OsString>,
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(crate) at: String,
+    #[command(flatten)]
+    pub(crate) contact: Contact,
     #[command(flatten)]
     pub(crate) login: NodeLogin,
     /// Print JSON

@@ -31,10 +31,10 @@ pub(crate) fn set(set: &Set, value: &str) -> anyhow::Result<ExitCode> {
     let size = size.with_context(|| format!("cache: give a size or off, as in {EXAMPLE}"))?;
     let budget = budget_in(size).map_err(|why| anyhow!("cache: {why}, or off"))?;
     let login = set.login.read()?;
-    let mut pipe = Pipe::new(addresses(&set.at, &login)?, login.clone(), 0);
+    let mut pipe = Pipe::new(addresses(&set.contact.at, &login)?, login.clone(), 0);
     if budget > 0 {
         let keys = keys_in(&mut pipe, database)?;
-        let risks = risks(&status::ask(&set.at, &login)?, database, budget, keys);
+        let risks = risks(&status::ask(&set.contact.at, &login)?, database, budget, keys);
         if !risks.is_empty() {
             confirm(&risks.join("; "), set.yes)?;
         }

@@ -15,7 +15,7 @@ use flotilla_shard::sharding::GroupReason;
 
 use self::listing::Listing;
 pub(crate) use self::listing::{reason_text, shown_name};
-use crate::arguments::NODES_OF_UP;
+use crate::arguments::Contact;
 use crate::members::Cluster;
 use crate::sharding::{self, Request, request};
 
@@ -40,9 +40,8 @@ pub struct Groups {
     /// Return once the change is stored, without waiting for the keys to move
     #[arg(long, requires = "action")]
     no_wait: bool,
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    at: String,
+    #[command(flatten)]
+    contact: Contact,
     #[command(flatten)]
     login: NodeLogin,
     /// Print JSON
@@ -67,7 +66,7 @@ enum Action {
 /// Runs the subcommand.
 pub fn run(groups: &Groups) -> anyhow::Result<ExitCode> {
     let change = groups.request()?;
-    let mut cluster = Cluster::new(&groups.at, groups.login.read()?)?;
+    let mut cluster = Cluster::new(&groups.contact.at, groups.login.read()?)?;
     let mut report = sharding::report(&cluster.view, &cluster.login)?;
     let mut advice = "";
     if let Some(change) = change {

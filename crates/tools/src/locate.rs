@@ -20,7 +20,7 @@ use crate::{print, sharding};
 /// Runs the subcommand. Exits with 1 if a key's shard has no leader.
 pub fn run(asked: &Where) -> anyhow::Result<ExitCode> {
     let login = asked.login.read()?;
-    let view = status::look_at_founded(&asked.at, &login)?;
+    let view = status::look_at_founded(&asked.contact.at, &login)?;
     let sharding = sharding::report(&view, &login).map(|report| report.sharding);
     if let Some(error) = sharding.as_ref().err().filter(|_| view.has_moved_keys()) {
         writeln!(std::io::stderr(), "warning: a pinned key may be in another shard: {error:#}")?;

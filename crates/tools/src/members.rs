@@ -117,7 +117,7 @@ pub fn set(set: &Set) -> anyhow::Result<ExitCode> {
     if name == "shards" {
         return sharding::set_shards(set, &plain);
     }
-    let moves = change_setting(&set.at, set.login.read()?, &name, &plain)?;
+    let moves = change_setting(&set.contact.at, set.login.read()?, &name, &plain)?;
     let count = moves.lines().count();
     let unit = match name.as_str() {
         _ if value.contains(char::is_alphabetic) => String::new(),
@@ -150,7 +150,7 @@ fn risk_of(name: &str, plain: &str) -> Option<&'static str> {
 
 fn list_settings(set: &Set) -> anyhow::Result<ExitCode> {
     let (Cluster { view, login }, mut out) =
-        (Cluster::new(&set.at, set.login.read()?)?, std::io::stdout());
+        (Cluster::new(&set.contact.at, set.login.read()?)?, std::io::stdout());
     match sharding::report(&view, &login) {
         Ok(report) => {
             let it = Summary::of(&report.sharding);
@@ -230,7 +230,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     fn at(nodes: &Nodes) -> anyhow::Result<Self> {
-        Self::new(&nodes.at, nodes.login.read()?)
+        Self::new(&nodes.contact.at, nodes.login.read()?)
     }
 
     pub(crate) fn new(at: &str, login: Login) -> anyhow::Result<Self> {

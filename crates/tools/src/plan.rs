@@ -27,7 +27,7 @@ type Ranges = Vec<(u16, u16)>;
 pub fn run(plan: &Plan) -> anyhow::Result<ExitCode> {
     let known = match plan.shards {
         Some(count) => Known::new_cluster(count)?,
-        None => Known::running(&plan.at, &plan.login.read()?)?,
+        None => Known::running(&plan.contact.at, &plan.login.read()?)?,
     };
     let change = match (plan.add, plan.remove) {
         (Some(count), _) => Some(known.adding(count)?),

@@ -77,7 +77,8 @@ impl Summary {
 
 /// Changes the number of shards, and shows the progress until the keys have moved.
 pub(crate) fn set_shards(set: &Set, value: &str) -> anyhow::Result<ExitCode> {
-    let (mut cluster, mut out) = (Cluster::new(&set.at, set.login.read()?)?, std::io::stdout());
+    let (mut cluster, mut out) =
+        (Cluster::new(&set.contact.at, set.login.read()?)?, std::io::stdout());
     let request = request(&["SET", "shards", value]);
     store(&mut cluster, vec![request])?;
     if set.no_wait {

@@ -54,7 +54,7 @@ pub fn run(status: &Status) -> anyhow::Result<ExitCode> {
         None => view.is_well(),
     };
     let mut view = loop {
-        let looked = look_for_a_moment(&status.at, &login);
+        let looked = look_for_a_moment(&status.contact.at, &login);
         if looked.as_ref().is_ok_and(passes) || Instant::now() >= until {
             break looked?;
         }
@@ -83,7 +83,7 @@ fn show(view: &ClusterView, json: bool) -> anyhow::Result<()> {
 /// Shows the cluster again whenever its nodes, moves or health change. Later polls ask any member,
 /// so that watching continues without the original node.
 fn watch(status: &Status, login: &Login) -> anyhow::Result<ExitCode> {
-    let (mut view, mut shown) = (look_for_a_moment(&status.at, login)?, None);
+    let (mut view, mut shown) = (look_for_a_moment(&status.contact.at, login)?, None);
     let mut may_ask = true;
     loop {
         may_ask = may_ask && add_sharding(&mut view, login);
@@ -100,7 +100,8 @@ fn watch(status: &Status, login: &Login) -> anyhow::Result<ExitCode> {
         }
         thread::sleep(WAIT_EVERY);
         let members = view.nodes.iter().filter(|node| view.is_active(node.id));
-        let at: Vec<&str> = members.map(|it| it.address.as_str()).chain([&*status.at]).collect();
+        let at: Vec<&str> =
+            members.map(|it| it.address.as_str()).chain([&*status.contact.at]).collect();
         view = look_for_a_moment(&at.join(","), login).unwrap_or(view);
     }
 }

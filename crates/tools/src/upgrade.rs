@@ -26,8 +26,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs the subcommand.
 pub fn run(upgrade: &Upgrade) -> anyhow::Result<ExitCode> {
     let login = upgrade.login.read()?;
-    let view = look_at_founded(&upgrade.at, &login)?;
-    let view = if upgrade.finish { finish(&upgrade.at, &login, view)? } else { view };
+    let view = look_at_founded(&upgrade.contact.at, &login)?;
+    let view = if upgrade.finish { finish(&upgrade.contact.at, &login, view)? } else { view };
     writeln!(std::io::stdout().lock(), "{}", standing(&view))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -21,7 +21,7 @@ use super::catalog::{Archive, FIRST, LAST};
 use super::host::System;
 use super::link::{Cluster as _, DISCOVER_EVERY, Link, Outage, Source, is_final};
 use super::store::Store;
-use crate::arguments::NODES_OF_UP;
+use crate::arguments::Contact;
 use crate::restore::Pipe;
 use crate::selection::Selection;
 
@@ -32,9 +32,8 @@ const RETRY_EVERY: Duration = Duration::from_millis(300);
 /// `flotilla changes`
 #[derive(Debug, Args)]
 pub struct Changes {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    at: String,
+    #[command(flatten)]
+    contact: Contact,
     #[command(flatten)]
     login: NodeLogin,
     /// Print the changes in this archive, a directory or s3://BUCKET/PATH, and exit. Otherwise the
@@ -91,7 +90,7 @@ pub fn run(changes: &Changes) -> anyhow::Result<ExitCode> {
         changes.name.as_deref() != Some("archive"),
         "that name is the archiver's: choose another"
     );
-    let source = Source::find(&changes.at, changes.login.read()?, changes.name.clone())?;
+    let source = Source::find(&changes.contact.at, changes.login.read()?, changes.name.clone())?;
     let is_archiver = source.look()?.reader.is_some_and(|reader| reader.place.is_some());
     ensure!(!is_archiver, "that name is an archiver's: choose another");
     if let Some(name) = &changes.drop {

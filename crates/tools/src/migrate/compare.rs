@@ -63,7 +63,7 @@ struct Comparison {
 pub fn run(compare: &Compare) -> anyhow::Result<ExitCode> {
     let mut progress = Progress::new();
     let login = compare.cluster.login.read()?;
-    look_at_founded(&compare.cluster.at, &login)?;
+    look_at_founded(&compare.cluster.contact.at, &login)?;
     let sources = compare.from.open(&mut progress)?;
     let (file, directory) = (temporary_file()?, std::env::temp_dir());
     compare.cluster.write(&login, Format::Redis88, (&file, &directory), &mut progress)?;

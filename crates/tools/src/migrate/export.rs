@@ -17,7 +17,7 @@ use tempfile::Builder;
 
 use super::findings::Findings;
 use super::follow::mark::MARK;
-use crate::arguments::NODES_OF_UP;
+use crate::arguments::Contact;
 use crate::backup::{copy_data, read_through};
 
 /// The start of the names of temporary files and directories.
@@ -44,9 +44,8 @@ pub struct Export {
 /// The cluster that `export` and `compare` read
 #[derive(Debug, Args)]
 pub(crate) struct Cluster {
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    pub(super) at: String,
+    #[command(flatten)]
+    pub(super) contact: Contact,
     #[command(flatten)]
     pub(super) login: NodeLogin,
     /// Maximum rate at which a node sends its data, in MiB per second
@@ -210,7 +209,8 @@ impl Cluster {
         let unwritable = || format!("can't write to {}", directory.display());
         let backup =
             Builder::new().prefix(PREFIX).tempdir_in(directory).with_context(unwritable)?;
-        let manifest = copy_data(&self.at, login, backup.path(), self.mib_per_second, progress)?;
+        let manifest =
+            copy_data(&self.contact.at, login, backup.path(), self.mib_per_second, progress)?;
         let codes = match manifest.functions()? {
             Some(dump) => Payload::open(&dump).context("a damaged dump")?.functions(usize::MAX)?,
             None => Vec::new(),

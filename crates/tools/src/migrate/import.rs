@@ -21,7 +21,7 @@ use super::follow;
 use super::load::Loader;
 use super::serialized::Serialized;
 use super::source::{Source, Sources};
-use crate::arguments::NODES_OF_UP;
+use crate::arguments::Contact;
 use crate::restore::{Pipe, key_count};
 use crate::status::{look_at_founded, table};
 
@@ -34,9 +34,8 @@ const ELEMENT_BYTES: usize = 12;
 pub struct Import {
     #[command(flatten)]
     pub(super) from: Sources,
-    /// Nodes to contact; the first reachable one is used to discover the rest
-    #[arg(long, default_value = NODES_OF_UP, value_name = "HOST:PORT,…")]
-    at: String,
+    #[command(flatten)]
+    contact: Contact,
     #[command(flatten)]
     login: NodeLogin,
     /// Verify the sources, name the keys that would not fit, and estimate the memory; needs no
@@ -128,7 +127,7 @@ impl Import {
             // The estimate may be a quarter too high.
             let bytes = copy(&dataset, None, wall_ms(), progress)?.memory_bytes / 5 * 4;
             crate::room::prepare(
-                &self.at,
+                &self.contact.at,
                 &self.login.read()?,
                 (bytes, (!self.follow && !self.replace).then_some(1)),
                 progress,
@@ -160,7 +159,7 @@ impl Target {
     /// Connects as the importer with this token, or with 0 as any client.
     pub(super) fn reserved(import: &Import, token: u64) -> anyhow::Result<Self> {
         let login = import.login.read()?;
-        let view = look_at_founded(&import.at, &login)?;
+        let view = look_at_founded(&import.contact.at, &login)?;
         ensure!(
             Gate::Feeds.is_open(view.level),
             "an import needs feature level {}: run `flotilla upgrade --finish` first",
