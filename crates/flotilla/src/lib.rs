@@ -41,7 +41,7 @@ pub fn run() -> ExitCode {
         Verb::RedisServer(server) => redis_server::run(&server.words),
         Verb::Leave(leave) => members::leave(&leave),
         Verb::Stay(nodes) => members::stay(&nodes),
-        Verb::Set(set) => members::set(&set),
+        Verb::Set(set) => flotilla_tools::settings::set(&set),
         Verb::NodeOfUp(node) => node::run_of_up(&node),
         Verb::Shell(shell) => shell::run(&shell),
         Verb::Status(status) => status::run(&status),

@@ -92,7 +92,9 @@ pub use clients::documents::Freshness;
 pub use clients::settings::table::{SETTINGS, Setting, SettingScope};
 pub use clients::stats::activity::Traffic;
 pub use clients::stats::command_counts::CommandCount;
-pub use cluster::requests::setting;
+pub use cluster::settings::{
+    ClusterSetting, SettingBackup, SettingGate, SettingRisk, SettingStore, SettingUnit,
+};
 pub use event::*;
 pub use flotilla_access::{
     HttpDenial, HttpResource, LinkSecrets, NO_PROOF, PasswordHash, Secrets, Users,

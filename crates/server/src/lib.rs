@@ -81,7 +81,7 @@ pub use flotilla_node::{
     Cause, FileTask, FirstUsers, Health, HealthState, LinkSecrets, LogLevel, MoveStatus,
     NodeStatus, Options as NodeOptions, PasswordHash, REDIS_VERSION, ReplicaStatus,
     SENTINEL_MASTER_NAME, SETTINGS, Serve, Setting, SettingScope, ShardStatus, Startup, Status,
-    Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit, setting,
+    Timeouts, Tolerance, Users, Voter, memory_bytes, refusal_of_limit,
 };
 pub use flotilla_storage::Options as StorageOptions;
 pub use memory::default_limit as default_memory_limit;

@@ -7,7 +7,7 @@ use clap::Args;
 use flotilla_cli::login::NodeLogin;
 use flotilla_kv::keyspace::DATABASES;
 
-use crate::{archive, units};
+use crate::{archive, settings, units};
 
 /// The addresses of the first three nodes of `flotilla up`, since any one node may be down.
 const NODES_OF_UP: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
@@ -79,11 +79,7 @@ pub struct Leave {
 /// `flotilla set`
 #[derive(Debug, Args)]
 pub struct Set {
-    /// Setting to change: shards (a number or auto), split-after (such as 10m), replicas (1, 3 or
-    /// 5), replace-after (such as 5m), copy-rate (such as 64mb), moves (on or off), leaders (spread
-    /// or as-founded), leader-zone (a zone or off), reads (quorum or lease), sentinel-name (such as
-    /// mymaster), or cache (a database and a size). Omit to list the settings
-    #[arg(requires = "value")]
+    #[arg(requires = "value", help = settings::help())]
     pub(crate) name: Option<String>,
     /// New value of the setting; for cache, the number of a database
     pub(crate) value: Option<String>,

@@ -13,6 +13,7 @@ pub mod plan;
 pub mod print;
 pub mod read_only;
 pub mod restore;
+pub mod settings;
 pub mod status;
 pub mod units;
 pub mod upgrade;

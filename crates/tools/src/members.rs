@@ -1,4 +1,4 @@
-//! `flotilla leave`, `stay` and `set`: an operator changes the planner's goal.
+//! `flotilla leave` and `stay`: an operator changes the planner's goal.
 //!
 //! The meta shard's leader validates a request immediately. The subcommand repeats the request
 //! until the cluster map reflects it, so that a leader change can't lose the request.
@@ -10,15 +10,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use flotilla_cli::login::Login;
-use flotilla_server::SENTINEL_MASTER_NAME;
-use flotilla_shard::Settings;
 
 use crate::address::host_and_port;
-use crate::arguments::{Leave, Nodes, Set};
-use crate::confirm::confirm;
-use crate::sharding::{self, Summary};
-use crate::status::{self, ANSWER_TIMEOUT, IF_MAJORITY_IS_LOST, joined, look_at_founded, progress};
-use crate::units;
+use crate::arguments::{Leave, Nodes};
+use crate::status::{ANSWER_TIMEOUT, IF_MAJORITY_IS_LOST, joined, look_at_founded, progress};
 use crate::view::ClusterView;
 
 /// The time limit for retrying a request while the meta shard has no leader that can validate it.
@@ -100,124 +95,6 @@ pub fn stay(stay: &Nodes) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Changes a setting, or lists all.
-pub fn set(set: &Set) -> anyhow::Result<ExitCode> {
-    let (Some(name), Some(value)) = (&set.name, &set.value) else { return list_settings(set) };
-    let name = name.to_lowercase().replace('_', "-");
-    if name == "cache" {
-        return crate::cache::set(set, value);
-    }
-    if let Some(extra) = &set.size {
-        bail!("{name} takes one value: remove '{extra}', or write the value without spaces");
-    }
-    let plain = plain_value(&name, value).map_err(|why| anyhow::anyhow!("{name}: {why}"))?;
-    if let Some(risk) = risk_of(&name, &plain) {
-        confirm(risk, set.yes)?;
-    }
-    if name == "shards" {
-        return sharding::set_shards(set, &plain);
-    }
-    let moves = change_setting(&set.contact.at, set.login.read()?, &name, &plain)?;
-    let count = moves.lines().count();
-    let unit = match name.as_str() {
-        _ if value.contains(char::is_alphabetic) => String::new(),
-        "replace-after" | "split-after" => format!(" seconds (minutes are written {value}m)"),
-        "copy-rate" => " bytes per second".to_owned(),
-        _ => String::new(),
-    };
-    let watch = if count > 0 {
-        format!("; {count} shards are changing: flotilla status --watch")
-    } else {
-        String::new()
-    };
-    writeln!(std::io::stdout(), "{name}: {value}{unit}{watch}")?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The harm that a setting does if its value is a slip.
-fn risk_of(name: &str, plain: &str) -> Option<&'static str> {
-    Some(match (name, plain.parse::<u64>().ok()?) {
-        ("replicas", 1) => "with one replica, the loss of any disk loses keys for good",
-        ("replace-after", 0) => {
-            "0 does not mean never: a node loses its replicas after seconds of silence"
-        }
-        ("shards", 129..=1024) => {
-            "a shard's Raft group stays for good, and more shards than nodes cost throughput"
-        }
-        _ => return None,
-    })
-}
-
-fn list_settings(set: &Set) -> anyhow::Result<ExitCode> {
-    let (Cluster { view, login }, mut out) =
-        (Cluster::new(&set.contact.at, set.login.read()?)?, std::io::stdout());
-    match sharding::report(&view, &login) {
-        Ok(report) => {
-            let it = Summary::of(&report.sharding);
-            writeln!(out, "shards: {}\nsplit-after: {}s", it.setting(), it.split_after_ms / 1_000)?;
-            writeln!(
-                out,
-                "leader-zone: {}",
-                report.sharding.leader_zone.as_deref().unwrap_or("off")
-            )?;
-            let reads = if report.sharding.has_read_leases { "lease" } else { "quorum" };
-            writeln!(out, "reads: {reads}")?;
-            let name = report.sharding.sentinel_name.as_deref();
-            writeln!(out, "sentinel-name: {}", name.unwrap_or(SENTINEL_MASTER_NAME))?;
-        }
-        Err(error) => writeln!(out, "shards, split-after: {error:#}")?,
-    }
-    for (name, value) in setting_values(&view.settings) {
-        let unit = if name == "replace-after" { "s" } else { "" };
-        writeln!(out, "{name}: {}{unit}", value.as_deref().unwrap_or("not set"))?;
-    }
-    let node = view.nodes.iter().find(|node| node.up).context("no node answers")?;
-    for cache in status::ask(&node.address, &login)?.cache.databases {
-        writeln!(out, "cache {}: {}", cache.database, cache.budget)?;
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The settings of the cluster map, by the names and values of `flotilla set`.
-pub(crate) fn setting_values(settings: &Settings) -> [(&'static str, Option<String>); 5] {
-    let either = |is, yes: &str, no: &str| Some(if is { yes } else { no }.to_owned());
-    [
-        ("replicas", settings.replicas.map(|count| count.to_string())),
-        ("replace-after", Some((settings.replace_after_ms / 1_000).to_string())),
-        ("copy-rate", settings.copy_rate.map(|rate| rate.to_string())),
-        ("moves", either(settings.moves, "on", "off")),
-        ("leaders", either(settings.spreads_leaders, "spread", "as-founded")),
-    ]
-}
-
-/// Changes a setting, and waits until the cluster has the value. Returns the resulting moves.
-pub(crate) fn change_setting(
-    at: &str,
-    login: Login,
-    name: &str,
-    value: &str,
-) -> anyhow::Result<String> {
-    if matches!(name, "split-after" | "leader-zone" | "reads" | "sentinel-name") {
-        let request = sharding::request(&["SET", name, value]);
-        return sharding::store(&mut Cluster::new(at, login)?, vec![request])
-            .map(|()| String::new());
-    }
-    let wanted = flotilla_server::setting(name, value).map_err(refusal)?;
-    let words = ["SET", name, value].map(str::to_owned);
-    Cluster::new(at, login)?.request_until(&words, |view| wanted.is_in(&view.settings))
-}
-
-/// Converts a setting's value to the form that nodes of every version accept: seconds, bytes or
-/// lower case.
-fn plain_value(name: &str, value: &str) -> Result<String, String> {
-    Ok(match name {
-        "replace-after" | "split-after" => units::seconds(value)?.to_string(),
-        "copy-rate" => units::bytes(value.strip_suffix("/s").unwrap_or(value))?.to_string(),
-        "leader-zone" | "sentinel-name" => value.to_owned(),
-        _ => value.to_lowercase(),
-    })
-}
-
 pub(crate) fn refusal(text: String) -> anyhow::Error {
     anyhow::anyhow!("{}", text.strip_prefix("ERR ").unwrap_or(&text))
 }
@@ -255,7 +132,7 @@ impl Cluster {
     }
 
     /// Repeats a request until the cluster map reflects it. Returns the resulting moves.
-    fn request_until(
+    pub(crate) fn request_until(
         &mut self,
         words: &[String],
         is_done: impl Fn(&ClusterView) -> bool,

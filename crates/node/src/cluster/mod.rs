@@ -15,6 +15,7 @@ pub(crate) mod planning;
 pub(crate) mod replace_replica;
 pub(crate) mod requests;
 pub(crate) mod rollback_detection;
+pub(crate) mod settings;
 mod start_options;
 pub(crate) mod stopping;
 

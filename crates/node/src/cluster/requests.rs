@@ -3,7 +3,7 @@
 use flotilla_kv::Args;
 use flotilla_shard::{NodeId, Request, Setting};
 
-use crate::shards::max_memory::size_bytes;
+use super::settings::{ClusterSetting, SettingStore};
 
 pub(crate) const NOT_META_LEADER: &str =
     "TRYAGAIN this node does not lead shard 0: ask the node that does";
@@ -28,43 +28,14 @@ fn numbers(nodes: &[&str]) -> Result<Vec<NodeId>, String> {
     nodes.iter().map(|node| node.parse().map(NodeId).map_err(|_| USAGE.to_owned())).collect()
 }
 
-/// Parses a setting from its name and value, or returns the text of an error reply.
-pub fn setting(name: &str, value: &str) -> Result<Setting, String> {
-    let either = |yes: &str, no: &str| (value == yes || value == no).then_some(value == yes);
-    let (setting, expected) = match name {
-        "replicas" => (value.parse().ok().map(Setting::Replicas), "1, 3 or 5"),
-        "replace-after" => {
-            (millis(value).map(Setting::ReplaceAfter), "a time such as 30s, 5m or 1h")
-        }
-        "copy-rate" => {
-            let rate = size_bytes(value).ok().filter(|rate| *rate >= 1 << 20);
-            (rate.map(Setting::CopyRate), "bytes per second, at least 1mb")
-        }
-        "moves" => (either("on", "off").map(Setting::Moves), "on or off"),
-        "leaders" => {
-            (either("spread", "as-founded").map(Setting::SpreadLeaders), "spread or as-founded")
-        }
-        _ => {
-            return Err(
-                "ERR unknown setting: use one of replicas, replace-after, copy-rate, moves, \
-                 leaders, leader-zone, reads, sentinel-name, shards, split-after and cache"
-                    .to_owned(),
-            );
-        }
-    };
-    setting.ok_or_else(|| format!("ERR {name} is {expected}"))
-}
-
-/// Parses a duration into milliseconds; a number without a unit means seconds.
-pub(crate) fn millis(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let unit = match unit {
-        "" | "s" => 1_000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(unit)
+/// Parses a setting of the cluster map, or returns the text of an error reply.
+fn setting(name: &str, value: &str) -> Result<Setting, String> {
+    let row = ClusterSetting::find(name)?;
+    match row.store {
+        SettingStore::Map { parse, .. } => parse(value).ok_or_else(|| row.wrong_value()),
+        // The module `sharding` answers these requests before they get here.
+        SettingStore::Sharding { .. } => Err(USAGE.to_owned()),
+    }
 }
 
 #[cfg(test)]

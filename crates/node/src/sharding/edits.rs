@@ -2,10 +2,7 @@
 //!
 //! | request | meaning |
 //! |---|---|
-//! | `SET shards auto\|number`, `SET split-after time` | the number of shards |
-//! | `SET leader-zone zone\|off` | the zone that should lead |
-//! | `SET reads lease\|quorum` | whether replicas read by leases |
-//! | `SET sentinel-name name` | the name by which clients ask Sentinel |
+//! | `SET name value` | changes a [`ClusterSetting`] that is stored with the placement |
 //! | `GROUP ADD name [PREFIX prefix] [KEY key] [SHARD number] [REASON reason]` | adds or extends a group; prefixes and keys may repeat |
 //! | `GROUP MOVE name shard`, `GROUP REMOVE name` | places or ends a group |
 //! | `GROUP FORBID prefix`, `GROUP ALLOW prefix` | limits the groups that the cluster finds |
@@ -13,13 +10,13 @@
 //! The reply is empty once the change is in force. Until then the operator repeats the request.
 
 use flotilla_kv::Args;
-use flotilla_shard::sharding::{Edit, Group, GroupReason, Members, ShardCount, from_json};
+use flotilla_shard::sharding::{Edit, Group, GroupReason, Members, from_json};
 use flotilla_shard::{Gate, ShardId, hashed_part};
 
 use super::{ShardingState, leads_meta, today};
-use crate::cluster::requests::{NOT_META_LEADER, millis};
+use crate::cluster::requests::NOT_META_LEADER;
+use crate::cluster::settings::{ClusterSetting, SettingStore};
 use crate::context::Context;
-use crate::options::SENTINEL_MASTER_NAME;
 use crate::requests::errors::needs_level;
 use crate::shards::Shards;
 
@@ -36,13 +33,12 @@ impl ShardingState {
     ) -> Option<Result<Vec<String>, String>> {
         let is_dry_run = args.get(2)?.eq_ignore_ascii_case(b"dryrun");
         let words: Vec<&[u8]> = args.iter().skip(2 + usize::from(is_dry_run)).collect();
-        let done =
-            sharding_edit(&words, today(cx))?.and_then(|it| self.edit(cx, shards, it, is_dry_run));
-        Some(
-            done.map(
-                |is_in_force| if is_in_force { Vec::new() } else { vec!["accepted".to_owned()] },
-            ),
-        )
+        let edit = sharding_edit(&words, today(cx))?;
+        Some(match edit.and_then(|edit| self.edit(cx, shards, edit, is_dry_run)) {
+            Ok(true) => Ok(Vec::new()),
+            Ok(false) => Ok(vec!["accepted".to_owned()]),
+            Err(text) => Err(text),
+        })
     }
 
     /// Checks an edit, and queues it unless this is a dry run. Returns whether it is in force
@@ -57,15 +53,13 @@ impl ShardingState {
         if !cx.has(Gate::KeyMoves) {
             return Err(needs_level("moving keys", Gate::KeyMoves.level(), cx.level));
         }
-        let stored = self.stored.as_ref().filter(|_| leads_meta(shards)).ok_or(NOT_META_LEADER)?;
+        if !leads_meta(shards) {
+            return Err(NOT_META_LEADER.to_owned());
+        }
+        let stored = self.stored.as_ref().ok_or(NOT_META_LEADER)?;
+        check_gates(cx, &edit)?;
         if let Edit::LeaderZone(Some(zone)) = &edit {
             check_leader_zone(cx, zone)?;
-        }
-        if edit == Edit::ReadLeases(true) && !cx.has(Gate::Signals) {
-            return Err(needs_level("reads lease", Gate::Signals.level(), cx.level));
-        }
-        if matches!(edit, Edit::SentinelName(Some(_))) && !cx.has(Gate::SentinelName) {
-            return Err(needs_level("sentinel-name", Gate::SentinelName.level(), cx.level));
         }
         let mut next = stored.sharding.clone();
         next.apply(&edit).map_err(|why| format!("ERR {why}"))?;
@@ -83,50 +77,39 @@ impl ShardingState {
 pub fn sharding_edit(words: &[&[u8]], today: u32) -> Option<Result<Edit, String>> {
     let [noun, verb, first, rest @ ..] = words else { return None };
     let text = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
-    let (edit, error) = match (&noun.to_ascii_lowercase()[..], &verb.to_ascii_lowercase()[..], rest)
-    {
-        (b"set", b"shards", []) => {
-            let auto = first.eq_ignore_ascii_case(b"auto").then_some(ShardCount::Auto);
-            let count = auto.or(number(first).map(ShardCount::Fixed));
-            (count.map(Edit::Shards), "ERR shards is auto or a number")
+    let edit = match (&noun.to_ascii_lowercase()[..], &verb.to_ascii_lowercase()[..], rest) {
+        (b"set", name, []) => {
+            let row = ClusterSetting::find(&text(name)).ok()?;
+            let SettingStore::Sharding { parse, .. } = row.store else { return None };
+            return Some(parse(&text(first)).ok_or_else(|| row.wrong_value()));
         }
-        (b"set", b"split-after", []) => (
-            millis(&text(first)).map(Edit::SplitAfter),
-            "ERR split-after is a time such as 30s, 5m or 1h",
-        ),
-        (b"set", b"leader-zone", []) => {
-            let zone = (!first.eq_ignore_ascii_case(b"off")).then(|| text(first));
-            return Some(Ok(Edit::LeaderZone(zone)));
-        }
-        (b"set", b"reads", []) => {
-            let is_on = first.eq_ignore_ascii_case(b"lease");
-            let is_known = is_on || first.eq_ignore_ascii_case(b"quorum");
-            (is_known.then_some(Edit::ReadLeases(is_on)), "ERR reads is quorum or lease")
-        }
-        (b"set", b"sentinel-name", []) => {
-            // Sentinel's events separate their words by spaces.
-            let is_valid = matches!(first.len(), 1..=128) && first.iter().all(u8::is_ascii_graphic);
-            let name = Some(text(first)).filter(|name| name != SENTINEL_MASTER_NAME);
-            let error = "ERR sentinel-name has 1 to 128 ASCII characters, and no spaces";
-            (is_valid.then_some(Edit::SentinelName(name)), error)
-        }
-        (b"group", b"add", _) => (group(text(first), rest, today).map(Edit::Add), USAGE),
+        (b"group", b"add", _) => group(text(first), rest, today).map(Edit::Add),
         (b"group", b"move", [shard]) => {
-            (number(shard).map(|it| Edit::Move(text(first), ShardId(it))), USAGE)
+            number(shard).map(|shard| Edit::Move(text(first), ShardId(shard)))
         }
-        (b"group", b"remove", []) => (Some(Edit::Remove(text(first))), USAGE),
-        (b"group", b"forbid", []) => (Some(Edit::Forbid(first.to_vec())), USAGE),
-        (b"group", b"allow", []) => (Some(Edit::Allow(first.to_vec())), USAGE),
-        (b"group", ..) => (None, USAGE),
+        (b"group", b"remove", []) => Some(Edit::Remove(text(first))),
+        (b"group", b"forbid", []) => Some(Edit::Forbid(first.to_vec())),
+        (b"group", b"allow", []) => Some(Edit::Allow(first.to_vec())),
+        (b"group", ..) => None,
         _ => return None,
     };
-    Some(edit.ok_or_else(|| error.to_owned()))
+    Some(edit.ok_or_else(|| USAGE.to_owned()))
+}
+
+/// Refuses a setting that some node may not know yet.
+fn check_gates(cx: &Context, edit: &Edit) -> Result<(), String> {
+    for row in ClusterSetting::all() {
+        if let SettingStore::Sharding { gate: Some(needed), .. } = row.store
+            && (needed.applies_to)(edit)
+            && !cx.has(needed.gate)
+        {
+            return Err(needs_level(needed.feature, needed.gate.level(), cx.level));
+        }
+    }
+    Ok(())
 }
 
 fn check_leader_zone(cx: &Context, zone: &str) -> Result<(), String> {
-    if !cx.has(Gate::LeaderZone) {
-        return Err(needs_level("leader-zone", Gate::LeaderZone.level(), cx.level));
-    }
     let zones = Vec::from_iter(cx.members.zones());
     if zones.contains(&zone) {
         return Ok(());

@@ -84,8 +84,5 @@ fn read_meta(
 fn has_choices(sharding: &Sharding) -> bool {
     !sharding.groups.is_empty()
         || !sharding.forbidden.is_empty()
-        || sharding.leader_zone.is_some()
-        || sharding.has_read_leases
-        || sharding.sentinel_name.is_some()
-        || sharding.split_after_ms != Sharding::founded(sharding.map.clone()).split_after_ms
+        || !crate::settings::chosen_in(sharding).is_empty()
 }

@@ -4,28 +4,26 @@ use std::time::Duration;
 
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
+use flotilla_node::SettingBackup;
 use flotilla_shard::sharding::{Group, Sharding, to_json};
 
-use crate::members::{Cluster, change_setting};
+use crate::members::Cluster;
 use crate::print::count;
+use crate::settings::{Chosen, change_setting, chosen_in};
 use crate::sharding::{self, Request, request};
 
 /// The restore goes on if no move ends for this long.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-/// Gives the cluster at `at` the saved groups, forbidden prefixes, `split-after`, `leader-zone`,
-/// `reads` and `sentinel-name`, but not the number of shards. A failure withholds no keys.
+/// Gives the cluster at `at` the saved groups, forbidden prefixes and the settings that are stored
+/// with them. A failure withholds no keys.
 pub(super) fn restore(saved: &Sharding, at: &str, login: &Login, progress: &mut Progress) {
-    let zone = saved.leader_zone.as_deref().map(|zone| ("leader-zone", zone));
-    let sentinel = saved.sentinel_name.as_deref().map(|name| ("sentinel-name", name));
-    let reads = saved.has_read_leases.then_some(("reads", "lease"));
-    for (name, value) in [zone, reads, sentinel].into_iter().flatten() {
-        let outcome = change_setting(at, login.clone(), name, value);
-        progress.say(&super::settings::report(
-            name,
-            value,
-            outcome.map_err(|it| format!("{it:#}")),
-        ));
+    for Chosen { name, value, backup } in chosen_in(saved) {
+        if backup == SettingBackup::Alone {
+            let outcome = change_setting(at, login.clone(), name, &value);
+            let outcome = outcome.map_err(|error| format!("{error:#}"));
+            progress.say(&super::settings::report(name, &value, outcome));
+        }
     }
     let mut cluster = match store(saved, at, login) {
         Ok(cluster) => cluster,
@@ -45,9 +43,10 @@ fn store(saved: &Sharding, at: &str, login: &Login) -> anyhow::Result<Cluster> {
     let present = sharding::report(&cluster.view, login)?.sharding;
     let forbid = |prefix: &Vec<u8>| request(&[&b"GROUP"[..], b"FORBID", prefix]);
     let mut requests: Vec<Request> = saved.forbidden.iter().map(forbid).collect();
-    if saved.split_after_ms != Sharding::founded(saved.map.clone()).split_after_ms {
-        let seconds = (saved.split_after_ms / 1_000).to_string();
-        requests.push(request(&["SET", "split-after", &seconds]));
+    for Chosen { name, value, backup } in chosen_in(saved) {
+        if backup == SettingBackup::WithGroups {
+            requests.push(request(&["SET", name, &value]));
+        }
     }
     for group in &saved.groups {
         // In a cluster of another shape, the planner chooses the shards.

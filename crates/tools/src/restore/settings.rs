@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use flotilla_cli::login::Login;
 use flotilla_cli::progress::Progress;
+use flotilla_node::{ClusterSetting, SettingStore};
 use flotilla_shard::Settings;
 
-use crate::members::{Cluster, change_setting, setting_values};
+use crate::members::Cluster;
+use crate::settings::change_setting;
 use crate::status::look_at_founded;
 
-/// The settings that would start a cluster's planner.
-const PLANNER: [&str; 3] = ["replicas", "moves", "leaders"];
 const FIRST_PLAN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Gives the cluster at `at` the saved settings. A setting that can't be restored is no reason to
@@ -28,9 +28,10 @@ pub(super) fn restore(
     // The new cluster may have another shape, and a restore never makes it less redundant.
     let fits = |count: u8| (voters..=nodes).contains(&count.into());
     for (name, value) in differences(saved, &view.settings) {
-        let outcome = match saved.replicas.filter(|_| name == "replicas") {
+        let replicas = if name == "replicas" { saved.replicas } else { None };
+        let outcome = match replicas {
             Some(count) if usize::from(count) == voters => continue,
-            _ if has_no_planner(&view.settings) && PLANNER.contains(&name) => {
+            _ if has_no_planner(&view.settings) && starts_planner(name) => {
                 Err("this cluster keeps its initial replica placement".to_owned())
             }
             Some(count) if !fits(count) => {
@@ -68,9 +69,21 @@ fn differences(saved: &Settings, present: &Settings) -> Vec<(&'static str, Strin
     if has_no_planner(&saved) {
         (saved.moves, saved.spreads_leaders) = (present.moves, present.spreads_leaders);
     }
-    let pairs = setting_values(&saved).into_iter().zip(setting_values(present));
-    let differing = pairs.filter(|(saved, present)| saved != present);
-    differing.filter_map(|((name, value), _)| Some((name, value?))).collect()
+    let mut differing = Vec::new();
+    for row in ClusterSetting::all() {
+        if let SettingStore::Map { show, .. } = row.store
+            && let Some(value) = show(&saved)
+            && show(present).as_ref() != Some(&value)
+        {
+            differing.push((row.name, value));
+        }
+    }
+    differing
+}
+
+fn starts_planner(name: &str) -> bool {
+    ClusterSetting::find(name)
+        .is_ok_and(|row| matches!(row.store, SettingStore::Map { starts_planner: true, .. }))
 }
 
 /// Whether the planner is off, as `run` and `up` found their clusters.
