@@ -32,7 +32,7 @@ const FORGOTTEN_AFTER_MS: u64 = 3_600_000;
 /// A reader that was heard within this time may have read further than its stored position.
 const HEARD_WITHIN_MS: u64 = 15_000;
 
-/// A tick whose id lies further behind its poll has met a clock that was set back.
+/// A tick whose id lies further after its poll has met a clock that was set back.
 const LOGGED_WITHIN_MS: u64 = 10_000;
 
 /// The first word of the [`Tag::Settings`] item that has the [`Settings`] as JSON.
@@ -265,7 +265,7 @@ impl Readers {
         reader.spooled = spooled.filter(|spooled| spooled.tick > reader.position.tick);
     }
 
-    /// Declares a reader lost, unless its stored position lies behind `tick`.
+    /// Declares a reader lost, unless its stored position lies after `tick`.
     pub(crate) fn lose(&mut self, [name, mark]: [&str; 2], tick: u64) {
         let is_meant = |it: &&mut Reader| it.mark == mark && it.position.tick <= tick;
         if let Some(reader) = self.all.get_mut(name).filter(is_meant) {
@@ -366,7 +366,7 @@ pub fn trim(index: u64) -> ArgsBuf {
     Internal::BacklogTrim.encode_with_numbers(&[], &[index])
 }
 
-/// The write that ends a backlog, unless a reader has begun behind the entry `index`.
+/// The write that ends a backlog, unless a reader has begun after the entry `index`.
 pub fn stop(index: u64) -> ArgsBuf {
     Internal::BacklogStop.encode_with_numbers(&[], &[index])
 }
@@ -390,7 +390,7 @@ pub fn acknowledge(
     Internal::ReaderAck.encode(words.into_iter().chain(report.as_deref()))
 }
 
-/// The write that declares a reader lost, if its stored position is not behind this tick.
+/// The write that declares a reader lost, if its stored position is not after this tick.
 pub fn lose([name, mark]: [&str; 2], tick: u64) -> ArgsBuf {
     Internal::ReaderDrop.encode_with_numbers(&[name.as_bytes(), mark.as_bytes()], &[tick])
 }

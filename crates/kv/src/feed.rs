@@ -151,7 +151,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// The place behind the copy.
+    /// The place after the copy.
     pub const END: Self = Self { part: u64::MAX, hash: 0, offset: 0 };
 
     /// The place after the first `offset` bytes of the effects of an entry.
@@ -160,7 +160,7 @@ impl Cursor {
     }
 
     /// Whether all effects of the entries up to `index` lie before this place.
-    pub fn is_behind_entry(self, index: u64) -> bool {
+    pub fn is_past_entry(self, index: u64) -> bool {
         self.part > index
     }
 }

@@ -68,7 +68,7 @@ fn numbers_of_read<const N: usize>(call: &ReadCall<'_>) -> Result<[u64; N], Fail
     if call.is_logged { Err(Failure::NotExecutableHere) } else { numbers(call.args) }
 }
 
-/// The arguments behind the id.
+/// The arguments after the id.
 fn numbers<const N: usize>(args: Args<'_>) -> Result<[u64; N], Failure> {
     let numbers: Vec<u64> = (3..3 + N).map_while(|at| number(args, at)).collect();
     numbers.try_into().map_err(|_| Failure::Syntax)

@@ -104,7 +104,7 @@ impl Feeds {
         }
     }
 
-    /// Forgets the items behind an earlier [`Feeds::len`] within the running unit.
+    /// Forgets the items after an earlier [`Feeds::len`] within the running unit.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.items.truncate(len);
     }
@@ -231,7 +231,7 @@ impl Keyspace {
 
     pub(crate) fn outgoing_bytes(&self) -> u64 {
         let outgoing = self.feeds().and_then(|feeds| feeds.outgoing.as_ref()?.lock().ok());
-        outgoing.map_or(0, |outgoing| outgoing.backlog as u64)
+        outgoing.map_or(0, |outgoing| outgoing.unsent_bytes as u64)
     }
 
     /// Drops about so many bytes of the backlog, or else the feed that takes more than the backlog.

@@ -21,7 +21,7 @@ use crate::scope::SlotSet;
 /// A block ends after the entry that brings it to this size.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// The effects of entries, each behind its [`Tag::Entry`].
+/// The effects of entries, each after its [`Tag::Entry`].
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// Blocks of whole entries, each with the index of its last one, and their size.
@@ -184,7 +184,7 @@ impl Keyspace {
         self.backlog_mut().into_iter().for_each(|backlog| backlog.trim(first));
     }
 
-    /// Ends the backlog, unless its last mark lies behind the entry `index`.
+    /// Ends the backlog, unless its last mark lies after the entry `index`.
     pub(crate) fn stop_backlog(&mut self, index: u64) {
         if let Some(feeds) = self.feeds_mut() {
             // A reader that has begun since the ticker's poll still needs the backlog.
@@ -222,7 +222,7 @@ mod tests {
     /// The indexes of the entries from one on, read in pages.
     fn read(backlog: &Backlog, index: u64, size: usize) -> Option<Vec<u64>> {
         let (mut from, mut bytes) = (Cursor::in_entry(index, 0), Vec::new());
-        while !from.is_behind_entry(backlog.last) {
+        while !from.is_past_entry(backlog.last) {
             let page = backlog.page(from, size)?;
             let page = Page::parse(&page)?;
             bytes.extend_from_slice(page.bytes);

@@ -27,14 +27,14 @@ const FLUSHED_KEYS_MAX: u64 = 50_000;
 const ITEM_BYTES: usize = 64 << 10;
 
 /// A key in the order of the copy: the number of its table, its hash, and its name.
-type Place = (u64, u64, Vec<u8>);
+type SortKey = (u64, u64, Vec<u8>);
 /// A value and its expiry, or `None` for a key that did not exist.
 type Saved = Option<(Owned, Option<u64>)>;
 
 /// The differences between the copy and the present keys.
 #[derive(Debug)]
 pub(super) struct FrozenKeys {
-    saved: BTreeMap<Place, Saved>,
+    saved: BTreeMap<SortKey, Saved>,
     bytes: u64,
     /// Nobody reads the keys before this cursor again.
     released: Cursor,

@@ -23,7 +23,7 @@ const FOLLOWED_BYTES: usize = 16 << 10;
 /// The value of a longer command is sent again.
 const REPLAY_BYTES_MAX: usize = 1 << 20;
 /// The move fails with more unsent changes than these, bytes.
-const BACKLOG_BYTES_MAX: usize = 64 << 20;
+const UNSENT_BYTES_MAX: usize = 64 << 20;
 /// The memory of a changed key besides its name, bytes.
 const CHANGED_KEY_BYTES: usize = 64;
 /// The most keys and tables that are examined for one page.
@@ -51,8 +51,8 @@ pub(super) struct Outgoing {
     current: Option<Sending>,
     queued: VecDeque<Vec<u8>>,
     /// The bytes of `changed` and `queued`.
-    pub(super) backlog: usize,
-    /// Whether a flush, a swap or the backlog has made the pages so far useless.
+    pub(super) unsent_bytes: usize,
+    /// Whether a flush, a swap or an overflow has made the pages so far useless.
     is_lost: bool,
     /// The number of pages so far, and the last one.
     pages: u64,
@@ -113,20 +113,20 @@ impl Outgoing {
         if !self.is_lost {
             let mut item = Vec::new();
             push_args(tag, words, &mut item);
-            self.add_to_backlog(item.len());
+            self.add_unsent(item.len());
             self.queued.push_back(item);
         }
     }
 
     fn mark_changed(&mut self, at: TableId, key: &[u8]) {
         if !self.is_lost && self.changed.insert((at, key.to_vec())) {
-            self.add_to_backlog(key.len() + CHANGED_KEY_BYTES);
+            self.add_unsent(key.len() + CHANGED_KEY_BYTES);
         }
     }
 
-    fn add_to_backlog(&mut self, bytes: usize) {
-        self.backlog += bytes;
-        self.is_lost |= self.backlog > BACKLOG_BYTES_MAX;
+    fn add_unsent(&mut self, bytes: usize) {
+        self.unsent_bytes += bytes;
+        self.is_lost |= self.unsent_bytes > UNSENT_BYTES_MAX;
     }
 
     fn follows(&self, at: TableId, key: &[u8]) -> bool {
@@ -148,7 +148,7 @@ impl Outgoing {
                 }
                 self.current = None;
             } else if let Some(item) = self.queued.pop_front() {
-                self.backlog -= item.len();
+                self.unsent_bytes -= item.len();
                 end_file(&mut file, &mut page);
                 page.extend(item);
             } else if let Some((at, key)) = self.listed.pop() {
@@ -156,7 +156,7 @@ impl Outgoing {
             } else if self.cursor.0 < TableId::END {
                 examined += 1 + self.list(keyspace);
             } else if let Some((at, key)) = self.changed.pop_first() {
-                self.backlog -= key.len() + CHANGED_KEY_BYTES;
+                self.unsent_bytes -= key.len() + CHANGED_KEY_BYTES;
                 if !self.begin_key(keyspace, at, &key) {
                     end_file(&mut file, &mut page);
                     push_item(Tag::Command, self.database_of(at), &[b"DEL", &key], &mut page);
@@ -294,7 +294,7 @@ impl Keyspace {
             followed: BTreeMap::new(),
             current: None,
             queued: VecDeque::new(),
-            backlog: 0,
+            unsent_bytes: 0,
             is_lost: false,
             pages: 0,
             last_page: Vec::new(),

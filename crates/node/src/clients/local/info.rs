@@ -306,7 +306,7 @@ fn replication(inputs: &Inputs<'_>, lines: &mut Lines) {
     for (number, replica) in replicas.iter().enumerate() {
         let RedisReplicaStatus { ip, port, silent_seconds: lag, losses, .. } = replica;
         let state = if replica.is_online { "online" } else { "send_bulk" };
-        let offset = offset - replica.behind;
+        let offset = offset - replica.lag_bytes;
         let line = format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}");
         lines.field(&format!("slave{number}"), format_args!("{line},losses={losses}"));
     }
@@ -340,9 +340,9 @@ pub(super) fn role(client: &Client, view: &dyn View, out: &mut Vec<u8>) {
         encode::bulk(out, "master");
         encode::integer(out, offset as i64);
         encode::array_header(out, replicas.len());
-        for RedisReplicaStatus { ip, port, behind, .. } in replicas {
+        for RedisReplicaStatus { ip, port, lag_bytes, .. } in replicas {
             encode::array_header(out, 3);
-            for word in [ip, port.to_string(), (offset - behind).to_string()] {
+            for word in [ip, port.to_string(), (offset - lag_bytes).to_string()] {
                 encode::bulk(out, word);
             }
         }

@@ -17,7 +17,7 @@ use super::output::Output;
 use super::pager::Pager;
 use crate::context::Context;
 
-const PING_EVERY: u64 = 10_000_000;
+const PING_EVERY_MICROS: u64 = 10_000_000;
 
 /// The state of such a stream.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl FeedStream {
             map_epoch: cx.map_epoch(),
             functions: 0,
             offset: 0,
-            ping_at: cx.last_now.time + PING_EVERY,
+            ping_at: cx.last_now.time + PING_EVERY_MICROS,
         }
     }
 
@@ -79,7 +79,7 @@ impl FeedStream {
         }
         let has_advanced = self.merge.drain(&mut out);
         if self.ping_at <= now {
-            self.ping_at = now + PING_EVERY;
+            self.ping_at = now + PING_EVERY_MICROS;
             encode_command(&[b"PING"], &mut out.bytes);
         }
         self.offset += out.bytes.len() as u64;
@@ -87,7 +87,7 @@ impl FeedStream {
     }
 
     /// Sends the reads that are due, and returns the time of the next one.
-    pub(super) fn read_on(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) -> Time {
+    pub(super) fn request_pages(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) -> Time {
         let read = |(shard, it): (&ShardId, &mut Pager)| it.read(io, *shard, |at| feed.effects(at));
         self.pagers.iter_mut().map(read).min().unwrap_or(Time::NEVER)
     }

@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::requests::Requests;
 
 /// A feed is acknowledged this often, microseconds, and after this many bytes.
-const ACK_EVERY: u64 = 1_000_000;
+const ACK_EVERY_MICROS: u64 = 1_000_000;
 const ACK_BYTES: u64 = 4 << 20;
 const IN_MEMORY: &str = "a vector takes all bytes";
 /// Redis 8.0 to 8.6 refuse a file of this version, which is that of Redis 8.8.
@@ -31,7 +31,7 @@ const SIZE_CHANGED: &str = "the functions have changed during the copy";
 
 /// The open feeds of one replica.
 #[derive(Debug)]
-pub(super) struct Copy {
+pub(super) struct RdbCopy {
     from: Cursor,
     pagers: BTreeMap<ShardId, Pager>,
     /// Set from the start of the file to its end.
@@ -65,18 +65,18 @@ enum Framing {
     Sized(u64),
 }
 
-impl Copy {
+impl RdbCopy {
     /// A copy that reads all data shards from this cursor on.
-    pub(super) fn new(cx: &Context, from: Cursor, takes_marker: bool) -> Self {
+    pub(super) fn new(cx: &Context, from: Cursor, supports_eof: bool) -> Self {
         Self {
             from,
             pagers: cx.data_shards.iter().map(|shard| (*shard, Pager::new(from))).collect(),
             file: None,
-            framing: if takes_marker { Framing::Marker } else { Framing::Counting(0) },
+            framing: if supports_eof { Framing::Marker } else { Framing::Counting(0) },
             is_for_8_8: false,
             needs_8_8: false,
             unread: Vec::new(),
-            ack_at: cx.last_now.time + ACK_EVERY,
+            ack_at: cx.last_now.time + ACK_EVERY_MICROS,
             unacknowledged: 0,
         }
     }
@@ -170,7 +170,7 @@ impl Copy {
     }
 
     /// Sends the next read if it is due, and returns the time of the next one.
-    pub(super) fn read_on(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) -> Time {
+    pub(super) fn request_pages(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) -> Time {
         let next = self.pagers.iter_mut().find(|(_, pager)| pager.cursor != Cursor::END);
         next.map_or(Time::NEVER, |(shard, pager)| pager.read(io, *shard, |at| feed.copy(at)))
     }
@@ -184,7 +184,7 @@ impl Copy {
     ) {
         let bytes_max = Limit::FeedAckBytes.of(ACK_BYTES, 1).min(feed.bytes_max / 4);
         if self.ack_at <= io.now() || self.unacknowledged > bytes_max {
-            (self.ack_at, self.unacknowledged) = (io.now() + ACK_EVERY, 0);
+            (self.ack_at, self.unacknowledged) = (io.now() + ACK_EVERY_MICROS, 0);
             for (shard, pager) in &self.pagers {
                 // The second pass needs the whole copy again.
                 let copied = if self.is_counting() { self.from } else { pager.cursor };

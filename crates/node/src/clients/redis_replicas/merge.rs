@@ -1,7 +1,7 @@
 //! Merges the effects of all shards into one stream, with each transaction in one unit.
 //!
 //! A transaction takes the place of its commit in the primary. A secondary applies its part later,
-//! but has its keys locked since it prepared. So that part can move forward to any place behind the
+//! but has its keys locked since it prepared. So that part can move forward to any place after the
 //! prepare. Every shard prepares before the commit and finishes after it, so no cycle of shards
 //! waits for each other.
 //!

@@ -3,14 +3,14 @@
 //!
 //! | step | Redis replica | Flotilla's reader |
 //! |---|---|---|
-//! | greeting | `REPLCONF` with its abilities | `REPLCONF capa flotilla-changes [reader NAME]` |
+//! | handshake | `REPLCONF` with its abilities | `REPLCONF capa flotilla-changes [reader NAME]` |
 //! | new start | `PSYNC ? -1` or `SYNC`: `+FULLRESYNC id 0` | `PSYNC ? -1`: `+CONTINUE began tick` |
-//! | copy | an RDB file behind its size, or between markers | none |
+//! | copy | an RDB file after its size, or between markers | none |
 //! | later start | `PSYNC id offset`: `+CONTINUE id` | `PSYNC began tick`: as above, or an error |
 //! | stream | commands, after the first `REPLCONF ACK` | [items](flotilla_kv::feed) |
 //! | progress | `REPLCONF ACK offset` | `REPLCONF ACK tick STORED tick [CHANGE id]` |
 //!
-//! An archiver adds `place HASH above ID` to its greeting, and `SPOOLED tick` and
+//! An archiver adds `place HASH above ID` to its handshake, and `SPOOLED tick` and
 //! `PLACE hash INTERVAL ms RESTORABLE ms` to its progress.
 //!
 //! A [`transfer`] sends the [`copy`] and the [`stream`]. The [`ticker`] and the [`merge`] put the
@@ -18,7 +18,7 @@
 
 mod compat;
 mod copy;
-mod greeting;
+mod handshake;
 mod losses;
 mod merge;
 mod output;
@@ -37,7 +37,7 @@ use flotilla_kv::{ArgsBuf, Documents, Server, WHOLE_SHARD};
 use flotilla_raft::Time;
 use flotilla_shard::{Gate, META, ShardId};
 
-use self::greeting::{Configured, Greeting, Resume};
+use self::handshake::{Configured, Handshake, Resume};
 use self::ticker::Ticker;
 use self::transfer::Transfer;
 use crate::clients::connection::{Client, Connections};
@@ -58,7 +58,7 @@ const PAGE_BYTES_MIN: usize = 1 << 10;
 /// The connections that have sent a command of a replica.
 #[derive(Debug)]
 pub(crate) struct RedisReplicas {
-    greetings: IdMap<ConnId, Greeting>,
+    handshakes: IdMap<ConnId, Handshake>,
     transfers: BTreeMap<ConnId, Transfer>,
     due_at: Time,
     /// Whether the last copy for a Redis 8 had a value that only Redis 8.8 can load.
@@ -102,7 +102,7 @@ pub(crate) struct RedisReplicaStatus {
     pub(crate) is_online: bool,
     /// The bytes of the stream that the node has sent, and those that the replica has yet to apply.
     pub(crate) offset: u64,
-    pub(crate) behind: u64,
+    pub(crate) lag_bytes: u64,
     pub(crate) silent_seconds: u64,
     /// The number of warnings about keys that the replica can't hold exactly.
     pub(crate) losses: u64,
@@ -110,9 +110,9 @@ pub(crate) struct RedisReplicaStatus {
 
 impl RedisReplicas {
     pub(crate) fn new() -> Self {
-        let (greetings, ticker) = (IdMap::default(), Ticker::default());
+        let (handshakes, ticker) = (IdMap::default(), Ticker::default());
         let transfers = BTreeMap::new();
-        Self { greetings, transfers, due_at: Time::NEVER, needs_redis_8_8: false, ticker }
+        Self { handshakes, transfers, due_at: Time::NEVER, needs_redis_8_8: false, ticker }
     }
 
     /// Executes `REPLCONF`. Returns the writes whose reply is the client's, if there are any.
@@ -122,7 +122,7 @@ impl RedisReplicas {
         conn: ConnId,
         client: &mut Client,
     ) -> RequestList {
-        match self.greetings.get_or_default(conn).configure(client.args()) {
+        match self.handshakes.get_or_default(conn).configure(client.args()) {
             Ok(Configured::Options) => client.reply(flotilla_resp::encode::OK),
             Ok(Configured::Ack(ack)) => {
                 if let Some(transfer) = self.transfers.get_mut(&conn) {
@@ -146,33 +146,33 @@ impl RedisReplicas {
         &mut self,
         cx: &Context,
         client: &Client,
-        (counts_offsets, bytes_max): (bool, u64),
+        (uses_psync, bytes_max): (bool, u64),
         readers: Option<&Readers>,
     ) -> Result<RequestList, &'static str> {
         let conn = ConnId(client.id());
-        let told = self.greetings.get(&conn).cloned().unwrap_or_default();
-        let mut greeting = Greeting { counts_offsets, ..told };
+        let told = self.handshakes.get(&conn).cloned().unwrap_or_default();
+        let mut handshake = Handshake { uses_psync, ..told };
         // A node of an earlier level does not know that format.
-        if greeting.server == Server::Valkey90 && !cx.has(Gate::GuardedDumps) {
-            greeting.server = Server::Valkey9;
+        if handshake.server == Server::Valkey90 && !cx.has(Gate::GuardedDumps) {
+            handshake.server = Server::Valkey9;
         }
         if self.transfers.contains_key(&conn) {
             return Err("ERR the connection is a replica already");
-        } else if greeting.is_native {
+        } else if handshake.is_native {
             admit_native(cx, client)?;
         }
         // A Redis replica gets a copy unless it can probably continue. Other readers get an error.
-        let is_known = |it: &Resume| it.after(&greeting, readers?.all.get(&it.id)).ok();
+        let is_known = |it: &Resume| it.after(&handshake, readers?.all.get(&it.id)).ok();
         let resume =
-            Resume::of(client.args()).filter(|it| greeting.is_native || is_known(it).is_some());
+            Resume::of(client.args()).filter(|it| handshake.is_native || is_known(it).is_some());
         // The id also ends the file, so clients must not be able to guess it.
         let hash =
             flotilla_lua::sha1([cx.origin.nonce, conn.0].map(u64::to_le_bytes).as_flattened());
         let id = hash.map(|byte| format!("{byte:02x}")).concat();
         let page_bytes = (cx.options.max_batch_bytes / 2).max(PAGE_BYTES_MIN) as u64;
-        let bytes_max = if greeting.is_native { u64::MAX } else { bytes_max };
-        let feed = FeedRequests { id, bytes_max, page_bytes, server: greeting.server };
-        let transfer = Transfer::new(cx, feed, greeting, resume);
+        let bytes_max = if handshake.is_native { u64::MAX } else { bytes_max };
+        let feed = FeedRequests { id, bytes_max, page_bytes, server: handshake.server };
+        let transfer = Transfer::new(cx, feed, handshake, resume);
         self.due_at = Time(0);
         Ok(self.transfers.entry(conn).or_insert(transfer).open_requests(cx))
     }
@@ -229,7 +229,7 @@ impl RedisReplicas {
 
     /// Closes the feeds of a connection that has ended.
     pub(crate) fn on_closed(&mut self, cx: &Context, requests: &mut Requests, conn: ConnId) {
-        self.greetings.remove(&conn);
+        self.handshakes.remove(&conn);
         if let Some(transfer) = self.transfers.remove(&conn) {
             transfer.close(cx, requests);
         }

@@ -9,8 +9,8 @@ use super::TransferIo;
 use crate::requests::{FeedRequest, RequestKind};
 
 /// The pause after a short page, microseconds. Each empty page doubles the pause.
-pub(super) const PAUSE_MIN: u64 = 2_000;
-pub(super) const PAUSE_MAX: u64 = 64_000;
+pub(super) const PAUSE_MIN_MICROS: u64 = 2_000;
+pub(super) const PAUSE_MAX_MICROS: u64 = 64_000;
 
 /// The progress in one shard.
 #[derive(Debug)]
@@ -19,12 +19,12 @@ pub(super) struct Pager {
     /// When the last read was sent, and the pause from then on; `None` until its reply.
     read_at: Time,
     pause: Option<u64>,
-    next_pause: u64,
+    backoff_micros: u64,
 }
 
 impl Pager {
     pub(super) fn new(cursor: Cursor) -> Self {
-        Self { cursor, read_at: Time(0), pause: Some(0), next_pause: PAUSE_MIN }
+        Self { cursor, read_at: Time(0), pause: Some(0), backoff_micros: PAUSE_MIN_MICROS }
     }
 
     /// Whether a read awaits its reply.
@@ -45,18 +45,18 @@ impl Pager {
         }
         assert!(!self.is_reading(), "two reads from one cursor would bring the same bytes twice");
         let is_sent = io.ask(shard, RequestKind::Read, request(self.cursor), FeedRequest::Page);
-        (self.read_at, self.pause) = (now, (!is_sent).then_some(PAUSE_MAX));
+        (self.read_at, self.pause) = (now, (!is_sent).then_some(PAUSE_MAX_MICROS));
         Time::NEVER
     }
 
     /// Takes the reply, which has no page if the read must be repeated. A page with fewer bytes
     /// than `full` is followed by a pause.
     pub(super) fn on_reply(&mut self, page: Option<Page<'_>>, full: u64) {
-        self.pause = Some(PAUSE_MAX);
+        self.pause = Some(PAUSE_MAX_MICROS);
         if let Some(Page { next, bytes }) = page {
-            let doubled = PAUSE_MAX.min(2 * self.next_pause);
-            self.next_pause = if bytes.is_empty() { doubled } else { PAUSE_MIN };
-            self.pause = Some(if (bytes.len() as u64) < full { self.next_pause } else { 0 });
+            let doubled = PAUSE_MAX_MICROS.min(2 * self.backoff_micros);
+            self.backoff_micros = if bytes.is_empty() { doubled } else { PAUSE_MIN_MICROS };
+            self.pause = Some(if (bytes.len() as u64) < full { self.backoff_micros } else { 0 });
             self.cursor = next;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A step takes the next tick from shard 0, admits each shard's units up to the tick's end, and
 //! drains the [merge](super::merge). So any node that starts from the same position sends the same
-//! bytes. Flotilla's readers get the tick behind its units, with the entries that are passed whole.
+//! bytes. Flotilla's readers get the tick after its units, with the entries that are passed whole.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ use flotilla_shard::sharding::to_json;
 use flotilla_shard::{Gate, META, ShardId};
 
 use super::TransferIo;
-use super::greeting::Ack;
+use super::handshake::Ack;
 use super::merge::Merge;
 use super::output::Output;
 use super::pager::Pager;
@@ -27,8 +27,8 @@ use crate::shards::replica::Replica;
 /// A Redis replica gets a `PING` with the first tick of each such period.
 const PING_EVERY_MS: u64 = 10_000;
 /// The least and the most time between two writes of the position, microseconds.
-const STORE_PAUSE_MIN: u64 = 150_000;
-const STORE_PAUSE_MAX: u64 = 5_000_000;
+const STORE_PAUSE_MIN_MICROS: u64 = 150_000;
+const STORE_PAUSE_MAX_MICROS: u64 = 5_000_000;
 /// The most positions that wait for the reader's acknowledgement.
 const POSITIONS_MAX: usize = 1_024;
 
@@ -46,8 +46,8 @@ pub(super) struct Stream {
     tick: u64,
     offset: u64,
     /// The reader has all up to this point of its progress: an offset, or else a tick.
-    skipped: u64,
-    /// Whether the reader has yet to learn if `skipped` is a tick of this cluster.
+    resume_after: u64,
+    /// Whether the reader has yet to learn if `resume_after` is a tick of this cluster.
     owes_proof: bool,
     pub(super) shows_settings: bool,
     unacknowledged: VecDeque<Position>,
@@ -56,7 +56,7 @@ pub(super) struct Stream {
     archive: Option<ArchiveState>,
     /// The acknowledged position with the stored tick, and whether shard 0 lacks them.
     acknowledged: (Position, u64),
-    has_news: bool,
+    is_dirty: bool,
     stored_at: Time,
 }
 
@@ -82,14 +82,14 @@ impl Stream {
             next: None,
             tick: start.tick,
             offset: start.offset,
-            skipped: after,
+            resume_after: after,
             owes_proof: server.is_none(),
             shows_settings: false,
             unacknowledged: VecDeque::new(),
             spooled: spooled.into_iter().collect(),
             archive: None,
             acknowledged: (position, stored),
-            has_news: true,
+            is_dirty: true,
             stored_at: Time(0),
         }
     }
@@ -109,18 +109,18 @@ impl Stream {
         while let Some(position) = self.unacknowledged.pop_front_if(is_received) {
             self.spooled.truncate(POSITIONS_MAX - 1);
             self.spooled.push_back(position);
-            self.has_news = true;
+            self.is_dirty = true;
         }
-        self.has_news |= self.archive != archive;
+        self.is_dirty |= self.archive != archive;
         self.archive = archive;
         // Shards drop the effects before the acknowledged position, so only the reader moves it.
         let is_passed = |it: &mut Position| progress_of(self.server, it) <= progress;
         while let Some(position) = self.spooled.pop_front_if(is_passed) {
             let last_change = last_change.clone().or(self.acknowledged.0.last_change.take());
-            (self.acknowledged.0, self.has_news) = (Position { last_change, ..position }, true);
+            (self.acknowledged.0, self.is_dirty) = (Position { last_change, ..position }, true);
         }
         let stored = stored.unwrap_or(self.acknowledged.0.tick);
-        self.has_news |= std::mem::replace(&mut self.acknowledged.1, stored) != stored;
+        self.is_dirty |= std::mem::replace(&mut self.acknowledged.1, stored) != stored;
     }
 
     /// Takes the next step, if its units have arrived. Also returns whether no shard is stuck.
@@ -129,7 +129,7 @@ impl Stream {
             self.next = self.merge.admit(META, u64::MAX);
         }
         let has_read = |(shard, end): (&u32, &u64)| {
-            self.pagers.get(&ShardId(*shard)).is_some_and(|it| it.cursor.is_behind_entry(*end))
+            self.pagers.get(&ShardId(*shard)).is_some_and(|it| it.cursor.is_past_entry(*end))
         };
         // A step with a part of its effects would differ from the same step at another node.
         let Some(tick) = self.next.take_if(|tick| tick.ends.iter().all(has_read)) else {
@@ -155,8 +155,8 @@ impl Stream {
         }
         let len = out.bytes.len() as u64;
         let known = match self.server {
-            Some(_) => self.skipped.saturating_sub(self.offset).min(len),
-            None => len * u64::from(tick.id <= self.skipped),
+            Some(_) => self.resume_after.saturating_sub(self.offset).min(len),
+            None => len * u64::from(tick.id <= self.resume_after),
         };
         // A reader that continues would apply these effects twice.
         out.bytes.drain(..known as usize);
@@ -171,22 +171,22 @@ impl Stream {
     /// Once the stream has come to the reader's last tick: the item that says whether it exists.
     pub(super) fn take_proof(&mut self) -> Vec<u8> {
         let mut item = Vec::new();
-        if self.owes_proof && self.tick >= self.skipped {
+        if self.owes_proof && self.tick >= self.resume_after {
             self.owes_proof = false;
-            let word = if self.tick == self.skipped { KNOWN_TICK } else { FOREIGN_TICK };
+            let word = if self.tick == self.resume_after { KNOWN_TICK } else { FOREIGN_TICK };
             push_item(Tag::Mark, 0, &[word], &mut item);
         }
         item
     }
 
     /// Sends the reads that the next step needs, and returns the time of the next one.
-    pub(super) fn read_on(&mut self, io: &mut TransferIo<'_>, page_bytes: u64) -> Time {
+    pub(super) fn request_pages(&mut self, io: &mut TransferIo<'_>, page_bytes: u64) -> Time {
         let meta = Indexes::from([(META.0, u64::MAX)]);
         let mut due_at = Time::NEVER;
         for (shard, end) in self.next.as_ref().map_or(&meta, |tick| &tick.ends) {
             let shard = ShardId(*shard);
             let pager = self.pagers.entry(shard).or_insert(Pager::new(Cursor::default()));
-            if pager.cursor.is_behind_entry(*end) {
+            if pager.cursor.is_past_entry(*end) {
                 continue;
             }
             // Effects never change, so a replica on this node saves the way to the leader.
@@ -206,9 +206,9 @@ impl Stream {
 
     /// Writes the acknowledged position to shard 0, if that is due.
     pub(super) fn store(&mut self, io: &mut TransferIo<'_>) {
-        let pause = if self.has_news { STORE_PAUSE_MIN } else { STORE_PAUSE_MAX };
+        let pause = if self.is_dirty { STORE_PAUSE_MIN_MICROS } else { STORE_PAUSE_MAX_MICROS };
         if self.stored_at == Time(0) || self.stored_at + pause <= io.now() {
-            (self.stored_at, self.has_news) = (io.now(), false);
+            (self.stored_at, self.is_dirty) = (io.now(), false);
             let (position, stored) = &self.acknowledged;
             let report = Report { spooled: self.spooled.back().cloned(), archive: self.archive };
             let is_reported = self.server.is_none() && io.cx.has(Gate::CheckedArchives);
@@ -225,7 +225,7 @@ impl Stream {
 
     /// The bytes up to the last tick.
     pub(super) fn offset(&self) -> u64 {
-        self.offset.max(self.skipped)
+        self.offset.max(self.resume_after)
     }
 
     /// The size of the effects that wait in this node.
@@ -234,7 +234,7 @@ impl Stream {
     }
 }
 
-/// The number by which a reader acknowledges a position, and continues behind it.
+/// The number by which a reader acknowledges a position, and continues after it.
 pub(super) fn progress_of(server: Option<Server>, position: &Position) -> u64 {
     if server.is_some() { position.offset } else { position.tick }
 }

@@ -19,14 +19,14 @@ use crate::requests::{ReplyTo, RequestKind, Requests};
 use crate::shards::Shards;
 
 /// The time between two rounds, and the longest wait for a shard, microseconds.
-const ROUND_EVERY: u64 = 100_000;
-const SILENCE_MAX: u64 = 500_000;
+const ROUND_EVERY_MICROS: u64 = 100_000;
+const SILENCE_MAX_MICROS: u64 = 500_000;
 /// Ticks go on for this long after the last effect, since a later tick ends an archive's segment.
-const LINGER: u64 = 1_200_000;
+const LINGER_MICROS: u64 = 1_200_000;
 /// The time between two ticks without effects.
-const IDLE_EVERY: u64 = 10_000_000;
+const IDLE_EVERY_MICROS: u64 = 10_000_000;
 /// The least time between two trims, each of which is an entry.
-const TRIM_EVERY: u64 = 250_000;
+const TRIM_EVERY_MICROS: u64 = 250_000;
 
 /// The state of the rounds.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ pub(crate) struct Ticker {
 #[derive(Debug, Default)]
 enum Phase {
     #[default]
-    Resting,
+    Idle,
     /// The round has begun at this time, and waits for these shards.
     Polling { began: Time, began_ms: u64, awaited: BTreeSet<ShardId> },
     /// The tick for these answers is being logged.
@@ -81,9 +81,9 @@ impl Ticker {
                 let settings = unrecorded_settings(cx, readers);
                 let poll = Poll { spans, complete_ms, quiet_ms: self.quiet_ms, settings };
                 assert!(!poll.spans.contains_key(&META.0), "a tick names the ends of data shards");
-                self.due_at = began + ROUND_EVERY;
+                self.due_at = began + ROUND_EVERY_MICROS;
                 if self.needs_tick(&poll, (meta, readers), now) {
-                    self.idle_at = now + IDLE_EVERY;
+                    self.idle_at = now + IDLE_EVERY_MICROS;
                     requests.submit_to_meta(
                         cx,
                         RequestKind::Write,
@@ -95,7 +95,7 @@ impl Ticker {
                     self.quiet_ms = self.quiet_ms.max(complete_ms);
                 }
             }
-            Phase::Resting => self.poll(cx, requests),
+            Phase::Idle => self.poll(cx, requests),
             logging @ Phase::Logging(_) => (self.phase, self.due_at) = (logging, Time::NEVER),
         }
     }
@@ -152,7 +152,7 @@ impl Ticker {
         let awaited = cx.data_shards.iter().copied().chain(next).collect();
         let (began, began_ms) = (cx.last_now.time, cx.last_now.wall_ms);
         (self.phase, self.due_at) =
-            (Phase::Polling { began, began_ms, awaited }, began + SILENCE_MAX);
+            (Phase::Polling { began, began_ms, awaited }, began + SILENCE_MAX_MICROS);
     }
 
     fn needs_tick(
@@ -169,7 +169,7 @@ impl Ticker {
             || has_unrecorded_documents(meta, readers)
             || readers.all.values().all(|it| it.is_lost)
         {
-            self.lingers_until = now + LINGER;
+            self.lingers_until = now + LINGER_MICROS;
         }
         now < self.lingers_until || self.idle_at <= now
     }
@@ -184,7 +184,7 @@ impl Ticker {
         if cx.last_now.time < self.trim_at {
             return;
         }
-        self.trim_at = cx.last_now.time + TRIM_EVERY;
+        self.trim_at = cx.last_now.time + TRIM_EVERY_MICROS;
         for (shard, span) in spans {
             let write = match needs {
                 Some(needs) => {

@@ -12,11 +12,11 @@ use flotilla_shard::sharding::from_json;
 use flotilla_shard::{Gate, META};
 
 use super::compat::FeedStream;
-use super::copy::{Copy, Progress};
-use super::greeting::{Ack, Extent, Greeting, Resume};
+use super::copy::{Progress, RdbCopy};
+use super::handshake::{Ack, Extent, Handshake, Resume};
 use super::losses::Losses;
 use super::output::Output;
-use super::pager::{PAUSE_MAX, PAUSE_MIN};
+use super::pager::{PAUSE_MAX_MICROS, PAUSE_MIN_MICROS};
 use super::stream::{BacklogReplaced, Stream, progress_of};
 use super::{RedisReplicaStatus, TransferIo};
 use crate::clients::connection::Client;
@@ -27,9 +27,9 @@ use crate::requests::shard_reply::{
 use crate::requests::{FeedRequest, Request, RequestKind, RequestList, Requests};
 
 /// The time limit for a silent reader, and for a shard that others wait for: `repl-timeout`.
-const PATIENCE: u64 = 60_000_000;
+const REPL_TIMEOUT_MICROS: u64 = 60_000_000;
 /// Flotilla's readers hear from the node this often, so that they soon leave one that hangs.
-const HEARTBEAT_EVERY: u64 = 500_000;
+const HEARTBEAT_EVERY_MICROS: u64 = 500_000;
 /// The node reads no page while this many bytes wait for the socket.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 const ABOVE_LIMIT: &str =
@@ -41,12 +41,12 @@ const TOO_MANY: &str = "ERR the cluster has too many readers of changes: drop on
 #[derive(Debug)]
 pub(super) struct Transfer {
     feed: FeedRequests,
-    greeting: Greeting,
-    /// The reader's name in shard 0, and the point behind which it asks to continue.
+    handshake: Handshake,
+    /// The reader's name in shard 0, and the point after which it asks to continue.
     name: String,
     resume: Option<Resume>,
     phase: Phase,
-    copy: Option<Copy>,
+    copy: Option<RdbCopy>,
     effects: Effects,
     losses: Losses,
     acknowledged: u64,
@@ -70,7 +70,7 @@ enum Phase {
     Lost(String),
 }
 
-/// The source of the writes behind the copy.
+/// The source of the writes after the copy.
 #[derive(Debug)]
 enum Effects {
     Unwanted,
@@ -83,24 +83,24 @@ impl Transfer {
     pub(super) fn new(
         cx: &Context,
         feed: FeedRequests,
-        greeting: Greeting,
+        handshake: Handshake,
         resume: Option<Resume>,
     ) -> Self {
-        let effects = match greeting.extent {
+        let effects = match handshake.extent {
             Extent::Stream if cx.has(Gate::Backlogs) => Effects::Backlogs(None),
             Extent::Stream => Effects::Feeds(Box::new(FeedStream::new(cx))),
             _ => Effects::Unwanted,
         };
         let from =
-            if greeting.extent == Extent::Functions { Cursor::END } else { Cursor::default() };
+            if handshake.extent == Extent::Functions { Cursor::END } else { Cursor::default() };
         let unnamed = resume.as_ref().map_or(&feed.id, |it| &it.id);
         Self {
-            name: greeting.name.as_ref().unwrap_or(unnamed).clone(),
+            name: handshake.name.as_ref().unwrap_or(unnamed).clone(),
             phase: if resume.is_some() { Phase::Opened } else { Phase::Opening },
-            copy: (resume.is_none() && !greeting.is_native)
-                .then(|| Copy::new(cx, from, greeting.takes_marker)),
+            copy: (resume.is_none() && !handshake.is_native)
+                .then(|| RdbCopy::new(cx, from, handshake.supports_eof)),
             feed,
-            greeting,
+            handshake,
             resume,
             effects,
             losses: Losses::default(),
@@ -116,12 +116,12 @@ impl Transfer {
         let open = match self.effects {
             _ if self.resume.is_some() => return requests,
             Effects::Backlogs(_) => {
-                let (epoch, server) = (cx.map_epoch(), self.greeting.server_number());
+                let (epoch, server) = (cx.map_epoch(), self.handshake.server_number());
                 let mut reader = Reader { mark: mark.clone(), epoch, server, ..Reader::default() };
-                if self.greeting.is_native && cx.has(Gate::CheckedArchives) {
+                if self.handshake.is_native && cx.has(Gate::CheckedArchives) {
                     let empty = |place| ArchiveState { place, ..ArchiveState::default() };
-                    reader.archive = self.greeting.place.map(empty);
-                    reader.began = self.greeting.highest_id;
+                    reader.archive = self.handshake.place.map(empty);
+                    reader.began = self.handshake.highest_id;
                 }
                 let register = changes::register(&self.name, &reader);
                 requests.push(Request::whole(META, WHOLE_SHARD, register));
@@ -161,11 +161,11 @@ impl Transfer {
 
     pub(super) fn on_reply(&mut self, client: &mut Client, to: FeedRequest, reply: ShardReply<'_>) {
         let bulk = bulk_in(reply.bytes);
-        let is_passing = matches!(reply.kind, ReplyKind::Refused | ReplyKind::Uncertain);
+        let is_transient = matches!(reply.kind, ReplyKind::Refused | ReplyKind::Uncertain);
         match to {
             _ if matches!(self.phase, Phase::Lost(_)) => {}
             // The shard lacks the effects or the copy. Another try would get the same error.
-            _ if reply.is_error() && !is_passing => {
+            _ if reply.is_error() && !is_transient => {
                 let text = String::from_utf8_lossy(split_code(reply.bytes).1.trim_ascii());
                 self.phase = Phase::Lost(format!("shard {}: {text}", reply.shard));
             }
@@ -189,14 +189,14 @@ impl Transfer {
             return Ok(Time::NEVER);
         }
         self.acknowledge(io);
-        let mut due_at = io.now() + PAUSE_MAX;
+        let mut due_at = io.now() + PAUSE_MAX_MICROS;
         // The file's functions must not be older than the mark.
         let has_mark = !matches!(self.effects, Effects::Backlogs(_))
             || !matches!(self.phase, Phase::Copying)
             || io.shards.readers().is_some_and(|it| it.all.contains_key(&self.name));
         if let Some(documents) = documents.filter(|_| has_mark) {
             self.send(io, documents);
-            due_at = due_at.min(self.read_on(io));
+            due_at = due_at.min(self.request_pages(io));
         }
         self.check(io).map(|()| due_at)
     }
@@ -205,9 +205,9 @@ impl Transfer {
     pub(super) fn close(self, cx: &Context, requests: &mut Requests) {
         let has_no_file = self.copy.is_some();
         self.copy.into_iter().for_each(|copy| copy.close(cx, requests, &self.feed));
-        let is_nameless = self.greeting.is_native && self.greeting.name.is_none();
+        let is_nameless = self.handshake.is_native && self.handshake.name.is_none();
         match self.effects {
-            Effects::Backlogs(_) if has_no_file || is_nameless || !self.greeting.counts_offsets => {
+            Effects::Backlogs(_) if has_no_file || is_nameless || !self.handshake.uses_psync => {
                 requests.tell(cx, META, changes::remove(&self.name));
             }
             Effects::Backlogs(Some(stream)) if matches!(self.phase, Phase::Lost(_)) => {
@@ -225,12 +225,12 @@ impl Transfer {
             Effects::Feeds(stream) => stream.offset,
             _ => 0,
         };
-        (!self.greeting.is_native).then(|| RedisReplicaStatus {
+        (!self.handshake.is_native).then(|| RedisReplicaStatus {
             ip: ip.trim_matches(['[', ']']).to_owned(),
-            port: self.greeting.port,
+            port: self.handshake.port,
             is_online: matches!(self.phase, Phase::Streaming),
             offset,
-            behind: offset.saturating_sub(self.acknowledged),
+            lag_bytes: offset.saturating_sub(self.acknowledged),
             silent_seconds: now.since(client.last_input_at()) / 1_000_000,
             losses: self.losses.count,
         })
@@ -238,34 +238,34 @@ impl Transfer {
 
     fn announce_copy(&self) -> String {
         let answer = || format!("+FULLRESYNC {} 0\r\n", self.feed.id);
-        self.greeting.counts_offsets.then(answer).unwrap_or_default()
+        self.handshake.uses_psync.then(answer).unwrap_or_default()
     }
 
     /// Begins the stream at the stored position, and answers the reader's request.
     fn on_found(&mut self, client: &mut Client, reader: Option<Reader>) {
         let found = if let Some(resume) = &self.resume {
-            resume.after(&self.greeting, reader.as_ref())
+            resume.after(&self.handshake, reader.as_ref())
         } else {
             let own = reader.as_ref().filter(|it| it.mark == self.feed.id);
-            own.map(|it| progress_of(self.greeting.redis(), &it.position)).ok_or(TOO_MANY)
+            own.map(|it| progress_of(self.handshake.redis(), &it.position)).ok_or(TOO_MANY)
         };
         let (after, reader) = match (found, reader) {
             (Ok(after), Some(reader)) => (after, reader),
             (refused, _) => {
                 // A Redis tries again, and then gets a copy.
-                let code = if self.greeting.is_native { "" } else { "NOMASTERLINK " };
+                let code = if self.handshake.is_native { "" } else { "NOMASTERLINK " };
                 let text = refused.err().unwrap_or_default();
                 client.push_lines(format!("-{code}{text}\r\n").as_bytes());
                 return client.close();
             }
         };
-        let answer = match (self.greeting.is_native, &self.copy) {
+        let answer = match (self.handshake.is_native, &self.copy) {
             (true, _) => format!("+CONTINUE {} {after}\r\n", reader.began),
             (false, None) => format!("+CONTINUE {}\r\n", self.name),
             (false, Some(_)) => self.announce_copy(),
         };
         client.push_lines(answer.as_bytes());
-        let mut stream = Stream::new(&self.name, reader, self.greeting.redis(), after);
+        let mut stream = Stream::new(&self.name, reader, self.handshake.redis(), after);
         // A backup has the users too, and needs this right.
         stream.shows_settings = client.may_run(&[b"dump"]);
         client.push_lines(&stream.take_proof());
@@ -289,7 +289,7 @@ impl Transfer {
     }
 
     fn check(&mut self, io: &TransferIo<'_>) -> Result<(), String> {
-        let is_overdue = |since: Time| io.now().since(since) > PATIENCE;
+        let is_overdue = |since: Time| io.now().since(since) > REPL_TIMEOUT_MICROS;
         let (is_silent, is_stuck) =
             (is_overdue(io.client.last_input_at()), is_overdue(self.advanced_at));
         let waiting = match &self.effects {
@@ -307,7 +307,7 @@ impl Transfer {
         Err(match &self.phase {
             Phase::Lost(why) => why,
             _ if io.cx.is_draining => "this node leaves the cluster",
-            Phase::Streaming if is_silent && self.greeting.counts_offsets => {
+            Phase::Streaming if is_silent && self.handshake.uses_psync => {
                 "the reader has been silent for a minute"
             }
             Phase::Loading if !is_silent => return Ok(()),
@@ -327,7 +327,7 @@ impl Transfer {
             });
         }
         if let Effects::Backlogs(Some(stream)) = &mut self.effects {
-            if !self.greeting.counts_offsets {
+            if !self.handshake.uses_psync {
                 stream.on_ack(Ack { progress: u64::MAX, ..Ack::default() });
             }
             stream.store(io);
@@ -364,7 +364,7 @@ impl Transfer {
                 break;
             }
         }
-        let is_listening = self.greeting.is_native && matches!(self.phase, Phase::Streaming);
+        let is_listening = self.handshake.is_native && matches!(self.phase, Phase::Streaming);
         if is_listening && self.heartbeat_at <= io.now() && io.client.unsent() == 0 {
             let mut out = Output::default();
             push_item(Tag::Mark, 0, &[b""], &mut out.bytes);
@@ -390,7 +390,8 @@ impl Transfer {
         self.push(io, out, progress != Progress::Waiting);
         if progress == Progress::Complete {
             // Only a marker could be mixed up with the stream that follows.
-            self.phase = if self.greeting.takes_marker { Phase::Loading } else { Phase::Streaming };
+            self.phase =
+                if self.handshake.supports_eof { Phase::Loading } else { Phase::Streaming };
             match self.effects {
                 Effects::Unwanted => io.client.close(),
                 Effects::Backlogs(_) => {
@@ -410,7 +411,7 @@ impl Transfer {
         }
         io.client.push_lines(&out.bytes);
         if !out.bytes.is_empty() {
-            self.heartbeat_at = io.now() + HEARTBEAT_EVERY;
+            self.heartbeat_at = io.now() + HEARTBEAT_EVERY_MICROS;
         }
         if has_advanced {
             self.advanced_at = io.now();
@@ -418,9 +419,9 @@ impl Transfer {
     }
 
     /// Sends the reads that are due, and returns the time of the next one.
-    fn read_on(&mut self, io: &mut TransferIo<'_>) -> Time {
+    fn request_pages(&mut self, io: &mut TransferIo<'_>) -> Time {
         if Branch::FeedCongested.or(io.client.unsent() >= UNSENT_BYTES_MAX) {
-            return io.now() + PAUSE_MIN;
+            return io.now() + PAUSE_MIN_MICROS;
         }
         match (&self.phase, &mut self.copy, &mut self.effects) {
             (Phase::Opened, ..) => {
@@ -428,11 +429,11 @@ impl Transfer {
                 self.phase = Phase::Finding;
                 Time::NEVER
             }
-            (Phase::Copying, Some(copy), _) => copy.read_on(io, &self.feed),
+            (Phase::Copying, Some(copy), _) => copy.request_pages(io, &self.feed),
             (Phase::Streaming, _, Effects::Backlogs(Some(it))) => {
-                it.read_on(io, self.feed.page_bytes)
+                it.request_pages(io, self.feed.page_bytes)
             }
-            (Phase::Streaming, _, Effects::Feeds(it)) => it.read_on(io, &self.feed),
+            (Phase::Streaming, _, Effects::Feeds(it)) => it.request_pages(io, &self.feed),
             _ => Time::NEVER,
         }
     }

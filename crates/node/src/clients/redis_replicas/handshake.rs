@@ -13,15 +13,15 @@ const NO_NUMBER: &str = "ERR value is not an integer or out of range";
 
 /// The facts that a replica has told about itself.
 #[derive(Clone, Debug)]
-pub(super) struct Greeting {
+pub(super) struct Handshake {
     pub(super) port: u16,
     /// The newest format that the replica is known to read.
     pub(super) server: Server,
     /// Whether the replica takes a file that ends with a marker.
-    pub(super) takes_marker: bool,
+    pub(super) supports_eof: bool,
     pub(super) extent: Extent,
     /// Whether the replica has sent `PSYNC`, and so acknowledges its offset every second.
-    pub(super) counts_offsets: bool,
+    pub(super) uses_psync: bool,
     /// Whether the reader is one of Flotilla's tools, and its name if it wants to come back.
     pub(super) is_native: bool,
     pub(super) name: Option<String>,
@@ -30,7 +30,7 @@ pub(super) struct Greeting {
     pub(super) highest_id: u64,
 }
 
-/// The point behind which a reader asks to continue.
+/// The point after which a reader asks to continue.
 #[derive(Debug)]
 pub(super) struct Resume {
     /// A Redis replica's mark. For Flotilla's readers, the id at which the stream began, or `*`.
@@ -49,18 +49,18 @@ impl Resume {
         Some(Self { id: text(1).filter(|id| id != "?")?, progress, last_change: text(3) })
     }
 
-    /// The progress behind which the stream continues, or the error for the reader.
+    /// The progress after which the stream continues, or the error for the reader.
     pub(super) fn after(
         &self,
-        greeting: &Greeting,
+        handshake: &Handshake,
         reader: Option<&Reader>,
     ) -> Result<u64, &'static str> {
-        let reader = reader.filter(|it| it.server == greeting.server_number());
+        let reader = reader.filter(|it| it.server == handshake.server_number());
         let reader = reader.ok_or("NOREADER the cluster has no such reader of changes")?;
-        let stored = progress_of(greeting.redis(), &reader.position);
+        let stored = progress_of(handshake.redis(), &reader.position);
         let has_all = self.last_change.is_some() && self.last_change == reader.position.last_change;
         let after = self.progress.filter(|_| !has_all).unwrap_or(stored);
-        let is_same = !greeting.is_native || self.id == "*" || self.id == reader.began.to_string();
+        let is_same = !handshake.is_native || self.id == "*" || self.id == reader.began.to_string();
         if reader.is_lost || !is_same || after < stored {
             return Err("LOST the cluster no longer has the changes that follow");
         }
@@ -99,15 +99,15 @@ pub(super) enum Configured {
     Drop(String),
 }
 
-impl Default for Greeting {
+impl Default for Handshake {
     fn default() -> Self {
         let (server, extent) = (Server::Redis7, Extent::Stream);
         Self {
             port: 0,
             server,
-            takes_marker: false,
+            supports_eof: false,
             extent,
-            counts_offsets: false,
+            uses_psync: false,
             is_native: false,
             name: None,
             place: None,
@@ -116,7 +116,7 @@ impl Default for Greeting {
     }
 }
 
-impl Greeting {
+impl Handshake {
     /// The format of a Redis replica.
     pub(super) fn redis(&self) -> Option<Server> {
         (!self.is_native).then_some(self.server)
@@ -162,7 +162,7 @@ impl Greeting {
                     self.highest_id = id.ok_or(NO_NUMBER)?;
                 }
                 ("listening-port", _) => self.port = value.parse().map_err(|_| NO_NUMBER)?,
-                ("capa", "eof") => self.takes_marker = true,
+                ("capa", "eof") => self.supports_eof = true,
                 // Redis names no version, but only Redis 8 has this ability.
                 ("capa", "rdb-channel-repl") => self.server = Server::Redis8,
                 ("version", _) if value.starts_with("9.0.") => self.server = Server::Valkey90,
@@ -195,10 +195,10 @@ mod tests {
     fn a_reader_that_has_lost_acknowledged_ticks_is_refused() {
         let mut reader = Reader { began: 7, ..Reader::default() };
         reader.position.tick = 50;
-        let greeting = Greeting { is_native: true, ..Greeting::default() };
+        let handshake = Handshake { is_native: true, ..Handshake::default() };
         let after = |tick| {
             let resume = Resume { id: "7".to_owned(), progress: Some(tick), last_change: None };
-            resume.after(&greeting, Some(&reader)).ok()
+            resume.after(&handshake, Some(&reader)).ok()
         };
         assert_eq!([49, 50, 60].map(after), [None, Some(50), Some(60)]);
     }
