@@ -109,11 +109,13 @@ impl Archiver {
             assert_eq!(first.segment, segment, "the store gets the segments in their order");
             self.spooled_bytes -= first.bytes;
             let known = self.stored.map(Segment::finish);
+            // An earlier process has stored these changes already.
             if Some(segment.finish()) <= known {
                 continue;
             }
             self.stored = Some(segment);
             if self.whole_chain == Some(segment.chain) {
+                // After a gap, no moment is restorable until the next base backup.
                 if segment.after == segment.chain || Some(segment.start()) <= known {
                     self.restorable_ms = Some(segment.time_ms);
                 } else {
@@ -209,7 +211,7 @@ impl Archiver {
         let Some((head, stored)) = self.head.zip(self.base_start()) else { return Ack::default() };
         assert!(stored <= head, "the stream continues after all that is stored");
         let is_late =
-            self.waiting.front().is_some_and(|it| it.since_ms + TRUSTED_AFTER_MS <= now_ms);
+            self.waiting.front().is_some_and(|oldest| oldest.since_ms + TRUSTED_AFTER_MS <= now_ms);
         Ack {
             safe: if is_late && !keeps_spooled { head.tick } else { stored.tick },
             stored: if self.is_whole() { stored.tick } else { 0 },

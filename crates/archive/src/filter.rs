@@ -88,7 +88,7 @@ impl ChangeFilter {
     }
 
     fn is_in_base(&self, change: Change<'_>) -> bool {
-        self.indexes.get(&change.shard).is_some_and(|it| change.index <= *it)
+        self.indexes.get(&change.shard).is_some_and(|applied| change.index <= *applied)
     }
 
     fn note_time(&mut self, tick: &Tick<'_>) {

@@ -3,8 +3,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `archive.json` | the format, the cluster's id, the writer's lease, and the end that was stored |
-//! | `CHAIN/base/AFTER/…` | a *base*: a backup that has all changes up to the tick `AFTER` |
-//! | `CHAIN/log/HOUR/AFTER-END` | a *segment*: the changes behind the tick `AFTER`, up to `END` |
+//! | `CHAIN/base/AFTER/…` | a *base backup*, with all changes up to the tick `AFTER` |
+//! | `CHAIN/log/HOUR/AFTER-END` | a *segment*: the changes after the tick `AFTER`, up to `END` |
 //!
 //! A *chain* is one unbroken stream, named by the id at which it began. Ids give the order, and
 //! times only name moments: a segment's name ends with `-at-TIME` if its last id is not its time.

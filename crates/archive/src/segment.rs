@@ -63,7 +63,8 @@ impl Segment {
         let [chain, "log", _, ids] = name.split('/').collect::<Vec<_>>()[..] else { return None };
         let (after, rest) = ids.split_once('-')?;
         let (end, time_ms) = rest.split_once("-at-").unwrap_or((rest, rest));
-        let [chain, after, end, time_ms] = [chain, after, end, time_ms].map(|it| it.parse().ok());
+        let [chain, after, end, time_ms] =
+            [chain, after, end, time_ms].map(|text| text.parse().ok());
         let segment = Self { chain: chain?, after: after?, end: end?, time_ms: time_ms? };
         (segment.after < segment.end).then_some(segment)
     }

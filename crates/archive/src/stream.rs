@@ -14,7 +14,7 @@ pub enum Start {
     New,
     /// The position that the cluster has stored.
     Stored,
-    /// Behind a tick of a chain.
+    /// After a tick of a chain.
     After {
         /// The id at which the stream began.
         chain: u64,
@@ -79,7 +79,7 @@ impl Start {
     }
 }
 
-/// The chain, and the tick behind which the stream begins, if a node has agreed with this text.
+/// The chain, and the tick after which the stream begins, if a node has agreed with this text.
 pub fn continuation(text: &str) -> Option<(u64, u64)> {
     let (chain, after) = text.strip_prefix("CONTINUE ")?.split_once(' ')?;
     chain.parse().ok().zip(after.parse().ok())
@@ -144,7 +144,8 @@ impl Incoming {
                     let start = std::mem::replace(&mut self.start, self.scanned);
                     let tick = Tick::take(&mut &self.buffer[start..self.scanned]);
                     // A repeated tick would be replayed twice.
-                    let tick = tick.filter(|it| it.head.id > self.last_id).ok_or(MalformedTick)?;
+                    let tick =
+                        tick.filter(|tick| tick.head.id > self.last_id).ok_or(MalformedTick)?;
                     self.last_id = tick.head.id;
                     self.is_start_known.get_or_insert(true);
                     return Ok(Some(tick));

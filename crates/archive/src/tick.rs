@@ -1,6 +1,6 @@
 //! A tick with its changes, as a node sends it and as segments store it.
 //!
-//! The bytes are [items](flotilla_kv::feed): the units, each behind the `Entry` of its shard and
+//! The bytes are [items](flotilla_kv::feed): the units, each after the `Entry` of its shard and
 //! index unless the previous unit has the same, and last the `Tick`.
 
 use std::fmt;
@@ -44,7 +44,7 @@ impl FromStr for ChangeId {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parsed = text.split_once('-').and_then(|(tick, number)| {
             Some(Self {
-                tick: tick.parse().ok().filter(|it| *it > 0)?,
+                tick: tick.parse().ok().filter(|tick| *tick > 0)?,
                 number: number.parse().ok()?,
             })
         });
@@ -83,7 +83,8 @@ impl<'a> Tick<'a> {
             let (len, tag, words) = first_unit(&bytes[end..])?;
             end += len;
             if tag == Tag::Tick {
-                let (head, passed) = (from_json(words.get(0)?)?, from_json(words.get(1)?)?);
+                let head = from_json(words.get(0)?)?;
+                let passed = from_json(words.get(1)?)?;
                 return Some(Self { head, passed, bytes: bytes.split_off(..end)? });
             }
         }
@@ -91,7 +92,8 @@ impl<'a> Tick<'a> {
 
     /// The changes, in their order.
     pub fn changes(&self) -> impl Iterator<Item = Change<'a>> + use<'a> {
-        let (mut rest, mut origin) = (self.bytes, [0; 2]);
+        let mut rest = self.bytes;
+        let mut origin = [0; 2];
         let mut next = ChangeId { tick: self.head.id, number: 0 };
         std::iter::from_fn(move || {
             loop {
@@ -100,7 +102,9 @@ impl<'a> Tick<'a> {
                 if tag == Tag::Entry {
                     origin = numbers_in(words)?;
                 } else if items[0] != tag as u8 {
-                    let (id, [index, shard]) = (next, origin);
+                    // A unit that begins with its last item has no effects, and gets no id.
+                    let id = next;
+                    let [index, shard] = origin;
                     next.number += 1;
                     return Some(Change { id, shard: shard as u32, index, items });
                 }
@@ -125,8 +129,9 @@ impl<'a> Change<'a> {
     /// The change's `FLUSHALL`, or its `FLUSHDB` of this database or of any.
     pub fn flush(self, database: Option<u8>) -> Option<Args<'a>> {
         self.commands().find(|command| {
-            let is_meant = database.is_none_or(|it| it == command.database());
-            let is_named = |name| command.name().is_some_and(|it| it.eq_ignore_ascii_case(name));
+            let is_meant = database.is_none_or(|wanted| wanted == command.database());
+            let is_named =
+                |name| command.name().is_some_and(|word| word.eq_ignore_ascii_case(name));
             is_named(b"flushall") || (is_meant && is_named(b"flushdb"))
         })
     }

@@ -4,6 +4,14 @@
 //! of shard 0 also has the *ticks*, which fix the order of all effects. Shard 0 stores each
 //! reader's position. Structures travel as JSON.
 //!
+//! # Invariants
+//! - While shard 0 has a backlog, the ids of ticks rise, and their ends never fall.
+//! - A reader's position never moves back.
+//! - [`Needs`] covers every reader that is not lost. A shard that is short of memory drops effects
+//!   nevertheless, and their readers become *lost*.
+//!
+//! # Requests
+//!
 //! | request | to | kind | meaning |
 //! |---|---|---|---|
 //! | `backlog_open mark limit [name reader]` | all shards | transaction | begins a reader |
@@ -32,6 +40,9 @@ const FORGOTTEN_AFTER_MS: u64 = 3_600_000;
 /// A reader that was heard within this time may have read further than its stored position.
 const HEARD_WITHIN_MS: u64 = 15_000;
 
+/// One poll may miss a backlog that a move passes from shard to shard.
+const EMPTY_POLLS_MIN: u64 = 2;
+
 /// A tick whose id lies further after its poll has met a clock that was set back.
 const LOGGED_WITHIN_MS: u64 = 10_000;
 
@@ -49,7 +60,7 @@ pub type Indexes = BTreeMap<u32, u64>;
 /// The first entry that some reader needs, by shard; `None` if no reader is left.
 pub type Needs = Option<Indexes>;
 
-/// A step of the stream.
+/// A cut through the backlogs of all data shards. The stream advances from one to the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tick {
     /// The time of day in milliseconds, unless that would not exceed the previous id.
@@ -143,7 +154,7 @@ pub struct Reader {
     /// Whether a shard has dropped effects that it needs. It then holds nothing back.
     pub is_lost: bool,
     /// A later position, up to which an archiver has the changes in its spool. The archiver can
-    /// continue there after the shards have run out of room, and at `position` without its spool.
+    /// continue there after the shards have dropped effects, and at `position` without its spool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spooled: Option<Position>,
     /// Only of an archiver.
@@ -162,7 +173,7 @@ pub struct ArchiveState {
     pub restorable_ms: u64,
 }
 
-/// The news that an archiver adds to its acknowledgement.
+/// The progress that an archiver adds to its acknowledgement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// As in [`Reader`].
@@ -197,14 +208,18 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// Adds or replaces a reader, whose mark lies in the entry `index` of shard 0.
+    /// Adds or replaces a reader, whose mark lies in the entry `index` of shard 0. Does nothing if
+    /// named readers fill the table.
     pub(crate) fn add(&mut self, name: &str, reader: Reader, index: u64, times: Times) {
         if self.all.len() >= READERS_MAX && !self.all.contains_key(name) {
-            let unnamed = self.all.iter().filter(|(name, it)| **name == it.mark);
-            let oldest = unnamed.min_by_key(|(_, it)| it.heard_ms).map(|(name, _)| name.clone());
+            // A Redis replica can take a new copy, but an archive would get a hole.
+            let unnamed = self.all.iter().filter(|(name, reader)| **name == reader.mark);
+            let oldest =
+                unnamed.min_by_key(|(_, reader)| reader.heard_ms).map(|(name, _)| name.clone());
             let Some(oldest) = oldest else { return };
             self.all.remove(&oldest);
         }
+        // The marks lie after the last tick, so the search for them begins there.
         let starts = self.last.ends.iter().map(|(shard, end)| (*shard, end + 1));
         let place = |(shard, index)| (shard, Place { index, ..Place::default() });
         let places = starts.chain([(META.0, index)]).map(place).collect();
@@ -219,6 +234,7 @@ impl Readers {
 
     /// Makes the next tick, and gives up the readers that are gone.
     pub(crate) fn tick(&mut self, poll: &Poll, times: Times) -> &Tick {
+        // A silent shard keeps its end, and a late answer lowers none.
         for (shard, span) in &poll.spans {
             let end = self.last.ends.entry(*shard).or_default();
             *end = span.last.max(*end);
@@ -230,13 +246,17 @@ impl Readers {
         self.empty_polls = if is_empty { self.empty_polls + 1 } else { 0 };
         self.all.retain(|name, reader| {
             let silent_ms = times.clock_ms.saturating_sub(reader.heard_ms);
+            // An archiver's spool may be lost with its disk, so it counts only as a last resort.
             if reader.lacks_effects(poll)
                 && let Some(spooled) = reader.spooled.take()
             {
                 reader.position = spooled;
             }
+            // A connected reader may have read the dropped effects already.
             reader.is_lost |= silent_ms > HEARD_WITHIN_MS && reader.lacks_effects(poll);
-            *name != reader.mark || (!reader.is_lost && silent_ms < FORGOTTEN_AFTER_MS)
+            // A named reader stays until it is dropped, so that its loss shows in the status.
+            let is_named = *name != reader.mark;
+            is_named || (!reader.is_lost && silent_ms < FORGOTTEN_AFTER_MS)
         });
         &self.last
     }
@@ -244,20 +264,31 @@ impl Readers {
     /// Stores a position. Returns false if the reader is lost, dropped or replaced.
     pub(crate) fn acknowledge(
         &mut self,
-        [name, mark]: [&str; 2],
-        (position, stored): (Position, u64),
+        name: &str,
+        mark: &str,
+        position: Position,
+        stored: u64,
         times: Times,
     ) -> bool {
-        let reader = self.all.get_mut(name).filter(|it| it.mark == mark && !it.is_lost);
-        let Some(reader) = reader else { return false };
+        let Some(reader) = self.all.get_mut(name) else { return false };
+        // The position belongs to an earlier reader of this name.
+        if reader.mark != mark {
+            return false;
+        }
+        // The shards no longer keep effects for this reader.
+        if reader.is_lost {
+            return false;
+        }
+        // A late write from the reader's previous node must not move the position back.
         if position.tick > reader.position.tick {
             reader.position = position;
         }
-        (reader.stored, reader.heard_ms) = (reader.stored.max(stored), times.clock_ms);
+        reader.stored = reader.stored.max(stored);
+        reader.heard_ms = times.clock_ms;
         true
     }
 
-    /// Stores the news of an archiver whose position was just acknowledged.
+    /// Stores the report of an archiver whose position was just acknowledged.
     pub(crate) fn report(&mut self, name: &str, report: Report) {
         let Some(reader) = self.all.get_mut(name) else { return };
         reader.archive = report.archive.or(reader.archive);
@@ -266,25 +297,40 @@ impl Readers {
     }
 
     /// Declares a reader lost, unless its stored position lies after `tick`.
-    pub(crate) fn lose(&mut self, [name, mark]: [&str; 2], tick: u64) {
-        let is_meant = |it: &&mut Reader| it.mark == mark && it.position.tick <= tick;
-        if let Some(reader) = self.all.get_mut(name).filter(is_meant) {
-            reader.is_lost = true;
-            self.all.remove(mark);
+    pub(crate) fn lose(&mut self, name: &str, mark: &str, tick: u64) {
+        let Some(reader) = self.all.get_mut(name) else { return };
+        // The loss is that of an earlier reader of this name.
+        if reader.mark != mark {
+            return;
         }
+        // Another node has taken the reader further, so the missing effects were rightly trimmed.
+        if reader.position.tick > tick {
+            return;
+        }
+        reader.is_lost = true;
+        // Only an unnamed reader is stored under its mark.
+        self.all.remove(mark);
     }
 
     /// The unnamed readers that no node has served for 15 s. `clock_ms` is the clock of shard 0.
     pub fn departed(&self, clock_ms: u64) -> impl Iterator<Item = &Reader> {
-        let unnamed = self.all.iter().filter(|(name, it)| **name == it.mark).map(|(_, it)| it);
-        unnamed.filter(move |it| clock_ms.saturating_sub(it.heard_ms) > HEARD_WITHIN_MS)
+        let unnamed = self
+            .all
+            .iter()
+            .filter(|(name, reader)| **name == reader.mark)
+            .map(|(_, reader)| reader);
+        unnamed.filter(move |reader| clock_ms.saturating_sub(reader.heard_ms) > HEARD_WITHIN_MS)
     }
 
     /// The first entry of each shard that some reader needs.
     pub(crate) fn needs(&self) -> Needs {
-        let shards = self.last.ends.keys().chain([&META.0]);
-        let live = || self.all.values().filter(|it| !it.is_lost);
-        shards.map(|shard| Some((*shard, live().map(|it| it.needs(*shard)).min()?))).collect()
+        let mut needs = Indexes::new();
+        for shard in self.last.ends.keys().chain([&META.0]) {
+            let live = self.all.values().filter(|reader| !reader.is_lost);
+            let first = live.map(|reader| reader.needs(*shard)).min()?;
+            needs.insert(*shard, first);
+        }
+        Some(needs)
     }
 
     /// Whether ticks are needed: for a reader, or in order to end the backlogs.
@@ -292,9 +338,9 @@ impl Readers {
         !self.have_no_backlogs() || self.all.is_empty()
     }
 
-    /// Whether all data shards have stopped. One poll may miss a backlog that a move passes on.
+    /// Whether all data shards have stopped.
     pub(crate) fn have_no_backlogs(&self) -> bool {
-        self.empty_polls >= 2 && self.all.values().all(|it| it.is_lost)
+        self.empty_polls >= EMPTY_POLLS_MIN && self.all.values().all(|reader| reader.is_lost)
     }
 
     fn next_id(&mut self, times: Times) -> u64 {
@@ -316,7 +362,9 @@ impl Reader {
 /// The time of an entry in shard 0.
 #[derive(Clone, Copy)]
 pub(crate) struct Times {
+    /// The shard's clock, which never goes back.
     pub(crate) clock_ms: u64,
+    /// The time of day.
     pub(crate) wall_ms: u64,
 }
 
@@ -378,7 +426,8 @@ pub fn reader(name: &str) -> ArgsBuf {
 
 /// The write that stores a reader's position.
 pub fn acknowledge(
-    [name, mark]: [&str; 2],
+    name: &str,
+    mark: &str,
     position: &Position,
     stored: u64,
     report: Option<&Report>,
@@ -391,7 +440,7 @@ pub fn acknowledge(
 }
 
 /// The write that declares a reader lost, if its stored position is not after this tick.
-pub fn lose([name, mark]: [&str; 2], tick: u64) -> ArgsBuf {
+pub fn lose(name: &str, mark: &str, tick: u64) -> ArgsBuf {
     Internal::ReaderDrop.encode_with_numbers(&[name.as_bytes(), mark.as_bytes()], &[tick])
 }
 
@@ -432,18 +481,19 @@ mod tests {
     #[test]
     fn an_overflow_loses_only_silent_readers_and_keeps_their_names() {
         let readers = &mut with(&[("archive", "a"), ("b", "b"), ("c", "c")]);
-        assert!(readers.acknowledge(["c", "c"], (Position::default(), 0), at(19_000)));
+        assert!(readers.acknowledge("c", "c", Position::default(), 0, at(19_000)));
         readers.tick(&poll(11, 30), at(20_000));
-        let states: Vec<_> = readers.all.iter().map(|(name, it)| (&name[..], it.is_lost)).collect();
+        let states: Vec<_> =
+            readers.all.iter().map(|(name, reader)| (&name[..], reader.is_lost)).collect();
         assert_eq!(states, [("archive", true), ("c", false)]);
         assert_eq!(readers.needs(), Some([(0, 5), (1, 10)].into()));
-        assert!(!readers.acknowledge(["archive", "a"], (Position::default(), 0), at(20_001)));
-        readers.lose(["c", "c"], u64::MAX);
+        assert!(!readers.acknowledge("archive", "a", Position::default(), 0, at(20_001)));
+        readers.lose("c", "c", u64::MAX);
         assert_eq!(readers.needs(), None);
     }
 
     #[test]
-    fn an_archivers_spool_counts_only_once_a_shard_lacks_room() {
+    fn an_archivers_spool_counts_only_once_a_shard_has_dropped_effects() {
         let readers = &mut with(&[("archive", "a")]);
         let places = [(1, Place { index: 25, ..Place::default() })].into();
         let spooled = Some(Position { tick: 70, places, ..Position::default() });
@@ -464,16 +514,19 @@ mod tests {
     #[test]
     fn only_silent_readers_without_a_name_have_departed() {
         let readers = &mut with(&[("archive", "a"), ("b", "b"), ("c", "c")]);
-        assert!(readers.acknowledge(["c", "c"], (Position::default(), 0), at(19_000)));
-        assert_eq!(readers.departed(20_000).map(|it| &it.mark[..]).collect::<Vec<_>>(), ["b"]);
+        assert!(readers.acknowledge("c", "c", Position::default(), 0, at(19_000)));
+        assert_eq!(
+            readers.departed(20_000).map(|reader| &reader.mark[..]).collect::<Vec<_>>(),
+            ["b"]
+        );
     }
 
     #[test]
     fn a_failed_read_before_the_stored_position_loses_nothing() {
         let readers = &mut with(&[("archive", "a")]);
         let position = Position { tick: 70, ..Position::default() };
-        assert!(readers.acknowledge(["archive", "a"], (position, 70), at(80)));
-        readers.lose(["archive", "a"], 69);
+        assert!(readers.acknowledge("archive", "a", position, 70, at(80)));
+        readers.lose("archive", "a", 69);
         assert!(!readers.all["archive"].is_lost);
     }
 }

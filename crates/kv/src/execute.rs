@@ -153,7 +153,7 @@ impl ShardState {
         }
         let context = self.replay_context(scope.now_ms);
         let recording =
-            Recording::begin(&mut self.keyspace, (spec, args), scope.now_ms, self.context.level);
+            Recording::begin(&mut self.keyspace, spec, args, scope.now_ms, self.context.level);
         let is_within_limits = if self.keyspace.has_listeners() {
             events::write_and_notify(self, &scope, args, out)
         } else {

@@ -1,8 +1,8 @@
 //! The commands with which nodes control and read the [stream of changes](crate::changes).
 
 use flotilla_resp::encode;
-use flotilla_shard::Gate;
 use flotilla_shard::sharding::{from_json, to_json};
+use flotilla_shard::{Gate, META};
 
 use crate::args::{Args, ArgsBuf};
 use crate::changes::{CLUSTER_SETTINGS, Poll, Readers, Times};
@@ -18,15 +18,20 @@ const NO_READER: Failure = Failure::Text(b"ERR there is no such reader of change
 
 /// `FLOTILLA backlog_open mark limit [name reader]`
 pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (mark, bytes_max, times) = (call.arg(2), number_at(call.args, 3)?, times_of(call));
-    let reader = call.args.get(5).map(|it| from_json(it).ok_or(Failure::Syntax)).transpose()?;
-    let (now_ms, owned) = (call.scope.now_ms, call.scope.owned);
+    let mark = call.arg(2);
+    let bytes_max = number_at(call.args, 3)?;
+    let times = times_of(call);
+    let reader = call.args.get(5).map(|json| from_json(json).ok_or(Failure::Syntax)).transpose()?;
+    let now_ms = call.scope.now_ms;
+    let owned = call.scope.owned;
+    // One command freezes the copy and writes the mark, so no write falls between them.
     if bytes_max > 0 {
         let lease = Lease { id: mark, bytes_max, now_ms, owned };
         call.state.keyspace.open_copy(lease, call.state.expiry_clock(now_ms));
     }
     let index = call.state.keyspace.index();
     let backlog = call.state.keyspace.open_backlog(owned, mark, 0);
+    // Only shard 0 gets the reader.
     if let Some(reader) = reader {
         backlog.readers.get_or_insert_default().add(text_at(call.args, 4)?, reader, index, times);
     }
@@ -36,17 +41,20 @@ pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 
 /// `FLOTILLA backlog_tick poll`
 pub(super) fn tick(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (poll, times): (Poll, _) = (from_json(call.arg(2)).ok_or(Failure::Syntax)?, times_of(call));
+    let poll: Poll = from_json(call.arg(2)).ok_or(Failure::Syntax)?;
+    let times = times_of(call);
     if Gate::CheckedArchives.is_open(call.state.context.level) {
         readers_of(call)?.last.wall_ms = Some(times.wall_ms);
         record_settings(call, &poll)?;
     }
     let readers = readers_of(call)?;
     let tick = ArgsBuf::from_slices(&[&to_json(readers.tick(&poll, times))]);
-    let (needs, is_over) = (readers.needs(), readers.all.is_empty() && readers.have_no_backlogs());
+    let needs = readers.needs();
+    // Shard 0 stops last, since only its ticks stop the backlogs of the data shards.
+    let is_over = readers.all.is_empty() && readers.have_no_backlogs();
     let keyspace = &mut call.state.keyspace;
     keyspace.add_unit(Tag::Tick, tick);
-    let first = needs.as_ref().and_then(|it| it.first_key_value()).map(|(_, index)| *index);
+    let first = needs.as_ref().and_then(|needs| needs.get(&META.0)).copied();
     keyspace.trim_backlog(first.unwrap_or(keyspace.index()));
     if is_over {
         keyspace.stop_backlog(u64::MAX);
@@ -96,7 +104,8 @@ pub(super) fn stop(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 pub(super) fn page(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let from = Cursor::in_entry(number_at(call.args, 2)?, number_at(call.args, 3)?);
     let size = number_at(call.args, 4)? as usize;
-    encode::bulk(out, backlog_of(call)?.and_then(|it| it.page(from, size)).ok_or(LOST)?);
+    let backlog = backlog_of(call)?.ok_or(LOST)?;
+    encode::bulk(out, backlog.page(from, size).ok_or(LOST)?);
     Ok(())
 }
 
@@ -116,24 +125,28 @@ pub(super) fn reader(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failu
 
 /// `FLOTILLA reader_ack name mark position stored [report]`
 pub(super) fn acknowledge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (names, times) = ([text_at(call.args, 2)?, text_at(call.args, 3)?], times_of(call));
-    let position = (from_json(call.arg(4)).ok_or(Failure::Syntax)?, number_at(call.args, 5)?);
-    let report = call.args.get(6).map(|it| from_json(it).ok_or(Failure::Syntax)).transpose()?;
+    let name = text_at(call.args, 2)?;
+    let mark = text_at(call.args, 3)?;
+    let position = from_json(call.arg(4)).ok_or(Failure::Syntax)?;
+    let stored = number_at(call.args, 5)?;
+    let times = times_of(call);
+    let report = call.args.get(6).map(|json| from_json(json).ok_or(Failure::Syntax)).transpose()?;
     let readers = readers_of(call)?;
-    if !readers.acknowledge(names, position, times) {
+    if !readers.acknowledge(name, mark, position, stored, times) {
         return Err(NO_READER);
     }
-    readers.report(names[0], report.unwrap_or_default());
+    readers.report(name, report.unwrap_or_default());
     encode::ok(out);
     Ok(())
 }
 
 /// `FLOTILLA reader_drop name [mark tick]`
 pub(super) fn drop_reader(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (args, name) = (call.args, text_at(call.args, 2)?);
+    let args = call.args;
+    let name = text_at(args, 2)?;
     let readers = readers_of(call)?;
     match number(args, 4) {
-        Some(tick) => readers.lose([name, text_at(args, 3)?], tick),
+        Some(tick) => readers.lose(name, text_at(args, 3)?, tick),
         None => _ = readers.all.remove(name).ok_or(NO_READER)?,
     }
     encode::ok(out);
@@ -146,7 +159,7 @@ fn backlog_of<'a>(call: &ReadCall<'a>) -> Result<Option<&'a Backlog>, Failure> {
 }
 
 fn readers_of<'a>(call: &'a mut WriteCall<'_>) -> Result<&'a mut Readers, Failure> {
-    call.state.keyspace.backlog_mut().and_then(|it| it.readers.as_mut()).ok_or(NO_READER)
+    call.state.keyspace.backlog_mut().and_then(|backlog| backlog.readers.as_mut()).ok_or(NO_READER)
 }
 
 fn times_of(call: &WriteCall<'_>) -> Times {

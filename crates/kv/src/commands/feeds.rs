@@ -24,7 +24,8 @@ pub(super) fn open(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Fa
 
 /// `FLOTILLA feed_ack id limit table hash index`
 pub(super) fn acknowledge(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let (lease, [_, part, hash, index]) = (lease_of(call)?, numbers(call.args)?);
+    let lease = lease_of(call)?;
+    let [_, part, hash, index] = numbers(call.args)?;
     call.state.keyspace.acknowledge_feed(lease, Cursor { part, hash, offset: 0 }, index);
     encode::ok(out);
     Ok(())
@@ -40,9 +41,9 @@ pub(super) fn close(call: &mut WriteCall<'_>, out: &mut Vec<u8>) -> Result<(), F
 /// `FLOTILLA feed_copy id table hash offset bytes server`
 pub(super) fn copy(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let [part, hash, offset, size, server] = numbers_of_read(call)?;
-    let format = (size as usize, *SERVERS.get(server as usize).ok_or(Failure::Syntax)?);
+    let server = *SERVERS.get(server as usize).ok_or(Failure::Syntax)?;
     let from = Cursor { part, hash, offset };
-    match call.keyspace.copy_page(call.arg(2), from, format, lowered_limit()) {
+    match call.keyspace.copy_page(call.arg(2), from, size as usize, server, lowered_limit()) {
         Ok(page) => encode::bulk(out, page),
         Err(CopyError::Heavy) => return Err(Failure::TooMuchWork),
         Err(CopyError::Lost) => return Err(LOST),

@@ -1,7 +1,15 @@
-//! Records the effects of a command for the open feeds (P30).
+//! Records the *effects* of a write: plain commands that repeat it on another server (P30).
 //!
-//! Effects use no script, no relative time and no random choice, and nothing blocks. The receiver
-//! expires nothing itself, so a command that meets an expired key or field first deletes it there.
+//! [`Recording::begin`] notes the state of the command's keys, and [`Recording::finish`] derives
+//! the effects in the way that the command's [`Effect`] names. Most commands are their own effect.
+//! `SPOP` becomes `SREM`, `EXPIRE` becomes `PEXPIREAT`, and the last resort is the whole new value.
+//!
+//! # Invariants
+//! - Effects use no script, no relative time and no random choice, and nothing blocks.
+//! - The receiver expires nothing itself, so a command that meets an expired key or field first
+//!   deletes it there.
+//! - Effects name only this shard's keys. A key that another shard has *lent* to a cross-shard call
+//!   gets its effects in that shard.
 
 use flotilla_rdb::append_footer;
 use flotilla_resp::{Value as Reply, parse_value};
@@ -37,7 +45,7 @@ pub(super) struct Recording<'a> {
     keys: SmallVec<[NamedKey<'a>; 2]>,
     has_lent_key: bool,
     shortcut: Option<Shortcut>,
-    /// The length of the entry's items.
+    /// The length of the entry's items before this command.
     start: usize,
 }
 
@@ -73,35 +81,47 @@ impl<'a> Recording<'a> {
     /// Prepares for a command; `None` if no feed is open, or the command writes no keys itself.
     pub(super) fn begin(
         keyspace: &mut Keyspace,
-        (spec, args): (&'static Spec, Args<'a>),
+        spec: &'static Spec,
+        args: Args<'a>,
         now_ms: u64,
         level: u8,
     ) -> Option<Self> {
-        let writes_keys = || spec.is_write() && !spec.is_own() && !spec.is_of_meta();
-        let feeds = keyspace.feeds().filter(|_| writes_keys())?;
-        let (start, keys) = (feeds.len(), SmallVec::new());
-        let shortcut = feeds.has_backlog().then(|| shortcut_of(spec, args)).flatten();
-        let mut it = Self { spec, args, now_ms, level, keys, has_lent_key: false, shortcut, start };
-        let other = key_in_other_database_at(args, level).map(|(database, key)| (2, database, key));
-        let named = spec.keys_at(args, level).into_iter().flatten();
-        let named = named.filter(|(at, _)| spec.role != Role::Copy || other.is_none() || *at == 1);
-        for key in named.map(|(at, key)| (at, args.database(), key)).chain(other) {
-            it.add_key(keyspace, key);
+        let feeds = keyspace.feeds()?;
+        if !spec.is_write() || spec.is_own() || spec.is_of_meta() {
+            return None;
+        }
+        let start = feeds.len();
+        let keys = SmallVec::new();
+        let shortcut = if feeds.has_backlog() { shortcut_of(spec, args) } else { None };
+        let mut recording =
+            Self { spec, args, now_ms, level, keys, has_lent_key: false, shortcut, start };
+        // `MOVE` and `COPY … DB` have their destination in another database.
+        let destination = key_in_other_database_at(args, level);
+        for (arg_index, name) in spec.keys_at(args, level).into_iter().flatten() {
+            let is_elsewhere = spec.role == Role::Copy && destination.is_some() && arg_index != 1;
+            if !is_elsewhere {
+                recording.add_key(keyspace, arg_index, args.database(), name);
+            }
+        }
+        if let Some((database, name)) = destination {
+            recording.add_key(keyspace, 2, database, name);
         }
         let feeds = keyspace.feeds_mut()?;
         feeds.touched.clear();
-        feeds.awaits_entry = shortcut == Some(Shortcut::Append) && !it.has_lent_key;
-        Some(it)
+        feeds.awaits_entry = shortcut == Some(Shortcut::Append) && !recording.has_lent_key;
+        Some(recording)
     }
 
-    fn add_key(&mut self, keyspace: &mut Keyspace, key: (usize, u8, &'a [u8])) {
-        let (arg_index, database, name) = key;
+    /// Notes a key's state before the command, and records the removal of its expired parts.
+    fn add_key(&mut self, keyspace: &mut Keyspace, arg_index: usize, database: u8, name: &'a [u8]) {
         let at = keyspace.table(slot_of(name), database);
         if keyspace.feeds().is_some_and(|feeds| !feeds.owns(at, name)) {
             self.has_lent_key = true;
             return;
         }
-        if !keyspace.feeds_mut().is_some_and(|it| it.has_readers() || it.follows(at, name)) {
+        // Without readers, only the keys of a move matter.
+        if !keyspace.feeds_mut().is_some_and(|feeds| feeds.has_readers() || feeds.follows(at, name))
+        {
             return;
         }
         let found = keyspace.find(at, name, self.now_ms);
@@ -109,18 +129,25 @@ impl<'a> Recording<'a> {
             self.spec.effect,
             Effect::Fields | Effect::Ranks | Effect::Stream | Effect::Append | Effect::Producers
         );
-        let old =
-            found.filter(|it| compares && self.shortcut.is_none() && it.value.kind().is_some());
-        let old = old.map(|it| Owned::of(it.value));
-        let old_len = found.map_or(0, |it| list_len(it.value));
+        let old = match found {
+            Some(entry) if compares && self.shortcut.is_none() && entry.value.kind().is_some() => {
+                Some(Owned::of(entry.value))
+            }
+            _ => None,
+        };
+        let old_len = found.map_or(0, |entry| list_len(entry.value));
         self.keys.push(NamedKey { arg_index, database, at, name, old, old_len });
+        // A plain `SET` replaces an expired value in the receiver too.
         if self.shortcut == Some(Shortcut::Set) {
             return;
         }
+        // At time 0 nothing has expired. Without the removal, an `RPUSH` would begin a list here,
+        // and extend the expired list in the receiver.
         if found.is_none() && keyspace.find(at, name, 0).is_some() {
             keyspace.feed_removal(at, name);
-        } else if found.and_then(|it| it.due_ms()).is_some_and(|due_ms| due_ms <= self.now_ms) {
-            keyspace.feed_expired_fields((at, name), self.now_ms, usize::MAX);
+        } else if found.and_then(|entry| entry.due_ms()).is_some_and(|due_ms| due_ms <= self.now_ms)
+        {
+            keyspace.feed_expired_fields(at, name, self.now_ms, usize::MAX);
         }
     }
 
@@ -139,6 +166,7 @@ impl<'a> Recording<'a> {
             // A list that is source and destination must never be empty, or its expiry is lost.
             self.keys.reverse();
         } else {
+            // A key that is named twice must get its effects once.
             self.keys.sort_by_key(|key| (key.database, key.name));
             self.keys.dedup_by_key(|key| (key.database, key.name));
         }
@@ -165,6 +193,7 @@ impl<'a> Recording<'a> {
         if named.all(|(_, name)| name == key.name)
             && key_in_other_database_at(self.args, self.level).is_none()
         {
+            // The command names only this key, so the receiver can run it, once.
             if key.arg_index == self.keys[0].arg_index {
                 feeds.replay(place, context, self.args.bytes());
             }
@@ -184,9 +213,11 @@ impl<'a> Recording<'a> {
 
     fn record_effects(&self, keyspace: &Keyspace, feeds: &mut Feeds, reply: &[u8]) {
         let has_failed = reply.starts_with(b"-");
+        // A write without keys is a flush or a swap of databases.
         if !self.spec.has_keys() && !has_failed {
             return feeds.push_args(Tag::Databases, self.args);
         }
+        // Nothing has changed, so the expired keys are still here, and their removal is taken back.
         if feeds.touched.is_empty() {
             return feeds.truncate(self.start);
         }
@@ -194,6 +225,7 @@ impl<'a> Recording<'a> {
             Some(Shortcut::Set) if !self.has_lent_key => {
                 return feeds.push_args(Tag::Command, self.args);
             }
+            // `XADD` has recorded itself, or the key is another shard's.
             Some(_) => return,
             None => {}
         }
@@ -203,6 +235,7 @@ impl<'a> Recording<'a> {
             }
             return;
         }
+        // With a lent key, the command itself would repeat the other shard's part too.
         if self.spec.effect == Effect::Command && !self.has_lent_key {
             // A failed command has at most purged what had expired.
             if !has_failed {
@@ -224,6 +257,7 @@ impl<'a> Recording<'a> {
         }
     }
 
+    /// Records the change of one key, without naming any other key.
     fn record_key(&self, effects: &mut KeyEffects<'_>, reply: &[u8]) {
         let key = effects.key;
         let Some(new) = effects.keyspace.find(key.at, key.name, self.now_ms) else {
@@ -247,6 +281,7 @@ impl<'a> Recording<'a> {
         }
     }
 
+    /// Records a pop or a move between lists as a plain push or pop.
     fn list_ends(&self, effects: &mut KeyEffects<'_>, len: usize, reply: &[u8]) {
         let event = match self.spec.events {
             Events::ByArguments(of) | Events::Transfer(of) => of(self.args, effects.key.arg_index),
@@ -267,7 +302,7 @@ impl<'a> Recording<'a> {
 
 impl ShardState {
     pub(super) fn functions_version(&self) -> u64 {
-        self.documents.as_ref().map_or(0, |it| it.version(DocumentKind::Functions))
+        self.documents.as_ref().map_or(0, |documents| documents.version(DocumentKind::Functions))
     }
 
     /// Records all function libraries, which replace the reader's.
@@ -306,6 +341,7 @@ impl KeyEffects<'_> {
         }
     }
 
+    /// Replaces the key with its whole new value.
     fn value(&mut self, new: Entry<'_>) {
         if let Value::String(text) = new.value {
             return match new.expires_at_ms.map(|at_ms| self.time(at_ms)) {
@@ -321,7 +357,8 @@ impl KeyEffects<'_> {
             self.stream([Value::Large(&groups), new.value]);
         } else {
             let NamedKey { database, name, .. } = *self.key;
-            new.value.adding_commands(name, &mut |it| self.feeds.push(Tag::Command, database, it));
+            new.value
+                .adding_commands(name, &mut |words| self.feeds.push(Tag::Command, database, words));
             for (at_ms, field) in expiries(new.value) {
                 self.field_expiry(&field, at_ms);
             }
@@ -331,7 +368,8 @@ impl KeyEffects<'_> {
 
     /// Only `RESTORE` keeps the pending entries that were deleted from a stream.
     fn restore(&mut self, stream: Value<'_>) {
-        let (keyspace, mut payload) = (self.keyspace, Vec::new());
+        let keyspace = self.keyspace;
+        let mut payload = Vec::new();
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(keyspace.ahead_ms);
         let mut serializer =
             Serializer::unlimited(Server::Redis7, keyspace.hasher(), self.now_ms, &wall_ms);
@@ -363,7 +401,7 @@ impl KeyEffects<'_> {
 
     /// Treats every argument as a field. An option or a value names no field that differs.
     fn fields(&mut self, values: [Value<'_>; 2], args: Args<'_>) {
-        let hashes = values.map(|it| Hash::of(self.keyspace.hasher(), it, self.now_ms));
+        let hashes = values.map(|value| Hash::of(self.keyspace.hasher(), value, self.now_ms));
         for field in args.iter().skip(2) {
             match hashes.map(|hash| Some((hash?.get(field)?[1], hash?.expires_at_ms(field)))) {
                 [old, new] if old == new => {}
@@ -371,18 +409,21 @@ impl KeyEffects<'_> {
                 [_, Some((value, expiry))] => {
                     // A replica of Redis 8 ignores a field that has expired by its own clock.
                     self.push(b"HSET", &[field, value.text(&mut [0; 20])]);
-                    expiry.inspect(|at_ms| self.field_expiry(field, *at_ms));
+                    if let Some(at_ms) = expiry {
+                        self.field_expiry(field, at_ms);
+                    }
                 }
             }
         }
     }
 
-    /// Finds the first rank whose member has changed, by bisection.
+    /// Records the removal of adjacent members of a sorted set. Bisection finds the first one.
     fn ranks(&mut self, values: [Value<'_>; 2]) {
-        let sets = values.map(|it| SortedSet::of(self.keyspace.hasher(), it));
+        let sets = values.map(|value| SortedSet::of(self.keyspace.hasher(), value));
         let [Some(old), Some(new)] = sets else { return };
         let Some(further) = old.len().checked_sub(new.len() + 1) else { return };
-        let (mut first, mut end) = (0, new.len());
+        let mut first = 0;
+        let mut end = new.len();
         while first < end {
             let middle = usize::midpoint(first, end);
             if old.entries(middle).next() == new.entries(middle).next() {
@@ -421,6 +462,11 @@ fn list_len(value: Value<'_>) -> usize {
 }
 
 fn shortcut_of(spec: &Spec, args: Args<'_>) -> Option<Shortcut> {
-    let is_append = || spec.effect == Effect::Append && trims_oldest_only(args);
-    args.plain_set().map(|_| Shortcut::Set).or_else(|| is_append().then_some(Shortcut::Append))
+    if args.plain_set().is_some() {
+        Some(Shortcut::Set)
+    } else if spec.effect == Effect::Append && trims_oldest_only(args) {
+        Some(Shortcut::Append)
+    } else {
+        None
+    }
 }

@@ -57,7 +57,7 @@ impl Keyspace {
 
     /// Removes the next expired fields of a hash.
     pub(crate) fn purge_fields(&mut self, at: TableId, key: &[u8], now_ms: u64) {
-        self.feed_expired_fields((at, key), now_ms, FIELDS_PER_PURGE);
+        self.feed_expired_fields(at, key, now_ms, FIELDS_PER_PURGE);
         self.with_feeds(|_, feeds| feeds.replay((at, key), [now_ms, 0, 0, 0], b""));
         _ = self.edit(at, key, now_ms, |hash: &mut HashEdit| hash.purge(now_ms, FIELDS_PER_PURGE));
     }

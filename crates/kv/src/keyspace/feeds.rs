@@ -1,8 +1,18 @@
-//! Collects a replica's effects for its open [feeds](crate::feed) (P30) and its backlog (P38).
+//! Collects a replica's *effects*: the plain commands that repeat its writes on another server.
 //!
-//! Every replica records the same bytes, so a feed outlives its leader. Feeds are not replicated
-//! state, though: no snapshot has them, and no logged reply depends on them. Only a feed of feature
-//! level 2 keeps effects of its own.
+//! While an entry is applied, its effects gather in a buffer, in atomic *units*. They go to:
+//!
+//! | consumer | has | in snapshots |
+//! |---|---|---|
+//! | the [`backlog`] (P38) | the effects that some reader of changes still needs | yes |
+//! | a [feed](crate::feed) (P30) | a [`frozen`] copy of the keys; at level 2, later effects | no |
+//! | a move (P14) | the changes of the [`outgoing`] keys | no |
+//!
+//! # Invariants
+//! - Every replica records the same bytes, so a feed outlives its leader.
+//! - No logged reply depends on a feed, so a replica may lack or drop one on its own.
+//! - A read of effects that a replica lacks fails, and never skips them.
+//! - Without a consumer, [`Feeds`] does not exist, and writes record nothing.
 
 mod backlog;
 mod frozen;
@@ -27,7 +37,7 @@ use crate::values::hash::each_expiry;
 pub(crate) use self::backlog::Backlog;
 pub(crate) use self::frozen::CopyError;
 
-/// A node that dies leaves its feeds open. After this silence, they make room for a new feed.
+/// A node that dies leaves its feeds open. After this silence, a new feed may replace them.
 const SILENCE_MS: u64 = 3_000;
 /// A [`Tag::End`] with its one empty word.
 const END: [u8; 13] = [Tag::End as u8, 8, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0];
@@ -92,14 +102,14 @@ impl Feeds {
         database: u8,
         words: impl Iterator<Item = &'a [u8]>,
     ) {
-        if self.has_room() {
+        if self.is_within_limits() {
             push_words(tag, database, words, &mut self.items);
         }
     }
 
     /// Like `push`, for an encoded command.
     pub(crate) fn push_args(&mut self, tag: Tag, args: Args<'_>) {
-        if self.has_room() {
+        if self.is_within_limits() {
             push_args(tag, args, &mut self.items);
         }
     }
@@ -111,12 +121,14 @@ impl Feeds {
 
     /// Gives each command a unit of its own, with those joined to it, if there is a backlog.
     pub(super) fn before_command(&mut self, is_joined_to_next: bool) {
-        if !std::mem::replace(&mut self.is_joined, is_joined_to_next) && self.backlog.is_some() {
+        let is_joined_to_previous = std::mem::replace(&mut self.is_joined, is_joined_to_next);
+        if !is_joined_to_previous && self.backlog.is_some() {
             self.end_unit();
         }
     }
 
     fn end_unit(&mut self) {
+        // The items for a move are no effects, and no reader may get them.
         if self.outgoing.is_some() {
             let unit = self.items.split_off(self.unit_start);
             let others = self.outgoing_mut().map(|outgoing| outgoing.take_replays(&unit));
@@ -124,6 +136,7 @@ impl Feeds {
         }
         self.touched.clear();
         match self.ending.take() {
+            // The merge of the shards needs each step of a transaction, even one without effects.
             Some((tag, words)) => push_args(tag, words.as_args(), &mut self.items),
             None if self.items.len() == self.unit_start => {}
             None => self.items.extend_from_slice(&END),
@@ -133,8 +146,12 @@ impl Feeds {
 
     fn end_entry(&mut self, index: u64) {
         self.end_unit();
-        self.open.values_mut().for_each(|feed| feed.append(index, &self.items));
-        self.backlog.iter_mut().for_each(|backlog| backlog.append(index, &self.items));
+        for feed in self.open.values_mut() {
+            feed.append(index, &self.items);
+        }
+        if let Some(backlog) = &mut self.backlog {
+            backlog.append(index, &self.items);
+        }
         self.items.clear();
         self.items.shrink_to(KEPT_BYTES);
         self.unit_start = 0;
@@ -177,12 +194,16 @@ impl Feeds {
         self.backlog.is_some() || !self.open.is_empty()
     }
 
-    /// An entry above all limits will end the feeds, and empty the backlog.
-    fn has_room(&self) -> bool {
+    /// Whether some consumer can still take the running entry. An entry above all limits will end
+    /// the feeds and empty the backlog, so its further items would only waste memory.
+    fn is_within_limits(&self) -> bool {
         let len = self.items.len();
-        self.backlog.as_ref().is_some_and(|it| len <= BACKLOG_BYTES_MAX + it.skipped)
+        self.backlog.as_ref().is_some_and(|backlog| len <= BACKLOG_BYTES_MAX + backlog.skipped)
             || self.outgoing.is_some()
-            || self.open.values().any(|it| len.saturating_sub(it.skipped) as u64 <= it.bytes_max)
+            || self
+                .open
+                .values()
+                .any(|feed| len.saturating_sub(feed.skipped) as u64 <= feed.bytes_max)
     }
 }
 
@@ -210,11 +231,14 @@ impl Keyspace {
         self.end_unit();
         self.close_feed(lease.id);
         if self.feeds().is_some_and(|feeds| feeds.open.len() >= FEEDS_MAX) {
+            // A feed was last renewed `LEASE_MS` before its end.
             self.close_feeds(|_, feed| feed.ends_at_ms + SILENCE_MS <= lease.now_ms + LEASE_MS);
         }
         let copy = FrozenKeys::new(self, lease.owned, clock_ms);
         if let Some(feed) = self.renew(lease) {
-            (feed.copy, feed.first) = (Some(copy), 0);
+            feed.copy = Some(copy);
+            // This replica has the feed from its start, so no effect is missing.
+            feed.first = 0;
         }
     }
 
@@ -237,7 +261,7 @@ impl Keyspace {
     /// Drops about so many bytes of the backlog, or else the feed that takes more than the backlog.
     pub(crate) fn drop_longest_feed(&mut self, bytes: usize) {
         let most = self.feeds().and_then(|feeds| feeds.open.values().map(Feed::memory).max());
-        match self.backlog_mut().filter(|it| Some(it.bytes() as u64) > most) {
+        match self.backlog_mut().filter(|backlog| Some(backlog.bytes() as u64) > most) {
             Some(backlog) => backlog.shrink_to(backlog.bytes().saturating_sub(bytes)),
             None => self.close_feeds(|_, feed| Some(feed.memory()) == most),
         }
@@ -249,10 +273,13 @@ impl Keyspace {
         let Some(feed) = self.renew(lease) else { return };
         feed.first = feed.first.max(index);
         let read = feed.effects.partition_point(|(at, _)| *at < feed.first);
-        feed.bytes -= feed.effects.drain(..read).map(|(_, it)| it.len() as u64).sum::<u64>();
+        feed.bytes -= feed.effects.drain(..read).map(|(_, units)| units.len() as u64).sum::<u64>();
         if let Some(mut copy) = feed.copy.take() {
             copy.release_before(copied, &mut self.free_queue);
-            if let Some(feed) = self.renew(lease).filter(|_| copied != Cursor::END) {
+            // A copy that is read to its end need not save old values any more.
+            if let Some(feed) = self.renew(lease)
+                && copied != Cursor::END
+            {
                 feed.copy = Some(copy);
             }
         }
@@ -275,7 +302,9 @@ impl Keyspace {
 
     /// Ends the running unit, and begins the next one.
     pub(crate) fn end_unit(&mut self) {
-        self.feeds_mut().into_iter().for_each(Feeds::end_unit);
+        if let Some(feeds) = self.feeds_mut() {
+            feeds.end_unit();
+        }
     }
 
     /// Ends the running unit, and adds a unit of one item.
@@ -305,7 +334,8 @@ impl Keyspace {
     /// Records the removal of up to `at_most` fields of a hash that have expired at `now_ms`.
     pub(crate) fn feed_expired_fields(
         &mut self,
-        (at, key): (TableId, &[u8]),
+        at: TableId,
+        key: &[u8],
         now_ms: u64,
         mut at_most: usize,
     ) {
@@ -325,7 +355,9 @@ impl Keyspace {
 
     /// Lets `record` read the keys while it adds effects. Does nothing without a feed.
     pub(crate) fn with_feeds(&mut self, record: impl FnOnce(&Self, &mut Feeds)) {
-        if let Some(mut feeds) = self.observers.as_mut().and_then(|it| it.feeds.take()) {
+        if let Some(mut feeds) =
+            self.observers.as_mut().and_then(|observers| observers.feeds.take())
+        {
             record(self, &mut feeds);
             self.observers.get_or_insert_default().feeds = Some(feeds);
         }
@@ -339,10 +371,15 @@ impl Keyspace {
 
     /// An encoded page of effects; `None` if this replica lacks some of them.
     pub(crate) fn effects_page(&self, id: &[u8], from: Cursor, size: usize) -> Option<Vec<u8>> {
-        let feed = self.feeds()?.open.get(id).filter(|feed| feed.first <= from.part)?;
+        let feed = self.feeds()?.open.get(id)?;
+        // The reader would skip the missing effects without noticing.
+        if from.part < feed.first {
+            return None;
+        }
         let start = feed.effects.partition_point(|(index, _)| *index < from.part);
         let mut next = from.max(Cursor { part: self.index + 1, ..Cursor::default() });
-        let (mut bytes, mut offset) = (Vec::new(), from.offset as usize);
+        let mut bytes = Vec::new();
+        let mut offset = from.offset as usize;
         for (index, effects) in feed.effects.range(start..) {
             let end = effects.len().min(offset + size - bytes.len());
             bytes.extend_from_slice(effects.get(std::mem::take(&mut offset)..end)?);
@@ -368,23 +405,27 @@ impl Keyspace {
 
     /// Finds or adds a feed, and extends its lease; `None` if there are too many.
     fn renew(&mut self, Lease { id, bytes_max, now_ms, owned }: Lease<'_>) -> Option<&mut Feed> {
-        let (first, feeds) = (self.index + 1, self.feeds_of(owned));
+        // A replica that joins a feed late has its effects only from the next entry on.
+        let first = self.index + 1;
+        let feeds = self.feeds_of(owned);
         if feeds.open.len() >= FEEDS_MAX && !feeds.open.contains_key(id) {
             return None;
         }
-        let (effects, skipped) = (VecDeque::new(), feeds.unit_start);
+        let effects = VecDeque::new();
+        let skipped = feeds.unit_start;
         let new = Feed { copy: None, effects, bytes: 0, first, skipped, bytes_max, ends_at_ms: 0 };
         let feed = feeds.open.entry(id.to_vec()).or_insert(new);
         feed.ends_at_ms = now_ms + LEASE_MS;
         Some(feed)
     }
 
+    /// Ends the chosen feeds, and the recording once no consumer is left.
     fn close_feeds(&mut self, is_over: impl Fn(&[u8], &Feed) -> bool) {
         let Some(observers) = &mut self.observers else { return };
         let Some(feeds) = &mut observers.feeds else { return };
         feeds.open.retain(|id, feed| {
             let is_over = is_over(id, feed);
-            if let Some(mut copy) = feed.copy.take_if(|_| is_over) {
+            if is_over && let Some(mut copy) = feed.copy.take() {
                 copy.release_before(Cursor::END, &mut self.free_queue);
             }
             !is_over

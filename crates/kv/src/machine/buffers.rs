@@ -31,7 +31,8 @@ impl Machine {
     /// this replica has not applied the entry `end` yet, or has dropped the effects.
     pub fn read_backlog(
         &self,
-        (from, end): (Cursor, u64),
+        from: Cursor,
+        end: u64,
         size: usize,
         take: &mut dyn FnMut(&[u8]),
     ) -> Option<Cursor> {

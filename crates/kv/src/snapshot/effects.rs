@@ -65,7 +65,7 @@ impl EffectFilter {
     /// The snapshot's last entry with effects; `None` without a backlog.
     pub fn last_effect(&self) -> Option<u64> {
         let mut backlog = None;
-        Backlog::restore(&mut backlog, &self.head)?;
+        Backlog::restore(&mut backlog, &self.head).ok()?;
         Some(backlog?.span().last)
     }
 }

@@ -107,7 +107,7 @@ mod tests {
             let [with, without] = [misplace, "EXISTS a"].map(|line| {
                 let (machine, _) = run(OLD_LEVEL, &[create, line, "FLOTILLA feed_open id 999"]);
                 let keyspace = &machine.state.keyspace;
-                let page = keyspace.copy_page(b"id", Cursor::default(), (999, Server::Redis8), 9);
+                let page = keyspace.copy_page(b"id", Cursor::default(), 999, Server::Redis8, 9);
                 page.expect("the feed is open")
             });
             assert_eq!(with, without);

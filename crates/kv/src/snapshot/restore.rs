@@ -168,10 +168,7 @@ impl StateBuilder {
                 slots.for_each(|slot| self.machine.ownership.owned.insert(slot));
             }
             Piece::Moves(body) => self.machine.restore_moves(body)?,
-            Piece::Backlog(body) => {
-                let restored = Backlog::restore(&mut self.backlog, body);
-                restored.ok_or(Malformed::new("snapshot: backlog"))?;
-            }
+            Piece::Backlog(body) => Backlog::restore(&mut self.backlog, body)?,
             Piece::Databases(databases) => {
                 let order = self.machine.state.keyspace.restore_databases(databases);
                 order.ok_or(Malformed::new("snapshot: databases"))?;

@@ -338,7 +338,7 @@ impl Clients {
             }
             ReplyTo::Feed { replica, request } => {
                 let reply = ShardReply::parse(shard, reply);
-                self.redis_replicas.on_reply(&mut self.connections, (replica, request), reply);
+                self.redis_replicas.on_reply(&mut self.connections, replica, request, reply);
             }
             ReplyTo::Ticker => {
                 let reply = ShardReply::parse(shard, reply);

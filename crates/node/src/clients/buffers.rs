@@ -53,7 +53,7 @@ impl Clients {
     fn forget_departed_readers(&mut self, cx: &Context, shards: &Shards) {
         let Some(meta) = shards.replicas.get(META).and_then(Replica::machine) else { return };
         for reader in meta.readers().iter().flat_map(|it| it.departed(meta.clock_ms())) {
-            let loss = changes::lose([&reader.mark; 2].map(String::as_str), reader.position.tick);
+            let loss = changes::lose(&reader.mark, &reader.mark, reader.position.tick);
             self.requests.tell(cx, META, loss);
         }
     }

@@ -35,8 +35,9 @@ impl Clients {
         } else if client.pending() > 0 {
             return Start::Wait(Wait::Replies);
         } else {
-            let terms = (verb == ReplicaVerb::PartialSync, self.settings.replica_bytes_max());
-            match self.redis_replicas.begin(cx, client, terms, shards.readers()) {
+            let uses_psync = verb == ReplicaVerb::PartialSync;
+            let bytes_max = self.settings.replica_bytes_max();
+            match self.redis_replicas.begin(cx, client, uses_psync, bytes_max, shards.readers()) {
                 Ok(requests) => requests,
                 Err(text) => {
                     client.reply_error(text);
@@ -71,7 +72,7 @@ impl Clients {
             let Self { requests, connections, .. } = self;
             let none = flotilla_kv::Documents::default();
             let current = self.documents.is_current().then(|| documents(shards).unwrap_or(&none));
-            let failed = self.redis_replicas.advance(cx, requests, connections, (shards, current));
+            let failed = self.redis_replicas.advance(cx, requests, connections, shards, current);
             self.close_all(cx, shards, failed, Closing::Abort("its replication has ended"));
         }
     }

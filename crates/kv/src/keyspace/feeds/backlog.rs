@@ -1,5 +1,8 @@
 //! A shard's backlog: the effects that some reader of [changes](crate::changes) has yet to get.
 //!
+//! As Redis's replication backlog does, it lets a reader resume. Every replica records the same
+//! bytes, so a cursor is valid on all of them. Full blocks never change, and snapshots share them.
+//!
 //! Snapshots have the backlog. The state hash has only its readers, since a replica that is short
 //! of memory drops old effects on its own.
 //!
@@ -10,7 +13,7 @@ use std::sync::Arc;
 
 use flotilla_shard::sharding::{from_json, to_json};
 
-use crate::args::ArgsBuf;
+use crate::args::{ArgsBuf, Malformed};
 use crate::changes::{NUMBERS_ITEM_BYTES, Readers, Span, numbers_in, numbers_item};
 use crate::feed::{Cursor, Page, Tag, take_item};
 use crate::keyspace::Keyspace;
@@ -29,9 +32,11 @@ pub(crate) struct Backlog {
     block_bytes: usize,
     /// The block that is not full yet.
     tail: Vec<u8>,
+    /// No effect is missing from this entry on.
     first: u64,
+    /// The last entry with effects, even if they were dropped.
     last: u64,
-    /// The entry of the last mark.
+    /// The last entry in which a reader has begun, or a move has brought keys.
     opened: u64,
     /// The bytes that the running entry had recorded before the backlog began.
     pub(super) skipped: usize,
@@ -40,6 +45,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
+    /// Adds the effects of an entry.
     pub(super) fn append(&mut self, index: u64, units: &[u8]) {
         let units = &units[std::mem::take(&mut self.skipped)..];
         if units.is_empty() {
@@ -57,6 +63,7 @@ impl Backlog {
             self.block_bytes += self.tail.len();
             self.blocks.push_back((index, self.tail[..].into()));
             self.tail.clear();
+            // The buffer keeps space for a block and its last entry, but not for a huge entry.
             self.tail.shrink_to(2 * BLOCK_BYTES);
             self.shrink_to(BACKLOG_BYTES_MAX);
         }
@@ -69,6 +76,7 @@ impl Backlog {
         }
     }
 
+    /// Gives up the effects before the entry `first`. Memory is freed in whole blocks.
     fn trim(&mut self, first: u64) {
         self.first = self.first.max(first);
         while let Some((_, block)) = self.blocks.pop_front_if(|(last, _)| *last < first) {
@@ -121,6 +129,7 @@ impl Backlog {
                 return Some(Cursor::in_entry(index, end as u64));
             }
         }
+        // The reader may come from a replica that is ahead, and its cursor must not move back.
         Some(from.max(Cursor::in_entry(self.last + 1, 0)))
     }
 
@@ -133,28 +142,33 @@ impl Backlog {
     }
 
     /// Restores the next of [`Backlog::bodies`].
-    pub(crate) fn restore(backlog: &mut Option<Self>, body: &[u8]) -> Option<()> {
+    pub(crate) fn restore(backlog: &mut Option<Self>, body: &[u8]) -> Result<(), Malformed> {
         let Some(Self { blocks, block_bytes, tail, .. }) = backlog else {
-            let (first, last, opened, readers) = from_json(body)?;
+            let (first, last, opened, readers) =
+                from_json(body).ok_or(Malformed::new("snapshot: backlog"))?;
             *backlog = Some(Self { first, last, opened, readers, ..Self::default() });
-            return Some(());
+            return Ok(());
         };
-        let (last, _) = entries_in(body).last()?;
+        let (last, _) = entries_in(body).last().ok_or(Malformed::new("snapshot: backlog"))?;
+        // Only the tail is shorter than a block.
         if body.len() < Limit::FeedAckBytes.of(BLOCK_BYTES, 1) {
             tail.extend_from_slice(body);
         } else {
             *block_bytes += body.len();
             blocks.push_back((last, body.into()));
         }
-        Some(())
+        Ok(())
     }
 }
 
 /// The entries of a block by their indexes.
 fn entries_in(mut block: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     std::iter::from_fn(move || {
-        let [index, length] = numbers_in(take_item(&mut { block })?.1)?;
-        Some((index, block.split_off(..NUMBERS_ITEM_BYTES.checked_add(length as usize)?)?))
+        let mut header = block;
+        let (_, words) = take_item(&mut header)?;
+        let [index, length] = numbers_in(words)?;
+        let entry_bytes = NUMBERS_ITEM_BYTES.checked_add(length as usize)?;
+        Some((index, block.split_off(..entry_bytes)?))
     })
 }
 
@@ -167,7 +181,9 @@ impl Keyspace {
         epoch: u64,
     ) -> &mut Backlog {
         self.end_unit();
-        let (index, feeds) = (self.index, self.feeds_of(owned));
+        let index = self.index;
+        let feeds = self.feeds_of(owned);
+        // Only some replicas may have recorded the start of this entry, for a feed or a move.
         let skipped = feeds.items.len();
         feeds.backlog.get_or_insert(Backlog { skipped, ..Backlog::default() }).opened = index;
         self.add_unit(Tag::Mark, ArgsBuf::from_slices(&[mark, epoch.to_string().as_bytes()]));
@@ -181,7 +197,9 @@ impl Keyspace {
 
     /// Frees the effects before an entry.
     pub(crate) fn trim_backlog(&mut self, first: u64) {
-        self.backlog_mut().into_iter().for_each(|backlog| backlog.trim(first));
+        if let Some(backlog) = self.backlog_mut() {
+            backlog.trim(first);
+        }
     }
 
     /// Ends the backlog, unless its last mark lies after the entry `index`.
@@ -190,6 +208,7 @@ impl Keyspace {
             // A reader that has begun since the ticker's poll still needs the backlog.
             feeds.backlog.take_if(|backlog| backlog.opened <= index);
         }
+        // This closes no feed, but ends the recording if nothing else needs it.
         self.close_feeds(|_, _| false);
     }
 

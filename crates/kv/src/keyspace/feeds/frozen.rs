@@ -3,6 +3,9 @@
 //! The snapshot view can't serve here: log compaction needs it, and its walk changes state. This
 //! copy is read by a cursor, in the order of table, hash and key, so a read can be repeated on any
 //! replica.
+//!
+//! Invariant: from the cursor `released` on, a key is either unchanged since the feed began, or
+//! `saved` has its state of that time.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -113,22 +116,30 @@ impl FrozenKeys {
         &self,
         keyspace: &Keyspace,
         start: Cursor,
-        (size, server): (usize, Server),
+        size: usize,
+        server: Server,
         elements_max: usize,
     ) -> Result<Run, CopyError> {
         let wall_ms = |at_ms: u64| at_ms.saturating_sub(self.ahead_ms);
         let mut serializer = Serializer::unlimited(server, &keyspace.hasher, self.now_ms, &wall_ms);
         serializer.has_latest_streams = false;
         serializer.guards_lengths = server == Server::Redis8;
-        let (mut items, mut file, mut body) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut heads, mut next, mut last) = (KeyHeads::default(), start, None);
+        let mut items = Vec::new();
+        let mut file = Vec::new();
+        let mut body = Vec::new();
+        let mut heads = KeyHeads::default();
+        let mut next = start;
+        let mut last = None;
         'walk: while let Some(at) = self.next_table(keyspace, &mut next) {
-            let (part, database) = (next.part, self.databases[usize::from(at.database())]);
+            let part = next.part;
+            let database = self.databases[usize::from(at.database())];
             for (hash, key, entry) in self.next_keys(keyspace, at, &mut next) {
+                // A cursor can't point between two keys with the same hash.
                 if last.replace((part, hash)) != Some((part, hash)) && file.len() >= size {
                     next = Cursor { part, hash, offset: 0 };
                     break 'walk;
                 }
+                // Such a value would stall the event loop, so the read must run as a job.
                 if matches!(entry.value, Value::Large(large) if large.len() > elements_max) {
                     return Err(CopyError::Heavy);
                 }
@@ -172,7 +183,8 @@ impl FrozenKeys {
     ) -> Vec<(u64, &'a [u8], Entry<'a>)> {
         let Cursor { part, hash: from, .. } = *cursor;
         let (live, end) = keyspace.slots.get(at).map(|table| table.sub_table(from)).unzip();
-        let next = end.and_then(|end| end.checked_add(1)).map_or((part + 1, 0), |it| (part, it));
+        let next =
+            end.and_then(|end| end.checked_add(1)).map_or((part + 1, 0), |hash| (part, hash));
         (cursor.part, cursor.hash) = next;
         let saved = self.saved.range((part, from, Vec::new())..(next.0, next.1, Vec::new()));
         let saved = saved.map(|((_, hash, key), saved)| {
@@ -192,12 +204,14 @@ impl FrozenKeys {
         keys.dedup_by_key(|&mut (_, key, _)| key);
         // A key that an old entry has misplaced could come twice, and Redis rejects such a file.
         keys.retain(|(_, key, _)| slot_of(key) == at.slot() && self.owned.has_key(at.slot(), key));
-        let exists = |it: &Entry<'_>| {
-            it.expires_at_ms.is_none_or(|at_ms| at_ms > self.now_ms)
-                && Hash::of(&keyspace.hasher, it.value, self.now_ms).is_none_or(|it| it.len() > 0)
+        // A hash whose fields have all expired does not exist either.
+        let exists = |entry: &Entry<'_>| {
+            entry.expires_at_ms.is_none_or(|at_ms| at_ms > self.now_ms)
+                && Hash::of(&keyspace.hasher, entry.value, self.now_ms)
+                    .is_none_or(|hash| hash.len() > 0)
         };
         keys.into_iter()
-            .filter_map(|(hash, key, it)| Some((hash, key, it.filter(exists)?)))
+            .filter_map(|(hash, key, entry)| Some((hash, key, entry.filter(exists)?)))
             .collect()
     }
 }
@@ -216,17 +230,22 @@ impl Keyspace {
         &self,
         id: &[u8],
         from: Cursor,
-        (size, server): (usize, Server),
+        size: usize,
+        server: Server,
         elements_max: usize,
     ) -> Result<Vec<u8>, CopyError> {
         let copy = self.feeds().and_then(|feeds| feeds.open.get(id)?.copy.as_ref());
-        let copy = copy.filter(|copy| copy.released <= from).ok_or(CopyError::Lost)?;
+        let copy = copy.ok_or(CopyError::Lost)?;
+        // The old values are freed there, so the page would show later writes.
+        if from < copy.released {
+            return Err(CopyError::Lost);
+        }
         let mut last_run = copy.last_run.lock().unwrap_or_else(PoisonError::into_inner);
         let start = Cursor { offset: 0, ..from };
         let run = match last_run.take().filter(|run| run.start == start) {
             Some(run) => run,
             // A run ends a little above its size, and most runs fit into one page.
-            None => copy.run(self, start, (size.div_ceil(2), server), elements_max)?,
+            None => copy.run(self, start, size.div_ceil(2), server, elements_max)?,
         };
         let run = last_run.insert(run);
         let rest = run.items.get(from.offset as usize..).ok_or(CopyError::Lost)?;

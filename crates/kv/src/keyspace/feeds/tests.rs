@@ -163,7 +163,7 @@ fn only_the_expired_fields_that_are_removed_are_recorded() {
         let keyspace = &mut state.keyspace;
         keyspace.open_feed(lease(b"a", 100), 100);
         let table = keyspace.table(flotilla_shard::slot_of(b"h"), 0);
-        keyspace.feed_expired_fields((table, b"h"), now_ms, at_most);
+        keyspace.feed_expired_fields(table, b"h", now_ms, at_most);
         let items = &keyspace.feeds().expect("a feed is open").items;
         assert_eq!(items.windows(4).filter(|word| word == b"HDEL").count(), recorded);
     }

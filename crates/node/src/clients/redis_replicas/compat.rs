@@ -12,11 +12,12 @@ use flotilla_resp::encode_command;
 use flotilla_shard::ShardId;
 
 use super::TransferIo;
-use super::merge::Merge;
-use super::output::Output;
+use super::merge::{Merge, ReaderStart};
+use super::output::{Output, Step};
 use super::pager::Pager;
 use crate::context::Context;
 
+/// The default of Redis's `repl-ping-replica-period`.
 const PING_EVERY_MICROS: u64 = 10_000_000;
 
 /// The state of such a stream.
@@ -37,7 +38,7 @@ impl FeedStream {
         let shards = cx.data_shards.iter().copied();
         let place = |shard| (shard, Place { has_begun: true, ..Place::default() });
         Self {
-            merge: Merge::new(Default::default(), shards.clone().map(place)),
+            merge: Merge::new(ReaderStart::default(), shards.clone().map(place)),
             pagers: shards.map(|shard| (shard, Pager::new(Cursor::default()))).collect(),
             map_epoch: cx.map_epoch(),
             functions: 0,
@@ -55,21 +56,20 @@ impl FeedStream {
     pub(super) fn on_page(&mut self, shard: ShardId, page: Option<Page<'_>>, page_bytes: u64) {
         if let Some(pager) = self.pagers.get_mut(&shard) {
             pager.on_reply(page, page_bytes);
-            page.inspect(|page| self.merge.push(shard, page.bytes));
+            if let Some(page) = page {
+                self.merge.push(shard, page.bytes);
+            }
             self.merge.admit(shard, u64::MAX);
         }
     }
 
-    /// Returns all that has arrived, and whether no shard is stuck.
-    pub(super) fn step(
-        &mut self,
-        server: Server,
-        documents: &Documents,
-        now: Time,
-    ) -> (Output, bool) {
+    /// Returns all that has arrived.
+    pub(super) fn step(&mut self, server: Server, documents: &Documents, now: Time) -> Step {
         let mut out = Output::new(Some(server));
         let functions = documents.version(DocumentKind::Functions);
-        if std::mem::replace(&mut self.functions, functions) != functions {
+        // Shard 0 has no feed, so the functions come from this node's replica.
+        if self.functions != functions {
+            self.functions = functions;
             encode_command(&[b"MULTI"], &mut out.bytes);
             encode_command(&[b"FUNCTION", b"FLUSH"], &mut out.bytes);
             for code in library_codes(documents) {
@@ -83,12 +83,15 @@ impl FeedStream {
             encode_command(&[b"PING"], &mut out.bytes);
         }
         self.offset += out.bytes.len() as u64;
-        (out, has_advanced)
+        Step { out, has_advanced }
     }
 
     /// Sends the reads that are due, and returns the time of the next one.
     pub(super) fn request_pages(&mut self, io: &mut TransferIo<'_>, feed: &FeedRequests) -> Time {
-        let read = |(shard, it): (&ShardId, &mut Pager)| it.read(io, *shard, |at| feed.effects(at));
-        self.pagers.iter_mut().map(read).min().unwrap_or(Time::NEVER)
+        let mut due_at = Time::NEVER;
+        for (shard, pager) in &mut self.pagers {
+            due_at = due_at.min(pager.read(io, *shard, |at| feed.effects(at)));
+        }
+        due_at
     }
 }

@@ -1,7 +1,11 @@
-//! The RDB file for a Redis replica: the frozen copies of the shards in turn.
+//! The RDB file of a Redis replica's full resynchronization (P30).
 //!
-//! A replica that takes no end marker needs the file's size first. A frozen copy never changes, so
-//! the node then reads it twice.
+//! One transaction has opened a *feed* in every data shard: a copy-on-write view of the shard's
+//! keys. So the file shows one moment, although the node reads the shards in turn. A shard ends a
+//! feed that the node does not acknowledge.
+//!
+//! A replica without `capa eof` needs the file's size first. A feed's keys never change, so the
+//! node then reads them twice, and never holds the whole file.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +23,11 @@ use super::pager::Pager;
 use crate::context::Context;
 use crate::requests::Requests;
 
-/// A feed is acknowledged this often, microseconds, and after this many bytes.
+/// A feed is acknowledged this often, and after this many bytes.
 const ACK_EVERY_MICROS: u64 = 1_000_000;
 const ACK_BYTES: u64 = 4 << 20;
+/// A shard ends a feed at its byte limit, so the node acknowledges several times within that limit.
+const ACKS_PER_LIMIT: u64 = 4;
 const IN_MEMORY: &str = "a vector takes all bytes";
 /// Redis 8.0 to 8.6 refuse a file of this version, which is that of Redis 8.8.
 const VERSION_OF_8_8: u16 = 14;
@@ -32,6 +38,7 @@ const SIZE_CHANGED: &str = "the functions have changed during the copy";
 /// The open feeds of one replica.
 #[derive(Debug)]
 pub(super) struct RdbCopy {
+    /// The start of each pass; [`Cursor::END`] for a file with only the functions.
     from: Cursor,
     pagers: BTreeMap<ShardId, Pager>,
     /// Set from the start of the file to its end.
@@ -58,6 +65,7 @@ pub(super) enum Progress {
 /// The way in which the replica learns of the file's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Framing {
+    /// The file stands between two copies of a random word, as in Redis's diskless replication.
     Marker,
     /// The first pass has counted these bytes.
     Counting(u64),
@@ -94,7 +102,9 @@ impl RdbCopy {
     pub(super) fn on_page(&mut self, shard: ShardId, page: Option<Page<'_>>) {
         if let Some(pager) = self.pagers.get_mut(&shard) {
             pager.on_reply(page, 0);
-            page.inspect(|page| self.unread.extend_from_slice(page.bytes));
+            if let Some(page) = page {
+                self.unread.extend_from_slice(page.bytes);
+            }
         }
     }
 
@@ -114,6 +124,8 @@ impl RdbCopy {
             library_codes(documents).for_each(|code| file.functions(code));
         }
         let is_copied = self.encode(feed.server, &mut out);
+        // The version stands at the file's start, before any value is known. So this copy fails,
+        // and the node remembers the version for the replica's next attempt.
         if feed.server == Server::Redis8 && (self.needs_8_8 || is_copied) {
             *io.needs_redis_8_8 = self.needs_8_8;
         }
@@ -132,7 +144,8 @@ impl RdbCopy {
                 }
             }
             Framing::Counting(size) => {
-                (*size, out) = (*size + len, Output::default());
+                *size += len;
+                out = Output::default();
                 if is_copied {
                     out.bytes = format!("${size}\r\n").into_bytes();
                     self.framing = Framing::Sized(*size);
@@ -142,8 +155,11 @@ impl RdbCopy {
             }
             Framing::Sized(left) => {
                 // With a wrong size, the replica would mix up the file and the stream.
-                let rest = left.checked_sub(len).filter(|rest| (*rest == 0) == is_copied);
-                *left = rest.ok_or(SIZE_CHANGED)?;
+                let is_size_right = if is_copied { len == *left } else { len < *left };
+                if !is_size_right {
+                    return Err(SIZE_CHANGED);
+                }
+                *left -= len;
             }
         }
         Ok((out, if is_copied { Progress::Complete } else { progress }))
@@ -153,17 +169,19 @@ impl RdbCopy {
     #[expect(clippy::expect_used, reason = "only writing could fail, and the file is in memory")]
     fn encode(&mut self, server: Server, out: &mut Output) -> bool {
         let mut rest = &self.unread[..];
-        while let Some(((tag, words), file)) = take_item(&mut rest).zip(self.file.as_mut()) {
-            let is_disputed = words.get(1) == Some(Loss::Portability.description().as_bytes());
-            if tag == Tag::Loss && is_disputed && server == Server::Redis8 {
+        while let Some((tag, words)) = take_item(&mut rest)
+            && let Some(file) = &mut self.file
+        {
+            let is_unportable = words.get(1) == Some(Loss::Portability.description().as_bytes());
+            if tag == Tag::Loss && is_unportable && server == Server::Redis8 {
                 self.needs_8_8 = true;
-            } else if !out.is_loss(tag, words) && tag == Tag::File {
+            } else if !out.note_loss(tag, words) && tag == Tag::File {
                 out.bytes.append(file.encoded(words.name().unwrap_or_default()).expect(IN_MEMORY));
             }
         }
         self.unread = rest.to_vec();
         let is_copied = self.pagers.values().all(|pager| pager.cursor == Cursor::END);
-        if let Some(file) = self.file.take_if(|_| is_copied) {
+        if is_copied && let Some(file) = self.file.take() {
             out.bytes.extend(file.finish().expect(IN_MEMORY));
         }
         is_copied
@@ -182,9 +200,10 @@ impl RdbCopy {
         feed: &FeedRequests,
         effects_of: impl Fn(&ShardId) -> Cursor,
     ) {
-        let bytes_max = Limit::FeedAckBytes.of(ACK_BYTES, 1).min(feed.bytes_max / 4);
+        let bytes_max = Limit::FeedAckBytes.of(ACK_BYTES, 1).min(feed.bytes_max / ACKS_PER_LIMIT);
         if self.ack_at <= io.now() || self.unacknowledged > bytes_max {
-            (self.ack_at, self.unacknowledged) = (io.now() + ACK_EVERY_MICROS, 0);
+            self.ack_at = io.now() + ACK_EVERY_MICROS;
+            self.unacknowledged = 0;
             for (shard, pager) in &self.pagers {
                 // The second pass needs the whole copy again.
                 let copied = if self.is_counting() { self.from } else { pager.cursor };

@@ -1,14 +1,21 @@
-//! The options of `REPLCONF`, and the arguments of `PSYNC`.
+//! The handshake of a reader: the options of `REPLCONF`, and the arguments of `PSYNC`.
+//!
+//! [`Resume::after`] decides about a partial resynchronization. A reader may resume only in the
+//! stream that it has read, and only at or after the position that shard 0 has stored.
 
 use flotilla_kv::changes::{ArchiveState, Reader};
 use flotilla_kv::{Args, Server};
 
 use super::stream::progress_of;
 
+/// No valid word of a handshake is longer.
+const WORD_BYTES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 32;
 /// The names of an archive's files have ids of 13 digits.
 const ID_MAX: u64 = 9_000_000_000_000;
 const WRONG_NAME: &str = "ERR a reader's name has 1 to 32 letters, digits, '.', '_' or '-'";
+const NO_READER: &str = "NOREADER the cluster has no such reader of changes";
+const LOST: &str = "LOST the cluster no longer has the changes that follow";
 const NO_NUMBER: &str = "ERR value is not an integer or out of range";
 
 /// The facts that a replica has told about itself.
@@ -44,9 +51,17 @@ pub(super) struct Resume {
 impl Resume {
     /// Parses `PSYNC id next [change]`; `None` if the reader asks for a new start.
     pub(super) fn of(args: Args<'_>) -> Option<Self> {
-        let text = |at| String::from_utf8(args.get(at).filter(|it| it.len() <= 64)?.to_vec()).ok();
+        let text = |at| {
+            let word = args.get(at).filter(|word| word.len() <= WORD_BYTES_MAX)?;
+            String::from_utf8(word.to_vec()).ok()
+        };
+        let id = text(1)?;
+        if id == "?" {
+            return None;
+        }
+        // As in Redis, the reader names the first byte or tick that it lacks.
         let progress = text(2)?.parse::<u64>().ok().and_then(|next| next.checked_sub(1));
-        Some(Self { id: text(1).filter(|id| id != "?")?, progress, last_change: text(3) })
+        Some(Self { id, progress, last_change: text(3) })
     }
 
     /// The progress after which the stream continues, or the error for the reader.
@@ -55,14 +70,27 @@ impl Resume {
         handshake: &Handshake,
         reader: Option<&Reader>,
     ) -> Result<u64, &'static str> {
-        let reader = reader.filter(|it| it.server == handshake.server_number());
-        let reader = reader.ok_or("NOREADER the cluster has no such reader of changes")?;
+        let reader = reader.ok_or(NO_READER)?;
+        // Another format has other bytes, so the stored offset would be wrong.
+        if reader.server != handshake.server_number() {
+            return Err(NO_READER);
+        }
+        if reader.is_lost {
+            return Err(LOST);
+        }
+        // The name now belongs to a stream that began later, after a gap.
+        if handshake.is_native && self.id != "*" && self.id != reader.began.to_string() {
+            return Err(LOST);
+        }
         let stored = progress_of(handshake.redis(), &reader.position);
-        let has_all = self.last_change.is_some() && self.last_change == reader.position.last_change;
-        let after = self.progress.filter(|_| !has_all).unwrap_or(stored);
-        let is_same = !handshake.is_native || self.id == "*" || self.id == reader.began.to_string();
-        if reader.is_lost || !is_same || after < stored {
-            return Err("LOST the cluster no longer has the changes that follow");
+        // The ticks between the reader's last change and the stored position had nothing for it.
+        if self.last_change.is_some() && self.last_change == reader.position.last_change {
+            return Ok(stored);
+        }
+        let after = self.progress.unwrap_or(stored);
+        // The reader has lost changes that it had acknowledged, and the shards may have freed them.
+        if after < stored {
+            return Err(LOST);
         }
         Ok(after)
     }
@@ -90,6 +118,29 @@ pub(super) struct Ack {
     pub(super) archive: Option<ArchiveState>,
 }
 
+impl Ack {
+    /// Parses the options of `REPLCONF ACK`. The command has no reply, so wrong values are ignored.
+    fn parse(pairs: &[[String; 2]]) -> Self {
+        let value_of =
+            |name: &str| pairs.iter().find(|[option, _]| option == name).map(|[_, value]| value);
+        let number = |name: &str| value_of(name)?.parse::<u64>().ok();
+        let archive = || {
+            Some(ArchiveState {
+                place: value_of("place")?.parse().ok()?,
+                interval_ms: number("interval")?,
+                restorable_ms: number("restorable")?,
+            })
+        };
+        Self {
+            progress: number("ack").unwrap_or(0),
+            stored: number("stored"),
+            last_change: value_of("change").cloned(),
+            spooled: number("spooled"),
+            archive: archive(),
+        }
+    }
+}
+
 /// The meaning of a `REPLCONF`.
 pub(super) enum Configured {
     Options,
@@ -101,12 +152,11 @@ pub(super) enum Configured {
 
 impl Default for Handshake {
     fn default() -> Self {
-        let (server, extent) = (Server::Redis7, Extent::Stream);
         Self {
             port: 0,
-            server,
+            server: Server::Redis7,
             supports_eof: false,
-            extent,
+            extent: Extent::Stream,
             uses_psync: false,
             is_native: false,
             name: None,
@@ -129,33 +179,21 @@ impl Handshake {
 
     /// Applies the options of a `REPLCONF`.
     pub(super) fn configure(&mut self, args: Args<'_>) -> Result<Configured, String> {
-        let text = |word: &[u8]| word.get(..64).unwrap_or(word).escape_ascii().to_string();
-        let words: Vec<String> = args.iter().skip(1).map(|it| text(it).to_lowercase()).collect();
+        let text =
+            |word: &[u8]| word.get(..WORD_BYTES_MAX).unwrap_or(word).escape_ascii().to_string();
+        let words: Vec<String> =
+            args.iter().skip(1).map(|word| text(word).to_lowercase()).collect();
         let (pairs, []) = words.as_chunks() else { return Err("ERR syntax error".to_owned()) };
         for [option, value] in pairs {
             match (option.as_str(), value.as_str()) {
-                ("ack", _) => {
-                    let of = |name| pairs.iter().find(|[it, _]| it == name).map(|[_, it]| it);
-                    let number = |name| of(name)?.parse().ok();
-                    let archive = || {
-                        Some(ArchiveState {
-                            place: of("place")?.parse().ok()?,
-                            interval_ms: number("interval")?,
-                            restorable_ms: number("restorable")?,
-                        })
-                    };
-                    return Ok(Configured::Ack(Ack {
-                        progress: value.parse().unwrap_or(0),
-                        stored: number("stored"),
-                        last_change: of("change").cloned(),
-                        spooled: number("spooled"),
-                        archive: archive(),
-                    }));
-                }
+                ("ack", _) => return Ok(Configured::Ack(Ack::parse(pairs))),
                 ("drop", _) => return Ok(Configured::Drop(value.clone())),
                 ("capa", "flotilla-changes") => self.is_native = true,
                 ("reader", _) if !is_name(value) => return Err(WRONG_NAME.to_owned()),
-                ("reader", _) => (self.is_native, self.name) = (true, Some(value.clone())),
+                ("reader", _) => {
+                    self.is_native = true;
+                    self.name = Some(value.clone());
+                }
                 ("place", _) => self.place = Some(value.parse().map_err(|_| NO_NUMBER)?),
                 ("above", _) => {
                     let id = value.parse().ok().filter(|id| *id < ID_MAX);

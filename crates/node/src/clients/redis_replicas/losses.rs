@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use flotilla_lua::sha1;
 use flotilla_rdb::shown;
 
+use super::output::KeyLoss;
 use crate::context::Context;
 use crate::event::Notice;
 
@@ -20,14 +21,15 @@ pub(super) struct Losses {
 
 impl Losses {
     /// Warns of a loss, unless the same warning was given before.
-    pub(super) fn warn(&mut self, cx: &mut Context, remote: &str, key: (u8, &[u8]), loss: &[u8]) {
-        let (database, key) = key;
+    pub(super) fn warn(&mut self, cx: &mut Context, remote: &str, loss: &KeyLoss) {
+        let KeyLoss { database, key, description } = loss;
         if self.hashes.len() == REMEMBERED_MAX {
             self.hashes.clear();
         }
-        if self.hashes.insert(sha1(&[&[database], loss, key].concat())) {
+        if self.hashes.insert(sha1(&[&[*database][..], description, key].concat())) {
             self.count += 1;
-            let (key, loss) = (shown(key), String::from_utf8_lossy(loss));
+            let key = shown(key);
+            let loss = String::from_utf8_lossy(description);
             cx.notice(Notice::Warning(format!(
                 "Redis replica {remote}: key {key} in database {database}: {loss}"
             )));

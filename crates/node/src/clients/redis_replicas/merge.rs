@@ -1,11 +1,25 @@
-//! Merges the effects of all shards into one stream, with each transaction in one unit.
+//! Merges the effects of all shards into one stream, in which each transaction is atomic (P30).
 //!
-//! A transaction takes the place of its commit in the primary. A secondary applies its part later,
-//! but has its keys locked since it prepared. So that part can move forward to any place after the
-//! prepare. Every shard prepares before the commit and finishes after it, so no cycle of shards
-//! waits for each other.
+//! A shard's effects come in *units*, which the shard has applied atomically. Two-phase commit
+//! leaves several units: `Committed` with the writes of the primary shard, and in each secondary
+//! shard `Prepared` and later `Finished`, which has that shard's writes.
 //!
-//! The result depends only on the units that were admitted before each drain.
+//! ```text
+//! primary     a, Committed(T), b
+//! secondary   x, Prepared(T), y, Finished(T), z
+//! stream      a, x, y, both parts of T, b, z
+//! ```
+//!
+//! A transaction takes the place of its commit in the primary. A secondary has its keys locked from
+//! the prepare on, so its part can move forward to any place after the prepare. Every shard
+//! prepares before the commit and finishes after it, so no cycle of shards waits for each other.
+//!
+//! The caller *pushes* bytes as they arrive, *admits* the units up to a tick, and *drains* them.
+//!
+//! # Invariants
+//! - Each unit enters the stream once, and the writes to a key keep their order.
+//! - The parts of a transaction in the data shards enter the stream together.
+//! - The result depends only on the units that were admitted before each drain.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,10 +39,19 @@ type Id = Vec<u8>;
 #[derive(Debug, Default)]
 pub(super) struct Merge {
     shards: BTreeMap<ShardId, Queue>,
-    /// The reader's mark, and the epoch of the slot map there.
-    start: (String, u64),
+    start: ReaderStart,
 }
 
+/// The point in the backlogs at which a reader has begun.
+#[derive(Debug, Default)]
+pub(super) struct ReaderStart {
+    /// The word of the unit that the reader's first transaction has left in every backlog.
+    pub(super) mark: String,
+    /// The epoch of the slot map at that time.
+    pub(super) epoch: u64,
+}
+
+/// One shard's effects: those that were passed on, the admitted ones, and the rest.
 #[derive(Debug, Default)]
 struct Queue {
     bytes: Vec<u8>,
@@ -43,10 +66,7 @@ struct Queue {
 
 #[expect(clippy::indexing_slicing, reason = "ranges cover units that `first_unit` has found whole")]
 impl Merge {
-    pub(super) fn new(
-        start: (String, u64),
-        places: impl Iterator<Item = (ShardId, Place)>,
-    ) -> Self {
+    pub(super) fn new(start: ReaderStart, places: impl Iterator<Item = (ShardId, Place)>) -> Self {
         let queue = |(shard, place)| (shard, Queue { place, ..Queue::default() });
         Self { shards: places.map(queue).collect(), start }
     }
@@ -58,7 +78,8 @@ impl Merge {
         queue.bytes.extend_from_slice(bytes);
     }
 
-    /// Admits a shard's whole units up to the entry `end`, or else through the next tick.
+    /// Admits a shard's whole units up to the entry `end`, or else through the next tick, which
+    /// is then returned. Only shard 0 has ticks.
     pub(super) fn admit(&mut self, shard: ShardId, end: u64) -> Option<Tick> {
         let queue = self.shards.get_mut(&shard)?;
         while let Some((len, tag, words)) = first_unit(&queue.bytes[queue.admitted.end..]) {
@@ -66,7 +87,8 @@ impl Merge {
             if tag == Tag::Entry && numbers_in(words)?[0] > end {
                 break;
             }
-            let (unit, id) = (queue.admitted.end..queue.admitted.end + len, words.name()?);
+            let id = words.name()?;
+            let unit = queue.admitted.end..queue.admitted.end + len;
             queue.admitted.end = unit.end;
             // The reader's copy has all effects before its mark.
             if !queue.place.has_begun {
@@ -77,11 +99,12 @@ impl Merge {
             }
             match tag {
                 Tag::Tick => return from_json(id),
-                // A copy of a prepare may follow the finish.
-                Tag::Prepared | Tag::Finished
-                    if shard == META
-                        || queue.finished.contains_key(id)
-                        || queue.place.early.contains(id) => {}
+                // The parts of shard 0 stand alone.
+                Tag::Prepared | Tag::Finished if shard == META => {}
+                // A resent prepare may follow the finish, and would hold its transaction forever.
+                Tag::Prepared | Tag::Finished if queue.finished.contains_key(id) => {}
+                // The transaction is in the stream already, perhaps from before the reader resumed.
+                Tag::Prepared | Tag::Finished if queue.place.early.contains(id) => {}
                 Tag::Prepared => *queue.prepares.entry(id.to_vec()).or_default() += 1,
                 Tag::Finished => _ = queue.finished.insert(id.to_vec(), unit),
                 _ => {}
@@ -94,28 +117,38 @@ impl Merge {
     /// units has advanced.
     pub(super) fn drain(&mut self, out: &mut Output) -> bool {
         let waiting = self.shards.iter().filter(|(_, queue)| !queue.admitted.is_empty());
-        let starts: Vec<_> = waiting.map(|(shard, it)| (*shard, it.admitted.start)).collect();
+        let starts: Vec<_> = waiting.map(|(shard, queue)| (*shard, queue.admitted.start)).collect();
+        // Each transaction may release the units after its parts.
         let mut has_committed = true;
-        while std::mem::take(&mut has_committed) {
+        while has_committed {
+            has_committed = false;
             for (shard, _) in &starts {
                 self.shards.entry(*shard).or_default().pass_own(*shard, out);
             }
             for (shard, _) in &starts {
-                has_committed |= self.pass_transaction(*shard, out).is_some();
+                has_committed |= self.pass_transaction(*shard, out);
             }
         }
         starts.iter().all(|(shard, start)| self.shards[shard].admitted.start > *start)
     }
 
-    /// The places after a drain with these ends.
+    /// Each shard's first unit that is not in the stream, after a drain up to these entries.
     pub(super) fn places(&self, ends: &Indexes) -> BTreeMap<u32, Place> {
-        let place = |(shard, queue): (&ShardId, &Queue)| {
-            let next = ends.get(&shard.0).map(|end| end + 1).filter(|_| queue.admitted.is_empty());
-            let place = queue.place.clone();
-            let next = next.filter(|index| *index > place.index);
-            (shard.0, next.map_or(place.clone(), |index| Place { index, offset: 0, ..place }))
-        };
-        self.shards.iter().map(place).collect()
+        let mut places = BTreeMap::new();
+        for (shard, queue) in &self.shards {
+            let mut place = queue.place.clone();
+            // A reader that resumes must read the waiting units again.
+            let is_drained = queue.admitted.is_empty();
+            if is_drained
+                && let Some(&end) = ends.get(&shard.0)
+                && place.index <= end
+            {
+                place.index = end + 1;
+                place.offset = 0;
+            }
+            places.insert(shard.0, place);
+        }
+        places
     }
 
     /// The size of the waiting items.
@@ -123,30 +156,38 @@ impl Merge {
         self.shards.values().map(|queue| queue.bytes.len() - queue.admitted.start).sum()
     }
 
-    /// Writes a shard's first unit with the other parts of its transaction, if all are ready.
-    fn pass_transaction(&mut self, shard: ShardId, out: &mut Output) -> Option<()> {
-        let queue = &self.shards[&shard];
-        let bytes = &queue.bytes[queue.admitted.clone()];
-        let (len, _, words) = first_unit(bytes).filter(|(_, tag, _)| *tag == Tag::Committed)?;
-        let (id, others) = (words.name()?.to_vec(), others_in(words));
+    /// Writes the transaction whose commit is a shard's first unit. Returns false if there is none,
+    /// or if a secondary is not ready.
+    fn pass_transaction(&mut self, shard: ShardId, out: &mut Output) -> bool {
+        let primary = &self.shards[&shard];
+        let bytes = &primary.bytes[primary.admitted.clone()];
+        let Some((len, Tag::Committed, words)) = first_unit(bytes) else { return false };
+        let Some(id) = words.name().map(<[u8]>::to_vec) else { return false };
+        let secondaries = secondaries_in(words);
         let mut parts = vec![&bytes[..len]];
-        for other in &others {
-            let it = self.shards.get(other)?;
+        for other in &secondaries {
+            // The secondary's part may come only with a later tick.
+            let Some(secondary) = self.shards.get(other) else { return false };
+            let Some(part) = secondary.finished.get(&id) else { return false };
             // A part must not overtake the writes before its prepare, which may have the same keys.
-            let part = it.finished.get(&id).filter(|_| !it.prepares.contains_key(&id))?;
-            parts.push(&it.bytes[part.clone()]);
+            if secondary.prepares.contains_key(&id) {
+                return false;
+            }
+            parts.push(&secondary.bytes[part.clone()]);
         }
-        out.unit((shard, queue.place.index), &parts);
-        for other in others {
-            let it = self.shards.get_mut(&other)?;
-            it.finished.remove(&id);
-            let is_new = it.place.early.insert(id.clone());
+        out.unit(shard, primary.place.index, &parts);
+
+        for other in secondaries {
+            let secondary = self.shards.entry(other).or_default();
+            secondary.finished.remove(&id);
+            // The part stays in its queue and backlog, and must be skipped there.
+            let is_new = secondary.place.early.insert(id.clone());
             assert!(is_new, "each part of a transaction enters the stream once");
         }
-        let queue = self.shards.get_mut(&shard)?;
-        queue.admitted.start += len;
-        queue.place.offset += len as u64;
-        Some(())
+        let primary = self.shards.entry(shard).or_default();
+        primary.admitted.start += len;
+        primary.place.offset += len as u64;
+        true
     }
 }
 
@@ -156,28 +197,34 @@ impl Queue {
     fn pass_own(&mut self, shard: ShardId, out: &mut Output) {
         while let Some((len, tag, words)) = first_unit(&self.bytes[self.admitted.clone()]) {
             let id = || words.name().unwrap_or_default();
-            let is_written = match tag {
+            let is_skipped = match tag {
+                // These units have no effects.
                 Tag::Entry | Tag::Mark | Tag::Tick => true,
                 _ if shard == META => false,
                 // A reader must never see one part of a transaction without the others.
                 Tag::Committed => return,
+                // Later writes may have the same keys, so they wait with this part for the commit.
                 Tag::Finished if self.finished.contains_key(id()) => return,
+                // The part has entered the stream with its commit.
                 Tag::Finished => self.place.early.remove(id()),
                 Tag::Prepared => {
-                    let rest = self.prepares.remove_entry(id()).filter(|(_, count)| *count > 1);
-                    self.prepares.extend(rest.map(|(id, count)| (id, count - 1)));
+                    match self.prepares.get_mut(id()) {
+                        Some(count) if *count > 1 => *count -= 1,
+                        _ => _ = self.prepares.remove(id()),
+                    }
                     false
                 }
                 _ => false,
             };
-            if !is_written {
-                out.unit((shard, self.place.index), &[&self.bytes[self.admitted.start..][..len]]);
+            if !is_skipped {
+                out.unit(shard, self.place.index, &[&self.bytes[self.admitted.start..][..len]]);
             }
             pass(&mut self.place, len, tag, words);
             self.admitted.start += len;
         }
     }
 
+    /// Frees the passed units once they fill half of the buffer, so that copying takes linear time.
     fn free_passed(&mut self) {
         let passed = self.admitted.start;
         if passed > 0 && 2 * passed >= self.bytes.len() {
@@ -195,20 +242,28 @@ fn pass(place: &mut Place, len: usize, tag: Tag, words: Args<'_>) {
     if tag == Tag::Entry
         && let Some([index, _]) = numbers_in(words)
     {
-        (place.index, place.offset) = (index, 0);
+        place.index = index;
+        place.offset = 0;
     }
     place.offset += len as u64;
 }
 
 /// Whether a mark is the reader's own, or that of a later move into a shard that had no keys.
-fn is_start(words: Args<'_>, (mark, epoch): &(String, u64)) -> bool {
-    words.name() == Some(mark.as_bytes()) || words.get(1).and_then(from_json) > Some(*epoch)
+fn is_start(words: Args<'_>, start: &ReaderStart) -> bool {
+    if words.name() == Some(start.mark.as_bytes()) {
+        return true;
+    }
+    let move_epoch: Option<u64> = words.get(1).and_then(from_json);
+    move_epoch.is_some_and(|epoch| epoch > start.epoch)
 }
 
 /// The secondaries in the last item of a commit. The parts of shard 0 stand alone.
-fn others_in(words: Args<'_>) -> Vec<ShardId> {
+fn secondaries_in(words: Args<'_>) -> Vec<ShardId> {
     let numbers = words.get(1).unwrap_or_default().as_chunks().0.iter();
-    numbers.map(|number| ShardId(u32::from_le_bytes(*number))).filter(|it| *it != META).collect()
+    numbers
+        .map(|number| ShardId(u32::from_le_bytes(*number)))
+        .filter(|shard| *shard != META)
+        .collect()
 }
 
 #[cfg(test)]
@@ -220,7 +275,7 @@ mod tests {
     /// A merge of shards 1 and 2, whose copies have ended.
     fn merge() -> Merge {
         let places = [1, 2].map(|it| (ShardId(it), Place { has_begun: true, ..Place::default() }));
-        Merge::new(Default::default(), places.into_iter())
+        Merge::new(ReaderStart::default(), places.into_iter())
     }
 
     /// Adds a unit that deletes a key, and ends with this item.

@@ -1,5 +1,5 @@
 //! Serves the readers of changes that are connected to this node: Redis replicas (P30), and
-//! Flotilla's archiver and `flotilla changes` (P38).
+//! Flotilla's archiver and `flotilla changes` (P38), which the code calls *native* readers.
 //!
 //! | step | Redis replica | Flotilla's reader |
 //! |---|---|---|
@@ -110,9 +110,13 @@ pub(crate) struct RedisReplicaStatus {
 
 impl RedisReplicas {
     pub(crate) fn new() -> Self {
-        let (handshakes, ticker) = (IdMap::default(), Ticker::default());
-        let transfers = BTreeMap::new();
-        Self { handshakes, transfers, due_at: Time::NEVER, needs_redis_8_8: false, ticker }
+        Self {
+            handshakes: IdMap::default(),
+            transfers: BTreeMap::new(),
+            due_at: Time::NEVER,
+            needs_redis_8_8: false,
+            ticker: Ticker::default(),
+        }
     }
 
     /// Executes `REPLCONF`. Returns the writes whose reply is the client's, if there are any.
@@ -146,7 +150,8 @@ impl RedisReplicas {
         &mut self,
         cx: &Context,
         client: &Client,
-        (uses_psync, bytes_max): (bool, u64),
+        uses_psync: bool,
+        bytes_max: u64,
         readers: Option<&Readers>,
     ) -> Result<RequestList, &'static str> {
         let conn = ConnId(client.id());
@@ -158,18 +163,22 @@ impl RedisReplicas {
         }
         if self.transfers.contains_key(&conn) {
             return Err("ERR the connection is a replica already");
-        } else if handshake.is_native {
+        }
+        if handshake.is_native {
             admit_native(cx, client)?;
         }
         // A Redis replica gets a copy unless it can probably continue. Other readers get an error.
-        let is_known = |it: &Resume| it.after(&handshake, readers?.all.get(&it.id)).ok();
-        let resume =
-            Resume::of(client.args()).filter(|it| handshake.is_native || is_known(it).is_some());
+        // This node's replica of shard 0 may lag, so the transfer checks again at the leader.
+        let resume = Resume::of(client.args()).filter(|resume| {
+            let reader = readers.and_then(|readers| readers.all.get(&resume.id));
+            handshake.is_native || resume.after(&handshake, reader).is_ok()
+        });
         // The id also ends the file, so clients must not be able to guess it.
         let hash =
             flotilla_lua::sha1([cx.origin.nonce, conn.0].map(u64::to_le_bytes).as_flattened());
         let id = hash.map(|byte| format!("{byte:02x}")).concat();
         let page_bytes = (cx.options.max_batch_bytes / 2).max(PAGE_BYTES_MIN) as u64;
+        // `client-output-buffer-limit` applies only to Redis replicas.
         let bytes_max = if handshake.is_native { u64::MAX } else { bytes_max };
         let feed = FeedRequests { id, bytes_max, page_bytes, server: handshake.server };
         let transfer = Transfer::new(cx, feed, handshake, resume);
@@ -187,11 +196,12 @@ impl RedisReplicas {
     pub(crate) fn on_reply(
         &mut self,
         connections: &mut Connections,
-        (conn, request): (ConnId, FeedRequest),
+        conn: ConnId,
+        request: FeedRequest,
         reply: ShardReply<'_>,
     ) {
-        if let Some((transfer, caller)) =
-            self.transfers.get_mut(&conn).zip(connections.get_mut(conn))
+        if let Some(transfer) = self.transfers.get_mut(&conn)
+            && let Some(caller) = connections.get_mut(conn)
         {
             transfer.on_reply(&mut caller.client, request, reply);
             self.due_at = Time(0);
@@ -204,13 +214,15 @@ impl RedisReplicas {
         cx: &mut Context,
         requests: &mut Requests,
         connections: &mut Connections,
-        (shards, documents): (&Shards, Option<&Documents>),
+        shards: &Shards,
+        documents: Option<&Documents>,
     ) -> Vec<ConnId> {
         let mut failed = Vec::new();
         self.due_at = Time::NEVER;
         for (conn, transfer) in &mut self.transfers {
             let Some(caller) = connections.get_mut(*conn) else { continue };
-            let (client, needs_redis_8_8) = (&mut caller.client, &mut self.needs_redis_8_8);
+            let client = &mut caller.client;
+            let needs_redis_8_8 = &mut self.needs_redis_8_8;
             let io = &mut TransferIo { cx, shards, requests, client, needs_redis_8_8 };
             match transfer.advance(io, documents) {
                 Ok(due_at) => self.due_at = self.due_at.min(due_at),
@@ -255,5 +267,8 @@ fn admit_native(cx: &Context, client: &Client) -> Result<(), &'static str> {
     if !client.may_run(&[b"flotilla", b"status"]) || !client.may_run(&[b"psync"]) {
         return Err("NOPERM this user may not manage readers of changes");
     }
-    cx.has(Gate::Backlogs).then_some(()).ok_or(NEEDS_LEVEL)
+    if !cx.has(Gate::Backlogs) {
+        return Err(NEEDS_LEVEL);
+    }
+    Ok(())
 }

@@ -7,8 +7,21 @@ use flotilla_resp::{encode, encode_command};
 use flotilla_shard::ShardId;
 use smallvec::SmallVec;
 
-/// A key with its database, and the description of something that it loses.
-pub(super) type KeyLoss = (u8, Vec<u8>, Vec<u8>);
+/// A property of a key that a Redis replica can't hold, such as the expiry of a hash field.
+#[derive(Debug)]
+pub(super) struct KeyLoss {
+    pub(super) database: u8,
+    pub(super) key: Vec<u8>,
+    pub(super) description: Vec<u8>,
+}
+
+/// The result of one step of a stream.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) out: Output,
+    /// False if all units of some shard still wait for another shard.
+    pub(super) has_advanced: bool,
+}
 
 /// The bytes of one step of a stream. They depend on no earlier step.
 #[derive(Debug, Default)]
@@ -19,6 +32,7 @@ pub(super) struct Output {
     pub(super) shows_settings: bool,
     pub(super) bytes: Vec<u8>,
     pub(super) losses: Vec<KeyLoss>,
+    /// The database of the last `SELECT` in this step.
     database: Option<u8>,
     /// The shard and the entry of the last unit.
     origin: Option<(ShardId, u64)>,
@@ -29,13 +43,15 @@ impl Output {
         Self { server, ..Self::default() }
     }
 
-    /// Writes a unit, given as its part in each shard.
-    pub(super) fn unit(&mut self, origin: (ShardId, u64), parts: &[&[u8]]) {
+    /// Writes a unit, given as its part in each shard. The entry `index` of `shard` committed it.
+    pub(super) fn unit(&mut self, shard: ShardId, index: u64, parts: &[&[u8]]) {
         if self.server.is_some() {
             return self.commands(parts);
         }
-        if self.origin.replace(origin) != Some(origin) {
-            numbers_item([origin.1, origin.0.0.into()], &mut self.bytes);
+        // A restore needs the origin in order to skip the changes that its base backup has.
+        if self.origin != Some((shard, index)) {
+            self.origin = Some((shard, index));
+            numbers_item([index, shard.0.into()], &mut self.bytes);
         }
         if let [only] = parts {
             if only.first() == Some(&(Tag::Settings as u8)) && !self.shows_settings {
@@ -49,10 +65,12 @@ impl Output {
         push_item(Tag::End, 0, &[b""], &mut self.bytes);
     }
 
+    /// Writes a unit for a Redis replica. `MULTI` keeps several commands atomic.
     fn commands(&mut self, parts: &[&[u8]]) {
-        let (start, mut count) = (self.bytes.len(), 0);
+        let start = self.bytes.len();
+        let mut count = 0;
         each_item(parts, |tag, words| {
-            if tag != Tag::Settings && !self.is_loss(tag, words) {
+            if tag != Tag::Settings && !self.note_loss(tag, words) {
                 count += 1;
                 self.command(words);
             }
@@ -64,7 +82,8 @@ impl Output {
     }
 
     fn command(&mut self, words: Args<'_>) {
-        let (out, database) = (&mut self.bytes, words.database());
+        let out = &mut self.bytes;
+        let database = words.database();
         if self.database.replace(database) != Some(database) {
             encode_command(&[b"SELECT", database.to_string().as_bytes()], out);
         }
@@ -72,8 +91,8 @@ impl Output {
         words.iter().for_each(|word| encode::bulk(out, word));
     }
 
-    /// Notes an item that the replica can't apply.
-    pub(super) fn is_loss(&mut self, tag: Tag, words: Args<'_>) -> bool {
+    /// Notes an item that the replica can't apply. Returns whether the item is such a loss.
+    pub(super) fn note_loss(&mut self, tag: Tag, words: Args<'_>) -> bool {
         let word = |at| words.get(at).unwrap_or_default();
         let (key, loss) = match tag {
             Tag::Loss => (word(0), word(1)),
@@ -83,13 +102,17 @@ impl Output {
             }
             _ => return false,
         };
-        self.losses.push((words.database(), key.to_vec(), loss.to_vec()));
+        self.losses.push(KeyLoss {
+            database: words.database(),
+            key: key.to_vec(),
+            description: loss.to_vec(),
+        });
         true
     }
 }
 
 /// Visits the effects of a transaction's parts. Each part has every flush, which must run only
-/// once.
+/// once: a second flush would remove another shard's later writes.
 fn each_item<'a>(parts: &[&'a [u8]], mut visit: impl FnMut(Tag, Args<'a>)) {
     let mut rests: SmallVec<[&[u8]; 4]> = parts.into();
     loop {

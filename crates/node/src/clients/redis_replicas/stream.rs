@@ -1,8 +1,22 @@
-//! One reader's stream: a function of its position, the ticks and the backlogs (P38).
+//! One reader's stream of changes, which any node can continue (P38).
 //!
-//! A step takes the next tick from shard 0, admits each shard's units up to the tick's end, and
-//! drains the [merge](super::merge). So any node that starts from the same position sends the same
-//! bytes. Flotilla's readers get the tick after its units, with the entries that are passed whole.
+//! Each shard keeps the effects of its writes in a *backlog*, in atomic *units*. The shards have no
+//! common order, so shard 0 logs *ticks*: a tick names the last entry with effects of every data
+//! shard. A *step* takes the next tick, reads each backlog up to the tick's entry, and
+//! [merges](super::merge) the units.
+//!
+//! A [`Position`] is the state after a step. A position waits in `unacknowledged` until the reader
+//! has received the step, and in `spooled` until the reader will never need the step again. Shard 0
+//! then stores the position, and the shards free the effects before it.
+//!
+//! A reader counts its *progress* in bytes if it is a Redis replica, and otherwise in tick ids.
+//!
+//! # Invariants
+//! - The bytes depend only on the first position, the ticks and the backlogs, and never on timing.
+//!   So a Redis replica's offset means the same at every node.
+//! - The stream passes each tick once, in the order of the ids.
+//! - The stored position never exceeds the reader's progress. A stream that resumes there computes
+//!   the steps in between again, and does not send them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,45 +32,55 @@ use flotilla_shard::{Gate, META, ShardId};
 
 use super::TransferIo;
 use super::handshake::Ack;
-use super::merge::Merge;
-use super::output::Output;
+use super::merge::{Merge, ReaderStart};
+use super::output::{Output, Step};
 use super::pager::Pager;
 use crate::requests::{FeedRequest, RequestKind};
 use crate::shards::replica::Replica;
 
 /// A Redis replica gets a `PING` with the first tick of each such period.
 const PING_EVERY_MS: u64 = 10_000;
-/// The least and the most time between two writes of the position, microseconds.
+/// The least time between two writes of the position, each of which is an entry in shard 0.
 const STORE_PAUSE_MIN_MICROS: u64 = 150_000;
+/// An unchanged position is written too, since shard 0 counts a reader as gone after 15 s.
 const STORE_PAUSE_MAX_MICROS: u64 = 5_000_000;
-/// The most positions that wait for the reader's acknowledgement.
+/// The most positions that wait for the reader's acknowledgement. Beyond that, a new position
+/// replaces the newest one, which only makes the stored position coarser.
 const POSITIONS_MAX: usize = 1_024;
 
 /// The state of a stream.
 #[derive(Debug)]
 pub(super) struct Stream {
+    /// The reader's name in shard 0. The mark tells this reader from others that had the name.
     name: String,
     mark: String,
+    /// The format of a Redis replica; `None` for Flotilla's own readers.
     server: Option<Server>,
     merge: Merge,
     pagers: BTreeMap<ShardId, Pager>,
     /// The tick whose units are being read.
     next: Option<Tick>,
-    /// The last tick, and the bytes up to it.
+    /// The id of the last step's tick.
     tick: u64,
+    /// The bytes of all steps since the reader began.
     offset: u64,
-    /// The reader has all up to this point of its progress: an offset, or else a tick.
+    /// The reader's progress when it connected. Nothing up to there is sent.
     resume_after: u64,
     /// Whether the reader has yet to learn if `resume_after` is a tick of this cluster.
     owes_proof: bool,
+    /// Whether the reader may see the users and settings.
     pub(super) shows_settings: bool,
     unacknowledged: VecDeque<Position>,
-    /// The positions that an archiver has spooled and not stored, and its last report.
+    /// The positions that an archiver has on its local disk, but not yet in its archive.
     spooled: VecDeque<Position>,
+    /// An archiver's last report about its archive.
     archive: Option<ArchiveState>,
-    /// The acknowledged position with the stored tick, and whether shard 0 lacks them.
-    acknowledged: (Position, u64),
+    acknowledged: Position,
+    /// The last tick that the reader has delivered to its destination, such as an object store.
+    delivered_tick: u64,
+    /// Whether shard 0 lacks some of the reader's progress.
     is_dirty: bool,
+    /// The time of the last write to shard 0; zero before the first one.
     stored_at: Time,
 }
 
@@ -71,11 +95,11 @@ impl Stream {
         // The shards may have dropped the effects before an archiver's spooled position.
         let spooled = spooled.filter(|spooled| spooled.tick <= after);
         let start = spooled.as_ref().unwrap_or(&position);
-        let places = start.places.iter().map(|(shard, it)| (ShardId(*shard), it.clone()));
-        let pager = |it: changes::Place| Pager::new(Cursor::in_entry(it.index, it.offset));
+        let places = start.places.iter().map(|(shard, place)| (ShardId(*shard), place.clone()));
+        let pager = |place: changes::Place| Pager::new(Cursor::in_entry(place.index, place.offset));
         Self {
             name: name.to_owned(),
-            merge: Merge::new((mark.clone(), epoch), places.clone()),
+            merge: Merge::new(ReaderStart { mark: mark.clone(), epoch }, places.clone()),
             pagers: places.map(|(shard, place)| (shard, pager(place))).collect(),
             mark,
             server,
@@ -88,24 +112,29 @@ impl Stream {
             unacknowledged: VecDeque::new(),
             spooled: spooled.into_iter().collect(),
             archive: None,
-            acknowledged: (position, stored),
+            acknowledged: position,
+            delivered_tick: stored,
             is_dirty: true,
             stored_at: Time(0),
         }
     }
 
+    /// Takes a shard's reply to a read, which has no page if the read must be repeated.
     pub(super) fn on_page(&mut self, shard: ShardId, page: Option<Page<'_>>, page_bytes: u64) {
-        if let Some(pager) = self.pagers.get_mut(&shard) {
-            // The tick says how far a data shard has effects.
-            pager.on_reply(page, if shard == META { page_bytes } else { 0 });
-            page.inspect(|page| self.merge.push(shard, page.bytes));
+        let Some(pager) = self.pagers.get_mut(&shard) else { return };
+        // Only shard 0 is polled, with pauses. A tick proves that a data shard has more effects.
+        let full_bytes = if shard == META { page_bytes } else { 0 };
+        pager.on_reply(page, full_bytes);
+        if let Some(page) = page {
+            self.merge.push(shard, page.bytes);
         }
     }
 
+    /// Advances the positions by the reader's `REPLCONF ACK`.
     pub(super) fn on_ack(&mut self, ack: Ack) {
         let Ack { progress, stored, last_change, spooled, archive } = ack;
         let received = progress.max(spooled.unwrap_or(0));
-        let is_received = |it: &mut Position| progress_of(self.server, it) <= received;
+        let is_received = |position: &mut Position| progress_of(self.server, position) <= received;
         while let Some(position) = self.unacknowledged.pop_front_if(is_received) {
             self.spooled.truncate(POSITIONS_MAX - 1);
             self.spooled.push_back(position);
@@ -113,28 +142,22 @@ impl Stream {
         }
         self.is_dirty |= self.archive != archive;
         self.archive = archive;
+
         // Shards drop the effects before the acknowledged position, so only the reader moves it.
-        let is_passed = |it: &mut Position| progress_of(self.server, it) <= progress;
+        let is_passed = |position: &mut Position| progress_of(self.server, position) <= progress;
         while let Some(position) = self.spooled.pop_front_if(is_passed) {
-            let last_change = last_change.clone().or(self.acknowledged.0.last_change.take());
-            (self.acknowledged.0, self.is_dirty) = (Position { last_change, ..position }, true);
+            let last_change = last_change.clone().or(self.acknowledged.last_change.take());
+            self.acknowledged = Position { last_change, ..position };
+            self.is_dirty = true;
         }
-        let stored = stored.unwrap_or(self.acknowledged.0.tick);
-        self.is_dirty |= std::mem::replace(&mut self.acknowledged.1, stored) != stored;
+        let delivered_tick = stored.unwrap_or(self.acknowledged.tick);
+        self.is_dirty |= self.delivered_tick != delivered_tick;
+        self.delivered_tick = delivered_tick;
     }
 
-    /// Takes the next step, if its units have arrived. Also returns whether no shard is stuck.
-    pub(super) fn step(&mut self) -> Result<Option<(Output, bool)>, BacklogReplaced> {
-        if self.next.is_none() {
-            self.next = self.merge.admit(META, u64::MAX);
-        }
-        let has_read = |(shard, end): (&u32, &u64)| {
-            self.pagers.get(&ShardId(*shard)).is_some_and(|it| it.cursor.is_past_entry(*end))
-        };
-        // A step with a part of its effects would differ from the same step at another node.
-        let Some(tick) = self.next.take_if(|tick| tick.ends.iter().all(has_read)) else {
-            return Ok(None);
-        };
+    /// Takes the next step, if its tick and all its units have arrived.
+    pub(super) fn step(&mut self) -> Result<Option<Step>, BacklogReplaced> {
+        let Some(tick) = self.take_ready_tick() else { return Ok(None) };
         // Ids rise only within one backlog of shard 0. A congested stream can outlive its dropped
         // reader and that backlog, and the next backlog takes its first id from the clock.
         if tick.id <= self.tick {
@@ -148,27 +171,52 @@ impl Stream {
         let has_advanced = self.merge.drain(&mut out);
         let places = self.merge.places(&tick.ends);
         if self.server.is_none() {
-            let passed: Indexes = places.iter().map(|(shard, it)| (*shard, it.index)).collect();
+            // A unit that waits for another shard comes with a later tick. A restore must know
+            // that, so the tick also names each shard's first entry that is not sent whole.
+            let passed: Indexes =
+                places.iter().map(|(shard, place)| (*shard, place.index)).collect();
             push_item(Tag::Tick, 0, &[&to_json(&tick), &to_json(&passed)], &mut out.bytes);
         } else if tick.id / PING_EVERY_MS > self.tick / PING_EVERY_MS {
+            // A `PING` counts in the offset, so it follows the ticks and not this node's timer.
             encode_command(&[b"PING"], &mut out.bytes);
         }
-        let len = out.bytes.len() as u64;
-        let known = match self.server {
-            Some(_) => self.resume_after.saturating_sub(self.offset).min(len),
-            None => len * u64::from(tick.id <= self.resume_after),
+
+        let step_bytes = out.bytes.len() as u64;
+        let known_bytes = match self.server {
+            Some(_) => self.resume_after.saturating_sub(self.offset).min(step_bytes),
+            None if tick.id <= self.resume_after => step_bytes,
+            None => 0,
         };
-        // A reader that continues would apply these effects twice.
-        out.bytes.drain(..known as usize);
-        (self.tick, self.offset) = (tick.id, self.offset + len);
+        // A reader that resumes would apply these effects twice.
+        out.bytes.drain(..known_bytes as usize);
+
+        self.tick = tick.id;
+        self.offset += step_bytes;
         self.unacknowledged.truncate(POSITIONS_MAX - 1);
         let position = Position { tick: tick.id, offset: self.offset, last_change: None, places };
         self.unacknowledged.push_back(position);
         out.bytes.splice(..0, self.take_proof());
-        Ok(Some((out, has_advanced)))
+        Ok(Some(Step { out, has_advanced }))
     }
 
-    /// Once the stream has come to the reader's last tick: the item that says whether it exists.
+    /// Takes the next tick, once every backlog is read up to the tick's entry.
+    fn take_ready_tick(&mut self) -> Option<Tick> {
+        if self.next.is_none() {
+            self.next = self.merge.admit(META, u64::MAX);
+        }
+        for (shard, end) in &self.next.as_ref()?.ends {
+            let pager = self.pagers.get(&ShardId(*shard))?;
+            // A step with a part of its effects would differ from the same step at another node.
+            if !pager.cursor.is_past_entry(*end) {
+                return None;
+            }
+        }
+        self.next.take()
+    }
+
+    /// The item that tells a reader whether this cluster has had the reader's last tick. Empty
+    /// until the stream reaches that id, and after the first time. Without this proof, a clone of
+    /// the cluster could continue the original's archive.
     pub(super) fn take_proof(&mut self) -> Vec<u8> {
         let mut item = Vec::new();
         if self.owes_proof && self.tick >= self.resume_after {
@@ -181,6 +229,7 @@ impl Stream {
 
     /// Sends the reads that the next step needs, and returns the time of the next one.
     pub(super) fn request_pages(&mut self, io: &mut TransferIo<'_>, page_bytes: u64) -> Time {
+        // Without a tick, the stream reads shard 0 until one arrives.
         let meta = Indexes::from([(META.0, u64::MAX)]);
         let mut due_at = Time::NEVER;
         for (shard, end) in self.next.as_ref().map_or(&meta, |tick| &tick.ends) {
@@ -189,14 +238,16 @@ impl Stream {
             if pager.cursor.is_past_entry(*end) {
                 continue;
             }
-            // Effects never change, so a replica on this node saves the way to the leader.
-            let local = io.shards.replicas.get(shard).filter(|_| !pager.is_reading());
-            let next = local.and_then(Replica::machine).and_then(|machine| {
-                let take = &mut |bytes: &[u8]| self.merge.push(shard, bytes);
-                machine.read_backlog((pager.cursor, *end), page_bytes as usize, take)
-            });
-            if let Some(next) = next {
-                (pager.cursor, due_at) = (next, io.now());
+            // Effects never change, so a replica on this node saves the round trip to the leader.
+            // But the reply to a read in flight would bring the same bytes again.
+            let take = &mut |bytes: &[u8]| self.merge.push(shard, bytes);
+            if !pager.is_reading()
+                && let Some(machine) = io.shards.replicas.get(shard).and_then(Replica::machine)
+                && let Some(next) =
+                    machine.read_backlog(pager.cursor, *end, page_bytes as usize, take)
+            {
+                pager.cursor = next;
+                due_at = io.now();
             } else {
                 due_at = due_at.min(pager.read(io, shard, |at| changes::page(at, page_bytes)));
             }
@@ -206,24 +257,34 @@ impl Stream {
 
     /// Writes the acknowledged position to shard 0, if that is due.
     pub(super) fn store(&mut self, io: &mut TransferIo<'_>) {
-        let pause = if self.is_dirty { STORE_PAUSE_MIN_MICROS } else { STORE_PAUSE_MAX_MICROS };
-        if self.stored_at == Time(0) || self.stored_at + pause <= io.now() {
-            (self.stored_at, self.is_dirty) = (io.now(), false);
-            let (position, stored) = &self.acknowledged;
-            let report = Report { spooled: self.spooled.back().cloned(), archive: self.archive };
-            let is_reported = self.server.is_none() && io.cx.has(Gate::CheckedArchives);
-            let report = is_reported.then_some(&report);
-            let ack = changes::acknowledge([&self.name, &self.mark], position, *stored, report);
-            io.ask(META, RequestKind::Write, ack, FeedRequest::Position);
+        let pause_micros =
+            if self.is_dirty { STORE_PAUSE_MIN_MICROS } else { STORE_PAUSE_MAX_MICROS };
+        let is_first = self.stored_at == Time(0);
+        if !is_first && io.now() < self.stored_at + pause_micros {
+            return;
         }
+        self.stored_at = io.now();
+        self.is_dirty = false;
+        let report = Report { spooled: self.spooled.back().cloned(), archive: self.archive };
+        // A replica of an earlier feature level does not know reports.
+        let is_reported = self.server.is_none() && io.cx.has(Gate::CheckedArchives);
+        let report = is_reported.then_some(&report);
+        let ack = changes::acknowledge(
+            &self.name,
+            &self.mark,
+            &self.acknowledged,
+            self.delivered_tick,
+            report,
+        );
+        io.ask(META, RequestKind::Write, ack, FeedRequest::Position);
     }
 
     /// The write that gives the reader up, unless another node has taken it further.
     pub(super) fn loss(&self) -> flotilla_kv::ArgsBuf {
-        changes::lose([&self.name, &self.mark], self.tick)
+        changes::lose(&self.name, &self.mark, self.tick)
     }
 
-    /// The bytes up to the last tick.
+    /// A Redis replica's replication offset, once it has applied all that was sent.
     pub(super) fn offset(&self) -> u64 {
         self.offset.max(self.resume_after)
     }

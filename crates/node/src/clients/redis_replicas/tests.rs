@@ -5,7 +5,7 @@ use flotilla_kv::changes::{Place, numbers_item};
 use flotilla_kv::feed::{Tag, push_item};
 use flotilla_shard::ShardId;
 
-use super::merge::Merge;
+use super::merge::{Merge, ReaderStart};
 use super::output::Output;
 use crate::event::ConnId;
 use crate::testing::Host;
@@ -22,7 +22,7 @@ fn words(stream: &str) -> String {
 fn merge_at(places: &BTreeMap<u32, Place>) -> Merge {
     let begun = Place { has_begun: true, ..Place::default() };
     let place = |shard| (ShardId(shard), places.get(&shard).unwrap_or(&begun).clone());
-    Merge::new(("mine".to_owned(), 5), [1, 2].map(place).into_iter())
+    Merge::new(ReaderStart { mark: "mine".to_owned(), epoch: 5 }, [1, 2].map(place).into_iter())
 }
 
 /// Encodes items, which commas separate.

@@ -1,7 +1,18 @@
 //! Makes the ticks, on the leader of shard 0, and trims the backlogs (P38).
 //!
-//! A round asks every data shard for its last entry with effects, and logs the answers in shard 0
-//! if there is news. The tick's reply says which effects are still needed.
+//! Each shard keeps the effects of its writes in a *backlog*, for Redis replicas and archivers. A
+//! *tick* is an entry of shard 0 that names the last entry with effects of every data shard. All
+//! nodes merge the backlogs tick by tick, and so produce the same stream.
+//!
+//! A *round* polls the data shards, and logs a tick if something has changed. The reply to the tick
+//! says which effects some reader still needs.
+//!
+//! # Invariants
+//! - A tick names only committed entries, since a poll is a linearizable read.
+//! - A tick covers every write that was acknowledged before its `complete_ms`. A restore reports
+//!   that time, so a round in which a shard was silent claims none.
+//! - A trim follows the positions that shard 0 has committed, so it frees nothing that a reader
+//!   needs in order to resume.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +29,14 @@ use crate::requests::shard_reply::{ShardReply, bulk_in};
 use crate::requests::{ReplyTo, RequestKind, Requests};
 use crate::shards::Shards;
 
-/// The time between two rounds, and the longest wait for a shard, microseconds.
+/// The time between two rounds, and so about the lag of a reader.
 const ROUND_EVERY_MICROS: u64 = 100_000;
+/// The longest wait for a shard. One shard without a leader must not stop the others' changes.
 const SILENCE_MAX_MICROS: u64 = 500_000;
 /// Ticks go on for this long after the last effect, since a later tick ends an archive's segment.
+/// A segment ends with the first tick of the next second.
 const LINGER_MICROS: u64 = 1_200_000;
-/// The time between two ticks without effects.
+/// The time between two ticks without effects. These ticks give a Redis replica its `PING`.
 const IDLE_EVERY_MICROS: u64 = 10_000_000;
 /// The least time between two trims, each of which is an entry.
 const TRIM_EVERY_MICROS: u64 = 250_000;
@@ -41,8 +54,11 @@ pub(crate) struct Ticker {
     quiet_ms: u64,
     /// The version of the functions at the last tick.
     functions: u64,
+    /// Each round logs a tick until this time.
     lingers_until: Time,
+    /// When a tick is due even without a change.
     idle_at: Time,
+    /// The earliest time of the next trim.
     trim_at: Time,
 }
 
@@ -65,13 +81,16 @@ impl Ticker {
 
     /// Begins or ends a round, if that is due.
     pub(crate) fn advance(&mut self, cx: &Context, shards: &Shards, requests: &mut Requests) {
+        let Some((meta, readers)) = led_readers(shards) else { return };
         let now = cx.last_now.time;
-        let Some((meta, readers)) = led_readers(shards).filter(|_| self.due_at <= now) else {
+        if now < self.due_at {
             return;
-        };
+        }
         match std::mem::take(&mut self.phase) {
+            Phase::Idle => self.poll(cx, requests),
             Phase::Polling { began, began_ms, awaited } => {
-                // A silent shard may have acknowledged writes that the tick lacks.
+                // A silent shard may have acknowledged writes that the tick lacks. So may any shard
+                // after its answer, which is why the start of the round counts.
                 let complete_ms = if awaited.is_empty() { began_ms } else { 0 };
                 let spans = std::mem::take(&mut self.spans);
                 // A time from before the clock was set back would later pass for a recent one.
@@ -82,21 +101,20 @@ impl Ticker {
                 let poll = Poll { spans, complete_ms, quiet_ms: self.quiet_ms, settings };
                 assert!(!poll.spans.contains_key(&META.0), "a tick names the ends of data shards");
                 self.due_at = began + ROUND_EVERY_MICROS;
-                if self.needs_tick(&poll, (meta, readers), now) {
+                if self.needs_tick(&poll, meta, readers, now) {
                     self.idle_at = now + IDLE_EVERY_MICROS;
-                    requests.submit_to_meta(
-                        cx,
-                        RequestKind::Write,
-                        changes::tick(&poll),
-                        ReplyTo::Ticker,
-                    );
+                    let tick = changes::tick(&poll);
+                    requests.submit_to_meta(cx, RequestKind::Write, tick, ReplyTo::Ticker);
                     self.phase = Phase::Logging(poll.spans);
                 } else {
                     self.quiet_ms = self.quiet_ms.max(complete_ms);
                 }
             }
-            Phase::Idle => self.poll(cx, requests),
-            logging @ Phase::Logging(_) => (self.phase, self.due_at) = (logging, Time::NEVER),
+            // One tick is in flight at a time. Its reply begins the overdue round.
+            logging @ Phase::Logging(_) => {
+                self.phase = logging;
+                self.due_at = Time::NEVER;
+            }
         }
     }
 
@@ -107,20 +125,26 @@ impl Ticker {
         requests: &mut Requests,
         reply: ShardReply<'_>,
     ) {
-        let (now, bulk) = (cx.last_now.time, bulk_in(reply.bytes));
+        let now = cx.last_now.time;
+        let bulk = bulk_in(reply.bytes);
         if reply.shard == META {
-            if let (Phase::Logging(spans), Some(needs)) =
-                (std::mem::take(&mut self.phase), bulk.and_then(from_json))
+            if let Phase::Logging(spans) = std::mem::take(&mut self.phase)
+                && let Some(needs) = bulk.and_then(from_json)
             {
                 self.trim(cx, requests, &spans, &needs);
             }
-            self.due_at = if self.due_at == Time::NEVER { now } else { self.due_at };
+            if self.due_at == Time::NEVER {
+                self.due_at = now;
+            }
             return;
         }
         // The answer to an earlier round may lack writes from before the start of this one.
         let is_of_round = self.asked.remove(&reply.shard) == Some(true);
+        // An error counts as silence. A shard without a backlog answers with null.
         let Some(span) = bulk.and_then(from_json::<Option<Span>>) else { return };
-        self.spans.extend(span.map(|span| (reply.shard.0, span)));
+        if let Some(span) = span {
+            self.spans.insert(reply.shard.0, span);
+        }
         if let Phase::Polling { awaited, .. } = &mut self.phase
             && is_of_round
             && awaited.remove(&reply.shard)
@@ -134,46 +158,43 @@ impl Ticker {
     fn poll(&mut self, cx: &Context, requests: &mut Requests) {
         self.asked.values_mut().for_each(|is_of_round| *is_of_round = false);
         for shard in cx.all_shards().filter(|shard| *shard != META) {
-            let read = || {
-                Submission::single(
-                    WHOLE_SHARD,
-                    changes::span(),
-                    ReplyTo::Ticker,
-                    cx.request_deadline(),
-                )
-            };
-            if !self.asked.contains_key(&shard)
-                && requests.submit_own(shard, RequestKind::Read, read())
-            {
+            // Reads must not pile up at a silent shard.
+            if self.asked.contains_key(&shard) {
+                continue;
+            }
+            let deadline = cx.request_deadline();
+            let read = Submission::single(WHOLE_SHARD, changes::span(), ReplyTo::Ticker, deadline);
+            if requests.submit_own(shard, RequestKind::Read, read) {
                 self.asked.insert(shard, true);
             }
         }
         let next = cx.next_map.iter().flat_map(flotilla_shard::SlotMap::shards);
         let awaited = cx.data_shards.iter().copied().chain(next).collect();
-        let (began, began_ms) = (cx.last_now.time, cx.last_now.wall_ms);
-        (self.phase, self.due_at) =
-            (Phase::Polling { began, began_ms, awaited }, began + SILENCE_MAX_MICROS);
+        let began = cx.last_now.time;
+        self.phase = Phase::Polling { began, began_ms: cx.last_now.wall_ms, awaited };
+        self.due_at = began + SILENCE_MAX_MICROS;
     }
 
-    fn needs_tick(
-        &mut self,
-        poll: &Poll,
-        (meta, readers): (&Machine, &Readers),
-        now: Time,
-    ) -> bool {
-        let functions = meta.documents().map_or(0, |it| it.version(DocumentKind::Functions));
-        let is_new = |(shard, span): (&u32, &Span)| readers.last.ends.get(shard) < Some(&span.last);
-        if std::mem::replace(&mut self.functions, functions) != functions
-            || poll.spans.iter().any(is_new)
-            || poll.settings.is_some()
-            || has_unrecorded_documents(meta, readers)
-            || readers.all.values().all(|it| it.is_lost)
-        {
+    /// Notes the changes that a round has found, and returns whether the round logs a tick.
+    fn needs_tick(&mut self, poll: &Poll, meta: &Machine, readers: &Readers, now: Time) -> bool {
+        let functions =
+            meta.documents().map_or(0, |documents| documents.version(DocumentKind::Functions));
+        let has_new_functions = self.functions != functions;
+        self.functions = functions;
+        let has_new_effects = poll
+            .spans
+            .iter()
+            .any(|(shard, span)| readers.last.ends.get(shard).is_none_or(|end| *end < span.last));
+        let has_new_settings = poll.settings.is_some() || has_unrecorded_documents(meta, readers);
+        // Only the reply to a tick ends the backlogs that nobody reads.
+        let has_no_reader = readers.all.values().all(|reader| reader.is_lost);
+        if has_new_functions || has_new_effects || has_new_settings || has_no_reader {
             self.lingers_until = now + LINGER_MICROS;
         }
         now < self.lingers_until || self.idle_at <= now
     }
 
+    /// Frees the effects that no reader needs, or ends the backlogs if no reader is left.
     fn trim(
         &mut self,
         cx: &Context,
@@ -186,14 +207,14 @@ impl Ticker {
         }
         self.trim_at = cx.last_now.time + TRIM_EVERY_MICROS;
         for (shard, span) in spans {
-            let write = match needs {
-                Some(needs) => {
-                    needs.get(shard).filter(|it| **it > span.first).map(|it| changes::trim(*it))
-                }
-                None => Some(changes::stop(span.last)),
+            let Some(needs) = needs else {
+                requests.tell(cx, ShardId(*shard), changes::stop(span.last));
+                continue;
             };
-            if let Some(write) = write {
-                requests.tell(cx, ShardId(*shard), write);
+            if let Some(&first_needed) = needs.get(shard)
+                && first_needed > span.first
+            {
+                requests.tell(cx, ShardId(*shard), changes::trim(first_needed));
             }
         }
     }

@@ -1,6 +1,20 @@
-//! The transfer to one reader: its start, for a Redis replica a copy, and then the stream.
+//! The connection of one reader of changes, from `PSYNC` to its end (P30, P38).
 //!
-//! The node reads only as fast as the reader's socket takes bytes. The rest waits in the shards.
+//! | reader | phases |
+//! |---|---|
+//! | a new Redis replica | `Opening`, `Opened`, `Finding`, `Copying`, `Loading`, `Streaming` |
+//! | a new native reader, such as an archiver | `Opening`, `Opened`, `Finding`, `Streaming` |
+//! | a reader that resumes | `Opened`, `Finding`, `Streaming` |
+//!
+//! A new reader begins with one transaction over all shards. That transaction registers the reader
+//! in shard 0, writes the reader's *mark* into each backlog of effects, and freezes the keys for
+//! the RDB file.
+//!
+//! # Invariants
+//! - The file has exactly the writes before the mark, and the stream those after it.
+//! - A reader whose next effects are gone is disconnected, and skips nothing.
+//! - The node reads only as fast as the reader's socket takes bytes. The rest waits in the shards,
+//!   and no writer waits for a reader.
 
 use flotilla_kv::changes::{self, ArchiveState, Reader};
 use flotilla_kv::entry::WHOLE_SHARD;
@@ -15,7 +29,7 @@ use super::compat::FeedStream;
 use super::copy::{Progress, RdbCopy};
 use super::handshake::{Ack, Extent, Handshake, Resume};
 use super::losses::Losses;
-use super::output::Output;
+use super::output::{Output, Step};
 use super::pager::{PAUSE_MAX_MICROS, PAUSE_MIN_MICROS};
 use super::stream::{BacklogReplaced, Stream, progress_of};
 use super::{RedisReplicaStatus, TransferIo};
@@ -49,6 +63,7 @@ pub(super) struct Transfer {
     copy: Option<RdbCopy>,
     effects: Effects,
     losses: Losses,
+    /// The offset or tick of the reader's last `REPLCONF ACK`.
     acknowledged: u64,
     /// When the copy or the stream last advanced.
     advanced_at: Time,
@@ -59,11 +74,13 @@ pub(super) struct Transfer {
 enum Phase {
     /// The transaction that opens the shards is under way.
     Opening,
-    /// The reader's position must be read, or is being read.
+    /// The reader's position must be read from shard 0.
     Opened,
+    /// That read awaits its reply.
     Finding,
+    /// The node sends the RDB file.
     Copying,
-    /// The replica loads the file.
+    /// The replica loads a file with an end marker, and will then send its first `REPLCONF ACK`.
     Loading,
     Streaming,
     /// The reader can't continue, here or elsewhere.
@@ -73,9 +90,11 @@ enum Phase {
 /// The source of the writes after the copy.
 #[derive(Debug)]
 enum Effects {
+    /// The reader wants only the file, as `redis-cli --rdb` does.
     Unwanted,
     /// `None` until the position is read.
     Backlogs(Option<Box<Stream>>),
+    /// Below feature level 3.
     Feeds(Box<FeedStream>),
 }
 
@@ -93,7 +112,8 @@ impl Transfer {
         };
         let from =
             if handshake.extent == Extent::Functions { Cursor::END } else { Cursor::default() };
-        let unnamed = resume.as_ref().map_or(&feed.id, |it| &it.id);
+        // A reader without a name is stored under its mark.
+        let unnamed = resume.as_ref().map_or(&feed.id, |resume| &resume.id);
         Self {
             name: handshake.name.as_ref().unwrap_or(unnamed).clone(),
             phase: if resume.is_some() { Phase::Opened } else { Phase::Opening },
@@ -112,11 +132,15 @@ impl Transfer {
 
     /// The writes that open the shards; none for a reader that continues.
     pub(super) fn open_requests(&self, cx: &Context) -> RequestList {
-        let (mark, mut requests) = (&self.feed.id, RequestList::new());
+        let mut requests = RequestList::new();
+        if self.resume.is_some() {
+            return requests;
+        }
+        let mark = &self.feed.id;
         let open = match self.effects {
-            _ if self.resume.is_some() => return requests,
             Effects::Backlogs(_) => {
-                let (epoch, server) = (cx.map_epoch(), self.handshake.server_number());
+                let epoch = cx.map_epoch();
+                let server = self.handshake.server_number();
                 let mut reader = Reader { mark: mark.clone(), epoch, server, ..Reader::default() };
                 if self.handshake.is_native && cx.has(Gate::CheckedArchives) {
                     let empty = |place| ArchiveState { place, ..ArchiveState::default() };
@@ -125,7 +149,8 @@ impl Transfer {
                 }
                 let register = changes::register(&self.name, &reader);
                 requests.push(Request::whole(META, WHOLE_SHARD, register));
-                changes::open(mark, self.copy.as_ref().map_or(0, |_| self.feed.bytes_max))
+                let copy_bytes_max = if self.copy.is_some() { self.feed.bytes_max } else { 0 };
+                changes::open(mark, copy_bytes_max)
             }
             _ => self.feed.open(),
         };
@@ -144,9 +169,13 @@ impl Transfer {
             // After this code, Redis tries again.
             return Some([b"-NOMASTERLINK ", error_text(reply)].concat());
         }
-        let has_position = matches!(self.effects, Effects::Backlogs(_));
-        self.phase = if has_position { Phase::Opened } else { Phase::Copying };
-        Some(if has_position { Vec::new() } else { self.announce_copy().into_bytes() })
+        // Shard 0 may have refused one more reader, so the answer waits for the position.
+        if matches!(self.effects, Effects::Backlogs(_)) {
+            self.phase = Phase::Opened;
+            return Some(Vec::new());
+        }
+        self.phase = Phase::Copying;
+        Some(self.announce_copy().into_bytes())
     }
 
     pub(super) fn on_ack(&mut self, ack: Ack) {
@@ -160,17 +189,21 @@ impl Transfer {
     }
 
     pub(super) fn on_reply(&mut self, client: &mut Client, to: FeedRequest, reply: ShardReply<'_>) {
-        let bulk = bulk_in(reply.bytes);
+        if matches!(self.phase, Phase::Lost(_)) {
+            return;
+        }
+        // The shard lacks the effects, the copy or the reader. A retry would get the same error.
         let is_transient = matches!(reply.kind, ReplyKind::Refused | ReplyKind::Uncertain);
+        if reply.is_error() && !is_transient {
+            let text = String::from_utf8_lossy(split_code(reply.bytes).1.trim_ascii());
+            self.phase = Phase::Lost(format!("shard {}: {text}", reply.shard));
+            return;
+        }
+        let bulk = bulk_in(reply.bytes);
         match to {
-            _ if matches!(self.phase, Phase::Lost(_)) => {}
-            // The shard lacks the effects or the copy. Another try would get the same error.
-            _ if reply.is_error() && !is_transient => {
-                let text = String::from_utf8_lossy(split_code(reply.bytes).1.trim_ascii());
-                self.phase = Phase::Lost(format!("shard {}: {text}", reply.shard));
-            }
             FeedRequest::Reader => match bulk.and_then(from_json) {
                 Some(reader) => self.on_found(client, reader),
+                // The read is repeated.
                 None => self.phase = Phase::Opened,
             },
             FeedRequest::Page => self.on_page(reply, bulk.and_then(Page::parse)),
@@ -190,23 +223,28 @@ impl Transfer {
         }
         self.acknowledge(io);
         let mut due_at = io.now() + PAUSE_MAX_MICROS;
-        // The file's functions must not be older than the mark.
-        let has_mark = !matches!(self.effects, Effects::Backlogs(_))
-            || !matches!(self.phase, Phase::Copying)
-            || io.shards.readers().is_some_and(|it| it.all.contains_key(&self.name));
-        if let Some(documents) = documents.filter(|_| has_mark) {
+        // The file's functions come from this node's replica of shard 0. If that replica has not
+        // applied the mark, a change of them could be in neither the file nor the stream.
+        let awaits_mark = matches!(self.effects, Effects::Backlogs(_))
+            && matches!(self.phase, Phase::Copying)
+            && !io.shards.readers().is_some_and(|readers| readers.all.contains_key(&self.name));
+        if !awaits_mark && let Some(documents) = documents {
             self.send(io, documents);
             due_at = due_at.min(self.request_pages(io));
         }
-        self.check(io).map(|()| due_at)
+        self.check(io)?;
+        Ok(due_at)
     }
 
     /// Ends the feeds, and gives up a reader that can't continue.
     pub(super) fn close(self, cx: &Context, requests: &mut Requests) {
         let has_no_file = self.copy.is_some();
-        self.copy.into_iter().for_each(|copy| copy.close(cx, requests, &self.feed));
+        if let Some(copy) = self.copy {
+            copy.close(cx, requests, &self.feed);
+        }
         let is_nameless = self.handshake.is_native && self.handshake.name.is_none();
         match self.effects {
+            // These readers can never resume, so the shards need not keep effects for them.
             Effects::Backlogs(_) if has_no_file || is_nameless || !self.handshake.uses_psync => {
                 requests.tell(cx, META, changes::remove(&self.name));
             }
@@ -237,8 +275,11 @@ impl Transfer {
     }
 
     fn announce_copy(&self) -> String {
-        let answer = || format!("+FULLRESYNC {} 0\r\n", self.feed.id);
-        self.handshake.uses_psync.then(answer).unwrap_or_default()
+        // `SYNC` gets the file without this line.
+        if !self.handshake.uses_psync {
+            return String::new();
+        }
+        format!("+FULLRESYNC {} 0\r\n", self.feed.id)
     }
 
     /// Begins the stream at the stored position, and answers the reader's request.
@@ -246,8 +287,9 @@ impl Transfer {
         let found = if let Some(resume) = &self.resume {
             resume.after(&self.handshake, reader.as_ref())
         } else {
-            let own = reader.as_ref().filter(|it| it.mark == self.feed.id);
-            own.map(|it| progress_of(self.handshake.redis(), &it.position)).ok_or(TOO_MANY)
+            // Shard 0 registers no reader beyond its limit.
+            let own = reader.as_ref().filter(|reader| reader.mark == self.feed.id);
+            own.map(|reader| progress_of(self.handshake.redis(), &reader.position)).ok_or(TOO_MANY)
         };
         let (after, reader) = match (found, reader) {
             (Ok(after), Some(reader)) => (after, reader),
@@ -274,9 +316,10 @@ impl Transfer {
     }
 
     fn on_page(&mut self, reply: ShardReply<'_>, page: Option<Page<'_>>) {
-        let (shard, page_bytes) = (reply.shard, self.feed.page_bytes);
+        let shard = reply.shard;
+        let page_bytes = self.feed.page_bytes;
         if let Some(copy) = &mut self.copy {
-            copy.unacknowledged += page.map_or(0, |it| it.bytes.len() as u64);
+            copy.unacknowledged += page.map_or(0, |page| page.bytes.len() as u64);
             if matches!(self.phase, Phase::Copying) {
                 return copy.on_page(shard, page);
             }
@@ -288,10 +331,8 @@ impl Transfer {
         }
     }
 
+    /// Fails with the reason if the connection must end.
     fn check(&mut self, io: &TransferIo<'_>) -> Result<(), String> {
-        let is_overdue = |since: Time| io.now().since(since) > REPL_TIMEOUT_MICROS;
-        let (is_silent, is_stuck) =
-            (is_overdue(io.client.last_input_at()), is_overdue(self.advanced_at));
         let waiting = match &self.effects {
             Effects::Feeds(stream) if stream.lacks_shard(io.cx) => {
                 return Err("keys have moved to a new shard".to_owned());
@@ -304,30 +345,42 @@ impl Transfer {
         if waiting as u64 > self.feed.bytes_max.min(io.cx.budget.feeds_share()) {
             self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
         }
-        Err(match &self.phase {
-            Phase::Lost(why) => why,
-            _ if io.cx.is_draining => "this node leaves the cluster",
-            Phase::Streaming if is_silent && self.handshake.uses_psync => {
-                "the reader has been silent for a minute"
-            }
-            Phase::Loading if !is_silent => return Ok(()),
-            _ if is_stuck => "the transfer has not advanced for a minute",
-            _ => return Ok(()),
+        if let Phase::Lost(why) = &self.phase {
+            return Err(why.clone());
         }
-        .to_owned())
+
+        // After the remaining errors, a reader with a position can resume at any node.
+        if io.cx.is_draining {
+            return Err("this node leaves the cluster".to_owned());
+        }
+        let is_silent = io.now().since(io.client.last_input_at()) > REPL_TIMEOUT_MICROS;
+        // A reader that has sent `SYNC` never acknowledges, so its silence means nothing.
+        if matches!(self.phase, Phase::Streaming) && is_silent && self.handshake.uses_psync {
+            return Err("the reader has been silent for a minute".to_owned());
+        }
+        // A large file takes long to load, and Redis sends empty lines meanwhile.
+        if matches!(self.phase, Phase::Loading) && !is_silent {
+            return Ok(());
+        }
+        if io.now().since(self.advanced_at) > REPL_TIMEOUT_MICROS {
+            return Err("the transfer has not advanced for a minute".to_owned());
+        }
+        Ok(())
     }
 
+    /// Tells the shards what they may free, if that is due.
     fn acknowledge(&mut self, io: &mut TransferIo<'_>) {
         if let Some(copy) = &mut self.copy {
             copy.acknowledge(io, &self.feed, |shard| match &self.effects {
                 Effects::Feeds(stream) => {
-                    stream.pagers.get(shard).map_or(Cursor::END, |it| it.cursor)
+                    stream.pagers.get(shard).map_or(Cursor::END, |pager| pager.cursor)
                 }
                 _ => Cursor::END,
             });
         }
         if let Effects::Backlogs(Some(stream)) = &mut self.effects {
             if !self.handshake.uses_psync {
+                // After `SYNC`, a reader neither acknowledges nor resumes.
                 stream.on_ack(Ack { progress: u64::MAX, ..Ack::default() });
             }
             stream.store(io);
@@ -354,16 +407,19 @@ impl Transfer {
                 Effects::Feeds(stream) => Some(stream.step(self.feed.server, documents, io.now())),
                 _ => None,
             };
-            let Some((out, has_advanced)) = step else { break };
+            let Some(Step { out, has_advanced }) = step else { break };
+            // Every node would compute the same step, so only a new copy gets the reader past it.
             if out.bytes.len() as u64 > self.feed.bytes_max {
                 self.phase = Phase::Lost(ABOVE_LIMIT.to_owned());
                 return;
             }
             self.push(io, out, has_advanced);
+            // Without ticks, one step has all that has arrived.
             if matches!(self.effects, Effects::Feeds(_)) {
                 break;
             }
         }
+        // A Redis replica would count a heartbeat in its offset, and gets `PING` with the ticks.
         let is_listening = self.handshake.is_native && matches!(self.phase, Phase::Streaming);
         if is_listening && self.heartbeat_at <= io.now() && io.client.unsent() == 0 {
             let mut out = Output::default();
@@ -381,7 +437,10 @@ impl Transfer {
         }
         let (mut out, progress) = match copy.step(io, &self.feed, documents) {
             Ok(step) => step,
-            Err(why) => return self.phase = Phase::Lost(why.to_owned()),
+            Err(why) => {
+                self.phase = Phase::Lost(why.to_owned());
+                return;
+            }
         };
         // Redis sends empty lines while it prepares a file.
         if copy.is_counting() && self.heartbeat_at <= io.now() {
@@ -395,19 +454,19 @@ impl Transfer {
             match self.effects {
                 Effects::Unwanted => io.client.close(),
                 Effects::Backlogs(_) => {
-                    self.copy
-                        .take()
-                        .into_iter()
-                        .for_each(|it| it.close(io.cx, io.requests, &self.feed));
+                    if let Some(copy) = self.copy.take() {
+                        copy.close(io.cx, io.requests, &self.feed);
+                    }
                 }
+                // These feeds also have the effects, and stay open.
                 Effects::Feeds(_) => {}
             }
         }
     }
 
     fn push(&mut self, io: &mut TransferIo<'_>, out: Output, has_advanced: bool) {
-        for (database, key, loss) in &out.losses {
-            self.losses.warn(io.cx, io.client.remote(), (*database, key), loss);
+        for loss in &out.losses {
+            self.losses.warn(io.cx, io.client.remote(), loss);
         }
         io.client.push_lines(&out.bytes);
         if !out.bytes.is_empty() {
@@ -420,6 +479,7 @@ impl Transfer {
 
     /// Sends the reads that are due, and returns the time of the next one.
     fn request_pages(&mut self, io: &mut TransferIo<'_>) -> Time {
+        // Back pressure: a slow reader must not fill this node's memory.
         if Branch::FeedCongested.or(io.client.unsent() >= UNSENT_BYTES_MAX) {
             return io.now() + PAUSE_MIN_MICROS;
         }
@@ -430,10 +490,10 @@ impl Transfer {
                 Time::NEVER
             }
             (Phase::Copying, Some(copy), _) => copy.request_pages(io, &self.feed),
-            (Phase::Streaming, _, Effects::Backlogs(Some(it))) => {
-                it.request_pages(io, self.feed.page_bytes)
+            (Phase::Streaming, _, Effects::Backlogs(Some(stream))) => {
+                stream.request_pages(io, self.feed.page_bytes)
             }
-            (Phase::Streaming, _, Effects::Feeds(it)) => it.request_pages(io, &self.feed),
+            (Phase::Streaming, _, Effects::Feeds(stream)) => stream.request_pages(io, &self.feed),
             _ => Time::NEVER,
         }
     }
