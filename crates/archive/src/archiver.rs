@@ -224,7 +224,7 @@ impl Archiver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Base, Catalog};
+    use crate::{BaseBackup, Catalog};
 
     fn with_spool(starts: &[u64]) -> Archiver {
         let spooled = starts.iter().map(|after| (Segment::between(1, *after, after + 1), 9));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     fn one_base() -> Restorable {
-        let bases = vec![Base { chain: 1, after: 1, time_ms: 1, bytes: 0 }];
+        let bases = vec![BaseBackup { chain: 1, after: 1, time_ms: 1, bytes: 0 }];
         Catalog { bases, ..Catalog::default() }.restorable()
     }
 

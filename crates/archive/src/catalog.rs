@@ -8,7 +8,7 @@ use crate::tick::ChangeId;
 
 /// A base with a readable manifest, and with all its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Base {
+pub struct BaseBackup {
     /// The id at which the stream began.
     pub chain: u64,
     /// The tick after which a replay begins. The base has all changes up to it, and some more.
@@ -23,7 +23,7 @@ pub struct Base {
 #[derive(Debug, Default)]
 pub struct Catalog {
     /// The bases, in the order of their ids.
-    pub bases: Vec<Base>,
+    pub bases: Vec<BaseBackup>,
     /// The segments with their sizes. They may overlap.
     pub segments: BTreeMap<Segment, u64>,
     /// The furthest place that anything else proves: the writer's record, or a damaged file.
@@ -34,7 +34,7 @@ pub struct Catalog {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     /// At least one base. The segments from each one to `end` have no gap.
-    pub bases: Vec<Base>,
+    pub bases: Vec<BaseBackup>,
     /// The last tick.
     pub end: Point,
     /// The time of the first moment.
@@ -54,7 +54,7 @@ pub struct Restorable {
     pub end: Point,
 }
 
-impl Base {
+impl BaseBackup {
     /// The path of the files of the base at a place.
     pub fn folder_at(Point { chain, tick }: Point) -> String {
         format!("{chain:013}/base/{tick:013}")
@@ -104,7 +104,7 @@ impl Catalog {
         path
     }
 
-    fn span_from(&self, base: Base) -> Span {
+    fn span_from(&self, base: BaseBackup) -> Span {
         let last = self.segments_after(base.start()).pop();
         let last_ms = match last {
             Some(last) if last.end >= base.time_ms => last.time_ms,
@@ -117,7 +117,7 @@ impl Catalog {
 
     /// Files before the first base are of no use, and retention may be deleting them.
     fn gaps(&self, end: Point) -> Vec<Segment> {
-        let Some(mut at) = self.bases.first().map(Base::start) else { return Vec::new() };
+        let Some(mut at) = self.bases.first().map(BaseBackup::start) else { return Vec::new() };
         let mut gaps = Vec::new();
         let last = Segment::between(end.chain, end.tick, end.tick);
         for segment in self.segments.keys().chain([&last]) {
@@ -138,19 +138,19 @@ impl Restorable {
     }
 
     /// The bases from which a replay has all changes before `end`, the newest first.
-    pub fn bases_for(&self, end: ChangeId) -> impl Iterator<Item = &Base> {
+    pub fn bases_for(&self, end: ChangeId) -> impl Iterator<Item = &BaseBackup> {
         let spans = self.spans.iter().filter(move |span| end.last_tick() <= span.end.tick);
         spans.flat_map(|span| &span.bases).rev().filter(move |base| base.after < end.tick)
     }
 
     /// The base before which all files may go, if the time from `first_ms` to `now_ms` must stay
     /// restorable. `spare` further bases stay, since a restore may be reading one.
-    pub fn oldest_kept(&self, first_ms: u64, now_ms: u64, spare: usize) -> Option<&Base> {
+    pub fn oldest_kept(&self, first_ms: u64, now_ms: u64, spare: usize) -> Option<&BaseBackup> {
         let bases = self.spans.iter().flat_map(|span| &span.bases);
         // A base from a clock that was ahead must not stop retention, and one from a clock that was
         // behind must not take the younger bases before it along.
         let plausible = bases.filter(|base| base.time_ms <= now_ms);
-        let old: Vec<&Base> = plausible.take_while(|base| base.time_ms <= first_ms).collect();
+        let old: Vec<&BaseBackup> = plausible.take_while(|base| base.time_ms <= first_ms).collect();
         old.into_iter().nth_back(spare)
     }
 }
@@ -160,7 +160,8 @@ mod tests {
     use super::*;
 
     fn catalog(bases: &[(u64, u64)], segments: &[(u64, u64)]) -> Catalog {
-        let base = |&(after, time_ms): &(u64, u64)| Base { chain: 1, after, time_ms, bytes: 0 };
+        let base =
+            |&(after, time_ms): &(u64, u64)| BaseBackup { chain: 1, after, time_ms, bytes: 0 };
         let segment = |&(after, end): &(u64, u64)| (Segment::between(1, after, end), 0);
         Catalog {
             bases: bases.iter().map(base).collect(),

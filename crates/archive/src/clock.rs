@@ -3,7 +3,7 @@
 
 use crate::catalog::Catalog;
 use crate::segment::{Segment, TICKS_MAX};
-use crate::tick::{ChangeId, Tick};
+use crate::tick::{ChangeId, TickChanges};
 
 /// A running cluster has a tick within this time, also if it is idle or fails over.
 pub const TICK_PAUSE_MS_MAX: u64 = 20_000;
@@ -57,7 +57,7 @@ impl TimeSearch {
     }
 
     /// Reads a candidate's next tick.
-    pub fn read(&mut self, tick: &Tick<'_>) {
+    pub fn read(&mut self, tick: &TickChanges<'_>) {
         let id = tick.head.id;
         let time_ms = tick.head.time_ms();
         if id <= self.last_id {

@@ -8,7 +8,7 @@ use flotilla_kv::feed::Tag;
 use flotilla_shard::META;
 
 use crate::clock::TICK_PAUSE_MS_MAX;
-use crate::tick::{Change, ChangeId, Tick};
+use crate::tick::{Change, ChangeId, TickChanges};
 
 /// Passes on the changes between a base and an id.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl ChangeFilter {
     /// Unless the ticks come in their order.
     pub fn read<'a, E>(
         &mut self,
-        tick: &Tick<'a>,
+        tick: &TickChanges<'a>,
         mut add: impl FnMut(Change<'a>) -> Result<(), E>,
     ) -> Result<ControlFlow<()>, E> {
         assert!(tick.head.id > self.last_id, "no change is replayed twice");
@@ -91,7 +91,7 @@ impl ChangeFilter {
         self.indexes.get(&change.shard).is_some_and(|applied| change.index <= *applied)
     }
 
-    fn note_time(&mut self, tick: &Tick<'_>) {
+    fn note_time(&mut self, tick: &TickChanges<'_>) {
         let head = &tick.head;
         let time_ms = head.time_ms();
         // The quiet time tells of the previous tick, so that one must be included and complete.
@@ -137,7 +137,7 @@ mod tests {
         }
         let head = changes::Tick { id: 70, ..changes::Tick::default() };
         push_item(Tag::Tick, 0, &[&to_json(&head), br#"{"1":9}"#], &mut bytes);
-        let tick = Tick::take(&mut &bytes[..]).expect("the tick is whole");
+        let tick = TickChanges::take(&mut &bytes[..]).expect("the tick is whole");
         let restore = |base| {
             let end = ChangeId { tick: 70, number: 2 };
             let (mut filter, mut indexes) = (ChangeFilter::new([(1, base)].into(), 0, end), vec![]);

@@ -14,7 +14,7 @@
 //!
 //! | step | type |
 //! |---|---|
-//! | the cluster sends ticks with their changes | [`Start`], [`Incoming`], [`Tick`] |
+//! | the cluster sends ticks with their changes | [`Start`], [`Incoming`], [`TickChanges`] |
 //! | the archiver cuts them into segments, spools and uploads these | [`Cutter`], [`Archiver`] |
 //! | the names say which times can be restored | [`Catalog`], [`Restorable`] |
 //! | a time names a moment | [`TimeSearch`] |
@@ -29,9 +29,9 @@ mod stream;
 mod tick;
 
 pub use self::archiver::Archiver;
-pub use self::catalog::{Base, Catalog, Restorable, Span};
+pub use self::catalog::{BaseBackup, Catalog, Restorable, Span};
 pub use self::clock::{TICK_PAUSE_MS_MAX, TimeSearch};
 pub use self::filter::ChangeFilter;
 pub use self::segment::{Block, Cutter, Point, Segment};
 pub use self::stream::{Ack, Gone, Incoming, MalformedTick, Start, continuation};
-pub use self::tick::{Change, ChangeId, Tick};
+pub use self::tick::{Change, ChangeId, TickChanges};

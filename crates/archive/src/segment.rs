@@ -4,14 +4,14 @@
 //! |---|---|
 //! | 8 | `FLOTLOG` and the format, 2 |
 //! | 8 + 8 + 8 | the chain, the tick before the first one, and the last tick |
-//! | 4 + 4 + … | each block: its further length, the length of its [ticks](Tick), and these in LZ4 |
+//! | 4 + 4 + … | each block: its further length, the length of its ticks, and these in LZ4 |
 //! | 8 | CRC-64/NVMe of all before |
 //!
 //! Format 1 has exactly one block, without the first length.
 
 use crc_fast::{CrcAlgorithm, checksum};
 
-use crate::tick::Tick;
+use crate::tick::TickChanges;
 
 const MAGIC: &[u8; 7] = b"FLOTLOG";
 const FORMAT: u8 = 2;
@@ -140,7 +140,7 @@ impl Segment {
         self,
         file: &[u8],
         from: u64,
-        visit: &mut dyn FnMut(&Tick<'_>),
+        visit: &mut dyn FnMut(&TickChanges<'_>),
     ) -> Result<(), &'static str> {
         assert!(self.after <= from, "a reader skips no gap");
         let mut previous = self.after;
@@ -148,7 +148,7 @@ impl Segment {
             let ticks = lz4_flex::decompress_size_prepended(block).map_err(|_| "invalid LZ4")?;
             let mut rest = &ticks[..];
             while !rest.is_empty() {
-                let tick = Tick::take(&mut rest).ok_or("its changes can't be decoded")?;
+                let tick = TickChanges::take(&mut rest).ok_or("its changes can't be decoded")?;
                 if tick.head.id > from {
                     // Overlapping files of one cluster have the same ticks.
                     if previous < from {
@@ -186,7 +186,7 @@ impl Cutter {
     ///
     /// # Panics
     /// Unless the id rises, which [`Incoming`](crate::Incoming) has checked.
-    pub fn push(&mut self, tick: &Tick<'_>) -> Option<(Segment, Vec<u8>)> {
+    pub fn push(&mut self, tick: &TickChanges<'_>) -> Option<(Segment, Vec<u8>)> {
         assert!(tick.head.id > self.open.end, "no change is archived twice");
         // A step of the clock ends a segment too, so the names show every step.
         let is_other_second = tick.head.time_ms() / 1_000 != self.open.time_ms / 1_000;
@@ -218,7 +218,7 @@ mod tests {
             let head = changes::Tick { id: *id, ..Default::default() };
             let mut bytes = Vec::new();
             push_item(Tag::Tick, 0, &[&to_json(&head), b"{}"], &mut bytes);
-            cutter.push(&Tick::take(&mut &bytes[..]).expect("the tick is whole"))
+            cutter.push(&TickChanges::take(&mut &bytes[..]).expect("the tick is whole"))
         };
         ids.iter().filter_map(push).collect()
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use flotilla_kv::changes::{ArchiveState, FOREIGN_TICK, KNOWN_TICK};
 use flotilla_kv::feed::{Tag, first_unit};
 
-use crate::tick::{ChangeId, Tick};
+use crate::tick::{ChangeId, TickChanges};
 
 /// The point at which a stream begins.
 #[derive(Clone, Copy, Debug)]
@@ -129,7 +129,7 @@ impl Incoming {
     }
 
     /// Takes the next whole tick.
-    pub fn next_tick(&mut self) -> Result<Option<Tick<'_>>, MalformedTick> {
+    pub fn next_tick(&mut self) -> Result<Option<TickChanges<'_>>, MalformedTick> {
         while let Some((len, tag, words)) = first_unit(&self.buffer[self.scanned..]) {
             self.scanned += len;
             match tag {
@@ -142,7 +142,7 @@ impl Incoming {
                 }
                 Tag::Tick => {
                     let start = std::mem::replace(&mut self.start, self.scanned);
-                    let tick = Tick::take(&mut &self.buffer[start..self.scanned]);
+                    let tick = TickChanges::take(&mut &self.buffer[start..self.scanned]);
                     // A repeated tick would be replayed twice.
                     let tick =
                         tick.filter(|tick| tick.head.id > self.last_id).ok_or(MalformedTick)?;

@@ -54,7 +54,7 @@ impl FromStr for ChangeId {
 
 /// A tick with its changes.
 #[derive(Debug)]
-pub struct Tick<'a> {
+pub struct TickChanges<'a> {
     /// The tick as shard 0 has logged it.
     pub head: changes::Tick,
     /// The first entry of each shard that is not wholly in the stream after this tick.
@@ -75,7 +75,7 @@ pub struct Change<'a> {
     items: &'a [u8],
 }
 
-impl<'a> Tick<'a> {
+impl<'a> TickChanges<'a> {
     /// Takes the first tick off `bytes`, if that tick is whole.
     pub fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         let mut end = 0;

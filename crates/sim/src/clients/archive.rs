@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_archive::{
-    Archiver, Base, Catalog, Change, ChangeFilter, ChangeId, Point, Segment, Tick,
+    Archiver, BaseBackup, Catalog, Change, ChangeFilter, ChangeId, Point, Segment, TickChanges,
 };
 use flotilla_kv::changes::Indexes;
 use flotilla_kv::feed::Tag;
@@ -30,7 +30,7 @@ pub(super) struct Archive {
     catalog: Catalog,
     segments: BTreeMap<Segment, Vec<u8>>,
     ticks: BTreeMap<Point, Vec<u8>>,
-    backups: BTreeMap<Base, Backup>,
+    backups: BTreeMap<BaseBackup, Backup>,
     /// The entries that were committed by some true times.
     commits: Vec<(u64, Indexes)>,
 }
@@ -81,7 +81,7 @@ impl Archive {
         let is_new = self.catalog.bases.iter().all(|base| base.start() != start);
         if is_new && (!archiver.is_whole() || cluster.random.chance(10)) {
             let Some(backup) = Backup::take(cluster) else { return };
-            let base = Base { chain, after: tick, time_ms: tick, bytes: 0 };
+            let base = BaseBackup { chain, after: tick, time_ms: tick, bytes: 0 };
             self.backups.insert(base, backup);
             self.catalog.bases = self.backups.keys().copied().collect();
             if cluster.random.chance(20) && !self.delete_before(tick.saturating_sub(KEEP_MS)) {
@@ -134,7 +134,7 @@ impl Archive {
     ) -> Result<Vec<Change<'a>>, String> {
         let mut filter = ChangeFilter::new(backup.indexes.clone(), 0, AFTER_ALL);
         let mut changes = Vec::new();
-        while let Some(tick) = Tick::take(&mut ticks) {
+        while let Some(tick) = TickChanges::take(&mut ticks) {
             let reached_ms = filter.reached_ms.saturating_sub(time_error_ms);
             let before = self.commits.iter().rfind(|(ms, _)| *ms < reached_ms);
             _ = filter.read(&tick, |change| {

@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use flotilla_archive::{Base, Catalog, Point, Segment, Tick};
+use flotilla_archive::{BaseBackup, Catalog, Point, Segment, TickChanges};
 use flotilla_cli::progress::Progress;
 use flotilla_server::utc;
 
@@ -20,7 +20,7 @@ pub(super) const FIRST: Point = Point { chain: 0, tick: 0 };
 pub(super) const LAST: Point = Point { chain: u64::MAX, tick: u64::MAX };
 
 /// Takes a tick, and says whether it wants more.
-pub(super) type Visitor<'a> = dyn FnMut(&Tick<'_>) -> anyhow::Result<ControlFlow<()>> + 'a;
+pub(super) type Visitor<'a> = dyn FnMut(&TickChanges<'_>) -> anyhow::Result<ControlFlow<()>> + 'a;
 /// The manifests that were read, by their files.
 pub(super) type Manifests = BTreeMap<Listed, Manifest>;
 
@@ -120,7 +120,7 @@ impl<'a> Archive<'a> {
     /// Fetches and verifies a base. A damaged one leaves the catalog, and is a [`Damaged`] error.
     pub(super) fn fetch_base(
         &mut self,
-        base: Base,
+        base: BaseBackup,
         progress: &mut Progress,
     ) -> anyhow::Result<(Fetched, Manifest)> {
         let place = self.store.place_of(&base.folder());
@@ -177,7 +177,7 @@ impl<'a> Archive<'a> {
         mut segments: &[Segment],
         progress: &mut Progress,
     ) -> anyhow::Result<()> {
-        let go_on = &mut |_: &Tick<'_>| Ok(ControlFlow::Continue(()));
+        let go_on = &mut |_: &TickChanges<'_>| Ok(ControlFlow::Continue(()));
         while let Err(error) = self.visit(FIRST, segments, progress, go_on) {
             error.downcast::<Damaged>()?;
             let damaged = segments.iter().position(|it| self.damaged_segments.contains_key(it));
@@ -263,7 +263,7 @@ impl<'a> Archive<'a> {
 
     /// Compares a manifest with the listing.
     fn fault_of(&self, start: Point, manifest: &Manifest) -> Option<String> {
-        let folder = Base::folder_at(start);
+        let folder = BaseBackup::folder_at(start);
         if self.cluster.as_ref() != Some(&manifest.cluster) {
             return Some(format!("{} is of another cluster", self.store.place_of(&folder)));
         }
@@ -280,11 +280,11 @@ impl<'a> Archive<'a> {
 }
 
 /// The base with this manifest.
-pub(super) fn base_of(start: Point, manifest: &Manifest) -> Base {
+pub(super) fn base_of(start: Point, manifest: &Manifest) -> BaseBackup {
     // Shard 0 is copied last. Only without its clock does that of the archiver count.
     let ended_ms =
         if manifest.users.is_some() { 0 } else { super::time(&manifest.ended).unwrap_or(0) };
-    Base {
+    BaseBackup {
         chain: start.chain,
         after: start.tick,
         time_ms: manifest.copies().map(|copy| copy.clock_ms).fold(ended_ms, u64::max),

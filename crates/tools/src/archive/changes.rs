@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use flotilla_archive::{Ack, ChangeId, Gone, Start, Tick};
+use flotilla_archive::{Ack, ChangeId, Gone, Start, TickChanges};
 use flotilla_cli::login::NodeLogin;
 use flotilla_cli::progress::Progress;
 use flotilla_kv::command::resolve;
@@ -126,7 +126,7 @@ impl Printer {
             bail!("the archive lacks that change; {}", archive.describe());
         };
         let whole = archive.catalog.segments_after(first.start());
-        let print = &mut |tick: &Tick<'_>| self.print(tick).map(ControlFlow::Continue);
+        let print = &mut |tick: &TickChanges<'_>| self.print(tick).map(ControlFlow::Continue);
         archive.visit(first.start(), &whole, &mut Progress::new(), print)?;
         let last = whole.last().unwrap_or(&first);
         if let Some(next) = archive.catalog.segments.keys().find(|it| it.finish() > last.finish()) {
@@ -204,7 +204,7 @@ impl Printer {
         }
     }
 
-    fn print(&mut self, tick: &Tick<'_>) -> anyhow::Result<()> {
+    fn print(&mut self, tick: &TickChanges<'_>) -> anyhow::Result<()> {
         // Ids run ahead of the time after clocks were set back.
         if tick.head.time_ms() < self.since_ms && self.last.is_none() {
             return Ok(());

@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use anyhow::{bail, ensure};
-use flotilla_archive::{Base, ChangeId, Point, TICK_PAUSE_MS_MAX, TimeSearch};
+use flotilla_archive::{BaseBackup, ChangeId, Point, TICK_PAUSE_MS_MAX, TimeSearch};
 use flotilla_cli::progress::Progress;
 use flotilla_server::utc;
 
@@ -76,7 +76,7 @@ impl Archive<'_> {
             Wanted::Before(end) | Wanted::Again { end, .. } => end.tick,
         };
         let base = self.catalog.bases.iter().rfind(|base| base.time_ms <= tick);
-        let first = base.map_or(FIRST, Base::start);
+        let first = base.map_or(FIRST, BaseBackup::start);
         let Some(tick) = tick.checked_add(LISTED_BEYOND_MS) else { return self.list(first..=LAST) };
         self.list(first..=Point { tick, ..first })?;
         self.last_segment()?;
@@ -107,7 +107,7 @@ impl Archive<'_> {
     /// The ways to a moment, the best one first.
     fn goals(&self, wanted: Wanted, end: ChangeId) -> Vec<Goal> {
         let found = self.catalog.restorable();
-        let goal = |&base: &Base| {
+        let goal = |&base: &BaseBackup| {
             let may_exceed = match wanted {
                 // Two chains have the same ids only if a clock was set back between them.
                 Wanted::End if base.chain != found.end.chain => return None,

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 
 use anyhow::{Context as _, bail};
-use flotilla_archive::{Base, Change, ChangeFilter, ChangeId};
+use flotilla_archive::{BaseBackup, Change, ChangeFilter, ChangeId};
 use flotilla_cli::progress::Progress;
 use flotilla_kv::changes::CLUSTER_SETTINGS;
 use flotilla_kv::command::resolve;
@@ -33,7 +33,7 @@ const WARNINGS_MAX: usize = 300;
 /// A moment, and the base from which it is rebuilt.
 #[derive(Clone, Copy)]
 pub(super) struct Goal {
-    pub(super) base: Base,
+    pub(super) base: BaseBackup,
     /// The first id that is left out.
     pub(super) end: ChangeId,
     /// Whether later changes in the base are welcome, since the user has asked for no less.
@@ -49,7 +49,7 @@ pub(crate) struct Rebuilt {
 
 /// The differences between a base and a later moment.
 pub(crate) struct Moment {
-    pub(crate) base: Base,
+    pub(crate) base: BaseBackup,
     /// Every write that was acknowledged before this time is included.
     pub(crate) reached_ms: u64,
     /// The first id that is left out.
@@ -109,7 +109,7 @@ pub(super) fn rebuild_from(
 
 /// Collects the changes that a restore replays.
 struct ChangeLog {
-    base: Base,
+    base: BaseBackup,
     /// The last entry of shard 0 in the base.
     meta_index: u64,
     /// The last item of each part of the users and settings.
@@ -123,7 +123,7 @@ struct ChangeLog {
 }
 
 impl ChangeLog {
-    fn new(base: Base, manifest: &Manifest) -> Self {
+    fn new(base: BaseBackup, manifest: &Manifest) -> Self {
         let mut log = Log::new();
         log.add_bytes(manifest.shards.iter().map(|shard| shard.bytes).sum());
         Self {

@@ -16,7 +16,7 @@ use serde_json::json;
 use tempfile::Builder;
 
 use super::findings::Findings;
-use super::follow::mark::MARK;
+use super::follow::marker::MARKER;
 use crate::arguments::Contact;
 use crate::backup::{copy_data, read_through};
 
@@ -223,7 +223,7 @@ impl Cluster {
         let (mut keys, mut warnings, mut body) = (0, Findings::new(Some("warning")), Vec::new());
         for shard in &manifest.shards {
             read_through(backup.path(), &shard.file, &mut |_, _| (), &mut |item| {
-                if item.key() == MARK {
+                if item.key() == MARKER {
                     return Ok(());
                 }
                 body.clear();

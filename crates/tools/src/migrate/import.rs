@@ -205,7 +205,7 @@ fn copy(
         progress
             .show(|| format!("{} keys, {} of {}", totals.keys(), mib(bytes), mib(dataset.bytes)));
         match record {
-            Record::Key(key) if key.name == follow::mark::MARK => {}
+            Record::Key(key) if key.name == follow::marker::MARKER => {}
             Record::Key(key) if key.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms) => {
                 totals.expired_keys += 1;
             }

@@ -59,7 +59,7 @@ pub(super) fn run(
     let loader = Loader::new(&view, &login, Some(restore.connections.into()), false, 0);
     let addresses = super::addresses(&restore.at, &login)?;
     if !restore.dry_run {
-        super::mark::check_no_other(&addresses, &login, None)?;
+        super::marker::check_no_other(&addresses, &login, None)?;
     }
     let pipe = Pipe::new(addresses, login, 0);
     let (mut task, mut round) =

@@ -12,7 +12,7 @@ mod contents;
 mod drill;
 mod groups;
 mod live;
-mod mark;
+mod marker;
 mod pipe;
 mod settings;
 mod streams;
@@ -36,8 +36,8 @@ use serde_json::json;
 use self::batch::Batch;
 pub(crate) use self::contents::Contents;
 pub(crate) use self::drill::drill;
-use self::mark::Mark;
-pub(crate) use self::mark::key_count;
+use self::marker::Marker;
+pub(crate) use self::marker::key_count;
 pub(crate) use self::pipe::{Pipe, Requests};
 use self::users::Users;
 use self::verify::{CLOCK_SKEW_MS, Tally, compare};
@@ -84,8 +84,8 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         (totals.bytes + totals.keys * KEY_BYTES, shards),
         &mut progress,
     )?;
-    mark::check_no_other(&addresses, &login, Some(&contents.id()))?;
-    let mark = Mark::set(&mut pipe, &contents.id(), restore.again)?;
+    marker::check_no_other(&addresses, &login, Some(&contents.id()))?;
+    let marker = Marker::set(&mut pipe, &contents.id(), restore.again)?;
     if let Some(saved) = &manifest.settings {
         settings::restore(saved, &addresses.join(","), &login, &mut progress)?;
     }
@@ -105,10 +105,10 @@ pub fn run(restore: &Restore) -> anyhow::Result<ExitCode> {
         bail!("verification failed: the restored data does not match the backup's digest");
     }
     contents.restore_functions(&mut pipe)?;
-    mark.check(&mut pipe)?;
+    marker.check(&mut pipe)?;
     check_count(&mut pipe, found)?;
     crate::cache::restore(&cache, &mut pipe, &mut progress);
-    users.restore(&mut pipe, &mut progress, |pipe| mark.remove(pipe))?;
+    users.restore(&mut pipe, &mut progress, |pipe| marker.remove(pipe))?;
     let mut out = std::io::stdout().lock();
     if restore.json {
         let done = json!({
@@ -139,7 +139,7 @@ fn wanted(restore: &Restore) -> anyhow::Result<Option<Wanted>> {
     let is_fixed = restore.before.is_some() || restore.time.is_some_and(|time| !time.is_relative);
     if restore.again && !is_fixed {
         let login = restore.login.read()?;
-        let id = mark::unfinished(&addresses(&restore.at, &login)?, &login);
+        let id = marker::unfinished(&addresses(&restore.at, &login)?, &login);
         if let Some(moment) = id.as_deref().and_then(Contents::moment_of) {
             return Ok(Some(moment));
         }

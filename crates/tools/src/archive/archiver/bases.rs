@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_archive::{Base, Point, Segment};
+use flotilla_archive::{BaseBackup, Point, Segment};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_server::utc;
 
@@ -44,7 +44,7 @@ pub(super) struct Bases {
 
 /// The last base, and the time and the number of changed bytes at which the next one is due.
 struct Newest {
-    base: Base,
+    base: BaseBackup,
     due_at: Duration,
     due_bytes: u64,
 }
@@ -130,7 +130,7 @@ impl Bases {
 }
 
 impl Newest {
-    fn of(shared: &Shared, archive: &Archive<'_>, base: Base) -> Self {
+    fn of(shared: &Shared, archive: &Archive<'_>, base: BaseBackup) -> Self {
         let path = archive.catalog.segments_after(base.start());
         let bytes: u64 = path.iter().map(|segment| archive.catalog.segments[segment]).sum();
         let age_ms = path.last().map_or(0, |last| last.time_ms.saturating_sub(base.time_ms));
@@ -147,7 +147,7 @@ impl Newest {
 /// Lists the segments since the newest base, reads some that are new or have changed their size,
 /// and tells the archiver what can be restored.
 fn check_segments(shared: &Shared, archive: &mut Archive<'_>) -> anyhow::Result<()> {
-    let start = archive.catalog.bases.last().map_or(LAST, Base::start);
+    let start = archive.catalog.bases.last().map_or(LAST, BaseBackup::start);
     archive.list(start..=LAST)?;
     let mut unread = archive.catalog.segments_after(start);
     let mut state = shared.state();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_archive::{Base, Point};
+use flotilla_archive::{BaseBackup, Point};
 use flotilla_cli::progress::mib;
 use flotilla_server::utc;
 
@@ -74,7 +74,11 @@ impl Retention {
     }
 }
 
-fn delete_before(shared: &Shared, archive: &mut Archive<'_>, kept: Base) -> anyhow::Result<()> {
+fn delete_before(
+    shared: &Shared,
+    archive: &mut Archive<'_>,
+    kept: BaseBackup,
+) -> anyhow::Result<()> {
     archive.list(FIRST..=kept.start())?;
     let bases = archive.base_files.range(..kept.start());
     let segments = archive.catalog.segments.iter().filter(|(it, _)| it.finish() <= kept.start());
@@ -95,12 +99,12 @@ fn delete_unfinished(
     archive: &mut Archive<'_>,
     needs_room: bool,
 ) -> anyhow::Result<()> {
-    let newest = archive.catalog.bases.last().map(Base::start);
+    let newest = archive.catalog.bases.last().map(BaseBackup::start);
     let unfinished = archive.base_files.extract_if(.., |start, files| {
         (needs_room || Some(*start) < newest) && !files.iter().any(|(it, _)| it.ends_with(MANIFEST))
     });
     for (start, files) in unfinished {
-        delete(shared, files, &format!("the unfinished base {}", Base::folder_at(start)))?;
+        delete(shared, files, &format!("the unfinished base {}", BaseBackup::folder_at(start)))?;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use flotilla_cli::progress::Progress;
 use serde_json::json;
 
-use super::mark::{Mark, Marked};
+use super::marker::{Marker, Standby};
 use super::{CHECK_EVERY, lag};
 use crate::migrate::import::Import;
 
@@ -20,19 +20,19 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// Runs the subcommand.
 pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
-    let mut cluster = Marked::connect(import)?;
-    let mut mark = cluster.read()?;
-    // Without a mark, a reservation is left from an interrupted start or cut-over.
+    let mut cluster = Standby::connect(import)?;
+    let mut marker = cluster.read()?;
+    // Without a marker, a reservation is left from an interrupted start or cut-over.
     ensure!(
-        mark.is_some() || cluster.is_reserved()?,
+        marker.is_some() || cluster.is_reserved()?,
         "the cluster follows no server: the import has ended, or has yet to get its snapshot"
     );
-    if let Some(first) = mark.as_ref().filter(|_| !import.force) {
-        mark = await_quiet(&mut cluster, first)?;
+    if let Some(first) = marker.as_ref().filter(|_| !import.force) {
+        marker = await_quiet(&mut cluster, first)?;
     }
     cluster.release()?;
-    let is_copied = mark.as_ref().is_none_or(|mark| !mark.sources.is_empty());
-    let skipped = mark.map_or(0, |mark| mark.skipped);
+    let is_copied = marker.as_ref().is_none_or(|marker| !marker.sources.is_empty());
+    let skipped = marker.map_or(0, |marker| marker.skipped);
     let summary = if import.json {
         json!({ "forced": import.force, "copy_complete": is_copied, "skipped_writes": skipped })
             .to_string()
@@ -55,26 +55,28 @@ pub(in crate::migrate) fn run(import: &Import) -> anyhow::Result<ExitCode> {
 }
 
 /// Waits until the cluster has all writes of a source that takes no more.
-fn await_quiet(cluster: &mut Marked, first: &Mark) -> anyhow::Result<Option<Mark>> {
+fn await_quiet(cluster: &mut Standby, first: &Marker) -> anyhow::Result<Option<Marker>> {
     let (mut progress, mut last_check) = (Progress::new(), (first.checks, Instant::now()));
-    while let Some(mark) = cluster.read()? {
-        if mark.quiet_checks.min(mark.checks.saturating_sub(first.checks)) >= QUIET_CHECKS {
+    while let Some(marker) = cluster.read()? {
+        if marker.quiet_checks.min(marker.checks.saturating_sub(first.checks)) >= QUIET_CHECKS {
             progress.clear();
-            return Ok(Some(mark));
+            return Ok(Some(marker));
         }
-        if mark.checks != last_check.0 || mark.sources.is_empty() {
-            last_check = (mark.checks, Instant::now());
+        if marker.checks != last_check.0 || marker.sources.is_empty() {
+            last_check = (marker.checks, Instant::now());
         }
         ensure!(
             last_check.1.elapsed() < SILENCE_MAX,
             "the lag is unknown: `flotilla import --follow` is not running, can't reach the \
              master, or receives a new snapshot. To cut over without the last writes, pass --force"
         );
-        progress.show(|| match mark.sources[..] {
+        progress.show(|| match marker.sources[..] {
             [] => "waiting for `flotilla import --follow` to complete its copy; start that \
                    command again if it has ended"
                 .to_owned(),
-            _ => format!("waiting for the source's writers to stop; lag: {}", lag(mark.lag_bytes)),
+            _ => {
+                format!("waiting for the source's writers to stop; lag: {}", lag(marker.lag_bytes))
+            }
         });
         std::thread::sleep(CHECK_EVERY / 4);
     }

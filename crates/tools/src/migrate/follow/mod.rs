@@ -1,12 +1,12 @@
 //! `flotilla import --follow`: copies a server or Redis Cluster, and applies later writes (P31).
 //!
 //! The importer is a replica of each master. [`link`] spools a master's stream to disk, [`stream`]
-//! cuts it into transactions, and [`mark`] commits them together with the master's offset.
+//! cuts it into transactions, and [`marker`] commits them together with the master's offset.
 //! [`cut_over`] ends all this from another process.
 
 pub(super) mod cut_over;
 mod link;
-pub(super) mod mark;
+pub(super) mod marker;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use anyhow::{Context as _, bail, ensure};
 use flotilla_cli::progress::{Progress, mib};
 use flotilla_kv::ArgsBuf;
 
-use self::mark::{IsCutOver, Marked, Position, Rejected, Superseded};
+use self::marker::{IsCutOver, Position, Rejected, Standby, Superseded};
 use self::stream::{NeedsCopy, Stream, Unit};
 use super::dataset::Dataset;
 use super::filter::hash_of;
@@ -46,7 +46,7 @@ struct NoReplication(String);
 struct Importer<'a> {
     import: &'a Import,
     source: Live,
-    cluster: Marked,
+    cluster: Standby,
     unsupported: Unsupported,
     progress: Progress,
     /// The last warning, which is not repeated.
@@ -57,7 +57,7 @@ struct Importer<'a> {
 pub(super) fn run(import: &Import) -> anyhow::Result<ExitCode> {
     let source = import.from.only_server()?;
     source.masters().context(Interrupted)?;
-    let cluster = Marked::connect(import)?;
+    let cluster = Standby::connect(import)?;
     let (unsupported, progress) = (Unsupported::new(), Progress::new());
     let mut importer =
         Importer { import, source, cluster, unsupported, progress, warned: String::new() };
@@ -98,7 +98,7 @@ impl Importer<'_> {
                 return Err(error);
             }
             self.warn(&format!("{error:#}; trying again"));
-            self.cluster.commit(&[], |mark| mark.quiet_checks = 0)?;
+            self.cluster.commit(&[], |marker| marker.quiet_checks = 0)?;
             std::thread::sleep(RECONNECT_EVERY);
         }
     }
@@ -116,7 +116,7 @@ impl Importer<'_> {
                 let (units, is_full) = stream.next_units()?;
                 (is_idle, is_behind) = (is_idle && units.is_empty(), is_behind || is_full);
                 self.apply(number, &units)?;
-                let offset = self.cluster.mark().sources[number].offset;
+                let offset = self.cluster.marker().sources[number].offset;
                 failure = failure.or(stream.link.acknowledge(offset).err());
             }
             // The spooled writes go first, since the source's backlog may no longer have them.
@@ -133,7 +133,7 @@ impl Importer<'_> {
 
     /// The present masters. During a resharding, each slot would cause another copy.
     fn settled_masters(&self, may_resume: bool) -> anyhow::Result<Masters> {
-        let (mut masters, known) = (self.source.masters()?, &self.cluster.mark().sources);
+        let (mut masters, known) = (self.source.masters()?, &self.cluster.marker().sources);
         let is_kept = |old: &Position| masters.values().any(|slots| hash_of(slots) == old.slots);
         let mut is_settled = masters.len() == 1 || (may_resume && known.iter().all(is_kept));
         while !is_settled {
@@ -145,7 +145,7 @@ impl Importer<'_> {
 
     /// Resumes all streams at their stored offsets, or else makes a new copy.
     fn connect(&mut self, masters: &Masters, may_resume: bool) -> anyhow::Result<Vec<Stream>> {
-        let (known, mut followed) = (self.cluster.mark().sources.clone(), Vec::new());
+        let (known, mut followed) = (self.cluster.marker().sources.clone(), Vec::new());
         for (address, slots) in masters {
             let known = known.iter().find(|it| may_resume && it.slots == hash_of(slots));
             match (self.replicate(address, known.map(|it| (&it.id[..], it.offset)))?, known) {
@@ -161,7 +161,7 @@ impl Importer<'_> {
             }
         }
         let (streams, positions): (_, Vec<_>) = followed.into_iter().unzip();
-        self.cluster.commit(&[], |mark| mark.sources = positions)?;
+        self.cluster.commit(&[], |marker| marker.sources = positions)?;
         Ok(streams)
     }
 
@@ -215,7 +215,7 @@ impl Importer<'_> {
     fn admit_copy(&mut self, servers: &[Offsets], has_tried_to_resume: bool) -> anyhow::Result<()> {
         // A replica's stream does not begin with `SELECT`.
         ensure!(servers.iter().all(Offsets::is_master), IS_REPLICA);
-        let known = &self.cluster.mark().sources;
+        let known = &self.cluster.marker().sources;
         let is_kept = |old: &Position| servers.iter().any(|it| it.continues(&old.id, old.offset));
         ensure!(
             self.import.replace || known.iter().all(is_kept),
@@ -236,14 +236,15 @@ impl Importer<'_> {
         if self.cluster.is_claimed() {
             for flush in [&[&b"FLUSHALL"[..]][..], &[b"FUNCTION", b"FLUSH"]] {
                 let flush = &ArgsBuf::from_slices(flush);
-                self.cluster.commit(&[flush], |mark| (mark.sources, mark.skipped) = (vec![], 0))?;
+                self.cluster
+                    .commit(&[flush], |marker| (marker.sources, marker.skipped) = (vec![], 0))?;
             }
         } else {
             self.cluster.claim()?;
         }
-        let target = Target::reserved(self.import, self.cluster.mark().token)?;
+        let target = Target::reserved(self.import, self.cluster.marker().token)?;
         let copied = self.import.copy(dataset, Some(target), &mut self.progress);
-        // If a cut-over or another importer has stopped the copy, the mark tells.
+        // If a cut-over or another importer has stopped the copy, the marker tells.
         self.cluster.commit(&[], |_| ()).and(copied)
     }
 
@@ -266,11 +267,11 @@ impl Importer<'_> {
             "a write of the source, named above, is unsupported; --skip-unsupported leaves it out"
         );
         let commands: Vec<_> = units.iter().flat_map(|unit| &unit.commands).collect();
-        let committed = self.cluster.commit(&commands, |mark| {
-            (mark.sources[number].offset, mark.sources[number].database) =
+        let committed = self.cluster.commit(&commands, |marker| {
+            (marker.sources[number].offset, marker.sources[number].database) =
                 (last.end, last.database);
-            mark.skipped += refused.len() as u64;
-            mark.quiet_checks *= u64::from(!units.iter().any(Unit::is_of_client));
+            marker.skipped += refused.len() as u64;
+            marker.quiet_checks *= u64::from(!units.iter().any(Unit::is_of_client));
         });
         match committed {
             Err(error) if error.is::<Rejected>() && units.len() > 1 => {
@@ -286,14 +287,14 @@ impl Importer<'_> {
     /// Names the keys of commands that have worked in the source, and have failed here.
     fn name_failures(&mut self, mut failures: Vec<(&ArgsBuf, String)>) -> anyhow::Result<()> {
         // Every master of a Redis Cluster sends the same change of functions.
-        let is_cluster = self.cluster.mark().sources.len() > 1;
+        let is_cluster = self.cluster.marker().sources.len() > 1;
         failures.retain(|(command, _)| !(is_cluster && stream::changes_functions(command)));
         for (command, error) in &failures {
             let (args, reason) = (command.as_args(), format!("a write has failed with {error}"));
             super::replay::reject(args, args.database().into(), &reason, &mut self.unsupported);
         }
         if !failures.is_empty() {
-            self.cluster.commit(&[], |mark| mark.skipped += failures.len() as u64)?;
+            self.cluster.commit(&[], |marker| marker.skipped += failures.len() as u64)?;
         }
         Ok(())
     }
@@ -308,7 +309,7 @@ impl Importer<'_> {
             return Ok(());
         }
         let (mut lag_bytes, mut is_quiet) = (0, true);
-        for (stream, position) in streams.iter_mut().zip(&self.cluster.mark().sources) {
+        for (stream, position) in streams.iter_mut().zip(&self.cluster.marker().sources) {
             let (lag, is_settled) = stream.measure(position.offset).context(Interrupted)?;
             (lag_bytes, is_quiet) = (lag_bytes + lag, is_quiet && is_settled);
         }
@@ -318,9 +319,9 @@ impl Importer<'_> {
             return Ok(());
         }
         self.progress.show(|| format!("following; lag: {}", lag(lag_bytes)));
-        self.cluster.commit(&[], |mark| {
-            (mark.lag_bytes, mark.checks) = (lag_bytes, mark.checks + 1);
-            mark.quiet_checks = if is_quiet { mark.quiet_checks + 1 } else { 0 };
+        self.cluster.commit(&[], |marker| {
+            (marker.lag_bytes, marker.checks) = (lag_bytes, marker.checks + 1);
+            marker.quiet_checks = if is_quiet { marker.quiet_checks + 1 } else { 0 };
         })?;
         Ok(())
     }

@@ -10,7 +10,7 @@ use flotilla_resp::RequestDecoder;
 use flotilla_resp::limits::ARGUMENTS_MAX;
 
 use super::link::Link;
-use super::mark::Position;
+use super::marker::Position;
 use crate::migrate::live::{Connection, Offsets};
 use crate::migrate::replay::{Step, database_of, is_among};
 

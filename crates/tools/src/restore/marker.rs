@@ -22,12 +22,12 @@ const SLOT_KEYS_MAX: &[u8] = b"100000";
 
 /// This process's marker key and value.
 #[derive(Debug)]
-pub(crate) struct Mark {
+pub(crate) struct Marker {
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
-impl Mark {
+impl Marker {
     /// Claims a cluster for the backup.
     ///
     /// # Errors
@@ -36,17 +36,17 @@ impl Mark {
         let key = [RESTORE_MARK, id.as_bytes()].concat();
         let process = std::process::id();
         let value = format!("begun {} by process {process}", utc(wall_ms())).into_bytes();
-        let mark = Self { key, value };
+        let marker = Self { key, value };
         let keys = key_count(pipe)?;
-        match mark.found(pipe)? {
+        match marker.found(pipe)? {
             Some(other) if !again => bail!(
                 "a restore of this backup was {} and has not finished. If it is no longer running, \
                  restart it with --again, which rewrites every key",
                 String::from_utf8_lossy(&other)
             ),
             Some(_) => {
-                expect_ok(&pipe.ask(&[b"SET", &mark.key, &mark.value])?)?;
-                return Ok(mark);
+                expect_ok(&pipe.ask(&[b"SET", &marker.key, &marker.value])?)?;
+                return Ok(marker);
             }
             None if keys > 0 => {
                 bail!(
@@ -56,14 +56,14 @@ impl Mark {
             }
             None => {}
         }
-        pipe.ask(&[b"SET", &mark.key, &mark.value, b"NX"])?;
+        pipe.ask(&[b"SET", &marker.key, &marker.value, b"NX"])?;
         // If the request was sent twice, the reply does not show which process set the marker.
-        mark.check(pipe)?;
+        marker.check(pipe)?;
         if key_count(pipe)? != 1 {
-            mark.remove(pipe)?;
+            marker.remove(pipe)?;
             bail!("another client is writing to the cluster: stop clients until the restore ends");
         }
-        Ok(mark)
+        Ok(marker)
     }
 
     /// Fails if another process has claimed the cluster since.

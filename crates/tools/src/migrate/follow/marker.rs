@@ -1,7 +1,7 @@
-//! The *mark*: the key in which a following cluster has the source's offsets.
+//! The *marker*: the key in which a following cluster has the source's offsets.
 //!
-//! Every transaction of the importer watches the mark and replaces it. So a transaction with an
-//! unknown outcome either shows in the mark, or can no longer commit after its repetition.
+//! Every transaction of the importer watches the marker and replaces it. So a transaction with an
+//! unknown outcome either shows in the marker, or can no longer commit after its repetition.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant};
@@ -14,20 +14,20 @@ use serde::{Deserialize, Serialize};
 use crate::migrate::import::{Import, Target};
 use crate::restore::{Pipe, Requests, key_count};
 
-/// The mark's name, in database 0.
-pub(in crate::migrate) const MARK: &[u8] = b"{flotilla.import}";
+/// The marker's name, in database 0.
+pub(in crate::migrate) const MARKER: &[u8] = b"{flotilla.import}";
 /// The time limit for a transaction, and for a cut-over that has taken the writes away.
 const PATIENCE: Duration = Duration::from_mins(1);
 const ATTEMPT_EVERY: Duration = Duration::from_millis(50);
 /// The errors that only an operator can end.
 const LASTING: [&str; 3] = ["OOM ", "MISCONF ", "NOPERM "];
 
-/// The mark is gone.
+/// The marker is gone.
 #[derive(Debug, thiserror::Error)]
 #[error("the cluster has cut over")]
 pub(super) struct IsCutOver;
 
-/// The mark has a value that this process has not written.
+/// The marker has a value that this process has not written.
 #[derive(Debug, thiserror::Error)]
 #[error("another importer has taken over")]
 pub(super) struct Superseded;
@@ -37,10 +37,10 @@ pub(super) struct Superseded;
 #[error("{0}")]
 pub(super) struct Rejected(String);
 
-/// The value of the mark, as JSON.
+/// The value of the marker, as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Mark {
-    /// The importer that has written the mark, and a number that rises with each write.
+pub(super) struct Marker {
+    /// The importer that has written the marker, and a number that rises with each write.
     pub(super) token: u64,
     version: u64,
     /// Empty until the copy is complete.
@@ -66,20 +66,20 @@ pub(super) struct Position {
     pub(super) database: u64,
 }
 
-/// A cluster, and the mark as this process has last written it.
-pub(super) struct Marked {
+/// A cluster, and the marker as this process has last written it.
+pub(super) struct Standby {
     pipe: Pipe,
     token: u64,
-    mark: Mark,
+    marker: Marker,
 }
 
-impl Marked {
+impl Standby {
     pub(super) fn connect(import: &Import) -> anyhow::Result<Self> {
         let token = RandomState::new().hash_one(0).max(1);
-        Ok(Self { pipe: Target::reserved(import, token)?.pipe, token, mark: Mark::default() })
+        Ok(Self { pipe: Target::reserved(import, token)?.pipe, token, marker: Marker::default() })
     }
 
-    /// Reserves the writes, which stops any other importer, and takes the mark over.
+    /// Reserves the writes, which stops any other importer, and takes the marker over.
     pub(super) fn claim(&mut self) -> anyhow::Result<()> {
         self.reserve(self.token)?;
         if self.read()?.is_none() {
@@ -88,8 +88,8 @@ impl Marked {
         self.order(&[b"FLOTILLA", b"EXPIRY", b"PAUSE"])?;
         loop {
             let token = self.token;
-            self.mark = self.read()?.unwrap_or_default();
-            match self.commit(&[], |mark| (mark.token, mark.quiet_checks) = (token, 0)) {
+            self.marker = self.read()?.unwrap_or_default();
+            match self.commit(&[], |marker| (marker.token, marker.quiet_checks) = (token, 0)) {
                 // The last transaction of the other importer was still under way.
                 Err(error) if error.is::<Superseded>() => self.reserve(token)?,
                 other => return other.map(drop),
@@ -100,33 +100,33 @@ impl Marked {
     /// Stops the importer, and opens the cluster to all writers. Safe to repeat.
     pub(super) fn release(&mut self) -> anyhow::Result<()> {
         self.reserve(self.token)?;
-        self.order(&[b"DEL", MARK])?;
+        self.order(&[b"DEL", MARKER])?;
         self.order(&[b"FLOTILLA", b"EXPIRY", b"RESUME"])?;
         self.reserve(0)
     }
 
-    /// Applies commands exactly once, together with a change of the mark. Returns the commands that
+    /// Applies commands exactly once, with a change of the marker. Returns the commands that
     /// have failed, with their errors.
     pub(super) fn commit<'a>(
         &mut self,
         commands: &[&'a ArgsBuf],
-        change: impl FnOnce(&mut Mark),
+        change: impl FnOnce(&mut Marker),
     ) -> anyhow::Result<Vec<(&'a ArgsBuf, String)>> {
-        let mut next = Mark { version: self.mark.version + 1, ..self.mark.clone() };
+        let mut next = Marker { version: self.marker.version + 1, ..self.marker.clone() };
         change(&mut next);
         let (requests, places) = transaction(commands, &serde_json::to_vec(&next)?);
         let until = Instant::now() + PATIENCE;
         let replies = loop {
             match self.watch()?.unwrap_or_default() {
                 found if found == next => break Vec::new(),
-                found if found == self.mark => {}
-                found if found == Mark::default() => bail!(IsCutOver),
+                found if found == self.marker => {}
+                found if found == Marker::default() => bail!(IsCutOver),
                 _ => bail!(Superseded),
             }
             let trouble = match self.pipe.ask_once(&requests) {
                 Err(trouble) => trouble,
                 Ok(mut replies) => match replies.iter().find_map(Value::as_error) {
-                    // The process that has reserved the writes will change the mark.
+                    // The process that has reserved the writes will change the marker.
                     Some(error) if error.starts_with("READONLY") => error.to_owned(),
                     Some(error) if LASTING.iter().any(|code| error.contains(code)) => {
                         bail!("the cluster rejects the source's writes: {error}")
@@ -141,16 +141,16 @@ impl Marked {
             ensure!(Instant::now() < until, "no write has succeeded for a minute: {trouble}");
             std::thread::sleep(ATTEMPT_EVERY);
         };
-        self.mark = next;
+        self.marker = next;
         let failure = |(command, at): (&&'a ArgsBuf, usize)| {
             Some((*command, replies.get(at)?.as_error()?.to_owned()))
         };
         Ok(commands.iter().zip(places).filter_map(failure).collect())
     }
 
-    /// The present mark.
-    pub(super) fn read(&mut self) -> anyhow::Result<Option<Mark>> {
-        parse(self.order(&[b"GET", MARK])?)
+    /// The present marker.
+    pub(super) fn read(&mut self) -> anyhow::Result<Option<Marker>> {
+        parse(self.order(&[b"GET", MARKER])?)
     }
 
     pub(super) fn check_empty(&mut self) -> anyhow::Result<()> {
@@ -166,17 +166,17 @@ impl Marked {
         Ok(String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).contains("importing:1"))
     }
 
-    pub(super) fn mark(&self) -> &Mark {
-        &self.mark
+    pub(super) fn marker(&self) -> &Marker {
+        &self.marker
     }
 
     pub(super) fn is_claimed(&self) -> bool {
-        self.mark.token == self.token
+        self.marker.token == self.token
     }
 
-    fn watch(&mut self) -> anyhow::Result<Option<Mark>> {
+    fn watch(&mut self) -> anyhow::Result<Option<Marker>> {
         let mut replies = self.pipe.ask_all(&mut |requests| {
-            for words in [&[&b"UNWATCH"[..]][..], &[b"WATCH", MARK], &[b"GET", MARK]] {
+            for words in [&[&b"UNWATCH"[..]][..], &[b"WATCH", MARKER], &[b"GET", MARKER]] {
                 requests.push(words);
             }
         })?;
@@ -202,12 +202,12 @@ impl Marked {
 }
 
 /// The requests of a transaction, and the place of each command among the replies of `EXEC`.
-fn transaction(commands: &[&ArgsBuf], mark: &[u8]) -> (Requests, Vec<usize>) {
+fn transaction(commands: &[&ArgsBuf], marker: &[u8]) -> (Requests, Vec<usize>) {
     let (mut requests, mut places, mut database) = (Requests::default(), Vec::new(), 0);
     requests.push(&[b"MULTI"]);
-    // `SWAPDB` must not carry the mark into another database.
-    requests.push(&[b"DEL", MARK]);
-    let set = ArgsBuf::from_slices(&[b"SET", MARK, mark]);
+    // `SWAPDB` must not carry the marker into another database.
+    requests.push(&[b"DEL", MARKER]);
+    let set = ArgsBuf::from_slices(&[b"SET", MARKER, marker]);
     for args in commands.iter().copied().chain([&set]).map(ArgsBuf::as_args) {
         if std::mem::replace(&mut database, args.database()) != database {
             requests.push(&[b"SELECT", database.to_string().as_bytes()]);
@@ -219,8 +219,8 @@ fn transaction(commands: &[&ArgsBuf], mark: &[u8]) -> (Requests, Vec<usize>) {
     (requests, places)
 }
 
-fn parse(reply: Value) -> anyhow::Result<Option<Mark>> {
+fn parse(reply: Value) -> anyhow::Result<Option<Marker>> {
     let Value::Bulk(json) = reply else { return Ok(None) };
-    let foreign = || format!("the key {} is not that of an import", MARK.escape_ascii());
+    let foreign = || format!("the key {} is not that of an import", MARKER.escape_ascii());
     serde_json::from_slice(&json).with_context(foreign).map(Some)
 }
