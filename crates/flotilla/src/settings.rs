@@ -42,13 +42,13 @@ const ALIKE: f64 = 0.7;
 
 /// A value and its source.
 #[derive(Debug)]
-pub(crate) struct Setting {
+pub(crate) struct GivenValue {
     pub(crate) value: OsString,
     pub(crate) place: String,
 }
 
 /// The settings, by the ids of their arguments.
-type Settings = BTreeMap<String, Setting>;
+type Settings = BTreeMap<String, GivenValue>;
 
 /// Parses a command line and applies the other settings. `variable` reads the environment.
 pub(crate) fn arguments(
@@ -120,7 +120,7 @@ impl ServeFlags {
     /// Parses settings by their keys, which override the environment.
     pub(crate) fn parse(
         &self,
-        mut by_key: BTreeMap<String, Setting>,
+        mut by_key: BTreeMap<String, GivenValue>,
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Serve, Error> {
         let mut settings = of_environment(&self.0, variable);
@@ -184,7 +184,7 @@ fn with_defaults(run: Command, settings: &Settings) -> Command {
 
 /// Validates each value separately with its flag's parser, so that an error can name the source.
 fn check(run: &Command, settings: &Settings) -> Result<(), Error> {
-    for (id, Setting { value, place }) in settings {
+    for (id, GivenValue { value, place }) in settings {
         let alone = all_optional(run.clone());
         let alone = alone.mut_arg(id, |arg| arg.default_value(value.clone()));
         if let Err(error) = alone.try_get_matches_from([run.get_name()]) {
@@ -201,7 +201,7 @@ fn of_environment(run: &Command, variable: impl Fn(&str) -> Option<OsString>) ->
         let place = variable_of(&key);
         let value = variable(&place)?;
         let is_of_service = value.to_string_lossy().starts_with(ADDRESS_OF_SERVICE);
-        (!is_of_service).then(|| (arg.get_id().to_string(), Setting { value, place }))
+        (!is_of_service).then(|| (arg.get_id().to_string(), GivenValue { value, place }))
     };
     keyed(run).filter_map(setting).collect()
 }
@@ -228,7 +228,7 @@ fn of_file(run: &Command, path: &Path) -> Result<Settings, Error> {
         let value = text_of(value.get_ref(), false).ok_or_else(|| {
             wrong(format_args!("{place}: '{key}' must be a string, integer, boolean or list"))
         })?;
-        settings.insert(arg.get_id().to_string(), Setting { value: value.into(), place });
+        settings.insert(arg.get_id().to_string(), GivenValue { value: value.into(), place });
     }
     Ok(settings)
 }

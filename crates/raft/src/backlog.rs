@@ -13,7 +13,7 @@ use crate::{Effect, Entry, Index, Raft};
 
 /// The flow control of committed entries.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Backlog {
+pub(crate) struct ApplyWindow {
     max_bytes: u64,
     /// The first index of the load in flight, and its start.
     pub(crate) loading: Option<(Index, Time)>,
@@ -21,7 +21,7 @@ pub(crate) struct Backlog {
     load_after: Index,
 }
 
-impl Backlog {
+impl ApplyWindow {
     pub(crate) const UNLIMITED: Self =
         Self { max_bytes: u64::MAX, loading: None, load_after: Index(0) };
 }

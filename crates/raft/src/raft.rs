@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::backlog::Backlog;
+use crate::backlog::ApplyWindow;
 use crate::config::Random;
 use crate::configuration::ConfigurationHistory;
 use crate::lease::{self, Promise};
@@ -50,7 +50,7 @@ pub struct Raft {
     pub(crate) read_number: u64,
     /// The term and leader reported in the last `LeaderChanged`.
     pub(crate) noted_leader: (Term, Option<ReplicaId>),
-    pub(crate) backlog: Backlog,
+    pub(crate) backlog: ApplyWindow,
     /// The learners that a membership change may promote; `None` for all.
     pub(crate) promotable: Option<Vec<ReplicaId>>,
     /// The wake-up deadline, as of the end of the last step.
@@ -102,7 +102,7 @@ impl Raft {
             read_number: 0,
             noted_leader: (hard_state.term, None),
             promotable: None,
-            backlog: Backlog::UNLIMITED,
+            backlog: ApplyWindow::UNLIMITED,
             due: Time(0),
         };
         let founding = raft.config.campaign_at_start && hard_state.term == Term(0);

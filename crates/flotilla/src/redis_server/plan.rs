@@ -197,7 +197,7 @@ impl Plan {
         let mut given = BTreeMap::new();
         let mut set = |key: &str, name: &str, value: OsString| {
             let place = self.last.get(name).map(Directive::place).unwrap_or_default();
-            given.insert(key.to_owned(), settings::Setting { value, place });
+            given.insert(key.to_owned(), settings::GivenValue { value, place });
         };
         for (name, directive) in self.last.iter().filter(|(_, it)| self.is_flag(it)) {
             let value = match self.flags.takes_value(name) {

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use clap::{Arg, ArgMatches, Command};
 use flotilla_shard::partitions;
 
-use super::{CONFIG, Setting, Settings, VERBS, items};
+use super::{CONFIG, GivenValue, Settings, VERBS, items};
 use crate::command_line::asks_nodes;
 
 /// The ids of the arguments that have settings.
@@ -55,7 +55,7 @@ pub(super) fn settings(
         Some(format!("{},{}", text("advertise").unwrap_or_default(), list(&text("seeds")?)))
     });
     if let Some(at) = at {
-        all.insert("at".to_owned(), Setting { value: list(&at).into(), place: String::new() });
+        all.insert("at".to_owned(), GivenValue { value: list(&at).into(), place: String::new() });
     }
     // Operators often can't read a node's private key, and need it only for client certificates.
     let uses_tls = all.contains_key("tls_ca") || given.contains_id("tls_ca");

@@ -21,7 +21,7 @@ const COMPARED_BYTES_PER_ENTRY: u64 = 1 << 10;
 
 /// The true backlog of one shard.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct BacklogCheck {
     /// The last entry that any replica has applied.
     applied: u64,
     /// A hash of each entry's effects, if the entry has any.
@@ -45,7 +45,7 @@ struct Replayed {
     changes: u64,
 }
 
-impl Backlog {
+impl BacklogCheck {
     /// Checks a machine's table after an entry. Returns whether a replay was compared with it.
     pub(super) fn on_applied(&mut self, machine: usize, table: &Machine) -> Result<bool, String> {
         let index = table.applied_index();

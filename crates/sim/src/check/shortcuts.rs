@@ -1,6 +1,6 @@
 //! Compares each shortcut with the truth at the moment of its use, within the node's turn.
 //!
-//! The node shows its steps to a [probe], which passes them to [`Reads`] and to [`Backlog`]. The
+//! The node shows its steps to a [probe], which passes them to [`Reads`] and [`BacklogCheck`]. The
 //! keyspace itself checks its rollbacks whenever the simulator runs.
 
 use std::cell::RefCell;
@@ -10,7 +10,7 @@ use flotilla_node::Node;
 use flotilla_node::probe::{self, Step};
 use flotilla_shard::{META, ShardId};
 
-use super::backlogs::Backlog;
+use super::backlogs::BacklogCheck;
 use super::reads::Reads;
 use crate::clock::{MILLI, Micros};
 use crate::counters::Counters;
@@ -31,7 +31,7 @@ pub(crate) struct Shortcuts(BTreeMap<ShardId, Truth>);
 #[derive(Debug, Default)]
 struct Truth {
     reads: Reads,
-    backlog: Backlog,
+    backlog: BacklogCheck,
     committed_at: Micros,
 }
 

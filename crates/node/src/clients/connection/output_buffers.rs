@@ -38,14 +38,14 @@ const OVER_TOTAL_LIMIT: Closing =
 /// The connections whose sockets have not taken all bytes.
 #[derive(Debug, Default)]
 pub(super) struct OutputBuffers {
-    clients: BTreeMap<ConnId, Backlog>,
+    clients: BTreeMap<ConnId, Unsent>,
     /// The sum over `clients`, bytes.
     total: usize,
     /// The replies to reads in this turn, and those that jobs convert, bytes.
     pub(super) unflushed: usize,
     pub(super) converting: usize,
     /// The congested links.
-    links: BTreeMap<ConnId, Backlog>,
+    links: BTreeMap<ConnId, Unsent>,
     /// Whether a buffer has grown since the last check.
     has_grown: bool,
     checked_at: Time,
@@ -53,7 +53,7 @@ pub(super) struct OutputBuffers {
 
 /// The unsent bytes of one connection.
 #[derive(Clone, Copy, Debug)]
-struct Backlog {
+struct Unsent {
     /// For a client, all unsent bytes; for a link, the messages since the congestion began.
     bytes: usize,
     /// When the socket last took bytes.
@@ -130,7 +130,7 @@ impl Connections {
         now: Time,
     ) {
         let buffers = &mut self.output_buffers;
-        let new = Backlog { bytes: 0, progress_at: now, over_since: None };
+        let new = Unsent { bytes: 0, progress_at: now, over_since: None };
         let backlog = if let Some(caller) = self.callers.get_mut(&conn) {
             caller.client.set_unsent(bytes);
             if bytes == 0 {
@@ -216,7 +216,7 @@ impl Connections {
         if fits(&self.output_buffers) {
             return largest;
         }
-        let may_grow = |(conn, backlog): &(&ConnId, &Backlog)| {
+        let may_grow = |(conn, backlog): &(&ConnId, &Unsent)| {
             now.since(backlog.progress_at) >= stuck_micros
                 || self.callers.get(*conn).is_some_and(|it| it.client.is_listening())
         };
