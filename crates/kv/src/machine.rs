@@ -55,7 +55,7 @@ pub use history::{Commit, Participation, Prepare, TransactionHistory};
 pub use reads::ReadOutcome;
 pub use state_hash::{CHECKPOINT_INTERVAL, Diverged};
 #[doc(hidden)]
-pub use trial::{LongScript, Verdict};
+pub use trial::{LongScript, TrialVerdict};
 
 /// Maximum number of expired keys that one entry purges, plus two per command of the entry.
 pub const PURGED_PER_ENTRY: usize = 128;

@@ -30,7 +30,7 @@ impl Raft {
         if reached > self.commit_index && self.log.term_at(reached) == Some(self.hard_state.term) {
             self.commit_to(reached, effects);
             if has_holders {
-                self.tell_holders(before);
+                self.notify_holders(before);
             }
             self.release_rounds(before, effects);
             self.start_round(effects);

@@ -77,7 +77,7 @@ impl Raft {
             applied_at,
             election_deadline: _,
             promise,
-            holding,
+            own_lease,
             signals,
             open_rounds_max,
             search,
@@ -102,7 +102,7 @@ impl Raft {
         (applied_index < emitted_index && ages.is_stalled(*applied_at)).hash(hasher);
         log.digest(ages, hasher);
         promise.digest(ages, hasher);
-        holding.digest(ages, hasher);
+        own_lease.digest(ages, hasher);
         (signals, open_rounds_max).hash(hasher);
         search.digest(ages, !log.holes().is_empty(), hasher);
         self.role.name().hash(hasher);

@@ -225,7 +225,7 @@ impl Raft {
 
     /// Switches roles and refuses the requests that were pending in the old role.
     fn change_role(&mut self, role: Role, effects: &mut Vec<Effect>) {
-        self.holding.end();
+        self.own_lease.end();
         match core::mem::replace(&mut self.role, role) {
             Role::Follower(followed) => followed.reads.refuse_all(effects),
             Role::PreCandidate(_) | Role::Candidate(_) => {}

@@ -35,13 +35,13 @@ const DRIFT_PART: u64 = 8;
 
 /// A leader's lease.
 #[derive(Clone, Default)]
-pub(crate) struct Lease {
+pub(crate) struct LeaderLease {
     /// Rounds not yet answered by a quorum, with the time they were sent.
     rounds: VecDeque<(u64, Time)>,
     /// The send time of the newest round that a quorum has answered with promises.
     from: Option<Time>,
     /// Whether the leader has sent TimeoutNow in this term, which disables the lease.
-    forgone: bool,
+    is_given_up: bool,
 }
 
 /// A voter's promise not to vote for anyone but one leader until a given time.
@@ -52,17 +52,17 @@ pub(crate) struct Promise {
     to: Option<ReplicaId>,
 }
 
-impl Lease {
+impl LeaderLease {
     /// Records that a round was sent.
     pub(crate) fn on_round(&mut self, number: u64, now: Time) {
-        if !self.forgone {
+        if !self.is_given_up {
             self.rounds.push_back((number, now));
         }
     }
 
     /// Gives up the lease for the rest of this term.
-    pub(crate) fn forgo(&mut self) {
-        self.forgone = true;
+    pub(crate) fn give_up(&mut self) {
+        self.is_given_up = true;
         self.rounds.clear();
     }
 
@@ -80,13 +80,16 @@ impl Lease {
             assert!(one < next && sent <= later, "rounds are remembered in their order");
         }
         assert!(self.rounds.back().is_none_or(|(last, _)| *last <= newest), "and were begun");
-        assert!(!self.forgone || self.rounds.is_empty(), "what is forgone is not prolonged");
+        assert!(
+            !self.is_given_up || self.rounds.is_empty(),
+            "a lease that was given up is not extended"
+        );
     }
 
     /// Hashes the state that determines when the lease expires.
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
-        let Self { rounds, from, forgone } = self;
-        (forgone, from.map(|from| ages.since(from)), rounds.len()).hash(hasher);
+        let Self { rounds, from, is_given_up } = self;
+        (is_given_up, from.map(|from| ages.since(from)), rounds.len()).hash(hasher);
         for (number, sent) in rounds {
             (number, ages.since(*sent)).hash(hasher);
         }
@@ -130,25 +133,25 @@ impl Raft {
     /// read.
     pub fn lease_until(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
-        let lease = self.leader_lease();
+        let lease = self.leader_lease_micros();
         let known = self.configurations.current_index() <= self.commit_index
             && leader.first_index <= self.commit_index;
-        let from = leader.reads.lease.from.filter(|_| !leader.reads.lease.forgone && known)?;
+        let from = leader.reads.lease.from.filter(|_| !leader.reads.lease.is_given_up && known)?;
         (lease > 0).then(|| from + (lease - lease / DRIFT_PART))
     }
 
     /// The duration of a leader's lease; 0 if it is off.
-    pub(crate) fn leader_lease(&self) -> u64 {
-        if self.holding.is_enabled { 0 } else { self.configuration().lease }
+    pub(crate) fn leader_lease_micros(&self) -> u64 {
+        if self.own_lease.is_enabled { 0 } else { self.configuration().lease }
     }
 
     /// Starts a round only to renew the lease. The following heartbeats carry its number.
     pub(crate) fn start_lease_round(&mut self) {
-        let lease = self.leader_lease();
+        let lease = self.leader_lease_micros();
         let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
-        if lease > 0 && !reads.lease.forgone {
+        if lease > 0 && !reads.lease.is_given_up {
             let number = reads.next_round();
             reads.lease.on_round(number, now);
             reads.lease.forget_before(Time(now.0.saturating_sub(lease)));
@@ -176,8 +179,8 @@ impl Raft {
     /// Makes or extends the lease promise to the leader `to`, which this voter has heard from or is
     /// about to answer.
     pub(crate) fn promise(&mut self, to: ReplicaId) {
-        let mut lease = self.leader_lease();
-        if self.is_configuration_unknown() && !self.holding.is_enabled {
+        let mut lease = self.leader_lease_micros();
+        if self.is_configuration_unknown() && !self.own_lease.is_enabled {
             lease = lease.max(self.config.election_timeout);
         }
         if lease > 0 {
@@ -209,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_lease_is_from_the_newest_round_that_was_answered_and_is_not_too_old() {
-        let mut lease = Lease::default();
+        let mut lease = LeaderLease::default();
         for (number, sent) in [(1, 10), (2, 20), (3, 30)] {
             lease.on_round(number, Time(sent));
         }
@@ -220,7 +223,7 @@ mod tests {
         assert_eq!(lease.from, Some(Time(20)));
         lease.on_answered(2);
         assert_eq!(lease.from, Some(Time(20)));
-        lease.forgo();
+        lease.give_up();
         lease.on_round(4, Time(40));
         lease.on_answered(4);
         assert_eq!(lease.from, Some(Time(20)));

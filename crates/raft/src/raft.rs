@@ -8,7 +8,7 @@ use crate::config::Random;
 use crate::configuration::ConfigurationHistory;
 use crate::lease::{self, Promise};
 use crate::log::{Log, Position};
-use crate::read_lease::Holding;
+use crate::read_lease::OwnLease;
 use crate::repair::Search;
 use crate::role::{Follower, Role};
 use crate::signal::Signal;
@@ -39,7 +39,7 @@ pub struct Raft {
     pub(crate) election_deadline: Time,
     /// This voter's lease promise to a leader.
     pub(crate) promise: Promise,
-    pub(crate) holding: Holding,
+    pub(crate) own_lease: OwnLease,
     /// The signals that the host has not taken yet.
     pub(crate) signals: Vec<Signal>,
     pub(crate) open_rounds_max: usize,
@@ -94,7 +94,7 @@ impl Raft {
             applied_at: now,
             election_deadline,
             promise: Promise::default(),
-            holding: Holding::default(),
+            own_lease: OwnLease::default(),
             signals: Vec::new(),
             open_rounds_max: 1,
             search: Search::default(),

@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 use crate::digest::Ages;
-use crate::lease::Lease;
+use crate::lease::LeaderLease;
 use crate::raft::Raft;
 use crate::role::Role;
 use crate::signal::Stamp;
@@ -39,7 +39,7 @@ pub(crate) struct Reads {
     open: VecDeque<OpenRound>,
     /// The reads registered since the open round began, or before the first round may begin.
     waiting: Vec<Reader>,
-    pub(crate) lease: Lease,
+    pub(crate) lease: LeaderLease,
 }
 
 /// A round that waits for a quorum.
@@ -298,7 +298,7 @@ impl Raft {
         }
         let (number, readers) = (reads.next_round(), core::mem::take(&mut reads.waiting));
         reads.open.push_back(OpenRound { number, index, readers });
-        if self.configurations.current().lease > 0 && !self.holding.is_enabled {
+        if self.configurations.current().lease > 0 && !self.own_lease.is_enabled {
             reads.lease.on_round(number, self.now);
         }
         if self.is_sole_voter() {

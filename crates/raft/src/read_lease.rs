@@ -23,7 +23,7 @@ use crate::role::Role;
 use crate::{Effect, Entry, Index, Raft, ReplicaId, SignalKind, Stamp, Time};
 
 /// Commits wait for a holder this many times as long as the holder reads.
-const MARGIN: u64 = 2;
+const DRIFT_FACTOR: u64 = 2;
 /// A holder renews its lease after this part of the lease's time.
 const RENEWAL_PART: u64 = 4;
 /// A follower whose disk is late requests no lease for this many lease times.
@@ -31,12 +31,12 @@ const PAUSE_LEASES: u64 = 8;
 
 /// A replica's own lease.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Holding {
+pub(crate) struct OwnLease {
     /// Whether [`Configuration::lease`](crate::Configuration::lease) means read leases.
     pub(crate) is_enabled: bool,
     is_wanted: bool,
     /// The last request in this role, unless the lease was returned since.
-    asked_at: Option<Time>,
+    requested_at: Option<Time>,
     /// Earlier requests were returned, and no request is made before this time.
     valid_from: Time,
     /// The lease's end, and the read index of its grant.
@@ -60,16 +60,16 @@ struct Holder {
     heartbeats_left: u64,
 }
 
-impl Holding {
+impl OwnLease {
     /// Ends the lease, since the role or the term changes.
     pub(crate) fn end(&mut self) {
-        self.asked_at = None;
+        self.requested_at = None;
         self.lease = None;
     }
 
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
-        let Self { is_enabled, is_wanted, asked_at, valid_from, lease } = self;
-        (is_enabled, is_wanted, asked_at.map(|at| ages.exactly(at)), valid_from).hash(hasher);
+        let Self { is_enabled, is_wanted, requested_at, valid_from, lease } = self;
+        (is_enabled, is_wanted, requested_at.map(|at| ages.exactly(at)), valid_from).hash(hasher);
         lease.map(|(until, index)| (ages.until(until), index)).hash(hasher);
     }
 }
@@ -93,7 +93,7 @@ impl Holders {
 
 impl Holder {
     /// The time of the latest granted request, if this is the start of `id` that made `stamp`.
-    fn asked_at(&self, id: ReplicaId, stamp: Stamp) -> Option<Time> {
+    fn requested_at(&self, id: ReplicaId, stamp: Stamp) -> Option<Time> {
         self.stamp.filter(|own| self.id == id && own.start == stamp.start).map(|own| own.at)
     }
 }
@@ -107,15 +107,15 @@ impl Raft {
     /// Reads are linearizable while no clock runs twice as fast as another. A holder that dies
     /// stops commits once, for two lease times.
     pub fn enable_read_leases(&mut self) {
-        (self.holding.is_enabled, self.holding.is_wanted) = (true, true);
+        (self.own_lease.is_enabled, self.own_lease.is_wanted) = (true, true);
         self.promise = crate::lease::Promise::default();
     }
 
     /// Says whether this replica should hold a lease. A host declines while it is slow or about to
     /// stop, so that commits do not wait for this replica.
     pub fn set_lease_wanted(&mut self, is_wanted: bool) {
-        self.holding.is_wanted = is_wanted;
-        if !is_wanted && self.holding.asked_at.is_some() {
+        self.own_lease.is_wanted = is_wanted;
+        if !is_wanted && self.own_lease.requested_at.is_some() {
             self.return_lease();
         }
     }
@@ -125,7 +125,7 @@ impl Raft {
     #[inline]
     #[must_use]
     pub fn leased_index(&self, now: Time) -> Option<Index> {
-        let (until, index) = self.holding.lease?;
+        let (until, index) = self.own_lease.lease?;
         // After the lease ends, commits may pass this holder.
         if now >= until {
             return None;
@@ -146,8 +146,8 @@ impl Raft {
     }
 
     /// The duration of read leases; 0 if they are off.
-    pub(crate) fn read_lease(&self) -> u64 {
-        if self.holding.is_enabled { self.configuration().lease } else { 0 }
+    pub(crate) fn read_lease_micros(&self) -> u64 {
+        if self.own_lease.is_enabled { self.configuration().lease } else { 0 }
     }
 
     fn stamp(&self) -> Stamp {
@@ -156,51 +156,51 @@ impl Raft {
 
     /// Whether a request is due. If so, it counts as made.
     fn begin_request(&mut self) -> bool {
-        let lease = self.read_lease();
+        let lease = self.read_lease_micros();
         // A new leader waits only for voters, so nobody else may hold a lease.
-        if lease == 0 || !self.holding.is_wanted || !self.is_voter() {
+        if lease == 0 || !self.own_lease.is_wanted || !self.is_voter() {
             return false;
         }
         // A return covers all requests up to its stamp, and would end this lease unnoticed.
-        if self.now < self.holding.valid_from {
+        if self.now < self.own_lease.valid_from {
             return false;
         }
-        if self.holding.asked_at.is_some_and(|at| self.now.since(at) < lease / RENEWAL_PART) {
+        if self.own_lease.requested_at.is_some_and(|at| self.now.since(at) < lease / RENEWAL_PART) {
             return false;
         }
-        self.holding.asked_at = Some(self.now);
+        self.own_lease.requested_at = Some(self.now);
         true
     }
 
     /// Whether an append may need a receipt or a request.
-    pub(crate) fn minds_leases(&self) -> bool {
-        self.holding.asked_at.is_some() || self.read_lease() > 0
+    pub(crate) fn uses_read_leases(&self) -> bool {
+        self.own_lease.requested_at.is_some() || self.read_lease_micros() > 0
     }
 
     /// Answers an append after which this follower's log matches up to `agreed`.
     #[inline(never)]
     pub(crate) fn send_receipt(&mut self, leader: ReplicaId, agreed: Index, commit: Index) {
         assert!(agreed <= self.log.last_index(), "a receipt names only entries of the log");
-        let lease = self.read_lease();
+        let lease = self.read_lease_micros();
         // The leader stops sending to a follower whose disk hangs, and would then wait for that
         // follower's receipts in vain.
         let waiting_since = self.log.writes().waiting_since();
         if lease == 0 || waiting_since.is_some_and(|at| self.now.since(at) > lease / RENEWAL_PART) {
-            if self.holding.asked_at.is_some() {
+            if self.own_lease.requested_at.is_some() {
                 self.return_lease();
             }
-            self.holding.valid_from = self.now + PAUSE_LEASES * lease + 1;
+            self.own_lease.valid_from = self.now + PAUSE_LEASES * lease + 1;
         } else if self.begin_request() {
             self.signal(leader, SignalKind::Request, agreed, self.stamp());
-        } else if self.holding.asked_at.is_some() && agreed > commit {
+        } else if self.own_lease.requested_at.is_some() && agreed > commit {
             self.signal(leader, SignalKind::Receipt, agreed, self.stamp());
         }
     }
 
     fn return_lease(&mut self) {
-        self.holding.end();
+        self.own_lease.end();
         // A grant that is under way must not revive a lease for which the leader no longer waits.
-        self.holding.valid_from = self.holding.valid_from.max(self.now + 1);
+        self.own_lease.valid_from = self.own_lease.valid_from.max(self.now + 1);
         if let Some(leader) = self.leader().filter(|_| !self.is_leader()) {
             self.signal(leader, SignalKind::Return, Index(0), self.stamp());
         }
@@ -208,7 +208,7 @@ impl Raft {
 
     pub(crate) fn on_grant(&mut self, stamp: Stamp, index: Index) {
         // The leader has missed the return, and its commits would wait for this replica.
-        if self.holding.asked_at.is_none() {
+        if self.own_lease.requested_at.is_none() {
             return self.return_lease();
         }
         // The stamp of another start is a reading of another clock.
@@ -216,7 +216,7 @@ impl Raft {
             return;
         }
         // The leader does not wait for a lease that was returned.
-        if stamp.at < self.holding.valid_from {
+        if stamp.at < self.own_lease.valid_from {
             return;
         }
         // The commits up to the read index have not waited for this replica.
@@ -224,8 +224,8 @@ impl Raft {
             return;
         }
         // The lease counts from the request, since the grant may have been delayed.
-        let lease = Some((stamp.at + self.read_lease(), index));
-        self.holding.lease = self.holding.lease.max(lease);
+        let lease = Some((stamp.at + self.read_lease_micros(), index));
+        self.own_lease.lease = self.own_lease.lease.max(lease);
     }
 
     /// The voters that may hold a lease of an earlier term, when `votes` elect this replica.
@@ -238,20 +238,20 @@ impl Raft {
             // A vote has ended the lease of its voter, with the term.
             let unheard = known.all_voters().into_iter().filter(|id| !votes.contains(id));
             let holder = |id| Holder { id, stamp: None, received: Index(0), heartbeats_left };
-            all.extend(unheard.filter(|_| self.holding.is_enabled).map(holder));
+            all.extend(unheard.filter(|_| self.own_lease.is_enabled).map(holder));
         }
         Holders { all, ends: [Index(0); 2] }
     }
 
     /// The next heartbeat may be due at once, and after a pause the second one too.
     fn heartbeats_for(&self, lease: u64) -> u64 {
-        (MARGIN * lease).div_ceil(self.config.heartbeat_interval) + 2
+        (DRIFT_FACTOR * lease).div_ceil(self.config.heartbeat_interval) + 2
     }
 
     /// Runs at a leader's heartbeat: ends the waits that are over, and renews the leader's lease.
-    pub(crate) fn review_leases(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn tick_leases(&mut self, effects: &mut Vec<Effect>) {
         let last = self.log.last_index();
-        let is_on = self.read_lease() > 0;
+        let is_on = self.read_lease_micros() > 0;
         let Role::Leader(leader) = &mut self.role else { return };
         let holders = &mut leader.holders;
         if !is_on && holders.is_empty() {
@@ -291,7 +291,7 @@ impl Raft {
     /// Grants a request that a quorum has confirmed.
     pub(crate) fn grant(&mut self, id: ReplicaId, stamp: Stamp) {
         assert!(self.has_commit_of_term(), "only a leader that knows all commits grants leases");
-        let lease = self.read_lease();
+        let lease = self.read_lease_micros();
         let index = self.read_index();
         // The next leader waits only for the voters of the configurations that it knows.
         if lease == 0 || !self.is_configuration_committed() || !self.configuration().is_voter(id) {
@@ -305,7 +305,7 @@ impl Raft {
         let holders = &mut leader.holders.all;
         let mut holder = Holder { id, stamp: Some(stamp), received: index, heartbeats_left };
         // The holder may still read by its earlier grant, so only its receipts count.
-        for known in holders.extract_if(.., |it| it.asked_at(id, stamp).is_some()) {
+        for known in holders.extract_if(.., |it| it.requested_at(id, stamp).is_some()) {
             holder.received = known.received;
             holder.stamp = known.stamp.filter(|known| known.at > stamp.at).or(holder.stamp);
         }
@@ -322,7 +322,9 @@ impl Raft {
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
         // A receipt of another start is about memory that the holder does not have.
-        for holder in leader.holders.all.iter_mut().filter(|it| it.asked_at(id, stamp).is_some()) {
+        for holder in
+            leader.holders.all.iter_mut().filter(|it| it.requested_at(id, stamp).is_some())
+        {
             holder.received = holder.received.max(received);
         }
         self.advance_commit(effects);
@@ -336,14 +338,14 @@ impl Raft {
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
         // A late return must not end the wait for a lease that was requested after it.
-        leader.holders.all.retain(|it| it.asked_at(id, stamp).is_none_or(|at| at > stamp.at));
+        leader.holders.all.retain(|it| it.requested_at(id, stamp).is_none_or(|at| at > stamp.at));
         self.advance_commit(effects);
     }
 
     /// Runs when the commit index has risen from `before`. Holders should learn of that soon, since
     /// they can't read what an unapplied entry changes.
     #[inline(never)]
-    pub(crate) fn tell_holders(&mut self, before: Index) {
+    pub(crate) fn notify_holders(&mut self, before: Index) {
         let commit = self.commit_index;
         let changed_at = self.configurations.current_index();
         let Role::Leader(leader) = &mut self.role else { return };

@@ -113,7 +113,7 @@ impl Raft {
         follower.round = follower.round.max(round);
         let agreed = follower.agreed;
         self.commit_to(commit.min(agreed), effects);
-        if self.minds_leases() {
+        if self.uses_read_leases() {
             self.send_receipt(from, agreed, commit);
         }
         // Entries are acknowledged once they are durable. A heartbeat or a read round does not wait
@@ -287,7 +287,7 @@ impl Raft {
             return self.become_follower(None, effects);
         }
         self.start_lease_round();
-        self.review_leases(effects);
+        self.tick_leases(effects);
         let silent = self.claims();
         let next = self.next_heartbeat();
         let (now, timeout) = (self.now, self.silence_max());

@@ -149,7 +149,7 @@ impl Raft {
         // The target's vote requests override lease promises, and this message may arrive at any
         // later time.
         if let Role::Leader(leader) = &mut self.role {
-            leader.reads.lease.forgo();
+            leader.reads.lease.give_up();
         }
         self.send(to, Body::TimeoutNow, effects);
     }

@@ -53,7 +53,7 @@ pub struct LongScript {
 
 /// The leader's decision on a suspended group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum TrialVerdict {
     /// The trial has ended, and every replica repeats it.
     Run {
         /// The seed of the trial's random choices.
@@ -65,7 +65,7 @@ pub enum Verdict {
     Fail(Vec<u8>),
 }
 
-impl Verdict {
+impl TrialVerdict {
     /// Encodes the entry for the group at `place`.
     pub fn to_entry(&self, place: u64, level: u8) -> Vec<u8> {
         let mut entry = vec![FORMAT];
@@ -131,7 +131,7 @@ impl Machine {
         level: u8,
         instructions: u64,
         interrupt: Interrupt,
-    ) -> Verdict {
+    ) -> TrialVerdict {
         let (seed, hash) = (self.applied_index + 1, self.state_hash());
         let budget = Budget::of(instructions, Some(interrupt));
         let budget = self
@@ -140,7 +140,7 @@ impl Machine {
         assert_eq!(self.state_hash(), hash, "a trial leaves the replicated state as it was");
         // The engine also stops a script whose next step might exceed the budget.
         let instructions = 2 * budget.spent + SHORT_INSTRUCTIONS_MAX;
-        budget.error.map_or(Verdict::Run { seed, instructions }, Verdict::Fail)
+        budget.error.map_or(TrialVerdict::Run { seed, instructions }, TrialVerdict::Fail)
     }
 
     /// Returns the used budget; `None` if the group or its session is gone.
@@ -183,7 +183,7 @@ impl Machine {
         answers: &mut Answers,
     ) {
         let (version, place, verdict) =
-            Verdict::read(entry).expect("the leader writes well-formed entries");
+            TrialVerdict::read(entry).expect("the leader writes well-formed entries");
         assert!(version <= TABLE_VERSION, "the entry's command table version is unknown");
         self.state.begin_entry(index, version.saturating_sub(1) as u8);
         // Two leaders may each have logged a verdict. Only the first one counts.
@@ -216,11 +216,11 @@ impl Execution<'_> {
         &mut self,
         group: &Group<'_>,
         request: LockRequest,
-        verdict: Verdict,
+        verdict: TrialVerdict,
         sink: &mut AnswerSink<'_>,
     ) {
         match verdict {
-            Verdict::Run { seed, instructions } => {
+            TrialVerdict::Run { seed, instructions } => {
                 self.state.set_random_seed(seed);
                 self.state.context.budget = Budget::of(instructions, None);
                 self.set_writer(&group[0], false, sink);
@@ -229,11 +229,11 @@ impl Execution<'_> {
                 // A group that was refused has not used its budget.
                 self.state.context.budget = Budget::default();
             }
-            Verdict::Fail(error) if is_home_call(group[0].args) => {
+            TrialVerdict::Fail(error) if is_home_call(group[0].args) => {
                 let reply = HomeReply::Failed(error);
                 self.refuse(group, |out| reply.write_to(out), sink);
             }
-            Verdict::Fail(error) => self.refuse(group, |out| out.extend(&error), sink),
+            TrialVerdict::Fail(error) => self.refuse(group, |out| out.extend(&error), sink),
         }
     }
 }
@@ -246,7 +246,7 @@ pub(super) fn is_verdict(entry: &[u8]) -> bool {
 
 /// Whether an entry is a verdict that runs its group.
 pub(super) fn runs_script(entry: &[u8]) -> bool {
-    is_verdict(entry) && matches!(Verdict::read(entry), Ok((.., Verdict::Run { .. })))
+    is_verdict(entry) && matches!(TrialVerdict::read(entry), Ok((.., TrialVerdict::Run { .. })))
 }
 
 /// Whether a group is suspended.

@@ -1,6 +1,6 @@
 //! Suspended scripts, their trials on one replica, and the verdicts (P34).
 
-use flotilla_kv::machine::Verdict;
+use flotilla_kv::machine::TrialVerdict;
 use flotilla_kv::scripts::{ScriptCall, ScriptSetting};
 use flotilla_kv::{ArgsBuf, Restorer};
 use flotilla_lua::Interrupt;
@@ -29,7 +29,7 @@ impl Shard {
         self.machines[0].long_script().filter(|it| it.is_suspended).expect("a script waits").place
     }
 
-    fn trial(&mut self, place: u64) -> Verdict {
+    fn trial(&mut self, place: u64) -> TrialVerdict {
         self.machines[0].try_script(
             place,
             Gate::KillableScripts.level(),
@@ -38,7 +38,7 @@ impl Shard {
         )
     }
 
-    fn decide(&mut self, place: u64, verdict: &Verdict) -> String {
+    fn decide(&mut self, place: u64, verdict: &TrialVerdict) -> String {
         self.commit(&verdict.to_entry(place, Gate::KillableScripts.level()))
             .iter()
             .map(text)
@@ -85,7 +85,7 @@ fn the_scripts_of_a_transaction_share_one_budget() {
     let (mut shard, call) = (Shard::whole(), long_call("for i = 1, 3e4 do end return 1"));
     assert_eq!(shard.apply(1, std::slice::from_ref(&call)).len(), 1);
     let place = shard.suspend(&[call.clone(), call]);
-    let too_small = Verdict::Run { seed: 1, instructions: UNTRIED };
+    let too_small = TrialVerdict::Run { seed: 1, instructions: UNTRIED };
     assert_eq!(shard.decide(place, &too_small), "", "the group is suspended again");
     let verdict = shard.trial(place);
     assert_eq!(shard.decide(place, &verdict), ":1 :1 ");
@@ -95,7 +95,9 @@ fn the_scripts_of_a_transaction_share_one_budget() {
 fn a_verdict_has_the_seed_of_the_next_entry_and_twice_the_work_of_its_trial() {
     let mut shard = Shard::whole();
     let place = shard.suspend(&[long_call("for i = 1, 1e6 do end")]);
-    let Verdict::Run { seed, instructions } = shard.trial(place) else { panic!("the script ends") };
+    let TrialVerdict::Run { seed, instructions } = shard.trial(place) else {
+        panic!("the script ends")
+    };
     assert_eq!(seed, shard.machines[0].applied_index() + 1);
     assert!((2_900_000..3_100_000).contains(&instructions), "{instructions}");
 }

@@ -37,7 +37,7 @@ impl Clients {
                 Due::Nothing => continue,
                 Due::Busy => {
                     let threshold = self.stats.timing.slow_script_micros;
-                    let failures = self.requests.fail_behind_script(shard, threshold, now.time);
+                    let failures = self.requests.fail_blocked_by_script(shard, threshold, now.time);
                     self.fail_all(cx, shards, shard, failures);
                     continue;
                 }

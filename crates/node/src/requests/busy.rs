@@ -92,7 +92,7 @@ impl Requests {
     }
 
     /// Fails the commands for a shard whose script has run for `threshold_micros`; 0 means never.
-    pub(crate) fn fail_behind_script(
+    pub(crate) fn fail_blocked_by_script(
         &mut self,
         shard: ShardId,
         threshold_micros: u64,
@@ -102,7 +102,7 @@ impl Requests {
         let script =
             queue.script(now).filter(|it| (1..=now.since(it.since)).contains(&threshold_micros));
         let Some(script) = script else { return Vec::new() };
-        with_errors(queue.fail_behind_script(Time::NEVER), |_| errors::busy(script.is_function))
+        with_errors(queue.fail_blocked_by_script(Time::NEVER), |_| errors::busy(script.is_function))
     }
 
     /// Fails the reads that have long waited in any shard, if the reported script is beyond the
@@ -121,7 +121,7 @@ impl Requests {
             let until = Time(cx.request_deadline().0.saturating_sub(waited));
             for shard in cx.data_shards.iter().copied() {
                 if let Some(queue) = self.queues.get_mut(shard).filter(|it| !it.is_lost()) {
-                    let requests = queue.fail_behind_script(until);
+                    let requests = queue.fail_blocked_by_script(until);
                     failed.push((shard, with_errors(requests, |_| errors::busy(is_function))));
                 }
             }

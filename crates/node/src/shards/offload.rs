@@ -6,7 +6,7 @@
 //!
 //! Invariant: nothing is applied between the checks of a read and the job that serves the read.
 
-use flotilla_kv::machine::{Answers, Verdict};
+use flotilla_kv::machine::{Answers, TrialVerdict};
 use flotilla_kv::{AwaitedKey, Machine, SlotSet};
 use flotilla_lua::Interrupt;
 use flotilla_raft::Entry;
@@ -36,7 +36,7 @@ pub(crate) struct TableJob {
 enum Task {
     Apply { entry: Entry, answers: Answers, applied: Option<Applied> },
     Read(HeavyReads),
-    Trial(TrialRun, Option<Result<Verdict, String>>),
+    Trial(TrialRun, Option<Result<TrialVerdict, String>>),
 }
 
 /// The stand-in for a table that is away.
@@ -181,7 +181,7 @@ impl Replica {
         let has_deferred = |it: &Machine| it.has_deferred() && lead.shortage == Shortage::None;
         self.is_offloaded()
             || self.needs_job()
-            || lead.trials.holds_entries()
+            || lead.trials.blocks_proposals()
             || self.machine().is_some_and(has_deferred)
     }
 

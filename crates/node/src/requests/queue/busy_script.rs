@@ -39,7 +39,7 @@ impl RequestQueue {
 
     /// Removes the clients' requests that no log has and that are due by `until`. The commands
     /// behind a logged write of their connection stay, since their replies could not leave yet.
-    pub(crate) fn fail_behind_script(&mut self, until: Time) -> Vec<FailedRequest> {
+    pub(crate) fn fail_blocked_by_script(&mut self, until: Time) -> Vec<FailedRequest> {
         let logged =
             self.writes.iter().enumerate().filter(|(at, it)| *at < self.sent || it.uncertain);
         let mut waiting: BTreeSet<ConnId> = logged.map(|(_, it)| it.reply_to.conn()).collect();

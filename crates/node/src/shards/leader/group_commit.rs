@@ -122,7 +122,7 @@ impl Shards {
         // No client waits for this entry, so skip it on a full disk.
         let due = quiet
             && expired
-            && !lead.trials.holds_entries()
+            && !lead.trials.blocks_proposals()
             && lead.shortage == Shortage::None
             && now.time.since(lead.clock_entry_at) >= CLOCK_ENTRY_MICROS;
         if due {

@@ -240,7 +240,7 @@ impl LeaderState {
         self.blocked
             || self.is_delayed
             || self.awaits_snapshot
-            || self.trials.holds_entries()
+            || self.trials.blocks_proposals()
             || self.eviction.holds_writes
             || self.wakeups.reservations.holds_writes()
     }
@@ -327,7 +327,7 @@ impl LeaderState {
     pub(crate) fn wants_clock_entry(&self) -> bool {
         let waits = (self.wants_entry && self.shortage == Shortage::None)
             || self.ready.iter().any(|group| group.index == PENDING_CLOCK_ENTRY);
-        waits && !self.blocked && !self.trials.holds_entries()
+        waits && !self.blocked && !self.trials.blocks_proposals()
     }
 
     /// Whether the leader has work to do now, apart from proposing staged batches.

@@ -10,7 +10,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use flotilla_kv::Machine;
-use flotilla_kv::machine::{LongScript, Verdict};
+use flotilla_kv::machine::{LongScript, TrialVerdict};
 use flotilla_lua::Interrupt;
 use flotilla_raft::{Index, Input, Payload, Time};
 use flotilla_shard::ShardId;
@@ -55,7 +55,7 @@ enum Phase {
     Waiting,
     Ready(TrialRun),
     Running,
-    Decided(Verdict),
+    Decided(TrialVerdict),
     /// The verdict is in the log at this index.
     Proposed(Index),
 }
@@ -121,7 +121,7 @@ impl Trials {
     }
 
     /// Takes the result of a job, unless a kill has come first.
-    pub(crate) fn on_tried(&mut self, verdict: Verdict) {
+    pub(crate) fn on_tried(&mut self, verdict: TrialVerdict) {
         if let Some(current) = self.current.as_mut().filter(|it| it.is_undecided()) {
             current.phase = Phase::Decided(verdict);
         }
@@ -138,7 +138,7 @@ impl Trials {
             Phase::Ready(_) | Phase::Running => {
                 let outcome = current.switch.kill(is_function);
                 if outcome == KillOutcome::Killed {
-                    current.phase = Phase::Decided(Verdict::Fail(KILLED.to_vec()));
+                    current.phase = Phase::Decided(TrialVerdict::Fail(KILLED.to_vec()));
                 }
                 Some(outcome)
             }
@@ -155,7 +155,7 @@ impl Trials {
 
     /// Whether the leader may propose only a verdict.
     #[inline]
-    pub(crate) fn holds_entries(&self) -> bool {
+    pub(crate) fn blocks_proposals(&self) -> bool {
         self.current.as_ref().is_some_and(|current| current.script.is_suspended)
     }
 
@@ -222,7 +222,7 @@ impl Drop for KillSwitch {
 
 impl TrialRun {
     /// Tries the script behind an unwind boundary (P13). An error halts the replica.
-    pub(crate) fn execute(&self, machine: &mut Machine) -> Result<Verdict, String> {
+    pub(crate) fn execute(&self, machine: &mut Machine) -> Result<TrialVerdict, String> {
         let Self { place, level, instructions, interrupt } = self.clone();
         let trial = || machine.try_script(place, level, instructions, interrupt);
         catch_unwind(AssertUnwindSafe(trial)).map_err(|panic| panic_text(panic.as_ref()))
@@ -248,7 +248,7 @@ impl Shards {
         if current.is_undecided() {
             // An earlier leader may have answered a kill of this script.
             if current.script.index <= lead.trials.inherited.0 || cx.is_stopping {
-                current.phase = Phase::Decided(Verdict::Fail(LEADER_CHANGED.to_vec()));
+                current.phase = Phase::Decided(TrialVerdict::Fail(LEADER_CHANGED.to_vec()));
             } else if matches!(current.phase, Phase::Waiting) && *applied == raft.last_index() {
                 // An unapplied entry could change the state between the trial and its repetition.
                 current.begin_trial(cx, shard);
@@ -272,7 +272,7 @@ impl Shards {
         let current = lead.trials.current.as_ref()?;
         let Phase::Decided(verdict) = &current.phase else { return None };
         let line = match verdict {
-            Verdict::Run { .. } => {
+            TrialVerdict::Run { .. } => {
                 assert!(!current.switch.interrupt.is_raised(), "a killed script never runs");
                 assert!(
                     current.script.index > lead.trials.inherited.0,
@@ -280,7 +280,7 @@ impl Shards {
                 );
                 current.line(shard, "script ended: the replicas repeat it")
             }
-            Verdict::Fail(error) => {
+            TrialVerdict::Fail(error) => {
                 current.switch.interrupt.raise();
                 let reply = String::from_utf8_lossy(&error[1..]);
                 current.line(shard, "script stopped").with("reply", reply.trim_end())

@@ -71,7 +71,7 @@ pub(crate) struct WakeupRegistry {
     /// passed over since. A stopped node so delays others once, however many clients it has.
     silent: SmallMap<NodeId, BTreeSet<AwaitedKey>>,
     /// New clients, each with an unapplied entry that a follower may have acknowledged (P36).
-    behind_early: VecDeque<(Index, BlockedClient)>,
+    after_early_commit: VecDeque<(Index, BlockedClient)>,
     /// The number of checks so far.
     checks: u64,
     pub(crate) reservations: Reservations,
@@ -165,9 +165,9 @@ impl WakeupRegistry {
     /// Returns the new clients that an entry up to `applied` has given a key of a wrong type. That
     /// entry may have been acknowledged before they came, so they are owed the error.
     fn take_late_errors(&mut self, machine: &Machine, applied: Index) -> Vec<BlockedClient> {
-        let due = self.behind_early.partition_point(|(index, _)| *index <= applied);
+        let due = self.after_early_commit.partition_point(|(index, _)| *index <= applied);
         let fails = |it: &Registration| it.state == Wait::Blocked && it.meets_wrong_type(machine);
-        let clients = self.behind_early.drain(..due).map(|(_, client)| client);
+        let clients = self.after_early_commit.drain(..due).map(|(_, client)| client);
         clients.filter(|client| self.all.get(client).is_some_and(fails)).collect()
     }
 
@@ -383,7 +383,8 @@ impl WakeupRegistry {
 
     /// Whether a queue has changed since the last check, or a new client is due for a second look.
     pub(crate) fn has_unchecked(&self, applied: Index) -> bool {
-        !self.unchecked.is_empty() || self.behind_early.front().is_some_and(|it| it.0 <= applied)
+        !self.unchecked.is_empty()
+            || self.after_early_commit.front().is_some_and(|it| it.0 <= applied)
     }
 
     /// The next timeout of a woken client, or the next check for idle entries.
@@ -443,7 +444,7 @@ impl Shards {
             (WakeupMessage::Register { is_first, command }, State::Serving(machine)) => {
                 let Ok(args) = Args::parse(command) else { return };
                 if is_first && lead.waking.last_early > *applied {
-                    lead.wakeups.behind_early.push_back((lead.waking.last_early, client));
+                    lead.wakeups.after_early_commit.push_back((lead.waking.last_early, client));
                 }
                 lead.wakeups.register(machine, client, (args.into(), is_first))
             }
