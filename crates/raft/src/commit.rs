@@ -24,9 +24,11 @@ impl Raft {
             }
             leader.value_of(id, |progress| progress.matched.0)
         });
-        let (reached, before) = (leader.holders.limit(Index(reached)), self.commit_index);
-        let (has_holders, announces) =
-            (!leader.holders.is_empty(), !leader.announcements.waiting.is_empty());
+        // The holder of a read lease would serve stale reads if it lacked a committed entry.
+        let reached = leader.holders.limit(Index(reached));
+        let before = self.commit_index;
+        let has_holders = !leader.holders.is_empty();
+        let announces = leader.announcements.are_awaited();
         if reached > self.commit_index && self.log.term_at(reached) == Some(self.hard_state.term) {
             self.commit_to(reached, effects);
             if has_holders {

@@ -1,11 +1,20 @@
 //! Early commits: a follower commits by itself, so that its clients wait for one round trip.
 //!
-//! Of three voters, the leader and any follower are a quorum. The leader *announces* to a waiting
-//! follower how far the leader's log is durable. An entry of the current term that is announced,
-//! and durable at the follower, is committed. `Differs:` in [Raft §5.3] only the leader counts.
+//! A write at a follower normally takes two round trips: the follower forwards the write and gets
+//! the entry, then acknowledges the entry and gets the commit index. But of three voters, the
+//! leader and any follower are a quorum. So the leader *announces* to the waiting follower how far
+//! the leader's log is durable, and the follower counts the two disks itself. `Differs:` in
+//! [Raft §5.3] only the leader counts.
 //!
-//! A client may then know of a write before the leader does. So the leader's read index covers all
-//! announced entries, although these may never commit.
+//! Invariants:
+//!
+//! - An announced entry is durable at the leader, and every holder of a read lease has received it.
+//! - A follower commits early only up to an announced entry of the current term on its own disk.
+//! - The leader's read index covers all announced entries, since a client may know of their commit
+//!   before the leader does.
+//!
+//! An announced entry may still be lost, if it never reaches the follower's disk. A lost
+//! announcement only costs time: the ordinary commit follows.
 
 use alloc::vec::Vec;
 
@@ -15,16 +24,26 @@ use crate::{Effect, Index, Raft, ReplicaId, SignalKind, Stamp, quorum};
 /// A leader's announcements in one term.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Announcements {
+    /// The highest index that was announced to any follower.
     highest: Index,
-    pub(crate) waiting: Vec<Waiting>,
+    waiting: Vec<WaitingFollower>,
 }
 
 /// A follower that waits for the commit of an entry.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Waiting {
+struct WaitingFollower {
     id: ReplicaId,
+    /// The last entry for which the follower's clients wait.
     entry: Index,
+    /// The highest index that was announced to this follower.
     announced: Index,
+}
+
+impl Announcements {
+    /// Whether a follower waits for an announcement.
+    pub(crate) fn are_awaited(&self) -> bool {
+        !self.waiting.is_empty()
+    }
 }
 
 impl Raft {
@@ -37,7 +56,7 @@ impl Raft {
         let waiting = &mut leader.announcements.waiting;
         match waiting.iter_mut().find(|known| known.id == follower) {
             Some(known) => known.entry = entry,
-            None => waiting.push(Waiting { id: follower, entry, announced: Index(0) }),
+            None => waiting.push(WaitingFollower { id: follower, entry, announced: Index(0) }),
         }
     }
 
@@ -45,26 +64,33 @@ impl Raft {
     #[inline(never)]
     pub(crate) fn announce(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
-        // The follower's commit counts this leader's disk, and must pass no lease holder.
+        // The follower's commit counts this leader's disk. Like any commit, it must also wait for
+        // the lease holders, which would otherwise serve stale reads.
         let ready = leader.holders.limit(self.log.durable_index());
         let mut announcements = core::mem::take(&mut leader.announcements);
-        announcements.waiting.retain_mut(|waiting| {
-            let index = ready.min(waiting.entry);
-            // With more voters, an entry on these two disks could still be replaced.
-            if index > waiting.announced.max(self.commit_index) && self.is_quorum_with(waiting.id) {
-                assert!(index <= self.log.durable_index(), "only durable entries are announced");
-                waiting.announced = index;
-                // From now on a client may know of the entry, so all reads must wait for it.
-                announcements.highest = announcements.highest.max(index);
-                self.signal(waiting.id, SignalKind::Announce, index, Stamp::default());
+        for follower in &mut announcements.waiting {
+            let index = ready.min(follower.entry);
+            // The follower knows this index already, or learns of its ordinary commit.
+            if index <= follower.announced.max(self.commit_index) {
+                continue;
             }
-            index < waiting.entry
-        });
+            // With more voters, an entry on these two disks could still be replaced.
+            if !self.is_quorum_with(follower.id) {
+                continue;
+            }
+            assert!(index <= self.log.durable_index(), "only durable entries are announced");
+            follower.announced = index;
+            // From now on a client may know of the entry, so all reads must wait for it.
+            announcements.highest = announcements.highest.max(index);
+            self.signal(follower.id, SignalKind::Announce, index, Stamp::default());
+        }
+        announcements.waiting.retain(|follower| follower.entry > ready);
         if let Role::Leader(leader) = &mut self.role {
             leader.announcements = announcements;
         }
     }
 
+    /// Handles an announcement of the current leader. Announcements may be reordered.
     pub(crate) fn on_announced(&mut self, index: Index, effects: &mut Vec<Effect>) {
         if let Role::Follower(follower) = &mut self.role {
             follower.announced = follower.announced.max(index);
@@ -77,19 +103,26 @@ impl Raft {
         let Role::Follower(follower) = &self.role else { return };
         // This follower's disk completes the quorum.
         let index = follower.announced.min(self.log.durable_index());
+        if index <= self.commit_index {
+            return;
+        }
         // An entry of an earlier term may differ from the leader's, and may be replaced even on a
         // quorum of disks [Raft §5.4.2].
-        if index > self.commit_index && self.log.term_at(index) == Some(self.hard_state.term) {
-            self.commit_to(index, effects);
+        if self.log.term_at(index) != Some(self.hard_state.term) {
+            return;
         }
+        self.commit_to(index, effects);
     }
 
     /// Whether this leader and one follower are a quorum.
     pub(crate) fn is_quorum_with(&self, follower: ReplicaId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let is_either = |id| id == self.config.id || id == follower;
         // A replica that is being replaced may have lost its votes and entries.
-        !leader.dead.contains(&follower) && quorum::has_quorum(self.configuration(), is_either)
+        if leader.dead.contains(&follower) {
+            return false;
+        }
+        let is_either = |id| id == self.config.id || id == follower;
+        quorum::has_quorum(self.configuration(), is_either)
     }
 
     /// The highest index that any replica may have committed in this leader's term.

@@ -296,7 +296,8 @@ impl Raft {
     fn become_leader(&mut self, effects: &mut Vec<Effect>) {
         assert!(self.log.writes().holds(self.hard_state), "a leader's own vote is durable");
         let Role::Candidate(candidate) = &self.role else { return };
-        let (was_handed, holders) = (candidate.transfer, self.inherited_holders(&candidate.votes));
+        let was_handed = candidate.transfer;
+        let holders = self.inherited_holders(&candidate.votes);
         let first_index = self.log.last_index().next();
         let members = self.configuration().members();
         let others = members.into_iter().filter(|&id| id != self.config.id);

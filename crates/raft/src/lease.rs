@@ -1,10 +1,13 @@
 //! Leader leases: reads without a quorum round, at the price of trusting clocks [Thesis §6.4.1].
-//! Off by default.
+//! Off by default. A group with [read leases](crate::read_lease) has no leader leases.
 //!
 //! The lease duration is part of the configuration, so it is replicated. With each reply to a
 //! leader, a voter that has this configuration promises not to vote for another replica for that
 //! duration. A leader with such promises from a quorum may serve reads locally until the first
-//! promise can expire.
+//! promise can expire. The leader numbers its heartbeats in *rounds*, and each reply names a round,
+//! so the leader knows the earliest time at which a promise was made.
+//!
+//! Invariant: no other leader is elected before [`Raft::lease_until`].
 //!
 //! | rule | applies to | reason |
 //! |---|---|---|
@@ -30,18 +33,26 @@ use crate::raft::Raft;
 use crate::role::Role;
 use crate::{Configuration, Effect, Refusal, ReplicaId, RequestId, Time, quorum};
 
-/// The tolerated clock drift during a lease is one part in this number.
+/// The leader shortens its lease by one part in this number, since a voter's clock may run faster
+/// and end the promise early.
 const DRIFT_PART: u64 = 8;
 
 /// A leader's lease.
 #[derive(Clone, Default)]
 pub(crate) struct LeaderLease {
-    /// Rounds not yet answered by a quorum, with the time they were sent.
-    rounds: VecDeque<(u64, Time)>,
+    /// Rounds not yet answered by a quorum, oldest first.
+    rounds: VecDeque<SentRound>,
     /// The send time of the newest round that a quorum has answered with promises.
     from: Option<Time>,
     /// Whether the leader has sent TimeoutNow in this term, which disables the lease.
     is_given_up: bool,
+}
+
+/// A round whose answers may extend the lease.
+#[derive(Clone, Copy)]
+struct SentRound {
+    number: u64,
+    sent_at: Time,
 }
 
 /// A voter's promise not to vote for anyone but one leader until a given time.
@@ -56,7 +67,7 @@ impl LeaderLease {
     /// Records that a round was sent.
     pub(crate) fn on_round(&mut self, number: u64, now: Time) {
         if !self.is_given_up {
-            self.rounds.push_back((number, now));
+            self.rounds.push_back(SentRound { number, sent_at: now });
         }
     }
 
@@ -68,18 +79,21 @@ impl LeaderLease {
 
     /// Records that a quorum has answered round `number` with promises.
     fn on_answered(&mut self, number: u64) {
-        while let Some((_, sent)) = self.rounds.pop_front_if(|(round, _)| *round <= number) {
-            self.from = Some(sent);
+        while let Some(round) = self.rounds.pop_front_if(|round| round.number <= number) {
+            // The answers may have been delayed, but no promise is older than its round.
+            self.from = Some(round.sent_at);
         }
     }
 
     /// Panics unless the invariants of this module hold. `newest` is the newest round.
     pub(crate) fn check(&self, newest: u64) {
         let rounds = self.rounds.iter().zip(self.rounds.iter().skip(1));
-        for ((one, sent), (next, later)) in rounds {
-            assert!(one < next && sent <= later, "rounds are remembered in their order");
+        for (round, next) in rounds {
+            assert!(round.number < next.number, "rounds are ordered by number");
+            assert!(round.sent_at <= next.sent_at, "rounds are ordered by time");
         }
-        assert!(self.rounds.back().is_none_or(|(last, _)| *last <= newest), "and were begun");
+        let last = self.rounds.back();
+        assert!(last.is_none_or(|last| last.number <= newest), "only begun rounds are recorded");
         assert!(
             !self.is_given_up || self.rounds.is_empty(),
             "a lease that was given up is not extended"
@@ -90,21 +104,21 @@ impl LeaderLease {
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { rounds, from, is_given_up } = self;
         (is_given_up, from.map(|from| ages.since(from)), rounds.len()).hash(hasher);
-        for (number, sent) in rounds {
-            (number, ages.since(*sent)).hash(hasher);
+        for SentRound { number, sent_at } in rounds {
+            (number, ages.since(*sent_at)).hash(hasher);
         }
     }
 
     /// Drops the rounds sent before `time`, which are too old to extend the lease.
     fn forget_before(&mut self, time: Time) {
-        while self.rounds.pop_front_if(|(_, sent)| *sent < time).is_some() {}
+        while self.rounds.pop_front_if(|round| round.sent_at < time).is_some() {}
     }
 }
 
 impl Promise {
     /// The promise that a replica must assume it made before it restarted.
-    pub(crate) fn after_restart(now: Time, lease: u64) -> Self {
-        Self { until: now + lease, to: None }
+    pub(crate) fn after_restart(now: Time, lease_micros: u64) -> Self {
+        Self { until: now + lease_micros, to: None }
     }
 
     /// Whether the promise forbids a vote for `candidate` now.
@@ -116,7 +130,8 @@ impl Promise {
     pub(crate) fn digest<H: Hasher>(&self, ages: Ages, hasher: &mut H) {
         let Self { until, to } = self;
         let left = ages.until(*until);
-        (left, to.filter(|_| left > 0)).hash(hasher);
+        let leader = if left > 0 { *to } else { None };
+        (left, leader).hash(hasher);
     }
 
     /// The time at which the promise expires.
@@ -133,11 +148,25 @@ impl Raft {
     /// read.
     pub fn lease_until(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
-        let lease = self.leader_lease_micros();
-        let known = self.configurations.current_index() <= self.commit_index
-            && leader.first_index <= self.commit_index;
-        let from = leader.reads.lease.from.filter(|_| !leader.reads.lease.is_given_up && known)?;
-        (lease > 0).then(|| from + (lease - lease / DRIFT_PART))
+        let lease_micros = self.leader_lease_micros();
+        if lease_micros == 0 {
+            return None;
+        }
+        // The promises so far may be those of another quorum, or for another duration.
+        if self.configurations.current_index() > self.commit_index {
+            return None;
+        }
+        // Before its first commit, a leader does not know which earlier entries are committed.
+        if leader.first_index > self.commit_index {
+            return None;
+        }
+        // Voters elect the target of a leadership transfer despite their promises.
+        if leader.reads.lease.is_given_up {
+            return None;
+        }
+        let from = leader.reads.lease.from?;
+        let drift_micros = lease_micros / DRIFT_PART;
+        Some(from + (lease_micros - drift_micros))
     }
 
     /// The duration of a leader's lease; 0 if it is off.
@@ -147,14 +176,14 @@ impl Raft {
 
     /// Starts a round only to renew the lease. The following heartbeats carry its number.
     pub(crate) fn start_lease_round(&mut self) {
-        let lease = self.leader_lease_micros();
+        let lease_micros = self.leader_lease_micros();
         let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
-        if lease > 0 && !reads.lease.is_given_up {
+        if lease_micros > 0 && !reads.lease.is_given_up {
             let number = reads.next_round();
             reads.lease.on_round(number, now);
-            reads.lease.forget_before(Time(now.0.saturating_sub(lease)));
+            reads.lease.forget_before(Time(now.0.saturating_sub(lease_micros)));
         }
     }
 
@@ -166,12 +195,15 @@ impl Raft {
             return;
         }
         let newest = leader.reads.round();
-        let knows_from = self.configurations.current_index();
+        let configuration_index = self.configurations.current_index();
         let answered = quorum::reached(self.configurations.current(), |id| {
             if id == self.config.id {
                 return newest;
             }
-            leader.value_of(id, |known| if known.matched >= knows_from { known.round } else { 0 })
+            // A voter that lacks the configuration has answered without this promise.
+            leader.value_of(id, |progress| {
+                if progress.matched >= configuration_index { progress.round } else { 0 }
+            })
         });
         leader.reads.lease.on_answered(answered);
     }
@@ -179,24 +211,36 @@ impl Raft {
     /// Makes or extends the lease promise to the leader `to`, which this voter has heard from or is
     /// about to answer.
     pub(crate) fn promise(&mut self, to: ReplicaId) {
-        let mut lease = self.leader_lease_micros();
+        let mut lease_micros = self.leader_lease_micros();
+        // A damaged entry may hide the duration, so the voter promises the longest possible one.
         if self.is_configuration_unknown() && !self.own_lease.is_enabled {
-            lease = lease.max(self.config.election_timeout);
+            lease_micros = lease_micros.max(self.config.election_timeout);
         }
-        if lease > 0 {
-            // The current leader was elected after all promises to other leaders had expired, since
-            // the two quorums share a voter. So remembering one promise is enough.
-            let same = if self.promise.to == Some(to) { self.promise.until } else { Time(0) };
-            self.promise = Promise { until: same.max(self.now + lease), to: Some(to) };
+        if lease_micros == 0 {
+            return;
         }
+        let mut until = self.now + lease_micros;
+        // A shorter duration must not cut a promise on which this leader already relies.
+        if self.promise.to == Some(to) {
+            until = until.max(self.promise.until);
+        }
+        // The current leader was elected after all promises to other leaders had expired, since
+        // the two quorums share a voter. So remembering one promise is enough.
+        self.promise = Promise { until, to: Some(to) };
     }
 
     /// Changes the length of leases; 0 turns them off.
-    pub(crate) fn on_set_lease(&mut self, id: RequestId, lease: u64, effects: &mut Vec<Effect>) {
-        let target = Configuration { lease, ..self.configuration().clone() };
-        if lease > self.config.election_timeout {
+    pub(crate) fn on_set_lease(
+        &mut self,
+        id: RequestId,
+        lease_micros: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        // Longer promises would delay elections, and `promise` relies on this bound.
+        if lease_micros > self.config.election_timeout {
             return Self::refuse(id, Refusal::Invalid, effects);
         }
+        let target = Configuration { lease: lease_micros, ..self.configuration().clone() };
         self.start_change(id, target, effects);
     }
 }
@@ -211,14 +255,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_from_the_newest_round_that_was_answered_and_is_not_too_old() {
+    fn lease_counts_from_the_newest_answered_round() {
         let mut lease = LeaderLease::default();
         for (number, sent) in [(1, 10), (2, 20), (3, 30)] {
             lease.on_round(number, Time(sent));
         }
         lease.forget_before(Time(20));
         lease.on_answered(1);
-        assert_eq!(lease.from, None, "it was forgotten");
+        assert_eq!(lease.from, None, "round 1 is too old");
         lease.on_answered(2);
         assert_eq!(lease.from, Some(Time(20)));
         lease.on_answered(2);

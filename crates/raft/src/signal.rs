@@ -2,7 +2,7 @@
 //!
 //! A core has signals only if its host uses one of these features. That host calls
 //! [`Raft::take_signals`] after its other calls. Signals may be lost, repeated and reordered, but
-//! are of most use behind the [`Message`](crate::Message)s of the same step.
+//! are of most use after the [`Message`](crate::Message)s of the same step.
 
 use alloc::vec::Vec;
 
@@ -57,13 +57,15 @@ impl Raft {
     pub fn on_signal(&mut self, now: Time, signal: Signal, effects: &mut Vec<Effect>) {
         use SignalKind::{Announce, Commit, Grant, Receipt, Request, Return};
         let Signal { from, to, term, kind, index, stamp } = signal;
-        if (to, term) != (self.config.id, self.hard_state.term) {
+        // Leases and announcements hold within one term. Only messages change the term.
+        if to != self.config.id || term != self.hard_state.term {
             return;
         }
         self.now = self.now.max(now);
         match (&self.role, kind) {
             (Role::Follower(_), Announce) => self.on_announced(index, effects),
             (Role::Follower(follower), Commit) => {
+                // Beyond `agreed`, this log may still have the entries of another leader.
                 self.commit_to(index.min(follower.agreed), effects);
             }
             (Role::Follower(_), Grant) => self.on_grant(stamp, index),
@@ -89,7 +91,8 @@ impl Raft {
     }
 
     pub(crate) fn signal(&mut self, to: ReplicaId, kind: SignalKind, index: Index, stamp: Stamp) {
-        let (from, term) = (self.config.id, self.hard_state.term);
+        let from = self.config.id;
+        let term = self.hard_state.term;
         self.signals.push(Signal { from, to, term, kind, index, stamp });
     }
 }

@@ -39,6 +39,7 @@ const AREAS: [Area; 5] = [
         name: "leases",
         files: &[
             "raft/src/{read_lease,early_commit}.rs",
+            "raft/src/read_lease/**",
             "node/src/shards/{leased_reads,leader/early_replies}.rs",
         ],
         tests: &[
