@@ -40,7 +40,7 @@ const AREAS: [Area; 5] = [
         files: &[
             "raft/src/{read_lease,early_commit}.rs",
             "raft/src/read_lease/**",
-            "node/src/shards/{leased_reads,leader/early_replies}.rs",
+            "node/src/shards/{leased_reads,read_guard,leader/early_replies}.rs",
         ],
         tests: &[
             ("raft/distant", &[]),

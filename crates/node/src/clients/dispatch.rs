@@ -109,8 +109,7 @@ impl Clients {
                 NodeCheck::Run
                     if is_current
                         && cx.has_read_leases == Some(true)
-                        && read_by_lease(cx, shards, &mut self.stats, &mut caller, spec)
-                            .is_some() =>
+                        && read_by_lease(cx, shards, &mut self.stats, &mut caller, spec) =>
                 {
                     continue;
                 }
@@ -346,7 +345,8 @@ impl<'a> FastPath<'a> {
     }
 }
 
-/// Answers a read from the local replica, if its lease allows that (P37).
+/// Answers a read from the local replica, if its lease allows that (P37). Returns whether the read
+/// is answered.
 #[inline(never)]
 fn read_by_lease(
     cx: &Context,
@@ -354,27 +354,35 @@ fn read_by_lease(
     stats: &mut Stats,
     caller: &mut Connection<'_>,
     spec: &Spec,
-) -> Option<()> {
-    let client = &caller.client;
-    // A tracking client must get each reply in order with the leader's invalidations (P28).
-    if spec.is_write()
-        || client.pending() > 0
-        || client.tracker.is_some()
-        || !caller.may_read_locally()
-    {
-        return None;
+) -> bool {
+    if spec.is_write() {
+        return false;
     }
-    let key = routing_key(cx, caller, spec)?;
+    // The read must not overtake an earlier command of its connection (P8).
+    if caller.client.pending() > 0 {
+        return false;
+    }
+    // This turn has spent its time for leased reads.
+    if !caller.may_read_locally() {
+        return false;
+    }
+    // A tracking client must get each reply in order with the leader's invalidations (P28).
+    if caller.client.tracker.is_some() {
+        return false;
+    }
+    let Some(key) = routing_key(cx, caller, spec) else { return false };
     let slot = slot_of(key);
-    let place = (cx.map.as_ref()?.owner_in(slot, key)?, slot.0);
-    let bytes =
-        caller.client.try_reply(|args, out| shards.read_by_lease(cx, place, (spec, args), out))?;
+    let Some(shard) = cx.map.as_ref().and_then(|map| map.owner_in(slot, key)) else { return false };
+    let client = &mut caller.client;
+    let reply_bytes =
+        client.try_reply(|args, out| shards.read_by_lease(cx, shard, slot.0, spec, args, out).ok());
+    let Some(bytes) = reply_bytes else { return false };
     caller.on_local_read(bytes);
     stats.leased_reads += 1;
     if stats.timing.note(caller.client.timed_command()) {
         stats.timing.set_example(ConnId(caller.client.id()), caller.client.args().into());
     }
-    Some(())
+    true
 }
 
 /// Returns the first key of a command that is forwarded whole to its shard, not redirected.

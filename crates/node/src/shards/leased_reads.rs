@@ -1,29 +1,35 @@
 //! Reads by a lease (P37): a replica answers at once, unless an unapplied entry may change a key.
 //!
+//! While a replica holds a lease, its *log* has every committed entry. Its *table* may lack the
+//! last entries, and a follower can't tell which of those are committed. So the replica notes the
+//! keys that the unapplied entries name, and answers only reads of other keys. For example, with
+//! `SET a 1` unapplied, `GET b` is answered here, and `GET a` goes to the leader.
+//!
 //! Invariant: a leased read has the reply that the table would give after all committed entries.
-//! The lease guarantees that the holder's log has these entries.
+//! [`ReadGuard`] adds the rules that leased reads share with follower reads.
 
 use std::cell::RefCell;
 
 use flotilla_kv::command::{Family, Role, Route, Spec, resolve};
 use flotilla_kv::entry::EntryView;
-use flotilla_kv::{Args, ReadOutcome};
+use flotilla_kv::{Args, Machine};
 use flotilla_raft::{Index, Term, Time};
 use flotilla_shard::ShardId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Shards;
-use super::raft_driver::ENTRY_PER_READ;
+use super::read_guard::{LocalRead, NeedsLeader, ReadClock, ReadGuard};
 use super::replica::{Replica, payload_of};
 use crate::context::Context;
-use crate::probe::{self, ReadId, Reply, Step};
+use crate::probe::ReadId;
 
-/// After a warning that blocked clients may be woken, the leader reads queues for this long.
+/// The leader's warning that blocked clients may be woken counts for this long.
 pub(super) const WAKING_MICROS: u64 = 2_000_000;
-/// The leader reads the keys that expire this soon, since only its clock counts (P9).
+/// The leader reads the keys that expire this soon: a holder only estimates its clock (P9).
 const EXPIRY_MARGIN_MS: u64 = 100;
-/// A replica that is further behind leaves all reads to the leader.
+/// A replica with more unapplied entries leaves all reads to the leader.
 const UNAPPLIED_MAX: u64 = 256;
+/// Keys are tracked by hash, in fixed memory. A collision only sends a read to the leader.
 const BUCKETS: usize = 4_096;
 
 /// The changes that a replica's table still lacks.
@@ -31,31 +37,36 @@ const BUCKETS: usize = 4_096;
 pub(crate) struct Unapplied {
     /// Reads bring this up to date, so that writes pay nothing.
     changes: RefCell<Changes>,
+    /// Until this time, a blocked client's pop may be due that is not even in the log yet.
     waking_until: Time,
 }
 
-/// The keys that the entries of a log change.
+/// The keys that the entries of a log change. An index counts only while its entry is unapplied, so
+/// nothing needs to be cleared.
 #[derive(Debug, Default)]
 struct Changes {
-    /// A later term may replace the entries.
+    /// The replica's term when the entries were parsed.
     term: Term,
+    /// All entries up to this index are parsed or applied.
     through: Index,
     /// The last entry that names a key of each hash bucket.
     buckets: Vec<Index>,
     /// The last entry that may change any key.
     any_key: Index,
+    /// The leader's latest timestamp in these entries.
     stamp_ms: u64,
 }
 
 impl Unapplied {
+    /// Records the leader's warning that blocked clients may be woken.
     pub(super) fn on_waking(&mut self, now: Time) {
         self.waking_until = now + WAKING_MICROS;
     }
 }
 
 impl Changes {
-    /// Adds the unapplied entries up to `end`. Returns `None` if one is not at hand.
-    fn extend(&mut self, replica: &Replica, end: Index) -> Option<()> {
+    /// Adds the unapplied entries up to `end`. Fails at an entry whose keys are unknown.
+    fn extend(&mut self, replica: &Replica, end: Index) -> Result<(), NeedsLeader> {
         let term = replica.raft.term();
         // A new leader may have replaced the entries that were parsed.
         if self.term != term {
@@ -64,13 +75,17 @@ impl Changes {
         self.through = self.through.max(replica.applied);
         while self.through < end {
             let index = self.through.next();
-            let payload = payload_of(replica.raft.entry(index)?);
+            // The entry may be damaged, or only on disk.
+            let entry = replica.raft.entry(index).ok_or(NeedsLeader::Stale)?;
+            let payload = payload_of(entry);
             if !payload.is_empty() {
-                self.add(index, EntryView::parse(payload).ok()?);
+                // An entry of another format, such as an eviction, may change any key.
+                let commands = EntryView::parse(payload).map_err(|_| NeedsLeader::Stale)?;
+                self.add(index, commands);
             }
             self.through = index;
         }
-        Some(())
+        Ok(())
     }
 
     fn add(&mut self, index: Index, entry: EntryView<'_>) {
@@ -91,91 +106,79 @@ impl Changes {
 impl Shards {
     /// Records that blocked clients of these shards may be woken, or that such a warning was lost.
     pub(crate) fn on_waking(&mut self, concerns: impl Fn(ShardId) -> bool, now: Time) {
-        for replica in self.replicas.values_mut().filter(|it| concerns(it.shard)) {
+        for replica in self.replicas.values_mut().filter(|replica| concerns(replica.shard)) {
             replica.unapplied.on_waking(now);
         }
     }
 
-    /// Writes the reply to a read into the empty `out`. Returns `None` if the leader must serve.
+    /// Writes the reply to a read into the empty `out`, if this node's lease allows that.
     pub(crate) fn read_by_lease(
         &self,
         cx: &Context,
-        (shard, slot): (ShardId, u16),
-        (spec, args): (&Spec, Args<'_>),
+        shard: ShardId,
+        slot: u16,
+        spec: &Spec,
+        args: Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Option<()> {
-        let replica = self.replicas.get(shard)?;
-        let now = cx.last_now;
-        let end = replica.raft.leased_index(now.time)?;
-        let machine = replica.machine()?;
+    ) -> Result<(), NeedsLeader> {
+        let now = cx.last_now.time;
+        let replica = self.replicas.get(shard).ok_or(NeedsLeader::NoTable)?;
+        // No entry after `end` is committed.
+        let end = replica.raft.leased_index(now).ok_or(NeedsLeader::NoLease)?;
+        let machine = replica.machine().ok_or(NeedsLeader::NoTable)?;
         assert!(replica.applied <= end, "a lease covers all applied entries");
         // One read would have to parse too many entries.
         if end.0 > replica.applied.0 + UNAPPLIED_MAX {
-            return None;
+            return Err(NeedsLeader::Stale);
         }
-        // A transaction that holds locks here may be committed in its primary already.
-        if machine.lock_queue_end().is_some() {
-            return None;
-        }
+        let may_wake_clients = now < replica.unapplied.waking_until;
+        let guard = ReadGuard::new(cx, shard, machine, may_wake_clients)?;
+        guard.check_blocked_clients(args)?;
         // The leader would evict a hot key whose reads it does not see.
         if self.cache.settings.evicts_from(args.database()) {
-            return None;
-        }
-        // In Redis, no client sees an element that a blocked client takes (P17).
-        if now.time < replica.unapplied.waking_until && may_read_queue(spec) {
-            return None;
+            return Err(NeedsLeader::Eviction);
         }
         // Such a reply may depend on the leader's clock or on its access times.
         if spec.tips.contains(&"nondeterministic_output") {
-            return None;
+            return Err(NeedsLeader::UnsupportedCommand);
         }
-        let mut keys = keys_of(spec, args)?;
+        let mut keys = keys_of(spec, args).ok_or(NeedsLeader::UnsupportedCommand)?;
+
         let mut changes = replica.unapplied.changes.borrow_mut();
         changes.extend(replica, end)?;
         // An unapplied entry may be committed, and its client may have the reply already.
         if changes.any_key > replica.applied
             || keys.any(|key| changes.buckets[bucket_of(key)] > replica.applied)
         {
-            return None;
+            return Err(NeedsLeader::Stale);
         }
-        let mut clock_ms = machine.clock_ms().max(changes.stamp_ms);
-        // An idle shard's clock stands still, while its keys expire by the time of day.
-        if machine.next_expiry_ms().is_some() || cx.importer != 0 {
-            let median_ms = self.clock.median_ms(replica.voters(), cx.me, now)?;
-            clock_ms = clock_ms.max(median_ms.saturating_add(machine.ahead_ms()));
-        }
-        // A key must not come back here after the leader has shown it as expired.
-        if machine.expiring_by(clock_ms + EXPIRY_MARGIN_MS).is_read_by(args) {
-            return None;
-        }
-        let elements_max = cx.options.inline_elements_max(shard) / ENTRY_PER_READ;
-        let place = (slot, cx.generation_of(shard));
-        let outcome = machine.try_read(args, place, clock_ms, elements_max, out)?;
-        // Only the leader can tell whether an error is final: it knows access times and maps.
-        if outcome != ReadOutcome::Done || out.first() == Some(&b'-') {
-            return None;
-        }
-        if let Some(probe) = probe::installed() {
-            let read = ReadId::Leased;
-            let reply = Reply {
-                read,
-                args,
-                slot,
-                clock_ms,
-                table: machine,
-                is_of_leader: false,
-                bytes: out,
-            };
-            probe(shard, Step::ReadIndex(read, end));
-            probe(shard, Step::Replied(reply));
-        }
-        Some(())
-    }
-}
 
-/// Whether a read may see an element that a blocked client is about to take.
-pub(crate) fn may_read_queue(spec: &Spec) -> bool {
-    !matches!(spec.family, Family::String | Family::Bitmap | Family::Hash | Family::Set)
+        let now_ms = self.estimated_clock_ms(cx, replica, machine)?.max(changes.stamp_ms);
+        let expiring = machine.expiring_by(now_ms + EXPIRY_MARGIN_MS);
+        let read = LocalRead { args, slot, generation: cx.generation_of(shard) };
+        guard.read(read, &mut ReadClock { now_ms, expiring }, out)?;
+        guard.probe(ReadId::Leased, end, read, now_ms, out);
+        Ok(())
+    }
+
+    /// Estimates the shard's clock at the leader, which follows the median of the voters' clocks.
+    #[inline]
+    fn estimated_clock_ms(
+        &self,
+        cx: &Context,
+        replica: &Replica,
+        machine: &Machine,
+    ) -> Result<u64, NeedsLeader> {
+        // While the cluster follows a Redis, a shard reports no next expiry, but has TTLs (P31).
+        let may_have_ttls = machine.next_expiry_ms().is_some() || cx.importer != 0;
+        if !may_have_ttls {
+            return Ok(machine.clock_ms());
+        }
+        // An idle shard's clock stands still, while its keys expire by the time of day.
+        let median_ms = self.clock.median_ms(replica.voters(), cx.me, cx.last_now);
+        let median_ms = median_ms.ok_or(NeedsLeader::Expiry)?;
+        Ok(machine.clock_ms().max(median_ms.saturating_add(machine.ahead_ms())))
+    }
 }
 
 /// The keys of a command, unless the command may use others, or another database.
@@ -184,11 +187,19 @@ pub(super) fn named_keys(args: Args<'_>) -> Option<impl Iterator<Item = &[u8]>> 
 }
 
 fn keys_of<'a>(spec: &'a Spec, args: Args<'a>) -> Option<impl Iterator<Item = &'a [u8]>> {
-    let names_all = spec.route == Route::Keyed
-        && spec.has_keys()
-        && !matches!(spec.family, Family::Scripting | Family::Transactions | Family::Server)
-        && !matches!(spec.role, Role::Sort | Role::Move | Role::Copy);
-    Some(spec.keys(args).ok().filter(|_| names_all)?.map(|(_, key)| key))
+    if spec.route != Route::Keyed || !spec.has_keys() {
+        return None;
+    }
+    // These commands may run other commands, on keys that they don't declare.
+    if matches!(spec.family, Family::Scripting | Family::Transactions | Family::Server) {
+        return None;
+    }
+    // `SORT` finds keys by patterns. `MOVE` and `COPY` may write to another database.
+    if matches!(spec.role, Role::Sort | Role::Move | Role::Copy) {
+        return None;
+    }
+    let keys = spec.keys(args).ok()?;
+    Some(keys.map(|(_, key)| key))
 }
 
 fn bucket_of(key: &[u8]) -> usize {
@@ -216,9 +227,11 @@ mod tests {
 
     fn is_leased(host: &Host) -> bool {
         let args = ArgsBuf::from_slices(&[b"LLEN", b"c"]);
-        let read = (resolve(args.as_args()).expect("a known command"), args.as_args());
-        let place = (SHARD, flotilla_shard::slot_of(b"c").0);
-        host.node.shards.read_by_lease(&host.node.cx, place, read, &mut Vec::new()).is_some()
+        let args = args.as_args();
+        let spec = resolve(args).expect("a known command");
+        let slot = flotilla_shard::slot_of(b"c").0;
+        let node = &host.node;
+        node.shards.read_by_lease(&node.cx, SHARD, slot, spec, args, &mut Vec::new()).is_ok()
     }
 
     #[test]
@@ -231,16 +244,16 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_that_is_far_behind_leaves_all_reads_to_the_leader() {
+    fn a_lagging_holder_leaves_all_reads_to_the_leader() {
         let mut host = holder();
         for _ in 0..UNAPPLIED_MAX + 2 {
             host.ask("INCR {c}other");
         }
         let end = host.node.shards.replicas.get(SHARD).expect("it exists").applied;
-        for behind in UNAPPLIED_MAX..=UNAPPLIED_MAX + 2 {
+        for unapplied in UNAPPLIED_MAX..=UNAPPLIED_MAX + 2 {
             let replica = host.node.shards.replicas.get_mut(SHARD).expect("it exists");
-            replica.applied = Index(end.0 - behind);
-            assert_eq!(is_leased(&host), behind == UNAPPLIED_MAX);
+            replica.applied = Index(end.0 - unapplied);
+            assert_eq!(is_leased(&host), unapplied == UNAPPLIED_MAX);
         }
     }
 
@@ -248,7 +261,8 @@ mod tests {
     fn an_unapplied_command_without_keys_may_change_any_key() {
         let origin = Origin { node: 1, incarnation: 1, nonce: 1, lane: 0 };
         let head = ChunkHead { origin, epoch: 1, acked: 0, floor: 0, unsettled: None };
-        let (mut chunk, flush) = (ChunkWriter::begin(&head), ArgsBuf::from_slices(&[b"FLUSHDB"]));
+        let mut chunk = ChunkWriter::begin(&head);
+        let flush = ArgsBuf::from_slices(&[b"FLUSHDB"]);
         chunk.push(1, flotilla_kv::WHOLE_SHARD, 0, false, flush.as_args());
         let mut entry = EntryWriter::new(TABLE_VERSION, 1_000, None);
         entry.push_chunk(&chunk.finish());

@@ -14,6 +14,7 @@ pub(crate) mod offload;
 pub(crate) mod peer_messages;
 mod progress;
 pub(crate) mod raft_driver;
+pub(crate) mod read_guard;
 pub(crate) mod read_index;
 pub(crate) mod repair;
 pub(crate) mod replica;

@@ -4,26 +4,34 @@
 //! The follower never waits. If it can't serve a read when the index arrives, or if a later read
 //! must go to the leader, the queue forwards all reads that it has kept. So the reads of a node are
 //! served in their order, as at a leader.
+//!
+//! Reads and requests for an index take their ids from one counter. If the queue keeps the reads 7
+//! and 8, their request has the id 9, and the leader's reply covers all reads below 9.
+//!
+//! Invariants:
+//!
+//! - A read is served only by an index that was requested after the read arrived, and is applied.
+//! - The *joined* reads of one command, such as the slots of an `MGET`, see one state: the follower
+//!   serves all of them or none.
+//!
+//! [`ReadGuard`] adds the rules that follower reads share with leased reads.
 
 use std::collections::VecDeque;
 
 use flotilla_kv::args::ArgsBuf;
-use flotilla_kv::command::entry_of;
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::machine::{LOOKED_AT, ReadOutcome};
+use flotilla_kv::machine::LOOKED_AT;
 use flotilla_kv::rare::{Branch, Limit};
 use flotilla_raft::{Index, Time};
 use flotilla_shard::Gate;
 
 use super::{Read, ReadToSend, RequestQueue};
 use crate::context::Context;
-use crate::probe::{self, ReadId, Reply, Step};
+use crate::probe::ReadId;
 use crate::requests::ReplyTo;
-use crate::requests::shard_reply::is_error;
 use crate::shards::leader::hot_keys::MEAN_GAP;
 use crate::shards::leader::reads::SERVED_BYTES;
-use crate::shards::leased_reads::may_read_queue;
-use crate::shards::raft_driver::ENTRY_PER_READ;
+use crate::shards::read_guard::{LocalRead, NeedsLeader, ReadClock, ReadGuard};
 use crate::shards::read_index::{self, ReadIndex};
 use crate::shards::replica::Replica;
 use crate::shards::replies::{Answer, Replies};
@@ -35,33 +43,49 @@ const READ_BYTES: usize = 256;
 const BUSY_FACTOR: usize = 32;
 /// A shard counts as busy for this long after an entry, microseconds.
 const BUSY_MICROS: u64 = 20_000;
-/// The queue forwards all reads for this long after the follower has failed to serve one.
-const PAUSE_MICROS: u64 = 50_000;
+/// The queue forwards all reads for this long after the follower has failed to serve one, since
+/// each failure costs its reads a second round trip.
+const COOLDOWN_MICROS: u64 = 50_000;
+/// A new reply has one part in this number of the moving average of the replies' lengths.
+const AVERAGE_PARTS: usize = 4;
+/// The leader gets one of this many reads as a sample for `OBJECT FREQ`. The gap is odd, since a
+/// client may repeat its commands with an even period.
+const SAMPLE_GAP: u64 = MEAN_GAP as u64 - 1;
 
 /// The reads that a queue keeps for the local replica.
 #[derive(Debug, Default)]
 pub(super) struct FollowerReads {
     /// The ids of the reads, ascending.
     kept: VecDeque<u64>,
-    /// The id of the last request that the leader has answered, and the answer. The answer covers
-    /// all reads with lower ids.
-    answer: Option<(u64, Option<ReadIndex>)>,
+    /// The leader's latest reply, until the queue has used it.
+    answer: Option<IndexReply>,
     /// The ids of the unanswered requests.
     requests: VecDeque<u64>,
-    /// The last request, until it is sent.
+    /// The id and the arguments of the last request, until it is sent.
     unsent: Option<(u64, ArgsBuf)>,
     /// The moving average of the replies' lengths.
     reply_bytes: usize,
-    /// The replica's last index, and when the queue first saw that index.
-    last_entry: (Index, Time),
-    paused_until: Time,
+    /// The replica's last index, as the queue has last seen it.
+    last_index: Index,
+    last_index_changed_at: Time,
+    cooldown_until: Time,
+}
+
+/// The leader's reply to a request for a read index.
+#[derive(Clone, Copy, Debug)]
+struct IndexReply {
+    /// The reply covers all reads with lower ids.
+    request_id: u64,
+    /// `None` if the leader wants to serve the reads itself.
+    read_index: Option<ReadIndex>,
 }
 
 impl FollowerReads {
     /// Forgets the reads and requests, and returns the reads.
     pub(super) fn take(&mut self) -> VecDeque<u64> {
         self.requests.clear();
-        (self.answer, self.unsent) = (None, None);
+        self.answer = None;
+        self.unsent = None;
         std::mem::take(&mut self.kept)
     }
 
@@ -75,13 +99,15 @@ impl RequestQueue {
     /// Records the length of a read's reply.
     #[inline]
     pub(crate) fn note_reply(&mut self, bytes: usize) {
-        self.local.reply_bytes = (3 * self.local.reply_bytes + bytes) / 4;
+        let earlier = (AVERAGE_PARTS - 1) * self.local.reply_bytes;
+        self.local.reply_bytes = (earlier + bytes) / AVERAGE_PARTS;
     }
 
     /// Handles a reply to no pending read, which may be a read index.
     pub(crate) fn on_read_index(&mut self, id: u64, reply: &[u8]) {
         if self.local.requests.pop_front_if(|first| *first == id).is_some() {
-            self.local.answer = Some((id, ReadIndex::decode(reply)));
+            let read_index = ReadIndex::decode(reply);
+            self.local.answer = Some(IndexReply { request_id: id, read_index });
         }
     }
 
@@ -95,16 +121,20 @@ impl RequestQueue {
     ) {
         let now = cx.last_now.time;
         // A tracking client must get each reply in order with the leader's invalidations (P28).
-        let replica = replica.filter(|_| cx.has(Gate::FollowerReads) && !cx.has_tracking_clients);
-        if let Some((id, index)) = self.local.answer.take() {
-            if replica
-                .zip(index)
-                .and_then(|(replica, index)| self.serve(cx, replica, (id, index), replies))
-                .is_none()
-            {
-                self.local.paused_until = now + Limit::FollowerPauseMicros.of(PAUSE_MICROS, 1);
+        let is_allowed = cx.has(Gate::FollowerReads) && !cx.has_tracking_clients;
+        let replica = if is_allowed { replica } else { None };
+        if let Some(IndexReply { request_id, read_index }) = self.local.answer.take() {
+            let is_refused = match (replica, read_index) {
+                (Some(replica), Some(read_index)) => {
+                    self.serve(cx, replica, request_id, read_index, replies).is_err()
+                }
+                _ => true,
+            };
+            if is_refused {
+                self.local.cooldown_until = now + Limit::FollowerPauseMicros.of(COOLDOWN_MICROS, 1);
             }
-            if self.local.kept.front().is_some_and(|first| *first < id) {
+            // A read that is left over goes to the leader, and no later read may overtake it.
+            if self.local.kept.front().is_some_and(|first| *first < request_id) {
                 self.release_kept();
             }
         }
@@ -113,6 +143,7 @@ impl RequestQueue {
         }
         match replica.filter(|replica| self.is_cheaper_at(cx, replica) && self.may_keep(now)) {
             Some(replica) => self.keep_unsent(replica.applied, now),
+            // The new reads go to the leader, and must not overtake the kept ones (P8).
             None => self.release_kept(),
         }
     }
@@ -126,36 +157,52 @@ impl RequestQueue {
         }
     }
 
+    /// Whether a request for a read index costs less than forwarding the unsent reads.
     fn is_cheaper_at(&mut self, cx: &Context, replica: &Replica) -> bool {
-        let (local, last, now) = (&mut self.local, replica.raft.last_index(), cx.last_now.time);
-        if local.last_entry.0 != last {
-            local.last_entry = (last, now);
+        let now = cx.last_now.time;
+        let local = &mut self.local;
+        let last_index = replica.raft.last_index();
+        if local.last_index != last_index {
+            local.last_index = last_index;
+            local.last_index_changed_at = now;
         }
-        let factor = if now.since(local.last_entry.1) < BUSY_MICROS { BUSY_FACTOR } else { 1 };
-        let bytes = self.unsent_reads.len() * (READ_BYTES + local.reply_bytes);
-        !local.kept.is_empty() || bytes >= factor * cx.options.follower_read_bytes
+        // Forwarding these reads would forward all kept reads too.
+        if !local.kept.is_empty() {
+            return true;
+        }
+        let has_writes = now.since(local.last_index_changed_at) < BUSY_MICROS;
+        let factor = if has_writes { BUSY_FACTOR } else { 1 };
+        let forwarded_bytes = self.unsent_reads.len() * (READ_BYTES + local.reply_bytes);
+        forwarded_bytes >= factor * cx.options.follower_read_bytes
     }
 
-    /// Whether all unsent reads are clients' reads of keys, behind no open write.
+    /// Whether the local replica may serve all unsent reads.
     fn may_keep(&self, now: Time) -> bool {
+        if now < self.local.cooldown_until || now < self.not_before {
+            return false;
+        }
+        // The held reads will go to the leader, and later reads must not overtake them.
+        if !self.held_reads.is_empty() {
+            return false;
+        }
         let lowest = self.lowest_pending().unwrap_or(u64::MAX);
         let is_plain = |read: &Read| {
-            matches!(read.reply_to, ReplyTo::Client { .. } | ReplyTo::Part { .. })
-                && read.slot != WHOLE_SHARD
-                && read.after_seq < lowest
+            let is_of_client =
+                matches!(read.reply_to, ReplyTo::Client { .. } | ReplyTo::Part { .. });
+            // The read index need not cover a pending write that this read must see (P8).
+            let are_writes_done = read.after_seq < lowest;
+            is_of_client && read.slot != WHOLE_SHARD && are_writes_done
         };
-        now >= self.local.paused_until.max(self.not_before)
-            && self.held_reads.is_empty()
-            && self.unsent_reads.iter().all(|id| self.reads.get(*id).is_none_or(is_plain))
+        self.unsent_reads.iter().all(|id| self.reads.get(*id).is_none_or(is_plain))
     }
 
+    /// Keeps the unsent reads, and prepares one request for their read index.
     fn keep_unsent(&mut self, applied: Index, now: Time) {
         if self.nothing_in_flight() {
             self.progress_at = now;
         }
         let mut args = read_index::request(applied);
-        // An odd gap: a client may repeat its commands with an even period.
-        let samples = self.unsent_reads.iter().filter(|id| id.is_multiple_of(MEAN_GAP as u64 - 1));
+        let samples = self.unsent_reads.iter().filter(|id| id.is_multiple_of(SAMPLE_GAP));
         for read in samples.filter_map(|id| self.reads.get(*id)) {
             let sample = read.args.as_args().bytes();
             if sample.len() <= READ_BYTES {
@@ -163,7 +210,8 @@ impl RequestQueue {
             }
         }
         let id = self.next_read;
-        (self.next_read, self.started) = (id + 1, true);
+        self.next_read += 1;
+        self.started = true;
         self.local.kept.append(&mut self.unsent_reads);
         self.local.requests.push_back(id);
         self.local.unsent = Some((id, args));
@@ -172,90 +220,93 @@ impl RequestQueue {
     /// Passes the new request for a read index to `send`, if there is one.
     pub(super) fn send_index_request(&mut self, send: impl FnOnce(u64, ReadToSend<'_>)) {
         let Some((id, args)) = self.local.unsent.take() else { return };
-        let (generation, args) = (self.generation, args.as_args());
-        send(
-            self.epoch,
-            ReadToSend {
-                id,
-                slot: WHOLE_SHARD,
-                generation,
-                after_writes: false,
-                joined: false,
-                sender: 0,
-                args,
-            },
-        );
+        let request = ReadToSend {
+            id,
+            slot: WHOLE_SHARD,
+            generation: self.generation,
+            after_writes: false,
+            joined: false,
+            sender: 0,
+            args: args.as_args(),
+        };
+        send(self.epoch, request);
     }
 
-    /// Serves the kept reads below `end`, up to a budget. Returns `None` at a read that the leader
-    /// must serve.
+    /// Serves the kept reads with ids below `end`, until the turn's replies reach their size limit.
+    /// Fails at the first read that the leader must serve. The unserved reads stay kept.
     fn serve(
         &mut self,
         cx: &Context,
         replica: &Replica,
-        (end, read_index): (u64, ReadIndex),
+        end: u64,
+        read_index: ReadIndex,
         replies: &mut Replies,
-    ) -> Option<()> {
+    ) -> Result<(), NeedsLeader> {
         let ReadIndex { index, clock_ms, has_blocked_clients } = read_index;
+        let machine = replica.machine().ok_or(NeedsLeader::NoTable)?;
         // A table below the read index may lack an acknowledged write.
-        let machine = replica.machine().filter(|_| replica.applied >= index)?;
-        // A transaction that holds locks here may be committed in its primary already.
-        if machine.lock_queue_end().is_some() {
-            return None;
+        if replica.applied < index {
+            return Err(NeedsLeader::Stale);
         }
-        let elements_max = cx.options.inline_elements_max(replica.shard) / ENTRY_PER_READ;
-        let mut expiring = machine.expiring_by(clock_ms);
+        let guard = ReadGuard::new(cx, replica.shard, machine, has_blocked_clients)?;
+        let mut clock = ReadClock { now_ms: clock_ms, expiring: machine.expiring_by(clock_ms) };
+        // A read that arrived after the request may have to see a write above the index.
         let ids = self.local.kept.iter().take_while(|id| **id < end);
         let mut reads = ids.filter_map(|id| Some((*id, self.reads.get(*id)?)));
-        // The first unserved id and the number of answers, after the last whole command.
-        let (mut whole, mut outcome) = ((0, replies.items.len()), Some(()));
+        // These two advance only at the end of a command.
+        let mut served_below = 0;
+        let mut complete_answers = replies.items.len();
+        let mut outcome = Ok(());
         for number in 0_usize.. {
             if number.is_multiple_of(LOOKED_AT) {
-                machine.look_ahead_of(
-                    reads.clone().take(LOOKED_AT).map(|(_, read)| (read.slot, read.args.as_args())),
-                );
+                let next = reads.clone().take(LOOKED_AT);
+                machine.look_ahead_of(next.map(|(_, read)| (read.slot, read.args.as_args())));
             }
             let Some((id, read)) = reads.next() else {
-                whole.0 = end;
+                served_below = end;
                 break;
             };
-            let (args, start, place) =
-                (read.args.as_args(), replies.bytes.len(), (read.slot, read.generation));
-            if start >= Limit::ServedBytes.of(SERVED_BYTES, 16) && (whole.0 > 0 || number == 0) {
+            let start = replies.bytes.len();
+            // A full turn is no failure, unless not even the first command fits.
+            let is_within_first_command = number > 0 && served_below == 0;
+            if start >= Limit::ServedBytes.of(SERVED_BYTES, 16) && !is_within_first_command {
                 break;
             }
-            // Only the leader can tell whether an error is final: it knows access times and maps.
-            let is_served = start < SERVED_BYTES
-                && !expiring.is_read_by(args)
-                && !(has_blocked_clients && entry_of(args).is_none_or(may_read_queue))
-                && machine.try_read(args, place, clock_ms, elements_max, &mut replies.bytes)
-                    == Some(ReadOutcome::Done)
-                && !is_error(&replies.bytes[start..]);
-            if Branch::FollowerRefuses.or(!is_served) {
-                outcome = None;
+            let args = read.args.as_args();
+            let local = LocalRead { args, slot: read.slot, generation: read.generation };
+            let result = serve_one(&guard, local, &mut clock, &mut replies.bytes);
+            if Branch::FollowerRefuses.or(result.is_err()) {
+                outcome = Err(result.err().unwrap_or(NeedsLeader::Forced));
                 break;
             }
-            if let Some(probe) = probe::installed() {
-                let reply = Reply {
-                    read: ReadId::Queued(cx.origin, id),
-                    args,
-                    slot: read.slot,
-                    clock_ms,
-                    table: machine,
-                    is_of_leader: false,
-                    bytes: &replies.bytes[start..],
-                };
-                probe(replica.shard, Step::ReadIndex(reply.read, index));
-                probe(replica.shard, Step::Replied(reply));
-            }
+            let read_id = ReadId::Queued(cx.origin, id);
+            guard.probe(read_id, index, local, clock_ms, &replies.bytes[start..]);
             let reply = Some(start..replies.bytes.len());
             replies.push(replica.shard, cx.origin, Answer::Read { id, epoch: self.epoch, reply });
             if !read.joined {
-                whole = (id + 1, replies.items.len());
+                served_below = id + 1;
+                complete_answers = replies.items.len();
             }
         }
-        replies.items.truncate(whole.1);
-        self.local.kept.drain(..self.local.kept.partition_point(|id| *id < whole.0));
+        // The leader serves a half-served command anew, so that all its parts see one state.
+        replies.items.truncate(complete_answers);
+        let served = self.local.kept.partition_point(|id| *id < served_below);
+        self.local.kept.drain(..served);
         outcome
     }
+}
+
+/// Appends the reply of one read to the turn's replies in `out`.
+#[inline]
+fn serve_one(
+    guard: &ReadGuard<'_>,
+    read: LocalRead<'_>,
+    clock: &mut ReadClock<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), NeedsLeader> {
+    if out.len() >= SERVED_BYTES {
+        return Err(NeedsLeader::TooLarge);
+    }
+    guard.check_blocked_clients(read.args)?;
+    guard.read(read, clock, out)
 }
