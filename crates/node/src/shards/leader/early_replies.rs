@@ -1,8 +1,14 @@
 //! Chooses the followers that answer their own clients before the leader knows the commit (P36).
 //!
-//! Only the leader knows the blocked clients, which precede all that follows a push (P17). So no
-//! follower gets ahead of the leader at an entry that may wake one, and lease holders are warned.
+//! A follower may commit an entry early if that entry has commands of the follower's clients. The
+//! exception is an entry that may wake a blocked client. In Redis, a client in `BLPOP` gets a
+//! pushed element before any later command runs. Here the pop is a later entry, and the leader
+//! reserves the element only when it applies the push (P17).
+//!
+//! Invariant: the leader asks for no early commit while an entry that may wake a client is
+//! unapplied. Lease holders could show the element too, so the leader warns them (P37).
 
+use flotilla_kv::Args;
 use flotilla_kv::entry::Chunk;
 use flotilla_raft::{Index, ReplicaId, Time};
 use smallvec::SmallVec;
@@ -12,9 +18,13 @@ use crate::shards::leased_reads::{WAKING_MICROS, named_keys};
 use crate::shards::replica::{Replica, State};
 use crate::transport::codec::Control;
 
+/// The leader repeats its warning this often, so that a delayed repeat still arrives in time.
+const WARNING_INTERVAL_MICROS: u64 = WAKING_MICROS / 4;
+
 /// The entries of a term that may wake blocked clients.
 #[derive(Debug, Default)]
 pub(super) struct Waking {
+    /// The last entry that may wake a blocked client.
     last: Index,
     /// Lease holders need no further warning before this time.
     warned_until: Time,
@@ -31,51 +41,64 @@ impl Replica {
         now: Time,
     ) -> SmallVec<[ReplicaId; 2]> {
         self.note_waking(cx, now);
+        let mut followers = SmallVec::new();
+        let Some(lead) = &self.lead else { return followers };
         // A client that knew of its push early could take the element before a blocked client.
-        let lead = self.lead.as_ref().filter(|it| it.waking.last <= self.applied);
-        let staged = lead.map_or(&[][..], |it| &it.staged);
-        let waits = |id: &ReplicaId| {
-            let node = self.node_of(*id).filter(|node| *node != cx.me);
-            node.is_some_and(|node| staged.iter().any(|it| it.origin.node == node.0))
-        };
-        let early: SmallVec<_> =
-            self.raft.configuration().voters.iter().copied().filter(waits).collect();
-        if let Some(lead) = self.lead.as_mut().filter(|_| !early.is_empty()) {
+        // The commit of any later entry would commit the push too.
+        if lead.waking.last > self.applied {
+            return followers;
+        }
+        for &id in &self.raft.configuration().voters {
+            let Some(node) = self.node_of(id) else { continue };
+            if node != cx.me && lead.staged.iter().any(|batch| batch.origin.node == node.0) {
+                followers.push(id);
+            }
+        }
+        if !followers.is_empty()
+            && let Some(lead) = &mut self.lead
+        {
             lead.waking.last_early = self.raft.last_index().next();
         }
-        early
+        followers
     }
 
+    /// Records whether the staged batches, as the next entry, may wake a blocked client.
     fn note_waking(&mut self, cx: &mut Context, now: Time) {
-        let (Some(lead), State::Serving(machine)) = (&mut self.lead, &self.state) else { return };
-        let commands = || lead.staged.iter().flat_map(|it| Chunk::validated(&it.bytes).commands());
+        let Some(lead) = &mut self.lead else { return };
+        let State::Serving(machine) = &self.state else { return };
+        if !lead.wakeups.has_clients() {
+            return;
+        }
+        let may_wake = |args: Args<'_>| {
+            // A script, for example, may push to any key.
+            let Some(keys) = named_keys(args) else { return true };
+            let mut keys = keys.filter_map(|key| machine.awaited_key(args.database(), key));
+            keys.any(|key| lead.wakeups.is_awaited(key))
+        };
         // Any entry may release a push that waits for a lock.
-        let wakes = lead.wakeups.has_clients()
-            && (machine.lock_queue_end().is_some()
-                || commands().any(|command| {
-                    let database = command.args.database();
-                    named_keys(command.args).is_none_or(|keys| {
-                        let mut keys = keys.filter_map(|key| machine.awaited_key(database, key));
-                        keys.any(|key| lead.wakeups.is_awaited(key))
-                    })
-                }));
-        if wakes {
+        let has_locks = machine.lock_queue_end().is_some();
+        let mut batches = lead.staged.iter().map(|batch| Chunk::validated(&batch.bytes));
+        if has_locks || batches.any(|batch| batch.commands().any(|command| may_wake(command.args)))
+        {
             lead.waking.last = self.raft.last_index().next();
             self.warn_holders(cx, now);
         }
     }
 
-    /// Warns the lease holders while an entry that may wake clients, or their attempts, are open.
-    /// A warning expires, and a commit may take longer.
+    /// Tells the lease holders to leave the reads of queues to the leader. A warning expires, so
+    /// the leader repeats it until the push is applied and no element is reserved.
     pub(in crate::shards) fn warn_holders(&mut self, cx: &mut Context, now: Time) {
         let Some(lead) = &mut self.lead else { return };
         let is_waking = lead.waking.last > self.applied || !lead.wakeups.reservations.is_empty();
-        if is_waking && self.raft.configuration().lease > 0 && now >= lead.waking.warned_until {
-            lead.waking.warned_until = now + WAKING_MICROS / 4;
-            self.unapplied.on_waking(now);
-            for node in cx.linked_nodes() {
-                cx.queue_control(node, &Control::Waking(self.shard));
-            }
+        let has_leases = self.raft.configuration().lease > 0;
+        if !is_waking || !has_leases || now < lead.waking.warned_until {
+            return;
+        }
+        lead.waking.warned_until = now + WARNING_INTERVAL_MICROS;
+        // The leader's own leased reads bypass its reservations too.
+        self.unapplied.on_waking(now);
+        for node in cx.linked_nodes() {
+            cx.queue_control(node, &Control::Waking(self.shard));
         }
     }
 }
