@@ -1,8 +1,15 @@
 //! Trials: the leader alone runs a script that may never end, so that a client can kill it (P34).
 //!
-//! A long script that spends its budget is rolled back and *suspended*: its group keeps its place
-//! and its locks in the lock queue. The leader tries the group on its own table and undoes the run.
-//! An entry of its own then carries the *verdict*:
+//! Replicas can't kill a script while they apply it: each would stop at another instruction. So an
+//! entry gives its scripts a budget of instructions. A *group* is the commands that run atomically,
+//! such as one `EVAL` or a `MULTI`. If a group spends its budget:
+//!
+//! 1. Every replica rolls the group back and *suspends* it: the group keeps its locks and its
+//!    *place*, its number in the lock queue.
+//! 2. The leader executes the group speculatively, and rolls it back. This is the *trial*.
+//! 3. The leader logs a *verdict*: all replicas run the group with a larger budget, or all fail it.
+//!
+//! Invariants: a trial changes no replicated state; a verdict affects only a suspended group.
 //!
 //! | bytes | field of a verdict |
 //! |---|---|
@@ -32,7 +39,11 @@ use crate::scripts::{
 use crate::session::Position;
 use crate::transactions::{LockQueue, Place};
 
+/// The first byte of a verdict's entry.
 const FORMAT: u8 = 4;
+/// A verdict grants this many times the instructions of its trial. The exact number would not do,
+/// since the engine also stops a script whose next step might exceed the budget.
+const BUDGET_FACTOR: u64 = 2;
 
 /// A group with a long script that waits for its run or for a verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,27 +85,40 @@ impl TrialVerdict {
         entry.push(u8::from(matches!(self, Self::Run { .. })));
         match self {
             Self::Run { seed, instructions } => {
-                entry.extend([seed, instructions].iter().flat_map(|it| it.to_le_bytes()));
+                entry.extend(seed.to_le_bytes());
+                entry.extend(instructions.to_le_bytes());
             }
             Self::Fail(error) => entry.extend(error),
         }
         entry
     }
+}
 
-    /// Decodes an entry into its table version, place and verdict.
-    fn read(entry: &[u8]) -> Result<(u16, u64, Self), Malformed> {
+/// The decoded entry of a verdict.
+struct VerdictEntry {
+    table_version: u16,
+    place: u64,
+    verdict: TrialVerdict,
+}
+
+impl VerdictEntry {
+    fn read(entry: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(&entry[1..]);
-        let (version, place) = (reader.u16("version")?, reader.u64("place")?);
-        let verdict = match reader.u8("verdict")? {
-            0 => Self::Fail(reader.take(reader.left(), "error")?.to_vec()),
-            _ => Self::Run { seed: reader.u64("seed")?, instructions: reader.u64("budget")? },
+        let table_version = reader.u16("version")?;
+        let place = reader.u64("place")?;
+        let verdict = if reader.u8("verdict")? == 0 {
+            TrialVerdict::Fail(reader.take(reader.left(), "error")?.to_vec())
+        } else {
+            let seed = reader.u64("seed")?;
+            let instructions = reader.u64("budget")?;
+            TrialVerdict::Run { seed, instructions }
         };
-        Ok((version, place, verdict))
+        Ok(Self { table_version, place, verdict })
     }
 }
 
 impl Machine {
-    /// Whether scripts, or commands behind them, wait for the next entry.
+    /// Whether scripts, or commands queued after them, wait for the next entry.
     #[doc(hidden)]
     #[inline]
     pub fn has_deferred(&self) -> bool {
@@ -107,8 +131,12 @@ impl Machine {
         let scripts = self.state.lock_queue()?.deferred().filter_map(|(place, waiting)| {
             let chunk = Chunk::validated(&waiting.group);
             let group: Group<'_> = chunk.commands().collect();
+            // A call over several shards wraps its commands, and has its own flag for long work.
             let is_long_at_home = is_home_call(group[0].args) && is_long_call(group[0].args);
-            let args = first_script(&group).filter(|it| is_long_at_home || is_long(*it))?;
+            let args = first_script(&group)?;
+            if !is_long_at_home && !is_long(args) {
+                return None;
+            }
             let call = ScriptCall::of(args)?;
             Some(LongScript {
                 place,
@@ -132,48 +160,50 @@ impl Machine {
         instructions: u64,
         interrupt: Interrupt,
     ) -> TrialVerdict {
-        let (seed, hash) = (self.applied_index + 1, self.state_hash());
+        // An entry seeds its random choices with its index. The verdict carries this seed.
+        let seed = self.applied_index + 1;
+        let level = level.max(Gate::KillableScripts.level());
+        let hash_before = self.state_hash();
         let budget = Budget::of(instructions, Some(interrupt));
-        let budget = self
-            .run_trial(place, (seed, level.max(Gate::KillableScripts.level())), budget)
-            .unwrap_or_default();
-        assert_eq!(self.state_hash(), hash, "a trial leaves the replicated state as it was");
-        // The engine also stops a script whose next step might exceed the budget.
-        let instructions = 2 * budget.spent + SHORT_INSTRUCTIONS_MAX;
-        budget.error.map_or(TrialVerdict::Run { seed, instructions }, TrialVerdict::Fail)
+        // A group that is gone spends nothing, and its verdict will run nothing.
+        let used = self.run_trial(place, seed, level, budget).unwrap_or_default();
+        assert_eq!(self.state_hash(), hash_before, "a trial leaves the replicated state as it was");
+        // Only a kill or a limit fails the group. A script's own error is an ordinary result.
+        if let Some(error) = used.error {
+            return TrialVerdict::Fail(error);
+        }
+        let instructions = BUDGET_FACTOR * used.spent + SHORT_INSTRUCTIONS_MAX;
+        TrialVerdict::Run { seed, instructions }
     }
 
     /// Returns the used budget; `None` if the group or its session is gone.
-    fn run_trial(
-        &mut self,
-        place: u64,
-        (seed, level): (u64, u8),
-        budget: Budget,
-    ) -> Option<Budget> {
+    fn run_trial(&mut self, place: u64, seed: u64, level: u8, budget: Budget) -> Option<Budget> {
         let Place { locks, group, .. } = self.state.lock_queue()?.place(place)?.clone();
         let chunk = Chunk::validated(&group);
-        let (head, group): (_, Group<'_>) = (chunk.head(), chunk.commands().collect());
+        let head = chunk.head();
+        let group: Group<'_> = chunk.commands().collect();
         let session = self.sessions.session_mut(&head.origin)?;
-        let (ownership, moves, clock_ms) = (&mut self.ownership, &mut *self.moves, self.clock_ms);
+        let ownership = &mut self.ownership;
+        let moves = &mut *self.moves;
+        let clock_ms = self.clock_ms;
         self.state.without_trace(seed, level, |state| {
             state.context.budget = budget;
-            let mut at = Execution { state, ownership, moves, clock_ms, session };
+            let mut execution = Execution { state, ownership, moves, clock_ms, session };
             if let Some(call) = HomeCall::of(group[0].args) {
-                at.try_call(&call, LockRequest { place, locks });
+                execution.try_call(&call, LockRequest { place, locks });
             } else {
-                at.state.context.attempt = Some(Box::new(Attempt::new(level, true, place, locks)));
-                let mut answers = Answers::default();
-                at.execute_unrecorded(
-                    &group,
-                    level,
-                    &mut AnswerSink::new(&mut answers, &head, false),
-                );
+                let attempt = Attempt::new(level, true, place, locks);
+                execution.state.context.attempt = Some(Box::new(attempt));
+                // Neither the client nor its session gets the replies of a trial.
+                let mut discarded = Answers::default();
+                let mut sink = AnswerSink::new(&mut discarded, &head, false);
+                execution.execute_unrecorded(&group, level, &mut sink);
             }
             Some(std::mem::take(&mut state.context.budget))
         })
     }
 
-    /// Applies a verdict. The commands behind the group wait for the next entry and its clock.
+    /// Applies a verdict. The commands after the group wait for the next entry and its clock.
     #[cold]
     pub(super) fn apply_verdict(
         &mut self,
@@ -182,22 +212,24 @@ impl Machine {
         is_answered: &dyn Fn(Origin) -> bool,
         answers: &mut Answers,
     ) {
-        let (version, place, verdict) =
-            TrialVerdict::read(entry).expect("the leader writes well-formed entries");
-        assert!(version <= TABLE_VERSION, "the entry's command table version is unknown");
-        self.state.begin_entry(index, version.saturating_sub(1) as u8);
+        let VerdictEntry { table_version, place, verdict } =
+            VerdictEntry::read(entry).expect("the leader writes well-formed entries");
+        assert!(table_version <= TABLE_VERSION, "the entry's command table version is unknown");
+        let level = table_version.saturating_sub(1) as u8;
+        self.state.begin_entry(index, level);
         // Two leaders may each have logged a verdict. Only the first one counts.
         let Some(Place { locks, group, .. }) = self.take_suspended(place) else { return };
         let chunk = Chunk::validated(&group);
-        let (head, group): (_, Group<'_>) = (chunk.head(), chunk.commands().collect());
+        let head = chunk.head();
+        let group: Group<'_> = chunk.commands().collect();
         // The node may have restarted or given the group up, which then must not run.
         if let Some(session) = self.sessions.session_mut(&head.origin)
             && matches!(session.position(group[group.len() - 1].seq), Position::New(_))
         {
             let Self { state, ownership, moves, clock_ms, .. } = self;
-            let mut at = Execution { state, ownership, moves, clock_ms: *clock_ms, session };
+            let mut execution = Execution { state, ownership, moves, clock_ms: *clock_ms, session };
             let mut sink = AnswerSink::new(answers, &head, is_answered(head.origin));
-            at.follow_verdict(&group, LockRequest { place, locks }, verdict, &mut sink);
+            execution.follow_verdict(&group, LockRequest { place, locks }, verdict, &mut sink);
         }
         self.state.transactions.lock_queue_mut().defer_runnable();
         self.state.transactions.drop_empty_lock_queue();
@@ -205,13 +237,17 @@ impl Machine {
 
     /// Removes the group at `place` from the lock queue, if the group waits only for a verdict.
     fn take_suspended(&mut self, place: u64) -> Option<Place> {
-        let (_, waiting) = self.state.lock_queue()?.deferred().find(|(it, _)| *it == place)?;
-        let is_suspended = awaits_verdict(&Chunk::validated(&waiting.group).commands().collect());
-        is_suspended.then(|| self.state.transactions.lock_queue_mut().remove(place))?
+        let queue = self.state.lock_queue()?;
+        let (_, waiting) = queue.deferred().find(|(number, _)| *number == place)?;
+        if !awaits_verdict(&Chunk::validated(&waiting.group).commands().collect()) {
+            return None;
+        }
+        self.state.transactions.lock_queue_mut().remove(place)
     }
 }
 
 impl Execution<'_> {
+    /// Runs or fails a suspended group, and records its replies in the session.
     fn follow_verdict(
         &mut self,
         group: &Group<'_>,
@@ -222,6 +258,7 @@ impl Execution<'_> {
         match verdict {
             TrialVerdict::Run { seed, instructions } => {
                 self.state.set_random_seed(seed);
+                // Without an interrupt, the run ends at the same instruction on every replica.
                 self.state.context.budget = Budget::of(instructions, None);
                 self.set_writer(&group[0], false, sink);
                 self.run_group(group, request, None, sink);
@@ -229,6 +266,7 @@ impl Execution<'_> {
                 // A group that was refused has not used its budget.
                 self.state.context.budget = Budget::default();
             }
+            // The coordinator of a call over several shards expects its own format of replies.
             TrialVerdict::Fail(error) if is_home_call(group[0].args) => {
                 let reply = HomeReply::Failed(error);
                 self.refuse(group, |out| reply.write_to(out), sink);
@@ -246,7 +284,9 @@ pub(super) fn is_verdict(entry: &[u8]) -> bool {
 
 /// Whether an entry is a verdict that runs its group.
 pub(super) fn runs_script(entry: &[u8]) -> bool {
-    is_verdict(entry) && matches!(TrialVerdict::read(entry), Ok((.., TrialVerdict::Run { .. })))
+    is_verdict(entry)
+        && VerdictEntry::read(entry)
+            .is_ok_and(|entry| matches!(entry.verdict, TrialVerdict::Run { .. }))
 }
 
 /// Whether a group is suspended.
@@ -254,7 +294,7 @@ pub(super) fn awaits_verdict(group: &Group<'_>) -> bool {
     first_script(group).is_some_and(is_suspended)
 }
 
-/// The first call of a script in a group, or in the group's call at home.
+/// The first call of a script in a group, also within a call over several shards.
 fn first_script<'a>(group: &Group<'a>) -> Option<Args<'a>> {
     if is_home_call(group[0].args) {
         return commands_of(group[0].args).find(|args| is_script(*args));

@@ -1,4 +1,8 @@
 //! Drives long work: the trials of scripts, their kills, and the reports to all nodes (P34).
+//!
+//! From outside, a node that works on one command for seconds looks like a node that has failed. So
+//! a busy node sends a [`BusyReport`] to all nodes, itself included. The receivers postpone their
+//! timeouts and resends, and answer `BUSY` once a script has exceeded `busy-reply-threshold`.
 
 use flotilla_kv::command::{Local, Route, ScriptVerb, Spec};
 use flotilla_raft::{Term, Time};
@@ -47,7 +51,7 @@ impl Clients {
 
     #[cold]
     fn advance_trials(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
-        for shard in shards.replicas.shards_of(|it| it.is_busy) {
+        for shard in shards.replicas.shards_of(|replica| replica.is_busy) {
             if shards.advance_trial(cx, shard, now)
                 && let Some(report) = shards.busy_report(shard, now.time)
             {
@@ -59,12 +63,14 @@ impl Clients {
     #[cold]
     fn advance_kills(&mut self, cx: &mut Context, shards: &mut Shards, now: Now) {
         for (origin, kill) in std::mem::take(&mut cx.notifications.kills) {
-            self.kills.receive(shards, origin, kill, self.coordinator.kill(kill.is_function));
+            // A script on borrowed values runs only on this node, so the kill needs no trial.
+            let outcome = self.coordinator.kill(kill.is_function);
+            self.kills.receive(shards, origin, kill, outcome);
         }
-        let done = self.kills.carry_out(shards);
+        let finished = self.kills.carry_out(shards);
         // The reports precede the answers, so the killer's next command gets no `BUSY`.
         self.advance_trials(cx, shards, now);
-        for done in done {
+        for done in finished {
             let answer = Reply::Killed(done.kill.number, done.outcome);
             if done.origin == cx.origin {
                 self.on_long_work(cx, shards, answer, now.time);
@@ -93,24 +99,29 @@ impl Clients {
 
     #[cold]
     fn report_long_work(&mut self, cx: &mut Context, shards: &mut Shards) {
-        let busy = shards.replicas.shards_of(|it| it.is_busy || it.has_work);
-        let (is_computing, now) = (self.coordinator.is_computing(), cx.last_now.time);
+        let busy = shards.replicas.shards_of(|replica| replica.is_busy || replica.has_work);
+        let is_computing = self.coordinator.is_computing();
+        let now = cx.last_now.time;
         let Some(due) = self.busy_meter.end_turn(cx, &busy, is_computing) else { return };
-        let activity = Activity::Computation;
-        let own = BusyReport { shard: META, term: Term(0), activity, elapsed_ms: 0 };
-        let reports = due.into_iter().filter_map(|shard| shards.busy_report(shard, now));
-        let script = self.coordinator.oldest_script().map(|(since, activity)| BusyReport {
-            activity,
-            elapsed_ms: now.since(since) / 1_000,
-            ..own
-        });
-        for report in reports.chain(is_computing.then_some(own)).chain(script).collect::<Vec<_>>() {
+        let mut reports: Vec<BusyReport> =
+            due.into_iter().filter_map(|shard| shards.busy_report(shard, now)).collect();
+        // The coordinator's work belongs to no leader, so its reports name no real term.
+        let of_coordinator =
+            |activity, elapsed_ms| BusyReport { shard: META, term: Term(0), activity, elapsed_ms };
+        if is_computing {
+            reports.push(of_coordinator(Activity::Computation, 0));
+        }
+        if let Some((since, activity)) = self.coordinator.oldest_script() {
+            reports.push(of_coordinator(activity, now.since(since) / 1_000));
+        }
+        for report in reports {
             self.broadcast(cx, shards, report);
         }
     }
 
     fn broadcast(&mut self, cx: &mut Context, shards: &mut Shards, report: BusyReport) {
         self.on_long_work(cx, shards, Reply::Busy(report), cx.last_now.time);
+        // A node of an older release could not decode the report.
         if cx.has(Gate::KillableScripts) {
             for peer in cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
                 ReplyEncoder::new(&mut peer.outbox.replies).push(Reply::Busy(report));
@@ -131,11 +142,13 @@ impl Clients {
             self.kills.on_answer(cx, number, outcome, now);
         } else if let Reply::Busy(report) = reply {
             self.requests.on_busy(cx, shards, report, now);
+            // Recovery must not abort a transaction whose coordinator is still computing.
             if report.activity == Activity::Computation {
                 self.coordinator.keep_locks_until(now + cx.options.request_timeout_ms * 1_000);
             }
-            let threshold = self.stats.timing.slow_script_micros;
-            for (shard, failures) in self.requests.fail_beside_script(cx, report, threshold) {
+            let threshold_micros = self.stats.timing.slow_script_micros;
+            let failed = self.requests.fail_beside_script(cx, report, threshold_micros);
+            for (shard, failures) in failed {
                 self.fail_all(cx, shards, shard, failures);
             }
         }

@@ -1,7 +1,15 @@
 //! `SCRIPT KILL` and `FUNCTION KILL` (P34).
 //!
-//! The client's node asks all linked nodes and itself. Each node answers for the long scripts that
-//! it has at that moment, once each of them has ended or is in its trial.
+//! A kill names no script, and any node may run one. So the client's node asks all linked nodes and
+//! itself. A script can be stopped only while one node runs it alone, as in its leader's *trial*.
+//! Each node therefore answers once each of its long scripts has ended or is in its trial. The
+//! client gets the greatest [`KillOutcome`] of all answers.
+//!
+//! Invariants:
+//!
+//! - A kill stops only scripts that a node had when the kill arrived there.
+//! - `OK` means that a script was stopped, and will never have an effect.
+//! - `NOTBUSY` needs the answer of every node that is known to run; else the reply is `UNCERTAIN`.
 
 use flotilla_kv::Origin;
 use flotilla_raft::Time;
@@ -28,32 +36,42 @@ const SENT_MAX: usize = 64;
 /// The kills in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Kills {
-    sent: Vec<Sent>,
-    received: Vec<Received>,
+    sent: Vec<SentKill>,
+    received: Vec<ReceivedKill>,
+    /// The number of the last sent kill. Answers name their kill by that number.
     last_number: u64,
 }
 
 /// The kill of a client of this node.
 #[derive(Debug)]
-struct Sent {
+struct SentKill {
     kill: Kill,
     reply_to: ReplyTo,
     /// The number of nodes that have not answered.
     unanswered: usize,
     /// A node that may run a script, and that the kill could not be sent to.
     unreached: Option<NodeId>,
+    /// The greatest outcome among the answers so far.
     outcome: KillOutcome,
     deadline: Time,
 }
 
 /// A kill that waits for scripts on this node.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedKill {
     pub(crate) origin: Origin,
     pub(crate) kill: Kill,
     pub(crate) outcome: KillOutcome,
-    /// The shard of each script, and its place in the lock queue.
-    scripts: Vec<(ShardId, u64)>,
+    /// The scripts that the kill could not stop yet.
+    targets: Vec<KillTarget>,
+}
+
+/// A long script in a shard that this node leads.
+#[derive(Debug)]
+struct KillTarget {
+    shard: ShardId,
+    /// The script's place in the lock queue, which distinguishes it from later scripts.
+    place: u64,
 }
 
 impl Kills {
@@ -66,15 +84,22 @@ impl Kills {
         is_function: bool,
     ) {
         self.last_number += 1;
-        let (kill, mut unanswered) = (Kill { number: self.last_number, is_function }, 1);
+        let kill = Kill { number: self.last_number, is_function };
+        // This node answers like any other.
         cx.notifications.kills.push((cx.origin, kill));
+        let mut unanswered = 1;
         for peer in cx.peers.map.values_mut().filter(|peer| peer.link.is_some()) {
             RequestEncoder::new(&mut peer.outbox.requests).push(Request::Kill(kill));
             unanswered += 1;
         }
-        let (outcome, deadline) = (KillOutcome::NotBusy, cx.request_deadline());
-        let unreached = unreached_node(cx, shards);
-        self.sent.push(Sent { kill, reply_to, unanswered, unreached, outcome, deadline });
+        self.sent.push(SentKill {
+            kill,
+            reply_to,
+            unanswered,
+            unreached: unreached_node(cx, shards),
+            outcome: KillOutcome::NotBusy,
+            deadline: cx.request_deadline(),
+        });
     }
 
     /// Aims a kill at the long scripts of this node's leaders. `outcome` is the result so far.
@@ -85,30 +110,36 @@ impl Kills {
         kill: Kill,
         outcome: KillOutcome,
     ) {
-        let scripts = shards
-            .replicas
-            .values()
-            .filter_map(|it| Some((it.shard, it.lead.as_ref()?.trials.place()?)));
-        self.received.push(Received { origin, kill, outcome, scripts: scripts.collect() });
+        let targets = shards.replicas.values().filter_map(|replica| {
+            let place = replica.lead.as_ref()?.trials.place()?;
+            Some(KillTarget { shard: replica.shard, place })
+        });
+        self.received.push(ReceivedKill { origin, kill, outcome, targets: targets.collect() });
     }
 
     /// Kills the scripts whose trials have begun. Returns the kills that can be answered.
-    pub(crate) fn carry_out(&mut self, shards: &mut Shards) -> Vec<Received> {
-        for Received { kill, outcome, scripts, .. } in &mut self.received {
-            scripts.retain(|&(shard, place)| {
-                let lead = shards.replicas.get_mut(shard).and_then(|it| it.lead.as_mut());
-                let Some(lead) = lead else { return false };
-                let result = lead.trials.kill(place, kill.is_function);
-                *outcome = result.map_or(*outcome, |result| result.max(*outcome));
-                result.is_none()
+    pub(crate) fn carry_out(&mut self, shards: &mut Shards) -> Vec<ReceivedKill> {
+        for ReceivedKill { kill, outcome, targets, .. } in &mut self.received {
+            targets.retain(|target| {
+                let Some(replica) = shards.replicas.get_mut(target.shard) else { return false };
+                // The next leader fails a suspended script without any kill.
+                let Some(lead) = &mut replica.lead else { return false };
+                let Some(result) = lead.trials.kill(target.place, kill.is_function) else {
+                    // The trial has not begun, so the kill keeps waiting.
+                    return true;
+                };
+                *outcome = result.max(*outcome);
+                false
             });
         }
-        self.received.extract_if(.., |received| received.scripts.is_empty()).collect()
+        self.received.extract_if(.., |received| received.targets.is_empty()).collect()
     }
 
     /// Counts a node's answer. After a success, a silent node delays the reply only briefly.
     pub(crate) fn on_answer(&mut self, cx: &Context, number: u64, outcome: KillOutcome, now: Time) {
-        let Some(sent) = self.sent.iter_mut().find(|it| it.kill.number == number) else { return };
+        let Some(sent) = self.sent.iter_mut().find(|sent| sent.kill.number == number) else {
+            return;
+        };
         sent.unanswered = sent.unanswered.saturating_sub(1);
         sent.outcome = sent.outcome.max(outcome);
         if outcome == KillOutcome::Killed {
@@ -138,10 +169,14 @@ impl Kills {
     }
 }
 
-impl Sent {
+impl SentKill {
+    /// The time at which the client gets its reply, unless further answers arrive.
     fn ends_at(&self, cx: &Context) -> Time {
+        if self.unanswered == 0 {
+            return cx.last_now.time;
+        }
         match self.outcome {
-            _ if self.unanswered == 0 => cx.last_now.time,
+            // A node that reports long work is alive, and may be waiting for its script's trial.
             KillOutcome::NotBusy => self.deadline.max(cx.timeouts_from),
             _ => self.deadline,
         }
@@ -150,6 +185,7 @@ impl Sent {
     fn reply(&self, cx: &Context) -> Vec<u8> {
         match self.outcome {
             KillOutcome::Killed => flotilla_resp::encode::OK.to_vec(),
+            // As in Redis, the error names the command that would kill the script.
             KillOutcome::OtherKind => errors::busy(!self.kill.is_function).into_bytes(),
             KillOutcome::TooLate => TOO_LATE.to_vec(),
             KillOutcome::NotBusy if self.unanswered > 0 => UNANSWERED.to_vec(),
@@ -168,8 +204,12 @@ impl Sent {
 
 /// A node without a link that still runs, as far as this node knows.
 fn unreached_node(cx: &Context, shards: &Shards) -> Option<NodeId> {
-    let leads =
-        |node| cx.data_shards.iter().any(|shard| shards.leaders.get(*shard).1 == Some(node));
+    let leads = |node| {
+        cx.data_shards.iter().any(|shard| {
+            let (_term, leader) = shards.leaders.get(*shard);
+            leader == Some(node)
+        })
+    };
     let mut unlinked = cx.peers.map.keys().copied().filter(|node| !cx.peers.is_linked(*node));
     unlinked.find(|node| leads(*node) || cx.is_heard_by_any(*node))
 }

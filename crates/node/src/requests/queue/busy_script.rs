@@ -1,4 +1,7 @@
 //! A queue whose leader tries a script: the queue sends nothing, and may answer `BUSY` (P34).
+//!
+//! Invariant: a request that gets `BUSY` never runs. So the queue fails only reads, and writes that
+//! no log can have.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +28,9 @@ impl RequestQueue {
         if matches!(report.activity, Activity::Script | Activity::Function) {
             let since = Time(now.0.saturating_sub(report.elapsed_ms.saturating_mul(1_000)));
             let is_function = report.activity == Activity::Function;
-            (self.script, self.not_before) =
-                (Some(BusyScript { since, is_function, until }), until);
+            self.script = Some(BusyScript { since, is_function, until });
+            // The leader refuses all requests during the trial.
+            self.not_before = until;
         } else if self.script.take().is_some() {
             self.not_before = now;
         }
@@ -38,11 +42,15 @@ impl RequestQueue {
     }
 
     /// Removes the clients' requests that no log has and that are due by `until`. The commands
-    /// behind a logged write of their connection stay, since their replies could not leave yet.
+    /// after a logged write of their connection stay, since their replies could not leave yet.
     pub(crate) fn fail_blocked_by_script(&mut self, until: Time) -> Vec<FailedRequest> {
-        let logged =
-            self.writes.iter().enumerate().filter(|(at, it)| *at < self.sent || it.uncertain);
-        let mut waiting: BTreeSet<ConnId> = logged.map(|(_, it)| it.reply_to.conn()).collect();
+        let mut waiting = BTreeSet::new();
+        for (at, write) in self.writes.iter().enumerate() {
+            // A log may have a write that is in flight, or whose earlier attempt got no answer.
+            if at < self.sent || write.uncertain {
+                waiting.insert(write.reply_to.conn());
+            }
+        }
         waiting.remove(&ConnId::NOBODY);
         // Joined requests share the fate of the first one.
         let mut of_group = None;
@@ -56,11 +64,8 @@ impl RequestQueue {
             self.take_unapplied(|write| fails(write.reply_to, write.joined, write.deadline));
         let mut failed: Vec<_> = writes.into_iter().map(|write| write.failed(false)).collect();
         for id in self.reads.ids().collect::<Vec<_>>() {
-            if self
-                .reads
-                .get(id)
-                .is_some_and(|read| fails(read.reply_to, read.joined, read.deadline))
-            {
+            let Some(read) = self.reads.get(id) else { continue };
+            if fails(read.reply_to, read.joined, read.deadline) {
                 failed.extend(self.take_read(id).map(Read::failed));
             }
         }

@@ -1,5 +1,17 @@
 //! A leader's trials of suspended scripts, and their kills (P34).
 //!
+//! All replicas roll back and *suspend* a script that exceeds the budget of its entry. The leader
+//! then executes the script speculatively on another thread, where `SCRIPT KILL` can stop it: the
+//! *trial*. The leader logs the result as a *verdict*: all replicas run the script, or all fail it.
+//!
+//! | phase | ends when | a kill |
+//! |---|---|---|
+//! | `Waiting` | the script is suspended, and the whole log is applied | waits |
+//! | `Ready` | a job takes the table | succeeds |
+//! | `Running` | the job returns | succeeds |
+//! | `Decided` | the Raft core accepts the verdict | is too late |
+//! | `Proposed` | the verdict is applied | is too late |
+//!
 //! The leader proposes nothing between the suspension and the verdict, so the replicas repeat the
 //! script on the state of its trial. Until the trial ends, the leader refuses all requests: their
 //! nodes then know that no log has these requests, and may answer `BUSY`.
@@ -32,29 +44,32 @@ const LEADER_CHANGED: &[u8] = b"-ERR script stopped: its shard's leader has stop
 /// The long scripts of one leader.
 #[derive(Debug, Default)]
 pub(crate) struct Trials {
-    /// The scripts up to this index get no trial.
+    /// The scripts up to this index are those of earlier leaders, and fail without a trial.
     inherited: Index,
-    current: Option<Box<Current>>,
+    current: Option<Box<CurrentScript>>,
 }
 
 /// The long script that occupies the shard.
 #[derive(Debug)]
-struct Current {
+struct CurrentScript {
     script: LongScript,
     /// The first turn that has seen the script.
     since: Option<Time>,
     phase: Phase,
     switch: KillSwitch,
-    /// The activity of the last report.
+    /// The activity that the leader has last reported to all nodes.
     reported: Activity,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// The script runs on all replicas, or the entries behind its suspension are not applied yet.
+    /// The script runs on all replicas, or the entries after its suspension are not applied yet.
     Waiting,
+    /// The trial waits for a job.
     Ready(TrialRun),
+    /// A job has the table, and runs the trial.
     Running,
+    /// The verdict is final, and not in the log yet.
     Decided(TrialVerdict),
     /// The verdict is in the log at this index.
     Proposed(Index),
@@ -70,9 +85,11 @@ pub(crate) struct KillSwitch {
 /// The work of a trial's job.
 #[derive(Clone, Debug)]
 pub(crate) struct TrialRun {
+    /// The script's place in the lock queue.
     place: u64,
+    /// The cluster's feature level.
     level: u8,
-    instructions: u64,
+    instructions_max: u64,
     pub(crate) interrupt: Interrupt,
 }
 
@@ -86,12 +103,12 @@ impl Trials {
     #[inline]
     pub(crate) fn on_applied(&mut self, machine: &Machine) {
         if self.current.is_some() || machine.has_deferred() {
-            self.follow(machine);
+            self.update_current(machine);
         }
     }
 
     #[cold]
-    fn follow(&mut self, machine: &Machine) {
+    fn update_current(&mut self, machine: &Machine) {
         match self.current.as_ref().map(|current| &current.phase) {
             // The waiting commands get one entry before the next trial.
             Some(Phase::Proposed(index)) if index.0 <= machine.applied_index() => {
@@ -99,13 +116,16 @@ impl Trials {
             }
             None | Some(Phase::Waiting) => {
                 let before = self.current.take();
-                self.current = machine.long_script().map(|script| {
-                    let same = before.filter(|before| before.script.place == script.place);
-                    let (since, reported) =
-                        same.map_or((None, Activity::Commands), |it| (it.since, it.reported));
-                    let switch = KillSwitch::new(script.function.is_some());
-                    Box::new(Current { script, since, phase: Phase::Waiting, switch, reported })
-                });
+                let Some(script) = machine.long_script() else { return };
+                let mut current = CurrentScript::new(script);
+                // A script's running time, which decides on `BUSY`, goes on across its suspension.
+                if let Some(before) = before
+                    && before.script.place == current.script.place
+                {
+                    current.since = before.since;
+                    current.reported = before.reported;
+                }
+                self.current = Some(Box::new(current));
             }
             Some(_) => {}
         }
@@ -122,14 +142,17 @@ impl Trials {
 
     /// Takes the result of a job, unless a kill has come first.
     pub(crate) fn on_tried(&mut self, verdict: TrialVerdict) {
-        if let Some(current) = self.current.as_mut().filter(|it| it.is_undecided()) {
+        if let Some(current) = &mut self.current
+            && current.is_undecided()
+        {
             current.phase = Phase::Decided(verdict);
         }
     }
 
     /// Kills the script at `place`. Returns `None` until the script has ended or its trial begins.
     pub(crate) fn kill(&mut self, place: u64, is_function: bool) -> Option<KillOutcome> {
-        let Some(current) = self.current.as_mut().filter(|it| it.script.place == place) else {
+        let Some(current) = self.current.as_mut().filter(|current| current.script.place == place)
+        else {
             return Some(KillOutcome::NotBusy);
         };
         match current.phase {
@@ -137,11 +160,13 @@ impl Trials {
             Phase::Waiting => None,
             Phase::Ready(_) | Phase::Running => {
                 let outcome = current.switch.kill(is_function);
+                // The job may have ended already. Deciding here makes `on_tried` drop its result.
                 if outcome == KillOutcome::Killed {
                     current.phase = Phase::Decided(TrialVerdict::Fail(KILLED.to_vec()));
                 }
                 Some(outcome)
             }
+            // The script has been stopped already.
             _ if current.switch.interrupt.is_raised() => Some(KillOutcome::NotBusy),
             // The verdict may commit at any moment.
             _ => Some(KillOutcome::TooLate),
@@ -159,13 +184,19 @@ impl Trials {
         self.current.as_ref().is_some_and(|current| current.script.is_suspended)
     }
 
+    /// Whether a trial waits for a job.
     #[inline]
     pub(crate) fn needs_job(&self) -> bool {
         self.current.as_ref().is_some_and(|current| matches!(current.phase, Phase::Ready(_)))
     }
 }
 
-impl Current {
+impl CurrentScript {
+    fn new(script: LongScript) -> Self {
+        let switch = KillSwitch::new(script.function.is_some());
+        Self { script, since: None, phase: Phase::Waiting, switch, reported: Activity::Commands }
+    }
+
     /// Whether the script is suspended, and may still run for ever.
     fn is_undecided(&self) -> bool {
         self.script.is_suspended && !matches!(self.phase, Phase::Decided(_) | Phase::Proposed(_))
@@ -180,14 +211,14 @@ impl Current {
         self.phase = Phase::Ready(TrialRun {
             place: self.script.place,
             level: cx.level,
-            instructions: cx.options.max_script_instructions,
+            instructions_max: cx.options.max_script_instructions,
             interrupt: self.switch.interrupt.clone(),
         });
         let command = kill_command(self.switch.is_function);
-        cx.log(self.line(shard, &format!("busy script: its shard waits; {command} ends it")));
+        cx.log(self.log_line(shard, &format!("busy script: its shard waits; {command} ends it")));
     }
 
-    fn line(&self, shard: ShardId, message: &str) -> LogLine {
+    fn log_line(&self, shard: ShardId, message: &str) -> LogLine {
         let LongScript { node, sha1, function, .. } = &self.script;
         let name = function.clone().unwrap_or_else(|| hex::encode(sha1));
         let line = LogLine::warning(LogTopic::Client, message);
@@ -221,10 +252,10 @@ impl Drop for KillSwitch {
 }
 
 impl TrialRun {
-    /// Tries the script behind an unwind boundary (P13). An error halts the replica.
+    /// Tries the script. A panic becomes an error (P13), which halts the replica.
     pub(crate) fn execute(&self, machine: &mut Machine) -> Result<TrialVerdict, String> {
-        let Self { place, level, instructions, interrupt } = self.clone();
-        let trial = || machine.try_script(place, level, instructions, interrupt);
+        let Self { place, level, instructions_max, interrupt } = self.clone();
+        let trial = || machine.try_script(place, level, instructions_max, interrupt);
         catch_unwind(AssertUnwindSafe(trial)).map_err(|panic| panic_text(panic.as_ref()))
     }
 }
@@ -246,7 +277,8 @@ impl Shards {
         let Some(current) = &mut lead.trials.current else { return false };
         current.since.get_or_insert(now.time);
         if current.is_undecided() {
-            // An earlier leader may have answered a kill of this script.
+            // An earlier leader may have answered a kill of this script, and a stopping node can't
+            // wait for a script that may never end.
             if current.script.index <= lead.trials.inherited.0 || cx.is_stopping {
                 current.phase = Phase::Decided(TrialVerdict::Fail(LEADER_CHANGED.to_vec()));
             } else if matches!(current.phase, Phase::Waiting) && *applied == raft.last_index() {
@@ -266,11 +298,12 @@ impl Shards {
     }
 
     /// Proposes a decided verdict. If the Raft core refuses, a later turn tries again.
-    fn propose_verdict(&mut self, cx: &mut Context, shard: ShardId, now: Now) -> Option<()> {
-        let Replica { lead, raft, .. } = self.replicas.get_mut(shard)?;
-        let (lead, index) = (lead.as_mut()?, raft.last_index().next());
-        let current = lead.trials.current.as_ref()?;
-        let Phase::Decided(verdict) = &current.phase else { return None };
+    fn propose_verdict(&mut self, cx: &mut Context, shard: ShardId, now: Now) {
+        let Some(Replica { lead: Some(lead), raft, .. }) = self.replicas.get_mut(shard) else {
+            return;
+        };
+        let Some(current) = &lead.trials.current else { return };
+        let Phase::Decided(verdict) = &current.phase else { return };
         let line = match verdict {
             TrialVerdict::Run { .. } => {
                 assert!(!current.switch.interrupt.is_raised(), "a killed script never runs");
@@ -278,30 +311,39 @@ impl Shards {
                     current.script.index > lead.trials.inherited.0,
                     "only the leader that has logged a script lets it run"
                 );
-                current.line(shard, "script ended: the replicas repeat it")
+                current.log_line(shard, "script ended: the replicas repeat it")
             }
             TrialVerdict::Fail(error) => {
+                // The job may still be running, and the verdict needs its table.
                 current.switch.interrupt.raise();
                 let reply = String::from_utf8_lossy(&error[1..]);
-                current.line(shard, "script stopped").with("reply", reply.trim_end())
+                current.log_line(shard, "script stopped").with("reply", reply.trim_end())
             }
         };
         let payload = Payload::new(verdict.to_entry(current.script.place, cx.level));
+        let index = raft.last_index().next();
         let id = lead.next_id();
         self.step(cx, shard, Input::Propose { id, payload }, now);
-        let replica = self.replicas.get_mut(shard).filter(|it| it.raft.last_index() >= index)?;
-        let current = replica.lead.as_mut()?.trials.current.as_mut()?;
-        current.phase = Phase::Proposed(index);
-        cx.log(line);
-        Some(())
+        let Some(replica) = self.replicas.get_mut(shard) else { return };
+        // The core has refused the proposal.
+        if replica.raft.last_index() < index {
+            return;
+        }
+        if let Some(lead) = &mut replica.lead
+            && let Some(current) = &mut lead.trials.current
+        {
+            current.phase = Phase::Proposed(index);
+            cx.log(line);
+        }
     }
 
     /// The report of a busy shard, if this node still leads it.
     pub(crate) fn busy_report(&self, shard: ShardId, now: Time) -> Option<BusyReport> {
         let lead = self.replicas.get(shard)?.lead.as_ref()?;
         let current = lead.trials.current.as_deref();
-        let elapsed_ms = current.and_then(|it| it.since).map_or(0, |at| now.since(at) / 1_000);
-        let activity = current.map_or(Activity::Commands, Current::activity);
+        let since = current.and_then(|current| current.since);
+        let elapsed_ms = since.map_or(0, |since| now.since(since) / 1_000);
+        let activity = current.map_or(Activity::Commands, CurrentScript::activity);
         Some(BusyReport { shard, term: lead.term, activity, elapsed_ms })
     }
 }
