@@ -1,52 +1,59 @@
-//! Runs commands on one node while their transaction locks all data shards (P16).
+//! Exclusive calls: one node runs commands while their transaction locks all data shards (P16).
 //!
-//! The node's temporary keyspace gets each value when a command first names its key. A large value
-//! stays in its shard, which tries the commands on a copy (`shipping`), also under a new name
-//! (`renaming`). Commands on all keys merge the shards' replies with the call's own changes
-//! (`listings`). The result is a list of ordinary writes, which the transaction commits.
+//! A script that calls `KEYS`, or follows a chain of undeclared keys, can't name its locks in
+//! advance. Its node locks everything, and runs the script once on a temporary keyspace. That
+//! keyspace starts empty, and is a write-back cache of the shards. The caller passes each command
+//! to [`LockedKeys::answers`] first, and finally commits [`LockedKeys::into_writes`].
 //!
-//! Invariants: a command runs only on keys whose true value the temporary keyspace has; a changed
-//! value stays there until its write is listed; no stand-in is ever written to a shard.
+//! | module | job |
+//! |---|---|
+//! | `database` | records which keys are *local* (cached) and which are *remote* (too large) |
+//! | `fetching` | fetches a value when a command first names its key, and bounds the memory |
+//! | `shipping` | sends a command to a remote value, for a dry run in its shard |
+//! | `renaming` | renames and copies remote values |
+//! | `listings` | merges the shards' keys with the call's own changes, for `KEYS` and the like |
+//! | `writes` | turns the call's changes into ordinary writes |
+//! | `reads` | answers the call's reads in a shard |
+//!
+//! Invariants:
+//!
+//! - No shard changes before the commit, so a failed call needs no rollback.
+//! - A reply depends only on true values: those of the shards, with the call's earlier writes.
+//! - After its first error, a call reads nothing more and commits nothing.
 
+mod database;
+mod error;
+mod fetching;
 mod listings;
 pub(crate) mod reads;
 mod renaming;
 mod shipping;
 #[cfg(test)]
 mod tests;
+mod writes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use flotilla_resp::encode;
 use flotilla_shard::{ShardId, SlotMap, slot_of};
 
+use self::database::{Database, Key};
+use self::error::CallError;
 use self::reads::LockedRead;
-use self::shipping::Large;
+use self::renaming::CrossShardRename;
 use crate::args::{Args, ArgsBuf};
-use crate::command::{Role, Spec, entry_of};
-use crate::execute::home_call::TOO_MUCH;
-use crate::execute::lending::{self, LentValue, Loan};
+use crate::command::{Spec, entry_of};
+use crate::execute::lending::Loan;
 use crate::keyspace::DATABASES;
-use crate::limits::MAX_REPLY_BYTES;
-use crate::rare::Limit;
 use crate::scope::{Scope, SlotSet};
 use crate::scripts::{key_in_other_database, pattern_keys};
 use crate::state::ShardState;
 use crate::transactions::TransactionId;
 
-/// A larger value stays in its shard, as long as the commands allow.
-const FETCHED_BYTES: u64 = 16 << 10;
-/// A read also fetches this many keys that the call will probably use.
-const PREFETCHED_KEYS: usize = 256;
-/// Beyond this size, the temporary keyspace drops the small values that the call has only read.
-const KEPT_BYTES: u64 = 8 << 20;
-
-/// Sends reads to shards, and waits for their replies. `None` ends the call.
+/// Sends reads to shards, and waits for their replies, in any order. `None` ends the call.
 pub type ReadShards<'a> = &'a mut dyn FnMut(Vec<(ShardId, ArgsBuf)>) -> Option<Vec<Vec<u8>>>;
-/// A key with its database.
-type Key = (u8, Vec<u8>);
 
-/// All keys of a cluster, as one call sees them.
+/// All keys of a cluster, as one call sees them. The `state` that the methods take is the call's
+/// temporary keyspace.
 pub struct LockedKeys<'a> {
     id: TransactionId,
     map: &'a SlotMap,
@@ -55,56 +62,30 @@ pub struct LockedKeys<'a> {
     /// Whether an importer has paused expiry in the shards (P31).
     pauses_expiry: bool,
     databases: [Database; DATABASES as usize],
-    /// Keys that a listing or an earlier attempt has named.
+    /// The keys to prefetch: those that a listing or an earlier attempt has named.
     expected: VecDeque<Key>,
-    /// The keys that writes have named since the last flush or swap, each with the hash of its
-    /// value before; `None` if it was absent.
-    named: BTreeMap<Key, Option<u64>>,
+    /// The local keys that commands may have changed since the last flush or swap, each with the
+    /// hash of its value before; `None` if the key was absent.
+    write_set: BTreeMap<Key, Option<u64>>,
+    /// The writes of the commit so far, in their order.
     writes: Vec<ArgsBuf>,
     written_bytes: usize,
-    /// Whether the temporary keyspace announces the changes, so that the shards must not.
-    is_quiet: bool,
-    /// The size of the temporary keyspace when it last dropped values.
+    /// Whether the temporary keyspace records the keyspace events, so that the shards must not.
+    records_events: bool,
+    /// The size of the temporary keyspace after it last dropped values.
     kept_bytes: u64,
-    /// The size, the source and the target of the largest value that has changed its shard.
-    largest_sent: Option<(u64, [Key; 2])>,
-    error: Option<Vec<u8>>,
+    largest_rename: Option<CrossShardRename>,
+    /// The call's first error.
+    error: Option<CallError>,
 }
 
-#[derive(Debug, Default)]
-struct Database {
-    /// Its number in the shards; `None` after a flush.
-    source: Option<u8>,
-    /// The keys for which the temporary keyspace is right, also if they are absent there.
-    local: BTreeMap<Vec<u8>, Local>,
-    /// The number of those keys that exist in the shards.
-    hidden: i64,
-    /// A key that is local too has a stand-in in the temporary keyspace.
-    large: BTreeMap<Vec<u8>, Large>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Local {
-    is_in_shard: bool,
-    may_drop: bool,
-}
-
-impl Local {
-    fn kept(is_in_shard: bool) -> Self {
-        Self { is_in_shard, may_drop: false }
-    }
-}
-
-impl Database {
-    fn knows(&self, key: &[u8]) -> bool {
-        self.source.is_none() || self.local.contains_key(key) || self.large.contains_key(key)
-    }
-
-    fn add_local(&mut self, key: &[u8], local: Local) {
-        self.hidden += i64::from(local.is_in_shard);
-        let before = self.local.insert(key.to_vec(), local);
-        assert!(before.is_none(), "no fetched value replaces the call's own changes");
-    }
+/// The place where a command gets its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Handling {
+    /// The reply is written.
+    Answered,
+    /// The command must still run in the temporary keyspace.
+    RunLocally,
 }
 
 impl std::fmt::Debug for LockedKeys<'_> {
@@ -114,13 +95,14 @@ impl std::fmt::Debug for LockedKeys<'_> {
 }
 
 impl<'a> LockedKeys<'a> {
-    /// Begins the call of the transaction `id`, which will probably use the `expected` keys.
+    /// Begins the call of the transaction `id`, which holds the locks of all data shards. The call
+    /// will probably use the `expected` keys, each given with its database.
     pub fn new(
         id: TransactionId,
         map: &'a SlotMap,
         read_shards: ReadShards<'a>,
-        expected: Vec<Key>,
-        is_quiet: bool,
+        expected: Vec<(u8, Vec<u8>)>,
+        records_events: bool,
     ) -> Self {
         let mut keys = Self {
             id,
@@ -128,23 +110,17 @@ impl<'a> LockedKeys<'a> {
             read_shards,
             now_ms: 0,
             pauses_expiry: false,
-            databases: std::array::from_fn(|at| Database {
-                source: Some(at as u8),
-                ..Database::default()
-            }),
-            expected: expected.into(),
-            named: BTreeMap::new(),
+            databases: std::array::from_fn(|number| Database::backed_by(number as u8)),
+            expected: expected.into_iter().map(|(database, name)| Key { database, name }).collect(),
+            write_set: BTreeMap::new(),
             writes: Vec::new(),
             written_bytes: 0,
-            is_quiet,
+            records_events,
             kept_bytes: 0,
-            largest_sent: None,
+            largest_rename: None,
             error: None,
         };
-        let times = keys.read_all(&LockedRead::Time.encode((id, 0), 0, [])).unwrap_or_default();
-        keys.pauses_expiry = times.iter().any(|it| it.last() == Some(&1));
-        let times = times.iter().filter_map(|it| Some(u64::from_le_bytes(*it.first_chunk()?)));
-        keys.now_ms = times.min().unwrap_or(0);
+        keys.error = keys.read_clocks().err();
         keys
     }
 
@@ -159,213 +135,86 @@ impl<'a> LockedKeys<'a> {
         self.error.is_some()
     }
 
-    /// Either answers a command and returns true, or prepares `state` for the command.
+    /// Either answers a command and returns true, or prepares `state` so that the caller can run
+    /// the command there. A failed call answers every command with its error.
     pub fn answers(&mut self, state: &mut ShardState, args: Args<'_>, out: &mut Vec<u8>) -> bool {
         if self.pauses_expiry && !state.pauses_expiry() {
             pause_expiry(state);
         }
-        let answered = match entry_of(args) {
-            // After a failed read, a key that exists could look absent.
-            _ if self.has_failed() => None,
-            Some(spec) if spec.has_keys() => self.answer_keyed(state, spec, args, out),
-            Some(spec) if spec.is_write() => self.flush_or_swap(state, spec, args, out),
-            Some(spec) => self.list(state, spec, args, out),
-            None => Some(false),
+        // After a failed read, a key that exists could look absent.
+        if let Some(error) = &self.error {
+            out.extend_from_slice(error.reply());
+            return true;
+        }
+        let Some(spec) = entry_of(args) else { return false };
+        let result = if spec.has_keys() {
+            self.answer_keyed(state, spec, args, out)
+        } else if spec.is_write() {
+            self.flush_or_swap(state, spec, args, out)
+        } else {
+            self.list(state, spec, args, out)
         };
-        answered.unwrap_or_else(|| {
-            out.extend_from_slice(self.error.get_or_insert_with(|| TOO_MUCH.to_vec()));
-            true
-        })
+        match result {
+            Ok(handling) => handling == Handling::Answered,
+            Err(error) => {
+                out.extend_from_slice(error.reply());
+                // A script may catch the reply with `pcall`, and must still commit nothing.
+                self.error = Some(error);
+                true
+            }
+        }
     }
 
-    /// The writes in their order, or the call's error. A write without a key is for all shards.
+    /// The writes in their order, or the error reply. A write without a key is for all shards.
     pub fn into_writes(mut self, state: &mut ShardState) -> Result<Vec<ArgsBuf>, Vec<u8>> {
-        let written = self.write_named(state).ok_or_else(|| TOO_MUCH.to_vec());
-        self.error.map_or(written.map(|()| self.writes), Err)
+        let written = self.write_back(state);
+        match self.error.or(written.err()) {
+            Some(error) => Err(error.reply().to_vec()),
+            None => Ok(self.writes),
+        }
     }
 
+    /// Sets the call's time from the shards' replies to [`LockedRead::Time`].
+    fn read_clocks(&mut self) -> Result<(), CallError> {
+        let replies = self.read_all(&self.request(LockedRead::Time, 0, []))?;
+        self.pauses_expiry = replies.iter().any(|reply| reply.last() == Some(&1));
+        let clocks = replies.iter().filter_map(|reply| reply.first_chunk());
+        self.now_ms = clocks.map(|bytes| u64::from_le_bytes(*bytes)).min().unwrap_or(0);
+        Ok(())
+    }
+
+    /// Answers a command on a remote value, or else makes all keys of the command local.
     fn answer_keyed(
         &mut self,
         state: &mut ShardState,
         spec: &Spec,
         args: Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Option<bool> {
+    ) -> Result<Handling, CallError> {
+        // This step comes first, so that no key of this command is dropped after its fetch.
         self.drop_unchanged(state)?;
-        let own = spec.keys(args).into_iter().flatten().map(|(_, key)| (args.database(), key));
-        let keys: Vec<Key> = own
-            .chain(key_in_other_database(args))
-            .map(|(database, key)| (database, key.to_vec()))
-            .collect();
+        let keys = keys_of(spec, args);
         self.fetch(state, &keys)?;
-        if keys.iter().any(|key| self.is_large(key))
-            && self.ship(state, (spec, args), &keys, out)?
+        if keys.iter().any(|key| self.is_remote(key))
+            && self.ship(state, spec, args, &keys, out)? == Handling::Answered
         {
-            return Some(true);
+            return Ok(Handling::Answered);
         }
-        self.fetch_large(state, &keys)?;
+        self.fetch_remote(state, &keys)?;
+
         // `SORT` finds further keys in its data.
+        let database = args.database();
         let further = pattern_keys(state, args, self.now_ms, usize::MAX).into_iter().flatten();
-        let further: Vec<Key> = further.map(|key| (args.database(), key)).collect();
+        let further: Vec<Key> = further.map(|name| Key { database, name }).collect();
         self.fetch(state, &further)?;
-        self.fetch_large(state, &further)?;
-        for key in keys.into_iter().filter(|_| spec.is_write()) {
-            self.name(state, key)?;
-        }
-        Some(false)
-    }
+        self.fetch_remote(state, &further)?;
 
-    /// Makes each of these keys local or large.
-    fn fetch(&mut self, state: &mut ShardState, keys: &[Key]) -> Option<()> {
-        for (at, first) in keys.iter().enumerate() {
-            let known = &self.databases[usize::from(first.0)];
-            if !known.knows(&first.1) {
-                let next = keys[at..].iter().take(2 * PREFETCHED_KEYS).cloned();
-                let (expected, mut seen) = (
-                    std::iter::from_fn(|| self.expected.pop_front()).take(PREFETCHED_KEYS),
-                    BTreeSet::new(),
-                );
-                let page: Vec<Key> = next
-                    .chain(expected)
-                    .filter(|(database, key)| {
-                        *database == first.0 && !known.knows(key) && seen.insert(key.clone())
-                    })
-                    .collect();
-                self.fetch_page(state, &page)?;
+        if spec.is_write() {
+            for key in keys {
+                self.add_to_write_set(state, key)?;
             }
         }
-        Some(())
-    }
-
-    /// Fetches keys of one database, each with its value if that is small. Only the first key is
-    /// certain to arrive.
-    fn fetch_page(&mut self, state: &mut ShardState, keys: &[Key]) -> Option<()> {
-        let (database, limit) = (keys[0].0, Limit::FetchedBytes.of(FETCHED_BYTES, 8));
-        let (source, mut reads) = (self.databases[usize::from(database)].source?, BTreeMap::new());
-        for (_, key) in keys {
-            let begin = || {
-                LockedRead::Values.encode(
-                    (self.id, self.now_ms),
-                    source,
-                    [limit.to_string().as_bytes()],
-                )
-            };
-            reads.entry(self.map.owner_of(key)?).or_insert_with(begin).push(key);
-        }
-        for parcel in self.read(reads.into_iter().collect())? {
-            for value in LentValue::all(&parcel) {
-                let known = &mut self.databases[usize::from(database)];
-                if let Some(bytes) = value.withheld_bytes() {
-                    let origin = (source, value.key.to_vec());
-                    known.large.insert(value.key.to_vec(), Large::at(origin, bytes));
-                } else {
-                    let local = Local { is_in_shard: value.exists(), may_drop: true };
-                    known.add_local(value.key, local);
-                    LentValue { database, ..value }.store(state, self.now_ms).then_some(())?;
-                }
-            }
-        }
-        has_room(state).then_some(())
-    }
-
-    /// Bounds the memory of a call that reads many keys.
-    fn drop_unchanged(&mut self, state: &mut ShardState) -> Option<()> {
-        let keyspace = &mut state.keyspace;
-        // Changed values stay. Waiting for twice their size keeps the total work linear.
-        if keyspace.bytes() > Limit::FetchedBytes.of(KEPT_BYTES, 0).max(2 * self.kept_bytes) {
-            for (number, Database { local, hidden, .. }) in (0..).zip(&mut self.databases) {
-                for (key, local) in local.extract_if(.., |_, it| it.may_drop) {
-                    *hidden -= i64::from(local.is_in_shard);
-                    assert!(*hidden >= 0, "each local key is counted once");
-                    keyspace.remove(keyspace.table(slot_of(&key), number), &key, 0);
-                }
-            }
-            self.kept_bytes = keyspace.bytes();
-        }
-        (self.kept_bytes <= 2 * MAX_REPLY_BYTES as u64).then_some(())
-    }
-
-    /// Notes that a write may change a local key.
-    fn name(&mut self, state: &mut ShardState, key: Key) -> Option<()> {
-        assert!(self.databases[usize::from(key.0)].knows(&key.1), "a write finds its key fetched");
-        if !self.named.contains_key(&key) {
-            let before = hash_of(state, &self.record_of(state, &key)?);
-            let awaited = state.keyspace.awaited_key(slot_of(&key.1), key.0, &key.1);
-            state.keyspace.set_awaited(awaited, true);
-            if let Some(local) = self.databases[usize::from(key.0)].local.get_mut(&key.1) {
-                // A second fetch would bring the old value back.
-                local.may_drop = false;
-            }
-            self.named.insert(key, before);
-        }
-        Some(())
-    }
-
-    /// Adds the writes of the named keys. A write of the same value still breaks watches, and a
-    /// change of a consumer group shows only in the value.
-    fn write_named(&mut self, state: &mut ShardState) -> Option<()> {
-        let written = state.keyspace.take_awaited_changes().unwrap_or_default().changed;
-        for (key, before) in std::mem::take(&mut self.named) {
-            let awaited = state.keyspace.awaited_key(slot_of(&key.1), key.0, &key.1);
-            assert!(!self.is_large(&key), "no stand-in is written to a shard");
-            state.keyspace.set_awaited(awaited, false);
-            let record = self.record_of(state, &key)?;
-            if written.contains(&awaited) || hash_of(state, &record) != before {
-                // After the commit, a shard could no longer refuse the value.
-                let value = LentValue::all(&record).next().filter(|it| it.is_readable())?;
-                // A key that was created and removed again must still break its watches.
-                let touch = ArgsBuf::from_slices(&[b"SET", value.key, b""]);
-                let touch = (before.is_none() && !value.is_lasting()).then_some(touch);
-                for mut write in touch.into_iter().chain([value.to_write()]) {
-                    write.set_database(key.0);
-                    if self.is_quiet {
-                        write.set_quiet();
-                    }
-                    self.add_write(write)?;
-                }
-            }
-        }
-        Some(())
-    }
-
-    fn add_write(&mut self, write: ArgsBuf) -> Option<()> {
-        self.written_bytes += write.as_args().bytes().len();
-        self.writes.push(write);
-        (self.written_bytes <= MAX_REPLY_BYTES).then_some(())
-    }
-
-    fn flush_or_swap(
-        &mut self,
-        state: &mut ShardState,
-        spec: &Spec,
-        args: Args<'_>,
-        out: &mut Vec<u8>,
-    ) -> Option<bool> {
-        // The earlier writes belong to the databases as they were before this command.
-        self.write_named(state)?;
-        let reply = self.run(state, args);
-        if reply == encode::OK {
-            let database = |at| crate::parse::parse_i64(args.get(at)?).map(|it| it as usize);
-            match spec.role {
-                Role::FlushAll => self.databases = Default::default(),
-                Role::FlushDatabase => {
-                    self.databases[usize::from(args.database())] = Database::default();
-                }
-                _ => self.databases.swap(database(1)?, database(2)?),
-            }
-            self.add_write(args.into())?;
-        }
-        out.extend(reply);
-        Some(true)
-    }
-
-    /// A local key's value, as a parcel.
-    fn record_of(&self, state: &ShardState, (database, key): &Key) -> Option<Vec<u8>> {
-        let (lend, mut reply) =
-            (lending::request(*database, u64::MAX, [&key[..]].into_iter()), Vec::new());
-        let scope = scope_of(lend.as_args(), state.expiry_clock(self.now_ms));
-        state.view().read(&scope, lend.as_args(), &mut reply);
-        if let Loan::Parcel(record) = Loan::read(&reply)? { Some(record) } else { None }
+        Ok(Handling::RunLocally)
     }
 
     /// Executes a command in the temporary keyspace.
@@ -375,33 +224,60 @@ impl<'a> LockedKeys<'a> {
         reply
     }
 
-    fn read_all(&mut self, read: &ArgsBuf) -> Option<Vec<Vec<u8>>> {
-        self.read(self.map.shards().into_iter().map(|shard| (shard, read.clone())).collect())
+    /// Encodes a read of this call. `database` is a number in the shards.
+    fn request<'w>(
+        &self,
+        kind: LockedRead,
+        database: u8,
+        arguments: impl IntoIterator<Item = &'w [u8]>,
+    ) -> ArgsBuf {
+        kind.encode(self.id, self.now_ms, database, arguments)
     }
 
-    /// Returns the bodies of the replies. Any error ends the call.
-    fn read(&mut self, reads: Vec<(ShardId, ArgsBuf)>) -> Option<Vec<Vec<u8>>> {
-        let replies = (self.read_shards)(reads).unwrap_or_else(|| vec![reads::NOT_LOCKED.to_vec()]);
-        let body = |reply: Vec<u8>| {
-            if let Some(Loan::Parcel(body)) = Loan::read(&reply) { Ok(body) } else { Err(reply) }
+    /// Sends a read to the shard of a key.
+    fn read_owner(&mut self, name: &[u8], request: ArgsBuf) -> Result<Vec<u8>, CallError> {
+        let shard = self.map.owner_of(name).ok_or(CallError::NoOwner)?;
+        self.read(vec![(shard, request)])?.pop().ok_or(CallError::MalformedReply)
+    }
+
+    /// Sends a read to all data shards.
+    fn read_all(&mut self, request: &ArgsBuf) -> Result<Vec<Vec<u8>>, CallError> {
+        self.read(self.map.shards().into_iter().map(|shard| (shard, request.clone())).collect())
+    }
+
+    /// Sends reads, and returns the contents of their replies, which are bulk strings.
+    fn read(&mut self, requests: Vec<(ShardId, ArgsBuf)>) -> Result<Vec<Vec<u8>>, CallError> {
+        let replies = (self.read_shards)(requests).ok_or(CallError::Abandoned)?;
+        let body_of = |reply: Vec<u8>| match Loan::read(&reply) {
+            Some(Loan::Parcel(body)) => Ok(body),
+            _ => Err(CallError::ReadFailed(reply)),
         };
-        let bodies: Result<_, _> = replies.into_iter().map(body).collect();
-        bodies.map_err(|error| self.error = Some(error)).ok()
+        replies.into_iter().map(body_of).collect()
+    }
+
+    fn database(&self, number: u8) -> &Database {
+        &self.databases[usize::from(number)]
+    }
+
+    fn database_mut(&mut self, number: u8) -> &mut Database {
+        &mut self.databases[usize::from(number)]
+    }
+
+    fn is_remote(&self, key: &Key) -> bool {
+        self.database(key.database).remote.contains_key(&key.name)
     }
 }
 
-/// Whether the temporary keyspace may keep the values that it has fetched.
-fn has_room(state: &ShardState) -> bool {
-    state.keyspace.bytes() <= 4 * MAX_REPLY_BYTES as u64
+/// The keys that a command names. The target of `MOVE` or `COPY` in another database comes last.
+fn keys_of(spec: &Spec, args: Args<'_>) -> Vec<Key> {
+    let named = spec.keys(args).into_iter().flatten().map(|(_, name)| (args.database(), name));
+    let all = named.chain(key_in_other_database(args));
+    all.map(|(database, name)| Key { database, name: name.to_vec() }).collect()
 }
 
 fn pause_expiry(state: &mut ShardState) {
     let pause = ArgsBuf::from_slices(&[b"FLOTILLA", b"EXPIRY", b"PAUSE"]);
     state.write(&scope_of(pause.as_args(), 0), pause.as_args(), &mut Vec::new());
-}
-
-fn hash_of(state: &ShardState, record: &[u8]) -> Option<u64> {
-    LentValue::all(record).any(LentValue::exists).then(|| state.keyspace.hasher().hash(record))
 }
 
 /// The scope of a command whose keys may be in any slots.

@@ -2,7 +2,7 @@
 
 use crate::args::Args;
 
-/// The form in which the commit repeats a write that a shard has tried on a copy.
+/// The form in which the commit repeats a write that a shard has dry-run on a copy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shipping {
     /// Not at all: the node fetches the value.
@@ -11,7 +11,7 @@ pub(crate) enum Shipping {
     Command,
     /// As it is, if one shard has both keys. The command gives a value a new name or a copy.
     Renaming,
-    /// A pop of one element becomes this command, with this range behind the key.
+    /// A pop of one element becomes this command, with this range after the key.
     Trim(&'static [&'static [u8]; 3]),
     /// With the generated id, at the position that this function finds.
     WithId(fn(Args<'_>) -> Option<usize>),

@@ -1,134 +1,198 @@
-//! `KEYS`, `SCAN`, `DBSIZE` and `RANDOMKEY`: the shards' keys that are not local, and the local
-//! ones.
+//! `KEYS`, `SCAN`, `DBSIZE` and `RANDOMKEY` in an exclusive call.
+//!
+//! The shards have the keys as they were before the call. The temporary keyspace has the *local*
+//! keys: those that the call has fetched, created or deleted. A listing runs in both places, and
+//! merges the replies. All keyspaces scan in the same order, so one cursor serves them all.
+//!
+//! Invariant: only the temporary keyspace decides whether a local key is listed.
 
 use flotilla_resp::{Value, encode, parse_value};
 use flotilla_shard::{Gate, SLOTS, Slot};
 
-use super::LockedKeys;
+use super::database::Key;
+use super::error::CallError;
 use super::reads::LockedRead;
+use super::{Handling, LockedKeys};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, Merge, PartReply, Route, Spec};
 use crate::keyspace::ScanPosition;
+use crate::parse::parse_i64;
 use crate::scripts::option;
 use crate::state::ShardState;
 
-const LEVEL: u8 = Gate::WideScans.level();
+/// The feature level whose format the cursors have.
+const CURSOR_LEVEL: u8 = Gate::WideScans.level();
+/// The `COUNT` of a `SCAN` without that option, as in Redis.
+const DEFAULT_COUNT: i64 = 10;
+/// `RANDOMKEY` scans with this `COUNT` first. The count doubles after each empty page, so that few
+/// round trips skip many deleted keys.
+const RANDOM_COUNT_MIN: u64 = 16;
+const RANDOM_COUNT_MAX: u64 = 1 << 16;
 
-/// Keys in the order of one shard, and the position of the next page.
-type Page = (Vec<Vec<u8>>, Option<ScanPosition>);
+/// The reply to `SCAN` or `KEYS`.
+struct Page {
+    keys: Vec<Vec<u8>>,
+    /// The start of the next page; `None` after the last page.
+    next: Option<ScanPosition>,
+}
 
 impl LockedKeys<'_> {
+    /// Answers a read without keys, if that read is a listing.
     pub(super) fn list(
         &mut self,
         state: &mut ShardState,
         spec: &Spec,
         args: Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Option<bool> {
-        let merge = spec.merge_of_shards();
+    ) -> Result<Handling, CallError> {
+        let database = args.database();
+        // The placeholder of a large value is a string, whatever the type of that value.
         if spec.route == Route::Scan && option(args, b"type").is_some() {
-            self.replace_stand_ins(state, args.database())?;
+            self.replace_placeholders(state, database)?;
         }
-        let own = self.run(state, args);
-        if own.starts_with(b"-") || (merge.is_none() && spec.route != Route::Scan) {
-            return Some(false);
+        let local_reply = self.run(state, args);
+        // An error, as for a wrong option, needs no shard.
+        if local_reply.starts_with(b"-") {
+            return Ok(Handling::RunLocally);
         }
-        match merge {
+        match spec.merge_of_shards() {
+            // `DBSIZE`: the shards also count the local keys that they have.
             Some(sum @ Merge::Combine(Combine::Sum)) => {
-                let hidden = self.databases[usize::from(args.database())].hidden;
+                let shadowed = self.database(database).shadowed;
                 let mut replies = self.replies_of_shards(args)?;
-                replies.extend([own, format!(":{}\r\n", -hidden).into_bytes()]);
+                replies.push(local_reply);
+                replies.push(format!(":{}\r\n", -shadowed).into_bytes());
                 sum.replies(&PartReply::all(&replies), out);
             }
-            Some(Merge::Choose) => match self.random_key(state, args)?.first() {
+            Some(Merge::Choose) => match self.random_key(state, args)? {
                 Some(key) => encode::bulk(out, key),
                 None => encode::null(out),
             },
-            _ => {
-                let (keys, next) = self.page(state, args, merge.is_none(), &own)?;
-                if merge.is_none() {
-                    encode::array_header(out, 2);
-                    encode::bulk(out, next.map_or(0, |it| it.cursor(LEVEL)).to_string());
-                }
-                encode::array_header(out, keys.len());
-                for key in &keys {
-                    encode::bulk(out, key);
-                }
-                self.expected = keys.into_iter().map(|key| (args.database(), key)).collect();
+            // `KEYS` has a single page.
+            Some(_) => {
+                let page = self.merged_page(state, args, &local_reply)?;
+                self.reply_with_keys(database, page.keys, out);
             }
+            None if spec.route == Route::Scan => {
+                let page = self.scan(state, args, &local_reply)?;
+                let cursor = page.next.map_or(0, |next| next.cursor(CURSOR_LEVEL));
+                encode::array_header(out, 2);
+                encode::bulk(out, cursor.to_string());
+                self.reply_with_keys(database, page.keys, out);
+            }
+            None => return Ok(Handling::RunLocally),
         }
-        Some(true)
+        Ok(Handling::Answered)
     }
 
-    fn replies_of_shards(&mut self, args: Args<'_>) -> Option<Vec<Vec<u8>>> {
-        let Some(source) = self.databases[usize::from(args.database())].source else {
-            return Some(Vec::new());
-        };
-        self.read_all(&LockedRead::Listing.encode((self.id, self.now_ms), source, [args.bytes()]))
+    fn reply_with_keys(&mut self, database: u8, names: Vec<Vec<u8>>, out: &mut Vec<u8>) {
+        encode::array_header(out, names.len());
+        for name in &names {
+            encode::bulk(out, name);
+        }
+        // A script usually goes on to use the keys that it has listed.
+        self.expected = names.into_iter().map(|name| Key { database, name }).collect();
     }
 
-    /// Merges the shards' replies to `SCAN` or `KEYS` with the `own` one.
-    fn page(
+    fn replies_of_shards(&mut self, args: Args<'_>) -> Result<Vec<Vec<u8>>, CallError> {
+        // After the call has flushed a database, the shards' keys no longer count.
+        let Some(source) = self.database(args.database()).source else { return Ok(Vec::new()) };
+        self.read_all(&self.request(LockedRead::Listing, source, [args.bytes()]))
+    }
+
+    /// Sends `SCAN` or `KEYS` to all shards, and merges their replies with the local one.
+    fn merged_page(
         &mut self,
         state: &ShardState,
         args: Args<'_>,
-        is_scan: bool,
-        own: &[u8],
-    ) -> Option<Page> {
-        let mut wide = ArgsBuf::from(args);
-        if is_scan {
-            wide.push(b"SLOTS");
-            wide.push(b"all");
+        local_reply: &[u8],
+    ) -> Result<Page, CallError> {
+        let Page { mut keys, mut next } = Page::parse(local_reply)?;
+        for reply in self.replies_of_shards(args)? {
+            let page = Page::parse(&reply)?;
+            // A local key is listed already, or the call has deleted it.
+            let local = &self.database(args.database()).local;
+            keys.extend(page.keys.into_iter().filter(|key| !local.contains_key(key)));
+            next = next.into_iter().chain(page.next).min();
         }
-        let (mut keys, mut next) = page_of(own)?;
-        for reply in self.replies_of_shards(wide.as_args())? {
-            let ((more, end), local) =
-                (page_of(&reply)?, &self.databases[usize::from(args.database())].local);
-            keys.extend(more.into_iter().filter(|key| !local.contains_key(key)));
-            next = next.into_iter().chain(end).min();
+        // The shard with the shortest page has further keys, so the merged page must end there.
+        if let Some(next) = next {
+            keys.retain(|key| state.keyspace.scan_position(key) < next);
         }
-        // Behind the shortest page, another shard may have keys that it has not listed.
-        keys.retain(|key| next.is_none_or(|next| state.keyspace.scan_position(key) < next));
         keys.sort_by_cached_key(|key| state.keyspace.scan_position(key));
-        let cursor_at = |at: usize| state.keyspace.scan_position(&keys[at]).cursor(LEVEL);
-        let count = option(args, b"count").and_then(crate::parse::parse_i64).unwrap_or(10) as usize;
-        // A page must not end between two keys with the same cursor.
-        if is_scan
-            && let Some(end) = (count..keys.len()).find(|at| cursor_at(*at) != cursor_at(at - 1))
-        {
-            next = ScanPosition::of_cursor(cursor_at(end), LEVEL);
-            keys.truncate(end);
-        }
-        Some((keys, next))
+        Ok(Page { keys, next })
     }
 
-    /// The keys of the first page behind a random slot, from a random one of them on.
-    fn random_key(&mut self, state: &mut ShardState, args: Args<'_>) -> Option<Vec<Vec<u8>>> {
-        for slot in [state.next_seed() as u16 % SLOTS, 0] {
-            let (mut next, mut count) = (Some(ScanPosition::start_of(Slot(slot))), 16_u64);
+    /// Returns a page of about `COUNT` keys, although each shard sends that many.
+    fn scan(
+        &mut self,
+        state: &ShardState,
+        args: Args<'_>,
+        local_reply: &[u8],
+    ) -> Result<Page, CallError> {
+        let mut over_all_slots = ArgsBuf::from(args);
+        over_all_slots.push(b"SLOTS");
+        over_all_slots.push(b"all");
+        let Page { mut keys, mut next } =
+            self.merged_page(state, over_all_slots.as_args(), local_reply)?;
+        let count = option(args, b"count").and_then(parse_i64).unwrap_or(DEFAULT_COUNT) as usize;
+        let cursor_at = |at: usize| state.keyspace.scan_position(&keys[at]).cursor(CURSOR_LEVEL);
+        // A page must not end between two keys with the same cursor: the next would repeat one.
+        if let Some(end) = (count..keys.len()).find(|at| cursor_at(*at) != cursor_at(at - 1)) {
+            next = ScanPosition::of_cursor(cursor_at(end), CURSOR_LEVEL);
+            keys.truncate(end);
+        }
+        Ok(Page { keys, next })
+    }
+
+    /// Picks a key of the first page after a random slot. A shard's own `RANDOMKEY` could return a
+    /// key that the call has deleted.
+    fn random_key(
+        &mut self,
+        state: &mut ShardState,
+        args: Args<'_>,
+    ) -> Result<Option<Vec<u8>>, CallError> {
+        let random_slot = Slot(state.next_seed() as u16 % SLOTS);
+        // If no key follows the random slot, the search wraps around.
+        for slot in [random_slot, Slot(0)] {
+            let mut next = Some(ScanPosition::start_of(slot));
+            let mut count = RANDOM_COUNT_MIN;
             while let Some(position) = next {
-                let [cursor, most] = [position.cursor(LEVEL), count].map(|it| it.to_string());
-                let scan =
-                    ArgsBuf::from_slices(&[b"SCAN", cursor.as_bytes(), b"COUNT", most.as_bytes()])
-                        .with_context_of(args);
-                let own = self.run(state, scan.as_args());
-                let (mut keys, end) = self.page(state, scan.as_args(), true, &own)?;
-                if !keys.is_empty() {
-                    return Some(keys.split_off(state.next_seed() as usize % keys.len()));
+                let scan = scan_command(position, count).with_context_of(args);
+                let local_reply = self.run(state, scan.as_args());
+                let mut page = self.scan(state, scan.as_args(), &local_reply)?;
+                if !page.keys.is_empty() {
+                    let at = state.next_seed() as usize % page.keys.len();
+                    return Ok(Some(page.keys.swap_remove(at)));
                 }
-                (next, count) = (end, (2 * count).min(1 << 16));
+                next = page.next;
+                count = (2 * count).min(RANDOM_COUNT_MAX);
             }
         }
-        Some(Vec::new())
+        Ok(None)
     }
 }
 
-fn page_of(reply: &[u8]) -> Option<Page> {
-    let (Value::Array(items), _) = parse_value(reply).ok()?? else { return None };
-    let (keys, cursor) = match &items[..] {
-        [Value::Bulk(cursor), Value::Array(keys)] => (keys, crate::execute::cursor(cursor)?),
-        _ => (&items, 0),
-    };
-    let keys = keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect();
-    Some((keys, ScanPosition::of_cursor(cursor, LEVEL).filter(|_| cursor > 0)))
+impl Page {
+    fn parse(reply: &[u8]) -> Result<Self, CallError> {
+        let Ok(Some((Value::Array(items), _))) = parse_value(reply) else {
+            return Err(CallError::MalformedReply);
+        };
+        let names =
+            |keys: &[Value]| keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect();
+        let [Value::Bulk(cursor), Value::Array(keys)] = &items[..] else {
+            // The reply to `KEYS` has no cursor.
+            return Ok(Self { keys: names(&items), next: None });
+        };
+        let next = match crate::execute::cursor(cursor).ok_or(CallError::MalformedReply)? {
+            0 => None,
+            cursor => ScanPosition::of_cursor(cursor, CURSOR_LEVEL),
+        };
+        Ok(Self { keys: names(keys), next })
+    }
+}
+
+fn scan_command(position: ScanPosition, count: u64) -> ArgsBuf {
+    let cursor = position.cursor(CURSOR_LEVEL).to_string();
+    ArgsBuf::from_slices(&[b"SCAN", cursor.as_bytes(), b"COUNT", count.to_string().as_bytes()])
 }

@@ -1,8 +1,17 @@
-//! A shard's side: the reads of the transaction that locks the shard.
+//! A shard's side of an exclusive call: the reads of the transaction that locks the shard.
 //!
-//! `FLOTILLA read_locked transaction time kind …` passes the locks, and sees the shard at that
+//! `FLOTILLA read_locked transaction time kind …` bypasses the locks, and sees the shard at that
 //! time, or at the time of the lock if that is later. Its reply is a bulk string, or an error that
 //! ends the call.
+//!
+//! | kind | further arguments | content of the reply |
+//! |---|---|---|
+//! | 0, `Time` | | Unix milliseconds (8 bytes, little-endian); 1 if expiry is paused, else 0 |
+//! | 1, `Values` | a size limit, keys | [`LentValue`]s; only the size of a value above the limit |
+//! | 2, `Listing` | a command on all keys | the command's reply |
+//! | 3, `DryRun` | a key, a name for its copy, commands | 1 if the copy remains; the last reply |
+//!
+//! Invariant: the reads of one call see the same keys at the same time, and change nothing.
 
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
@@ -13,6 +22,7 @@ use crate::documents::Documents;
 use crate::execute::lending::LentValue;
 use crate::execute::{Failure, Lookup, ReadCall, check_work, lowered_limit};
 use crate::internal::Internal;
+use crate::keyspace::Entry;
 use crate::scope::Scope;
 use crate::state::ShardView;
 use crate::transactions::{TransactionId, number};
@@ -20,31 +30,33 @@ use crate::values::hash::first_expiry_ms;
 
 pub(super) const NOT_LOCKED: &[u8] = b"-ABORTED the transaction has lost its locks\r\n";
 const MALFORMED: Failure = Failure::NotExecutableHere;
-/// The position of the first argument behind the kind.
+/// The positions of the arguments. A transaction's id takes three.
+const TRANSACTION_AT: usize = 2;
+const TIME_AT: usize = 5;
+const KIND_AT: usize = 6;
 const REST_AT: usize = 7;
-/// Behind its first key, a parcel leaves out the values that would make it longer.
-const PARCEL_BYTES: u64 = 1 << 20;
+/// After its first key, a reply leaves out the values that would make it longer than this.
+const VALUES_BYTES_MAX: u64 = 1 << 20;
 /// A value that expires sooner is never withheld, since it might be gone before the commit.
 const LIFETIME_MS_MIN: u64 = 3_600_000;
 
-/// The kinds of reads, with their further arguments.
+/// The kinds of reads, in the order of their numbers on the wire.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LockedRead {
-    /// The shard's present Unix time in milliseconds, and whether it pauses expiry.
     Time,
-    /// A limit and keys: a parcel, which withholds the values above the limit.
     Values,
-    /// A command on all keys: its reply.
     Listing,
-    /// A key, a name for a copy of its value, and commands on that name: whether the copy is left,
-    /// and the last reply.
-    Trial,
+    DryRun,
 }
 
 impl LockedRead {
+    const ALL: [Self; 4] = [Self::Time, Self::Values, Self::Listing, Self::DryRun];
+
+    /// Encodes a read of the transaction `id`, whose call runs at the Unix time `wall_ms`.
     pub(super) fn encode<'a>(
         self,
-        (id, wall_ms): (TransactionId, u64),
+        id: TransactionId,
+        wall_ms: u64,
         database: u8,
         rest: impl IntoIterator<Item = &'a [u8]>,
     ) -> ArgsBuf {
@@ -56,31 +68,32 @@ impl LockedRead {
     }
 }
 
+/// `FLOTILLA read_locked transaction time kind …`
 pub(crate) fn read_locked(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
-    let id = TransactionId::of(call.args, 2).ok_or(MALFORMED)?;
+    let id = TransactionId::of(call.args, TRANSACTION_AT).ok_or(MALFORMED)?;
+    let held = call.lock_queue.and_then(|queue| queue.prepared().find(|(held, _)| held.id == id));
     // Once recovery has released the locks, two reads could see different states.
-    let Some((held, _)) = call.lock_queue.and_then(|it| it.prepared().find(|(it, _)| it.id == id))
-    else {
+    let Some((held, _)) = held else {
         out.extend_from_slice(NOT_LOCKED);
         return Ok(());
     };
-    let now_ms =
-        (number(call.args, 5).ok_or(MALFORMED)? + call.keyspace.ahead_ms).max(held.context.now_ms);
+    let wall_ms = number(call.args, TIME_AT).ok_or(MALFORMED)?;
+    // The call's time stands still, as in a script of Redis. But a key that had expired before the
+    // lock must not come back.
+    let now_ms = (wall_ms + call.keyspace.ahead_ms).max(held.context.now_ms);
     let present_ms = call.wall_ms(call.scope.ttl_clock_ms);
     let scope = Scope { now_ms, ttl_clock_ms: now_ms, ..*call.scope };
     let call = &ReadCall { scope: &scope, ..*call };
-    let kinds = [LockedRead::Time, LockedRead::Values, LockedRead::Listing, LockedRead::Trial];
-    let body = match number(call.args, REST_AT - 1)
-        .and_then(|at| kinds.get(at as usize))
-        .ok_or(MALFORMED)?
-    {
+    let kind = number(call.args, KIND_AT).ok_or(MALFORMED)?;
+    let body = match LockedRead::ALL.get(kind as usize).ok_or(MALFORMED)? {
         LockedRead::Time => [&present_ms.to_le_bytes()[..], &[is_paused(call).into()]].concat(),
+        // Only the followed Redis removes keys (P31), and at time 0 no key has expired.
         LockedRead::Values if is_paused(call) => {
             values(&ReadCall { scope: &Scope { now_ms: 0, ..scope }, ..*call })?
         }
         LockedRead::Values => values(call)?,
         LockedRead::Listing => listing(call)?,
-        LockedRead::Trial => trial(call)?,
+        LockedRead::DryRun => dry_run(call)?,
     };
     encode::bulk(out, body);
     Ok(())
@@ -91,73 +104,71 @@ fn is_paused(call: &ReadCall<'_>) -> bool {
 }
 
 fn values(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
-    let (limit, mut parcel) = (number(call.args, REST_AT).ok_or(MALFORMED)?, Vec::new());
+    let bytes_max = number(call.args, REST_AT).ok_or(MALFORMED)?;
+    let mut records = Vec::new();
     for key in call.args.iter().skip(REST_AT + 1) {
-        let entry = call.keyspace.find(
-            call.keyspace.table(slot_of(key), call.args.database()),
-            key,
-            call.now_ms(),
-        );
-        let large = entry.filter(|entry| {
-            let expiries = [entry.expires_at_ms, first_expiry_ms(entry.value)];
-            entry.value.bytes() > limit
-                && expiries
-                    .iter()
-                    .flatten()
-                    .all(|at| *at > call.scope.ttl_clock_ms + LIFETIME_MS_MIN)
-        });
-        match large {
-            Some(entry) => LentValue::withheld(key, entry.value.bytes()).write_to(&mut parcel),
-            None if !parcel.is_empty()
-                && parcel.len() as u64 + entry.map_or(0, |it| it.value.bytes()) > PARCEL_BYTES => {}
-            None => LentValue::write_entry(call, key, entry, &mut parcel)?,
+        let table = call.keyspace.table(slot_of(key), call.args.database());
+        let entry = call.keyspace.find(table, key, call.now_ms());
+        let bytes = entry.map_or(0, |entry| entry.value.bytes());
+        if bytes > bytes_max && entry.is_some_and(|entry| outlives_call(call, entry)) {
+            LentValue::withheld(key, bytes).write_to(&mut records);
+        } else if records.is_empty() || records.len() as u64 + bytes <= VALUES_BYTES_MAX {
+            // The call waits for the first key. It asks again for another key that it needs.
+            LentValue::write_entry(call, key, entry, &mut records)?;
         }
     }
-    Ok(parcel)
+    Ok(records)
+}
+
+/// Whether neither a key nor a field of its hash expires before the call can commit.
+fn outlives_call(call: &ReadCall<'_>, entry: Entry<'_>) -> bool {
+    let horizon_ms = call.scope.ttl_clock_ms + LIFETIME_MS_MIN;
+    let expiries_ms = [entry.expires_at_ms, first_expiry_ms(entry.value)];
+    expiries_ms.into_iter().flatten().all(|at_ms| at_ms > horizon_ms)
 }
 
 fn listing(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
+    let command = command_of(call, call.args.get(REST_AT).ok_or(MALFORMED)?)?;
     let ReadCall { keyspace, documents, context, lock_queue, .. } = *call;
-    let (command, mut reply) =
-        (command_of(call, call.args.get(REST_AT).ok_or(MALFORMED)?)?, Vec::new());
-    ShardView { keyspace, documents, context, lock_queue }.admit_and_read(
-        call.scope,
-        command.as_args(),
-        &mut reply,
-    )?;
+    let view = ShardView { keyspace, documents, context, lock_queue };
+    let mut reply = Vec::new();
+    view.admit_and_read(call.scope, command.as_args(), &mut reply)?;
     Ok(reply)
 }
 
-/// The copy of a collection shares its nodes, so the cost does not grow with its size.
-fn trial(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
+/// Runs commands on a copy of one value. Collections are copy-on-write, so the cost does not grow
+/// with their size.
+fn dry_run(call: &ReadCall<'_>) -> Result<Vec<u8>, Failure> {
     check_work(call.args.len())?;
-    let (key, database) = (call.args.get(REST_AT).ok_or(MALFORMED)?, call.args.database());
-    let entry = call
-        .keyspace
-        .find(call.keyspace.table(slot_of(key), database), key, call.now_ms())
-        .ok_or(MALFORMED)?;
+    let database = call.args.database();
+    let key = call.args.get(REST_AT).ok_or(MALFORMED)?;
+    let table = call.keyspace.table(slot_of(key), database);
+    let entry = call.keyspace.find(table, key, call.now_ms()).ok_or(MALFORMED)?;
+
     let mut state = call.empty_state();
     state.set_random_seed(call.seed);
     if is_paused(call) {
         pause_expiry(&mut state);
     }
-    let name = call.args.get(REST_AT + 1).ok_or(MALFORMED)?;
-    let at = state.keyspace.table(slot_of(name), database);
-    state.keyspace.set_value(at, name, entry.value, entry.expires_at_ms);
-    let (elements, now_ms, mut body) = (lowered_limit(), call.scope.ttl_clock_ms, vec![0]);
+    // The call may have renamed the key, and its commands use the new name.
+    let copy_name = call.args.get(REST_AT + 1).ok_or(MALFORMED)?;
+    let copy_table = state.keyspace.table(slot_of(copy_name), database);
+    state.keyspace.set_value(copy_table, copy_name, entry.value, entry.expires_at_ms);
+
+    let elements_max = lowered_limit();
+    let now_ms = call.scope.ttl_clock_ms;
+    let mut body = vec![0];
     for command in call.args.iter().skip(REST_AT + 2) {
         let command = command_of(call, command)?;
+        let scope = scope_of(command.as_args(), now_ms);
+        // The call has the replies of all commands but the last.
         body.truncate(1);
-        if !state.write_within(
-            &scope_of(command.as_args(), now_ms),
-            command.as_args(),
-            elements,
-            &mut body,
-        ) {
+        if !state.write_within(&scope, command.as_args(), elements_max, &mut body) {
             return Err(Failure::TooMuchWork);
         }
     }
-    body[0] = state.keyspace.find(at, name, now_ms).is_some().into();
+    let copy_remains = state.keyspace.find(copy_table, copy_name, now_ms).is_some();
+    body[0] = copy_remains.into();
     Ok(body)
 }
 

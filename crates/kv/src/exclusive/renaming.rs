@@ -1,124 +1,147 @@
-//! `RENAME`, `COPY` and `MOVE` with a large value, which stays in its shard.
+//! `RENAME`, `COPY` and `MOVE` with a *remote* value: a large one, which stays in its shard.
 //!
-//! The temporary keyspace runs such a command on *stand-ins*: empty strings under the names of the
-//! large values. That gives the reply, and makes listings show the new name. Later commands on the
-//! new name reach the value at its origin, and the commit repeats the command there.
+//! These commands depend only on whether their keys exist. So the temporary keyspace runs them on
+//! *placeholders*: empty strings under the names of the remote values. That gives the reply, and
+//! makes listings show the new name. Later commands on the new name reach the value at its origin,
+//! and the commit repeats the command there.
+//!
+//! Invariant: a remote value's present name belongs to the shard that has the value.
 
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
-use super::{Key, Local, LockedKeys};
+use super::database::{Key, LocalKey};
+use super::error::CallError;
+use super::{Handling, LockedKeys};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Role, Spec};
 use crate::limits::MAX_REPLY_BYTES;
 use crate::state::ShardState;
 
-/// A smaller value is not worth a move of its key.
+/// A smaller value takes so little of a call's limit that it is not worth a move of its key.
 const GATHERED_BYTES_MIN: u64 = MAX_REPLY_BYTES as u64 / 16;
-/// A longer `COPY` names several databases, so its target is unknown.
+/// The length of `COPY from to DB n REPLACE`.
 const WORDS_MAX: usize = 6;
+/// Stands for the hash of a value that was never fetched, so that its key counts as changed.
+const UNKNOWN_HASH: u64 = 0;
+
+/// A value that the call has renamed or copied into another shard. Ordered by size.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CrossShardRename {
+    bytes: u64,
+    from: Key,
+    to: Key,
+}
 
 impl LockedKeys<'_> {
-    /// The keys of the largest value that the call has sent from one shard to another. A call that
-    /// was too large may succeed once one shard has both keys.
-    pub fn keys_to_gather(&self) -> Vec<Key> {
-        self.largest_sent.iter().flat_map(|(_, keys)| keys.clone()).collect()
+    /// The keys of the largest value that the call has sent from one shard to another, with their
+    /// databases. A call that was too large may succeed once one shard has both keys.
+    pub fn keys_to_gather(&self) -> Vec<(u8, Vec<u8>)> {
+        let Some(CrossShardRename { from, to, .. }) = &self.largest_rename else {
+            return Vec::new();
+        };
+        vec![(from.database, from.name.clone()), (to.database, to.name.clone())]
     }
 
-    /// Answers a command that gives the value of its first key to its last key, unless the node
-    /// needs that value.
+    /// Answers a command that gives the value of `from` to `to`, if one of them can stay remote.
     pub(super) fn rename(
         &mut self,
         state: &mut ShardState,
-        (spec, args): (&Spec, Args<'_>),
-        keys: &[Key],
+        spec: &Spec,
+        args: Args<'_>,
+        from: &Key,
+        to: &Key,
         out: &mut Vec<u8>,
-    ) -> Option<bool> {
-        let (from, to) = (keys.first()?, keys.last()?);
-        if args.len() > WORDS_MAX || !(self.is_large(from) || self.is_large(to)) {
-            return Some(false);
+    ) -> Result<Handling, CallError> {
+        // A longer `COPY` may name several databases, so `to` need not be its target.
+        if args.len() > WORDS_MAX {
+            return Ok(Handling::RunLocally);
         }
-        let Some(large) = self.databases[usize::from(from.0)].large.get(&from.1).cloned() else {
-            return self.replace_large(state, args, [from, to], out);
+        let Some(remote) = self.database(from.database).remote.get(&from.name).cloned() else {
+            return self.rename_local(state, args, from, to, out);
         };
-        // No shard can repeat a command whose other key it lacks.
-        if self.map.owner_of(&from.1) != self.map.owner_of(&to.1) {
-            let pair = (large.bytes >= GATHERED_BYTES_MIN).then(|| [from.clone(), to.clone()]);
-            self.largest_sent = self.largest_sent.take().max(pair.map(|pair| (large.bytes, pair)));
-            self.fetch_large(state, std::slice::from_ref(from))?;
-            return self.rename(state, (spec, args), keys, out);
+        // No shard can repeat a command whose other key it lacks, so the value must travel.
+        if self.map.owner_of(&from.name) != self.map.owner_of(&to.name) {
+            if remote.bytes >= GATHERED_BYTES_MIN {
+                let rename =
+                    CrossShardRename { bytes: remote.bytes, from: from.clone(), to: to.clone() };
+                self.largest_rename = self.largest_rename.take().max(Some(rename));
+            }
+            self.fetch_remote(state, std::slice::from_ref(from))?;
+            return self.rename_local(state, args, from, to, out);
         }
-        self.add_stand_in(state, from);
-        self.add_stand_in(state, to);
-        // The shard announces the change when it repeats the command.
+        self.add_placeholder(state, from);
+        self.add_placeholder(state, to);
+        // The shard emits the keyspace events when it repeats the command.
         let mut quiet = ArgsBuf::from(args);
         quiet.set_quiet();
         let reply = self.run(state, quiet.as_args());
+        // `RENAME a a` succeeds, and changes nothing.
         if has_succeeded(&reply) && from != to {
+            // A write-back of the target would overwrite the value with its placeholder.
             self.discard_changes(state, to)?;
             self.add_write(args.into())?;
             if spec.role != Role::Copy {
-                self.databases[usize::from(from.0)].large.remove(&from.1);
+                self.database_mut(from.database).remote.remove(&from.name);
             }
-            let known = &mut self.databases[usize::from(to.0)];
-            known.large.insert(to.1.clone(), large.renamed(&to.1));
-            known.local.entry(to.1.clone()).or_insert(Local::kept(false)).may_drop = false;
+            let target = self.database_mut(to.database);
+            target.remote.insert(to.name.clone(), remote.renamed(&to.name));
+            // Only the placeholder shows the new name in listings, so it must not be dropped.
+            let new_key = LocalKey { is_in_shard: false, may_drop: false };
+            target.local.entry(to.name.clone()).or_insert(new_key).may_drop = false;
         }
         out.extend(reply);
-        Some(true)
+        Ok(Handling::Answered)
     }
 
-    /// Answers a command whose source is local, without fetching the large target.
-    fn replace_large(
+    /// Handles a command whose source is local, without fetching a remote target.
+    fn rename_local(
         &mut self,
         state: &mut ShardState,
         args: Args<'_>,
-        [from, to]: [&Key; 2],
+        from: &Key,
+        to: &Key,
         out: &mut Vec<u8>,
-    ) -> Option<bool> {
-        self.name(state, from.clone())?;
-        self.add_stand_in(state, to);
+    ) -> Result<Handling, CallError> {
+        if !self.is_remote(to) {
+            return Ok(Handling::RunLocally);
+        }
+        self.add_to_write_set(state, from.clone())?;
+        self.add_placeholder(state, to);
         let reply = self.run(state, args);
         if has_succeeded(&reply) {
-            self.databases[usize::from(to.0)].large.remove(&to.1);
-            // The old value's hash is unknown. With a made-up one, the commit writes the key.
-            self.named.insert(to.clone(), Some(0));
+            // A true value has replaced the placeholder.
+            self.database_mut(to.database).remote.remove(&to.name);
+            self.write_set.insert(to.clone(), Some(UNKNOWN_HASH));
         }
         out.extend(reply);
-        Some(true)
+        Ok(Handling::Answered)
     }
 
-    pub(super) fn add_stand_in(&mut self, state: &mut ShardState, (database, key): &Key) {
-        let known = &mut self.databases[usize::from(*database)];
-        if known.large.contains_key(key) && !known.local.contains_key(key) {
-            known.add_local(key, Local::kept(true));
-            state.keyspace.set(state.keyspace.table(slot_of(key), *database), key, b"", None);
+    /// Makes a key exist in the temporary keyspace, if its value is remote.
+    pub(super) fn add_placeholder(&mut self, state: &mut ShardState, key: &Key) {
+        let known = self.database_mut(key.database);
+        if known.remote.contains_key(&key.name) && !known.local.contains_key(&key.name) {
+            known.add_local(&key.name, LocalKey { is_in_shard: true, may_drop: false });
+            let table = state.keyspace.table(slot_of(&key.name), key.database);
+            state.keyspace.set(table, &key.name, b"", None);
         }
     }
 
-    /// Drops the call's changes of a key that is overwritten. The shard may still have a value
-    /// there, which would stop a `RENAMENX`.
-    fn discard_changes(&mut self, state: &mut ShardState, key: &Key) -> Option<()> {
-        if self.named.remove(key).is_none() {
-            return Some(());
-        }
-        let awaited = state.keyspace.awaited_key(slot_of(&key.1), key.0, &key.1);
-        state.keyspace.set_awaited(awaited, false);
-        let mut delete = ArgsBuf::from_slices(&[b"DEL", &key.1]);
-        delete.set_database(key.0);
-        delete.set_quiet();
-        self.add_write(delete)
-    }
-
-    /// Fetches the values behind a database's stand-ins, whose types are wrong.
-    pub(super) fn replace_stand_ins(&mut self, state: &mut ShardState, database: u8) -> Option<()> {
-        let known = &self.databases[usize::from(database)];
-        let keys = known.large.keys().filter(|key| known.local.contains_key(*key));
-        let keys: Vec<Key> = keys.map(|key| (database, key.clone())).collect();
-        self.fetch_large(state, &keys)
+    /// Replaces the placeholders of a database with their true values.
+    pub(super) fn replace_placeholders(
+        &mut self,
+        state: &mut ShardState,
+        database: u8,
+    ) -> Result<(), CallError> {
+        let known = self.database(database);
+        let names = known.remote.keys().filter(|name| known.local.contains_key(*name));
+        let keys: Vec<Key> = names.map(|name| Key { database, name: name.clone() }).collect();
+        self.fetch_remote(state, &keys)
     }
 }
 
+/// `RENAME` replies `OK`; `RENAMENX`, `COPY` and `MOVE` reply 1.
 fn has_succeeded(reply: &[u8]) -> bool {
     reply == encode::OK || reply == b":1\r\n"
 }

@@ -1,179 +1,194 @@
-//! Commands travel to a large value, instead of the value to the node.
+//! Function shipping: a command travels to a large value, instead of the value to the node.
 //!
-//! The shard keeps no state for the call, so each trial repeats the call's earlier writes of that
-//! key. Once the trials have cost as much as the value would, the node fetches it.
+//! A `ZADD` to a set of a million members should not fetch and rewrite that set. The value stays
+//! *remote*, and its shard computes the reply in a dry run on a copy. The commit then repeats the
+//! write on the real value.
+//!
+//! The shard keeps no state for the call, so each dry run repeats the call's earlier writes of that
+//! key. Once the dry runs have cost as much as the value would, the node fetches the value.
+//!
+//! Invariant: a shipped write has the same effect at the commit as in its dry run.
 
 use flotilla_resp::{Value, parse_value};
-use flotilla_shard::slot_of;
 
+use super::database::Key;
+use super::error::CallError;
 use super::reads::LockedRead;
-use super::{Key, Local, LockedKeys, has_room};
+use super::{Handling, LockedKeys};
 use crate::args::{Args, ArgsBuf};
 use crate::command::{Combine, PartReply, Role, Shipping, Spec};
-use crate::execute::lending::LentValue;
 use crate::limits::MAX_REPLY_BYTES;
 use crate::rare::Limit;
 use crate::state::ShardState;
 
 /// A round trip costs as much as this many bytes of a value.
 const TRIP_BYTES: u64 = 4 << 10;
+/// With shrunk limits, the simulator fetches a value after three dry runs.
+const TINY_BUDGET_BYTES: u64 = 3 * TRIP_BYTES;
+/// From this size on, no value is fetched only to save time. Its write-back might exceed the limit
+/// on a call's writes, of which a quarter is left for growth and for other keys.
+const ALWAYS_SHIPPED_BYTES: u64 = MAX_REPLY_BYTES as u64 / 4 * 3;
 
 /// A value that exists, and has stayed in its shard.
 #[derive(Clone, Debug)]
-pub(super) struct Large {
+pub(super) struct RemoteValue {
     /// The database and the key under which the shard has the value until the commit.
-    origin: Key,
+    pub(super) origin: Key,
+    /// The value's size when the call began.
     pub(super) bytes: u64,
-    writes: Vec<ArgsBuf>,
-    /// The cost of the trials so far, in bytes.
-    spent: u64,
+    /// The call's writes to the value so far, under its present name.
+    pub(super) writes: Vec<ArgsBuf>,
+    /// The cost of the dry runs so far.
+    spent_bytes: u64,
 }
 
-impl Large {
+impl RemoteValue {
     pub(super) fn at(origin: Key, bytes: u64) -> Self {
-        Self { origin, bytes, writes: Vec::new(), spent: 0 }
+        Self { origin, bytes, writes: Vec::new(), spent_bytes: 0 }
     }
 
     /// The same value, with the writes so far addressed to another key.
-    pub(super) fn renamed(self, key: &[u8]) -> Self {
-        let writes = self.writes.iter().map(|it| with_word(it.as_args(), 1, key)).collect();
+    pub(super) fn renamed(self, name: &[u8]) -> Self {
+        let writes = self.writes.iter().map(|write| with_word(write.as_args(), 1, name)).collect();
         Self { writes, ..self }
+    }
+
+    fn is_cheaper_to_fetch(&self) -> bool {
+        let budget_bytes = Limit::FetchedBytes.of(self.bytes, TINY_BUDGET_BYTES);
+        self.spent_bytes > budget_bytes && self.bytes < ALWAYS_SHIPPED_BYTES
     }
 }
 
 impl LockedKeys<'_> {
-    pub(super) fn is_large(&self, (database, key): &Key) -> bool {
-        self.databases[usize::from(*database)].large.contains_key(key)
-    }
-
-    /// Answers a command with a large value among its `keys`, unless the node needs that value.
+    /// Answers a command with a remote value among its `keys`, if that needs no fetch. Otherwise
+    /// the caller must fetch the values that are still remote.
     pub(super) fn ship(
         &mut self,
         state: &mut ShardState,
-        (spec, args): (&Spec, Args<'_>),
+        spec: &Spec,
+        args: Args<'_>,
         keys: &[Key],
         out: &mut Vec<u8>,
-    ) -> Option<bool> {
-        if matches!(spec.shipping, Shipping::Renaming) && keys.len() > 1 {
-            return self.rename(state, (spec, args), keys, out);
-        }
-        let [named @ (database, key)] = keys else {
-            let is_sum = spec.combine == Some(Combine::Sum);
-            if is_sum {
-                self.sum_over_keys(state, args, out);
+    ) -> Result<Handling, CallError> {
+        match keys {
+            [key] => self.ship_to_key(state, spec, args, key, out),
+            [from, .., to] if matches!(spec.shipping, Shipping::Renaming) => {
+                self.rename(state, spec, args, from, to, out)
             }
-            return Some(is_sum);
-        };
-        let database = usize::from(*database);
-        let is_shortest = args.len() == spec.arity.unsigned_abs() as usize;
-        if spec.role == Role::Set && is_shortest {
-            // The old value does not matter, and listings must show the new type.
-            self.add_stand_in(state, named);
-            self.databases[database].large.remove(key);
-            return Some(false);
+            _ if spec.combine == Some(Combine::Sum) => {
+                self.sum_over_keys(state, args, out);
+                Ok(Handling::Answered)
+            }
+            _ => Ok(Handling::RunLocally),
         }
-        let large = self.databases[database].large.get_mut(key)?;
-        // The commit repeats a write, so its effect must depend neither on time nor on chance.
-        let may_ship = match spec.shipping {
-            Shipping::Never | Shipping::Renaming => !spec.is_write(),
-            Shipping::Command => true,
-            // A trim has other keyspace events than a pop.
-            Shipping::Trim(_) => is_shortest && !self.is_quiet,
-            Shipping::WithId(position) => position(args).is_some(),
-        };
-        let is_dearer = large.spent > Limit::FetchedBytes.of(large.bytes, 3 * TRIP_BYTES)
-            && large.bytes < MAX_REPLY_BYTES as u64 / 4 * 3;
-        if !may_ship || is_dearer || spec.reads_pattern_keys(args) {
-            return Some(false);
+    }
+
+    /// Ships a command whose only key is remote.
+    fn ship_to_key(
+        &mut self,
+        state: &mut ShardState,
+        spec: &Spec,
+        args: Args<'_>,
+        key: &Key,
+        out: &mut Vec<u8>,
+    ) -> Result<Handling, CallError> {
+        // A plain `SET` ignores the old value, so it can overwrite a placeholder instead.
+        if spec.role == Role::Set && !has_options(spec, args) {
+            self.add_placeholder(state, key);
+            self.database_mut(key.database).remote.remove(&key.name);
+            return Ok(Handling::RunLocally);
         }
-        let commands = large.writes.iter().map(ArgsBuf::as_args).chain([args]).map(|it| it.bytes());
-        let trial = LockedRead::Trial.encode(
-            (self.id, self.now_ms),
-            large.origin.0,
-            [&large.origin.1[..], key].into_iter().chain(commands),
-        );
-        large.spent += TRIP_BYTES + trial.as_args().bytes().len() as u64;
-        let body = self.read(vec![(self.map.owner_of(key)?, trial)])?.pop()?;
-        let (is_left, reply) = body.split_first()?;
+        if !self.may_ship(spec, args) || self.remote_mut(key).is_cheaper_to_fetch() {
+            return Ok(Handling::RunLocally);
+        }
+        let body = self.dry_run(key, args)?;
+        let (key_exists, reply) = body.split_first().ok_or(CallError::MalformedReply)?;
         if spec.is_write() && !reply.starts_with(b"-") {
-            let write = match spec.shipping {
-                Shipping::Trim([verb, first, last]) => {
-                    ArgsBuf::from_slices(&[verb, key, first, last]).with_context_of(args)
-                }
-                Shipping::WithId(position) => with_id(args, position(args), reply),
-                _ => ArgsBuf::from(args),
-            };
-            self.databases[database].large.get_mut(key)?.writes.push(write.clone());
+            let write = repeatable_write(spec, args, &key.name, reply);
+            self.remote_mut(key).writes.push(write.clone());
             self.add_write(write)?;
         }
-        // Listings must hide the key, although its shard has it until the commit.
-        if *is_left == 0 {
-            self.take_large(state, named);
+        // Listings must hide a deleted key, although its shard has it until the commit.
+        if *key_exists == 0 {
+            self.take_remote(state, key);
         }
         out.extend_from_slice(reply);
-        Some(true)
+        Ok(Handling::Answered)
     }
 
-    /// Makes the large values among these keys local.
-    pub(super) fn fetch_large(&mut self, state: &mut ShardState, keys: &[Key]) -> Option<()> {
-        for key in keys {
-            let Some(large) = self.take_large(state, key) else { continue };
-            (large.bytes <= MAX_REPLY_BYTES as u64).then_some(())?;
-            let ((source, name), limit) = (&large.origin, u64::MAX.to_string());
-            let words = [limit.as_bytes(), name];
-            let read = LockedRead::Values.encode((self.id, self.now_ms), *source, words);
-            let parcel = self.read(vec![(self.map.owner_of(name)?, read)])?.pop()?;
-            let value =
-                LentValue { database: key.0, key: &key.1, ..LentValue::all(&parcel).next()? };
-            (value.store(state, self.now_ms) && has_room(state)).then_some(())?;
-            // The shard has only tried these writes, and announces them at the commit.
-            for mut write in large.writes {
-                write.set_database(key.0);
-                write.set_quiet();
-                self.run(state, write.as_args());
-            }
+    /// Whether a dry run on one value gives the command's true reply and effect.
+    fn may_ship(&self, spec: &Spec, args: Args<'_>) -> bool {
+        // The patterns of `SORT` name keys that the dry run lacks.
+        if spec.reads_pattern_keys(args) {
+            return false;
         }
-        Some(())
-    }
-
-    /// Makes a large key local and absent.
-    fn take_large(&mut self, state: &mut ShardState, (database, key): &Key) -> Option<Large> {
-        let known = &mut self.databases[usize::from(*database)];
-        let large = known.large.remove(key)?;
-        if known.local.contains_key(key) {
-            state.keyspace.remove(state.keyspace.table(slot_of(key), *database), key, 0);
-        } else {
-            known.add_local(key, Local::kept(true));
+        // The commit repeats a write, so its effect must depend neither on time nor on chance.
+        match spec.shipping {
+            Shipping::Never | Shipping::Renaming => !spec.is_write(),
+            Shipping::Command => true,
+            // The trim removes exactly one element, and has other keyspace events than a pop.
+            Shipping::Trim(_) => !has_options(spec, args) && !self.records_events,
+            Shipping::WithId(id_position) => id_position(args).is_some(),
         }
-        Some(large)
     }
 
-    /// Answers `DEL`, `EXISTS` and the like key by key.
+    /// Returns the shard's reply to a [`LockedRead::DryRun`] of the earlier writes and `args`.
+    fn dry_run(&mut self, key: &Key, args: Args<'_>) -> Result<Vec<u8>, CallError> {
+        let RemoteValue { origin, writes, .. } = &self.database(key.database).remote[&key.name];
+        let names = [&origin.name[..], &key.name[..]];
+        let mut request = self.request(LockedRead::DryRun, origin.database, names);
+        for write in writes {
+            request.push(write.as_args().bytes());
+        }
+        request.push(args.bytes());
+        self.remote_mut(key).spent_bytes += TRIP_BYTES + request.as_args().bytes().len() as u64;
+        // A remote value is renamed only within its shard, so both names have the same owner.
+        self.read_owner(&key.name, request)
+    }
+
+    /// Answers `DEL`, `EXISTS` and the like key by key, so that each part can be shipped.
     fn sum_over_keys(&mut self, state: &mut ShardState, args: Args<'_>, out: &mut Vec<u8>) {
-        let answer = |key| {
-            let (one, mut reply) = (
-                ArgsBuf::from_slices(&[args.name().unwrap_or_default(), key]).with_context_of(args),
-                Vec::new(),
-            );
-            if self.answers(state, one.as_args(), &mut reply) {
-                reply
-            } else {
-                self.run(state, one.as_args())
+        let verb = args.name().unwrap_or_default();
+        let mut replies = Vec::new();
+        for name in args.iter().skip(1) {
+            let part = ArgsBuf::from_slices(&[verb, name]).with_context_of(args);
+            let mut reply = Vec::new();
+            if !self.answers(state, part.as_args(), &mut reply) {
+                reply = self.run(state, part.as_args());
             }
-        };
-        let replies: Vec<Vec<u8>> = args.iter().skip(1).map(answer).collect();
+            replies.push(reply);
+        }
         Combine::Sum.replies(&PartReply::all(&replies), out);
     }
+
+    fn remote_mut(&mut self, key: &Key) -> &mut RemoteValue {
+        let remote = self.database_mut(key.database).remote.get_mut(&key.name);
+        remote.expect("commands are shipped only to remote values")
+    }
 }
 
-/// Puts the id that the trial has generated into an `XADD`.
-fn with_id(args: Args<'_>, id_at: Option<usize>, reply: &[u8]) -> ArgsBuf {
-    let (Some(at), Ok(Some((Value::Bulk(id), _)))) = (id_at, parse_value(reply)) else {
-        return args.into();
-    };
-    with_word(args, at, &id)
+/// Whether a command has other than its required arguments.
+fn has_options(spec: &Spec, args: Args<'_>) -> bool {
+    args.len() != spec.arity.unsigned_abs() as usize
 }
 
+/// The form in which the commit repeats a write whose dry run has given `reply`.
+fn repeatable_write(spec: &Spec, args: Args<'_>, name: &[u8], reply: &[u8]) -> ArgsBuf {
+    match spec.shipping {
+        // A shard may refuse a pop for the length of its reply. A trim has a short reply.
+        Shipping::Trim([verb, first, last]) => {
+            ArgsBuf::from_slices(&[verb, name, first, last]).with_context_of(args)
+        }
+        // The call has seen the id that `XADD` has generated, so the commit must use that id.
+        Shipping::WithId(id_position) => match (id_position(args), parse_value(reply)) {
+            (Some(at), Ok(Some((Value::Bulk(id), _)))) => with_word(args, at, &id),
+            _ => args.into(),
+        },
+        _ => args.into(),
+    }
+}
+
+/// The command with one argument replaced.
 fn with_word(args: Args<'_>, at: usize, word: &[u8]) -> ArgsBuf {
     let mut words: Vec<&[u8]> = args.iter().collect();
     words[at] = word;

@@ -1,8 +1,11 @@
 //! The limits of an exclusive call, against shards that only claim to have large values.
 
+use flotilla_resp::encode;
 use flotilla_shard::FEATURE_LEVEL;
 
 use super::*;
+use crate::execute::home_call::TOO_MUCH;
+use crate::execute::lending::LentValue;
 
 const MIB: u64 = 1 << 20;
 
@@ -11,7 +14,7 @@ struct Outcome {
     /// The number of reads of whole values.
     fetches: usize,
     has_failed: bool,
-    to_gather: Vec<Key>,
+    to_gather: Vec<(u8, Vec<u8>)>,
     writes: Result<Vec<ArgsBuf>, Vec<u8>>,
 }
 
@@ -75,7 +78,7 @@ fn only_a_value_of_4_mib_is_worth_a_move_of_its_key() {
 }
 
 #[test]
-fn value_that_might_not_fit_its_way_back_stays_in_its_shard_at_any_cost() {
+fn value_of_48_mib_is_never_fetched_to_save_round_trips() {
     let member = vec![0; 7 * MIB as usize];
     let read: &[&[u8]] = &[b"SISMEMBER", b"a", &member];
     assert_eq!([48 * MIB - 1, 48 * MIB].map(|bytes| run(bytes, &[read; 8]).fetches), [1, 0]);
