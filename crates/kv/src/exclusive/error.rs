@@ -29,7 +29,16 @@ impl CallError {
         match self {
             Self::ReadFailed(reply) => reply,
             Self::Abandoned => NOT_LOCKED,
-            _ => TOO_MUCH,
+            Self::TooLarge | Self::UntransferableValue => TOO_MUCH,
+            Self::MalformedReply => {
+                b"-ERR the command was not executed: a shard has sent a malformed reply\r\n"
+            }
+            Self::NoOwner => {
+                b"-ERR the command was not executed: no shard owns one of its keys\r\n"
+            }
+            Self::UnsupportedWrite => {
+                b"-ERR the command was not executed: it can't run while all shards are locked\r\n"
+            }
         }
     }
 }

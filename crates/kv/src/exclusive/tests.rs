@@ -31,6 +31,7 @@ fn run(bytes: u64, commands: &[&[&[u8]]]) -> Outcome {
             [b"1", b"16384", key] => {
                 LentValue::withheld(key, if key == b"a" { bytes } else { MIB }).write_to(&mut body);
             }
+            [b"2", _] => body.extend(b"+no listing\r\n"),
             [b"3", ..] => body.extend(b"\x01:1\r\n"),
             _ => {
                 fetches += 1;
@@ -90,4 +91,11 @@ fn call_writes_at_most_64_mib() {
     let writes = [b"a", b"b", b"c"].map(|key| [b"APPEND", &key[..], &value]);
     assert!(!run(MIB, &[&writes[0], &writes[1]]).has_failed);
     assert!(run(MIB, &[&writes[0], &writes[1], &writes[2]]).has_failed);
+}
+
+#[test]
+fn malformed_listing_is_not_reported_as_a_size_limit() {
+    let outcome = run(MIB, &[&[b"KEYS", b"*"]]);
+    let error = outcome.writes.expect_err("the call fails");
+    assert!(error.ends_with(b"malformed reply\r\n"), "{}", error.escape_ascii());
 }
