@@ -1,6 +1,10 @@
 //! The keys of a cross-shard transaction: their lock identifiers, and their copies for a dry run.
 //!
 //! A dry run executes commands and rolls them back in the same entry (P16).
+//!
+//! A dry run copies its keys instead of using the undo log. Under the undo log, a flush removes and
+//! restores every key of the shard. Here a flush runs on a keyspace with only the named keys, so
+//! preparing a `FLUSHALL` costs the same at any size.
 
 use std::mem;
 

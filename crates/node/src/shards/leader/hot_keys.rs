@@ -4,6 +4,9 @@
 //! samples one command in [`MEAN_GAP`] and counts the command's keys in a small table. Keys that
 //! share a bucket wear each other's count down, so the frequent key keeps the bucket [Boyer and
 //! Moore, 1981]. Counts halve every minute. They are not replicated and end with the term.
+//!
+//! Eviction counts the uses of every key, but only in caches and under an LRU or LFU policy. These
+//! samples work without eviction, in fixed memory. `OBJECT FREQ` replies with the greater number.
 
 use flotilla_kv::Args;
 use flotilla_kv::command::Role;
