@@ -2,7 +2,7 @@
 //!
 //! | local | remote | the true value |
 //! |---|---|---|
-//! | no | no | is in the key's shard, and not fetched; after a flush, is in the temporary keyspace |
+//! | no | no | is in the key's shard; after a flush, is in the temporary keyspace |
 //! | yes | no | is in the temporary keyspace; if the key is absent there, it does not exist |
 //! | no | yes | is large, and stays in its shard |
 //! | yes | yes | stays in its shard, and the temporary keyspace has an empty *placeholder* |
