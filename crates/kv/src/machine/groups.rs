@@ -21,7 +21,7 @@ use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin};
 use crate::execute::home_call::{HomeCall, HomeReply, RESULT_NOT_STORED, is_home_call, may_wait};
 use crate::keyspace::{Keyspace, LOOKED_AT};
 use crate::session::Position;
-use crate::transactions::{LockSet, Place, State};
+use crate::transactions::{LockSet, QueuedGroup, State};
 
 /// Joined commands, which are executed together.
 pub(super) type Group<'a> = SmallVec<[ChunkCommand<'a>; 4]>;
@@ -84,7 +84,7 @@ impl Execution<'_> {
             if self.is_deferred(group) {
                 let (state, group) = (State::Waits(id), bytes_of(sink.head, sender, group));
                 let lock_queue = self.state.transactions.lock_queue_mut();
-                return lock_queue.defer(place, Place { locks, state, group });
+                return lock_queue.defer(place, QueuedGroup { locks, state, group });
             }
             self.run_group(group, LockRequest { place, locks }, Some(sender), sink);
         } else if Hold::of(group[0].args).is_some_and(|hold| !hold.waits) {
@@ -99,7 +99,10 @@ impl Execution<'_> {
         } else {
             let state = State::Waits(id);
             let group = bytes_of(sink.head, sender, group);
-            self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
+            self.state
+                .transactions
+                .lock_queue_mut()
+                .add(place, QueuedGroup { locks, state, group });
         }
     }
 
@@ -127,7 +130,7 @@ impl Execution<'_> {
             let state = State::Waits(two_phase::begun_by(first));
             let group = bytes_of(sink.head, 0, group);
             let lock_queue = self.state.transactions.lock_queue_mut();
-            return lock_queue.defer(place, Place { locks, state, group });
+            return lock_queue.defer(place, QueuedGroup { locks, state, group });
         }
         self.run_group(group, LockRequest { place, locks }, None, sink);
     }

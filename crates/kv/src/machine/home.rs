@@ -27,7 +27,7 @@ use crate::scope::Scope;
 use crate::scripts::{
     Attempt, ELEMENT_WORK, SHORT_INSTRUCTIONS_MAX, Stop, is_script, pattern_keys,
 };
-use crate::transactions::{Place, Prepared, State};
+use crate::transactions::{Prepared, QueuedGroup, State};
 
 impl Execution<'_> {
     /// Executes a call whose keys in this shard are not locked by others.
@@ -228,7 +228,10 @@ impl Execution<'_> {
             let context = self.state.replay_context(self.clock_ms);
             let state = State::Holds(Prepared { id: call.id, primary: call.home, context });
             let group = bytes_of(sink.head, 0, &Group::new());
-            self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
+            self.state
+                .transactions
+                .lock_queue_mut()
+                .add(place, QueuedGroup { locks, state, group });
             return Some(HomeReply::Lacks(others.into_iter().collect()));
         }
         if let Some(notes) = questions {
@@ -246,7 +249,7 @@ impl Execution<'_> {
             HomeCall { is_long: true, commands: commands.collect(), ..call.clone() }.to_args();
         let group = [ChunkCommand { args: long.as_args(), ..group[0] }].into_iter().collect();
         let (state, group) = (State::Waits(Some(call.id)), bytes_of(sink.head, 0, &group));
-        self.state.transactions.lock_queue_mut().defer(place, Place { locks, state, group });
+        self.state.transactions.lock_queue_mut().defer(place, QueuedGroup { locks, state, group });
         // Later scripts wait too, so none meets the locks of this call.
         self.state.context.note_script(SHORT_INSTRUCTIONS_MAX);
         None

@@ -14,7 +14,7 @@ use crate::entry::{Chunk, ChunkCommand};
 use crate::execute::may_have_long_reply;
 use crate::limits::UNSETTLED_REPLY_BYTES_MAX;
 use crate::rare::Limit;
-use crate::transactions::{Place, State};
+use crate::transactions::{QueuedGroup, State};
 
 /// The size of a session's replies from which writes are postponed. The other half of the limit is
 /// for the replies of one group, which can't stop halfway.
@@ -49,7 +49,7 @@ impl Execution<'_> {
     pub(super) fn postpones_waiting(
         &mut self,
         group: &Group<'_>,
-        place: &Place,
+        place: &QueuedGroup,
         sink: &mut AnswerSink<'_>,
     ) -> bool {
         if !self.lacks_reply_room(group) || !may_queue_again(place) {
@@ -84,7 +84,7 @@ impl Execution<'_> {
 
 /// Whether a waiting group may lose its place. A transaction may have read the keys that its place
 /// locks, and the verdict on a script names the place.
-fn may_queue_again(place: &Place) -> bool {
+fn may_queue_again(place: &QueuedGroup) -> bool {
     place.state == State::Waits(None)
         && !awaits_verdict(&Chunk::validated(&place.group).commands().collect())
 }

@@ -26,7 +26,7 @@ use crate::scripts::{
     is_long, is_script, level_of_call,
 };
 use crate::session::Position;
-use crate::transactions::{Place, State};
+use crate::transactions::{QueuedGroup, State};
 
 impl Execution<'_> {
     /// Whether a group must wait for the next entry: the group is a call at home or contains a
@@ -92,7 +92,10 @@ impl Execution<'_> {
         let state = State::Waits(None);
         if let Some(sender) = sender.filter(|_| must_wait && !lacks_input) {
             let group = bytes_of(sink.head, sender, group);
-            self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
+            self.state
+                .transactions
+                .lock_queue_mut()
+                .add(place, QueuedGroup { locks, state, group });
         } else if lacks_input || must_wait {
             // The origin's node gets these keys in another way.
             needs.all |= locks.whole && must_wait;
@@ -110,7 +113,10 @@ impl Execution<'_> {
                 ..*command
             });
             let group = bytes_of(sink.head, sender.unwrap_or(0), &long.collect());
-            self.state.transactions.lock_queue_mut().defer(place, Place { locks, state, group });
+            self.state
+                .transactions
+                .lock_queue_mut()
+                .defer(place, QueuedGroup { locks, state, group });
             // Later scripts wait too, so none meets the locks of this one.
             self.state.context.note_script(SHORT_INSTRUCTIONS_MAX);
         }

@@ -37,7 +37,7 @@ use crate::scripts::{
     Attempt, Budget, SHORT_INSTRUCTIONS_MAX, ScriptCall, is_long, is_script, is_suspended,
 };
 use crate::session::Position;
-use crate::transactions::{LockQueue, Place};
+use crate::transactions::{LockQueue, QueuedGroup};
 
 /// The first byte of a verdict's entry.
 const FORMAT: u8 = 4;
@@ -178,7 +178,7 @@ impl Machine {
 
     /// Returns the used budget; `None` if the group or its session is gone.
     fn run_trial(&mut self, place: u64, seed: u64, level: u8, budget: Budget) -> Option<Budget> {
-        let Place { locks, group, .. } = self.state.lock_queue()?.place(place)?.clone();
+        let QueuedGroup { locks, group, .. } = self.state.lock_queue()?.place(place)?.clone();
         let chunk = Chunk::validated(&group);
         let head = chunk.head();
         let group: Group<'_> = chunk.commands().collect();
@@ -218,7 +218,7 @@ impl Machine {
         let level = table_version.saturating_sub(1) as u8;
         self.state.begin_entry(index, level);
         // Two leaders may each have logged a verdict. Only the first one counts.
-        let Some(Place { locks, group, .. }) = self.take_suspended(place) else { return };
+        let Some(QueuedGroup { locks, group, .. }) = self.take_suspended(place) else { return };
         let chunk = Chunk::validated(&group);
         let head = chunk.head();
         let group: Group<'_> = chunk.commands().collect();
@@ -236,7 +236,7 @@ impl Machine {
     }
 
     /// Removes the group at `place` from the lock queue, if the group waits only for a verdict.
-    fn take_suspended(&mut self, place: u64) -> Option<Place> {
+    fn take_suspended(&mut self, place: u64) -> Option<QueuedGroup> {
         let queue = self.state.lock_queue()?;
         let (_, waiting) = queue.deferred().find(|(number, _)| *number == place)?;
         if !awaits_verdict(&Chunk::validated(&waiting.group).commands().collect()) {

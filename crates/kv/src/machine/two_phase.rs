@@ -17,7 +17,7 @@ use crate::execute::home_call::{HomeReply, is_home_call};
 use crate::execute::lending::is_too_large;
 use crate::feed::Tag;
 use crate::limits::DRY_RUN_BYTES_MAX;
-use crate::transactions::{Place, Prepared, State};
+use crate::transactions::{Prepared, QueuedGroup, State};
 
 const TOO_LONG: &[u8] =
     b"ERR the command was not executed: the strings that it would change in one \
@@ -86,7 +86,7 @@ impl Execution<'_> {
         self.state.keyspace.mark_unit(Tag::Prepared, || prepared.id.feed_words(&[]));
         let (LockRequest { place, locks }, state) = (request, State::Holds(prepared));
         let group = bytes_of(sink.head, 0, group);
-        self.state.transactions.lock_queue_mut().add(place, Place { locks, state, group });
+        self.state.transactions.lock_queue_mut().add(place, QueuedGroup { locks, state, group });
     }
 
     /// Computes the replies of a group that only deletes keys, or only sets them, without a dry
@@ -142,7 +142,7 @@ impl Execution<'_> {
         else {
             return true;
         };
-        let Some(Place { state: State::Holds(held), group, .. }) =
+        let Some(QueuedGroup { state: State::Holds(held), group, .. }) =
             self.state.transactions.lock_queue_mut().remove(number)
         else {
             return true;

@@ -119,7 +119,7 @@ pub(crate) enum State {
 
 /// An entry of the lock queue.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct QueuedGroup {
     pub(crate) locks: LockSet,
     pub(crate) state: State,
     /// The joined commands, encoded as a batch.
@@ -129,7 +129,7 @@ pub(crate) struct Place {
 /// The lock queue: all places, by number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LockQueue {
-    places: BTreeMap<u64, Place>,
+    places: BTreeMap<u64, QueuedGroup>,
     /// Never iterated, so its order has no effect.
     by_key: HashMap<LockedKey, Queue, FixedState>,
     whole: Queue,
@@ -163,7 +163,7 @@ impl LockQueue {
     }
 
     /// Adds a place to the queue.
-    pub(crate) fn add(&mut self, number: u64, place: Place) {
+    pub(crate) fn add(&mut self, number: u64, place: QueuedGroup) {
         match place.state {
             State::Waits(id) => {
                 self.waiting.insert(waiter_of(&place.group), number);
@@ -181,7 +181,7 @@ impl LockQueue {
     }
 
     /// Removes a place, which may make the places behind it runnable.
-    pub(crate) fn remove(&mut self, number: u64) -> Option<Place> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<QueuedGroup> {
         let place = self.places.remove(&number)?;
         self.deferred.remove(&number);
         match place.state {
@@ -234,7 +234,7 @@ impl LockQueue {
     }
 
     /// Adds a runnable place, deferred to the next entry.
-    pub(crate) fn defer(&mut self, number: u64, place: Place) {
+    pub(crate) fn defer(&mut self, number: u64, place: QueuedGroup) {
         self.add(number, place);
         self.deferred.insert(number);
     }
@@ -245,13 +245,13 @@ impl LockQueue {
     }
 
     /// The deferred places that no other place has overtaken, with their numbers.
-    pub(crate) fn deferred(&self) -> impl Iterator<Item = (u64, &Place)> {
+    pub(crate) fn deferred(&self) -> impl Iterator<Item = (u64, &QueuedGroup)> {
         let places = self.deferred.iter().filter_map(|it| Some((*it, self.place(*it)?)));
         places.filter(|(number, place)| !self.has_lock_conflict(&place.locks, *number))
     }
 
     /// The place with this number.
-    pub(crate) fn place(&self, number: u64) -> Option<&Place> {
+    pub(crate) fn place(&self, number: u64) -> Option<&QueuedGroup> {
         self.places.get(&number)
     }
 
@@ -426,7 +426,7 @@ impl LockQueue {
             let length = usize::try_from(length).map_err(|_| Malformed::new("group"))?;
             let group = reader.take(length, "group")?.to_vec();
             Chunk::parse(&group)?;
-            lock_queue.add(number, Place { locks, state, group });
+            lock_queue.add(number, QueuedGroup { locks, state, group });
         }
         let places = lock_queue.places.iter();
         let deferred = places.filter(|(number, place)| {
@@ -462,7 +462,7 @@ mod tests {
         group.push(1, flotilla_shard::slot_of(b"k").0, 0, false, args.as_args());
         let (locks, state) = (LockSet::new(vec![(0, 7)], false), State::Waits(None));
         let (mut lock_queue, mut bytes) = (LockQueue::default(), Vec::new());
-        lock_queue.defer(5, Place { locks, state, group: group.finish() });
+        lock_queue.defer(5, QueuedGroup { locks, state, group: group.finish() });
         lock_queue.write_to(&mut bytes);
         let mut loaded = LockQueue::read(&mut Reader::new(&bytes)).expect("it was just written");
         assert!(loaded.begin_entry());

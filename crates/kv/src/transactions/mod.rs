@@ -14,7 +14,7 @@ mod state;
 
 pub(crate) use id::number;
 pub use id::{TransactionId, WatchCheck};
-pub(crate) use lock_queue::{LockQueue, LockSet, Place, Prepared, ReplayContext, State};
+pub(crate) use lock_queue::{LockQueue, LockSet, Prepared, QueuedGroup, ReplayContext, State};
 pub(crate) use state::Transactions;
 
 /// A cross-shard transaction in which a shard participates.

@@ -1,7 +1,7 @@
 //! A shard's locks and decisions.
 
 use super::outcomes::Outcomes;
-use super::{LockQueue, Place, TransactionId};
+use super::{LockQueue, QueuedGroup, TransactionId};
 use crate::args::{Malformed, Reader};
 
 /// The replicated state of cross-shard transactions in one shard.
@@ -36,7 +36,7 @@ impl Transactions {
     }
 
     /// Removes and returns the next waiter that has no lock conflict.
-    pub(crate) fn pop_runnable(&mut self) -> Option<(u64, Place)> {
+    pub(crate) fn pop_runnable(&mut self) -> Option<(u64, QueuedGroup)> {
         let lock_queue = self.lock_queue.as_mut()?;
         let number = lock_queue.next_runnable()?;
         Some((number, lock_queue.remove(number)?))

@@ -11,7 +11,7 @@ use crate::requests::shard_reply::{KEYS_MOVED, is_error, is_refusal};
 use crate::requests::{Due, Failure, OpenRequests, ReplyTo, RequestKind, ShardReply, to_answer};
 use crate::sharding::EndedCall;
 use crate::shards::Shards;
-use crate::shards::replies::{Answer, is_long_or_postponed};
+use crate::shards::replies::{ShardAnswer, is_long_or_postponed};
 use crate::transport::codec::{LinkError, Replies};
 
 impl Clients {
@@ -84,16 +84,16 @@ impl Clients {
         cx: &mut Context,
         shards: &mut Shards,
         shard: ShardId,
-        answer: &Answer,
+        answer: &ShardAnswer,
         bytes: &[u8],
         now: Now,
     ) {
         match answer {
-            Answer::Written { seq, .. } | Answer::NotOwner { seq, .. } => {
+            ShardAnswer::Written { seq, .. } | ShardAnswer::NotOwner { seq, .. } => {
                 let Some(write) = self.requests.complete_write(cx, shard, *seq, now.time) else {
                     return;
                 };
-                let Answer::Written { reply, .. } = answer else {
+                let ShardAnswer::Written { reply, .. } = answer else {
                     return self.on_moved(
                         cx,
                         shards,
@@ -108,7 +108,7 @@ impl Clients {
                     cx.pool.put_command(write.args);
                 }
             }
-            Answer::Read { id, epoch, reply } => {
+            ShardAnswer::Read { id, epoch, reply } => {
                 let is_refused = reply.is_none();
                 let reply = reply.as_ref().map_or(KEYS_MOVED, |range| &bytes[range.clone()]);
                 if is_long_or_postponed(reply.len()) || self.requests.has_postponed() {
@@ -138,10 +138,10 @@ impl Clients {
                     cx.pool.put_command(read.args);
                 }
             }
-            Answer::Fenced { min_incarnation, .. } => {
+            ShardAnswer::Fenced { min_incarnation, .. } => {
                 cx.notifications.fenced = Some((shard, *min_incarnation));
             }
-            Answer::Refused { .. } => {
+            ShardAnswer::Refused { .. } => {
                 if cx.logs_details() {
                     let line =
                         LogLine::debug(LogTopic::Client, "a replica refused requests; retrying");

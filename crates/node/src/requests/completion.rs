@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::event::ConnId;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::shards::replies::Answer;
+use crate::shards::replies::ShardAnswer;
 use crate::transport::codec::{ReadOutcome, RefusalReason, Reply, WriteOutcome};
 
 /// After a rejection a queue backs off for one to two times this long, microseconds.
@@ -90,10 +90,10 @@ impl Requests {
         &mut self,
         cx: &mut Context,
         shard: ShardId,
-        refusal: &Answer,
+        refusal: &ShardAnswer,
         now: Time,
     ) -> Vec<Failure> {
-        let Answer::Refused { epoch, from_seq, reason } = *refusal else { return Vec::new() };
+        let ShardAnswer::Refused { epoch, from_seq, reason } = *refusal else { return Vec::new() };
         let is_loading = reason == RefusalReason::Loading;
         let pause = if is_loading { LOADING_PAUSE_MICROS } else { REFUSED_PAUSE_MICROS };
         let pause = pause + cx.jitter(pause);
@@ -164,19 +164,19 @@ pub(super) fn with_errors(
     failed.into_iter().map(|request| Failure { error: error(&request), request }).collect()
 }
 
-/// Converts a peer's reply into a local replica's `Answer` and the bytes of the reply; `None` if
+/// Converts a peer's reply into a `ShardAnswer` and the bytes of the reply; `None` if
 /// the reply answers no request of a queue.
 #[inline]
-pub(crate) fn to_answer(reply: Reply<'_>) -> Option<(ShardId, Answer, &[u8])> {
+pub(crate) fn to_answer(reply: Reply<'_>) -> Option<(ShardId, ShardAnswer, &[u8])> {
     Some(match reply {
         Reply::Busy(_) | Reply::Killed(..) => return None,
         Reply::Written { shard, seq, epoch, outcome } => match outcome {
             WriteOutcome::Reply(bytes) => {
-                (shard, Answer::Written { epoch, seq, reply: 0..bytes.len() }, bytes)
+                (shard, ShardAnswer::Written { epoch, seq, reply: 0..bytes.len() }, bytes)
             }
-            WriteOutcome::NotOwner => (shard, Answer::NotOwner { epoch, seq }, &[]),
+            WriteOutcome::NotOwner => (shard, ShardAnswer::NotOwner { epoch, seq }, &[]),
             WriteOutcome::Fenced { min_incarnation } => {
-                (shard, Answer::Fenced { epoch, seq, min_incarnation }, &[])
+                (shard, ShardAnswer::Fenced { epoch, seq, min_incarnation }, &[])
             }
         },
         Reply::Read { shard, epoch, read_id: id, outcome } => {
@@ -184,10 +184,10 @@ pub(crate) fn to_answer(reply: Reply<'_>) -> Option<(ShardId, Answer, &[u8])> {
                 ReadOutcome::Reply(bytes) => (Some(0..bytes.len()), bytes),
                 ReadOutcome::Refused => (None, &[][..]),
             };
-            (shard, Answer::Read { id, epoch, reply }, bytes)
+            (shard, ShardAnswer::Read { id, epoch, reply }, bytes)
         }
         Reply::Refused { shard, epoch, from_seq, reason, .. } => {
-            (shard, Answer::Refused { epoch, from_seq, reason }, &[])
+            (shard, ShardAnswer::Refused { epoch, from_seq, reason }, &[])
         }
     })
 }

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::limits::FORWARDED_REPLY_BYTES_MAX;
 use crate::shards::Shards;
 use crate::shards::leader::{LeaderRead, refuse};
-use crate::shards::replies::{Answer, Replies, is_long_or_postponed};
+use crate::shards::replies::{Replies, ShardAnswer, is_long_or_postponed};
 use crate::transport::codec::{
     ConfirmingTerm, LinkError, ReadOutcome, Reply, ReplyEncoder, Request, Requests, WriteOutcome,
 };
@@ -158,13 +158,13 @@ impl Shards {
         cx: &mut Context,
         shard: ShardId,
         (node, is_saturated): (NodeId, bool),
-        answer: &Answer,
+        answer: &ShardAnswer,
         bytes: &[u8],
     ) {
         let (term, leader) = self.leaders.get(shard);
         let is_long = |reply: &std::ops::Range<usize>| is_long_or_postponed(reply.len());
-        let is_postponed =
-            is_saturated && matches!(answer, Answer::Read { reply: Some(it), .. } if is_long(it));
+        let is_postponed = is_saturated
+            && matches!(answer, ShardAnswer::Read { reply: Some(it), .. } if is_long(it));
         let bytes_max = if cx.has(Gate::LargeValues) {
             FORWARDED_REPLY_BYTES_MAX
         } else {
@@ -181,21 +181,21 @@ impl Shards {
             }
         };
         let reply = match answer {
-            Answer::Written { epoch, seq, reply } => Reply::Written {
+            ShardAnswer::Written { epoch, seq, reply } => Reply::Written {
                 shard,
                 epoch: *epoch,
                 seq: *seq,
                 outcome: WriteOutcome::Reply(reply_bytes(reply)),
             },
-            Answer::NotOwner { epoch, seq } => {
+            ShardAnswer::NotOwner { epoch, seq } => {
                 Reply::Written { shard, epoch: *epoch, seq: *seq, outcome: WriteOutcome::NotOwner }
             }
-            Answer::Fenced { epoch, seq, min_incarnation } => {
+            ShardAnswer::Fenced { epoch, seq, min_incarnation } => {
                 let min_incarnation = *min_incarnation;
                 let outcome = WriteOutcome::Fenced { min_incarnation };
                 Reply::Written { shard, epoch: *epoch, seq: *seq, outcome }
             }
-            Answer::Read { id, epoch, reply } => Reply::Read {
+            ShardAnswer::Read { id, epoch, reply } => Reply::Read {
                 shard,
                 epoch: *epoch,
                 read_id: *id,
@@ -203,7 +203,7 @@ impl Shards {
                     .as_ref()
                     .map_or(ReadOutcome::Refused, |range| ReadOutcome::Reply(reply_bytes(range))),
             },
-            Answer::Refused { epoch, from_seq, reason } => Reply::Refused {
+            ShardAnswer::Refused { epoch, from_seq, reason } => Reply::Refused {
                 shard,
                 epoch: *epoch,
                 from_seq: *from_seq,

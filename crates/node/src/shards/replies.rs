@@ -20,7 +20,7 @@ pub(crate) fn is_long_or_postponed(bytes: usize) -> bool {
 
 /// One answer; bytes are in [`Replies::bytes`].
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum ShardAnswer {
     /// The reply of a write.
     Written {
         /// The request queue's epoch in which the write was applied.
@@ -73,7 +73,7 @@ pub(crate) struct Replies {
     /// The bytes of all replies.
     pub(crate) bytes: Vec<u8>,
     /// Each answer with its recipient: one incarnation of a node, as a later one reuses numbers.
-    pub(crate) items: Vec<(ShardId, Origin, Answer)>,
+    pub(crate) items: Vec<(ShardId, Origin, ShardAnswer)>,
     /// The cost of the replies beyond their length, in bytes.
     pub(crate) work: usize,
     /// Whether a job has made these replies, which began only with room for them.
@@ -86,7 +86,7 @@ pub(crate) struct Replies {
 impl Replies {
     /// Adds an answer of `shard` to `origin`.
     #[inline]
-    pub(crate) fn push(&mut self, shard: ShardId, origin: Origin, answer: Answer) {
+    pub(crate) fn push(&mut self, shard: ShardId, origin: Origin, answer: ShardAnswer) {
         self.items.push((shard, origin, answer));
     }
 

@@ -70,7 +70,7 @@ pub(super) struct Replies {
     held: Vec<u8>,
     /// Bytes of `held` that some place refers to.
     held_live: usize,
-    places: VecDeque<Place>,
+    places: VecDeque<ReplyState>,
     /// The number of the front place.
     first: u64,
     /// The stored commands of some places, ascending.
@@ -86,11 +86,11 @@ pub(super) struct Tail {
     place: u64,
     pub(super) encoding: Encoding,
     pub(super) command: TimedCommand,
-    later: VecDeque<Place>,
+    later: VecDeque<ReplyState>,
 }
 
 #[derive(Debug)]
-enum Place {
+enum ReplyState {
     /// The command awaits its reply, which will be written in this form.
     Waiting(Encoding, TimedCommand),
     /// The reply, as a range of the held bytes.
@@ -107,7 +107,7 @@ impl Replies {
             write_as(encoding, resp3, &mut self.ready);
         } else {
             let range = self.hold(encoding, resp3);
-            self.places.push_back(Place::Held(range));
+            self.places.push_back(ReplyState::Held(range));
         }
     }
 
@@ -127,7 +127,7 @@ impl Replies {
         encoding: impl Into<Encoding>,
         timed_command: TimedCommand,
     ) -> u64 {
-        self.places.push_back(Place::Waiting(encoding.into(), timed_command));
+        self.places.push_back(ReplyState::Waiting(encoding.into(), timed_command));
         self.first + self.places.len() as u64 - 1
     }
 
@@ -154,7 +154,7 @@ impl Replies {
     #[expect(clippy::unreachable, reason = "a refused command's place still waits")]
     pub(super) fn cut_at(&mut self, place: u64) -> Tail {
         let mut later = self.places.split_off((place - self.first) as usize);
-        let Some(Place::Waiting(encoding, command)) = later.pop_front() else {
+        let Some(ReplyState::Waiting(encoding, command)) = later.pop_front() else {
             unreachable!("a refused command has no reply")
         };
         self.is_cut = true;
@@ -166,8 +166,8 @@ impl Replies {
     pub(super) fn rejoin(&mut self, mut tail: Tail, is_done: bool) -> bool {
         let has_place = self.open_places().end > tail.place;
         if !has_place {
-            let waiting = Place::Waiting(tail.encoding, tail.command);
-            self.places.push_back(if is_done { Place::Held(0..0) } else { waiting });
+            let waiting = ReplyState::Waiting(tail.encoding, tail.command);
+            self.places.push_back(if is_done { ReplyState::Held(0..0) } else { waiting });
         }
         self.places.append(&mut tail.later);
         self.is_cut = false;
@@ -177,12 +177,15 @@ impl Replies {
 
     /// Whether a place waits for its reply.
     pub(super) fn is_waiting(&self, place: u64) -> bool {
-        matches!(self.places.get(place.wrapping_sub(self.first) as usize), Some(Place::Waiting(..)))
+        matches!(
+            self.places.get(place.wrapping_sub(self.first) as usize),
+            Some(ReplyState::Waiting(..))
+        )
     }
 
     /// The number of places that wait for their replies.
     pub(super) fn waiting(&self) -> usize {
-        self.places.iter().filter(|place| matches!(place, Place::Waiting(..))).count()
+        self.places.iter().filter(|place| matches!(place, ReplyState::Waiting(..))).count()
     }
 
     /// Sets the reply of a reserved place and returns the place's command. Ignores a place that is
@@ -191,7 +194,8 @@ impl Replies {
     #[expect(clippy::indexing_slicing, reason = "the place has just been found")]
     pub(super) fn fill(&mut self, place: u64, resp3: &[u8]) -> TimedCommand {
         let index = place.wrapping_sub(self.first);
-        let Some(&Place::Waiting(encoding, timed_command)) = self.places.get(index as usize) else {
+        let Some(&ReplyState::Waiting(encoding, timed_command)) = self.places.get(index as usize)
+        else {
             return TimedCommand::default();
         };
         if resp3.len() > CONVERTED_INLINE_BYTES_MAX && self.begin_conversion(place, resp3) {
@@ -200,7 +204,7 @@ impl Replies {
         let resp3 = if resp3 == b"_\r\n" { null_reply(encoding, timed_command) } else { resp3 };
         if index > 0 {
             let range = self.hold(encoding, resp3);
-            self.places[index as usize] = Place::Held(range);
+            self.places[index as usize] = ReplyState::Held(range);
             return timed_command;
         }
         write_as(encoding, resp3, &mut self.ready);
@@ -216,9 +220,9 @@ impl Replies {
             return false;
         };
         let has_items = matches!(resp3, [b'*' | b'~' | b'%', ..]);
-        let converts = has_items && matches!(waiting, Place::Waiting(Encoding::Resp2, _));
+        let converts = has_items && matches!(waiting, ReplyState::Waiting(Encoding::Resp2, _));
         if converts {
-            *waiting = Place::Converting;
+            *waiting = ReplyState::Converting;
             self.conversions.push(Conversion {
                 place,
                 bytes: resp3.to_vec(),
@@ -239,7 +243,7 @@ impl Replies {
     pub(super) fn finish_conversion(&mut self, Conversion { place, bytes, .. }: Conversion) {
         let index = (place - self.first) as usize;
         if index > 0 {
-            self.places[index] = Place::Held(self.hold(Encoding::Resp3, &bytes));
+            self.places[index] = ReplyState::Held(self.hold(Encoding::Resp3, &bytes));
             return;
         }
         if self.ready.is_empty() {
@@ -318,7 +322,7 @@ impl Replies {
     #[inline]
     #[expect(clippy::indexing_slicing, reason = "`hold` has made the ranges")]
     fn release_held(&mut self) {
-        while let Some(Place::Held(range)) = self.places.front() {
+        while let Some(ReplyState::Held(range)) = self.places.front() {
             self.ready.extend_from_slice(&self.held[range.clone()]);
             self.held_live -= range.len();
             self.places.pop_front();
@@ -348,7 +352,7 @@ impl Replies {
         }
         let mut kept = Vec::with_capacity(self.held_live);
         for place in &mut self.places {
-            if let Place::Held(range) = place {
+            if let ReplyState::Held(range) = place {
                 let start = kept.len();
                 kept.extend_from_slice(&self.held[range.clone()]);
                 *range = start..kept.len();

@@ -34,7 +34,7 @@ use crate::shards::leader::reads::SERVED_BYTES;
 use crate::shards::read_guard::{LocalRead, NeedsLeader, ReadClock, ReadGuard};
 use crate::shards::read_index::{self, ReadIndex};
 use crate::shards::replica::Replica;
-use crate::shards::replies::{Answer, Replies};
+use crate::shards::replies::{Replies, ShardAnswer};
 
 /// The cost of forwarding a read, in bytes of its reply.
 const READ_BYTES: usize = 256;
@@ -282,7 +282,11 @@ impl RequestQueue {
             let read_id = ReadId::Queued(cx.origin, id);
             guard.probe(read_id, index, local, clock_ms, &replies.bytes[start..]);
             let reply = Some(start..replies.bytes.len());
-            replies.push(replica.shard, cx.origin, Answer::Read { id, epoch: self.epoch, reply });
+            replies.push(
+                replica.shard,
+                cx.origin,
+                ShardAnswer::Read { id, epoch: self.epoch, reply },
+            );
             if !read.joined {
                 served_below = id + 1;
                 complete_answers = replies.items.len();

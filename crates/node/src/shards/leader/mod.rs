@@ -38,7 +38,7 @@ use crate::shards::leader::locked_reads::LockedReads;
 use crate::shards::leader::trackers::Trackers;
 use crate::shards::leader::trial::Trials;
 use crate::shards::leader::wakeups::WakeupRegistry;
-use crate::shards::replies::{Answer, Replies};
+use crate::shards::replies::{Replies, ShardAnswer};
 use crate::transport::codec::RefusalReason;
 
 pub(crate) use reads::LeaderRead;
@@ -170,7 +170,11 @@ impl LeaderState {
         {
             self.gate.refuse(origin, epoch);
             let reason = RefusalReason::DiskFull;
-            replies.push(shard, origin, Answer::Refused { epoch, from_seq: first_seq, reason });
+            replies.push(
+                shard,
+                origin,
+                ShardAnswer::Refused { epoch, from_seq: first_seq, reason },
+            );
         } else if self.gate.admits(origin, epoch, begins) {
             // The new epoch resends the requests of older epochs that are still queued here.
             if begins {
@@ -213,7 +217,7 @@ impl LeaderState {
         }
         self.gate.refuse_all();
         let mut refuse = |origin, epoch, from_seq| {
-            replies.push(shard, origin, Answer::Refused { epoch, from_seq, reason });
+            replies.push(shard, origin, ShardAnswer::Refused { epoch, from_seq, reason });
         };
         for staged in self.staged.drain(..) {
             refuse(staged.origin, staged.epoch, staged.first_seq);
@@ -373,7 +377,7 @@ pub(crate) fn refuse(
     replies: &mut Replies,
 ) {
     let reason = RefusalReason::NotLeader;
-    replies.push(shard, origin, Answer::Refused { epoch, from_seq, reason });
+    replies.push(shard, origin, ShardAnswer::Refused { epoch, from_seq, reason });
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use super::{LeaderState, PENDING_CLOCK_ENTRY, refuse};
 use crate::options::SERVED_BYTES_PER_TURN;
 use crate::probe::{self, Probe, ReadId, Reply, Step};
 use crate::shards::read_index::{ReadIndex, parse_request};
-use crate::shards::replies::{Answer, Replies};
+use crate::shards::replies::{Replies, ShardAnswer};
 use crate::transport::codec::ConfirmingTerm;
 
 /// The leader stops serving reads once the pending replies have this many bytes.
@@ -347,7 +347,7 @@ impl LeaderState {
                     replies.push(
                         shard,
                         read.origin,
-                        Answer::Read { id: read.id, epoch: read.epoch, reply },
+                        ShardAnswer::Read { id: read.id, epoch: read.epoch, reply },
                     );
                     served += 1;
                     continue;
@@ -405,7 +405,7 @@ impl LeaderState {
         if let Some(LeaderRead { origin, id, epoch, .. }) =
             self.heavy_reads.take().and_then(|it| it.reads.into_iter().next())
         {
-            replies.push(shard, origin, Answer::Read { id, epoch, reply: Some(0..0) });
+            replies.push(shard, origin, ShardAnswer::Read { id, epoch, reply: Some(0..0) });
         }
     }
 
@@ -472,5 +472,5 @@ fn answer(
         ReadOutcome::Done => Some(start..replies.bytes.len()),
         ReadOutcome::NotOwner => None,
     };
-    replies.push(shard, read.origin, Answer::Read { id: read.id, epoch: read.epoch, reply });
+    replies.push(shard, read.origin, ShardAnswer::Read { id: read.id, epoch: read.epoch, reply });
 }

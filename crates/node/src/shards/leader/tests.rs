@@ -54,7 +54,7 @@ fn read(id: u64) -> LeaderRead {
 /// The ids of the reads answered since the last call.
 fn served(replies: &mut Replies) -> Vec<u64> {
     let id = |answer| match answer {
-        Answer::Read { id, .. } => id,
+        ShardAnswer::Read { id, .. } => id,
         other => panic!("{other:?}"),
     };
     replies.items.drain(..).map(|(.., answer)| id(answer)).collect()

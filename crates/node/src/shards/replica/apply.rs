@@ -12,7 +12,7 @@ use super::{Replica, State};
 use crate::context::Context;
 use crate::probe::{self, Step};
 use crate::shards::leader::trial::Trials;
-use crate::shards::replies::{Answer, Replies};
+use crate::shards::replies::{Replies, ShardAnswer};
 use crate::transport::codec::RefusalReason;
 
 /// The fixed cost of applying an entry, in bytes of payload.
@@ -216,11 +216,11 @@ fn queue_replies(
         let result = match &answer.outcome {
             Outcome::Reply(range) => {
                 let reply = start + range.start..start + range.end;
-                Answer::Written { epoch, seq, reply }
+                ShardAnswer::Written { epoch, seq, reply }
             }
-            Outcome::NotOwner => Answer::NotOwner { epoch, seq },
+            Outcome::NotOwner => ShardAnswer::NotOwner { epoch, seq },
             Outcome::Refused { min_incarnation } => {
-                Answer::Fenced { epoch, seq, min_incarnation: *min_incarnation }
+                ShardAnswer::Fenced { epoch, seq, min_incarnation: *min_incarnation }
             }
             Outcome::Void => continue,
         };
@@ -230,7 +230,7 @@ fn queue_replies(
     for &(origin, epoch) in answers.closed_epochs() {
         if is_answered(origin) {
             let reason = RefusalReason::Behind;
-            replies.push(shard, origin, Answer::Refused { epoch, from_seq: u64::MAX, reason });
+            replies.push(shard, origin, ShardAnswer::Refused { epoch, from_seq: u64::MAX, reason });
         }
     }
 }
