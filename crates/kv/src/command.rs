@@ -385,7 +385,7 @@ impl Spec {
 }
 
 /// The table entry of a request, or of its subcommand. Checks nothing else, and also finds the
-/// packs that only nodes send.
+/// compounds that only nodes send.
 #[inline]
 #[doc(hidden)]
 pub fn entry_of(args: Args<'_>) -> Option<&'static Spec> {

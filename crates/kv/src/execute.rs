@@ -9,17 +9,17 @@
 //! timestamp (P9): relative expiries count from it, and keys that expired by then are absent.
 
 #[doc(hidden)]
+pub mod compound;
+#[doc(hidden)]
 pub mod home_call;
 #[doc(hidden)]
 pub mod lending;
 pub(crate) mod number;
 pub(crate) mod options;
-#[doc(hidden)]
-pub mod pack;
 pub(crate) mod pages;
-#[doc(hidden)]
-pub mod peek;
 pub(crate) mod random;
+#[doc(hidden)]
+pub mod read_batch;
 pub(crate) mod timeout;
 
 mod call;

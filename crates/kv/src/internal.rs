@@ -58,11 +58,11 @@ commands! {
     /// A resolved call of a script.
     Eval = b"EVAL",
     /// Keys, each with a command: executes the commands.
-    Pack = b"pack",
+    Compound = b"pack",
     /// The same for reads.
-    PackReadOnly = b"pack_ro",
+    CompoundReadOnly = b"pack_ro",
     /// Keys, each with a read: answers the reads, with marks.
-    Peek = b"peek",
+    ReadBatch = b"peek",
     /// Limit, keys: reports the values for a call in another shard.
     Lend = b"lend",
     /// A call with lent values: executes the call, and commits.

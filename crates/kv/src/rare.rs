@@ -65,7 +65,7 @@ points! {
         /// A shard does not grant the locks of a transaction.
         LockRefused,
         /// Calls that would share a commit run one by one.
-        RidersSeparate,
+        BatchSplits,
         /// A call locks the keys in its home before it runs.
         HomeLocked,
         /// A call over several shards locks all of them.

@@ -198,7 +198,7 @@ fn recovery_finds_the_results_of_a_call_or_prevents_the_call() {
         is_watched: false,
         is_long: false,
         // Shard 2 lends the absent key `b`.
-        parcels: vec![(2, b"\0\0\0\0\0\0\0\0\0\x01\0\0\0b\0\0\0\0")],
+        dumps: vec![(2, b"\0\0\0\0\0\0\0\0\0\x01\0\0\0b\0\0\0\0")],
         commands: vec![push.as_args()],
     };
     shard.apply(1, &["RPUSH a stays moves"]);
@@ -318,8 +318,8 @@ fn a_lender_survives_a_result_that_it_can_not_restore() {
     shard.apply(1, &["SET a old"]);
     shard.apply(1, &[HOLD, "FLOTILLA lend 0 a"]);
     // The database, no expiry, the key, and a value without a checksum.
-    let parcel = format!(r"{}\x01\x00\x00\x00a\x03\x00\x00\x00bad", r"\x00".repeat(9));
-    let reply = shard.replies(1, &[&format!("FLOTILLA deliver 1 1 1 {parcel}")]).concat();
+    let dump = format!(r"{}\x01\x00\x00\x00a\x03\x00\x00\x00bad", r"\x00".repeat(9));
+    let reply = shard.replies(1, &[&format!("FLOTILLA deliver 1 1 1 {dump}")]).concat();
     assert!(reply.starts_with("-ERR ") && reply.contains("keeps its old value"), "{reply}");
     assert_eq!(shard.replies(2, &["GET a"]), ["$3 old "]);
 }

@@ -127,7 +127,7 @@ const FLOORS: [(&str, u64); 93] = [
 fn branch_floor(branch: Branch) -> u64 {
     match branch {
         Branch::MoveSwitchesEarly => 10,
-        Branch::MoveFails | Branch::RidersSeparate => 30,
+        Branch::MoveFails | Branch::BatchSplits => 30,
         Branch::LockRefused => 250,
         Branch::DecisionRepeated | Branch::InvalidationsOverflow => 900,
         Branch::CallIsExclusive | Branch::FeedCongested | Branch::FollowerRefuses => 1_100,

@@ -45,7 +45,7 @@ impl Forcing {
                 Branch::SharedReadFails | Branch::FollowerRefuses | DecisionWaits => {
                     (40, [200, 500])
                 }
-                Branch::RidersSeparate | Branch::MoveSwitchesEarly => (50, [300, 900]),
+                Branch::BatchSplits | Branch::MoveSwitchesEarly => (50, [300, 900]),
                 _ => (25, [50, 300]),
             };
             if random.chance(share) {

@@ -115,8 +115,8 @@ mod tests {
             state.keyspace.evict(&victims);
         };
         let return_absent = |state: &mut ShardState| {
-            let parcel = b"\0\0\0\0\0\0\0\0\0\x01\0\0\0k\0\0\0\0";
-            assert!(LentValue::all(parcel).all(|value| value.store(state, 2)));
+            let dump = b"\0\0\0\0\0\0\0\0\0\x01\0\0\0k\0\0\0\0";
+            assert!(LentValue::all(dump).all(|value| value.store(state, 2)));
         };
         for remove in [evict, return_absent] {
             let state = &mut ShardState::new(1);

@@ -1,5 +1,5 @@
-//! The rows of [packs](pack), [peeks](peek), [calls at home](home_call), [feeds] and moves. They
-//! are in no family, so neither a client nor a script can name them.
+//! The rows of [compounds](compound), [read batches](read_batch), [calls at home](home_call),
+//! [feeds] and moves. They are in no family, so neither a client nor a script can name them.
 
 use std::sync::LazyLock;
 
@@ -9,10 +9,10 @@ use super::transactions::two_phase;
 use super::{NODE, backlog, documents, feeds};
 use crate::command::{Combine, Cost, Merge, Role, Route, Run, Spec, find};
 use crate::compat::{Names, with_released_fields};
-use crate::execute::{home_call, lending, pack, peek};
+use crate::execute::{compound, home_call, lending, read_batch};
 use crate::internal::Internal;
 
-const PACK: Spec = Spec {
+const COMPOUND: Spec = Spec {
     arity: -4,
     route: Route::Keyed,
     role: Role::Pack,
@@ -21,16 +21,16 @@ const PACK: Spec = Spec {
     key_step: 2,
     level: 2,
     cost: Cost::Values,
-    has_long_reply: Some(pack::has_long_reply),
+    has_long_reply: Some(compound::has_long_reply),
     ..NODE
 };
 
-const PEEK: Spec = Spec {
+const READ_BATCH: Spec = Spec {
     name: "flotilla|peek",
     role: Role::Peek,
     has_long_reply: Some(|_| true),
-    run: Run::Read(peek::peek),
-    ..PACK
+    run: Run::Read(read_batch::serve),
+    ..COMPOUND
 };
 
 const LEND: Spec = Spec {
@@ -40,7 +40,7 @@ const LEND: Spec = Spec {
     key_step: 1,
     has_long_reply: Some(|_| true),
     run: Run::Read(lending::lend),
-    ..PACK
+    ..COMPOUND
 };
 
 const COMPUTE_READ_ONLY: Spec = Spec {
@@ -154,7 +154,7 @@ static HIDDEN: [Spec; 26] = [
     of_backlog("flotilla|reader_ack", Route::Meta, Run::Write(backlog::acknowledge)),
     of_backlog("flotilla|reader_drop", Route::Meta, Run::Write(backlog::drop_reader)),
     with_released_fields(&READ_LOCKED, &Names::NONE),
-    with_released_fields(&PEEK, &Names::NONE),
+    with_released_fields(&READ_BATCH, &Names::NONE),
     with_released_fields(&LEND, &Names::NONE),
     with_released_fields(&COMPUTE_READ_ONLY, &Names::NONE),
     with_released_fields(&COMPUTE, &Names::NONE),
@@ -165,11 +165,11 @@ static HIDDEN: [Spec; 26] = [
     with_released_fields(&FEED_ACK, &Names::NONE),
     with_released_fields(&FEED_CLOSE, &Names::NONE),
     with_released_fields(
-        &Spec { name: "flotilla|pack", run: Run::Write(pack::write), ..PACK },
+        &Spec { name: "flotilla|pack", run: Run::Write(compound::write), ..COMPOUND },
         &Names::NONE,
     ),
     with_released_fields(
-        &Spec { name: "flotilla|pack_ro", run: Run::Read(pack::read), ..PACK },
+        &Spec { name: "flotilla|pack_ro", run: Run::Read(compound::read), ..COMPOUND },
         &Names::NONE,
     ),
     with_released_fields(&MOVE, &Names::NONE),

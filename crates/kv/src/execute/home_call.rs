@@ -1,9 +1,9 @@
 //! The command with which a call over several shards runs in its home, and its reply (P16).
 //!
-//! `FLOTILLA compute node incarnation number home WAIT|TRY watch flags parcels command ...`
+//! `FLOTILLA compute node incarnation number home WAIT|TRY watch flags dumps command ...`
 //!
 //! The arguments up to `watch` are those of `HOLD`. `flags` has `L` for a long call, and `W` if the
-//! client watches keys in any shard. `parcels` has the [lent values](super::lending) of each
+//! client watches keys in any shard. `dumps` has the [lent values](super::lending) of each
 //! secondary. Each command is encoded as [`Args`].
 
 use flotilla_resp::{Value, encode, parse_value};
@@ -16,7 +16,7 @@ use crate::limits::SHORT_ELEMENTS_MAX;
 use crate::transactions::{TransactionId, WatchCheck, number};
 
 const FLAGS_AT: usize = 8;
-const PARCELS_AT: usize = 9;
+const DUMPS_AT: usize = 9;
 
 /// The error of a call whose values are too large to travel.
 pub const TOO_MUCH: &[u8] =
@@ -27,8 +27,8 @@ pub const TOO_MUCH: &[u8] =
 pub const RESULT_NOT_STORED: &[u8] = b"-ERR a call over several shards has sent a value that \
     can't be restored, so a key keeps its old value: please report this bug\r\n";
 
-/// Parcels of values, each with the number of the shard that owns their keys.
-pub type Parcels = Vec<(u32, Vec<u8>)>;
+/// Dumps of values, each with the number of the shard that owns their keys.
+pub type ShardDumps = Vec<(u32, Vec<u8>)>;
 
 /// Keys, each with its database.
 pub type Keys = Vec<(u8, Vec<u8>)>;
@@ -48,8 +48,8 @@ pub struct HomeCall<'a> {
     pub is_watched: bool,
     /// Whether the call runs off the event loop, under the full limits. Only the home sets this.
     pub is_long: bool,
-    /// One parcel for each secondary.
-    pub parcels: Vec<(u32, &'a [u8])>,
+    /// One dump for each secondary.
+    pub dumps: Vec<(u32, &'a [u8])>,
     /// The commands and the calls of scripts.
     pub commands: Vec<Args<'a>>,
 }
@@ -66,21 +66,21 @@ impl<'a> HomeCall<'a> {
         args.push(self.watch.to_word().as_bytes());
         let flags = [self.is_long.then_some(b'L'), self.is_watched.then_some(b'W')];
         args.push(&flags.into_iter().flatten().collect::<Vec<_>>());
-        args.push(&encode_parcels(self.parcels.iter().copied()));
+        args.push(&encode_dumps(self.dumps.iter().copied()));
         self.commands.iter().for_each(|command| args.push(command.bytes()));
         args
     }
 
-    /// The bytes of the parcels and the commands.
+    /// The bytes of the dumps and the commands.
     pub fn bytes(&self) -> usize {
-        let parcels = self.parcels.iter().map(|(_, parcel)| parcel.len());
-        parcels.chain(self.commands.iter().map(|command| command.bytes().len())).sum()
+        let dumps = self.dumps.iter().map(|(_, dump)| dump.len());
+        dumps.chain(self.commands.iter().map(|command| command.bytes().len())).sum()
     }
 
-    /// Whether the call has too much input for a short run. A pack would hide a lowered limit.
+    /// Whether the call has too much input for a short run. A compound would hide a lowered limit.
     pub(crate) fn is_bulky(&self) -> bool {
-        let is_pack = |it: &Args<'_>| entry_of(*it).is_some_and(|spec| spec.role == Role::Pack);
-        self.bytes() / ELEMENT_BYTES > SHORT_ELEMENTS_MAX || self.commands.iter().any(is_pack)
+        let is_compound = |it: &Args<'_>| entry_of(*it).is_some_and(|spec| spec.role == Role::Pack);
+        self.bytes() / ELEMENT_BYTES > SHORT_ELEMENTS_MAX || self.commands.iter().any(is_compound)
     }
 
     /// Parses a call; `None` for another command or a malformed call.
@@ -89,7 +89,7 @@ impl<'a> HomeCall<'a> {
             return None;
         }
         let commands: Vec<_> = commands_of(args).collect();
-        if PARCELS_AT + 1 + commands.len() < args.len() {
+        if DUMPS_AT + 1 + commands.len() < args.len() {
             return None;
         }
         Some(Self {
@@ -99,7 +99,7 @@ impl<'a> HomeCall<'a> {
             watch: WatchCheck::of(args, 7)?,
             is_watched: args.get(FLAGS_AT)?.contains(&b'W'),
             is_long: is_long_call(args),
-            parcels: decode_parcels(args.get(PARCELS_AT)?)?,
+            dumps: decode_dumps(args.get(DUMPS_AT)?)?,
             commands,
         })
     }
@@ -108,12 +108,12 @@ impl<'a> HomeCall<'a> {
 /// Whether a command is an encoded [`HomeCall`].
 #[inline]
 pub(crate) fn is_home_call(args: Args<'_>) -> bool {
-    args.len() > PARCELS_AT && entry_of(args).is_some_and(|spec| spec.role == Role::Compute)
+    args.len() > DUMPS_AT && entry_of(args).is_some_and(|spec| spec.role == Role::Compute)
 }
 
 /// The commands of an encoded [`HomeCall`], up to a malformed one.
 pub(crate) fn commands_of(args: Args<'_>) -> impl Iterator<Item = Args<'_>> {
-    args.iter().skip(PARCELS_AT + 1).map_while(|it| Args::parse(it).ok())
+    args.iter().skip(DUMPS_AT + 1).map_while(|it| Args::parse(it).ok())
 }
 
 /// Whether an encoded [`HomeCall`] waits for locked keys.
@@ -139,7 +139,7 @@ pub enum HomeReply {
         /// The reply of each command.
         replies: Vec<Vec<u8>>,
         /// The lent values that have changed.
-        results: Parcels,
+        results: ShardDumps,
     },
     /// The call needs these keys of other shards. The home now holds the call's locks.
     Lacks(Keys),
@@ -162,7 +162,7 @@ impl HomeReply {
         match self {
             Self::Committed { replies, results } => {
                 words.push(b"C");
-                words.push(&encode_parcels(results.iter().map(|(shard, it)| (*shard, &it[..]))));
+                words.push(&encode_dumps(results.iter().map(|(shard, it)| (*shard, &it[..]))));
                 for reply in replies {
                     words.push(reply);
                 }
@@ -193,7 +193,7 @@ impl HomeReply {
         let key = |word: &[u8]| word.split_first().map(|(database, key)| (*database, key.to_vec()));
         Some(match words.next()? {
             b"C" => {
-                let results = owned_parcels(words.next()?)?;
+                let results = owned_dumps(words.next()?)?;
                 Self::Committed { replies: words.map(<[u8]>::to_vec).collect(), results }
             }
             b"L" => Self::Lacks(words.filter_map(key).collect()),
@@ -210,38 +210,38 @@ impl HomeReply {
 }
 
 /// Decodes the reply to `RESOLVE`: the results of a committed transaction, or `None` for an abort.
-pub fn read_decision(reply: &[u8]) -> Option<Parcels> {
+pub fn read_decision(reply: &[u8]) -> Option<ShardDumps> {
     match parse_value(reply).ok()??.0 {
-        Value::Integer(1) => Some(Parcels::new()),
-        Value::Bulk(results) => owned_parcels(&results),
+        Value::Integer(1) => Some(ShardDumps::new()),
+        Value::Bulk(results) => owned_dumps(&results),
         _ => None,
     }
 }
 
-/// Encodes parcels as words: each shard's number, and then its parcel.
-pub(crate) fn encode_parcels<'a>(parcels: impl Iterator<Item = (u32, &'a [u8])>) -> Vec<u8> {
+/// Encodes dumps as words: each shard's number, and then its dump.
+pub(crate) fn encode_dumps<'a>(dumps: impl Iterator<Item = (u32, &'a [u8])>) -> Vec<u8> {
     let mut words = ArgsBuf::new();
-    for (shard, parcel) in parcels {
+    for (shard, dump) in dumps {
         words.push(&shard.to_le_bytes());
-        words.push(parcel);
+        words.push(dump);
     }
     if words.as_args().is_empty() { Vec::new() } else { words.into_bytes() }
 }
 
-fn decode_parcels(bytes: &[u8]) -> Option<Vec<(u32, &[u8])>> {
-    let mut parcels = Vec::new();
+fn decode_dumps(bytes: &[u8]) -> Option<Vec<(u32, &[u8])>> {
+    let mut dumps = Vec::new();
     if !bytes.is_empty() {
         let mut words = Args::parse(bytes).ok()?.iter();
         while let Some(shard) = words.next() {
-            parcels.push((u32::from_le_bytes(shard.try_into().ok()?), words.next()?));
+            dumps.push((u32::from_le_bytes(shard.try_into().ok()?), words.next()?));
         }
     }
-    Some(parcels)
+    Some(dumps)
 }
 
-/// Decodes parcels, and copies them.
-pub(crate) fn owned_parcels(bytes: &[u8]) -> Option<Parcels> {
-    Some(decode_parcels(bytes)?.into_iter().map(|(shard, it)| (shard, it.to_vec())).collect())
+/// Decodes dumps, and copies them.
+pub(crate) fn owned_dumps(bytes: &[u8]) -> Option<ShardDumps> {
+    Some(decode_dumps(bytes)?.into_iter().map(|(shard, it)| (shard, it.to_vec())).collect())
 }
 
 #[cfg(test)]
@@ -251,15 +251,15 @@ mod tests {
     #[test]
     fn calls_and_replies_are_read_as_they_were_written() {
         let command = ArgsBuf::from_slices(&[b"RENAME", b"a", b"b"]);
-        for parcels in [vec![], vec![(3, &b""[..]), (7, b"values")]] {
+        for dumps in [vec![], vec![(3, &b""[..]), (7, b"values")]] {
             let call = HomeCall {
                 id: TransactionId { node: 1, incarnation: 2, number: 3 },
                 home: 4,
-                waits: parcels.is_empty(),
+                waits: dumps.is_empty(),
                 watch: WatchCheck { number: 5, keys: 2 },
-                is_watched: parcels.is_empty(),
-                is_long: !parcels.is_empty(),
-                parcels,
+                is_watched: dumps.is_empty(),
+                is_long: !dumps.is_empty(),
+                dumps,
                 commands: vec![command.as_args(); 2],
             };
             assert_eq!(HomeCall::of(call.to_args().as_args()), Some(call));

@@ -1,7 +1,7 @@
 //! Values that a shard *lends* to a call in another shard, the call's *home* (P16).
 //!
-//! `FLOTILLA lend limit key [key ...]` replies with a *parcel* of the keys' values. Only shards
-//! look into a parcel. It has one record for each key, with little-endian numbers:
+//! `FLOTILLA lend limit key [key ...]` replies with a *dump* of the keys' values. Only shards
+//! look into a dump. It has one record for each key, with little-endian numbers:
 //!
 //! | bytes | field |
 //! |---|---|
@@ -44,7 +44,7 @@ impl Loan {
     pub fn read(reply: &[u8]) -> Option<Self> {
         let size = |it: &Reply| if let Reply::Integer(size) = it { *size as u64 } else { 0 };
         match parse_value(reply).ok()??.0 {
-            Reply::Bulk(parcel) => Some(Self::Parcel(parcel)),
+            Reply::Bulk(dump) => Some(Self::Parcel(dump)),
             Reply::Array(sizes) => Some(Self::TooLarge(sizes.iter().map(size).collect())),
             _ => None,
         }
@@ -57,13 +57,13 @@ pub fn request<'a>(database: u8, limit: u64, keys: impl Iterator<Item = &'a [u8]
 }
 
 /// Builds `FLOTILLA compute_ro input key [key ...]`, which answers a read on lent values and on
-/// these keys of the home. The input is the command and the parcels.
+/// these keys of the home. The input is the command and the dumps.
 pub fn read_at_home<'a>(
     command: Args<'_>,
-    parcels: &[u8],
+    dumps: &[u8],
     keys: impl Iterator<Item = &'a [u8]>,
 ) -> ArgsBuf {
-    let input = ArgsBuf::from_slices(&[command.bytes(), parcels]);
+    let input = ArgsBuf::from_slices(&[command.bytes(), dumps]);
     with_keys(Internal::ComputeReadOnly.encode([input.as_args().bytes()]), command.database(), keys)
 }
 
@@ -73,7 +73,7 @@ fn with_keys<'a>(mut args: ArgsBuf, database: u8, keys: impl Iterator<Item = &'a
     args
 }
 
-/// One record of a parcel.
+/// One record of a dump.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LentValue<'a> {
     pub(crate) database: u8,
@@ -92,18 +92,18 @@ impl<'a> LentValue<'a> {
         (!self.exists() && self.expires_at_ms > 0).then_some(self.expires_at_ms)
     }
 
-    /// Appends the record of a key to a parcel.
+    /// Appends the record of a key to a dump.
     pub(crate) fn write_entry(
         call: &ReadCall<'_>,
         key: &[u8],
         entry: Option<Entry<'_>>,
-        parcel: &mut Vec<u8>,
+        dump: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         let payload = entry.map_or(Ok(Vec::new()), |entry| dump::payload_of(call, entry.value))?;
         let expires_at_ms = entry.and_then(|it| it.expires_at_ms).map_or(0, |at| call.wall_ms(at));
         LentValue { database: call.args.database(), key, expires_at_ms, payload: &payload }
-            .write_to(parcel);
-        if parcel.len() > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
+            .write_to(dump);
+        if dump.len() > reply_max() { Err(Failure::ReplyTooLong) } else { Ok(()) }
     }
 
     /// Whether the value exists, and no part of it expires.
@@ -127,9 +127,9 @@ impl<'a> LentValue<'a> {
         ])
     }
 
-    /// The records of a parcel.
-    pub(crate) fn all(parcel: &'a [u8]) -> impl Iterator<Item = Self> {
-        let mut reader = Reader::new(parcel);
+    /// The records of a dump.
+    pub(crate) fn all(dump: &'a [u8]) -> impl Iterator<Item = Self> {
+        let mut reader = Reader::new(dump);
         std::iter::from_fn(move || {
             let database = reader.u8("database").ok().filter(|it| *it < DATABASES)?;
             let expires_at_ms = reader.u64("expiry").ok()?;
@@ -188,13 +188,13 @@ pub(crate) fn lend(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
         return Ok(());
     }
     check_work(call.args.len())?;
-    let mut parcel = Vec::new();
+    let mut dump = Vec::new();
     for key in call.args.iter().skip(KEYS_AT) {
         let entry = call.keyspace.find(call.table_of(key), key, call.now_ms());
         call.keyspace.note_use(call.table_of(key), key);
-        LentValue::write_entry(call, key, entry, &mut parcel)?;
+        LentValue::write_entry(call, key, entry, &mut dump)?;
     }
-    encode::bulk(out, parcel);
+    encode::bulk(out, dump);
     Ok(())
 }
 
@@ -219,10 +219,10 @@ pub(crate) fn compute_read_only(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Resul
     const MALFORMED: Failure = Failure::NotExecutableHere;
     let input = Args::parse(call.arg(2)).map_err(|_| MALFORMED)?;
     let command = input.get(0).and_then(|it| Args::parse(it).ok()).ok_or(MALFORMED)?;
-    let parcels = input.get(1).ok_or(MALFORMED)?;
-    check_work(parcels.len() / ELEMENT_BYTES)?;
+    let dumps = input.get(1).ok_or(MALFORMED)?;
+    check_work(dumps.len() / ELEMENT_BYTES)?;
     let mut state = call.empty_state();
-    for value in LentValue::all(parcels) {
+    for value in LentValue::all(dumps) {
         // The lenders decide whether their keys have expired, and a read changes no expiry.
         if !(LentValue { expires_at_ms: 0, ..value }).store(&mut state, call.now_ms()) {
             return Err(Failure::TooMuchWork);

@@ -15,7 +15,7 @@ use crate::scripts::{ScriptCall, is_long, level_of_call};
 use crate::transactions::LockQueue;
 use crate::values::Value;
 
-/// Two arguments of a pack are a whole command, which a dry run also saves and undoes.
+/// Two arguments of a compound are a whole command, which a dry run also saves and undoes.
 const PACKED_ARGUMENT_ELEMENTS: usize = 16;
 
 /// A long script counts as more elements than any host processes on its event loop.
@@ -122,16 +122,16 @@ impl Machine {
 mod tests {
     use super::*;
     use crate::args::ArgsBuf;
-    use crate::execute::pack;
+    use crate::execute::compound;
 
     #[test]
     fn a_pack_costs_more_than_its_arguments() {
         for is_write in [false, true] {
-            let mut pack = pack::begin(is_write, 0);
+            let mut compound = compound::begin(is_write, 0);
             for _ in 0..100 {
-                pack::add(&mut pack, b"k", ArgsBuf::from_slices(&[b"GET", b"k"]).as_args());
+                compound::add(&mut compound, b"k", ArgsBuf::from_slices(&[b"GET", b"k"]).as_args());
             }
-            let cost = Machine::new(1, &[]).cost_of(pack.as_args());
+            let cost = Machine::new(1, &[]).cost_of(compound.as_args());
             assert!(cost > 200 * PACKED_ARGUMENT_ELEMENTS, "{cost}");
         }
     }

@@ -11,7 +11,7 @@ use crate::args::Args;
 use crate::command::{Spec, entry_of};
 use crate::commands::transactions::two_phase::{Finish, begun_by};
 use crate::entry::{Chunk, EntryView};
-use crate::execute::home_call::{HomeCall, Parcels};
+use crate::execute::home_call::{HomeCall, ShardDumps};
 use crate::execute::lending::LentValue;
 use crate::scripts::declared_keys;
 use crate::session::{Session, Sessions};
@@ -63,7 +63,7 @@ pub struct Commit {
     /// On the primary: the other shards.
     pub secondaries: Option<Vec<u32>>,
     /// On a home: the lent values that the call has changed.
-    pub results: Parcels,
+    pub results: ShardDumps,
     /// On a lender: its changed values.
     pub delivered: Option<Vec<u8>>,
 }
@@ -163,9 +163,9 @@ impl TransactionHistory {
 }
 
 impl Participation {
-    /// Whether the shard has locked all keys of a parcel.
-    pub fn has_locked(&self, parcel: &[u8]) -> bool {
-        LentValue::all(parcel).all(|it| self.keys.contains(&(it.database, it.key.to_vec())))
+    /// Whether the shard has locked all keys of a dump.
+    pub fn has_locked(&self, dump: &[u8]) -> bool {
+        LentValue::all(dump).all(|it| self.keys.contains(&(it.database, it.key.to_vec())))
     }
 
     fn note_keys(&mut self, args: Args<'_>) {
@@ -173,7 +173,7 @@ impl Participation {
         if let Some(call) = HomeCall::of(args) {
             self.is_home = true;
             call.commands.iter().for_each(|command| self.note_keys(*command));
-            let lent = call.parcels.iter().flat_map(|(_, parcel)| LentValue::all(parcel));
+            let lent = call.dumps.iter().flat_map(|(_, dump)| LentValue::all(dump));
             self.keys.extend(lent.map(|value| (value.database, value.key.to_vec())));
         }
     }

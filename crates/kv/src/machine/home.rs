@@ -17,7 +17,7 @@ use crate::args::{Args, ArgsBuf};
 use crate::commands::transactions::two_phase::watcher_in;
 use crate::entry::ChunkCommand;
 use crate::exclusive::scope_of;
-use crate::execute::home_call::{HomeCall, HomeReply, Parcels, TOO_MUCH};
+use crate::execute::home_call::{HomeCall, HomeReply, ShardDumps, TOO_MUCH};
 use crate::execute::lending::{self, LentValue, Loan};
 use crate::execute::{MAX_REPLY_BYTES, take_work};
 use crate::feed::Tag;
@@ -107,13 +107,13 @@ impl Execution<'_> {
         let replies = self.run_commands(call);
         let mut attempt = *self.state.take_attempt();
         let reply_bytes: usize = replies.iter().map(Vec::len).sum();
-        let fits = |results: &Parcels| {
+        let fits = |results: &ShardDumps| {
             reply_bytes + results.iter().map(|(_, it)| it.len()).sum::<usize>() <= MAX_REPLY_BYTES
         };
         if !attempt.has_failed() {
             if let Some(results) = self.changed_values(call).filter(fits) {
                 self.state.keyspace.keep_attempt();
-                let shards: Vec<u32> = call.parcels.iter().map(|(shard, _)| *shard).collect();
+                let shards: Vec<u32> = call.dumps.iter().map(|(shard, _)| *shard).collect();
                 self.state.keyspace.mark_unit(Tag::Committed, || call.id.feed_words(&shards));
                 let outcomes = &mut self.state.transactions.outcomes;
                 outcomes.commit(call.id, shards, self.clock_ms);
@@ -175,11 +175,11 @@ impl Execution<'_> {
     }
 
     /// The lent values that the attempt has written; `None` at a limit.
-    fn changed_values(&mut self, call: &HomeCall<'_>) -> Option<Parcels> {
+    fn changed_values(&mut self, call: &HomeCall<'_>) -> Option<ShardDumps> {
         let touched: BTreeSet<_> = self.state.keyspace.touched_by_attempt().collect();
-        let mut results = Parcels::new();
-        for (shard, lent) in &call.parcels {
-            let mut parcel = Vec::new();
+        let mut results = ShardDumps::new();
+        for (shard, lent) in &call.dumps {
+            let mut dump = Vec::new();
             for value in LentValue::all(lent) {
                 let hash = self.state.keyspace.hasher().hash(value.key);
                 if touched.contains(&(self.table_of(value), hash)) {
@@ -192,13 +192,13 @@ impl Execution<'_> {
                         return None;
                     }
                     self.state.context.note_script(record.len() as u64);
-                    parcel.extend(record);
+                    dump.extend(record);
                 }
-                if parcel.len() > MAX_REPLY_BYTES {
+                if dump.len() > MAX_REPLY_BYTES {
                     return None;
                 }
             }
-            results.extend((!parcel.is_empty()).then_some((*shard, parcel)));
+            results.extend((!dump.is_empty()).then_some((*shard, dump)));
         }
         Some(results)
     }
@@ -257,10 +257,10 @@ impl Execution<'_> {
 
     /// Stores the values that a committed call has changed in its home. Returns false if one of
     /// them is malformed; its key then keeps its value.
-    pub(super) fn store_results(&mut self, parcel: &[u8], now_ms: u64) -> bool {
+    pub(super) fn store_results(&mut self, dump: &[u8], now_ms: u64) -> bool {
         self.state.context.level = self.state.context.level.max(Gate::HomeCalls.level());
         let (mut are_stored, clock_ms) = (true, self.state.expiry_clock(now_ms));
-        for value in LentValue::all(parcel) {
+        for value in LentValue::all(dump) {
             let (at, is_stored) = (self.table_of(value), value.store(self.state, now_ms));
             // A write breaks watches, also if the key was absent before and is absent afterwards.
             if is_stored && self.state.keyspace.find(at, value.key, clock_ms).is_none() {
@@ -290,7 +290,7 @@ fn attempt_of(call: &HomeCall<'_>, request: LockRequest) -> Attempt {
 }
 
 fn lent_to<'a>(call: &HomeCall<'a>) -> impl Iterator<Item = LentValue<'a>> {
-    call.parcels.iter().flat_map(|(_, parcel)| LentValue::all(parcel))
+    call.dumps.iter().flat_map(|(_, dump)| LentValue::all(dump))
 }
 
 fn elements_max(is_long: bool) -> usize {

@@ -9,7 +9,7 @@ use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
 use crate::commands::transactions::two_phase;
 use crate::entry::{ChunkCommand, WHOLE_SHARD};
-use crate::execute::home_call::{Parcels, commands_of};
+use crate::execute::home_call::{ShardDumps, commands_of};
 use crate::keyspace::Watcher;
 use crate::scope::SlotSet;
 use crate::scripts::{ScriptCall, declared_keys_at, is_script};
@@ -92,7 +92,7 @@ impl Machine {
 
     /// The lent values that a committed call has changed in this shard, its home.
     #[doc(hidden)]
-    pub fn results_of(&self, id: TransactionId) -> Parcels {
+    pub fn results_of(&self, id: TransactionId) -> ShardDumps {
         self.state.transactions.outcomes.results(id).cloned().unwrap_or_default()
     }
 

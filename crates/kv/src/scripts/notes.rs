@@ -14,7 +14,7 @@ use flotilla_resp::encode;
 use super::ScriptCalls;
 use super::ScriptReply;
 use crate::args::{Args, ArgsBuf};
-use crate::execute::pack::next_bulk;
+use crate::execute::compound::next_bulk;
 use crate::permissions::Denied;
 
 /// One run keeps at most this many questions, and as many denials.

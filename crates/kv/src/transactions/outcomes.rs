@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{OpenTransaction, TransactionId, TransactionRole};
 use crate::args::{Malformed, Reader};
-use crate::execute::home_call::{Parcels, encode_parcels, owned_parcels};
+use crate::execute::home_call::{ShardDumps, encode_dumps, owned_dumps};
 
 /// The decisions that may still be queried.
 ///
@@ -16,7 +16,7 @@ pub(crate) struct Outcomes {
     committed: BTreeMap<TransactionId, Committed>,
     aborted: BTreeSet<TransactionId>,
     /// The lent values that committed calls have changed in this shard, their home.
-    results: BTreeMap<TransactionId, Parcels>,
+    results: BTreeMap<TransactionId, ShardDumps>,
 }
 
 /// A transaction that is committed here, and that other shards may still have to apply.
@@ -37,20 +37,20 @@ impl Outcomes {
     }
 
     /// Keeps the results of a committed call, until the decision is forgotten.
-    pub(crate) fn keep_results(&mut self, id: TransactionId, results: Parcels) {
+    pub(crate) fn keep_results(&mut self, id: TransactionId, results: ShardDumps) {
         if !results.is_empty() {
             self.results.insert(id, results);
         }
     }
 
     /// The results of a committed call, if it has changed lent values.
-    pub(crate) fn results(&self, id: TransactionId) -> Option<&Parcels> {
+    pub(crate) fn results(&self, id: TransactionId) -> Option<&ShardDumps> {
         self.results.get(&id)
     }
 
     /// Like `results`, encoded.
     pub(crate) fn encoded_results(&self, id: TransactionId) -> Option<Vec<u8>> {
-        Some(encode_parcels(self.results(id)?.iter().map(|(shard, it)| (*shard, &it[..]))))
+        Some(encode_dumps(self.results(id)?.iter().map(|(shard, it)| (*shard, &it[..]))))
     }
 
     /// Whether recovery has aborted a transaction.
@@ -138,7 +138,7 @@ impl Outcomes {
         }
         while !reader.is_empty() {
             let (id, length) = (TransactionId::read(reader)?, reader.u32("length of results")?);
-            let results = owned_parcels(reader.take(length as usize, "results")?);
+            let results = owned_dumps(reader.take(length as usize, "results")?);
             outcomes.results.insert(id, results.ok_or(Malformed::new("results"))?);
         }
         Ok(outcomes)

@@ -147,7 +147,7 @@ impl Clients {
         let mut commands = all.iter_mut();
         let (mut is_provisional, mut messages) = (false, Vec::new());
         for member in &mut plan.members {
-            if let Member::Packed(_, parts) = member {
+            if let Member::Compounds(_, parts) = member {
                 commands.by_ref().take(parts.len()).for_each(|it| self.note_queued(cx, *conn, it));
                 continue;
             }

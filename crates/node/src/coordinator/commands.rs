@@ -6,15 +6,15 @@ use flotilla_kv::scripts::{declared_keys, key_in_other_database};
 use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
+use super::batching::BatchKey;
 use super::gather::Gather;
 use super::home::HomeHistory;
-use super::sharing::Sharing;
 use crate::context::Context;
 use crate::coordinator::WaitingClient;
 use crate::requests::{Request, RequestList, WatchChecks};
 
 /// Commands that scripts have called and that no single shard can answer, with their replies.
-pub(crate) type Answers = Vec<(ArgsBuf, Vec<u8>)>;
+pub(crate) type FetchedReplies = Vec<(ArgsBuf, Vec<u8>)>;
 
 /// One client's commands, which take effect atomically.
 #[derive(Debug)]
@@ -35,9 +35,9 @@ pub(crate) struct Commands {
     pub(super) scripts: ScriptInput,
     pub(super) home: HomeHistory,
     /// Set if other commands on the same keys wait for the end of these.
-    pub(super) sharing: Option<Sharing>,
+    pub(super) batch_key: Option<BatchKey>,
     /// The commands of other clients that run behind these, in the same transaction.
-    pub(super) riders: Vec<Commands>,
+    pub(super) batched: Vec<Commands>,
     /// Whether the commands are a pop from a key that had an element when it was locked.
     pub(super) expects_element: bool,
 }
@@ -48,7 +48,7 @@ pub(super) struct ScriptInput {
     /// Undeclared keys, with their databases.
     pub(super) extra_keys: Keys,
     /// The results of whole-keyspace queries and of questions to this node.
-    pub(super) answers: Answers,
+    pub(super) answers: FetchedReplies,
     /// The number of restarts for undeclared keys or for questions.
     pub(super) restarts: u32,
     /// The number of restarts for whole-keyspace queries.
@@ -74,8 +74,8 @@ impl Commands {
             failed_reads: 0,
             scripts: ScriptInput::default(),
             home: HomeHistory::default(),
-            sharing: None,
-            riders: Vec::new(),
+            batch_key: None,
+            batched: Vec::new(),
             expects_element: false,
         }
     }
@@ -87,31 +87,31 @@ impl Commands {
     }
 
     /// Adds replies that the scripts have lacked.
-    pub(crate) fn add_answers(&mut self, answers: Answers) {
+    pub(crate) fn add_answers(&mut self, answers: FetchedReplies) {
         self.scripts.answers.extend(answers);
     }
 
     /// These commands, and then their riders.
     pub(super) fn all(&self) -> impl Iterator<Item = &Self> {
-        std::iter::once(self).chain(&self.riders)
+        std::iter::once(self).chain(&self.batched)
     }
 
     /// Like `all`, by value.
     pub(super) fn into_all(mut self) -> impl Iterator<Item = Self> {
-        let riders = std::mem::take(&mut self.riders);
-        std::iter::once(self).chain(riders)
+        let batched = std::mem::take(&mut self.batched);
+        std::iter::once(self).chain(batched)
     }
 
     /// Discards the replies of these commands and of their riders before an attempt.
     pub(super) fn reset(&mut self) {
         self.gather.reset();
-        self.riders.iter_mut().for_each(Self::reset);
+        self.batched.iter_mut().for_each(Self::reset);
     }
 
     /// Stores the reply to a part. The parts of the riders follow those of these commands.
     pub(super) fn store_reply(&mut self, mut part: usize, reply: &[u8]) {
-        let riders = self.riders.iter_mut().map(|rider| &mut rider.gather);
-        for gather in std::iter::once(&mut self.gather).chain(riders) {
+        let batched = self.batched.iter_mut().map(|member| &mut member.gather);
+        for gather in std::iter::once(&mut self.gather).chain(batched) {
             let Some(later) = part.checked_sub(gather.len()) else {
                 gather.answer(part, reply);
                 return;

@@ -12,7 +12,7 @@
 //! Invariants: `locked <= asked <= to_lock.len()`; the primary is asked to commit only while all
 //! locks are held; a decision never changes.
 
-use flotilla_kv::execute::home_call::Parcels;
+use flotilla_kv::execute::home_call::ShardDumps;
 use flotilla_kv::rare::Branch;
 use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
 use flotilla_shard::ShardId;
@@ -43,7 +43,7 @@ pub(super) struct FirstPhase {
     /// The decision if the attempt ended now.
     decision: Decision,
     /// The lent values that a committed call has changed.
-    results: Parcels,
+    results: ShardDumps,
 }
 
 /// The coordinator's next action. After each of the last three steps the attempt is over.
@@ -94,7 +94,7 @@ impl FirstPhase {
             locking: locking_of(is_sequential),
             is_write_back: false,
             decision: Decision::Abort,
-            results: Parcels::new(),
+            results: ShardDumps::new(),
         }
     }
 
@@ -134,7 +134,7 @@ impl FirstPhase {
     }
 
     /// Records that the primary has committed a call, with the lent values that have changed.
-    pub(super) fn commit(&mut self, results: Parcels) {
+    pub(super) fn commit(&mut self, results: ShardDumps) {
         self.decide(Decision::Commit);
         self.results = results;
     }

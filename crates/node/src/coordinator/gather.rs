@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use flotilla_kv::command::{Combine, Merge, PartReply, is_null};
-use flotilla_kv::execute::{MAX_REPLY_BYTES, pack, reply_too_long};
+use flotilla_kv::execute::{MAX_REPLY_BYTES, compound, reply_too_long};
 
 use flotilla_resp::encode;
 
@@ -79,8 +79,9 @@ pub(crate) enum Member {
     /// The command consists of this many consecutive parts, with the rule to combine their replies,
     /// if any.
     Parts(usize, Option<Merge>),
-    /// Several commands in this many consecutive parts, which are packs; with each command's part.
-    Packed(usize, Vec<u16>),
+    /// Several commands in this many consecutive parts, which are compounds; with each command's
+    /// part.
+    Compounds(usize, Vec<u16>),
 }
 
 #[derive(Debug)]
@@ -302,7 +303,7 @@ fn answer_members(
         }
         parts = rest;
     }
-    let commands = |it: &Member| if let Member::Packed(_, parts) = it { parts.len() } else { 1 };
+    let commands = |it: &Member| if let Member::Compounds(_, parts) = it { parts.len() } else { 1 };
     encode::array_header(out, members.iter().map(commands).sum());
     answer_each(members, parts, |member| out.extend_from_slice(&member));
 }
@@ -313,12 +314,14 @@ fn answer_each(members: &[Member], mut parts: &[PartReply<'_>], mut answer: impl
         let mut reply = Vec::new();
         match member {
             Member::Answered(answered) => reply.extend_from_slice(answered),
-            Member::Packed(count, order) => {
+            Member::Compounds(count, order) => {
                 let (own, rest) = parts.split_at(*count);
                 parts = rest;
-                let mut packs: Vec<&[u8]> = own.iter().map(|part| part.reply).collect();
+                let mut compounds: Vec<&[u8]> = own.iter().map(|part| part.reply).collect();
                 for part in order {
-                    reply.extend_from_slice(pack::next_reply(&mut packs[usize::from(*part)]));
+                    reply.extend_from_slice(compound::next_reply(
+                        &mut compounds[usize::from(*part)],
+                    ));
                 }
             }
             Member::Parts(count, combine) => {

@@ -27,7 +27,7 @@ use super::borrow::{EXTENSIONS_MAX, MissingInput, RESTARTS_FOR_RECEIVERS, TOO_MA
 use super::compat::KeyspaceQuery;
 use super::first_phase::{FirstPhase, Step};
 use super::loans::{KeyGroup, Loans, NoLoan};
-use super::validated_read::{Way, is_optimistic};
+use super::validated_read::{ReadPath, is_optimistic};
 use super::{Commands, Coordinator, CoordinatorIo, Effect};
 use crate::limits::{BORROWED_BYTES_MAX, RESTARTS_MAX};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply, errors};
@@ -75,7 +75,7 @@ impl CallAtHome {
         assert!(attempt.is_locked(), "a call runs only on locked values");
         assert!(loans.missing().is_empty(), "a call runs only with all lent values");
         let lenders = attempt.participants().filter(|shard| *shard != loans.home);
-        let parcels: Vec<_> = lenders.map(|it| (it.0, loans.parcel(|of| of == it))).collect();
+        let dumps: Vec<_> = lenders.map(|it| (it.0, loans.dump(|of| of == it))).collect();
         let requests = || commands.all().flat_map(|it| &it.requests);
         let scripts: Vec<_> = requests().map(|it| with_answers(it.args(), commands)).collect();
         let encoded = requests().zip(&scripts);
@@ -86,7 +86,7 @@ impl CallAtHome {
             watch: commands.client.watch_in(loans.home),
             is_watched: !commands.client.watch.is_empty(),
             is_long: false,
-            parcels: parcels.iter().map(|(shard, parcel)| (*shard, &parcel[..])).collect(),
+            dumps: dumps.iter().map(|(shard, dump)| (*shard, &dump[..])).collect(),
             commands: encoded
                 .map(|(it, script)| script.as_ref().map_or(it.args(), ArgsBuf::as_args))
                 .collect(),
@@ -101,7 +101,7 @@ fn with_answers(args: Args<'_>, commands: &Commands) -> Option<ArgsBuf> {
     let mut setting = ScriptSetting::of(args);
     setting.may_ask_for_receivers = input.restarts < RESTARTS_FOR_RECEIVERS;
     // A kill would also end the calls of the other clients.
-    if !commands.riders.is_empty() {
+    if !commands.batched.is_empty() {
         setting.forbid_trial();
     }
     setting.answers.extend(input.answers.iter().map(|(asked, it)| (asked.as_args(), &it[..])));
@@ -117,7 +117,7 @@ impl Coordinator {
         let (home, mut shards) = (loans.home, loans.missing());
         commands.reset();
         if !shards.is_empty() && is_optimistic(&commands) {
-            return self.attempt_read(io, commands, Way::Home(loans.into()));
+            return self.attempt_read(io, commands, ReadPath::Home(loans.into()));
         }
         // A watched key must not change between its check and the commit.
         shards.extend(commands.client.watch.keys().filter(|shard| **shard != home));
@@ -199,7 +199,7 @@ impl Coordinator {
                 Some(errors::not_locked(io.cx, call.loans.home).into_bytes())
             }
             Step::Locked
-                if !call.commands.riders.is_empty() && Branch::RidersSeparate.is_forced() =>
+                if !call.commands.batched.is_empty() && Branch::BatchSplits.is_forced() =>
             {
                 return self.run_alone(io, number);
             }
@@ -210,7 +210,7 @@ impl Coordinator {
                     let (home, deadline) = (call.loans.home, call.commands.deadline);
                     return io.submit(RequestKind::Write, home, number, request, deadline);
                 }
-                if !call.commands.riders.is_empty() {
+                if !call.commands.batched.is_empty() {
                     return self.run_alone(io, number);
                 }
                 call.commands.home.runs_on_node = true;
@@ -263,7 +263,7 @@ impl Coordinator {
             Some(HomeReply::Aborted) => Step::Retry,
             Some(HomeReply::Busy(keys)) => return self.wait_for_home(io, number, keys),
             // The need or the error of one call must not reach the other clients.
-            Some(_) if !call.commands.riders.is_empty() => return self.run_alone(io, number),
+            Some(_) if !call.commands.batched.is_empty() => return self.run_alone(io, number),
             Some(HomeReply::Lacks(keys)) => return self.extend(io, number, keys),
             Some(HomeReply::Asks(questions)) => {
                 let Some(commands) = self.end_call(io, number) else { return };

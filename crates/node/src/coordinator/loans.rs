@@ -53,7 +53,7 @@ pub(super) struct KeyGroup {
     database: u8,
     keys: Vec<Vec<u8>>,
     /// The values, once the shard has lent them.
-    parcel: Option<Vec<u8>>,
+    dump: Option<Vec<u8>>,
 }
 
 impl KeyGroup {
@@ -147,7 +147,7 @@ impl Loans {
                 groups.entry((shard, database)).or_default().push(key);
             }
         }
-        let group = |((shard, database), keys)| KeyGroup { shard, database, keys, parcel: None };
+        let group = |((shard, database), keys)| KeyGroup { shard, database, keys, dump: None };
         self.groups.extend(groups.into_iter().map(group));
     }
 
@@ -163,7 +163,7 @@ impl Loans {
 
     /// The requests for the values that a shard has not lent yet.
     pub(super) fn requests(&self, shard: ShardId) -> impl Iterator<Item = Outgoing> {
-        let missing = self.lent().filter(move |(_, it)| it.shard == shard && it.parcel.is_none());
+        let missing = self.lent().filter(move |(_, it)| it.shard == shard && it.dump.is_none());
         missing.map(|(index, group)| {
             let lend = lending::request(group.database, self.limit, group.keys());
             group.request(CoordinatorRequest::Loan(index), lend)
@@ -172,7 +172,7 @@ impl Loans {
 
     /// The shards that have not lent all their values yet, ascending.
     pub(super) fn missing(&self) -> Vec<ShardId> {
-        let missing = self.lent().filter(|(_, group)| group.parcel.is_none());
+        let missing = self.lent().filter(|(_, group)| group.dump.is_none());
         missing.map(|(_, group)| group.shard).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -185,14 +185,14 @@ impl Loans {
     ) -> Result<(), NoLoan> {
         let group = &mut self.groups[index as usize];
         match Loan::read(reply).ok_or(NoLoan::Error)? {
-            Loan::Parcel(parcel) => group.parcel = Some(parcel),
+            Loan::Parcel(dump) => group.dump = Some(dump),
             Loan::TooLarge(named) => {
                 sizes.record(group, &named, now);
                 return Err(NoLoan::TooLarge);
             }
         }
-        let parcels = self.groups.iter().filter_map(|group| group.parcel.as_ref());
-        let bytes: usize = parcels.map(Vec::len).sum();
+        let dumps = self.groups.iter().filter_map(|group| group.dump.as_ref());
+        let bytes: usize = dumps.map(Vec::len).sum();
         if bytes <= BORROWED_BYTES_MAX { Ok(()) } else { Err(NoLoan::Error) }
     }
 
@@ -201,10 +201,10 @@ impl Loans {
         self.limit == BORROWED_BYTES_MAX as u64
     }
 
-    /// The values that the shards selected by `is_wanted` have lent, as one parcel.
-    pub(super) fn parcel(&self, is_wanted: impl Fn(ShardId) -> bool) -> Vec<u8> {
+    /// The values that the shards selected by `is_wanted` have lent, as one dump.
+    pub(super) fn dump(&self, is_wanted: impl Fn(ShardId) -> bool) -> Vec<u8> {
         let wanted = self.groups.iter().filter(|group| is_wanted(group.shard));
-        wanted.filter_map(|group| group.parcel.as_deref()).collect::<Vec<_>>().concat()
+        wanted.filter_map(|group| group.dump.as_deref()).collect::<Vec<_>>().concat()
     }
 }
 

@@ -15,6 +15,7 @@
 //! [`Coordinator`] turns their steps into requests. Its work for clients, channels and scripts goes
 //! to the caller as [`Effect`]s.
 
+mod batching;
 mod borrow;
 mod commands;
 mod compat;
@@ -22,12 +23,11 @@ mod first_phase;
 pub(crate) mod gather;
 mod home;
 mod loans;
-mod peeks;
 mod reachability;
+mod read_batches;
 mod recovery;
 pub(crate) mod scan;
 mod second_phase;
-mod sharing;
 mod stream_reads;
 #[cfg(test)]
 mod tests;
@@ -54,17 +54,17 @@ use crate::requests::{CoordinatorRequest, ReplyTo, RequestKind, Requests, ShardR
 use crate::shards::Shards;
 use crate::shards::leader::trial::KillSwitch;
 
+use batching::BatchKey;
 use borrow::Computation;
 pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
-pub(crate) use commands::{Answers, Commands, shards_of};
+pub(crate) use commands::{Commands, FetchedReplies, shards_of};
 use compat::PendingQuery;
 use home::CallAtHome;
 use loans::Sizes;
-use peeks::Peeks;
 use reachability::Delayed;
+use read_batches::ReadBatches;
 use scan::Scan;
 use second_phase::SecondPhase;
-use sharing::Sharing;
 use stream_reads::split_xread;
 use transaction::Transaction;
 pub(crate) use transfer::MoveResult;
@@ -91,13 +91,13 @@ pub(crate) struct Coordinator {
     jobs: VecDeque<ComputationJob>,
     /// The exclusive computations that wait for reads between two jobs.
     reading: IdMap<u64, ComputationJob>,
-    peeks: Peeks,
+    read_batches: ReadBatches,
     reads: BTreeMap<u64, Box<ValidatedRead>>,
     scans: IdMap<u64, Scan>,
     /// Whole-keyspace queries of scripts.
     queries: IdMap<u64, PendingQuery>,
     /// Commands that wait to share the next transaction on their keys.
-    waiting: BTreeMap<Sharing, VecDeque<Commands>>,
+    waiting: BTreeMap<BatchKey, VecDeque<Commands>>,
     /// Commands that wait for an unreachable shard before they take locks.
     delayed: IdMap<u64, Delayed>,
     /// Transactions whose decision must still reach some shards.
@@ -124,7 +124,7 @@ pub(crate) struct CoordinatorIo<'a> {
     /// The effects so far, to be carried out in this order.
     pub(crate) effects: Vec<Effect>,
     /// The keys of the transactions that have ended, for [`Coordinator::begin_waiting`].
-    pub(crate) ended: Vec<Sharing>,
+    pub(crate) ended: Vec<BatchKey>,
 }
 
 /// Work that the coordinator leaves to its caller.
@@ -170,12 +170,12 @@ impl Coordinator {
     /// Whether [`Coordinator::send_shared`] has work to do.
     #[inline]
     pub(crate) fn has_shared(&self) -> bool {
-        self.peeks.is_due()
+        self.read_batches.is_due()
     }
 
     /// Queues the requests that the reads of this pass share.
     pub(crate) fn send_shared(&mut self, io: &mut CoordinatorIo<'_>) {
-        self.peeks.send(io, self.reads.len());
+        self.read_batches.send(io, self.reads.len());
     }
 
     /// Handles the reply of `shard` to a request of the work `number`. Ignores replies to work that
@@ -203,7 +203,7 @@ impl Coordinator {
             Request::Decision | Request::Recovery => self.on_decision_reply(io, number, reply),
             Request::Reachability => self.on_reachability_reply(io, number, reply),
             Request::Read(_) | Request::Mark(_) => self.on_read_reply(io, number, request, reply),
-            Request::Peek => self.on_peek_reply(io, number, reply),
+            Request::ReadBatch => self.on_read_batch_reply(io, number, reply),
             Request::LockedRead => self.on_locked_read(number, reply),
             Request::ScanPage => self.on_scan_reply(io, shards, number, reply),
             Request::Query(part) => self.on_query_reply(io, number, part, reply),
@@ -255,8 +255,8 @@ impl Coordinator {
 impl CoordinatorIo<'_> {
     /// Answers the client of these commands, one reply for each command.
     fn answer(&mut self, commands: Commands, replies: Vec<Vec<u8>>) {
-        let Commands { client, sharing, .. } = commands;
-        self.ended.extend(sharing);
+        let Commands { client, batch_key, .. } = commands;
+        self.ended.extend(batch_key);
         self.effects.push(Effect::Reply { client, replies });
     }
 
@@ -266,7 +266,7 @@ impl CoordinatorIo<'_> {
         for commands in commands.into_all() {
             if error == TOO_MUCH {
                 let keys = commands.keys_to_gather(self.cx);
-                self.ended.extend(commands.sharing);
+                self.ended.extend(commands.batch_key);
                 self.effects.push(Effect::TooLarge { client: commands.client, keys });
             } else {
                 self.answer(commands, vec![error.clone()]);

@@ -4,7 +4,7 @@
 //! its commit record until every participant has acknowledged the commit.
 
 use flotilla_kv::entry::WHOLE_SHARD;
-use flotilla_kv::execute::home_call::{Parcels, read_decision};
+use flotilla_kv::execute::home_call::{ShardDumps, read_decision};
 use flotilla_kv::rare::Branch;
 use flotilla_kv::{ArgsBuf, TransactionId};
 use flotilla_raft::Time;
@@ -45,7 +45,7 @@ pub(super) struct SecondPhase {
     primary: ShardId,
     decision: Decision,
     /// The lent values that a committed call has changed.
-    results: Parcels,
+    results: ShardDumps,
     /// The shards that have not acknowledged the decision.
     shards: Vec<ShardId>,
     /// Whether a participant resolves the transaction for its own shard only. Other shards
@@ -71,7 +71,7 @@ impl SecondPhase {
             id,
             primary,
             decision,
-            results: Parcels::new(),
+            results: ShardDumps::new(),
             shards,
             is_for_participant: false,
             is_closed: false,
@@ -81,7 +81,7 @@ impl SecondPhase {
     }
 
     /// Makes a commit carry the values that its call has changed.
-    pub(super) fn with_results(self, results: Parcels) -> Self {
+    pub(super) fn with_results(self, results: ShardDumps) -> Self {
         assert!(
             results.is_empty() || self.decision == Decision::Commit,
             "only a commit has results"
@@ -120,8 +120,8 @@ impl SecondPhase {
 
     /// The command that takes the place of a round's `FINISH` in a shard with changed values.
     fn delivery(&self, shard: ShardId) -> Option<ArgsBuf> {
-        let (_, parcel) = self.results.iter().find(|(of, _)| *of == shard.0)?;
-        Some(commands::deliver(self.id, parcel))
+        let (_, dump) = self.results.iter().find(|(of, _)| *of == shard.0)?;
+        Some(commands::deliver(self.id, dump))
     }
 
     /// Handles a shard's acknowledgement, or an error if the shard was unreachable.

@@ -116,11 +116,11 @@ fn of_reads_that_share_their_rounds_only_the_one_with_unchanged_marks_is_answere
     let mut rig = Rig::new();
     rig.begin(7, "EXISTS a b");
     rig.begin(8, "EXISTS a c");
-    rig.peek(1, &["mark-a-1:1\r\n", "mark-a-1:1\r\n"]);
-    rig.peek(2, &["mark-b-1:0\r\n", "mark-c-1:1\r\n"]);
-    rig.peek(1, &["mark-a-1", "mark-a-1"]);
+    rig.answer_read_batch(1, &["mark-a-1:1\r\n", "mark-a-1:1\r\n"]);
+    rig.answer_read_batch(2, &["mark-b-1:0\r\n", "mark-c-1:1\r\n"]);
+    rig.answer_read_batch(1, &["mark-a-1", "mark-a-1"]);
     assert_eq!(rig.answers(), "");
-    rig.peek(2, &["mark-b-2", "mark-c-1"]);
+    rig.answer_read_batch(2, &["mark-b-2", "mark-c-1"]);
     assert_eq!(rig.answers(), "8 :2");
 }
 

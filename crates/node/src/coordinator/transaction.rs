@@ -72,7 +72,7 @@ impl Transaction {
 /// Moves the requests of commands and of their riders into one numbered list.
 fn take_parts(commands: &mut Commands) -> Vec<(u32, Request)> {
     let mut requests = std::mem::take(&mut commands.requests);
-    requests.extend(commands.riders.iter_mut().flat_map(|it| std::mem::take(&mut it.requests)));
+    requests.extend(commands.batched.iter_mut().flat_map(|it| std::mem::take(&mut it.requests)));
     (0..).zip(requests).collect()
 }
 
@@ -172,7 +172,7 @@ impl Coordinator {
         let is_complete = |it: &Commands| it.gather.is_complete();
         // A secondary's replies come from a dry run, and count only once the primary has committed.
         if !attempt.is_committed()
-            || !commands.riders.iter().rev().chain([commands]).all(is_complete)
+            || !commands.batched.iter().rev().chain([commands]).all(is_complete)
         {
             return;
         }
@@ -182,7 +182,7 @@ impl Coordinator {
         let Results { mut replies, to_publish, events } = results.unwrap_or_default();
         io.cx.notifications.key_events.extend(events);
         io.effects.push(Effect::Publish(to_publish));
-        let (sharing, mut again) = (commands.sharing.take(), Vec::new());
+        let (batch_key, mut again) = (commands.batch_key.take(), Vec::new());
         for commands in commands.into_all() {
             if commands.expects_element && commands.gather.is_null() {
                 // The key has expired under its lock, and a later key may have an element.
@@ -192,14 +192,14 @@ impl Coordinator {
                 io.answer(commands, replies);
             }
         }
-        if let Some(sharing) = &sharing {
-            self.queue_again(sharing, again);
+        if let Some(batch_key) = &batch_key {
+            self.queue_again(batch_key, again);
         } else {
             for commands in again {
                 self.begin_computation(io, commands);
             }
         }
-        io.ended.extend(sharing);
+        io.ended.extend(batch_key);
     }
 
     /// Releases all locks and retries in shard order, which cannot deadlock.

@@ -6,13 +6,13 @@
 
 use flotilla_kv::command::entry_of;
 use flotilla_kv::execute::lending::read_at_home;
-use flotilla_kv::execute::peek;
+use flotilla_kv::execute::read_batch;
 use flotilla_kv::rare::{Branch, Limit};
 use flotilla_shard::{Gate, ShardId};
 use smallvec::SmallVec;
 
 use super::loans::Loans;
-use super::peeks::{Peeks, may_peek};
+use super::read_batches::{ReadBatches, may_batch};
 use super::{Commands, Coordinator, CoordinatorIo, KEYS_MOVED, Outgoing};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
 
@@ -23,7 +23,7 @@ const ATTEMPTS_MAX: u32 = 3;
 #[derive(Debug)]
 pub(super) struct ValidatedRead {
     commands: Commands,
-    way: Way,
+    path: ReadPath,
     /// The marks of the first round.
     marks: Vec<SmallVec<[u8; 16]>>,
     /// The replies that this round still lacks.
@@ -33,9 +33,9 @@ pub(super) struct ValidatedRead {
 
 /// The requests by which a read gets its parts.
 #[derive(Debug)]
-pub(super) enum Way {
-    /// Small parts share [peeks](super::peeks) with other reads.
-    Peeks,
+pub(super) enum ReadPath {
+    /// Small parts share [read batches](super::read_batches) with other reads.
+    Batched,
     /// Each shard answers its own parts, as for `MGET`.
     Parts(Box<Loans>),
     /// The home answers on lent values, as for `SINTER`.
@@ -56,15 +56,20 @@ fn has_attempts(commands: &Commands) -> bool {
 }
 
 impl ValidatedRead {
-    fn send_round(&mut self, io: &mut CoordinatorIo<'_>, peeks: &mut Peeks, number: u64) {
+    fn send_round(
+        &mut self,
+        io: &mut CoordinatorIo<'_>,
+        read_batches: &mut ReadBatches,
+        number: u64,
+    ) {
         assert_eq!(self.missing, 0, "the marks are fetched again only after all parts");
         let Commands { requests, deadline, .. } = &self.commands;
-        let (Way::Parts(loans) | Way::Home(loans)) = &self.way else {
+        let (ReadPath::Parts(loans) | ReadPath::Home(loans)) = &self.path else {
             self.missing = requests.len();
-            return peeks.add(number, &self.commands, self.is_validating);
+            return read_batches.add(number, &self.commands, self.is_validating);
         };
         let mut reads: Vec<(ShardId, Outgoing)> = Vec::new();
-        if let Way::Home(_) = self.way {
+        if let ReadPath::Home(_) = self.path {
             reads.extend(
                 loans
                     .missing()
@@ -101,10 +106,10 @@ impl ValidatedRead {
 impl Coordinator {
     /// Begins a read whose requests each have one shard.
     pub(crate) fn begin_read(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
-        if !io.cx.has(Gate::SharedReads) || !may_peek(&commands.requests) {
+        if !io.cx.has(Gate::SharedReads) || !may_batch(&commands.requests) {
             self.begin_read_alone(io, commands);
         } else if let Some(commands) = io.unless_outdated(commands) {
-            self.attempt_read(io, commands, Way::Peeks);
+            self.attempt_read(io, commands, ReadPath::Batched);
         }
     }
 
@@ -112,7 +117,7 @@ impl Coordinator {
         let Some(commands) = io.unless_outdated(commands) else { return };
         let map = io.cx.map.as_ref().filter(|_| has_attempts(&commands));
         match map.map(|map| Loans::without_home(map, commands.declared_keys())) {
-            Some(keys) => self.attempt_read(io, commands, Way::Parts(keys.into())),
+            Some(keys) => self.attempt_read(io, commands, ReadPath::Parts(keys.into())),
             None => self.begin(io, Commands { deadline: io.cx.request_deadline(), ..commands }),
         }
     }
@@ -121,17 +126,17 @@ impl Coordinator {
         &mut self,
         io: &mut CoordinatorIo<'_>,
         mut commands: Commands,
-        way: Way,
+        path: ReadPath,
     ) {
         commands.reset();
-        let count = match &way {
-            Way::Peeks => commands.requests.len(),
-            Way::Parts(loans) | Way::Home(loans) => loans.group_count(),
+        let count = match &path {
+            ReadPath::Batched => commands.requests.len(),
+            ReadPath::Parts(loans) | ReadPath::Home(loans) => loans.group_count(),
         };
         let (number, marks) = (io.requests.next_number(), vec![SmallVec::new(); count]);
         let mut read =
-            Box::new(ValidatedRead { commands, way, marks, missing: 0, is_validating: false });
-        read.send_round(io, &mut self.peeks, number);
+            Box::new(ValidatedRead { commands, path, marks, missing: 0, is_validating: false });
+        read.send_round(io, &mut self.read_batches, number);
         self.reads.insert(number, read);
     }
 
@@ -144,12 +149,12 @@ impl Coordinator {
         reply: ShardReply<'_>,
     ) {
         let Some(mut read) = self.reads.remove(&number) else { return };
-        match (request, &mut read.way) {
+        match (request, &mut read.path) {
             _ if reply.kind == ReplyKind::Refused => return io.fail(read.commands, reply.bytes),
             (CoordinatorRequest::Read(part), _) => {
                 _ = read.commands.gather.answer(part as usize, reply.bytes);
             }
-            (CoordinatorRequest::Loan(index), Way::Home(loans)) => {
+            (CoordinatorRequest::Loan(index), ReadPath::Home(loans)) => {
                 if let Err(why) =
                     loans.on_reply(index, reply.bytes, (&mut self.sizes, io.cx.last_now.time))
                 {
@@ -161,7 +166,7 @@ impl Coordinator {
                 // The parts may never have been current at the same moment.
                 if read.is_validating && Branch::ReadChanged.or(has_changed) {
                     read.commands.failed_reads += 1;
-                    let again = if let Way::Home(_) = read.way {
+                    let again = if let ReadPath::Home(_) = read.path {
                         Self::begin_computation
                     } else {
                         Self::begin_read_alone
@@ -174,16 +179,17 @@ impl Coordinator {
         self.advance_read(io, number, read);
     }
 
-    /// Hands out the parts of a peek. A read whose part is skipped or has changed goes on alone.
-    pub(super) fn on_peek_reply(
+    /// Hands out the parts of a read batch. A read whose part is skipped or has changed goes on
+    /// alone.
+    pub(super) fn on_read_batch_reply(
         &mut self,
         io: &mut CoordinatorIo<'_>,
         number: u64,
         reply: ShardReply<'_>,
     ) {
         let mut replies = reply.bytes;
-        for (number, index) in self.peeks.take_parts(reply.shard, number) {
-            let part = peek::next_part(&mut replies);
+        for (number, index) in self.read_batches.take_parts(reply.shard, number) {
+            let part = read_batch::next_part(&mut replies);
             let Some(mut read) = self.reads.remove(&number) else { continue };
             let part = part.filter(|(mark, _)| read.on_mark(index, mark));
             if !Branch::SharedReadFails.or(part.is_none())
@@ -210,14 +216,14 @@ impl Coordinator {
     ) {
         assert!(read.missing > 0, "each reply answers a request of this round");
         read.missing -= 1;
-        match &read.way {
+        match &read.path {
             _ if read.missing > 0 => {}
             // The home reads between the two rounds, so its keys need no marks.
-            Way::Home(loans) if !read.commands.gather.is_complete() => {
+            ReadPath::Home(loans) if !read.commands.gather.is_complete() => {
                 let own = loans.at_home().next().expect("the home has a key");
                 let args = read_at_home(
                     read.commands.requests[0].args(),
-                    &loans.parcel(|_| true),
+                    &loans.dump(|_| true),
                     own.keys(),
                 );
                 io.submit(
@@ -231,7 +237,7 @@ impl Coordinator {
             }
             _ if !read.is_validating => {
                 read.is_validating = true;
-                read.send_round(io, &mut self.peeks, number);
+                read.send_round(io, &mut self.read_batches, number);
             }
             _ => {}
         }
@@ -247,7 +253,7 @@ impl Coordinator {
 
     /// Has all reads planned again, since their next rounds would go to the former owners.
     pub(crate) fn on_new_map(&mut self, io: &mut CoordinatorIo<'_>) {
-        self.peeks = Peeks::default();
+        self.read_batches = ReadBatches::default();
         for read in std::mem::take(&mut self.reads).into_values() {
             io.fail(read.commands, KEYS_MOVED);
         }

@@ -48,9 +48,9 @@ pub(crate) fn finish(id: TransactionId, is_committed: bool) -> ArgsBuf {
     with_id(Internal::Finish, id, &[if is_committed { "COMMIT" } else { "ABORT" }])
 }
 
-/// Builds `deliver`, the commit of a call that has changed this parcel of a shard's values.
-pub(crate) fn deliver(id: TransactionId, parcel: &[u8]) -> ArgsBuf {
-    with_id(Internal::Deliver, id, &[parcel])
+/// Builds `deliver`, the commit of a call that has changed this dump of a shard's values.
+pub(crate) fn deliver(id: TransactionId, dump: &[u8]) -> ArgsBuf {
+    with_id(Internal::Deliver, id, &[dump])
 }
 
 /// Builds `CLOSE`.

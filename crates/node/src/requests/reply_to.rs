@@ -63,7 +63,7 @@ pub(crate) enum CoordinatorRequest {
     /// The mark with this index of an optimistic read.
     Mark(u32),
     /// The parts of several cross-shard reads for one shard.
-    Peek,
+    ReadBatch,
     /// A shard's share of a `SCAN` page.
     ScanPage,
     /// A read of an exclusive computation.

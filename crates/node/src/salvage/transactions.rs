@@ -219,6 +219,6 @@ impl<'a> Transaction<'a> {
     fn results_for(&self, shard: ShardId) -> Option<&'a Vec<u8>> {
         let mut kept = self.decision().into_iter().flat_map(|(_, commit)| &commit.results);
         let delivered = || self.parts.get(&shard)?.commit.as_ref()?.delivered.as_ref();
-        kept.find(|(of, _)| *of == shard.0).map(|(_, parcel)| parcel).or_else(delivered)
+        kept.find(|(of, _)| *of == shard.0).map(|(_, dump)| dump).or_else(delivered)
     }
 }

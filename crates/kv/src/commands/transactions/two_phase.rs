@@ -49,7 +49,7 @@ impl Hold {
 
 /// `FLOTILLA FINISH node incarnation number COMMIT|ABORT`: applies or discards the prepared
 /// commands of a transaction, and releases its locks. `FLOTILLA deliver node incarnation number
-/// parcel` commits, and stores the values that a call has changed in its home.
+/// dump` commits, and stores the values that a call has changed in its home.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Finish<'a> {
     /// The transaction's id.

@@ -1,9 +1,10 @@
 //! Packs the commands of a large transaction, so that no turn handles a request for each (P15).
 //!
 //! A *run* is a sequence of single-key commands for one database. A run becomes one
-//! [pack](flotilla_kv::execute::pack) for each shard, which keeps the order of each key's commands.
+//! [compound](flotilla_kv::execute::compound) for each shard, which keeps the order of each key's
+//! commands.
 
-use flotilla_kv::execute::pack;
+use flotilla_kv::execute::compound;
 use flotilla_kv::rare::Limit;
 use flotilla_shard::{ShardId, SlotMap, slot_of};
 
@@ -20,13 +21,13 @@ pub(super) const TRANSACTION_MIN: usize = 1_024;
 /// A run with fewer commands is not packed.
 const RUN_MIN: usize = 32;
 
-/// The key of a command that can go into a pack.
+/// The key of a command that can go into a compound.
 fn key_of(Queued { spec, args, denied, .. }: &Queued) -> Option<&[u8]> {
     let is_valid = denied.is_none() && spec.argument_error(args.as_args()).is_none();
-    pack::key_of(spec, args.as_args()).filter(|_| is_valid)
+    compound::key_of(spec, args.as_args()).filter(|_| is_valid)
 }
 
-/// The run with which `queued` begins, if that run is long enough for packs.
+/// The run with which `queued` begins, if that run is long enough for compounds.
 pub(super) fn leading_run(queued: &[Queued]) -> Option<&[Queued]> {
     let database = queued.first()?.args.as_args().database();
     let belongs = |it: &&Queued| key_of(it).is_some() && it.args.as_args().database() == database;
@@ -36,14 +37,14 @@ pub(super) fn leading_run(queued: &[Queued]) -> Option<&[Queued]> {
 }
 
 /// Plans a run, or returns the reply that rejects the whole transaction.
-#[expect(clippy::indexing_slicing, reason = "`part_of` holds positions in `packs`")]
+#[expect(clippy::indexing_slicing, reason = "`part_of` holds positions in `compounds`")]
 pub(super) fn plan_run(
     run: &[Queued],
     map: &SlotMap,
     shards: &Shards,
 ) -> Result<(RequestList, Member), Vec<u8>> {
     let is_write = run.iter().any(|queued| queued.spec.is_write());
-    let (mut packs, mut parts) = (Vec::new(), Vec::with_capacity(run.len()));
+    let (mut compounds, mut parts) = (Vec::new(), Vec::with_capacity(run.len()));
     let mut part_of: SmallMap<ShardId, u16> = SmallMap::default();
     for Queued { spec, args, .. } in run {
         let args = args.as_args();
@@ -52,14 +53,15 @@ pub(super) fn plan_run(
         let shard = map.owner_in(slot, key).ok_or(NOT_SERVED)?;
         may_grow(shards, spec, [shard].into_iter())?;
         let part = *part_of.get_or_insert(shard, || {
-            packs.push((shard, slot.0, pack::begin(is_write, args.database())));
-            (packs.len() - 1) as u16
+            compounds.push((shard, slot.0, compound::begin(is_write, args.database())));
+            (compounds.len() - 1) as u16
         });
-        pack::add(&mut packs[usize::from(part)].2, key, args);
+        compound::add(&mut compounds[usize::from(part)].2, key, args);
         parts.push(part);
     }
-    let member = Member::Packed(packs.len(), parts);
-    let requests = packs.into_iter().map(|(shard, slot, args)| Request::whole(shard, slot, args));
+    let member = Member::Compounds(compounds.len(), parts);
+    let requests =
+        compounds.into_iter().map(|(shard, slot, args)| Request::whole(shard, slot, args));
     Ok((requests.collect(), member))
 }
 
@@ -111,6 +113,8 @@ mod tests {
     #[test]
     fn a_client_cannot_send_a_pack() {
         let mut host = Host::with_shards(1, None, BTreeMap::new());
-        assert!(executed(&mut host, "FLOTILLA pack k x\n").starts_with("-ERR unknown subcommand"));
+        assert!(
+            executed(&mut host, "FLOTILLA compound k x\n").starts_with("-ERR unknown subcommand")
+        );
     }
 }

@@ -16,7 +16,7 @@ use crate::clients::connection::Connections;
 use crate::clients::pubsub::PubSub;
 use crate::clients::stats::Stats;
 use crate::context::Context;
-use crate::coordinator::Answers;
+use crate::coordinator::FetchedReplies;
 use crate::requests::shard_reply::error_text;
 use crate::sharding::{Sampled, Samples};
 use crate::shards::Shards;
@@ -51,7 +51,7 @@ pub(super) struct CallEnvironment<'a> {
     growth_error: Option<String>,
     subscriptions: Option<Vec<Subscription<'a>>>,
     /// The receivers of the channels that the script is likely to use.
-    receivers: Answers,
+    receivers: FetchedReplies,
 }
 
 impl<'a> NodeView<'a> {

@@ -19,7 +19,7 @@ use super::history::{Habits, History, Sending};
 use super::plan::{ScriptCommands, common_shard};
 use crate::coordinator::gather::Gather;
 use crate::coordinator::{
-    Answers, Commands, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS, WaitingClient,
+    Commands, FetchedReplies, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS, WaitingClient,
 };
 use crate::event::ConnId;
 use crate::limits::RESTARTS_MAX;
@@ -42,7 +42,7 @@ pub(crate) struct Job {
     /// The replies of the present run. A transaction's first part says whether its commands ran.
     gather: Gather,
     /// This node's replies to the node-local commands of earlier runs.
-    node_replies: Answers,
+    node_replies: FetchedReplies,
     restarts: u32,
     /// The epoch of the slot map at the first run.
     map_epoch: Option<u64>,
@@ -103,7 +103,7 @@ impl Job {
             client: None,
             commands,
             gather,
-            node_replies: Answers::new(),
+            node_replies: FetchedReplies::new(),
             restarts: 0,
             map_epoch: None,
             has_moved: false,
@@ -227,7 +227,7 @@ impl Job {
         self.client = Some(client);
     }
 
-    pub(super) fn add_node_replies(&mut self, replies: Answers) {
+    pub(super) fn add_node_replies(&mut self, replies: FetchedReplies) {
         self.node_replies.extend(replies);
     }
 

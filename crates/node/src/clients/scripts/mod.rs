@@ -41,7 +41,7 @@ use flotilla_kv::{Args, ArgsBuf};
 
 use crate::clients::connection::Connections;
 use crate::clients::documents::documents;
-use crate::coordinator::{Answers, Commands};
+use crate::coordinator::{Commands, FetchedReplies};
 use crate::event::ConnId;
 use crate::id_map::IdMap;
 use crate::requests::shard_reply::KEYS_MOVED;
@@ -197,7 +197,7 @@ impl Scripts {
         &mut self,
         env: &mut Env<'_>,
         mut job: Job,
-        replies: Answers,
+        replies: FetchedReplies,
     ) -> Option<Outcome> {
         job.add_node_replies(replies);
         self.submit(env, job)

@@ -202,9 +202,9 @@ fn concurrent_reads_of_different_keys_share_their_requests() {
     numbers_taken(&write, &|_| "+OK".to_owned());
     let read = |it: usize| format!("MGET {}", keys[it].join(" "));
     let values = |it| format!("*3{}", format!(" $2 {it:02}").repeat(3));
-    // One number for each read, and for each peek of two rounds.
+    // One number for each read, and for each read batch of two rounds.
     assert_eq!(numbers_taken(&read, &values), 40 + 2 * 3);
-    // Long keys would make a peek longer than a packet, so they take no part in one.
+    // Long keys would make a read batch longer than a packet, so they take no part in one.
     let long = |it: usize| format!("EXISTS {} {}", keys[it].join(" "), "k".repeat(2_000));
     assert_eq!(numbers_taken(&long, &|_| ":3".to_owned()), 40);
 }

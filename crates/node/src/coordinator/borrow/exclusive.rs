@@ -9,17 +9,17 @@ use flotilla_kv::ArgsBuf;
 use flotilla_kv::command::entry_of;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::exclusive::LockedKeys;
-use flotilla_kv::execute::pack;
+use flotilla_kv::execute::compound;
 use flotilla_kv::rare::Limit;
 use flotilla_lua::{Coroutine, Yielded};
 use flotilla_shard::{ShardId, SlotMap, slot_of};
 
-use super::execute::{Computed, Setting, execute};
+use super::execute::{Computed, Environment, execute};
 use super::{Computation, ComputationJob};
 use crate::coordinator::{Coordinator, CoordinatorIo};
 use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply};
 
-/// This many writes travel in packs (P15).
+/// This many writes travel in compounds (P15).
 const PACKED_WRITES_MIN: usize = 1_024;
 const NO_THREAD: &[u8] = b"-ERR the command was not executed: its thread has failed or could not \
     start; see the node's log and its limit on processes\r\n";
@@ -39,7 +39,7 @@ impl Exclusive {
     pub(super) fn of(job: &ComputationJob, map: SlotMap) -> Self {
         let Computation { attempt, commands, .. } = &job.computation;
         assert!(attempt.is_locked(), "an exclusive call reads only locked shards");
-        assert!(commands.riders.is_empty(), "an exclusive call runs the commands of one client");
+        assert!(commands.batched.is_empty(), "an exclusive call runs the commands of one client");
         let id = attempt.id();
         let setting = job.setting;
         let interrupt = job.interrupt.clone();
@@ -49,7 +49,7 @@ impl Exclusive {
         let run = Coroutine::new(move |read_shards| {
             shrink_alike();
             let locked = LockedKeys::new(id, &map, read_shards, expected, setting.records_events);
-            let setting = Setting { now_ms: locked.now_ms(), is_job: true, ..setting };
+            let setting = Environment { now_ms: locked.now_ms(), is_job: true, ..setting };
             execute((&requests, &scripts), (&[], Some((locked, &map))), setting, interrupt)
         });
         Self { run: run.ok(), reads: Vec::new(), replies: Vec::new() }
@@ -98,17 +98,17 @@ pub(super) fn requests_of(writes: Vec<ArgsBuf>, map: &SlotMap, may_pack: bool) -
         let spec = entry_of(args).filter(|spec| spec.has_keys());
         let Some((key, shard)) = spec.and(args.get(1)).and_then(|it| Some((it, map.owner_of(it)?)))
         else {
-            // No later write may join a pack that stands before this flush or swap.
+            // No later write may join a compound that stands before this flush or swap.
             open.clear();
             all.extend(map.shards().into_iter().map(|shard| (shard, WHOLE_SHARD, write.clone())));
             continue;
         };
-        if packs && spec.is_some_and(|spec| pack::key_of(spec, args).is_some()) {
+        if packs && spec.is_some_and(|spec| compound::key_of(spec, args).is_some()) {
             let at = *open.entry((shard, args.database())).or_insert_with(|| {
-                all.push((shard, slot_of(key).0, pack::begin(true, args.database())));
+                all.push((shard, slot_of(key).0, compound::begin(true, args.database())));
                 all.len() - 1
             });
-            pack::add(&mut all[at].2, key, args);
+            compound::add(&mut all[at].2, key, args);
         } else {
             // The write may reach into another database.
             open.retain(|(of, _), _| *of != shard);

@@ -21,7 +21,7 @@ use crate::requests::Request;
 
 /// The seeds, the time and the options with which commands are executed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Setting {
+pub(super) struct Environment {
     pub(super) hash_seed: u64,
     pub(super) seed: u64,
     pub(super) now_ms: u64,
@@ -57,7 +57,7 @@ pub(super) struct Computed {
 struct Executor<'a, 'b> {
     state: ShardState,
     slots: SlotSet,
-    setting: Setting,
+    setting: Environment,
     access: BorrowedKeys<'a, 'b>,
     may_ask_for_receivers: bool,
     to_publish: Vec<Message>,
@@ -67,7 +67,7 @@ struct Executor<'a, 'b> {
 pub(super) fn execute<'b>(
     (requests, scripts): (&[Request], &ScriptInput),
     (keys, locked): (&[BorrowedKey], Option<(LockedKeys<'b>, &'b SlotMap)>),
-    setting: Setting,
+    setting: Environment,
     interrupt: Option<Interrupt>,
 ) -> Computed {
     // The shards have already decided which keys expired, so none may expire here.
@@ -78,7 +78,7 @@ pub(super) fn execute<'b>(
     let mut executor = Executor {
         state: empty_state(setting),
         slots: SlotSet::from_ranges(&[(Slot(0), Slot(SLOTS - 1))]),
-        setting: Setting { now_ms, ..setting },
+        setting: Environment { now_ms, ..setting },
         access: BorrowedKeys {
             borrowed: &borrowed,
             known,
@@ -109,7 +109,7 @@ pub(super) fn execute<'b>(
     Computed { writes, replies, error, to_gather, missing: access.missing, to_publish, events }
 }
 
-fn empty_state(setting: Setting) -> ShardState {
+fn empty_state(setting: Environment) -> ShardState {
     let mut state = ShardState::new(setting.hash_seed);
     state.set_random_seed(setting.seed);
     state.set_level(setting.level);
@@ -158,7 +158,7 @@ impl Executor<'_, '_> {
         if access.missing.stop.is_some() {
             return Vec::new();
         }
-        let Setting { now_ms, level, is_job, .. } = self.setting;
+        let Environment { now_ms, level, is_job, .. } = self.setting;
         let mut setting = ScriptSetting::of(args);
         (setting.is_long, setting.may_ask_for_receivers) = (is_job, self.may_ask_for_receivers);
         setting.answers.extend(access.known.iter().map(|(asked, it)| (asked.as_args(), &it[..])));

@@ -102,8 +102,8 @@ fn plan_pops(commands: &mut Commands, keys: &[BorrowedKey]) -> Option<Vec<Reques
     };
     let mut left = keys.iter().map(|it| (&it.key[..], (it.shard, elements(it)))).collect();
     let mut writes = vec![plan_pop(commands, &mut left)?];
-    for rider in &mut commands.riders {
-        writes.push(plan_pop(rider, &mut left)?);
+    for member in &mut commands.batched {
+        writes.push(plan_pop(member, &mut left)?);
     }
     Some(writes)
 }

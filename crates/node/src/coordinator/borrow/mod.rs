@@ -36,7 +36,7 @@ use crate::requests::{
 use crate::shards::Shards;
 use crate::shards::leader::trial::{KILLED, KillSwitch};
 use crate::transport::codec::{Activity, KillOutcome};
-use execute::{Computed, Setting, execute};
+use execute::{Computed, Environment, execute};
 use key::{BorrowedKey, keys_of};
 use method::Method;
 pub(super) use script_access::MissingInput;
@@ -76,7 +76,7 @@ pub(super) struct Computation {
 #[derive(Debug)]
 pub(crate) struct ComputationJob {
     computation: Computation,
-    setting: Setting,
+    setting: Environment,
     /// Set if the commands have scripts.
     interrupt: Option<Interrupt>,
     exclusive: Option<Exclusive>,
@@ -90,7 +90,7 @@ impl ComputationJob {
             return exclusive.resume(&mut self.computed);
         }
         let Computation { commands, keys, .. } = &mut self.computation;
-        let setting = Setting { is_job: true, ..self.setting };
+        let setting = Environment { is_job: true, ..self.setting };
         self.computed = execute(
             (&commands.requests, &commands.scripts),
             (keys, None),
@@ -152,7 +152,7 @@ impl Computation {
     }
 
     /// Computes the writes, unless that needs a job.
-    fn compute_inline(&mut self, setting: Setting, elements_max: usize) -> Option<Computed> {
+    fn compute_inline(&mut self, setting: Environment, elements_max: usize) -> Option<Computed> {
         if let Some(writes) = self.method.plan(&self.keys, &mut self.commands) {
             return Some(Computed { writes, ..Computed::default() });
         }
@@ -211,7 +211,7 @@ impl Coordinator {
     pub(crate) fn begin_computation(&mut self, io: &mut CoordinatorIo<'_>, commands: Commands) {
         let Some(mut commands) = io.unless_outdated(commands) else { return };
         commands.is_exclusive |= io.cx.has(Gate::ExclusiveCalls)
-            && commands.riders.is_empty()
+            && commands.batched.is_empty()
             && Branch::CallIsExclusive.is_forced()
             && commands.runs_at_home(io.cx.level);
         if commands.runs_at_home(io.cx.level) {
@@ -339,7 +339,7 @@ impl Coordinator {
         assert!(computation.is_ready(), "commands run only with all locks and all values");
         let cx = &mut *io.cx;
         let count = computation.commands.requests.len();
-        let setting = Setting {
+        let setting = Environment {
             hash_seed: cx.record.as_ref().map_or(0, |record| record.hash_seed),
             seed: cx.jitter(u64::MAX),
             now_ms,

@@ -93,9 +93,9 @@ impl Rig {
         }
     }
 
-    /// Asserts that a shard has got one read, and answers it with these parts of a peek.
+    /// Asserts that a shard has got one read, and answers it with these parts of a read batch.
     #[track_caller]
-    pub(super) fn peek(&mut self, shard: u32, parts: &[&str]) {
+    pub(super) fn answer_read_batch(&mut self, shard: u32, parts: &[&str]) {
         self.drive(|coordinator, io, _| coordinator.send_shared(io));
         let reads = self.requests.take_reads(ShardId(shard));
         assert_eq!(reads.len(), 1, "the reads of shard {shard}");

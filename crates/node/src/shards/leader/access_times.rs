@@ -65,7 +65,8 @@ impl AccessTimes {
         if spec.is_some_and(|spec| !spec.uses_keys()) {
             return;
         }
-        // Scripts, packs of commands and the patterns of `SORT` use keys that no argument names.
+        // Scripts, compounds of commands and the patterns of `SORT` use keys that no argument
+        // names.
         let names_keys = |it: &&Spec| it.role != Role::RunScript && !it.reads_pattern_keys(args);
         let Some(spec) = spec.filter(|spec| !self.buckets.is_empty() && names_keys(spec)) else {
             self.any_key = Some(now);
@@ -77,7 +78,7 @@ impl AccessTimes {
     }
 }
 
-/// The row of a client's command, or of a peek, which names the keys of clients' commands.
+/// The row of a client's command, or of a read batch, which names the keys of clients' commands.
 pub(super) fn entry_with_keys(args: Args<'_>) -> Option<&'static Spec> {
     resolve(args).ok().or_else(|| entry_of(args).filter(|spec| spec.role == Role::Peek))
 }

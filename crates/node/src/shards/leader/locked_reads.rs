@@ -116,8 +116,8 @@ fn end_of_joined(reads: &[LeaderRead], at: usize) -> usize {
     last.map_or(reads.len(), |last| at + last + 1)
 }
 
-/// A peek skips the locked keys by itself, and a move reads under its own lock. Neither belongs
-/// to a connection. The leader declines a request for a read index while there are locks.
+/// A read batch skips the locked keys by itself, and a move reads under its own lock. Neither
+/// belongs to a connection. The leader declines a request for a read index while there are locks.
 fn ignores_locks(read: &LeaderRead) -> bool {
     entry_of(read.args.as_args())
         .is_some_and(|spec| matches!(spec.role, Role::Peek | Role::Transfer))

@@ -1,16 +1,16 @@
-//! Peeks: one request with many clients' parts of cross-shard reads (P16).
+//! Read batches: one request with many clients' parts of cross-shard reads (P16).
 //!
-//! A peek is `FLOTILLA peek key command [key command ...]`, encoded like a [pack](super::pack). For
-//! each key, the reply has a bulk string: the key's mark, and then the command's reply. An empty
-//! command asks only for the mark.
+//! A read batch is `FLOTILLA peek key command [key command ...]`, encoded like a
+//! [compound](super::compound). For each key, the reply has a bulk string: the key's mark, and then
+//! the command's reply. An empty command asks only for the mark.
 //!
-//! The parts belong to different clients, so a peek never waits for a lock or a job. A part that
-//! would have to wait gets an empty string, and its read is repeated alone.
+//! The parts belong to different clients, so a read batch never waits for a lock or a job. A part
+//! that would have to wait gets an empty string, and its read is repeated alone.
 
 use flotilla_resp::encode;
 use flotilla_shard::slot_of;
 
-use super::{Failure, ReadCall, pack};
+use super::{Failure, ReadCall, compound};
 use crate::args::{Args, ArgsBuf};
 use crate::internal::Internal;
 use crate::keyspace::LOOKED_AT;
@@ -18,7 +18,7 @@ use crate::scope::Scope;
 use crate::state::ShardView;
 use crate::transactions::LockQueue;
 
-/// The most parts of one peek.
+/// The most parts of one read batch.
 pub const PARTS_MAX: usize = 256;
 /// The most elements that one part may process.
 const ELEMENTS_MAX: usize = 100;
@@ -28,28 +28,28 @@ const BYTES_MAX: usize = 1 << 20;
 /// A value that changes whenever its key does.
 pub type Mark = [u8; 8];
 
-/// Begins a peek in one database.
+/// Begins a read batch in one database.
 pub fn begin(database: u8) -> ArgsBuf {
-    let mut peek = Internal::Peek.encode([]);
-    peek.set_database(database);
-    peek
+    let mut batch = Internal::ReadBatch.encode([]);
+    batch.set_database(database);
+    batch
 }
 
 /// Adds a part: a key, and a command that reads only this key, if any.
-pub fn add(peek: &mut ArgsBuf, key: &[u8], command: Option<Args<'_>>) {
-    peek.push(key);
-    peek.push(command.map_or(&[], |command| command.bytes()));
+pub fn add(batch: &mut ArgsBuf, key: &[u8], command: Option<Args<'_>>) {
+    batch.push(key);
+    batch.push(command.map_or(&[], |command| command.bytes()));
 }
 
-/// Takes the next part's mark and reply off the reply of a peek. `None` if the shard has skipped
-/// the part, or if the whole peek has failed.
+/// Takes the next part's mark and reply off the reply of a read batch. `None` if the shard has
+/// skipped the part, or if the whole read batch has failed.
 pub fn next_part<'a>(replies: &mut &'a [u8]) -> Option<(Mark, &'a [u8])> {
-    let (mark, reply) = pack::next_bulk(replies)?.split_first_chunk()?;
+    let (mark, reply) = compound::next_bulk(replies)?.split_first_chunk()?;
     Some((*mark, reply))
 }
 
 /// `FLOTILLA peek key command [key command ...]`
-pub(crate) fn peek(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
+pub(crate) fn serve(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure> {
     let ReadCall { keyspace, documents, context, lock_queue, .. } = *call;
     let view = ShardView { keyspace, documents, context, lock_queue };
     let (end, mut part) = (out.len() + BYTES_MAX, Vec::new());

@@ -25,7 +25,7 @@ const OWN_BYTES_MAX: usize = 4 << 10;
 
 /// The kind and the keys of commands. Commands with equal values may share a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Sharing {
+pub(crate) enum BatchKey {
     /// Each shard executes its own commands, on keys of these slots.
     Split(Vec<u16>),
     /// The commands run in their home, on these declared keys.
@@ -34,7 +34,7 @@ pub(crate) enum Sharing {
     Pop { is_list: bool, keys: Keys },
 }
 
-impl Sharing {
+impl BatchKey {
     /// Returns `None` for commands that run alone. The secondaries compute their replies before the
     /// primary knows whether a watch is broken, so commands with a watch do.
     fn of(commands: &Commands, level: u8) -> Option<Self> {
@@ -74,23 +74,23 @@ impl Coordinator {
     pub(super) fn begin_or_queue(&mut self, io: &mut CoordinatorIo<'_>, mut commands: Commands) {
         // A blocked client's commit has no deadline, so no other client may depend on it.
         let is_blocked = io.callers.is_blocked(commands.client.conn);
-        let fits = |sharing: &Sharing| is_blocked == matches!(sharing, Sharing::Pop { .. });
-        if let Some(sharing) = Sharing::of(&commands, io.cx.level).filter(fits) {
-            if let Some(waiting) = self.waiting.get_mut(&sharing) {
+        let fits = |batch_key: &BatchKey| is_blocked == matches!(batch_key, BatchKey::Pop { .. });
+        if let Some(batch_key) = BatchKey::of(&commands, io.cx.level).filter(fits) {
+            if let Some(waiting) = self.waiting.get_mut(&batch_key) {
                 return waiting.push_back(commands);
             }
-            self.waiting.insert(sharing.clone(), VecDeque::new());
-            commands.sharing = Some(sharing);
+            self.waiting.insert(batch_key.clone(), VecDeque::new());
+            commands.batch_key = Some(batch_key);
         }
         self.begin_now(io, commands);
     }
 
     /// Begins the commands that have waited for the transactions which have just ended.
     pub(crate) fn begin_waiting(&mut self, io: &mut CoordinatorIo<'_>) {
-        while let Some(sharing) = io.ended.pop() {
-            let Some(waiting) = self.waiting.get_mut(&sharing) else { continue };
+        while let Some(batch_key) = io.ended.pop() {
+            let Some(waiting) = self.waiting.get_mut(&batch_key) else { continue };
             let is_gone = |it: &Commands| io.callers.has_left(it.client.conn);
-            if matches!(sharing, Sharing::Pop { .. }) && waiting.iter().any(is_gone) {
+            if matches!(batch_key, BatchKey::Pop { .. }) && waiting.iter().any(is_gone) {
                 // An element that is popped for such a client would be lost.
                 let (gone, present): (VecDeque<_>, _) = waiting.drain(..).partition(is_gone);
                 *waiting = present;
@@ -99,21 +99,21 @@ impl Coordinator {
                 }
             }
             let Some(mut first) = waiting.pop_front() else {
-                self.waiting.remove(&sharing);
+                self.waiting.remove(&batch_key);
                 continue;
             };
             let mut requests = first.requests.len();
             // Riders time out with their leader, so they must be about as old.
             let latest = first.deadline + io.cx.deadline_slack();
             while requests < REQUESTS_MAX
-                && let Some(rider) = waiting.pop_front_if(|it| it.deadline <= latest)
+                && let Some(member) = waiting.pop_front_if(|it| it.deadline <= latest)
             {
-                requests += rider.requests.len();
-                first.riders.push(rider);
+                requests += member.requests.len();
+                first.batched.push(member);
             }
             // Other nodes probably want these keys too, and would refuse a parallel attempt.
-            first.is_sequential |= !first.riders.is_empty();
-            first.sharing = Some(sharing);
+            first.is_sequential |= !first.batched.is_empty();
+            first.batch_key = Some(batch_key);
             self.begin_now(io, first);
         }
     }
@@ -137,8 +137,9 @@ impl Coordinator {
     }
 
     /// Puts commands back at the head of their queue, in their order. Their leader has not ended.
-    pub(super) fn queue_again(&mut self, sharing: &Sharing, all: Vec<Commands>) {
-        let waiting = self.waiting.get_mut(sharing).expect("the queue lasts until its leader ends");
+    pub(super) fn queue_again(&mut self, batch_key: &BatchKey, all: Vec<Commands>) {
+        let waiting =
+            self.waiting.get_mut(batch_key).expect("the queue lasts until its leader ends");
         all.into_iter().rev().for_each(|commands| waiting.push_front(commands));
     }
 }

@@ -1,11 +1,12 @@
-//! Packs: many single-key commands of one transaction as one request (P15).
+//! Compound commands: many single-key commands of one transaction as one request (P15).
 //!
 //! Each request costs a number, a session record and an answer on the event loops of all nodes. A
-//! pack has these costs once, and its commands run in one job.
+//! compound has these costs once, and its commands run in one job.
 //!
-//! A pack is `FLOTILLA pack key command [key command ...]`, or `pack_ro` if no command writes. Each
-//! command is encoded as [`Args`], and its key is repeated so that locks and expiries treat the
-//! pack like any command with several keys. In the reply, each command's reply is a bulk string.
+//! A compound is `FLOTILLA pack key command [key command ...]`, or `pack_ro` if no command writes.
+//! Each command is encoded as [`Args`], and its key is repeated so that locks and expiries treat
+//! the compound like any command with several keys. In the reply, each command's reply is a bulk
+//! string.
 
 use flotilla_resp::encode;
 use flotilla_shard::{Slot, slot_of};
@@ -22,7 +23,7 @@ use crate::hashing::hash_words;
 use crate::internal::Internal;
 use crate::scope::Scope;
 
-/// The key of a command that may go into a pack: a command that uses no other key.
+/// The key of a command that may go into a compound: a command that uses no other key.
 pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
     let is_plain = spec.route == Route::Keyed
         && spec.cost != Cost::Payload
@@ -31,23 +32,24 @@ pub fn key_of<'a>(spec: &Spec, args: Args<'a>) -> Option<&'a [u8]> {
     spec.only_key(args).filter(|_| is_plain)
 }
 
-/// Begins a pack of commands for one database.
+/// Begins a compound of commands for one database.
 pub fn begin(is_write: bool, database: u8) -> ArgsBuf {
-    let mut pack = if is_write { Internal::Pack } else { Internal::PackReadOnly }.encode([]);
-    pack.set_database(database);
+    let mut compound =
+        if is_write { Internal::Compound } else { Internal::CompoundReadOnly }.encode([]);
+    compound.set_database(database);
     // The commands have their own events.
-    pack.set_quiet();
-    pack
+    compound.set_quiet();
+    compound
 }
 
-/// Adds a command with its key to a pack.
-pub fn add(pack: &mut ArgsBuf, key: &[u8], args: Args<'_>) {
-    pack.push(key);
-    pack.push(args.bytes());
+/// Adds a command with its key to a compound.
+pub fn add(compound: &mut ArgsBuf, key: &[u8], args: Args<'_>) {
+    compound.push(key);
+    compound.push(args.bytes());
 }
 
-/// Takes the next command's reply off the reply of a pack. An error of the whole pack is the reply
-/// of each command.
+/// Takes the next command's reply off the reply of a compound. An error of the whole compound is
+/// the reply of each command.
 pub fn next_reply<'a>(replies: &mut &'a [u8]) -> &'a [u8] {
     if replies.starts_with(b"-") {
         return replies;
@@ -65,9 +67,9 @@ pub(crate) fn next_bulk<'a>(replies: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(reply)
 }
 
-/// Whether the reply of any command of a pack can be as long as a value.
-pub(crate) fn has_long_reply(pack: Args<'_>) -> bool {
-    commands(pack).flatten().any(|(_, args)| may_have_long_reply(args))
+/// Whether the reply of any command of a compound can be as long as a value.
+pub(crate) fn has_long_reply(compound: Args<'_>) -> bool {
+    commands(compound).flatten().any(|(_, args)| may_have_long_reply(args))
 }
 
 /// `FLOTILLA pack key command [key command ...]`
@@ -99,10 +101,14 @@ pub(crate) fn read(call: &ReadCall<'_>, out: &mut Vec<u8>) -> Result<(), Failure
     Ok(())
 }
 
-/// Runs the commands of a pack in order, and appends their replies.
-fn run_each(pack: Args<'_>, out: &mut Vec<u8>, mut run: impl FnMut(Slot, Args<'_>, &mut Vec<u8>)) {
+/// Runs the commands of a compound in order, and appends their replies.
+fn run_each(
+    compound: Args<'_>,
+    out: &mut Vec<u8>,
+    mut run: impl FnMut(Slot, Args<'_>, &mut Vec<u8>),
+) {
     let (end, mut reply) = (out.len() + full_reply_max(), Vec::new());
-    for command in commands(pack) {
+    for command in commands(compound) {
         reply.clear();
         match command {
             None => Failure::NotExecutableHere.write_to(&mut reply),
@@ -115,9 +121,9 @@ fn run_each(pack: Args<'_>, out: &mut Vec<u8>, mut run: impl FnMut(Slot, Args<'_
     }
 }
 
-/// The commands of a pack with their slots; `None` for a malformed command.
-fn commands(pack: Args<'_>) -> impl Iterator<Item = Option<(Slot, Args<'_>)>> {
-    let mut words = pack.iter().skip(2);
+/// The commands of a compound with their slots; `None` for a malformed command.
+fn commands(compound: Args<'_>) -> impl Iterator<Item = Option<(Slot, Args<'_>)>> {
+    let mut words = compound.iter().skip(2);
     std::iter::from_fn(move || {
         let (key, command) = (words.next()?, words.next()?);
         let has_key =
