@@ -21,6 +21,8 @@ pub(crate) mod random;
 #[doc(hidden)]
 pub mod read_batch;
 pub(crate) mod timeout;
+#[doc(hidden)]
+pub mod transaction_commands;
 
 mod call;
 mod effects;

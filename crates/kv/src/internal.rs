@@ -1,6 +1,18 @@
 //! The commands that nodes send to shards, as `FLOTILLA verb …`. Logs store most of them, so their
 //! bytes never change. No client can name a verb in small letters.
 //!
+//! Only this crate turns arguments into words. Other crates call a builder with typed arguments,
+//! in the module of the command's subject:
+//!
+//! | commands | builders |
+//! |---|---|
+//! | two-phase commit, watches | `execute::transaction_commands` |
+//! | calls over several shards | `execute::home_call`, `execute::lending`, `exclusive` |
+//! | many commands in one request | `execute::compound`, `execute::read_batch` |
+//! | scripts, documents, moves of keys | `scripts`, `documents`, `moves` |
+//! | the stream of changes | `changes`, `feed` |
+//! | the rest | this module |
+//!
 //! A transaction, or a watch in first position, is three numbers: node, incarnation and number.
 
 use smallvec::SmallVec;
@@ -11,7 +23,7 @@ macro_rules! commands {
     ($($(#[$doc:meta])+ $name:ident = $verb:literal,)+) => {
         /// An internal command, with its arguments and its meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Internal {
+        pub(crate) enum Internal {
             $($(#[$doc])+ $name,)+
         }
 
@@ -105,7 +117,7 @@ commands! {
     BacklogTick = b"backlog_tick",
     /// Index: frees the effects before that entry.
     BacklogTrim = b"backlog_trim",
-    /// Index: ends the backlog, unless it was opened behind that entry.
+    /// Index: ends the backlog, unless it was opened after that entry.
     BacklogStop = b"backlog_stop",
     /// Name: reports a reader.
     ReaderGet = b"reader_get",
@@ -117,7 +129,7 @@ commands! {
 
 impl Internal {
     /// Builds the command with these arguments.
-    pub fn encode<'a>(self, arguments: impl IntoIterator<Item = &'a [u8]>) -> ArgsBuf {
+    pub(crate) fn encode<'a>(self, arguments: impl IntoIterator<Item = &'a [u8]>) -> ArgsBuf {
         let head = [b"FLOTILLA", Self::VERBS[self as usize]];
         ArgsBuf::from_slices(&head.into_iter().chain(arguments).collect::<SmallVec<[_; 32]>>())
     }
@@ -125,11 +137,19 @@ impl Internal {
     /// Whether `args` are this command, in any case.
     #[inline]
     pub(crate) fn matches(self, args: Args<'_>) -> bool {
-        let has = |at, word| args.get(at).is_some_and(|it: &[u8]| it.eq_ignore_ascii_case(word));
+        let has =
+            |at, word| args.get(at).is_some_and(|found: &[u8]| found.eq_ignore_ascii_case(word));
         has(0, b"flotilla") && has(1, Self::VERBS[self as usize])
     }
 
-    /// Like `encode`, with decimal numbers behind the words.
+    /// Builds the command for one key of a database.
+    pub(crate) fn encode_with_key(self, database: u8, key: &[u8]) -> ArgsBuf {
+        let mut args = self.encode([key]);
+        args.set_database(database);
+        args
+    }
+
+    /// Like `encode`, with decimal numbers after the words.
     pub(crate) fn encode_with_numbers(self, words: &[&[u8]], numbers: &[u64]) -> ArgsBuf {
         let mut args = self.encode(words.iter().copied());
         for number in numbers {
@@ -137,4 +157,19 @@ impl Internal {
         }
         args
     }
+}
+
+/// Builds `LASTID`, which reports the end of a stream.
+pub fn last_id(database: u8, key: &[u8]) -> ArgsBuf {
+    Internal::LastId.encode_with_key(database, key)
+}
+
+/// Builds `VERSIONS`, which reports the versions of the cluster's documents.
+pub fn versions() -> ArgsBuf {
+    Internal::Versions.encode([])
+}
+
+/// Builds `CACHE POLICY`, which sets `maxmemory-policy`. Shard 0 checks the name.
+pub fn set_eviction_policy(name: &str) -> ArgsBuf {
+    Internal::Cache.encode([b"POLICY", name.as_bytes()])
 }

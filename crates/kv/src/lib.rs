@@ -66,6 +66,8 @@ pub mod feed;
 #[doc(hidden)]
 pub mod following;
 pub mod functions;
+#[doc(hidden)]
+pub mod internal;
 pub mod keyspace;
 #[doc(hidden)]
 pub mod limits;
@@ -84,7 +86,6 @@ pub mod snapshot;
 mod commands;
 mod compat;
 mod hashing;
-mod internal;
 mod parse;
 mod replay;
 mod state;
@@ -99,8 +100,6 @@ pub use entry::{
     Chunk, ChunkCommand, ChunkHead, ChunkWriter, EntryView, EntryWriter, Origin, WHOLE_SHARD,
 };
 pub use flotilla_shard::Slot;
-#[doc(hidden)]
-pub use internal::Internal;
 #[doc(hidden)]
 pub use keyspace::Relocation;
 pub use keyspace::{AwaitedChanges, AwaitedKey, Found, ItemDigest, KeyEvent, Keyspace};

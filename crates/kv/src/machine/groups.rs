@@ -15,10 +15,9 @@ use super::locks::locks_of;
 use super::moves::is_of_move;
 use super::scripts::has_scripts;
 use super::trial::awaits_verdict;
-use crate::commands::transactions::two_phase;
-use crate::commands::transactions::two_phase::{Finish, Hold};
 use crate::entry::{Chunk, ChunkCommand, ChunkHead, ChunkWriter, Origin};
 use crate::execute::home_call::{HomeCall, HomeReply, RESULT_NOT_STORED, is_home_call, may_wait};
+use crate::execute::transaction_commands::{Finish, Hold, Locking, begun_by};
 use crate::keyspace::{Keyspace, LOOKED_AT};
 use crate::session::Position;
 use crate::transactions::{LockSet, QueuedGroup, State};
@@ -75,7 +74,7 @@ impl Execution<'_> {
             group,
             self.clock_ms,
         );
-        let id = two_phase::begun_by(group[0].args);
+        let id = begun_by(group[0].args);
         if let Some(place) = id.and_then(|id| self.state.lock_queue()?.place_of(id)) {
             return self.continue_transaction(group, LockRequest { place, locks }, sink);
         }
@@ -87,7 +86,7 @@ impl Execution<'_> {
                 return lock_queue.defer(place, QueuedGroup { locks, state, group });
             }
             self.run_group(group, LockRequest { place, locks }, Some(sender), sink);
-        } else if Hold::of(group[0].args).is_some_and(|hold| !hold.waits) {
+        } else if Hold::of(group[0].args).is_some_and(|hold| hold.locking != Locking::Wait) {
             self.refuse(group, |out| encode::error(out, BUSY), sink);
         } else if is_home_call(group[0].args) && !may_wait(group[0].args) {
             self.refuse(group, |out| HomeReply::Busy(Vec::new()).write_to(out), sink);
@@ -115,7 +114,7 @@ impl Execution<'_> {
         sink: &mut AnswerSink<'_>,
     ) {
         let (LockRequest { place, locks: further }, first) = (request, group[0].args);
-        let extends = Hold::of(first).is_some_and(|hold| hold.extends);
+        let extends = Hold::of(first).is_some_and(|hold| hold.locking == Locking::More);
         let lock_queue = self.state.transactions.lock_queue_mut();
         let Some(mut held) = lock_queue.remove(place) else { return };
         if extends {
@@ -127,7 +126,7 @@ impl Execution<'_> {
         }
         let locks = held.locks;
         if is_home_call(first) && self.is_deferred(group) {
-            let state = State::Waits(two_phase::begun_by(first));
+            let state = State::Waits(begun_by(first));
             let group = bytes_of(sink.head, 0, group);
             let lock_queue = self.state.transactions.lock_queue_mut();
             return lock_queue.defer(place, QueuedGroup { locks, state, group });
@@ -150,7 +149,7 @@ impl Execution<'_> {
         if is_of_move(group) {
             self.take_move_step(group, request, sink);
         } else if has_scripts(group) {
-            if two_phase::begun_by(group[0].args).is_some() {
+            if begun_by(group[0].args).is_some() {
                 return self.refuse(group, |out| encode::error(out, NO_SCRIPTS), sink);
             }
             self.try_scripts(group, request, sender, sink);

@@ -7,9 +7,9 @@ use super::Machine;
 use super::groups::Group;
 use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
-use crate::commands::transactions::two_phase;
 use crate::entry::{ChunkCommand, WHOLE_SHARD};
 use crate::execute::home_call::{ShardDumps, commands_of};
+use crate::execute::transaction_commands::{attempted_watch, begun_by, watcher_in};
 use crate::keyspace::Watcher;
 use crate::scope::SlotSet;
 use crate::scripts::{ScriptCall, declared_keys_at, is_script};
@@ -156,16 +156,16 @@ pub(super) fn locks_of(
             keys.extend(named.map(|(_, key)| keyspace.locked_key(slot_of(key).0, key)));
         } else if !spec.is_own() || spec.merge_of_shards().is_some() {
             whole = true;
-        } else if let Some(watcher) = two_phase::watcher_in(*args).or_else(|| {
-            two_phase::attempted_watch(*args).filter(|_| Gate::OrderedLocks.is_open(level))
-        }) {
+        } else if let Some(watcher) = watcher_in(*args)
+            .or_else(|| attempted_watch(*args).filter(|_| Gate::OrderedLocks.is_open(level)))
+        {
             keys.extend(keyspace.untouched(watcher, now_ms).into_iter().flatten());
         }
     }
     // A transaction without keys here must still wait for the whole-shard lock that opens a feed.
     if keys.is_empty()
         && Gate::Feeds.is_open(level)
-        && let Some(id) = two_phase::begun_by(group[0].args)
+        && let Some(id) = begun_by(group[0].args)
     {
         keys.push((0, u64::from(id.node) << 40 ^ id.number));
     }

@@ -11,10 +11,11 @@ use super::groups::{Group, LockRequest, bytes_of, prefetch};
 use super::moves::is_of_move;
 use crate::args::Args;
 use crate::command::{Role, Spec, entry_of};
-use crate::commands::transactions::two_phase::{ABORTED, Finish, Hold};
+use crate::commands::transactions::two_phase::ABORTED;
 use crate::entry::Chunk;
 use crate::execute::home_call::{HomeReply, is_home_call};
 use crate::execute::lending::is_too_large;
+use crate::execute::transaction_commands::{Finish, Hold};
 use crate::feed::Tag;
 use crate::limits::DRY_RUN_BYTES_MAX;
 use crate::transactions::{Prepared, QueuedGroup, State};
@@ -35,7 +36,7 @@ impl Execution<'_> {
     ) {
         let now_ms = self.clock_ms;
         let is_broken = |watcher| self.state.keyspace.untouched(watcher, now_ms).is_none();
-        if hold.watcher.is_some_and(is_broken) {
+        if hold.watcher().is_some_and(is_broken) {
             return self.refuse(group, encode::null, sink);
         }
         if group.iter().any(|command| is_too_large(&self.state.keyspace, command.args, now_ms)) {
@@ -45,7 +46,7 @@ impl Execution<'_> {
         // The client has its reply before this shard commits, and must then have no stale value.
         self.state.keyspace.note_prepared(group.iter().flat_map(|it| keys_to_change(it.args)));
         let context = self.state.replay_context(now_ms);
-        let prepared = Prepared { id: hold.id, primary: hold.primary, context };
+        let prepared = Prepared { id: hold.id, primary: hold.primary.0, context };
         let all = |is: fn(Args<'_>) -> bool| group[1..].iter().all(|command| is(command.args));
         let deletes = all(is_delete);
         if deletes || all(is_blind_set) {

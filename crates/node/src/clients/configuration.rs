@@ -1,8 +1,8 @@
 //! Puts the settings of a node's start in force, and has the driver save the present ones.
 
 use flotilla_access::{Users, line};
-use flotilla_kv::Internal;
 use flotilla_kv::command::Spec;
+use flotilla_kv::internal::set_eviction_policy;
 use flotilla_raft::Time;
 use flotilla_resp::encode;
 use flotilla_shard::Gate;
@@ -72,7 +72,7 @@ impl Clients {
             let text = "maxmemory-policy has no effect: run `flotilla upgrade --finish` first";
             return cx.log(LogLine::warning(LogTopic::Node, text));
         }
-        let args = Internal::Cache.encode([b"POLICY", policy.as_bytes()]);
+        let args = set_eviction_policy(policy);
         let number = self.requests.next_number();
         self.requests.submit_to_meta(cx, RequestKind::Write, args, ReplyTo::Users { number });
         self.first_settings = FirstSettings::Storing(number);

@@ -2,9 +2,10 @@
 //!
 //! A command takes the same path, [`Clients::answer_local`], alone, in `MULTI` and from a script.
 
+use flotilla_kv::ArgsBuf;
 use flotilla_kv::cache_settings::Policy;
 use flotilla_kv::command::{AclVerb, Local, Route, Spec, resolve};
-use flotilla_kv::{ArgsBuf, Internal};
+use flotilla_kv::internal::set_eviction_policy;
 use flotilla_resp::encode;
 use flotilla_shard::sharding::to_json;
 
@@ -73,7 +74,7 @@ impl Clients {
         let Some(caller) = self.connections.get_mut(conn) else { return Start::Done };
         let original =
             Queued { spec, args: caller.client.args().into(), denied: None, reply: None };
-        let args = Internal::Cache.encode([b"POLICY", policy.name().as_bytes()]);
+        let args = set_eviction_policy(policy.name());
         let spec = resolve(args.as_args()).expect("the command table has this command");
         caller.client.put_command(Queued { spec, args, denied: None, reply: None });
         let start = self.start_in_order(cx, shards, cluster, conn, spec, cx.last_now);

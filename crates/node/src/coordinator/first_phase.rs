@@ -18,8 +18,8 @@ use flotilla_kv::{ArgsBuf, TransactionId, WatchCheck};
 use flotilla_shard::ShardId;
 
 use super::second_phase::{Decision, SecondPhase};
-use crate::requests::commands::Locking;
-use crate::requests::{ReplyKind, ShardReply, commands};
+use crate::requests::commands::{Hold, Locking, Run};
+use crate::requests::{ReplyKind, ShardReply};
 
 /// One attempt of a transaction, up to its decision.
 #[derive(Debug)]
@@ -212,13 +212,13 @@ impl FirstPhase {
 
     /// The `HOLD` command, which also checks a watch.
     pub(super) fn hold(&self, watch: WatchCheck) -> ArgsBuf {
-        commands::hold(self.id, self.primary, self.locking, watch)
+        Hold { id: self.id, primary: self.primary, locking: self.locking, watch }.encode()
     }
 
     /// The `RUN` command, which also checks a watch.
     pub(super) fn run(&self, watch: WatchCheck) -> ArgsBuf {
         assert!(self.is_locked(), "the primary commits only after all locks are held");
-        commands::run(self.id, watch, &self.secondaries)
+        Run { id: self.id, watch, secondaries: &self.secondaries }.encode()
     }
 
     pub(super) fn id(&self) -> TransactionId {

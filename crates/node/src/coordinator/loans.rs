@@ -69,9 +69,7 @@ impl KeyGroup {
     /// Cheap commands that make a `HOLD` lock the keys.
     pub(super) fn locks(&self) -> impl Iterator<Item = Outgoing> {
         self.keys().map(|key| {
-            let mut exists = ArgsBuf::from_slices(&[b"EXISTS", key]);
-            exists.set_database(self.database);
-            (CoordinatorRequest::Ignored, slot_of(key).0, exists)
+            (CoordinatorRequest::Ignored, slot_of(key).0, commands::lock_key(self.database, key))
         })
     }
 

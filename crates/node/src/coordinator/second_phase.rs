@@ -13,6 +13,7 @@ use flotilla_shard::ShardId;
 use super::first_phase::FirstPhase;
 use super::{Coordinator, CoordinatorIo};
 use crate::event::Notice;
+use crate::requests::commands::Finish;
 use crate::requests::{CoordinatorRequest, RequestKind, ShardReply, commands};
 
 /// The delay before a retry to a shard that has not answered, microseconds.
@@ -107,7 +108,7 @@ impl SecondPhase {
             // The primary aborts an undecided transaction for good, so its answer is final.
             (commands::resolve(self.id), vec![self.primary])
         } else if !self.shards.is_empty() {
-            (commands::finish(self.id, is_committed), self.shards.clone())
+            (Finish { id: self.id, is_committed, results: None }.encode(), self.shards.clone())
         } else if is_committed && !self.is_for_participant && !self.is_closed {
             // Without this record, a participant that still asked would be told to abort.
             (commands::close(self.id), vec![self.primary])
@@ -121,7 +122,7 @@ impl SecondPhase {
     /// The command that takes the place of a round's `FINISH` in a shard with changed values.
     fn delivery(&self, shard: ShardId) -> Option<ArgsBuf> {
         let (_, dump) = self.results.iter().find(|(of, _)| *of == shard.0)?;
-        Some(commands::deliver(self.id, dump))
+        Some(Finish { id: self.id, is_committed: true, results: Some(dump) }.encode())
     }
 
     /// Handles a shard's acknowledgement, or an error if the shard was unreachable.

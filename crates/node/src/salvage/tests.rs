@@ -10,7 +10,7 @@ use flotilla_raft::{Entry, EntryKind, Payload, Term};
 use flotilla_shard::{Layout, NodeId, StorageId, slot_of};
 
 use super::*;
-use crate::requests::commands::{self, Locking};
+use crate::requests::commands::{self, Finish, Hold, Locking, Run};
 
 /// One key for each data shard.
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -111,7 +111,16 @@ impl Logs {
     fn prepare(&mut self, id: TransactionId, shard: u32, primary: u32, args: ArgsBuf) -> Vec<u8> {
         self.append(
             shard,
-            &[commands::hold(id, ShardId(primary), Locking::Wait, WatchCheck::default()), args],
+            &[
+                Hold {
+                    id,
+                    primary: ShardId(primary),
+                    locking: Locking::Wait,
+                    watch: WatchCheck::default(),
+                }
+                .encode(),
+                args,
+            ],
         )
     }
 
@@ -127,9 +136,12 @@ impl Logs {
 
     fn commit(&mut self, id: TransactionId, secondaries: &[u32], primary: u32, args: ArgsBuf) {
         let shards: Vec<_> = secondaries.iter().copied().map(ShardId).collect();
-        self.append(primary, &[commands::run(id, WatchCheck::default(), &shards), args]);
+        self.append(
+            primary,
+            &[Run { id, watch: WatchCheck::default(), secondaries: &shards }.encode(), args],
+        );
         for shard in secondaries {
-            self.append(*shard, &[commands::finish(id, true)]);
+            self.append(*shard, &[Finish { id, is_committed: true, results: None }.encode()]);
         }
         self.append(primary, &[commands::close(id)]);
         self.open = None;
@@ -384,9 +396,12 @@ fn a_commit_that_a_later_leader_has_replaced_is_cut_off() {
     logs.prepare(id, 1, 2, logs.command(1, "DECRBY 10"));
     logs.append(
         2,
-        &[commands::run(id, WatchCheck::default(), &[ShardId(1)]), logs.command(2, "INCRBY 10")],
+        &[
+            Run { id, watch: WatchCheck::default(), secondaries: &[ShardId(1)] }.encode(),
+            logs.command(2, "INCRBY 10"),
+        ],
     );
-    logs.append(1, &[commands::finish(id, false)]);
+    logs.append(1, &[Finish { id, is_committed: false, results: None }.encode()]);
     assert_eq!(logs.salvage([3, 2, 1]).whole(), [100; 3]);
 }
 

@@ -15,7 +15,6 @@ mod method;
 mod script_access;
 
 use exclusive::Exclusive;
-use flotilla_kv::ArgsBuf;
 use flotilla_kv::entry::WHOLE_SHARD;
 use flotilla_kv::execute::ELEMENT_BYTES;
 use flotilla_kv::execute::home_call::TOO_MUCH;
@@ -112,12 +111,7 @@ impl Computation {
         if shard == META {
             requests.push((CoordinatorRequest::Ignored, WHOLE_SHARD, commands::lock_meta()));
         } else if self.commands.is_exclusive {
-            // A command on all keys locks them.
-            requests.push((
-                CoordinatorRequest::Ignored,
-                WHOLE_SHARD,
-                ArgsBuf::from_slices(&[b"DBSIZE"]),
-            ));
+            requests.push((CoordinatorRequest::Ignored, WHOLE_SHARD, commands::lock_all_keys()));
         }
         for (index, borrowed) in (0..).zip(&self.keys).filter(|(_, key)| key.shard == shard) {
             let [value, detail] = self.method.queries(index as usize, borrowed);
