@@ -11,13 +11,16 @@ use hashbrown::HashMap;
 #[derive(Debug)]
 pub(crate) struct IdMap<K, V> {
     /// The values are boxed, since the table never shrinks.
-    map: HashMap<K, Box<V>, BuildHasherDefault<NumberHasher>>,
+    map: IdHashMap<K, Box<V>>,
     order: BTreeSet<K>,
 }
 
+/// A hash table by sequential ids. Its order is arbitrary, so it serves only lookups.
+pub(crate) type IdHashMap<K, V> = HashMap<K, V, BuildHasherDefault<NumberHasher>>;
+
 /// A multiplicative hash, which suffices for sequential ids.
 #[derive(Debug, Default)]
-struct NumberHasher(u64);
+pub(crate) struct NumberHasher(u64);
 
 impl Hasher for NumberHasher {
     fn write(&mut self, bytes: &[u8]) {
@@ -53,11 +56,6 @@ impl<K: Copy + Ord + Hash, V> IdMap<K, V> {
         let value = self.map.remove(id)?;
         self.order.remove(id);
         Some(*value)
-    }
-
-    /// Removes an id that the caller has just found.
-    pub(crate) fn take(&mut self, id: K) -> V {
-        self.remove(&id).expect("the id is in the map")
     }
 
     /// The value of `id`.
@@ -106,11 +104,6 @@ impl<K: Copy + Ord + Hash, V> IdMap<K, V> {
         self.keys().filter_map(|id| Some((id, self.get(id)?)))
     }
 
-    /// The values, in the order of their ids.
-    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
-        self.iter().map(|(_, value)| value)
-    }
-
     /// Visits up to `count` values with ids below `last`, newest first, and returns the last id
     /// visited. The sweep descends because new ids could keep an ascending one from ending.
     pub(crate) fn visit_descending(
@@ -140,6 +133,6 @@ mod tests {
         (1..100_u64).rev().for_each(|id| map.insert(id, id));
         assert_eq!((*map.get_or_default(0), map.remove(&99), map.remove(&99)), (0, Some(99), None));
         assert_eq!(map.visit_descending(50, 2, |_| {}), Some(48));
-        assert!(map.keys().eq(map.values()) && map.values().copied().eq(0..99));
+        assert!(map.iter().map(|(id, value)| (*id, *value)).eq((0..99).zip(0..99)));
     }
 }

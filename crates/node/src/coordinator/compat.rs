@@ -42,7 +42,7 @@ impl Coordinator {
             let read = (CoordinatorRequest::Query(part), WHOLE_SHARD, query.args.clone());
             io.submit(RequestKind::Read, shard, number, [read], deadline);
         }
-        self.queries.insert(number, PendingQuery { query, replies, commands });
+        self.work.insert(number, PendingQuery { query, replies, commands });
     }
 
     /// Records a shard's reply, and restarts the commands after the last one.
@@ -53,13 +53,13 @@ impl Coordinator {
         part: u32,
         reply: ShardReply<'_>,
     ) {
-        let Some(mut pending) = self.queries.remove(&number) else { return };
+        let Some(mut pending) = self.work.remove::<PendingQuery>(number) else { return };
         if reply.kind == ReplyKind::Refused {
             return io.fail(pending.commands, reply.bytes);
         }
         pending.replies[part as usize] = Some(reply.bytes.to_vec());
         if pending.replies.iter().any(Option::is_none) {
-            self.queries.insert(number, pending);
+            self.work.insert(number, pending);
             return;
         }
         let PendingQuery { query, replies, mut commands } = pending;

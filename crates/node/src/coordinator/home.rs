@@ -134,7 +134,7 @@ impl Coordinator {
         let id = io.cx.transaction_id(io.requests.next_number());
         let mut attempt = FirstPhase::borrow(id, home, shards, is_sequential);
         let step = attempt.advance();
-        self.calls.insert(id.number, CallAtHome { attempt, commands, loans, extensions: 0 });
+        self.work.insert(id.number, CallAtHome { attempt, commands, loans, extensions: 0 });
         self.take_home_step(io, id.number, step);
     }
 
@@ -152,14 +152,14 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        let Some(call) = self.calls.get_mut(&number) else { return };
+        let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
         let CoordinatorRequest::Loan(index) = request else {
             let step = call.attempt.on_reply(reply);
             return self.take_home_step(io, number, step);
         };
         let sizes = (&mut self.sizes, io.cx.last_now.time);
         if let Err(why) = call.loans.on_reply(index, reply.bytes, sizes) {
-            let CallAtHome { attempt, commands, loans, .. } = self.calls.take(number);
+            let CallAtHome { attempt, commands, loans, .. } = self.work.take::<CallAtHome>(number);
             self.send_decision(io, &attempt);
             self.without_loan(io, commands, &loans, &why, reply);
         } else if call.attempt.is_locked() {
@@ -188,7 +188,7 @@ impl Coordinator {
     }
 
     fn take_home_step(&mut self, io: &mut CoordinatorIo<'_>, number: u64, step: Step<'_>) {
-        let Some(call) = self.calls.get_mut(&number) else { return };
+        let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
         let error = match step {
             Step::Wait | Step::Committed => return,
             Step::Lock(shards) => return shards.iter().for_each(|shard| call.lock(io, *shard)),
@@ -245,7 +245,7 @@ impl Coordinator {
         number: u64,
         reply: ShardReply<'_>,
     ) {
-        let Some(call) = self.calls.get_mut(&number) else { return };
+        let Some(call) = self.work.get_mut::<CallAtHome>(number) else { return };
         let step = match HomeReply::read(reply.bytes) {
             None => {
                 // Only a refusal proves that no log has the call.
@@ -290,7 +290,9 @@ impl Coordinator {
 
     /// Borrows further keys. The attempt keeps its locks, so that the next run finds the same keys.
     fn extend(&mut self, io: &mut CoordinatorIo<'_>, number: u64, keys: Keys) {
-        let (Some(call), Some(map)) = (self.calls.get_mut(&number), &io.cx.map) else { return };
+        let (Some(call), Some(map)) = (self.work.get_mut::<CallAtHome>(number), &io.cx.map) else {
+            return;
+        };
         call.extensions += 1;
         call.commands.scripts.extra_keys.clone_from(&keys);
         call.loans.add(map, keys);
@@ -313,7 +315,9 @@ impl Coordinator {
 
     /// Begins a call again, once the requests ahead of it have left the home's lock queue.
     fn wait_for_home(&mut self, io: &mut CoordinatorIo<'_>, number: u64, keys: Keys) {
-        let (Some(call), Some(map)) = (self.calls.get_mut(&number), &io.cx.map) else { return };
+        let (Some(call), Some(map)) = (self.work.get_mut::<CallAtHome>(number), &io.cx.map) else {
+            return;
+        };
         if !keys.is_empty() {
             call.commands.scripts.extra_keys.clone_from(&keys);
         }
@@ -332,7 +336,7 @@ impl Coordinator {
 
     /// Removes a call and sends its decision.
     fn end_call(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Option<Commands> {
-        let CallAtHome { attempt, commands, .. } = self.calls.remove(&number)?;
+        let CallAtHome { attempt, commands, .. } = self.work.remove::<CallAtHome>(number)?;
         self.send_decision(io, &attempt);
         Some(commands)
     }

@@ -35,6 +35,7 @@ mod transaction;
 mod transfer;
 mod validated_read;
 mod waiting_client;
+mod work;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -48,62 +49,36 @@ use flotilla_shard::ShardId;
 use self::transfer::Transfer;
 use crate::context::Context;
 use crate::event::ConnId;
-use crate::id_map::IdMap;
 use crate::requests::shard_reply::KEYS_MOVED;
 use crate::requests::{CoordinatorRequest, ReplyTo, RequestKind, Requests, ShardReply};
 use crate::shards::Shards;
-use crate::shards::leader::trial::KillSwitch;
 
 use batching::BatchKey;
-use borrow::Computation;
 pub(crate) use borrow::{ComputationJob, RESTARTS_FOR_RECEIVERS, TOO_MANY_QUESTIONS};
 pub(crate) use commands::{Commands, FetchedReplies, shards_of};
-use compat::PendingQuery;
-use home::CallAtHome;
 use loans::Sizes;
-use reachability::Delayed;
 use read_batches::ReadBatches;
-use scan::Scan;
-use second_phase::SecondPhase;
 use stream_reads::split_xread;
-use transaction::Transaction;
 pub(crate) use transfer::MoveResult;
 use validated_read::ValidatedRead;
 pub(crate) use waiting_client::{Callers, WaitingClient};
+use work::{Class, WorkMap};
 
-/// The cross-shard work that this node coordinates, or finishes for other nodes. The maps' keys
-/// are numbers from [`Requests::next_number`]; each attempt has a number of its own.
+/// The cross-shard work that this node coordinates, or finishes for other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
-    /// Transactions that are not decided yet.
-    transactions: IdMap<u64, Transaction>,
-    /// Calls that run in their home, and are not decided yet.
-    calls: IdMap<u64, CallAtHome>,
-
-    sizes: Sizes,
-    /// Commands that wait for borrowed values.
-    computations: IdMap<u64, Computation>,
-    /// The numbers of the computations that are in jobs, each with its scripts' start and switch.
-    offloaded: BTreeMap<u64, Option<(Time, KillSwitch)>>,
-    /// No transaction counts as too old before this time, since a coordinator computes.
-    locks_kept_until: Time,
+    /// The work in progress, by numbers from [`Requests::next_number`].
+    work: WorkMap,
+    /// Commands that wait for this node's transaction on the same keys, and have no number yet.
+    waiting: BTreeMap<BatchKey, VecDeque<Commands>>,
+    /// The move of keys that this node drives. Each of its requests has a number of its own.
+    transfer: Option<Box<Transfer>>,
     /// The jobs that the driver has not taken yet.
     jobs: VecDeque<ComputationJob>,
-    /// The exclusive computations that wait for reads between two jobs.
-    reading: IdMap<u64, ComputationJob>,
     read_batches: ReadBatches,
-    reads: BTreeMap<u64, Box<ValidatedRead>>,
-    scans: IdMap<u64, Scan>,
-    /// Whole-keyspace queries of scripts.
-    queries: IdMap<u64, PendingQuery>,
-    /// Commands that wait to share the next transaction on their keys.
-    waiting: BTreeMap<BatchKey, VecDeque<Commands>>,
-    /// Commands that wait for an unreachable shard before they take locks.
-    delayed: IdMap<u64, Delayed>,
-    /// Transactions whose decision must still reach some shards.
-    second_phases: IdMap<u64, SecondPhase>,
-    /// The move of keys that this node drives.
-    transfer: Option<Box<Transfer>>,
+    sizes: Sizes,
+    /// No transaction counts as too old before this time, since a coordinator computes.
+    locks_kept_until: Time,
     /// The time of the next check for orphaned transactions.
     check_at: Time,
     /// When a check first saw each transaction in the lock queue of a local replica.
@@ -175,7 +150,7 @@ impl Coordinator {
 
     /// Queues the requests that the reads of this pass share.
     pub(crate) fn send_shared(&mut self, io: &mut CoordinatorIo<'_>) {
-        self.read_batches.send(io, self.reads.len());
+        self.read_batches.send(io, self.work.numbers(Class::ValidatedRead).len());
     }
 
     /// Handles the reply of `shard` to a request of the work `number`. Ignores replies to work that
@@ -193,7 +168,7 @@ impl Coordinator {
             Request::Borrow | Request::KeyValue(_) | Request::KeyDetail(_) => {
                 self.on_borrow_reply(io, shards, number, request, reply);
             }
-            Request::Loan(_) if self.reads.contains_key(&number) => {
+            Request::Loan(_) if self.work.get::<ValidatedRead>(number).is_some() => {
                 self.on_read_reply(io, number, request, reply);
             }
             Request::Lend | Request::Loan(_) => self.on_lender_reply(io, number, request, reply),
@@ -220,35 +195,20 @@ impl Coordinator {
     /// The lowest number of an undecided transaction or computation. Shards forget the aborts below
     /// that number, so work that is missing here could commit after recovery has aborted it.
     pub(crate) fn lowest(&self) -> Option<u64> {
-        let transaction = self.transactions.keys().next();
-        let (call, computation) = (self.calls.keys().next(), self.computations.keys().next());
-        [
-            transaction,
-            call,
-            computation,
-            self.offloaded.keys().next(),
-            self.switch_number().as_ref(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
-        .copied()
+        self.work.lowest_undecided().into_iter().chain(self.switch_number()).min()
     }
 
     /// Whether no transaction, computation or second phase is in progress.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        self.lowest().is_none() && self.second_phases.is_empty() && self.waiting.is_empty()
+        self.lowest().is_none()
+            && self.work.numbers(Class::SecondPhase).is_empty()
+            && self.waiting.is_empty()
     }
 
     /// Whether this node still tracks its transaction `number`.
     fn knows(&self, number: u64) -> bool {
-        self.transactions.contains_key(&number)
-            || self.calls.contains_key(&number)
-            || self.computations.contains_key(&number)
-            || self.offloaded.contains_key(&number)
-            || self.switch_number() == Some(number)
-            || self.second_phases.contains_key(&number)
+        self.work.contains(number) || self.switch_number() == Some(number)
     }
 }
 

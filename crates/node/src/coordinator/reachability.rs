@@ -50,7 +50,7 @@ impl Coordinator {
     ) {
         let number = io.requests.next_number();
         io.submit(RequestKind::Read, shard, number, [read], commands.deadline);
-        self.delayed.insert(number, Delayed { commands, begin });
+        self.work.insert(number, Delayed { commands, begin });
     }
 
     /// Begins delayed commands, or passes the shard's refusal to their client.
@@ -60,7 +60,7 @@ impl Coordinator {
         number: u64,
         reply: ShardReply<'_>,
     ) {
-        let Some(Delayed { commands, begin }) = self.delayed.remove(&number) else { return };
+        let Some(Delayed { commands, begin }) = self.work.remove::<Delayed>(number) else { return };
         if reply.kind == ReplyKind::Refused {
             io.fail(commands, reply.bytes);
         } else {

@@ -52,7 +52,7 @@ impl Coordinator {
             let is_ending =
                 |phase: &SecondPhase| phase.id() == id && (phase.is_for_participant() || !is_stuck);
             // A full disk rejects the coordinator's own decision, which therefore does not count.
-            if self.second_phases.values().any(is_ending) {
+            if self.work.values::<SecondPhase>().any(is_ending) {
                 continue;
             }
             let second_phase = match role {

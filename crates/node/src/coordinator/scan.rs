@@ -127,7 +127,7 @@ impl Coordinator {
         scan.rounds += 1;
         scan.asked = requests.iter().map(|request| request.shard).collect();
         let (number, deadline) = (io.requests.next_number(), io.cx.request_deadline());
-        self.scans.insert(number, scan);
+        self.work.insert(number, scan);
         for request in requests {
             let shard = request.shard;
             let read = (CoordinatorRequest::ScanPage, request.slot, request.into_args());
@@ -144,10 +144,10 @@ impl Coordinator {
         number: u64,
         reply: ShardReply<'_>,
     ) {
-        let Some(mut scan) = self.scans.remove(&number) else { return };
+        let Some(mut scan) = self.work.remove::<Scan>(number) else { return };
         scan.replies.push(reply.bytes.to_vec());
         if scan.replies.len() < scan.asked.len() {
-            self.scans.insert(number, scan);
+            self.work.insert(number, scan);
             return;
         }
         let reply = scan.take_reply();

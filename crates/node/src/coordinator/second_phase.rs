@@ -11,6 +11,7 @@ use flotilla_raft::Time;
 use flotilla_shard::ShardId;
 
 use super::first_phase::FirstPhase;
+use super::work::Class;
 use super::{Coordinator, CoordinatorIo};
 use crate::event::Notice;
 use crate::requests::commands::Finish;
@@ -173,19 +174,19 @@ impl Coordinator {
         assert!(!self.knows(number), "an attempt ends before its decision leaves, and only once");
         if Branch::DecisionWaits.is_forced() {
             let late = second_phase.not_before(io.cx.last_now.time + PAUSE_MICROS / 4);
-            self.second_phases.insert(number, late);
+            self.work.insert(number, late);
             return;
         }
-        self.second_phases.insert(number, second_phase);
+        self.work.insert(number, second_phase);
         self.advance_second_phase(io, number);
     }
 
     /// Begins a second phase's next round, unless one is in progress.
     pub(super) fn advance_second_phase(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        let second_phase = self.second_phases.get_mut(&number);
+        let second_phase = self.work.get_mut::<SecondPhase>(number);
         let Some(second_phase) = second_phase.filter(|it| it.asked.is_empty()) else { return };
         let Some((args, shards)) = second_phase.next_round() else {
-            self.second_phases.remove(&number);
+            self.work.remove::<SecondPhase>(number);
             return;
         };
         let deadline = io.cx.request_deadline();
@@ -212,15 +213,15 @@ impl Coordinator {
         reply: ShardReply<'_>,
     ) {
         let now = io.cx.last_now.time;
-        let has_too_many = self.second_phases.len() > PENDING_MAX;
-        let Some(second_phase) = self.second_phases.get_mut(&number) else { return };
+        let has_too_many = self.work.numbers(Class::SecondPhase).len() > PENDING_MAX;
+        let Some(second_phase) = self.work.get_mut::<SecondPhase>(number) else { return };
         if let Some(text) = reply.lost_result() {
             io.cx.notice(Notice::Warning(format!("shard {}: {text}", reply.shard)));
         }
         second_phase.on_reply(reply, now);
         // Only an abort may be forgotten: a primary without a record gives that same answer.
         if reply.is_error() && second_phase.decision == Decision::Abort && has_too_many {
-            self.second_phases.remove(&number);
+            self.work.remove::<SecondPhase>(number);
         } else if second_phase.deadline() <= now {
             self.advance_second_phase(io, number);
         }
@@ -228,14 +229,14 @@ impl Coordinator {
 
     /// Retries the shards that were unreachable.
     pub(crate) fn retry_second_phases(&mut self, io: &mut CoordinatorIo<'_>, now: Time) {
-        let due = self.second_phases.iter().filter(|(_, phase)| phase.deadline() <= now);
-        for number in due.map(|(number, _)| *number).collect::<Vec<_>>() {
+        let due = self.work.iter::<SecondPhase>().filter(|(_, phase)| phase.deadline() <= now);
+        for number in due.map(|(number, _)| number).collect::<Vec<_>>() {
             self.advance_second_phase(io, number);
         }
     }
 
     /// When [`Coordinator::retry_second_phases`] next has work to do.
     pub(crate) fn next_second_phase_at(&self) -> Time {
-        self.second_phases.values().map(SecondPhase::deadline).min().unwrap_or(Time::NEVER)
+        self.work.values::<SecondPhase>().map(SecondPhase::deadline).min().unwrap_or(Time::NEVER)
     }
 }

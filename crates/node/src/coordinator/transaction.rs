@@ -110,9 +110,8 @@ impl Coordinator {
         mut transaction: Transaction,
     ) {
         let number = transaction.attempt.number();
-        assert!(!self.knows(number), "an attempt is in one stage at a time");
         let step = transaction.attempt.advance();
-        self.transactions.insert(number, transaction);
+        self.work.insert(number, transaction);
         self.take_step(io, number, step);
     }
 
@@ -123,7 +122,7 @@ impl Coordinator {
         number: u64,
         reply: ShardReply<'_>,
     ) {
-        if let Some(transaction) = self.transactions.get_mut(&number) {
+        if let Some(transaction) = self.work.get_mut::<Transaction>(number) {
             let step = transaction.attempt.on_reply(reply);
             self.take_step(io, number, step);
         }
@@ -137,14 +136,14 @@ impl Coordinator {
         part: u32,
         reply: ShardReply<'_>,
     ) {
-        if let Some(transaction) = self.transactions.get_mut(&number) {
+        if let Some(transaction) = self.work.get_mut::<Transaction>(number) {
             transaction.commands.store_reply(part as usize, reply.bytes);
             self.conclude(io, number);
         }
     }
 
     fn take_step(&mut self, io: &mut CoordinatorIo<'_>, number: u64, step: Step<'_>) {
-        let Some(transaction) = self.transactions.get(&number) else { return };
+        let Some(transaction) = self.work.get::<Transaction>(number) else { return };
         let error = match step {
             Step::Wait => return,
             Step::Lock(shards) => return shards.iter().for_each(|it| transaction.prepare(io, *it)),
@@ -165,7 +164,8 @@ impl Coordinator {
 
     /// Answers the client once the transaction is committed and all commands have replies.
     fn conclude(&mut self, io: &mut CoordinatorIo<'_>, number: u64) {
-        let Some(Transaction { attempt, commands, .. }) = self.transactions.get(&number) else {
+        let Some(Transaction { attempt, commands, .. }) = self.work.get::<Transaction>(number)
+        else {
             return;
         };
         // The replies arrive in the order of the commands, so the last rider's is missing longest.
@@ -219,7 +219,7 @@ impl Coordinator {
 
     /// Removes a transaction, and sends the decision of its attempt.
     fn end_attempt(&mut self, io: &mut CoordinatorIo<'_>, number: u64) -> Option<Transaction> {
-        let transaction = self.transactions.remove(&number)?;
+        let transaction = self.work.remove::<Transaction>(number)?;
         self.send_decision(io, &transaction.attempt);
         Some(transaction)
     }

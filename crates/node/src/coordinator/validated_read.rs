@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::loans::Loans;
 use super::read_batches::{ReadBatches, may_batch};
+use super::work::Class;
 use super::{Commands, Coordinator, CoordinatorIo, KEYS_MOVED, Outgoing};
 use crate::requests::{CoordinatorRequest, ReplyKind, RequestKind, ShardReply};
 
@@ -134,10 +135,9 @@ impl Coordinator {
             ReadPath::Parts(loans) | ReadPath::Home(loans) => loans.group_count(),
         };
         let (number, marks) = (io.requests.next_number(), vec![SmallVec::new(); count]);
-        let mut read =
-            Box::new(ValidatedRead { commands, path, marks, missing: 0, is_validating: false });
+        let mut read = ValidatedRead { commands, path, marks, missing: 0, is_validating: false };
         read.send_round(io, &mut self.read_batches, number);
-        self.reads.insert(number, read);
+        self.work.insert(number, read);
     }
 
     /// Handles a part, a lent value or a mark.
@@ -148,7 +148,7 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        let Some(mut read) = self.reads.remove(&number) else { return };
+        let Some(mut read) = self.work.remove::<ValidatedRead>(number) else { return };
         match (request, &mut read.path) {
             _ if reply.kind == ReplyKind::Refused => return io.fail(read.commands, reply.bytes),
             (CoordinatorRequest::Read(part), _) => {
@@ -190,7 +190,7 @@ impl Coordinator {
         let mut replies = reply.bytes;
         for (number, index) in self.read_batches.take_parts(reply.shard, number) {
             let part = read_batch::next_part(&mut replies);
-            let Some(mut read) = self.reads.remove(&number) else { continue };
+            let Some(mut read) = self.work.remove::<ValidatedRead>(number) else { continue };
             let part = part.filter(|(mark, _)| read.on_mark(index, mark));
             if !Branch::SharedReadFails.or(part.is_none())
                 && let Some((_, part)) = part
@@ -208,12 +208,7 @@ impl Coordinator {
     }
 
     /// Counts a reply, and ends the round with its last one.
-    fn advance_read(
-        &mut self,
-        io: &mut CoordinatorIo<'_>,
-        number: u64,
-        mut read: Box<ValidatedRead>,
-    ) {
+    fn advance_read(&mut self, io: &mut CoordinatorIo<'_>, number: u64, mut read: ValidatedRead) {
         assert!(read.missing > 0, "each reply answers a request of this round");
         read.missing -= 1;
         match &read.path {
@@ -242,7 +237,7 @@ impl Coordinator {
             _ => {}
         }
         if read.missing > 0 {
-            self.reads.insert(number, read);
+            self.work.insert(number, read);
         } else {
             assert!(read.is_validating, "a read is answered only after its second round");
             assert!(read.commands.gather.is_complete(), "a read is answered with all its parts");
@@ -254,7 +249,8 @@ impl Coordinator {
     /// Has all reads planned again, since their next rounds would go to the former owners.
     pub(crate) fn on_new_map(&mut self, io: &mut CoordinatorIo<'_>) {
         self.read_batches = ReadBatches::default();
-        for read in std::mem::take(&mut self.reads).into_values() {
+        while let Some(&number) = self.work.numbers(Class::ValidatedRead).first() {
+            let read: ValidatedRead = self.work.take(number);
             io.fail(read.commands, KEYS_MOVED);
         }
     }

@@ -15,7 +15,7 @@ use flotilla_lua::{Coroutine, Yielded};
 use flotilla_shard::{ShardId, SlotMap, slot_of};
 
 use super::execute::{Computed, Environment, execute};
-use super::{Computation, ComputationJob};
+use super::{Computation, ComputationJob, Offloaded};
 use crate::coordinator::{Coordinator, CoordinatorIo};
 use crate::requests::{CoordinatorRequest, Request, RequestKind, ShardReply};
 
@@ -74,16 +74,17 @@ impl Coordinator {
             let read = (CoordinatorRequest::LockedRead, WHOLE_SHARD, args.clone());
             io.submit(RequestKind::Read, *shard, number, [read], deadline);
         }
-        self.reading.insert(number, job);
+        self.work.get_mut::<Offloaded>(number).expect("each job has a record").parked = Some(job);
     }
 
     pub(in crate::coordinator) fn on_locked_read(&mut self, number: u64, reply: ShardReply<'_>) {
-        let Some(run) = self.reading.get_mut(&number).and_then(|it| it.exclusive.as_mut()) else {
+        let Some(Offloaded { parked, .. }) = self.work.get_mut(number) else { return };
+        let Some(run) = parked.as_mut().and_then(|it| it.exclusive.as_mut()) else {
             return;
         };
         run.replies.push(reply.bytes.to_vec());
         if run.replies.len() == run.reads.len() {
-            self.jobs.push_back(self.reading.take(number));
+            self.jobs.extend(parked.take());
         }
     }
 }

@@ -26,6 +26,7 @@ use flotilla_shard::{Gate, META, NodeId, ShardId};
 
 use super::first_phase::{FirstPhase, Step};
 use super::transaction::{Results, Transaction};
+use super::work::Class;
 use super::{Commands, Coordinator, CoordinatorIo, Effect};
 use crate::limits::{BORROWED_BYTES_MAX, QUERIES_MAX, RESTARTS_MAX};
 use crate::log_line::{LogLine, LogTopic};
@@ -69,6 +70,15 @@ pub(super) struct Computation {
     bytes: usize,
     /// Whether any client wants keyspace events.
     records_events: bool,
+}
+
+/// The coordinator's record of a computation that a job owns.
+#[derive(Debug)]
+pub(super) struct Offloaded {
+    /// The start and the switch of the commands' scripts.
+    script: Option<(Time, KillSwitch)>,
+    /// The job, while an exclusive computation waits for reads.
+    parked: Option<ComputationJob>,
 }
 
 /// A computation on values that are too large for the event loop (P15).
@@ -249,7 +259,7 @@ impl Coordinator {
         for shard in shards {
             computation.borrow_from(io, shard);
         }
-        self.computations.insert(id.number, computation);
+        self.work.insert(id.number, computation);
     }
 
     /// Handles a shard's reply to `HOLD` or to a query about a key.
@@ -261,19 +271,19 @@ impl Coordinator {
         request: CoordinatorRequest,
         reply: ShardReply<'_>,
     ) {
-        let Some(computation) = self.computations.get_mut(&number) else { return };
+        let Some(computation) = self.work.get_mut::<Computation>(number) else { return };
         let error = match computation.on_reply(request, reply) {
             Step::Lock(next) => return next.iter().for_each(|it| computation.borrow_from(io, *it)),
             Step::Retry => None,
             Step::TimedOut(shard) => Some(errors::not_locked(io.cx, shard).into_bytes()),
             Step::Failed(error) => Some(error.to_vec()),
             _ if computation.is_ready() => {
-                let computation = self.computations.take(number);
+                let computation = self.work.take::<Computation>(number);
                 return self.compute(io, computation, shards.clock.of_cluster_ms(io.cx));
             }
             _ => return,
         };
-        let Computation { attempt, commands, .. } = self.computations.take(number);
+        let Computation { attempt, commands, .. } = self.work.take::<Computation>(number);
         self.send_decision(io, &attempt);
         match error {
             Some(error) => io.fail(commands, error),
@@ -284,7 +294,7 @@ impl Coordinator {
     /// Continues a computation whose commands a job has executed.
     pub(crate) fn finish_job(&mut self, io: &mut CoordinatorIo<'_>, mut job: ComputationJob) {
         let number = job.computation.attempt.number();
-        assert!(self.offloaded.contains_key(&number), "recovery spares the locks of a job");
+        assert!(self.work.get::<Offloaded>(number).is_some(), "recovery spares the locks of a job");
         let is_killed = job.interrupt.as_ref().is_some_and(Interrupt::is_raised);
         if let Some(exclusive) = &job.exclusive {
             // The time of the run itself does not count.
@@ -296,7 +306,7 @@ impl Coordinator {
                 return self.send_locked_reads(io, job);
             }
         }
-        self.offloaded.remove(&number);
+        self.work.remove::<Offloaded>(number);
         // The kill has been answered, so the script must not commit, even if it has ended.
         if is_killed {
             io.cx.log(LogLine::warning(
@@ -311,21 +321,28 @@ impl Coordinator {
 
     /// Kills the scripts, or the functions, that run in this node's jobs.
     pub(crate) fn kill(&self, is_function: bool) -> KillOutcome {
-        let outcomes =
-            self.offloaded.values().flatten().map(|(_, switch)| switch.kill(is_function));
+        let outcomes = self
+            .work
+            .values::<Offloaded>()
+            .filter_map(|job| job.script.as_ref())
+            .map(|(_, switch)| switch.kill(is_function));
         outcomes.max().unwrap_or(KillOutcome::NotBusy)
     }
 
     /// The start and the kind of the script that has been in a job for the longest time.
     pub(crate) fn oldest_script(&self) -> Option<(Time, Activity)> {
-        let (since, switch) = self.offloaded.values().flatten().min_by_key(|(since, _)| *since)?;
+        let (since, switch) = self
+            .work
+            .values::<Offloaded>()
+            .filter_map(|job| job.script.as_ref())
+            .min_by_key(|(since, _)| *since)?;
         Some((*since, switch.activity()))
     }
 
     /// Whether a computation is in a job.
     #[inline]
     pub(crate) fn is_computing(&self) -> bool {
-        !self.offloaded.is_empty()
+        !self.work.numbers(Class::InJob).is_empty()
     }
 
     /// Executes the commands at `now_ms`, here or in a job.
@@ -350,8 +367,10 @@ impl Coordinator {
         let script = computation.commands.requests.iter().find_map(|it| ScriptCall::of(it.args()));
         let switch = script.map(|script| KillSwitch::new(script.function.is_some()));
         let interrupt = switch.as_ref().map(|switch| switch.interrupt.clone());
-        self.offloaded
-            .insert(computation.attempt.number(), switch.map(|it| (io.cx.last_now.time, it)));
+        self.work.insert(
+            computation.attempt.number(),
+            Offloaded { script: switch.map(|it| (io.cx.last_now.time, it)), parked: None },
+        );
         let computed = Computed::default();
         let mut job = ComputationJob { computation, setting, interrupt, exclusive: None, computed };
         let map = io.cx.map.as_ref().filter(|_| job.computation.commands.is_exclusive);
